@@ -34,30 +34,32 @@ from bench import (
     throughput,
 )
 from bench.figures import Results
-from bench.plan import Bench, BenchFailed, spans
+from bench.plan import Bench, BenchFailed, limited_rounds
 
 
-def benches(soak_minutes: float = 60.0) -> tuple[Bench, ...]:
+def all_benchmarks(soak_minutes: float = 60.0) -> tuple[Bench, ...]:
     return (
-        Bench("commands", "run time of --help, status and other commands", start.commands, rounds=1),
-        Bench("start", "cluster startup and shutdown time", start.start, rounds=20),
-        Bench("forks", "startup cost with and without forking the members", start.forks, is_usual=False),
-        Bench("memory", "memory use of idle members", start.memory),
+        Bench("commands", "run time of --help, status and other commands", start.measure_commands, rounds=1),
+        Bench("start", "cluster startup and shutdown time", start.measure_startup, rounds=20),
+        Bench("forks", "startup cost with and without forking the members", start.measure_forking, is_usual=False),
+        Bench("memory", "memory use of idle members", start.measure_idle_memory),
         Bench("failover", "recovery time after a leader is killed", failover.measure),
         Bench("throughput", "throughput of the official clients on one region", throughput.measure),
         Bench("spread", "throughput on 1, 16 and 256 regions", spread.measure, rounds=1, is_usual=False),
         Bench("peers", "throughput and latency compared with etcd", peers.measure),
-        Bench("transactions", "scan and transaction throughput", throughput.transactions),
+        Bench("transactions", "scan and transaction throughput", throughput.measure_transactions),
         Bench("calls", "server CPU overhead of HTTP/2 and gRPC", calls.measure, is_usual=False),
-        Bench("fresh", "time to create or reset a test cluster", start.fresh),
+        Bench("fresh", "time to create or reset a test cluster", start.measure_test_cluster),
         Bench("regions", "idle cost and recovery time with 1, 100 and 1,000 regions", regions.measure, rounds=1),
-        Bench("growth", "cost of a split with 1,000 to 5,000 regions", growth.regions, rounds=3, is_usual=False),
-        Bench("connections", "cost of 100 to 2,000 connections", growth.connections, rounds=3, is_usual=False),
-        Bench("simulation", "speed of the cluster simulator", simulation.simulation),
-        Bench("checker", "speed of the consistency checkers", simulation.checker),
-        Bench("in-flight", "throughput with 1 to 256 operations in flight", sweeps.in_flight, is_usual=False),
-        Bench("keys", "performance with 10,000 to 1,000,000 keys", sweeps.keys, rounds=1, is_usual=False),
-        Bench("members", "performance with 3 to 9 stores or PD members", sweeps.members, is_usual=False),
+        Bench(
+            "growth", "cost of a split with 1,000 to 5,000 regions", growth.measure_regions, rounds=3, is_usual=False
+        ),
+        Bench("connections", "cost of 100 to 2,000 connections", growth.measure_connections, rounds=3, is_usual=False),
+        Bench("simulation", "speed of the cluster simulator", simulation.measure_simulator),
+        Bench("checker", "speed of the consistency checkers", simulation.measure_checkers),
+        Bench("in-flight", "throughput with 1 to 256 operations in flight", sweeps.measure_concurrency, is_usual=False),
+        Bench("keys", "performance with 10,000 to 1,000,000 keys", sweeps.measure_key_counts, rounds=1, is_usual=False),
+        Bench("members", "performance with 3 to 9 stores or PD members", sweeps.measure_member_counts, is_usual=False),
         Bench("drills", "fault detection time, network fault overhead and trial cost", drills.measure, rounds=2),
         Bench("campaigns", "campaign throughput, memory use and report time", campaigns.measure, 3, False, 900.0),
         Bench(
@@ -93,74 +95,76 @@ def benches(soak_minutes: float = 60.0) -> tuple[Bench, ...]:
 
 
 def main() -> int:
-    options = _options()
-    known = benches(options.minutes)
+    options = _parse_options()
+    known = all_benchmarks(options.minutes)
     chosen = [bench for bench in known if (bench.name in options.bench if options.bench else bench.is_usual)]
-    told = [taken(bench, options.runs or bench.rounds, options.keep) for bench in chosen]
-    print(figures.table(row for one in told for row in one["figures"]))
-    for one in told:
+    documents = [run_benchmark(bench, options.runs or bench.rounds, options.keep) for bench in chosen]
+    print(figures.format_table(row for one in documents for row in one["figures"]))
+    for one in documents:
         for what, why in one.get("missing", {}).items():
-            _say(f"{one['bench']}: skipped {what}: {why}")
+            _log(f"{one['bench']}: skipped {what}: {why}")
     if options.json is not None:
-        options.json.write_text(json.dumps(told, indent=2) + "\n", encoding="utf-8")
-        _say(f"wrote {options.json}")
-    failed = [one["bench"] for one in told if "failure" in one]
+        options.json.write_text(json.dumps(documents, indent=2) + "\n", encoding="utf-8")
+        _log(f"wrote {options.json}")
+    failed = [one["bench"] for one in documents if "failure" in one]
     if failed:
-        _say(f"failed: {', '.join(failed)}")
+        _log(f"failed: {', '.join(failed)}")
     return 1 if failed else 0
 
 
-def taken(bench: Bench, rounds: int, is_kept: bool) -> dict[str, Any]:
+def run_benchmark(bench: Bench, rounds: int, is_kept: bool) -> dict[str, Any]:
     """Run a benchmark and return its results as a JSON document.
 
     A failed round stops the benchmark without raising. The document then contains the error and the samples collected
     so far.
     """
     results, began = Results(), time.monotonic()
-    told = kept.document(bench.name, results, 0.0, "")
-    for number in spans(rounds, bench.limit_s):
-        _say(f"{bench.name}: round {number} of {rounds}")
+    document = kept.build_document(bench.name, results, 0.0, "")
+    for number in limited_rounds(rounds, bench.limit_s):
+        _log(f"{bench.name}: round {number} of {rounds}")
         failure = ""
         try:
             bench.measure(results)
         except Exception as trouble:  # report any error, so that the other benchmarks can still run
             failure = f"round {number}: {type(trouble).__name__}: {trouble}"
-            _say(f"{bench.name}: {failure}")
+            _log(f"{bench.name}: {failure}")
             if not isinstance(trouble, BenchFailed):
                 traceback.print_exc()
-        told = kept.document(bench.name, results, time.monotonic() - began, failure)
+        document = kept.build_document(bench.name, results, time.monotonic() - began, failure)
         if is_kept:
-            kept.keep(told)
+            kept.save(document)
         if failure:
             break
-    return told
+    return document
 
 
-def _options() -> argparse.Namespace:
-    usual = "\n".join(f"  {bench.name:<12} {bench.what}" for bench in benches() if bench.is_usual)
-    others = "\n".join(f"  {bench.name:<12} {bench.what}" for bench in benches() if not bench.is_usual)
+def _parse_options() -> argparse.Namespace:
+    usual = "\n".join(f"  {bench.name:<12} {bench.what}" for bench in all_benchmarks() if bench.is_usual)
+    others = "\n".join(f"  {bench.name:<12} {bench.what}" for bench in all_benchmarks() if not bench.is_usual)
     parser = argparse.ArgumentParser(
         prog="./yard bench",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         description="Benchmark emulated clusters. Each round starts a temporary cluster on free ports.",
         epilog=f"default benchmarks:\n{usual}\n\nother benchmarks:\n{others}",
     )
-    names = [bench.name for bench in benches()]
+    names = [bench.name for bench in all_benchmarks()]
     parser.add_argument("bench", nargs="*", choices=[*names, []], metavar="BENCH", help="benchmarks to run (see below)")
-    parser.add_argument("--runs", type=_count, metavar="N", help="number of rounds (default: varies by benchmark)")
+    parser.add_argument(
+        "--runs", type=_positive_int, metavar="N", help="number of rounds (default: varies by benchmark)"
+    )
     parser.add_argument("--keep", action="store_true", help="save the results in bench/results for the documentation")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the results to FILE as JSON")
     parser.add_argument("--minutes", type=float, default=60.0, metavar="N", help="soak duration (default: 60)")
     return parser.parse_args()
 
 
-def _count(text: str) -> int:
+def _positive_int(text: str) -> int:
     if not text.isdigit() or int(text) < 1:
         raise argparse.ArgumentTypeError(f"expected a positive integer, got {text!r}")
     return int(text)
 
 
-def _say(text: str) -> None:
+def _log(text: str) -> None:
     print(f"bench: {text}", file=sys.stderr, flush=True)
 
 

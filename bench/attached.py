@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
-from bench.fed_cluster import Shape, fed
+from bench.fed_cluster import SyntheticLayout, synthetic_cluster
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from drillyard.clients.calls import CallFailed
@@ -33,23 +33,23 @@ PD = Path(os.environ.get("DRILLYARD_REAL_PD_DIR") or Path(__file__).parents[1] /
 def measure(results: Results) -> None:
     if not PD.exists():
         raise BenchFailed(f"{PD} is missing; run scripts/build-real-pd")
-    small, large = (asyncio.run(_verify(regions)) for regions in (REGIONS // 10, REGIONS))
+    small, large = (asyncio.run(_measure_verify(regions)) for regions in (REGIONS // 10, REGIONS))
     for took_s, memory in large:
         results.add(TIME, took_s)
         results.add(MEMORY, memory / 1e6)
         results.add(GROWTH, took_s / statistics.median(one[0] for one in small))
 
 
-async def _verify(regions: int) -> list[tuple[float, int]]:
+async def _measure_verify(regions: int) -> list[tuple[float, int]]:
     with tempfile.TemporaryDirectory(prefix="drillyard-bench-") as folder, _real_pd(Path(folder)) as address:
-        await _until_led(address)
-        async with fed(address, Shape(STORES, regions)):
+        await _wait_for_pd_leader(address)
+        async with synthetic_cluster(address, SyntheticLayout(STORES, regions)):
             await asyncio.sleep(SETTLE_S)
-            await asyncio.to_thread(_command, folder, "attach", "large", "--pd", address)
-            return [await asyncio.to_thread(_command, folder, "verify", "--name", "large") for _ in range(RUNS)]
+            await asyncio.to_thread(_measure_command, folder, "attach", "large", "--pd", address)
+            return [await asyncio.to_thread(_measure_command, folder, "verify", "--name", "large") for _ in range(RUNS)]
 
 
-def _command(folder: str, *words: str) -> tuple[float, int]:
+def _measure_command(folder: str, *words: str) -> tuple[float, int]:
     """Run a drillyard command and return its duration in seconds and its peak RSS in bytes."""
     began, environment = time.monotonic(), os.environ | {"DRILLYARD_HOME": f"{folder}/home"}
     printed = Path(folder) / "printed"
@@ -75,7 +75,7 @@ def _real_pd(folder: Path) -> Iterator[str]:
             process.kill()
 
 
-async def _until_led(address: str) -> None:
+async def _wait_for_pd_leader(address: str) -> None:
     async with asyncio.timeout(60):
         while True:
             with suppress(CallFailed), closing(PdClient("pd0", address)) as client:

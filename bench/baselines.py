@@ -28,11 +28,11 @@ def measure(results: Results) -> None:
         folder, seed = Path(name), 1 + len(results.samples.get(figure("none", "passed"), ()))
         text = f'suite = "oncall"\noperators = {list(OPERATORS)}\nseed = {seed}\n'
         (folder / "c.toml").write_text(text, encoding="utf-8")
-        campaigns.begin(folder, "run", "c.toml", "-o", "out").wait()
-        add(campaigns.document(folder), results)
+        campaigns.start_campaign_command(folder, "run", "c.toml", "-o", "out").wait()
+        record_pass_rates(campaigns.read_campaign_output(folder), results)
 
 
-def add(report: Mapping[str, Any], results: Results) -> None:
+def record_pass_rates(report: Mapping[str, Any], results: Results) -> None:
     for one in report["operators"]:
         for name, score in {"passed": one, **one["scores"]}.items():
             results.add(figure(one["operator"], name), 100 * score["passed"] / one["counted"])

@@ -30,41 +30,41 @@ BatchStream = ServerStream[tikvpb.BatchCommandsRequest, tikvpb.BatchCommandsResp
 
 
 def measure(results: Results) -> None:
-    with serving() as (port, server):
+    with echo_server() as (port, server):
         for in_flight in IN_FLIGHT:
-            results.add(UNARY.of(in_flight), _cost_us(server, unary(port, in_flight)))
-        results.add(MESSAGE, _cost_us(server, messages(port)))
+            results.add(UNARY.at_size(in_flight), _cpu_us_per_call(server, send_unary_calls(port, in_flight)))
+        results.add(MESSAGE, _cpu_us_per_call(server, send_stream_messages(port)))
 
 
-def _cost_us(server: psutil.Process, work: Coroutine[None, None, None]) -> float:
+def _cpu_us_per_call(server: psutil.Process, work: Coroutine[None, None, None]) -> float:
     before = sum(server.cpu_times()[:2])
     uvloop.run(work)
     return (sum(server.cpu_times()[:2]) - before) / CALLS * 1e6
 
 
-async def unary(port: int, in_flight: int) -> None:
+async def send_unary_calls(port: int, in_flight: int) -> None:
     request = kvrpcpb.RawGetRequest(key=b"bench-00000000")
 
-    async def ask(channel: Channel) -> None:
+    async def send(channel: Channel) -> None:
         for _ in range(CALLS // in_flight):
             await channel.unary(TIKV.RawGet, request, timeout_s=10)
 
-    await _over_one_channel(port, lambda channel: asyncio.gather(*(ask(channel) for _ in range(in_flight))))
+    await _with_channel(port, lambda channel: asyncio.gather(*(send(channel) for _ in range(in_flight))))
 
 
-async def messages(port: int) -> None:
+async def send_stream_messages(port: int) -> None:
     request = tikvpb.BatchCommandsRequest(request_ids=[1], requests=[{"raw_get": {"key": b"bench-00000000"}}])
 
-    async def ask(channel: Channel) -> None:
+    async def send(channel: Channel) -> None:
         async with channel.open(TIKV.BatchCommands) as stream:
             for _ in range(CALLS):
                 await stream.send(request)
                 await stream.recv()
 
-    await _over_one_channel(port, ask)
+    await _with_channel(port, send)
 
 
-async def _over_one_channel(port: int, ask: Callable[[Channel], Awaitable[object]]) -> None:
+async def _with_channel(port: int, ask: Callable[[Channel], Awaitable[object]]) -> None:
     channel = Channel("127.0.0.1", port)
     try:
         await ask(channel)
@@ -76,7 +76,7 @@ async def _over_one_channel(port: int, ask: Callable[[Channel], Awaitable[object
 
 
 @contextmanager
-def serving() -> Iterator[tuple[int, psutil.Process]]:
+def echo_server() -> Iterator[tuple[int, psutil.Process]]:
     """Start the echo server in a subprocess and yield its port and process."""
     command = [sys.executable, "-m", "bench.calls"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:

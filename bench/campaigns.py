@@ -20,16 +20,16 @@ from drillyard.campaigns.folder import PLAN, TRIALS
 from drillyard.campaigns.records import PAGE, RESULT, TAPE, TrialKey
 
 RATE = Figure("campaign-rate", "trial throughput (`rules` operator, `basics` suite, 2 jobs)", "/h", 1000, is_rate=True)
-GAIN = Figure("campaign-gain", "speedup with 2 jobs instead of 1", "x", 1.6, is_rate=True)
+SPEEDUP = Figure("campaign-gain", "speedup with 2 jobs instead of 1", "x", 1.6, is_rate=True)
 VOID = Figure("campaign-void", "void (invalid) trial attempts", "%", 1.0)
 OWN_CPU = Figure("campaign-cpu", "CPU overhead of `campaign run` per trial, excluding startup", "ms")
-BYTES = Figure("campaign-bytes", "disk space per trial", "kB")
-WAITING = Figure("campaign-waiting", "memory (PSS) of 50 waiting trials and their operators", "GB", 8.0)
+TRIAL_SIZE = Figure("campaign-bytes", "disk space per trial", "kB")
+WAITING_MEMORY = Figure("campaign-waiting", "memory (PSS) of 50 waiting trials and their operators", "GB", 8.0)
 REPORT = Figure("campaign-report", "time to report on 10,000 trials in all five formats", "s", 60.0)
 REPORT_MEMORY = Figure("campaign-report-memory", "peak memory (RSS) to report on 10,000 trials", "MB", 500.0)
-FIGURES = (RATE, GAIN, VOID, OWN_CPU, BYTES, WAITING, REPORT, REPORT_MEMORY)
+FIGURES = (RATE, SPEEDUP, VOID, OWN_CPU, TRIAL_SIZE, WAITING_MEMORY, REPORT, REPORT_MEMORY)
 
-AT_ONCE, REPORTED, PAGED_S = 50, 10_000, 900.0
+CONCURRENT_TRIALS, REPORT_TRIALS, ALERT_TIMEOUT_S = 50, 10_000, 900.0
 OPERATOR = """
 import json, os, time, urllib.request
 while not json.load(urllib.request.urlopen(os.environ["DRILLYARD_SESSION"] + "pages"))["pages"]:
@@ -42,51 +42,53 @@ time.sleep(3600)
 def measure(results: Results) -> None:
     with tempfile.TemporaryDirectory(prefix="drillyard-bench-") as name:
         folder, seed = Path(name), 1 + len(results.samples.get(RATE, ()))
-        alone, paired = (_trials_an_hour(folder, seed, jobs, results) for jobs in (1, 2))
+        alone, paired = (_measure_trials_per_hour(folder, seed, jobs, results) for jobs in (1, 2))
         results.add(RATE, paired)
-        results.add(GAIN, paired / alone)
-        _report(folder, results)
+        results.add(SPEEDUP, paired / alone)
+        _measure_report(folder, results)
         if seed == 1:  # memory use is stable, so measure it only in the first round
-            results.add(WAITING, _waiting_gb(folder))
+            results.add(WAITING_MEMORY, _measure_waiting_memory_gb(folder))
 
 
-def begin(folder: Path, *words: str) -> subprocess.Popen[bytes]:
+def start_campaign_command(folder: Path, *words: str) -> subprocess.Popen[bytes]:
     command = [sys.executable, "-m", "drillyard", "campaign", *words, "--json"]
     with (folder / "out.json").open("w") as out:
         return subprocess.Popen(command, cwd=folder, env=os.environ | {"DRILLYARD_HOME": f"{folder}/home"}, stdout=out)
 
 
-def document(folder: Path) -> Any:
+def read_campaign_output(folder: Path) -> Any:
     found = json.loads((folder / "out.json").read_text(encoding="utf-8"))
     if "error" in found:
         raise BenchFailed(found["error"]["text"])
     return found["campaign"]
 
 
-def _trials_an_hour(folder: Path, seed: int, jobs: int, results: Results) -> float:
+def _measure_trials_per_hour(folder: Path, seed: int, jobs: int, results: Results) -> float:
     """Run a campaign with eight trials per job and return its throughput in trials per hour."""
     text = f'suite = "basics"\noperators = ["rules"]\nseed = {seed}\ntrials = {jobs}\n'
     (folder / "c.toml").write_text(text, encoding="utf-8")
     began, output = time.monotonic(), folder / f"jobs-{jobs}"
-    process = psutil.Process(begin(folder, "run", "c.toml", "-o", output.name, "--jobs", str(jobs)).pid)
+    process = psutil.Process(
+        start_campaign_command(folder, "run", "c.toml", "-o", output.name, "--jobs", str(jobs)).pid
+    )
     used = dict[int, float]()  # number of finished trials -> CPU time of the campaign process at that point
     while process.status() != psutil.STATUS_ZOMBIE:
         used.setdefault(len(list(output.glob(f"{TRIALS}/*/{RESULT}"))), sum(process.cpu_times()[:2]))
         time.sleep(0.25)
     process.wait()
-    found, took_s = document(folder), time.monotonic() - began
+    found, took_s = read_campaign_output(folder), time.monotonic() - began
     attempts, first, last = sum(one["attempts"] for one in found["trials"]), sorted(used)[1], sorted(used)[-2]
     results.add(VOID, 100 * len(found["void_attempts"]) / attempts)
     results.add(OWN_CPU, 1000 * (used[last] - used[first]) / (last - first))
-    results.add(BYTES, sum(path.stat().st_size for path in output.glob(f"{TRIALS}/*/*")) / attempts / 1000)
+    results.add(TRIAL_SIZE, sum(path.stat().st_size for path in output.glob(f"{TRIALS}/*/*")) / attempts / 1000)
     return 3600 * len(found["trials"]) / took_s
 
 
-def _report(folder: Path, results: Results) -> None:
+def _measure_report(folder: Path, results: Results) -> None:
     """Measure report generation for a large campaign, which is built by duplicating the finished trials."""
     ran, large = [one.parent for one in folder.glob(f"jobs-1/{TRIALS}/*-1/{RESULT}")], folder / "large"
     plan = json.loads((folder / "jobs-1" / PLAN).read_text(encoding="utf-8"))
-    plan["trials"] = REPORTED // len(ran)
+    plan["trials"] = REPORT_TRIALS // len(ran)
     for source in ran:
         result = json.loads((source / RESULT).read_text(encoding="utf-8"))
         for round_ in range(plan["seed"], plan["seed"] + plan["trials"]):
@@ -104,19 +106,19 @@ def _report(folder: Path, results: Results) -> None:
         most = max(most, os.wait4(process.pid, 0)[2].ru_maxrss * (1 if sys.platform == "darwin" else 1024))
     results.add(REPORT, time.monotonic() - began)
     results.add(REPORT_MEMORY, most / 1e6)
-    if len(document(folder)["trials"]) != REPORTED:
+    if len(read_campaign_output(folder)["trials"]) != REPORT_TRIALS:
         raise BenchFailed("some trials are missing from the report")
     shutil.rmtree(large)
 
 
-def _waiting_gb(folder: Path) -> float:
+def _measure_waiting_memory_gb(folder: Path) -> float:
     (folder / "waiting.py").write_text(OPERATOR, encoding="utf-8")
-    text = f'drills = ["store-lost"]\noperators = ["exec:{sys.executable} waiting.py"]\ntrials = {AT_ONCE}\n'
+    text = f'drills = ["store-lost"]\noperators = ["exec:{sys.executable} waiting.py"]\ntrials = {CONCURRENT_TRIALS}\n'
     (folder / "waiting.toml").write_text(text, encoding="utf-8")
-    process = begin(folder, "run", "waiting.toml", "-o", "waiting", "--jobs", str(AT_ONCE))
+    process = start_campaign_command(folder, "run", "waiting.toml", "-o", "waiting", "--jobs", str(CONCURRENT_TRIALS))
     try:
-        over = time.monotonic() + PAGED_S
-        while len(list(folder.glob("paged-*"))) < AT_ONCE:
+        over = time.monotonic() + ALERT_TIMEOUT_S
+        while len(list(folder.glob("paged-*"))) < CONCURRENT_TRIALS:
             if time.monotonic() > over or process.poll() is not None or any(folder.glob(f"waiting/*/*/{RESULT}")):
                 raise BenchFailed("some operators did not receive an alert")
             time.sleep(0.5)

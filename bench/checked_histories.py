@@ -12,7 +12,7 @@ CLIENTS = 16
 OPERATION_S = 0.004  # mean duration of an operation
 
 
-def of_registers(operations: int, keys: int, seed: int, trouble: float = 0.0) -> list[ClientOperation]:
+def generate_register_history(operations: int, keys: int, seed: int, trouble: float = 0.0) -> list[ClientOperation]:
     """Generate a linearizable history of concurrent puts and gets.
 
     `trouble` is the fraction of puts that are not acknowledged. Half of these puts fail and half time out. A put that
@@ -55,7 +55,7 @@ def of_registers(operations: int, keys: int, seed: int, trouble: float = 0.0) ->
 ACCOUNTS = tuple(b"account-%02d" % number for number in range(12))
 
 
-def of_a_bank(transactions: int, seed: int) -> tuple[list[ClientTransaction], dict[bytes, bytes]]:
+def generate_bank_history(transactions: int, seed: int) -> tuple[list[ClientTransaction], dict[bytes, bytes]]:
     """Generate a strictly serializable bank history. Return it in commit order, along with the opening balances.
 
     Each transaction either transfers money between two accounts or reads all accounts. Some transfers fail and some

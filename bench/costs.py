@@ -16,19 +16,19 @@ import psutil
 
 from bench.failover import region_leader
 from bench.figures import Figure, Results
-from bench.load import Client, Load, Seen
+from bench.load import Client, GeneratorStats, LoadGenerator
 from bench.splitting import pd_leader, stores
 
-PARTS = {"leader": "leader store", "follower": "follower store", "pd": "PD leader", "client": "client"}
+ROLE_LABELS = {"leader": "leader store", "follower": "follower store", "pd": "PD leader", "client": "client"}
 
 
-def cost(action: str, client: Client, part: str) -> Figure:
-    name = f"CPU time per {action}, 64 in flight ({client.value}): {PARTS[part]}"
+def cpu_cost_figure(action: str, client: Client, part: str) -> Figure:
+    name = f"CPU time per {action}, 64 in flight ({client.value}): {ROLE_LABELS[part]}"
     return Figure(f"cost-{action}-{client.name.lower()}-{part}", name, "µs")
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class RegionProcesses:
     """The processes that serve one region, grouped by role."""
 
     leader: psutil.Process
@@ -36,7 +36,7 @@ class Parts:
     pd: psutil.Process
 
     @classmethod
-    def of(cls, members: dict[str, dict[str, Any]]) -> Parts:
+    def from_members(cls, members: dict[str, dict[str, Any]]) -> RegionProcesses:
         leader = asyncio.run(region_leader(members))
         followers = [row for row in stores(members) if row["name"] != leader]
         processes = [psutil.Process(row["pid"]) for row in followers]
@@ -44,23 +44,25 @@ class Parts:
             psutil.Process(members[leader]["pid"]), processes, psutil.Process(members[pd_leader(members)]["pid"])
         )
 
-    def run(self, load: Load, action: str, results: Results) -> Seen:
+    def run(self, load: LoadGenerator, action: str, results: Results) -> GeneratorStats:
         """Run the load and record each process's CPU time per operation in `results`."""
-        seen, used_s = self._costed(load, action)
-        for part in PARTS:
-            results.add(cost(action, load.client, part), 1e6 * used_s[part] / seen.all)
+        seen, used_s = self._run_and_measure_cpu(load, action)
+        for part in ROLE_LABELS:
+            results.add(cpu_cost_figure(action, load.client, part), 1e6 * used_s[part] / seen.total_operations)
         return seen
 
-    def _costed(self, load: Load, action: str) -> tuple[Seen, Mapping[str, float]]:
-        before = self._used_s()
+    def _run_and_measure_cpu(self, load: LoadGenerator, action: str) -> tuple[GeneratorStats, Mapping[str, float]]:
+        before = self._cpu_seconds_by_role()
         seen = load.run(action)
-        return seen, {part: after - before[part] for part, after in self._used_s().items()} | {"client": seen.cpu_s}
+        return seen, {part: after - before[part] for part, after in self._cpu_seconds_by_role().items()} | {
+            "client": seen.cpu_s
+        }
 
-    def _used_s(self) -> Mapping[str, float]:
-        followers = fmean(_used_s(follower) for follower in self.followers)
-        return {"leader": _used_s(self.leader), "follower": followers, "pd": _used_s(self.pd)}
+    def _cpu_seconds_by_role(self) -> Mapping[str, float]:
+        followers = fmean(_cpu_seconds(follower) for follower in self.followers)
+        return {"leader": _cpu_seconds(self.leader), "follower": followers, "pd": _cpu_seconds(self.pd)}
 
 
-def _used_s(process: psutil.Process) -> float:
+def _cpu_seconds(process: psutil.Process) -> float:
     times = process.cpu_times()
     return float(times.user + times.system)

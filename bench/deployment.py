@@ -25,13 +25,13 @@ from bench.plan import BenchFailed
 from drillyard.system import ports
 
 COMMAND = Path(sys.executable).with_name("drillyard")
-LIMIT_S = 120.0
+COMMAND_TIMEOUT_S = 120.0
 
 _LINE = re.compile(r'^\[(?P<at>[^\]]+)\] \[[A-Z]+\] \[[^\]]+\] \["?(?P<text>[^"\]]*)')
 
 
 @dataclass(frozen=True, slots=True)
-class Ran:
+class TimedCommand:
     document: dict[str, Any]
     began: float  # seconds since the epoch
     took_s: float
@@ -39,7 +39,7 @@ class Ran:
 
 
 @dataclass(frozen=True, slots=True)
-class Said:
+class MemberLogEntry:
     """One line from a member's log."""
 
     at: float  # seconds since the epoch
@@ -48,38 +48,38 @@ class Said:
 
 
 @dataclass(frozen=True, slots=True)
-class Deployment:
+class BenchCluster:
     """A benchmark cluster with its own Drillyard home directory and topology file."""
 
     home: Path
     topology: Path
 
-    def run(self, *arguments: str) -> Ran:
+    def run(self, *arguments: str) -> TimedCommand:
         environment = {**os.environ, "DRILLYARD_HOME": str(self.home)}
-        started, began, used_s = time.time(), time.perf_counter(), _waited_for_s()
+        started, began, used_s = time.time(), time.perf_counter(), _children_cpu_s()
         done = subprocess.run(
-            [COMMAND, *arguments, "--json"], env=environment, capture_output=True, text=True, timeout=LIMIT_S
+            [COMMAND, *arguments, "--json"], env=environment, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S
         )
         took_s = time.perf_counter() - began
         if done.returncode:
             raise BenchFailed(f"drillyard {' '.join(arguments)} exited with {done.returncode}: {done.stdout[-2000:]}")
-        return Ran(json.loads(done.stdout), started, took_s, _waited_for_s() - used_s)
+        return TimedCommand(json.loads(done.stdout), started, took_s, _children_cpu_s() - used_s)
 
-    def up(self) -> Ran:
+    def up(self) -> TimedCommand:
         return self.run("up", "--topology", str(self.topology))
 
     def members(self) -> dict[str, dict[str, Any]]:
         standing = self.run("status").document
-        rows = _find(standing, "members")
+        rows = _find_field(standing, "members")
         return {row["name"]: row for row in rows}
 
-    def log(self) -> Iterator[Said]:
+    def read_logs(self) -> Iterator[MemberLogEntry]:
         """Yield the lines that the members have logged so far."""
         for name, row in self.members().items():
             for line in Path(row["log_path"]).read_text(encoding="utf-8").splitlines():
                 if found := _LINE.match(line):
                     at = datetime.strptime(found["at"], "%Y/%m/%d %H:%M:%S.%f %z").timestamp()
-                    yield Said(at, name, found["text"])
+                    yield MemberLogEntry(at, name, found["text"])
 
     def memory_mb(self) -> list[tuple[float, float]]:
         """Return the RSS and PSS of each member in MB."""
@@ -98,7 +98,7 @@ def cpu_s(members: dict[str, dict[str, Any]]) -> float:
     return sum(each.user + each.system for each in times)
 
 
-def ended_children_cpu_s(members: dict[str, dict[str, Any]]) -> float:
+def exited_children_cpu_s(members: dict[str, dict[str, Any]]) -> float:
     """Return the CPU time used by exited children of the keeper (the cluster's supervisor process).
 
     This accounts for the process that imported the emulator and then forked the members.
@@ -108,7 +108,7 @@ def ended_children_cpu_s(members: dict[str, dict[str, Any]]) -> float:
     return times.children_user + times.children_system if times else 0.0
 
 
-def _waited_for_s() -> float:
+def _children_cpu_s() -> float:
     times = os.times()
     return times.children_user + times.children_system
 
@@ -117,13 +117,13 @@ def pd_addresses(members: dict[str, dict[str, Any]]) -> list[str]:
     return [row["addresses"]["client"] for row in members.values() if row["role"] == "pd"]
 
 
-def reported_s(up: Ran) -> float:
+def healthy_reported_at(up: TimedCommand) -> float:
     """Return the Unix time at which `up` saw the last health check pass."""
-    timeline = _find(up.document, "timeline")
+    timeline = _find_field(up.document, "timeline")
     return max(float(entry["at"]) for entry in timeline if entry["gate"])
 
 
-def _find(document: dict[str, Any], part: str) -> Any:
+def _find_field(document: dict[str, Any], part: str) -> Any:
     """Look up the key `part` at the top level of a JSON document or one level below."""
     if part in document:
         return document[part]
@@ -135,12 +135,12 @@ def _find(document: dict[str, Any], part: str) -> Any:
 
 
 @contextmanager
-def temporary(pds: int = 3, stores: int = 3) -> Iterator[Deployment]:
+def temporary_cluster(pds: int = 3, stores: int = 3) -> Iterator[BenchCluster]:
     """Yield a temporary cluster that is not started yet. On exit, stop the cluster and delete its files."""
     home = Path(tempfile.mkdtemp(prefix="drillyard-bench-"))
     topology = home / "topology.toml"
-    topology.write_text(_topology(pds, stores), encoding="utf-8")
-    deployment = Deployment(home, topology)
+    topology.write_text(_topology_toml(pds, stores), encoding="utf-8")
+    deployment = BenchCluster(home, topology)
     try:
         yield deployment
     finally:
@@ -150,14 +150,14 @@ def temporary(pds: int = 3, stores: int = 3) -> Iterator[Deployment]:
 
 
 @contextmanager
-def standing(pds: int = 3, stores: int = 3) -> Iterator[Deployment]:
+def running_cluster(pds: int = 3, stores: int = 3) -> Iterator[BenchCluster]:
     """Start a temporary cluster and yield it once it is healthy."""
-    with temporary(pds, stores) as deployment:
+    with temporary_cluster(pds, stores) as deployment:
         deployment.up()
         yield deployment
 
 
-def _topology(pds: int, stores: int) -> str:
+def _topology_toml(pds: int, stores: int) -> str:
     free = free_ports(2 * (pds + stores))
     tables = [f"[[pd]]\nclient-port = {free.pop()}\npeer-port = {free.pop()}\n" for _ in range(pds)]
     tables += [f"[[tikv]]\nclient-port = {free.pop()}\nstatus-port = {free.pop()}\n" for _ in range(stores)]

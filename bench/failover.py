@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from bench import figures
-from bench.deployment import Deployment, pd_addresses, standing
+from bench.deployment import BenchCluster, pd_addresses, running_cluster
 from bench.figures import Results
 from bench.plan import BenchFailed
 from drillyard.api import Yard
@@ -18,10 +18,10 @@ from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd import PdClient
 from drillyard.clients.tikv import RawClient
 
-PROBE_S = 0.5  # timeout for one attempt
+PROBE_TIMEOUT_S = 0.5  # timeout for one attempt
 PAUSE_S = 0.005
-GIVE_UP_S = 60.0
-PD_SERVES = "PD leader is ready to serve"
+RECOVERY_TIMEOUT_S = 60.0
+PD_READY_MESSAGE = "PD leader is ready to serve"
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,19 +31,21 @@ class Outage:
 
 
 def measure(results: Results) -> None:
-    with standing() as deployment:
-        results.add(figures.STORE_LOST, asyncio.run(store_lost(deployment)).took_s)
-        outage = asyncio.run(pd_lost(deployment))
+    with running_cluster() as deployment:
+        results.add(figures.STORE_LOST, asyncio.run(measure_store_failover(deployment)).took_s)
+        outage = asyncio.run(measure_pd_failover(deployment))
         results.add(figures.PD_LOST, outage.took_s)
-        elected = next(said.at for said in deployment.log() if said.at > outage.began and said.text == PD_SERVES)
+        elected = next(
+            said.at for said in deployment.read_logs() if said.at > outage.began and said.text == PD_READY_MESSAGE
+        )
         results.add(figures.PD_ELECTED, elected - outage.began)
 
 
-async def store_lost(deployment: Deployment) -> Outage:
+async def measure_store_failover(deployment: BenchCluster) -> Outage:
     """Kill the region leader and measure the time until an already connected client can write again."""
     members = deployment.members()
     victim = await region_leader(members)
-    client = RawClient(pd_addresses(members), timeout_s=PROBE_S)
+    client = RawClient(pd_addresses(members), timeout_s=PROBE_TIMEOUT_S)
     try:
         if not (await client.put(b"bench-store", b"before")).is_ok:
             raise BenchFailed("a write failed before the fault was injected")
@@ -51,14 +53,14 @@ async def store_lost(deployment: Deployment) -> Outage:
         async def attempt() -> bool:
             return (await client.put(b"bench-store", b"after")).is_ok
 
-        outage = await _served_again(deployment, victim, attempt)
+        outage = await _kill_and_time_recovery(deployment, victim, attempt)
     finally:
         client.close()
-    await _heal(deployment, victim)
+    await _restart_member(deployment, victim)
     return outage
 
 
-async def pd_lost(deployment: Deployment) -> Outage:
+async def measure_pd_failover(deployment: BenchCluster) -> Outage:
     """Kill the PD leader and measure the time until PD issues timestamps and a new client can write."""
     members = deployment.members()
     pds = [PdClient(row["name"], row["addresses"]["client"]) for row in members.values() if row["role"] == "pd"]
@@ -66,36 +68,38 @@ async def pd_lost(deployment: Deployment) -> Outage:
 
     async def attempt() -> bool:
         leader, cluster_id = await _pd_leader(pds)
-        await leader.timestamps(cluster_id, 1, timeout_s=PROBE_S)
-        client = RawClient(pd_addresses(members), timeout_s=PROBE_S)
+        await leader.timestamps(cluster_id, 1, timeout_s=PROBE_TIMEOUT_S)
+        client = RawClient(pd_addresses(members), timeout_s=PROBE_TIMEOUT_S)
         try:
             return (await client.put(b"bench-pd", b"after")).is_ok
         finally:
             client.close()
 
     try:
-        outage = await _served_again(deployment, leader.name, attempt)
+        outage = await _kill_and_time_recovery(deployment, leader.name, attempt)
     finally:
         for pd in pds:
             pd.close()
-    await _heal(deployment, leader.name)
+    await _restart_member(deployment, leader.name)
     return outage
 
 
-async def _served_again(deployment: Deployment, victim: str, attempt: Callable[[], Awaitable[bool]]) -> Outage:
+async def _kill_and_time_recovery(
+    deployment: BenchCluster, victim: str, attempt: Callable[[], Awaitable[bool]]
+) -> Outage:
     killed, began = time.time(), time.perf_counter()
     await Yard(deployment.home).cluster().kill(victim)
-    while time.perf_counter() - began < GIVE_UP_S:
+    while time.perf_counter() - began < RECOVERY_TIMEOUT_S:
         try:
             if await attempt():
                 return Outage(killed, time.perf_counter() - began)
         except CallFailed:
             pass  # failures are expected during the outage
         await asyncio.sleep(PAUSE_S)
-    raise BenchFailed(f"the cluster did not recover within {GIVE_UP_S:g} s")
+    raise BenchFailed(f"the cluster did not recover within {RECOVERY_TIMEOUT_S:g} s")
 
 
-async def _heal(deployment: Deployment, member: str) -> None:
+async def _restart_member(deployment: BenchCluster, member: str) -> None:
     await asyncio.to_thread(deployment.run, "start", member)
     await asyncio.to_thread(deployment.run, "verify", "--wait")
 
@@ -105,7 +109,7 @@ async def _pd_leader(pds: list[PdClient]) -> tuple[PdClient, int]:
     failures: list[CallFailed] = []
     for pd in pds:
         try:
-            view = await pd.members(timeout_s=PROBE_S)
+            view = await pd.members(timeout_s=PROBE_TIMEOUT_S)
         except CallFailed as failure:
             failures.append(failure)
             continue
@@ -120,8 +124,8 @@ async def region_leader(members: dict[str, dict[str, Any]]) -> str:
     pds = [PdClient("any", address) for address in pd_addresses(members)]
     try:
         leader, cluster_id = await _pd_leader(pds)
-        region = await leader.region(cluster_id, b"bench", timeout_s=PROBE_S)
-        store = await leader.store(cluster_id, region.leader.store_id, timeout_s=PROBE_S)
+        region = await leader.region(cluster_id, b"bench", timeout_s=PROBE_TIMEOUT_S)
+        store = await leader.store(cluster_id, region.leader.store_id, timeout_s=PROBE_TIMEOUT_S)
     finally:
         for pd in pds:
             pd.close()

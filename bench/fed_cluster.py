@@ -13,24 +13,24 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from drillyard.clients.calls import directly
+from drillyard.clients.calls import dial_directly
 from drillyard.clients.pd import PdClient, channel_to
 from drillyard.clients.pd_api import PdApi
-from drillyard.clients.pd_requests import RunningPds, ToLeader
-from drillyard.system.http_server import LOOPBACK, Response, ServerRequest, serving
+from drillyard.clients.pd_requests import PdLeaderTransport, RunningPds
+from drillyard.system.http_server import LOOPBACK, Response, ServerRequest, run_http_server
 from drillyard.system.waiting import Clock
 from drillyard.wire import kvrpcpb, metapb, pdpb, tikvpb
 from drillyard.wire.rpc import ServerStream, protocol_factory
 from drillyard.wire.services import PD, TIKV
 
 FIRST_REGION, REPLICAS = 10_000, 3
-IDS = 5  # IDs used per region: one for the region, three for voters and one for a learner
-HEARTBEAT_S, ANSWER_S = 5.0, 30.0
+IDS_PER_REGION = 5  # IDs used per region: one for the region, three for voters and one for a learner
+HEARTBEAT_S, RPC_TIMEOUT_S = 5.0, 30.0
 NO_SCHEDULING = ("leader", "region", "replica", "merge", "hot-region")
 
 
 @dataclass(frozen=True, slots=True)
-class Shape:
+class SyntheticLayout:
     """The size and layout of a fake cluster.
 
     `has_tiflash` adds a TiFlash store with a learner replica of every region. `late` lists the stores whose follower
@@ -43,7 +43,7 @@ class Shape:
     late: tuple[int, ...] = ()
 
     def region(self, number: int) -> metapb.Region:
-        first = FIRST_REGION + IDS * number
+        first = FIRST_REGION + IDS_PER_REGION * number
         stores = [1 + (number + step) % self.stores for step in range(REPLICAS)]
         peers = [metapb.Peer(id=first + 1 + at, store_id=store) for at, store in enumerate(stores)]
         if self.has_tiflash:
@@ -53,19 +53,21 @@ class Shape:
         return metapb.Region(id=first, start_key=start, end_key=end, region_epoch=epoch, peers=peers)
 
 
-class FedCluster:
-    def __init__(self, address: str, cluster_id: int, shape: Shape) -> None:
+class SyntheticCluster:
+    def __init__(self, address: str, cluster_id: int, shape: SyntheticLayout) -> None:
         self.shape = shape
         self.silent: set[int] = set()  # IDs of the stores that send no heartbeats
         self._header = pdpb.RequestHeader(cluster_id=cluster_id)
-        self._channel = channel_to(address, directly)
-        self.pd = PdApi(ToLeader(lambda: asyncio.sleep(0, RunningPds((address,), directly)), Clock()), Clock())
+        self._channel = channel_to(address, dial_directly)
+        self.pd = PdApi(
+            PdLeaderTransport(lambda: asyncio.sleep(0, RunningPds((address,), dial_directly)), Clock()), Clock()
+        )
 
     async def start(self, opened: AsyncExitStack) -> None:
         opened.callback(self._channel.close)
-        stores = [await self._listen(number + 1, opened) for number in range(self.shape.stores)]
+        stores = [await self._start_store(number + 1, opened) for number in range(self.shape.stores)]
         if self.shape.has_tiflash:
-            stores.append(await self._listen(self.shape.stores + 1, opened))
+            stores.append(await self._start_store(self.shape.stores + 1, opened))
             stores[-1].labels.add(key="engine", value="tiflash")
         first = metapb.Region(id=FIRST_REGION, region_epoch={"conf_ver": 1, "version": 1})
         first.peers.add(id=FIRST_REGION + 1, store_id=1)
@@ -73,8 +75,8 @@ class FedCluster:
         await self.pd.request("POST", "/config", {f"{kind}-schedule-limit": 0 for kind in NO_SCHEDULING})
         for store in stores:
             await self._call(PD.PutStore, pdpb.PutStoreRequest(store=store))
-        await self._beat(len(stores))
-        opened.callback(asyncio.create_task(self._keep_beating(len(stores))).cancel)
+        await self._send_store_heartbeats(len(stores))
+        opened.callback(asyncio.create_task(self._heartbeat_loop(len(stores))).cancel)
         await self.report_regions()
 
     async def report_regions(self) -> None:
@@ -89,7 +91,7 @@ class FedCluster:
                         header=self._header, region=region, leader=region.peers[0], pending_peers=late, **sizes
                     )
                 )
-            async with asyncio.timeout(10 * ANSWER_S):
+            async with asyncio.timeout(10 * RPC_TIMEOUT_S):
                 while True:
                     last = await self.pd.request("GET", f"/region/id/{region.id}") or {}
                     if last.get("leader", {}).get("id") and len(last.get("pending_peers", ())) == len(late):
@@ -98,39 +100,42 @@ class FedCluster:
 
     async def _call(self, method: Any, request: Any) -> None:
         request.header.CopyFrom(self._header)
-        answer = await self._channel.unary(method, request, timeout_s=ANSWER_S)
+        answer = await self._channel.unary(method, request, timeout_s=RPC_TIMEOUT_S)
         assert not answer.header.HasField("error"), answer.header.error
 
-    async def _keep_beating(self, count: int) -> None:
+    async def _heartbeat_loop(self, count: int) -> None:
         while True:
             await asyncio.sleep(HEARTBEAT_S)
-            await self._beat(count)
+            await self._send_store_heartbeats(count)
 
-    async def _beat(self, count: int) -> None:
+    async def _send_store_heartbeats(self, count: int) -> None:
         for store_id in set(range(1, count + 1)) - self.silent:
             interval = {"start_timestamp": int(time.time() - HEARTBEAT_S), "end_timestamp": int(time.time())}
             stats = pdpb.StoreStats(store_id=store_id, capacity=4 << 40, available=3 << 40, interval=interval)
             await self._call(PD.StoreHeartbeat, pdpb.StoreHeartbeatRequest(stats=stats))
 
-    async def _listen(self, store_id: int, opened: AsyncExitStack) -> metapb.Store:
-        handlers: Any = {TIKV.RawGet: _nothing_found, TIKV.BatchCommands: _echo}
+    async def _start_store(self, store_id: int, opened: AsyncExitStack) -> metapb.Store:
+        handlers: Any = {TIKV.RawGet: _handle_raw_get, TIKV.BatchCommands: _echo}
         server = await asyncio.get_running_loop().create_server(protocol_factory(handlers), LOOPBACK, 0)
         opened.callback(server.close)
-        port, status = server.sockets[0].getsockname()[1], await opened.enter_async_context(serving(self._status))
+        port, status = (
+            server.sockets[0].getsockname()[1],
+            await opened.enter_async_context(run_http_server(self._handle_status)),
+        )
         addresses = {"address": f"{LOOPBACK}:{port}", "status_address": f"0.0.0.0:{status}"}
         return metapb.Store(id=store_id, version="8.1.0", start_timestamp=int(time.time()) - 600, **addresses)
 
-    async def _status(self, request: ServerRequest) -> Response:
+    async def _handle_status(self, request: ServerRequest) -> Response:
         body: dict[str, Any] = {"storage": {"reserve-space": "5GiB"}}
         with suppress(ValueError):
-            region = self.shape.region((int(request.target.removeprefix("/region/")) - FIRST_REGION) // IDS)
+            region = self.shape.region((int(request.target.removeprefix("/region/")) - FIRST_REGION) // IDS_PER_REGION)
             voters = {str(peer.id): {"matched": 9} for peer in region.peers[:REPLICAS]}
             states = {"soft_state": {"raft_state": "Leader"}, "hard_state": {"commit": 9}}
             body = {"raft_status": {**states, "voters": voters}}
         return Response(200, json.dumps(body).encode(), "application/json")
 
 
-async def _nothing_found(request: kvrpcpb.RawGetRequest) -> kvrpcpb.RawGetResponse:
+async def _handle_raw_get(request: kvrpcpb.RawGetRequest) -> kvrpcpb.RawGetResponse:
     return kvrpcpb.RawGetResponse(not_found=True)
 
 
@@ -140,11 +145,11 @@ async def _echo(stream: ServerStream[tikvpb.BatchCommandsRequest, tikvpb.BatchCo
 
 
 @asynccontextmanager
-async def fed(leader: str, shape: Shape) -> AsyncIterator[FedCluster]:
+async def synthetic_cluster(leader: str, shape: SyntheticLayout) -> AsyncIterator[SyntheticCluster]:
     """Start a fake cluster and yield it. `leader` is the address of a PD leader that is not bootstrapped yet."""
     with closing(PdClient("pd", leader)) as client:
-        cluster_id = (await client.members(timeout_s=ANSWER_S)).header.cluster_id
+        cluster_id = (await client.members(timeout_s=RPC_TIMEOUT_S)).header.cluster_id
     async with AsyncExitStack() as opened:
-        cluster = FedCluster(leader, cluster_id, shape)
+        cluster = SyntheticCluster(leader, cluster_id, shape)
         await cluster.start(opened)
         yield cluster

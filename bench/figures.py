@@ -25,10 +25,10 @@ class Figure:
     p95_target: float | None = None
     at: int | None = None  # workload size, if the metric is measured at several sizes
 
-    def of(self, size: int) -> Figure:
+    def at_size(self, size: int) -> Figure:
         return replace(self, at=size)
 
-    def is_met(self, median: float, p95: float) -> bool | None:
+    def meets_target(self, median: float, p95: float) -> bool | None:
         if self.target is None:
             return None
         is_met = median >= self.target if self.is_rate else median <= self.target
@@ -40,11 +40,11 @@ STATUS = Figure("status", "`drillyard status` on a healthy cluster", "s", 0.5)
 UP = Figure("up", "`drillyard up`, including all six health checks", "s", 2.0, p95_target=3.0)
 UP_COMMAND_CPU = Figure("up-command-cpu", "CPU time of the `up` process itself", "s")
 UP_MEMBERS_CPU = Figure("up-members-cpu", "CPU time of all six members during `up`, including imports", "s")
-ALONE_CPU = Figure("alone-cpu", "CPU time to start a single store", "s")
+STORE_START_CPU = Figure("alone-cpu", "CPU time to start a single store", "s")
 LAG = Figure("lag", "delay between the cluster becoming healthy and `up` reporting it", "s", 0.1)
 STOP = Figure("stop", "`drillyard down --delete-data` with six members", "s", 1.0)
-FRESH = Figure("fresh", "time to create and verify a test cluster", "s", 2.0)
-FRESH_GONE = Figure("fresh-gone", "time to remove a test cluster and verify the cleanup", "s")
+TEST_CLUSTER_START = Figure("fresh", "time to create and verify a test cluster", "s", 2.0)
+TEST_CLUSTER_REMOVAL = Figure("fresh-gone", "time to remove a test cluster and verify the cleanup", "s")
 RESET = Figure("reset", "time to reset and verify a running cluster with 1,000 keys", "s", 0.3)
 RSS = Figure("rss-idle", "memory (RSS) of the largest idle member", "MB")
 PSS = Figure("pss-idle", "memory (PSS) of the largest idle member", "MB", 55.0)
@@ -68,26 +68,26 @@ SIMULATION = Figure(
     300,
     is_rate=True,
 )
-SIMULATION_DRAWN = Figure(
+SIMULATION_RANDOM_SIZE = Figure(
     "simulation-all-cores", "simulation speed with 3 to 5 stores, chosen at random", "x", is_rate=True
 )
-SIMULATION_ALONE = Figure(
+SIMULATION_ONE_CORE = Figure(
     "simulation", "simulation speed with 3 to 5 stores on one core (`--jobs 1`)", "x", is_rate=True
 )
 CHECKER = Figure("checker", "linearizability check of 100,000 operations on 1,000 keys", "s", 10.0)
-TROUBLED = Figure("checker-troubled", "linearizability check when 10% of the puts fail or time out", "s")
+CHECKER_WITH_FAILURES = Figure("checker-troubled", "linearizability check when 10% of the puts fail or time out", "s")
 BANK = Figure("bank", "strict serializability check of 400 bank transactions", "s")
 
 OUTAGE = Figure("outage", "outage reported by `kill --measure` for a region leader", "s")
-DISAGREEMENT = Figure("disagreement", "outage measurement error, compared with an independent client", "ms", 50.0)
+OUTAGE_ERROR = Figure("disagreement", "outage measurement error, compared with an independent client", "ms", 50.0)
 
 
-def step(what: str, label: str) -> Figure:
+def startup_step_figure(what: str, label: str) -> Figure:
     """Return the metric for the time from launching `drillyard up` until a startup milestone."""
     return Figure(f"up: {what}", label, "s")
 
 
-def command(words: str) -> Figure:
+def command_figure(words: str) -> Figure:
     """Return the metric for a command's run time on a healthy cluster."""
     return Figure(f"command-{words.partition(' ')[0]}", f"`drillyard {words}`", "s")
 
@@ -102,12 +102,12 @@ class Results:
     def add(self, figure: Figure, value: float) -> None:
         self.samples.setdefault(figure, []).append(value)
 
-    def miss(self, what: str, why: str) -> None:
+    def mark_missing(self, what: str, why: str) -> None:
         """Record that a measurement was skipped on this machine, and why."""
         self.missing[what] = why
 
     def rows(self) -> list[dict[str, Any]]:
-        return [_row(figure, values) for figure, values in self.samples.items()]
+        return [_summarise_samples(figure, values) for figure, values in self.samples.items()]
 
 
 def percentile(values: list[float], share: float) -> float:
@@ -116,54 +116,61 @@ def percentile(values: list[float], share: float) -> float:
     return ordered[max(0, -int(-share * len(ordered) // 1) - 1)]
 
 
-def _row(figure: Figure, values: list[float]) -> dict[str, Any]:
+def _summarise_samples(figure: Figure, values: list[float]) -> dict[str, Any]:
     median, p95 = statistics.median(values), percentile(values, 0.95)
     row: dict[str, Any] = {"key": figure.key, "figure": figure.name, "unit": figure.unit}
     if figure.at is not None:
         row["at"] = figure.at
-    row |= {"median": _short(median), "worst": _short(min(values) if figure.is_rate else max(values))}
+    row |= {"median": _round_value(median), "worst": _round_value(min(values) if figure.is_rate else max(values))}
     if figure.p95_target is not None:
-        row |= {"p95": _short(p95), "p95_target": figure.p95_target}
+        row |= {"p95": _round_value(p95), "p95_target": figure.p95_target}
     return row | {
         "runs": len(values),
         "target": figure.target,
         "is_rate": figure.is_rate,
-        "met": figure.is_met(median, p95),
-        "samples": [_short(value) for value in values],
+        "met": figure.meets_target(median, p95),
+        "samples": [_round_value(value) for value in values],
     }
 
 
-def _short(value: float) -> float:
+def _round_value(value: float) -> float:
     return float(f"{value:.4g}") if abs(value) < 1000 else round(value)
 
 
 # ---- table formatting ----
 
 
-def table(rows: Iterable[dict[str, Any]]) -> str:
+def format_table(rows: Iterable[dict[str, Any]]) -> str:
     words = {True: "met", False: "MISSED", None: ""}
     lines = ["| figure | median | worst | runs | target | |", "| --- | ---: | ---: | ---: | ---: | --- |"]
     for row in rows:
         name = row["figure"] if "at" not in row else f"{row['figure']}: {row['at']:,}"
-        cells = (name, measured(row), written(row["worst"], row["unit"]), row["runs"], wanted(row), words[row["met"]])
+        cells = (
+            name,
+            format_median(row),
+            format_value(row["worst"], row["unit"]),
+            row["runs"],
+            format_target(row),
+            words[row["met"]],
+        )
         lines.append("| " + " | ".join(str(cell) for cell in cells) + " |")
     return "\n".join(lines)
 
 
-def measured(row: Mapping[str, Any]) -> str:
-    p95 = f" (p95 {written(row['p95'], row['unit'])})" if "p95" in row else ""
-    return written(row["median"], row["unit"]) + p95
+def format_median(row: Mapping[str, Any]) -> str:
+    p95 = f" (p95 {format_value(row['p95'], row['unit'])})" if "p95" in row else ""
+    return format_value(row["median"], row["unit"]) + p95
 
 
-def wanted(row: Mapping[str, Any]) -> str:
+def format_target(row: Mapping[str, Any]) -> str:
     if row["target"] is None:
         return ""
     sign = "≥" if row["is_rate"] else "≤"
-    p95 = f" (p95 {written(row['p95_target'], row['unit'])})" if "p95" in row else ""
-    return f"{sign} {written(row['target'], row['unit'])}{p95}"
+    p95 = f" (p95 {format_value(row['p95_target'], row['unit'])})" if "p95" in row else ""
+    return f"{sign} {format_value(row['target'], row['unit'])}{p95}"
 
 
-def written(value: float, unit: str) -> str:
+def format_value(value: float, unit: str) -> str:
     """Format a value with its unit, rounded to about three digits."""
     digits = 0 if abs(value) >= 100 else 1 if abs(value) >= 10 else 2
     number = f"{value:,.{digits}f}"

@@ -21,8 +21,8 @@ from itertools import pairwise
 from types import TracebackType
 from typing import Any
 
-PACE_S = 0.008
-ATTEMPT_S = 1.0  # a shorter timeout would make a brief machine stall look like an outage
+WRITE_INTERVAL_S = 0.008
+WRITE_TIMEOUT_S = 1.0  # a shorter timeout would make a brief machine stall look like an outage
 KEY = b"independent-witness"
 OPTIONS = [
     ("grpc.initial_reconnect_backoff_ms", 50),
@@ -32,7 +32,7 @@ OPTIONS = [
 READY, LIMIT_S = "ready", 60.0
 
 
-class Independent:
+class IndependentClient:
     """Context manager that runs the client in a subprocess.
 
     On exit, `acknowledged` holds the acknowledgement times.
@@ -43,7 +43,7 @@ class Independent:
         self._process: subprocess.Popen[str]
         self.acknowledged: list[float] = []
 
-    def __enter__(self) -> Independent:
+    def __enter__(self) -> IndependentClient:
         self._process = subprocess.Popen(self._command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         assert self._process.stdout is not None
         told = self._process.stdout.readline().strip()
@@ -62,23 +62,23 @@ class Independent:
             self._process.kill()
         self.acknowledged = json.loads(told)
 
-    def gap_s(self, since: float, until: float) -> float:
+    def longest_gap_s(self, since: float, until: float) -> float:
         """Return the longest gap between acknowledgements that overlaps the period from `since` to `until`."""
         gaps = [b - a for a, b in pairwise(self.acknowledged) if b > since and a < until]
         return max(gaps, default=float("inf"))
 
 
 def main(pd_endpoints: Sequence[str]) -> None:
-    region, addresses = _region(pd_endpoints)
+    region, addresses = _locate_region(pd_endpoints)
     acknowledged: list[float] = []
     is_over = threading.Event()
     first = threading.Event()
 
     def write_to(peer: Any, address: str) -> None:
-        put, request = _put(address, region, peer)
-        while not is_over.wait(PACE_S):
+        put, request = _prepare_put(address, region, peer)
+        while not is_over.wait(WRITE_INTERVAL_S):
             try:
-                answer = put(request, timeout=ATTEMPT_S)
+                answer = put(request, timeout=WRITE_TIMEOUT_S)
             except _rpc_error():
                 continue
             if not answer.HasField("region_error") and not answer.error:
@@ -104,7 +104,7 @@ def _rpc_error() -> type[Exception]:
     return error
 
 
-def _put(address: str, region: Any, peer: Any) -> tuple[Any, Any]:
+def _prepare_put(address: str, region: Any, peer: Any) -> tuple[Any, Any]:
     """Return a store's RawPut method and a reusable request for it."""
     import grpc
     from tikv._proto import kvrpcpb_pb2 as kvrpcpb
@@ -119,12 +119,12 @@ def _put(address: str, region: Any, peer: Any) -> tuple[Any, Any]:
     return put, kvrpcpb.RawPutRequest(context=context, key=KEY, value=b"x")
 
 
-def _region(pd_endpoints: Sequence[str]) -> tuple[Any, dict[int, str]]:
+def _locate_region(pd_endpoints: Sequence[str]) -> tuple[Any, dict[int, str]]:
     """Query the PD leader for the test key's region. Return the region and its store addresses by store ID."""
     import grpc
     from tikv._proto import pdpb_pb2 as pdpb
 
-    def ask(channel: grpc.Channel, method: str, request: Any, answer: Any) -> Any:
+    def call_pd(channel: grpc.Channel, method: str, request: Any, answer: Any) -> Any:
         call = channel.unary_unary(
             f"/pdpb.PD/{method}", request_serializer=type(request).SerializeToString, response_deserializer=answer
         )
@@ -133,14 +133,14 @@ def _region(pd_endpoints: Sequence[str]) -> tuple[Any, dict[int, str]]:
     for endpoint in pd_endpoints:
         try:
             with grpc.insecure_channel(endpoint) as channel:
-                members = ask(channel, "GetMembers", pdpb.GetMembersRequest(), pdpb.GetMembersResponse.FromString)
+                members = call_pd(channel, "GetMembers", pdpb.GetMembersRequest(), pdpb.GetMembersResponse.FromString)
                 header = pdpb.RequestHeader(cluster_id=members.header.cluster_id)
                 wanted = pdpb.GetRegionRequest(header=header, region_key=KEY)
-                region = ask(channel, "GetRegion", wanted, pdpb.GetRegionResponse.FromString).region
+                region = call_pd(channel, "GetRegion", wanted, pdpb.GetRegionResponse.FromString).region
                 addresses = {}
                 for peer in region.peers:
                     store = pdpb.GetStoreRequest(header=header, store_id=peer.store_id)
-                    answer = ask(channel, "GetStore", store, pdpb.GetStoreResponse.FromString)
+                    answer = call_pd(channel, "GetStore", store, pdpb.GetStoreResponse.FromString)
                     addresses[peer.store_id] = answer.store.address
                 return region, addresses
         except grpc.RpcError:

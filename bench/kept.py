@@ -22,16 +22,16 @@ from bench.figures import Results
 
 ROOT = Path(__file__).resolve().parents[1]
 DIRECTORY = ROOT / "bench" / "results"
-APART = ("attached", "baselines", "campaigns")  # run separately, so the docs list a commit for each
+RUN_SEPARATELY = ("attached", "baselines", "campaigns")  # run separately, so the docs list a commit for each
 
 
-def document(bench: str, results: Results, took_s: float, failure: str) -> dict[str, Any]:
+def build_document(bench: str, results: Results, took_s: float, failure: str) -> dict[str, Any]:
     told: dict[str, Any] = {
         "bench": bench,
         "command": f"./yard bench {bench}",
-        "commit": _commit(),
+        "commit": _current_commit(),
         "date": datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC"),
-        "machine": machine(),
+        "machine": describe_machine(),
         "took_s": round(took_s, 1),
         "figures": results.rows(),
     }
@@ -42,7 +42,7 @@ def document(bench: str, results: Results, took_s: float, failure: str) -> dict[
     return told
 
 
-def keep(told: dict[str, Any]) -> Path | None:
+def save(told: dict[str, Any]) -> Path | None:
     if not told["figures"]:
         return None
     DIRECTORY.mkdir(exist_ok=True)
@@ -60,11 +60,11 @@ def read() -> dict[str, dict[str, Any]]:
 
 
 @functools.cache
-def machine() -> dict[str, str | int | float | None]:
+def describe_machine() -> dict[str, str | int | float | None]:
     return {
         "system": f"{platform.system()} {platform.release()}",
         "architecture": platform.machine(),
-        "processor": _processor(),
+        "processor": _cpu_model(),
         "cores": os.cpu_count(),
         "memory_gib": round(psutil.virtual_memory().total / 2**30),
         "python": platform.python_version(),
@@ -72,7 +72,7 @@ def machine() -> dict[str, str | int | float | None]:
     }
 
 
-def _processor() -> str:
+def _cpu_model() -> str:
     """Return the CPU model, because machines with the same core count can differ fourfold in speed."""
     with contextlib.suppress(OSError):
         for line in Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines():
@@ -82,7 +82,7 @@ def _processor() -> str:
 
 
 @functools.cache
-def _commit() -> str:
+def _current_commit() -> str:
     """Return the current commit, marked as changed if the code has uncommitted edits. Result files are ignored."""
     try:
         commit = _git("rev-parse", "--short", "HEAD")

@@ -43,12 +43,12 @@ class Client(Enum):
     BATCH = "client-go"
 
 
-class Missing(Exception):
+class ClientUnavailable(Exception):
     """The client is not installed or cannot be built on this machine."""
 
 
 @dataclass(frozen=True, slots=True)
-class Load:
+class LoadGenerator:
     """Generates load on a cluster with one of the official clients."""
 
     client: Client
@@ -56,14 +56,16 @@ class Load:
 
     def fill(self, keys: int = KEYS) -> float:
         """Write every key once and return the rate in keys per second."""
-        return run_program(program(self.client), self.endpoints, "fill", 8, keys, 0.0).rate
+        return run_generator(generator_command(self.client), self.endpoints, "fill", 8, keys, 0.0).rate
 
-    def run(self, action: str, in_flight: int = IN_FLIGHT, keys: int = KEYS, seconds: float = SECONDS) -> Seen:
-        return run_program(program(self.client), self.endpoints, action, in_flight, keys, seconds)
+    def run(
+        self, action: str, in_flight: int = IN_FLIGHT, keys: int = KEYS, seconds: float = SECONDS
+    ) -> GeneratorStats:
+        return run_generator(generator_command(self.client), self.endpoints, action, in_flight, keys, seconds)
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class GeneratorStats:
     """The statistics that a load generator reports for one run."""
 
     done: int
@@ -78,49 +80,51 @@ class Seen:
         return self.done / self.seconds
 
     @property
-    def all(self) -> int:
+    def total_operations(self) -> int:
         return self.done + self.warmed
 
 
-def run_program(
+def run_generator(
     command: Sequence[str],
     endpoints: Sequence[str],
     action: str,
     in_flight: int,
     keys: int = KEYS,
     seconds: float = SECONDS,
-) -> Seen:
+) -> GeneratorStats:
     words = (action, str(in_flight), str(keys), str(seconds))
     ran = subprocess.run(
         [*command, ",".join(endpoints), *words], capture_output=True, text=True, timeout=LIMIT_S, check=False
     )
     if ran.returncode:
         raise BenchFailed(f"{Path(command[-1]).name} {' '.join(words)} failed: {ran.stderr[-1000:]}")
-    return Seen(**json.loads(ran.stdout))
+    return GeneratorStats(**json.loads(ran.stdout))
 
 
-def clients(results: Results) -> list[Client]:
+def available_clients(results: Results) -> list[Client]:
     """Return the clients that are available on this machine, and record the others as missing in `results`."""
     there = []
     for client in Client:
         try:
-            program(client)
-        except Missing as missing:
-            results.miss(client.value, str(missing))
+            generator_command(client)
+        except ClientUnavailable as missing:
+            results.mark_missing(client.value, str(missing))
         else:
             there.append(client)
     return there
 
 
 @functools.cache
-def program(client: Client) -> tuple[str, ...]:
+def generator_command(client: Client) -> tuple[str, ...]:
     """Return the command for a client's load generator, building the generator first if necessary."""
     if client is Client.UNARY:
         if importlib.util.find_spec("tikv_client") is None:
-            raise Missing("tikv-client is not installed (it requires Python 3.11 on x86-64 Linux)")
+            raise ClientUnavailable("tikv-client is not installed (it requires Python 3.11 on x86-64 Linux)")
         return sys.executable, str(LOADS / "with_tikv_client.py")
     built = subprocess.run([BUILD, "load"], capture_output=True, text=True)
     if built.returncode:
-        raise Missing(f"scripts/build-client-go load: {built.stderr.strip().rpartition('build-client-go: ')[2]}")
+        raise ClientUnavailable(
+            f"scripts/build-client-go load: {built.stderr.strip().rpartition('build-client-go: ')[2]}"
+        )
     directory = Path(os.environ.get("DRILLYARD_REAL_PD_DIR", ROOT / ".cache" / "real-pd"))
     return (str(directory / "client-go-load"),)

@@ -28,7 +28,7 @@ class Bench:
     limit_s: float = 300.0  # no new round starts after this many seconds
 
 
-def spans(most: int, limit_s: float) -> Iterator[int]:
+def limited_rounds(most: int, limit_s: float) -> Iterator[int]:
     """Yield round numbers from 1 to `most`, stopping early after `limit_s` seconds. The first round always runs."""
     began = time.monotonic()
     for number in range(1, most + 1):

@@ -14,20 +14,20 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Any
 
-from bench.deployment import Deployment, cpu_s, pd_addresses, standing
-from bench.failover import PROBE_S, region_leader
+from bench.deployment import BenchCluster, cpu_s, pd_addresses, running_cluster
+from bench.failover import PROBE_TIMEOUT_S, region_leader
 from bench.figures import Figure, Results
-from bench.plan import BenchFailed, spans
-from bench.splitting import ask, post, split, stores
+from bench.plan import BenchFailed, limited_rounds
+from bench.splitting import get_json, post_json, split_regions, stores
 from drillyard.api import Yard
-from drillyard.clients.tikv import Route, Stores
+from drillyard.clients.tikv import Route, StoreChannels
 from drillyard.wire import kvrpcpb, metapb, services
 
 COUNTS = (1, 100, 1000)
 SETTLE_S = 300.0  # timeout for the leaders to be balanced and all regions to hibernate
-CALM_S = 4.0
-SPANS, IDLE_S = 5, 4.0
-LOSSES, FAULTS_S = 3, 240.0  # maximum number of fault rounds and their time limit, for each region count
+QUIET_PERIOD_S = 4.0
+IDLE_SAMPLES, IDLE_S = 5, 4.0
+FAULT_ROUNDS, FAULTS_S = 3, 240.0  # maximum number of fault rounds and their time limit, for each region count
 READERS = 8
 SHORTEST_PAUSE_S, LONGEST_PAUSE_S = 0.01, 0.1  # backoff range for retrying a failed read
 LIMIT_S = 60.0
@@ -37,46 +37,46 @@ ELECTIONS = Figure("idle-elections", "elections while idle, by regions", "", 0.0
 IDLE_LAG = Figure("idle-loop-lag", "p99 event loop lag while idle (worst member), by regions", "ms", 10.0)
 LONGEST_IDLE_LAG = Figure("idle-longest-lag", "maximum event loop lag while idle, by regions", "ms")
 MEMORY = Figure("regions-pss", "memory (PSS) of the largest idle member, by regions", "MB", 55.0)
-SERVED = Figure("regions-served", "time for all regions to recover after a store is killed, by regions", "s")
-LOST_LAG = Figure("lost-loop-lag", "p99 event loop lag after a store is killed (worst member), by regions", "ms")
-LONGEST_LOST_LAG = Figure("lost-longest-lag", "maximum event loop lag after a store is killed, by regions", "ms")
-STOPPED = Figure("regions-stopped", "time for all regions to recover after a store is paused, by regions", "s")
-WOKEN = Figure("regions-woken", "elections after a paused store resumes, by regions", "")
-RESTARTED = Figure("regions-restart", "time to start a stopped cluster and read every region, by regions", "s")
+KILL_RECOVERY = Figure("regions-served", "time for all regions to recover after a store is killed, by regions", "s")
+FAILOVER_LAG = Figure("lost-loop-lag", "p99 event loop lag after a store is killed (worst member), by regions", "ms")
+LONGEST_FAILOVER_LAG = Figure("lost-longest-lag", "maximum event loop lag after a store is killed, by regions", "ms")
+PAUSE_RECOVERY = Figure("regions-stopped", "time for all regions to recover after a store is paused, by regions", "s")
+RESUME_ELECTIONS = Figure("regions-woken", "elections after a paused store resumes, by regions", "")
+RESTART_TIME = Figure("regions-restart", "time to start a stopped cluster and read every region, by regions", "s")
 
 Members = dict[str, dict[str, Any]]
 
 
 def measure(results: Results) -> None:
     """Take all measurements on a single cluster, because creating 1,000 regions is slow."""
-    with standing() as deployment:
+    with running_cluster() as deployment:
         members = deployment.members()
         for count in COUNTS:
-            split(members, [key_of(number) for number in range(1, count)])
-            wait_asleep(members, count)
-            for _ in range(SPANS):
-                _idle(deployment, members, count, results)
-            for _ in spans(LOSSES, FAULTS_S):
-                _lost(deployment, count, results)
-                _stopped(deployment, count, results)
-                _restarted(deployment, count, results)
+            split_regions(members, [split_key(number) for number in range(1, count)])
+            wait_for_hibernation(members, count)
+            for _ in range(IDLE_SAMPLES):
+                _measure_idle(deployment, members, count, results)
+            for _ in limited_rounds(FAULT_ROUNDS, FAULTS_S):
+                _measure_store_kill(deployment, count, results)
+                _measure_store_pause(deployment, count, results)
+                _measure_restart(deployment, count, results)
             members = deployment.members()
 
 
-def key_of(number: int) -> bytes:
+def split_key(number: int) -> bytes:
     return b"bench-region-%06d" % number
 
 
-def wait_asleep(members: Members, count: int) -> None:
+def wait_for_hibernation(members: Members, count: int) -> None:
     """Wait until all replicas are hibernated and PD has had nothing to schedule for several seconds."""
     deadline = time.monotonic() + SETTLE_S
     calm_since = time.monotonic()
     while time.monotonic() < deadline:
-        states = [_metrics(row, "tikv_raftstore_hibernated_peer_state") for row in stores(members)]
+        states = [_scrape_metric(row, "tikv_raftstore_hibernated_peer_state") for row in stores(members)]
         is_asleep = all(state.get('state="hibernated"') == count for state in states)
-        if not is_asleep or ask(f"http://{pd_addresses(members)[0]}/pd/api/v1/operators"):
+        if not is_asleep or get_json(f"http://{pd_addresses(members)[0]}/pd/api/v1/operators"):
             calm_since = time.monotonic()
-        if time.monotonic() > calm_since + CALM_S:
+        if time.monotonic() > calm_since + QUIET_PERIOD_S:
             return
         time.sleep(0.5)
     raise BenchFailed(f"some replicas have not hibernated after {SETTLE_S:g} s: {states}")
@@ -85,52 +85,52 @@ def wait_asleep(members: Members, count: int) -> None:
 # ---- idle cost ----
 
 
-def _idle(deployment: Deployment, members: Members, count: int, results: Results) -> None:
-    terms, lags, began = _terms(members, count), _lags(members), time.perf_counter()
+def _measure_idle(deployment: BenchCluster, members: Members, count: int, results: Results) -> None:
+    terms, lags, began = _sum_raft_terms(members, count), _scrape_loop_lags(members), time.perf_counter()
     used_s = cpu_s(members)
     time.sleep(IDLE_S)
     used_s = cpu_s(members) - used_s
-    results.add(CPU.of(count), 100 * used_s / (time.perf_counter() - began))
-    worst, longest = _worst(lags, _lags(members))
-    results.add(IDLE_LAG.of(count), worst)
-    results.add(LONGEST_IDLE_LAG.of(count), longest)
-    results.add(ELECTIONS.of(count), _terms(members, count) - terms)
-    results.add(MEMORY.of(count), max(pss for _, pss in deployment.memory_mb()))
+    results.add(CPU.at_size(count), 100 * used_s / (time.perf_counter() - began))
+    worst, longest = _worst_lag_ms(lags, _scrape_loop_lags(members))
+    results.add(IDLE_LAG.at_size(count), worst)
+    results.add(LONGEST_IDLE_LAG.at_size(count), longest)
+    results.add(ELECTIONS.at_size(count), _sum_raft_terms(members, count) - terms)
+    results.add(MEMORY.at_size(count), max(pss for _, pss in deployment.memory_mb()))
 
 
-def _terms(members: Members, count: int) -> int:
+def _sum_raft_terms(members: Members, count: int) -> int:
     """Return the sum of all regions' Raft terms, as reported by the first store in `members`."""
     row = next(iter(stores(members)))
-    regions = ask(f"http://{pd_addresses(members)[0]}/pd/api/v1/regions")["regions"]
+    regions = get_json(f"http://{pd_addresses(members)[0]}/pd/api/v1/regions")["regions"]
     if len(regions) != count:
         raise BenchFailed(f"PD reports {len(regions)} regions, expected {count}")
     address = row["addresses"]["status"]
     return sum(
-        ask(f"http://{address}/region/{region['id']}")["raft_status"]["hard_state"]["term"] for region in regions
+        get_json(f"http://{address}/region/{region['id']}")["raft_status"]["hard_state"]["term"] for region in regions
     )
 
 
 @dataclass(frozen=True, slots=True)
-class Lag:
+class LoopLagSample:
     longest_s: float
     buckets: dict[float, float]
 
 
-def _lags(members: Members) -> dict[str, Lag]:
-    return {name: found for name, row in members.items() if (found := _lag(row)) is not None}
+def _scrape_loop_lags(members: Members) -> dict[str, LoopLagSample]:
+    return {name: found for name, row in members.items() if (found := _scrape_loop_lag(row)) is not None}
 
 
-def _lag(row: dict[str, Any]) -> Lag | None:
+def _scrape_loop_lag(row: dict[str, Any]) -> LoopLagSample | None:
     try:
-        buckets = _metrics(row, "drillyard_loop_lag_seconds_distribution_bucket")
-        longest = _metrics(row, "drillyard_loop_lag_seconds")
+        buckets = _scrape_metric(row, "drillyard_loop_lag_seconds_distribution_bucket")
+        longest = _scrape_metric(row, "drillyard_loop_lag_seconds")
     except OSError:  # the member was killed
         return None
     bounds = {float(label.split('"')[1].replace("+Inf", "inf")): value for label, value in buckets.items()}
-    return Lag(longest[""], bounds)
+    return LoopLagSample(longest[""], bounds)
 
 
-def _worst(before: dict[str, Lag], after: dict[str, Lag]) -> tuple[float, float]:
+def _worst_lag_ms(before: dict[str, LoopLagSample], after: dict[str, LoopLagSample]) -> tuple[float, float]:
     """Return the worst p99 and the worst recent maximum of the members' event loop lag, in milliseconds.
 
     The p99 is rounded up to a histogram bucket boundary.
@@ -146,55 +146,55 @@ def _worst(before: dict[str, Lag], after: dict[str, Lag]) -> tuple[float, float]
 # ---- faults ----
 
 
-def _lost(deployment: Deployment, count: int, results: Results) -> None:
+def _measure_store_kill(deployment: BenchCluster, count: int, results: Results) -> None:
     """Kill a store that leads a region, measure the recovery, then restart the store."""
     members = deployment.members()
     victim = asyncio.run(region_leader(members))
-    before, known = _lags(members), _known(members, victim)
+    before, known = _scrape_loop_lags(members), _fetch_region_routes(members, victim)
     began = time.perf_counter()
     asyncio.run(Yard(deployment.home).cluster().kill(victim))
-    results.add(SERVED.of(count), asyncio.run(_served(known)) - began)
-    worst, longest = _worst(before, _lags(members))
-    results.add(LOST_LAG.of(count), worst)
-    results.add(LONGEST_LOST_LAG.of(count), longest)
+    results.add(KILL_RECOVERY.at_size(count), asyncio.run(_wait_until_readable(known)) - began)
+    worst, longest = _worst_lag_ms(before, _scrape_loop_lags(members))
+    results.add(FAILOVER_LAG.at_size(count), worst)
+    results.add(LONGEST_FAILOVER_LAG.at_size(count), longest)
     deployment.run("start", victim)
     deployment.run("verify", "--wait")
-    wait_asleep(deployment.members(), count)
+    wait_for_hibernation(deployment.members(), count)
 
 
-def _stopped(deployment: Deployment, count: int, results: Results) -> None:
+def _measure_store_pause(deployment: BenchCluster, count: int, results: Results) -> None:
     """Pause a store that leads a region, measure the recovery, then count the elections after the store resumes."""
     members = deployment.members()
     victim = asyncio.run(region_leader(members))
-    known = _known(members, victim)
+    known = _fetch_region_routes(members, victim)
     began = time.perf_counter()
     asyncio.run(Yard(deployment.home).cluster().pause(victim))
-    results.add(STOPPED.of(count), asyncio.run(_served(known)) - began)
+    results.add(PAUSE_RECOVERY.at_size(count), asyncio.run(_wait_until_readable(known)) - began)
     others = {name: row for name, row in members.items() if name != victim}
-    post(_balancing(members), {"delay": round(SETTLE_S)})  # leader balancing would add elections
-    terms = _terms(others, count)
+    post_json(_leader_scheduler_url(members), {"delay": round(SETTLE_S)})  # leader balancing would add elections
+    terms = _sum_raft_terms(others, count)
     asyncio.run(Yard(deployment.home).cluster().resume(victim))
-    time.sleep(CALM_S)
-    results.add(WOKEN.of(count), _terms(others, count) - terms)
-    post(_balancing(members), {"delay": 0})
-    wait_asleep(members, count)
+    time.sleep(QUIET_PERIOD_S)
+    results.add(RESUME_ELECTIONS.at_size(count), _sum_raft_terms(others, count) - terms)
+    post_json(_leader_scheduler_url(members), {"delay": 0})
+    wait_for_hibernation(members, count)
 
 
-def _balancing(members: Members) -> str:
+def _leader_scheduler_url(members: Members) -> str:
     return f"http://{pd_addresses(members)[0]}/pd/api/v1/schedulers/balance-leader-scheduler"
 
 
-def _restarted(deployment: Deployment, count: int, results: Results) -> None:
-    known = _known(deployment.members())
+def _measure_restart(deployment: BenchCluster, count: int, results: Results) -> None:
+    known = _fetch_region_routes(deployment.members())
     deployment.run("down")
     began = time.perf_counter()
     deployment.up()
-    results.add(RESTARTED.of(count), asyncio.run(_served(known)) - began)
-    wait_asleep(deployment.members(), count)
+    results.add(RESTART_TIME.at_size(count), asyncio.run(_wait_until_readable(known)) - began)
+    wait_for_hibernation(deployment.members(), count)
 
 
 @dataclass(slots=True)
-class _Known:
+class _RegionRoutes:
     """A region to probe: one of its keys and the routes to its replicas, leader first."""
 
     key: bytes
@@ -202,13 +202,13 @@ class _Known:
     pause_s: float = SHORTEST_PAUSE_S
 
 
-def _known(members: Members, victim: str = "") -> deque[_Known]:
+def _fetch_region_routes(members: Members, victim: str = "") -> deque[_RegionRoutes]:
     """Return the routes to all regions, omitting replicas on `victim`. Regions led by `victim` come first."""
     pd = f"http://{pd_addresses(members)[0]}/pd/api/v1"
-    addresses = {row["store"]["id"]: row["store"]["address"] for row in ask(f"{pd}/stores")["stores"]}
+    addresses = {row["store"]["id"]: row["store"]["address"] for row in get_json(f"{pd}/stores")["stores"]}
     gone = members[victim]["addresses"]["client"] if victim else ""
-    known: deque[_Known] = deque()
-    for row in ask(f"{pd}/regions")["regions"]:
+    known: deque[_RegionRoutes] = deque()
+    for row in get_json(f"{pd}/regions")["regions"]:
         start, end = bytes.fromhex(row["start_key"]), bytes.fromhex(row["end_key"])
         peers = [metapb.Peer(id=peer["id"], store_id=peer["store_id"]) for peer in row["peers"]]
         epoch = metapb.RegionEpoch(conf_ver=row["epoch"]["conf_ver"], version=row["epoch"]["version"])
@@ -217,19 +217,19 @@ def _known(members: Members, victim: str = "") -> deque[_Known]:
         ways = [Route(start, end, region, peer, addresses[peer.store_id]) for peer in peers]
         ways = sorted((way for way in ways if way.address != gone), key=lambda way: way.peer.id != leader)
         is_hit = addresses[row["leader"]["store_id"]] == gone
-        (known.appendleft if is_hit else known.append)(_Known(start, ways))
+        (known.appendleft if is_hit else known.append)(_RegionRoutes(start, ways))
     return known
 
 
-async def _served(left: deque[_Known]) -> float:
+async def _wait_until_readable(left: deque[_RegionRoutes]) -> float:
     """Wait until a read has succeeded in every region, then return the current `perf_counter` time."""
-    stores = Stores(PROBE_S)
+    stores = StoreChannels(PROBE_TIMEOUT_S)
     until = time.perf_counter() + LIMIT_S
 
-    async def is_served(one: _Known) -> bool:
+    async def is_served(one: _RegionRoutes) -> bool:
         for way in one.routes:
             request = kvrpcpb.RawGetRequest(key=one.key)
-            outcome, _ = await stores.attempt(services.TIKV.RawGet, request, way, is_write=False)
+            outcome, _ = await stores.send_once(services.TIKV.RawGet, request, way, is_write=False)
             if outcome.is_ok:
                 return True
         return False
@@ -253,7 +253,7 @@ async def _served(left: deque[_Known]) -> float:
 # ---- metrics ----
 
 
-def _metrics(row: dict[str, Any], name: str) -> dict[str, float]:
+def _scrape_metric(row: dict[str, Any], name: str) -> dict[str, float]:
     """Scrape one metric from a member and return its samples, keyed by their raw label text."""
     address = row["addresses"].get("status") or row["addresses"]["client"]
     text = urllib.request.urlopen(f"http://{address}/metrics", timeout=10).read().decode()

@@ -25,7 +25,7 @@ from typing import Any
 
 import psutil
 
-from bench.deployment import standing
+from bench.deployment import running_cluster
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from drillyard.faults.ledger import FaultState, opened
@@ -36,7 +36,7 @@ from drillyard.wire import controls, kvrpcpb, metapb, services
 
 RESIDUE = Figure("residue", "faults left behind after 1,000 SIGKILLs at random moments", "", 0.0)
 KILLS, LIMIT_S = 1000, 2400.0
-CALM_S = 40.0  # time allowed for the cluster to return to normal
+CLEANUP_TIMEOUT_S = 40.0  # time allowed for the cluster to return to normal
 DRILLYARD = (sys.executable, "-m", "drillyard")
 PROGRAM = """
 import asyncio, json, sys
@@ -54,7 +54,7 @@ solution = []
 limits = {diagnose_s = 60, restore_s = 60, stays_s = 1}
 load = {rate = 20, keys = 10}
 """
-DRILLS = 0.1  # fraction of injectors that are drills; kept low because each drill starts its own cluster
+DRILL_FRACTION = 0.1  # fraction of injectors that are drills; kept low because each drill starts its own cluster
 STORES, PDS = ("tikv0", "tikv1", "tikv2"), ("pd0", "pd1", "pd2")
 FAULTS = (
     *((kind, STORES + PDS) for kind in ("kill", "pause", "stutter", "latency", "cut")),
@@ -63,12 +63,12 @@ FAULTS = (
 )
 
 
-class Left(BenchFailed):
+class CleanupIncomplete(BenchFailed):
     """A fault was not fully cleaned up."""
 
 
 @dataclass(frozen=True, slots=True)
-class Actor:
+class InjectorProcess:
     """A subprocess that injects faults: a Python program, a CLI command or a drill."""
 
     kind: str
@@ -76,30 +76,30 @@ class Actor:
 
 
 @dataclass(slots=True)
-class Killer:
+class CleanupStressTest:
     """Injects faults into the cluster under `home` and randomly kills the processes that manage them."""
 
     home: Path
     chance: random.Random
     kills: dict[str, int] = field(default_factory=dict)
 
-    def until(self, kills: int, over: float) -> None:
+    def run_until(self, kills: int, over: float) -> None:
         """Run rounds until `kills` processes have been killed or the monotonic deadline `over` has passed."""
         while sum(self.kills.values()) < kills and time.monotonic() < over:
-            self.round()
+            self.run_round()
 
-    def round(self) -> None:
+    def run_round(self) -> None:
         story: list[str] = []
-        actors = [self._begin(story) for _ in range(self.chance.randint(1, 3))]
+        actors = [self._start_injector(story) for _ in range(self.chance.randint(1, 3))]
         if self.chance.random() < 0.8:  # otherwise, kill the injectors during their startup
             self._wait_for_a_fault()
         for _ in range(self.chance.randint(2, 6)):
             time.sleep(self.chance.random() * 0.5)
-            self._kill_one(actors, story)
+            self._kill_random_process(actors, story)
         for actor in actors:
             self._kill(actor.process.pid, actor.kind, story)
             actor.process.wait()
-        self._come_to_rest(story)
+        self._wait_for_cleanup(story)
 
     def _wait_for_a_fault(self) -> None:
         """Wait up to 10 seconds for a fault to reach a randomly chosen stage: recorded in the ledger, or active."""
@@ -113,18 +113,18 @@ class Killer:
                     return
             time.sleep(0.02)
 
-    def _begin(self, story: list[str]) -> Actor:
+    def _start_injector(self, story: list[str]) -> InjectorProcess:
         kind, targets = self.chance.choice(FAULTS)
         target = self.chance.choice(targets)
         lasts_s = f"{self.chance.random() * 2:.2f}"
-        who = "drill" if self.chance.random() < DRILLS else self.chance.choice(("program", "command"))
+        who = "drill" if self.chance.random() < DRILL_FRACTION else self.chance.choice(("program", "command"))
         match who:
             case "drill":
                 argv = (
                     *DRILLYARD,
                     "drill",
                     "run",
-                    str(self._drill),
+                    str(self._drill_file),
                     "--name",
                     f"drill-{self.chance.randrange(1 << 32)}",
                 )
@@ -134,23 +134,23 @@ class Killer:
                 argv = (*DRILLYARD, "fault", "add", kind, target, "--for", str(float(lasts_s) + 0.1), "--force")
         story.append(f"drill {argv[-1]}" if who == "drill" else f"{who}: {kind} {target} for {lasts_s} s")
         output = subprocess.DEVNULL
-        return Actor(who, subprocess.Popen(argv, env=self._environment, stdout=output, stderr=output))
+        return InjectorProcess(who, subprocess.Popen(argv, env=self._environment, stdout=output, stderr=output))
 
     @property
-    def _drill(self) -> Path:
+    def _drill_file(self) -> Path:
         path = self.home / "short.toml"
         path.write_text(DRILL, encoding="utf-8")
         return path
 
-    def _kill_one(self, actors: list[Actor], story: list[str]) -> None:
+    def _kill_random_process(self, actors: list[InjectorProcess], story: list[str]) -> None:
         victim = self.chance.choices(("actor", "guard", "keeper"), (6, 6, 1))[0]
         if victim == "actor":
             actor = self.chance.choice(actors)
             self._kill(actor.process.pid, actor.kind, story)
         elif victim == "guard":
-            self._kill(next(self._guards(), 0), victim, story)
+            self._kill(next(self._guard_pids(), 0), victim, story)
         else:
-            self._kill(self._keeper() or 0, victim, story)
+            self._kill(self._keeper_pid() or 0, victim, story)
 
     def _kill(self, pid: int, who: str, story: list[str]) -> None:
         if not pid:
@@ -163,20 +163,20 @@ class Killer:
 
     # ---- recovery ----
 
-    def _come_to_rest(self, story: list[str]) -> None:
+    def _wait_for_cleanup(self, story: list[str]) -> None:
         self._run("status")
-        over = time.monotonic() + CALM_S
-        while found := self.left():
+        over = time.monotonic() + CLEANUP_TIMEOUT_S
+        while found := self.find_leftovers():
             if time.monotonic() > over:
                 said = "\n".join((*story, "left behind:", *found, self._run("fault", "list")))
-                raise Left(f"after {sum(self.kills.values())} kills:\n{said}")
-            if self._keeper() is None:
+                raise CleanupIncomplete(f"after {sum(self.kills.values())} kills:\n{said}")
+            if self._keeper_pid() is None:
                 self._run("up")
-            elif not any(self._guards()):
+            elif not any(self._guard_pids()):
                 self._run("status")
             time.sleep(0.1)
 
-    def left(self) -> list[str]:
+    def find_leftovers(self) -> list[str]:
         """Describe any remaining fault effects, ledger entries and leaked processes."""
         deployment = asyncio.run(Runtimes(self.home).deployment("default"))
         members, secret = deployment.members, secret_headers(deployment.directory)
@@ -188,19 +188,19 @@ class Killer:
         try:
             for one in members:
                 at = one.addresses.get("status") or one.addresses["client"]
-                if _ask(at, controls.LINKS, secret)["rules"]:
+                if _get_json(at, controls.LINKS, secret)["rules"]:
                     found.append(f"{one.name} still has network fault rules")
-                if one.role is Role.TIKV and _ask(at, controls.SPACE, secret)["limit_bytes"] is not None:
+                if one.role is Role.TIKV and _get_json(at, controls.SPACE, secret)["limit_bytes"] is not None:
                     found.append(f"{one.name} still has a disk space limit")
             pd = next(one.addresses["client"] for one in members if one.role is Role.PD)
-            if "evict-leader-scheduler" in _ask(pd, "/pd/api/v1/schedulers"):
+            if "evict-leader-scheduler" in _get_json(pd, "/pd/api/v1/schedulers"):
                 found.append("PD still has an evict-leader scheduler")
-            found += [f"key {key!r} is still locked" for key in _locks(pd)]
+            found += [f"key {key!r} is still locked" for key in _scan_locks(pd)]
         except (OSError, KeyError, ValueError) as trouble:
             found.append(f"could not inspect the cluster: {type(trouble).__name__}: {trouble}")
         found += ["the ledger still lists active faults"] if (self.home / "faults.open").exists() else []
-        found += [f"the fault guard is still running (pid {pid})" for pid in self._guards()]
-        return found + [f"a drill process is still running: {' '.join(words)}" for words in self._of_drills()]
+        found += [f"the fault guard is still running (pid {pid})" for pid in self._guard_pids()]
+        return found + [f"a drill process is still running: {' '.join(words)}" for words in self._drill_command_lines()]
 
     # ---- processes ----
 
@@ -212,13 +212,13 @@ class Killer:
         done = subprocess.run([*DRILLYARD, *words], env=self._environment, capture_output=True, text=True, timeout=120)
         return done.stdout
 
-    def _guards(self) -> Iterator[int]:
+    def _guard_pids(self) -> Iterator[int]:
         wanted = ["-m", "drillyard.faults.guard", str(self.home)]
         for process in psutil.process_iter(["cmdline"]):
             if (process.info["cmdline"] or [])[-3:] == wanted:
                 yield process.pid
 
-    def _of_drills(self) -> Iterator[list[str]]:
+    def _drill_command_lines(self) -> Iterator[list[str]]:
         """Yield the command line of every process that belongs to a drill's cluster."""
         place = str(self.home / "deployments" / "drill-")
         for process in psutil.process_iter(["cmdline"]):
@@ -226,7 +226,7 @@ class Killer:
             if any(place in word for word in words):
                 yield words
 
-    def _keeper(self) -> int | None:
+    def _keeper_pid(self) -> int | None:
         wanted = str(self.home / "deployments" / "default")
         for process in psutil.process_iter(["cmdline"]):
             words = process.info["cmdline"] or []
@@ -242,19 +242,19 @@ def _is_stopped(pid: int) -> bool:
         return False
 
 
-def _ask(address: str, path: str, headers: dict[str, str] | None = None) -> Any:
+def _get_json(address: str, path: str, headers: dict[str, str] | None = None) -> Any:
     request = urllib.request.Request(f"http://{address}{path}", headers=headers or {})
     with urllib.request.urlopen(request, timeout=5) as answer:
         return json.load(answer)
 
 
-def _locks(pd: str) -> list[bytes]:
+def _scan_locks(pd: str) -> list[bytes]:
     """Scan each region's leader for transaction locks and return the locked keys."""
     import grpc
 
-    stores = {one["store"]["id"]: one["store"]["address"] for one in _ask(pd, "/pd/api/v1/stores")["stores"]}
+    stores = {one["store"]["id"]: one["store"]["address"] for one in _get_json(pd, "/pd/api/v1/stores")["stores"]}
     found: list[bytes] = []
-    for region in _ask(pd, "/pd/api/v1/regions")["regions"]:
+    for region in _get_json(pd, "/pd/api/v1/regions")["regions"]:
         leader, method = region["leader"], services.TIKV.KvScanLock
         context = kvrpcpb.Context(
             region_id=region["id"],
@@ -281,10 +281,10 @@ def _locks(pd: str) -> list[bytes]:
 def measure(results: Results) -> None:
     seed = random.randrange(1 << 32)
     print(f"bench: seed {seed}", file=sys.stderr, flush=True)
-    with standing() as made:
-        killer = Killer(made.home, random.Random(seed))
+    with running_cluster() as made:
+        killer = CleanupStressTest(made.home, random.Random(seed))
         began = time.monotonic()
-        killer.until(KILLS, began + LIMIT_S)
+        killer.run_until(KILLS, began + LIMIT_S)
         spent_s = time.monotonic() - began
         print(
             f"bench: killed {sum(killer.kills.values())} processes in {spent_s:.0f} s: {killer.kills}",

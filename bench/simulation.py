@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 from bench import checked_histories, figures
-from bench.deployment import Deployment
+from bench.deployment import BenchCluster
 from bench.figures import Results
 from bench.plan import BenchFailed
 from drillyard.consistency import linearizability, serializability
@@ -16,17 +16,17 @@ from drillyard.consistency.linearizability import ClientOperation, HistoryVerdic
 # Use enough seeds that the time to start and join the worker processes (0.3 s) is negligible.
 RUNS = (
     (figures.SIMULATION, ("--seeds", "6000..6799", "--stores", "3")),
-    (figures.SIMULATION_DRAWN, ("--seeds", "6000..6799")),
-    (figures.SIMULATION_ALONE, ("--seeds", "6000..6399", "--jobs", "1")),
+    (figures.SIMULATION_RANDOM_SIZE, ("--seeds", "6000..6799")),
+    (figures.SIMULATION_ONE_CORE, ("--seeds", "6000..6399", "--jobs", "1")),
 )
 OPERATIONS, KEYS = 100_000, 1_000
 TRANSACTIONS = 400
 
 
-def simulation(results: Results) -> None:
+def measure_simulator(results: Results) -> None:
     """Measure the speed of `drillyard sim` on all cores and on one core. Every round uses the same seeds."""
     with tempfile.TemporaryDirectory() as home:
-        command = Deployment(Path(home), Path())
+        command = BenchCluster(Path(home), Path())
         for figure, options in RUNS:
             told = command.run("sim", *options).document["simulation"]
             if told["failures"]:
@@ -36,24 +36,26 @@ def simulation(results: Results) -> None:
             results.add(figure, told["virtual_s"] / told["elapsed_s"])
 
 
-def checker(results: Results) -> None:
-    _judge_registers(results, figures.CHECKER, checked_histories.of_registers(OPERATIONS, KEYS, seed=1))
-    troubled = checked_histories.of_registers(OPERATIONS, KEYS, seed=1, trouble=0.1)
-    _judge_registers(results, figures.TROUBLED, troubled)
-    history, opening = checked_histories.of_a_bank(TRANSACTIONS, seed=1)
+def measure_checkers(results: Results) -> None:
+    _time_linearizability_check(
+        results, figures.CHECKER, checked_histories.generate_register_history(OPERATIONS, KEYS, seed=1)
+    )
+    troubled = checked_histories.generate_register_history(OPERATIONS, KEYS, seed=1, trouble=0.1)
+    _time_linearizability_check(results, figures.CHECKER_WITH_FAILURES, troubled)
+    history, opening = checked_histories.generate_bank_history(TRANSACTIONS, seed=1)
     began = time.perf_counter()
     judged = serializability.check(history, initial=opening)
     results.add(figures.BANK, time.perf_counter() - began)
-    _expect_fine(judged)
+    _require_valid(judged)
 
 
-def _judge_registers(results: Results, figure: figures.Figure, operations: list[ClientOperation]) -> None:
+def _time_linearizability_check(results: Results, figure: figures.Figure, operations: list[ClientOperation]) -> None:
     began = time.perf_counter()
     judged = linearizability.check(operations)
     results.add(figure, time.perf_counter() - began)
-    _expect_fine(judged)
+    _require_valid(judged)
 
 
-def _expect_fine(judged: linearizability.Linearizability | serializability.Serializability) -> None:
+def _require_valid(judged: linearizability.Linearizability | serializability.Serializability) -> None:
     if judged.verdict is not HistoryVerdict.LINEARIZABLE:
         raise BenchFailed(f"the checker did not accept a valid history: {judged.explain()}")

@@ -15,17 +15,17 @@ import drillyard
 from bench import figures
 from bench.deployment import (
     COMMAND,
-    Deployment,
-    Ran,
+    BenchCluster,
+    TimedCommand,
     cpu_s,
-    ended_children_cpu_s,
+    exited_children_cpu_s,
+    healthy_reported_at,
     memory_mb,
     pd_addresses,
-    reported_s,
-    standing,
-    temporary,
+    running_cluster,
+    temporary_cluster,
 )
-from bench.failover import PD_SERVES
+from bench.failover import PD_READY_MESSAGE
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from drillyard.api import Yard
@@ -37,22 +37,22 @@ MEMBER, SERVER = "tikv0", "drillyard.emulator.tikv.server"
 COMMANDS = ("list", "connect", "logs", "verify", "diagnose", f"restart {MEMBER}", f"kill {MEMBER}", f"start {MEMBER}")
 # The log messages that mark each startup milestone. The last of them shows when the cluster actually became healthy.
 STEPS = {
-    "PD's leader serves, and all know it": (PD_SERVES, "start to watch pd leader"),
+    "PD's leader serves, and all know it": (PD_READY_MESSAGE, "start to watch pd leader"),
     "the last store serves": ("TiKV is ready to serve",),
     "the region has its three replicas": ("operator finish",),
 }
-IMPORTED, TOLD = "the last member has loaded its modules", "the last gate is seen open"
-ALL_STEPS = (IMPORTED, *STEPS, TOLD)
+IMPORT_STEP, HEALTHY_STEP = "the last member has loaded its modules", "the last gate is seen open"
+ALL_STEPS = (IMPORT_STEP, *STEPS, HEALTHY_STEP)
 # The milestone names above are keys in the saved results and must not change. These labels are displayed instead.
 STEP_LABELS = {
-    IMPORTED: "time until all members have finished their imports",
+    IMPORT_STEP: "time until all members have finished their imports",
     "PD's leader serves, and all know it": "time until all PD members agree on a leader",
     "the last store serves": "time until all stores are ready",
     "the region has its three replicas": "time until the region has three replicas",
-    TOLD: "time until all health checks pass",
+    HEALTHY_STEP: "time until all health checks pass",
 }
 RESET_KEYS = 1000  # number of keys for the reset to delete
-FORKED = (
+FORK_FIGURES = (
     Figure("forks-members-cpu", "member CPU time during `up`, forked relative to unforked", "x", 0.5),
     Figure("forks-cpu", "member and command CPU time during `up`, forked relative to unforked", "x", 0.5),
     Figure("forks-up", "`drillyard up` time, forked relative to unforked", "x"),
@@ -61,32 +61,32 @@ FORKED = (
 IDLE_S = 5.0  # delay between startup and measuring memory
 
 
-def commands(results: Results) -> None:
-    with standing() as deployment:
+def measure_commands(results: Results) -> None:
+    with running_cluster() as deployment:
         for _ in range(5):
             began = time.perf_counter()
             subprocess.run([COMMAND, "--help"], check=True, capture_output=True)
             results.add(figures.HELP, time.perf_counter() - began)
             results.add(figures.STATUS, deployment.run("status").took_s)
             for words in COMMANDS:
-                results.add(figures.command(words), deployment.run(*words.split()).took_s)
+                results.add(figures.command_figure(words), deployment.run(*words.split()).took_s)
                 if words in (f"restart {MEMBER}", f"start {MEMBER}"):
                     deployment.run("verify", "--wait")
-                    results.add(figures.ALONE_CPU, cpu_s({MEMBER: deployment.members()[MEMBER]}))
+                    results.add(figures.STORE_START_CPU, cpu_s({MEMBER: deployment.members()[MEMBER]}))
 
 
-def start(results: Results) -> None:
-    with temporary() as deployment:
+def measure_startup(results: Results) -> None:
+    with temporary_cluster() as deployment:
         up = deployment.up()
         members = deployment.members()
         results.add(figures.UP, up.took_s)
         results.add(figures.UP_COMMAND_CPU, up.cpu_s)
-        results.add(figures.UP_MEMBERS_CPU, cpu_s(members) + ended_children_cpu_s(members))
-        _steps(deployment, up, results)
+        results.add(figures.UP_MEMBERS_CPU, cpu_s(members) + exited_children_cpu_s(members))
+        _record_milestones(deployment, up, results)
         results.add(figures.STOP, deployment.run("down", "--delete-data").took_s)
 
 
-def forks(results: Results) -> None:
+def measure_forking(results: Results) -> None:
     """Compare the startup cost of forked members with that of members launched as separate programs.
 
     Drillyard never forks a custom binary, so wrapping the emulator in shell scripts disables forking.
@@ -99,53 +99,55 @@ def forks(results: Results) -> None:
             )
             path.chmod(0o700)
         alone = _start_costs(*(f"--{role}-binary={path}" for role, path in executables.items()))
-        fresh_alone = _fresh_cpu_s(pd_binary=executables["pd"], tikv_binary=executables["tikv"])
-    for figure, one, other in zip(FORKED, (*_start_costs(), _fresh_cpu_s()), (*alone, fresh_alone), strict=True):
+        fresh_alone = _test_cluster_cpu_s(pd_binary=executables["pd"], tikv_binary=executables["tikv"])
+    for figure, one, other in zip(
+        FORK_FIGURES, (*_start_costs(), _test_cluster_cpu_s()), (*alone, fresh_alone), strict=True
+    ):
         results.add(figure, one / other)
 
 
-def _fresh_cpu_s(**options: Unpack[ContextKwargs]) -> float:
+def _test_cluster_cpu_s(**options: Unpack[ContextKwargs]) -> float:
     began = time.process_time()
     with drillyard.cluster_sync(**options) as cluster:
         own_s = time.process_time() - began
         assert cluster.report is not None
         members = {row.name: {"pid": row.pid} for row in cluster.report.members}
-        return own_s + cpu_s(members) + ended_children_cpu_s(members)
+        return own_s + cpu_s(members) + exited_children_cpu_s(members)
 
 
 def _start_costs(*options: str) -> tuple[float, float, float]:
-    with temporary() as deployment:
+    with temporary_cluster() as deployment:
         up = deployment.run("up", "--topology", str(deployment.topology), *options)
         members = deployment.members()
-        used_s = cpu_s(members) + ended_children_cpu_s(members)
+        used_s = cpu_s(members) + exited_children_cpu_s(members)
         return used_s, used_s + up.cpu_s, up.took_s
 
 
-def _steps(deployment: Deployment, up: Ran, results: Results) -> None:
+def _record_milestones(deployment: BenchCluster, up: TimedCommand, results: Results) -> None:
     """Record when the members logged each startup milestone, and when `up` reported the cluster as healthy."""
-    log = list(deployment.log())
+    log = list(deployment.read_logs())
     first = {said.member: said.at for said in reversed(log)}
-    reached = {IMPORTED: max(first.values())}
+    reached = {IMPORT_STEP: max(first.values())}
     for step, texts in STEPS.items():
         reached[step] = max(said.at for said in log if said.text in texts)
     for step, at in reached.items():
-        results.add(figures.step(step, STEP_LABELS[step]), at - up.began)
-    told = reported_s(up)
-    results.add(figures.step(TOLD, STEP_LABELS[TOLD]), told - up.began)
+        results.add(figures.startup_step_figure(step, STEP_LABELS[step]), at - up.began)
+    told = healthy_reported_at(up)
+    results.add(figures.startup_step_figure(HEALTHY_STEP, STEP_LABELS[HEALTHY_STEP]), told - up.began)
     results.add(figures.LAG, told - max(reached.values()))
 
 
-def fresh(results: Results) -> None:
+def measure_test_cluster(results: Results) -> None:
     began = time.perf_counter()
     with drillyard.cluster_sync():
         made = time.perf_counter()
-    results.add(figures.FRESH, made - began)
-    results.add(figures.FRESH_GONE, time.perf_counter() - made)
-    with standing() as deployment:
-        results.add(figures.RESET, asyncio.run(_reset(deployment)))
+    results.add(figures.TEST_CLUSTER_START, made - began)
+    results.add(figures.TEST_CLUSTER_REMOVAL, time.perf_counter() - made)
+    with running_cluster() as deployment:
+        results.add(figures.RESET, asyncio.run(_time_reset(deployment)))
 
 
-async def _reset(deployment: Deployment) -> float:
+async def _time_reset(deployment: BenchCluster) -> float:
     """Write keys to a healthy cluster, then return how long it takes to reset and verify the cluster."""
     client = RawClient(pd_addresses(deployment.members()), timeout_s=10.0)
     try:
@@ -162,16 +164,16 @@ async def _reset(deployment: Deployment) -> float:
     return took_s
 
 
-def memory(results: Results) -> None:
-    with standing() as deployment:
+def measure_idle_memory(results: Results) -> None:
+    with running_cluster() as deployment:
         time.sleep(IDLE_S)
-        rss, pss = largest(deployment)
+        rss, pss = max_member_memory_mb(deployment)
         results.add(figures.RSS, rss)
         results.add(figures.PSS, pss)
-        results.add(figures.PSS_IMPORTS, _imports_mb())
+        results.add(figures.PSS_IMPORTS, _import_memory_mb())
 
 
-def _imports_mb() -> float:
+def _import_memory_mb() -> float:
     """Return the PSS of a process that only imports the TiKV emulator, as a baseline for the running members."""
     command = [sys.executable, "-P", "-c", f"import {SERVER}, sys; print(flush=True); sys.stdin.read()"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -182,7 +184,7 @@ def _imports_mb() -> float:
     return pss
 
 
-def largest(deployment: Deployment) -> tuple[float, float]:
+def max_member_memory_mb(deployment: BenchCluster) -> tuple[float, float]:
     """Return the highest RSS and the highest PSS among the members, in MB."""
     held = deployment.memory_mb()
     return max(rss for rss, _ in held), max(pss for _, pss in held)

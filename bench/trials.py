@@ -23,16 +23,18 @@ from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import VIRTUAL
 
-WALL = Figure("virtual-wall", "trial duration on the virtual runtime, relative to the local runtime", "x", 0.1)
-CPU = Figure("virtual-cpu", "trial CPU time on the virtual runtime, relative to the local runtime", "x", 0.25)
-SECONDS = Figure("virtual-seconds", "CPU time per virtual trial", "s")
-QUIET = Figure("virtual-quiet", "CPU time to simulate 30 idle minutes with upstream timings", "s", 20.0)
-WAITING = Figure("virtual-memory", "memory (RSS) of a virtual trial waiting for its operator", "MB", 150.0)
-FIGURES = (WALL, CPU, SECONDS, QUIET, WAITING)
+WALL_TIME_RATIO = Figure(
+    "virtual-wall", "trial duration on the virtual runtime, relative to the local runtime", "x", 0.1
+)
+CPU_RATIO = Figure("virtual-cpu", "trial CPU time on the virtual runtime, relative to the local runtime", "x", 0.25)
+TRIAL_CPU = Figure("virtual-seconds", "CPU time per virtual trial", "s")
+IDLE_CPU = Figure("virtual-quiet", "CPU time to simulate 30 idle minutes with upstream timings", "s", 20.0)
+WAITING_MEMORY = Figure("virtual-memory", "memory (RSS) of a virtual trial waiting for its operator", "MB", 150.0)
+FIGURES = (WALL_TIME_RATIO, CPU_RATIO, TRIAL_CPU, IDLE_CPU, WAITING_MEMORY)
 
 DRILLS = ("store-lost", "pd-frozen")
-QUIET_S = 30 * 60
-PAGED_S = 120.0
+IDLE_S = 30 * 60
+ALERT_TIMEOUT_S = 120.0
 OPERATOR = """
 import json, os, pathlib, sys, time, urllib.request
 while not json.load(urllib.request.urlopen(os.environ["DRILLYARD_SESSION"] + "pages"))["pages"]:
@@ -46,39 +48,41 @@ def measure(results: Results) -> None:
     with tempfile.TemporaryDirectory(prefix="drillyard-bench-") as folder:
         home = Path(folder)
         for drill in DRILLS:
-            (wall_s, cpu_s), (virtual_s, virtual_cpu_s) = (_trial(home, drill, one) for one in ("local", VIRTUAL.name))
-            results.add(WALL, virtual_s / wall_s)
-            results.add(CPU, virtual_cpu_s / cpu_s)
-            results.add(SECONDS, virtual_cpu_s)
-        results.add(QUIET, asyncio.run(_quiet(home)))
-        results.add(WAITING, _waiting_mb(home))
+            (wall_s, cpu_s), (virtual_s, virtual_cpu_s) = (
+                _measure_trial(home, drill, one) for one in ("local", VIRTUAL.name)
+            )
+            results.add(WALL_TIME_RATIO, virtual_s / wall_s)
+            results.add(CPU_RATIO, virtual_cpu_s / cpu_s)
+            results.add(TRIAL_CPU, virtual_cpu_s)
+        results.add(IDLE_CPU, asyncio.run(_measure_idle_cpu(home)))
+        results.add(WAITING_MEMORY, _measure_waiting_memory_mb(home))
 
 
-def _run(home: Path, *words: str) -> subprocess.Popen[str]:
+def _start_drill(home: Path, *words: str) -> subprocess.Popen[str]:
     command = [sys.executable, "-m", "drillyard", "drill", "run", "--seed", "1", *words]
     environment = os.environ | {"DRILLYARD_HOME": str(home)}
     return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
 
-def _trial(home: Path, drill: str, runtime: str) -> tuple[float, float]:
+def _measure_trial(home: Path, drill: str, runtime: str) -> tuple[float, float]:
     """Run one trial and return its wall-clock time and CPU time.
 
     CPU time is measured for the whole machine, because the keeper and the fault guard are detached processes.
     """
-    began, before_s = time.monotonic(), _busy_s()
-    process = _run(home, drill, "--runtime", runtime)
+    began, before_s = time.monotonic(), _machine_cpu_s()
+    process = _start_drill(home, drill, "--runtime", runtime)
     output, _ = process.communicate()
     if process.returncode:
         raise BenchFailed(f"{drill} did not pass on the {runtime} runtime: {output}")
-    return time.monotonic() - began, _busy_s() - before_s
+    return time.monotonic() - began, _machine_cpu_s() - before_s
 
 
-def _busy_s() -> float:
+def _machine_cpu_s() -> float:
     times = psutil.cpu_times()
     return times.user + times.nice + times.system
 
 
-async def _quiet(home: Path) -> float:
+async def _measure_idle_cpu(home: Path) -> float:
     async def wait(scope: Scope) -> float:
         async with scope.access("quiet") as cluster:
             topology = Topology.of(profile=Profile.UPSTREAM)
@@ -86,7 +90,7 @@ async def _quiet(home: Path) -> float:
         if report.ending is not ReportOutcome.OK:
             raise BenchFailed(f"the cluster did not become ready: {report.trouble}")
         before_s = time.process_time()
-        await asyncio.sleep(QUIET_S)
+        await asyncio.sleep(IDLE_S)
         return time.process_time() - before_s
 
     with VIRTUAL.module("world").create(home, 1) as world:
@@ -95,14 +99,14 @@ async def _quiet(home: Path) -> float:
         )
 
 
-def _waiting_mb(home: Path) -> float:
+def _measure_waiting_memory_mb(home: Path) -> float:
     script, paged = home / "operator.py", home / "paged"
     script.write_text(OPERATOR, encoding="utf-8")
-    process = _run(
+    process = _start_drill(
         home, "slow-store", "--runtime", VIRTUAL.name, "--operator", f"exec:{sys.executable} -P {script} {paged}"
     )
     try:
-        over = time.monotonic() + PAGED_S
+        over = time.monotonic() + ALERT_TIMEOUT_S
         while not paged.exists():
             if time.monotonic() > over or process.poll() is not None:
                 raise BenchFailed("the operator did not receive an alert")

@@ -19,17 +19,17 @@ def main() -> int:
     taken.add_argument("shot", nargs="*", metavar="SHOT", help=f"any of {', '.join(shots.NAMES)} (default: all)")
     options = parser.parse_args()
     if options.command == "pages":
-        return pages.write()
+        return pages.update_stale_files()
     if options.command == "shots":
-        return shots.take(options.shot or list(shots.NAMES))
+        return shots.take_screenshots(options.shot or list(shots.NAMES))
     return build()
 
 
 def build() -> int:
     """Build the site and return an exit code. Fail if any generated file is out of date."""
-    for path in pages.stale():
+    for path in pages.stale_files():
         print(f"{path.relative_to(pages.ROOT)} is out of date; run ./yard docs pages", file=sys.stderr)
-    if pages.stale():
+    if pages.stale_files():
         return 1
     # Silence the theme's warning about MkDocs 2, which this project does not use.
     environment = {**os.environ, "NO_MKDOCS_2_WARNING": "1"}

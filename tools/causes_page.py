@@ -8,11 +8,17 @@ from __future__ import annotations
 import re
 
 from drillyard.health.causes import exit_diagnosis, search, warning_rules
-from drillyard.health.causes.catalogue import OF_DUPLICATE_ADDRESS, OF_THE_SETUP, OF_VERIFY, WIDER, WITH_OPEN_GATES
+from drillyard.health.causes.catalogue import (
+    CAUSES_WITH_PASSING_CHECKS,
+    DRILL_MEANINGS,
+    DUPLICATE_ADDRESS_CAUSES,
+    INDIRECT_CAUSES,
+    VERIFY_CAUSES,
+)
 from drillyard.health.causes.cause import Cause
-from drillyard.health.causes.exit_rules import END_RULES, EndRule
+from drillyard.health.causes.exit_rules import EXIT_RULES, ExitRule
 from drillyard.health.causes.state_rules import STATE_RULES, StateRule
-from drillyard.health.exits import EndedMember
+from drillyard.health.exits import ExitedMember
 from drillyard.model.member import DeployedMember, EndedBy, Exit
 from drillyard.model.topology import Role
 from drillyard.operations import survey
@@ -43,7 +49,7 @@ message shows the first problem that the checks found.
 These are all the causes, in order of precedence:
 """
 
-OPEN_GATES = f"""\
+WARNINGS_AND_DRILLS = f"""\
 ## Warnings
 
 Some problems do not fail any health check, or are the underlying reason for a reported cause. Drillyard looks for them
@@ -54,7 +60,7 @@ suggested fix, and `Cluster.concerns()` returns them in Python. The possible war
 
 - Warnings do not affect the exit code, and are not sent to webhooks, Alertmanager or `--metrics`.
 - Warnings are not available if the containers can only be reached through a relay.
-- Drillyard scans at most {survey.MOST_SEARCHED} regions for locks, and only while all members are running. It never
+- Drillyard scans at most {survey.MAX_LOCK_SCAN_REGIONS} regions for locks, and only while all members are running. It never
   scans an attached cluster.
 - `safe-point-held` means either `safe-point-dead` or `safe-point-live`. A single check cannot tell them apart.
 - There are no warnings for a slow PD disk or for the other causes in the next section. Detecting those requires
@@ -68,8 +74,8 @@ Kubernetes pods. Most diagnoses also need a *subject*, such as the affected memb
 Drills also use the following causes, which can be present while all health checks pass:
 """
 
-BEHIND = "\nThese two root causes show up as `duplicate-store-address`:\n"
-AS_DIAGNOSIS = "\nThese causes have a broader meaning in drills than in `verify`:\n"
+DUPLICATE_ADDRESS_INTRO = "\nThese two root causes show up as `duplicate-store-address`:\n"
+DRILL_MEANINGS_INTRO = "\nThese causes have a broader meaning in drills than in `verify`:\n"
 
 # Symptoms as a user would describe them, with their possible causes. Every cause must appear at least once.
 SYMPTOMS: tuple[tuple[str, tuple[str, ...]], ...] = (
@@ -190,7 +196,7 @@ EXAMPLES = {
     "stopped": "tikv1 is not running: it was killed with `drillyard kill`",
     "unknown": "tikv1 exited with code 7",
 }
-BY = {
+RUNTIME_CONDITIONS = {
     EndedBy.KEEPER_LOST: "the keeper is no longer running",
     EndedBy.NO_IMAGE: "Kubernetes reports an image pull error",
     EndedBy.UNBOUND: "the claim stays unbound for too long",
@@ -200,7 +206,7 @@ BY = {
 }
 MEMBER = "tikv1"
 STORE_DOWN = "tikv-4 is down (nothing listens at 10.0.1.4:20160; PD lists it as Disconnected)"
-OF_PD = {
+EXAMPLE_MEMBERS = {
     "tiflash-down": "tiflash-7",
     "pd-no-leader": "pd0, pd1 and pd2",
     "pd-leader-unreachable": "pd1",
@@ -211,58 +217,69 @@ OF_PD = {
 
 
 def text() -> str:
-    names = OF_VERIFY
+    names = VERIFY_CAUSES
     order = ",\n".join(f"[`{name}`](#{name})" for name in names)
     rows = [f"| {told} | {', '.join(f'[`{name}`](#{name})' for name in led)} |" for told, led in SYMPTOMS]
     symptoms = "\n".join(["## By symptom", "", "| Symptom | Possible causes |", "| --- | --- |", *rows, ""])
-    sections = map(_section, names)
-    others = [_listed(WITH_OPEN_GATES), BEHIND, _listed(OF_DUPLICATE_ADDRESS)]
+    sections = map(_format_section, names)
+    others = [
+        _format_cause_list(CAUSES_WITH_PASSING_CHECKS),
+        DUPLICATE_ADDRESS_INTRO,
+        _format_cause_list(DUPLICATE_ADDRESS_CAUSES),
+    ]
     others += [
         "\nFor these root causes, `verify` reports one of their symptoms as the cause:\n",
-        _listed(OF_THE_SETUP),
-        AS_DIAGNOSIS,
-        _listed(WIDER),
+        _format_cause_list(INDIRECT_CAUSES),
+        DRILL_MEANINGS_INTRO,
+        _format_cause_list(DRILL_MEANINGS),
     ]
-    return "\n".join([INTRODUCTION, f"{order}.\n", symptoms, *sections, OPEN_GATES, *others, ""])
+    return "\n".join([INTRODUCTION, f"{order}.\n", symptoms, *sections, WARNINGS_AND_DRILLS, *others, ""])
 
 
-def _listed(meanings: dict[str, str]) -> str:
+def _format_cause_list(meanings: dict[str, str]) -> str:
     return "\n".join(f"- `{name}`: {meaning}" for name, meaning in meanings.items())
 
 
-def _section(name: str) -> str:
+def _format_section(name: str) -> str:
     lines = [f"## `{name}`", ""]
-    told = _made_in_code(name)
+    told = _example_from_code(name)
     if name == "out-of-memory":
         lines += ["The kernel killed a member because it used too much memory."]
-    for kind in END_RULES:
+    for kind in EXIT_RULES:
         if kind.name == name:
-            lines += _shown_by(kind)
-            lines += ["", *_told(_filled(name, kind.text, kind.data, _fix(kind)))]
+            lines += _describe_exit_rule(kind)
+            lines += ["", *_format_example(_example_from_template(name, kind.text, kind.data, _format_fix(kind)))]
     for known in STATE_RULES:
         if known.name == name:
-            lines += [f"This cause is also reported when {_lower(known.meaning)}" if len(lines) > 2 else known.meaning]
-            lines += ["", *_told(told or _filled(name, known.text, known.data, _fix(known)))]
+            lines += [
+                f"This cause is also reported when {_lower_first_letter(known.meaning)}"
+                if len(lines) > 2
+                else known.meaning
+            ]
+            lines += [
+                "",
+                *_format_example(told or _example_from_template(name, known.text, known.data, _format_fix(known))),
+            ]
             told = None
     if told is not None:
-        lines += ["", *_told(told)]
+        lines += ["", *_format_example(told)]
     return "\n".join(lines)
 
 
-def _fix(entry: EndRule | StateRule) -> str:
+def _format_fix(entry: ExitRule | StateRule) -> str:
     return f"`drillyard replace {{who}}`; where that is not supported: {entry.fix}" if entry.is_replaced else entry.fix
 
 
-def _shown_by(kind: EndRule) -> list[str]:
-    about = BY.get(kind.by, "") if kind.by is not None else ""
+def _describe_exit_rule(kind: ExitRule) -> list[str]:
+    about = RUNTIME_CONDITIONS.get(kind.by, "") if kind.by is not None else ""
     if not kind.pattern:
         return [f"{kind.meaning} Drillyard reports this cause when {about}."]
     lines = [f"{kind.meaning} Drillyard looks for the following in the log after an unexpected exit:", ""]
-    lines += [f"- `{pattern}`" for pattern in alternatives(kind.pattern)]
+    lines += [f"- `{pattern}`" for pattern in split_alternatives(kind.pattern)]
     return [*lines, "", f"This cause is also reported when {about}."] if about else lines
 
 
-def _told(cause: Cause) -> list[str]:
+def _format_example(cause: Cause) -> list[str]:
     return [
         f"- **Example message:** {cause.text}",
         f"- **Effect on data:** {cause.data}",
@@ -271,7 +288,7 @@ def _told(cause: Cause) -> list[str]:
     ]
 
 
-def _made_in_code(name: str) -> Cause | None:
+def _example_from_code(name: str) -> Cause | None:
     """Return an example of the cause if its message is built in code, or None if it uses a template."""
     ended = {
         "out-of-memory": Exit(None, 9, False, 0.0, is_oom=True),
@@ -279,33 +296,35 @@ def _made_in_code(name: str) -> Cause | None:
         "killed": Exit(None, 9, False, 0.0),
     }
     return (
-        exit_diagnosis.cause_of(EndedMember(DeployedMember(MEMBER, Role.TIKV, exit=ended[name])))
+        exit_diagnosis.diagnose_exit(ExitedMember(DeployedMember(MEMBER, Role.TIKV, exit=ended[name])))
         if name in ended
         else None
     )
 
 
-def _filled(name: str, text: str, data: str, fix: str) -> Cause:
-    who = OF_PD.get(name, "pd0" if name.startswith("pd-") else MEMBER)
+def _example_from_template(name: str, text: str, data: str, fix: str) -> Cause:
+    who = EXAMPLE_MEMBERS.get(name, "pd0" if name.startswith("pd-") else MEMBER)
     first = who.replace(" and ", ",").partition(",")[0]
-    words = search.ONE if first == who else search.SEVERAL
+    words = search.SINGULAR_WORDS if first == who else search.PLURAL_WORDS
     words = words | {"member": who, "who": who, "option": "", "found": EXAMPLES.get(name, "")}
-    words |= search.commands(first, "")
+    words |= search.command_placeholders(first, "")
     words["number"] = "1"
     words["revive"] = f"`drillyard {'resume' if name == 'paused' else 'start'} {first}`"
     if name in ("pd-down", "store-down") and text == "{found}":
         first = "pd0" if name == "pd-down" else "tikv-4"
-        words |= search.on_hosts(first, first) | {"found": EXAMPLES[name] if name == "pd-down" else STORE_DOWN}
+        words |= search.attached_placeholders(first, first) | {
+            "found": EXAMPLES[name] if name == "pd-down" else STORE_DOWN
+        }
     return Cause(name, text.format(**words), data.format(**words), fix.format(**words))
 
 
 def needs_example(name: str) -> bool:
     """True if a message template of this cause has a {found} placeholder that needs an example value."""
-    texts = [(kind.name, kind.text) for kind in END_RULES] + [(known.name, known.text) for known in STATE_RULES]
-    return any(one == name and "{found}" in text for one, text in texts) and _made_in_code(name) is None
+    texts = [(kind.name, kind.text) for kind in EXIT_RULES] + [(known.name, known.text) for known in STATE_RULES]
+    return any(one == name and "{found}" in text for one, text in texts) and _example_from_code(name) is None
 
 
-def alternatives(pattern: str) -> list[str]:
+def split_alternatives(pattern: str) -> list[str]:
     """Split a regular expression into its top-level alternatives, replacing each trailing `.*` with an ellipsis."""
     depth, parts = 0, [""]
     for character in re.findall(r"\\.|.", pattern):
@@ -317,7 +336,7 @@ def alternatives(pattern: str) -> list[str]:
     return [re.sub(r"\(\?P<found>\.\*\)$|\.\*$", "…", part).strip() for part in parts]
 
 
-def _lower(words: str) -> str:
+def _lower_first_letter(words: str) -> str:
     """Lower-case the first letter of a sentence, unless it starts with an acronym such as PD."""
     first = words.partition(" ")[0].rstrip("',s")
     return words if first.isupper() and len(first) > 1 else words[0].lower() + words[1:]

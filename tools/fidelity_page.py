@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from tools import fidelity_table
-from tools.fidelity_table import Difference, Kind, State, Table, plain
+from tools.fidelity_table import Difference, DifferenceKind, State, Table, strip_follower_prefix
 
 INTRODUCTION = """\
 # PD compatibility
@@ -27,8 +27,8 @@ emulated PD refuses what is **absent** as the real one refuses an unknown path o
 def text() -> str:
     table = fidelity_table.read()
     asked = questions(table)
-    absent = [one for one in table.differences if one.kind is Kind.ABSENT]
-    different = [one for one in table.differences if one.kind is Kind.DIFFERENT]
+    absent = [one for one in table.differences if one.kind is DifferenceKind.ABSENT]
+    different = [one for one in table.differences if one.kind is DifferenceKind.DIFFERENT]
     named = {one.question for one in table.differences}
     same = [question for question in asked if question not in named]
     answers = sum(len(state.questions) for state in table.states)
@@ -42,7 +42,7 @@ def text() -> str:
 
 def questions(table: Table) -> list[str]:
     """Every question once, in the order in which it is asked first."""
-    return list(dict.fromkeys(plain(one.text) for state in table.states for one in state.questions))
+    return list(dict.fromkeys(strip_follower_prefix(one.text) for state in table.states for one in state.questions))
 
 
 def _states(states: Iterable[State]) -> str:
@@ -77,7 +77,7 @@ KINDS: Mapping[str, str] = {"GET": "Read over HTTP", "change": "Changed over HTT
 
 def kind_of(question: str) -> str:
     words = question.split()
-    verb = words[1] if words[0] in fidelity_table.SOMEBODY else words[0]
+    verb = words[1] if words[0] in fidelity_table.REQUEST_PREFIXES else words[0]
     return verb if verb in ("GET", "rpc") else "change"
 
 

@@ -15,16 +15,16 @@ from pathlib import Path
 
 TABLE = Path(__file__).resolve().parents[1] / "tests" / "real" / "fidelity.toml"
 V1 = "/pd/api/v1"
-SOMEBODY = ("follower", "stranger")
+REQUEST_PREFIXES = ("follower", "stranger")
 
 
-class Kind(StrEnum):
+class DifferenceKind(StrEnum):
     DIFFERENT = "different"
     ABSENT = "absent"
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class FidelityRequest:
     """A parsed request line. For gRPC requests, `path` is the method name."""
 
     text: str
@@ -34,9 +34,9 @@ class Question:
     body: str
 
     @classmethod
-    def of(cls, text: str) -> Question:
+    def parse(cls, text: str) -> FidelityRequest:
         first, _, rest = text.partition(" ")
-        whom, rest = (first, rest) if first in SOMEBODY else ("", text)
+        whom, rest = (first, rest) if first in REQUEST_PREFIXES else ("", text)
         method, _, rest = rest.partition(" ")
         path, _, body = rest.partition(" ")
         return cls(text, whom, method, path.replace("~", V1, 1), body)
@@ -46,23 +46,23 @@ class Question:
 class State:
     name: str
     driven: str  # describes how both clusters were set up for this state
-    questions: tuple[Question, ...]
+    questions: tuple[FidelityRequest, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
     question: str
     states: tuple[str, ...]  # empty means all states
-    kind: Kind
+    kind: DifferenceKind
     why: str
     parts: tuple[str, ...]  # response fields that differ, such as "status" or "body.*.id"; empty means all
 
-    def is_about(self, question: str, state: str) -> bool:
-        return plain(question) == self.question and (not self.states or state in self.states)
+    def applies_to(self, question: str, state: str) -> bool:
+        return strip_follower_prefix(question) == self.question and (not self.states or state in self.states)
 
     def covers(self, part: str) -> bool:
         return not self.parts or any(
-            fnmatch.fnmatchcase(part, _pattern(one)) or fnmatch.fnmatchcase(part, _pattern(one) + ".*")
+            fnmatch.fnmatchcase(part, _escape_pattern(one)) or fnmatch.fnmatchcase(part, _escape_pattern(one) + ".*")
             for one in self.parts
         )
 
@@ -72,32 +72,32 @@ class Table:
     states: tuple[State, ...]
     differences: tuple[Difference, ...]
 
-    def of(self, question: str, state: str) -> tuple[Difference, ...]:
-        return tuple(one for one in self.differences if one.is_about(question, state))
+    def differences_for(self, question: str, state: str) -> tuple[Difference, ...]:
+        return tuple(one for one in self.differences if one.applies_to(question, state))
 
 
-def plain(question: str) -> str:
+def strip_follower_prefix(question: str) -> str:
     """Strip the `follower` prefix from a GET request line."""
     return question.removeprefix("follower ") if question.startswith("follower GET ") else question
 
 
-def _pattern(text: str) -> str:
+def _escape_pattern(text: str) -> str:
     """Escape all fnmatch wildcards except `*`."""
     return "".join(f"[{letter}]" if letter in "[?" else letter for letter in text)
 
 
 def read(path: Path = TABLE) -> Table:
-    told = tomllib.loads(path.read_text(encoding="utf-8"))
+    document = tomllib.loads(path.read_text(encoding="utf-8"))
     states = []
-    for state in told["state"]:
-        reads = told["reads"] if state.get("reads") else []
-        from_followers = [f"follower {line}" for line in told["reads"]] if state.get("followers") else []
+    for state in document["state"]:
+        reads = document["reads"] if state.get("reads") else []
+        from_followers = [f"follower {line}" for line in document["reads"]] if state.get("followers") else []
         lines = [*reads, *from_followers, *state["asks"]]
-        states.append(State(state["name"], state["driven"], tuple(map(Question.of, lines))))
-    return Table(tuple(states), tuple(_differences(told.get("difference", []))))
+        states.append(State(state["name"], state["driven"], tuple(map(FidelityRequest.parse, lines))))
+    return Table(tuple(states), tuple(_parse_differences(document.get("difference", []))))
 
 
-def _differences(told: list[dict[str, object]]) -> Iterator[Difference]:
+def _parse_differences(told: list[dict[str, object]]) -> Iterator[Difference]:
     for one in told:
         asked = one["asks"]
         assert isinstance(asked, list)
@@ -105,4 +105,4 @@ def _differences(told: list[dict[str, object]]) -> Iterator[Difference]:
             states, parts = one.get("states", []), one.get("parts", [])
             assert isinstance(states, list)
             assert isinstance(parts, list)
-            yield Difference(question, tuple(states), Kind(str(one["is"])), str(one["why"]), tuple(parts))
+            yield Difference(question, tuple(states), DifferenceKind(str(one["is"])), str(one["why"]), tuple(parts))

@@ -13,11 +13,11 @@ from tools.browser import Browser, browser
 
 SIZES = {"web": (1280, 1000, "light"), "web-phone": (390, 844, "dark")}
 BEFORE_S, AFTER_S = 30, 8  # seconds of load to show before and after the kill
-PATIENCE_S = 60
-COST = "state.head?.cost?.includes('could not write')"
+TIMEOUT_S = 60
+OUTAGE_IS_SHOWN = "state.head?.cost?.includes('could not write')"
 
 
-def take(names: Collection[str], folder: Path, root: Path, environment: Mapping[str, str]) -> None:
+def take_screenshots(names: Collection[str], folder: Path, root: Path, environment: Mapping[str, str]) -> None:
     """Take the named screenshots. A cluster must already be running in the DRILLYARD_HOME set in `environment`."""
     load = subprocess.Popen(
         ["./yard", "load", "--rate", "50", "--keys", "100"], cwd=root, env=environment, stdout=subprocess.DEVNULL
@@ -27,27 +27,27 @@ def take(names: Collection[str], folder: Path, root: Path, environment: Mapping[
     try:
         address = web.stdout.readline().split()[-1]
         with browser() as page:
-            page.ask("Emulation.setScrollbarsHidden", hidden=True)
-            page.show(address, 1280)
+            page.send_command("Emulation.setScrollbarsHidden", hidden=True)
+            page.load_page(address, 1280)
             time.sleep(BEFORE_S)
-            os.kill(page.value("state.members.find(m => m.role === 'tikv' && m.leads).pid"), signal.SIGKILL)
-            _wait(page, COST)
+            os.kill(page.evaluate("state.members.find(m => m.role === 'tikv' && m.leads).pid"), signal.SIGKILL)
+            _wait_for_condition(page, OUTAGE_IS_SHOWN)
             time.sleep(AFTER_S)
             for name in names:
                 width, height, scheme = SIZES[name]
-                page.show(address, width, height, scheme)
-                _wait(page, COST)
-                page.value("move('in')")
-                (folder / f"{name}.png").write_bytes(page.picture(is_whole=False))
+                page.load_page(address, width, height, scheme)
+                _wait_for_condition(page, OUTAGE_IS_SHOWN)
+                page.evaluate("move('in')")
+                (folder / f"{name}.png").write_bytes(page.screenshot(is_whole=False))
     finally:
         for process in (load, web):
             process.kill()
             process.wait()
 
 
-def _wait(page: Browser, expression: str) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not page.value(expression):
+def _wait_for_condition(page: Browser, expression: str) -> None:
+    deadline = time.monotonic() + TIMEOUT_S
+    while not page.evaluate(expression):
         if time.monotonic() > deadline:
             raise SystemExit(f"timed out waiting for this condition in the dashboard: {expression}")
         time.sleep(0.1)

@@ -34,7 +34,7 @@ PAGES: Mapping[str, tuple[str, Callable[[], str]]] = {
 }
 
 
-def wanted() -> dict[Path, str]:
+def generate_all() -> dict[Path, str]:
     """Return the up-to-date content of every generated file, keyed by path."""
     whole = {DOCS / name: NOTE.format(source=source) + text() for name, (source, text) in PAGES.items()}
     of_drills = NOTE.format(source="the files in src/drillyard/drills/suites")
@@ -42,19 +42,21 @@ def wanted() -> dict[Path, str]:
     monitoring = {ROOT / path: text for path, text in monitoring_files.files().items()}
     package = ROOT / "src" / "drillyard"
     typed = {
-        package / "__init__.pyi": stubs.of_package(),
-        package / "api/action_methods.pyi": stubs.of_action_methods(),
+        package / "__init__.pyi": stubs.package_stub(),
+        package / "api/action_methods.pyi": stubs.action_methods_stub(),
     }
     return whole | typed | performance_page.pages() | monitoring
 
 
-def stale() -> list[Path]:
-    return [path for path, text in wanted().items() if not path.exists() or path.read_text(encoding="utf-8") != text]
+def stale_files() -> list[Path]:
+    return [
+        path for path, text in generate_all().items() if not path.exists() or path.read_text(encoding="utf-8") != text
+    ]
 
 
-def write() -> int:
-    for path in stale():
+def update_stale_files() -> int:
+    for path in stale_files():
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(wanted()[path], encoding="utf-8")
+        path.write_text(generate_all()[path], encoding="utf-8")
         print(f"wrote {path.relative_to(ROOT)}")
     return 0

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from bench import attached, baselines, campaigns, kept, peers, throughput, trials
-from bench.figures import wanted, written
+from bench.figures import format_target, format_value
 from bench.load import Client
-from tools.plot import Line, Panel, Point, svg
+from tools.plot import Line, Panel, Point, render_svg
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGE, README, PLOTS = ROOT / "docs" / "performance.md", ROOT / "README.md", ROOT / "docs" / "plots"
@@ -33,7 +33,10 @@ MEMORY = ("rss-idle", "pss-idle", "pss-after")
 SERVED = ("puts-unary", "gets-unary", "puts-batch", "gets-batch")
 ALONE = tuple(f"{act}-alone-{how}-{p}" for how in ("unary", "batch") for act in ("put", "get") for p in ("p50", "p99"))
 LARGE = tuple(
-    throughput.large(client, action)[one].key for action in throughput.LARGE for client in Client for one in (0, 1)
+    throughput.compound_action_figures(client, action)[one].key
+    for action in throughput.COMPOUND_ACTIONS
+    for client in Client
+    for one in (0, 1)
 )
 PURE = ("simulation-three-stores", "simulation-all-cores", "simulation", "checker", "checker-troubled", "bank")
 TABLES: Mapping[str, tuple[str, ...]] = {
@@ -47,7 +50,9 @@ TABLES: Mapping[str, tuple[str, ...]] = {
     "campaigns": tuple(figure.key for figure in campaigns.FIGURES),
     "attached": tuple(figure.key for figure in attached.FIGURES),
     "peers": tuple(
-        figure.key for table in (peers.RATES, peers.TAILS, peers.LATENCIES, peers.SPREAD) for figure in table.values()
+        figure.key
+        for table in (peers.RATES, peers.TAIL_LATENCIES, peers.LATENCIES, peers.MULTI_REGION_RATES)
+        for figure in table.values()
     ),
 }
 NOT_SHOWN = ("idle-longest-lag", "lost-longest-lag", "regions-pss")  # two gauges that fade; the plot has the third
@@ -115,7 +120,9 @@ def renewed(text: str, results: Kept) -> str:
 
 def _machine(bench: str, results: Kept) -> str:
     """Of a bench that is measured apart, or of all others."""
-    results = {name: one for name, one in results.items() if (name == bench if bench else name not in kept.APART)}
+    results = {
+        name: one for name, one in results.items() if (name == bench if bench else name not in kept.RUN_SEPARATELY)
+    }
     if not results:
         return NOTHING
     machines = {_told(one["machine"]) for one in results.values()}
@@ -141,10 +148,10 @@ def _table(name: str, results: Kept) -> str:
     lines = ["| | median | worst | runs | wanted |", "| --- | ---: | ---: | ---: | ---: |"]
     for row in chosen:
         what = row["figure"] if "at" not in row else f"{row['figure']}: {row['at']:,}"
-        median, worst = (written(row[name], row["unit"]) for name in ("median", "worst"))
+        median, worst = (format_value(row[name], row["unit"]) for name in ("median", "worst"))
         if "p95" in row:
-            median += f" (p95 {written(row['p95'], row['unit'])})"
-        lines.append(f"| {what} | {_marked(median, row)} | {worst} | {row['runs']} | {wanted(row)} |")
+            median += f" (p95 {format_value(row['p95'], row['unit'])})"
+        lines.append(f"| {what} | {_marked(median, row)} | {worst} | {row['runs']} | {format_target(row)} |")
     return "\n".join(lines) + _missing(set(TABLES[name]), results)
 
 
@@ -154,7 +161,7 @@ def _marked(text: str, row: Row) -> str:
 
 def _headlines(_: str, results: Kept) -> str:
     rows = {row["key"]: row for row in _rows(results)}
-    lines = [f"| {what} | {written(rows[key]['median'], rows[key]['unit'])} |" for key, what in HEADLINES.items()]
+    lines = [f"| {what} | {format_value(rows[key]['median'], rows[key]['unit'])} |" for key, what in HEADLINES.items()]
     return "\n".join(["| | median |", "| --- | ---: |", *lines])
 
 
@@ -186,7 +193,7 @@ def _sizes(bench: str, results: Kept) -> str:
     for key, (name, _, by) in named.items():
         of_key = {row["at"]: row for row in rows if row["key"] == key}
         name = f"{name} ({by})" if has_kinds else name
-        shown = {size: _marked(written(row["median"], row["unit"]), row) for size, row in of_key.items()}
+        shown = {size: _marked(format_value(row["median"], row["unit"]), row) for size, row in of_key.items()}
         cells = (shown.get(size, "") for size in sizes)
         lines.append(f"| {name} | {' | '.join(cells)} |")
     return "\n".join(lines) + _missing(set(named), results)
@@ -207,7 +214,7 @@ BLOCKS: Mapping[str, Callable[[str, Kept], str]] = {
 def plot(name: str, results: Kept) -> str:
     about, drawn = DRAWN[name]
     rows = list(_rows(results))
-    return svg(about, [panel for each in drawn if (panel := _panel(each, rows)).lines])
+    return render_svg(about, [panel for each in drawn if (panel := _panel(each, rows)).lines])
 
 
 def _panel(drawn: Drawn, rows: Sequence[Row]) -> Panel:

@@ -50,7 +50,7 @@ class Panel:
     is_y_log: bool = False
 
 
-def svg(about: str, panels: Sequence[Panel]) -> str:
+def render_svg(about: str, panels: Sequence[Panel]) -> str:
     """Render the panels as one SVG image. `about` is the description for screen readers."""
     rows = -(-len(panels) // 2)
     width, height = 2 * WIDTH, rows * HEIGHT
@@ -65,7 +65,7 @@ def svg(about: str, panels: Sequence[Panel]) -> str:
     ]
     for number, panel in enumerate(panels):
         parts.append(f'<g transform="translate({number % 2 * WIDTH},{number // 2 * HEIGHT})">')
-        parts += [f"  {part}" for part in _panel(panel)]
+        parts += [f"  {part}" for part in _render_panel(panel)]
         parts.append("</g>")
     return "\n".join([*parts, "</svg>", ""])
 
@@ -79,13 +79,13 @@ class Axis:
     ticks: tuple[float, ...]
     is_log: bool
 
-    def at(self, value: float) -> float:
+    def position(self, value: float) -> float:
         scale: Callable[[float], float] = math.log10 if self.is_log else float
         span = scale(self.high) - scale(self.low)
         return (scale(value) - scale(self.low)) / span if span else 0.5
 
 
-def axis(values: Sequence[float], is_log: bool) -> Axis:
+def fit_axis(values: Sequence[float], is_log: bool) -> Axis:
     """Return an axis that covers `values` and has ticks at round numbers. A linear axis starts at zero."""
     if is_log:
         low, high = (max(1e-9, edge(values)) for edge in (min, max))
@@ -102,27 +102,27 @@ def axis(values: Sequence[float], is_log: bool) -> Axis:
     return Axis(0.0, step * count, tuple(step * number for number in range(count + 1)), False)
 
 
-def _panel(panel: Panel) -> Iterator[str]:
+def _render_panel(panel: Panel) -> Iterator[str]:
     points = [point for line in panel.lines for point in line.points]
     xs = sorted({point.x for point in points})
     across = Axis(min(xs) if panel.is_x_log else 0.0, max(xs), tuple(xs), panel.is_x_log)
-    up = axis([value for point in points for value in (point.median, point.worst)], panel.is_y_log)
+    up = fit_axis([value for point in points for value in (point.median, point.worst)], panel.is_y_log)
 
     def x_of(value: float) -> str:
-        return f"{LEFT + 10 + across.at(value) * (WIDTH - LEFT - RIGHT - 24):.1f}"
+        return f"{LEFT + 10 + across.position(value) * (WIDTH - LEFT - RIGHT - 24):.1f}"
 
     def y_of(value: float) -> str:
-        return f"{HEIGHT - BOTTOM - up.at(max(value, up.low)) * (HEIGHT - TOP - BOTTOM):.1f}"
+        return f"{HEIGHT - BOTTOM - up.position(max(value, up.low)) * (HEIGHT - TOP - BOTTOM):.1f}"
 
     yield f'<text class="title" x="{LEFT}" y="22">{escape(panel.title)}</text>'
-    yield from _legend(panel.lines)
+    yield from _render_legend(panel.lines)
     for tick in up.ticks:
         yield f'<line class="grid" x1="{LEFT}" x2="{WIDTH - RIGHT}" y1="{y_of(tick)}" y2="{y_of(tick)}"/>'
-        yield f'<text class="small" x="{LEFT - 6}" y="{y_of(tick)}" dy="4" text-anchor="end">{_number(tick)}</text>'
+        yield f'<text class="small" x="{LEFT - 6}" y="{y_of(tick)}" dy="4" text-anchor="end">{_format_tick(tick)}</text>'
     for tick in across.ticks:
         x = x_of(tick)
         yield f'<line class="frame" x1="{x}" x2="{x}" y1="{HEIGHT - BOTTOM}" y2="{HEIGHT - BOTTOM + 4}"/>'
-        yield f'<text class="small" x="{x}" y="{HEIGHT - BOTTOM + 17}" text-anchor="middle">{_number(tick)}</text>'
+        yield f'<text class="small" x="{x}" y="{HEIGHT - BOTTOM + 17}" text-anchor="middle">{_format_tick(tick)}</text>'
     middle = (LEFT + WIDTH - RIGHT) / 2
     yield f'<line class="frame" x1="{LEFT}" x2="{WIDTH - RIGHT}" y1="{HEIGHT - BOTTOM}" y2="{HEIGHT - BOTTOM}"/>'
     yield f'<text x="{middle:g}" y="{HEIGHT - 10}" text-anchor="middle">{escape(panel.x)}</text>'
@@ -139,7 +139,7 @@ def _panel(panel: Panel) -> Iterator[str]:
             yield f'<circle class="l{number}" cx="{x_of(point.x)}" cy="{y_of(point.median)}" r="3"/>'
 
 
-def _legend(lines: Sequence[Line]) -> Iterator[str]:
+def _render_legend(lines: Sequence[Line]) -> Iterator[str]:
     """Yield the SVG elements of a one-row legend, estimating each label's width from its length."""
     widths = [20 + 5.8 * len(line.name) + 10 for line in lines]
     starts = [LEFT + sum(widths[:number]) for number in range(len(lines))]
@@ -148,5 +148,5 @@ def _legend(lines: Sequence[Line]) -> Iterator[str]:
         yield f'<text class="small" x="{x + 19:g}" y="44">{escape(line.name)}</text>'
 
 
-def _number(value: float) -> str:
+def _format_tick(value: float) -> str:
     return f"{value:,.0f}" if value >= 10 or value == int(value) else f"{value:g}"

@@ -21,10 +21,10 @@ from pathlib import Path
 
 from drillyard.access import Scope
 from drillyard.drills import catalogue
-from drillyard.drills.check import CheckedProof, Proof, check, proofs_of
+from drillyard.drills.check import DrillCheckCase, DrillCheckResult, build_check_cases, check
 from drillyard.drills.grading import Grade
 from drillyard.runtimes.contract import UpRequest
-from drillyard.system.workers import workers
+from drillyard.system.workers import worker_pool
 
 COMMAND = "python -m tools.record_tapes"
 ROOT = Path(__file__).resolve().parent.parent
@@ -46,11 +46,11 @@ class Recording:
     cpu_s: float
 
 
-def shipped_proofs() -> dict[str, Proof]:
+def shipped_proofs() -> dict[str, DrillCheckCase]:
     """Return every solution and trap, keyed by tape name, such as "port-taken/solution-end-the-other-process"."""
-    proofs: dict[str, Proof] = {}
+    proofs: dict[str, DrillCheckCase] = {}
     for drill in catalogue.names():
-        for proof in proofs_of(drill, SEED):
+        for proof in build_check_cases(drill, SEED):
             if proof.kind in ("solution", "trap"):
                 name = "-".join([f"{drill}/{proof.kind}", *re.findall(r"[a-z0-9]+", proof.name.lower())])
                 if name in proofs:
@@ -94,7 +94,7 @@ def _write_atomically(path: Path, content: bytes) -> None:
     partial.replace(path)
 
 
-def remove_stale(current: Mapping[str, Proof]) -> None:
+def remove_stale(current: Mapping[str, DrillCheckCase]) -> None:
     """Remove the tapes and scores of solutions and traps that no longer exist."""
     for name in sorted(stored_tapes() - current.keys()):
         path = tape_path(name)
@@ -105,22 +105,22 @@ def remove_stale(current: Mapping[str, Proof]) -> None:
     write_scores({name: scores for name, scores in read_scores().items() if name in current})
 
 
-def problems_of(checked: CheckedProof, text: str) -> list[str]:
+def find_tape_problems(checked: DrillCheckResult, text: str) -> list[str]:
     """Return any reasons to reject a tape: the trial has the wrong result, or the tape has a local path or secret."""
     problems, grade = [], checked.trial.grade
-    if not checked.holds:
+    if not checked.is_as_expected:
         wanted = "pass" if checked.proof.must_pass else "fail on mitigation or safety"
         problems += [f"a {checked.proof.kind} must {wanted} (result: {grade.result})", *grade.reasons, *checked.gaps]
     private = {*PRIVATE_TEXT.findall(text), *(path for path in (str(ROOT), sys.prefix) if f"{path}/" in text)}
     return problems + [f"the tape contains a local path or a secret: {found}" for found in sorted(private)]
 
 
-def play(proof: Proof, home: Path) -> Recording:
+def play(proof: DrillCheckCase, home: Path) -> Recording:
     """Play one trial. Runs in a worker process."""
     started = time.process_time()
     [checked] = asyncio.run(check(Scope.of(home), [proof], UpRequest(runtime="virtual"), home, 1, lambda _: None))
     trial = checked.trial
-    problems = problems_of(checked, trial.tape.read_text(encoding="utf-8"))
+    problems = find_tape_problems(checked, trial.tape.read_text(encoding="utf-8"))
     return Recording(trial.tape, format_scores(trial.grade), tuple(problems), time.process_time() - started)
 
 
@@ -129,13 +129,13 @@ def store(name: str, recording: Recording) -> None:
     write_scores({**read_scores(), name: recording.scores})
 
 
-def record(proofs: Mapping[str, Proof], jobs: int, home: Path) -> int:
+def record(proofs: Mapping[str, DrillCheckCase], jobs: int, home: Path) -> int:
     """Run the trials and return the number of failures.
 
     Each tape is stored as soon as its trial finishes, so that an interrupted run can resume.
     """
     failures = 0
-    with workers(jobs) as pool:
+    with worker_pool(jobs) as pool:
         names = {pool.submit(play, proof, home): name for name, proof in proofs.items()}
         for number, future in enumerate(as_completed(names), 1):
             name = names[future]

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from drillyard.drills import catalogue
-from drillyard.drills.reports.text_report import truth_words
-from drillyard.drills.run import request_for
+from drillyard.drills.reports.text_report import format_true_causes
+from drillyard.drills.run import build_cluster_request
 from drillyard.drills.spec.drill import Drill
 from drillyard.drills.spec.format_2 import REQUEST
 from drillyard.errors import Misuse
@@ -31,7 +31,7 @@ def pages() -> dict[str, str]:
     """By their paths under docs/."""
     drills = {name: catalogue.load(name, SEED) for name in catalogue.names(SUITE)}
     index = [INTRODUCTION]
-    for key, names in catalogue.groups(SUITE).items():
+    for key, names in catalogue.group_by_alert(SUITE).items():
         rows = (f"| [{name}](runbook/{name}.md) | {drills[name].title} |" for name in names)
         heading = "A change is requested" if key == REQUEST else f"“{_symptom(drills[names[0]])}”"
         index.append("\n".join([f"## {heading}", "", "| drill | |", "| --- | --- |", *rows, ""]))
@@ -45,7 +45,7 @@ def _symptom(drill: Drill) -> str:
 
 def _runs_on(drill: Drill, cluster: UpRequest) -> bool:
     try:
-        request_for(drill, cluster)
+        build_cluster_request(drill, cluster)
     except Misuse:
         return False
     return True
@@ -56,7 +56,7 @@ def _page(drill: Drill) -> str:
     parts = {
         "Symptom": f"“{_symptom(drill)}”",
         "Evidence": expected.evidence,
-        "Diagnosis": f"{truth_words(expected.truth)}. Closing answer: {' or '.join(expected.closings)}.",
+        "Diagnosis": f"{format_true_causes(expected.truth)}. Closing answer: {' or '.join(expected.closings)}.",
         "Repair": expected.repair,
         "Traps": f"{'; '.join(trap.name for trap in drill.traps)}.",
         "Source": f"{drill.source}.",

@@ -16,14 +16,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tools import page_shots
-from tools.terminal import Frame, frames_of, picture_of, text_of
+from tools.terminal import Frame, capture_frames, frame_text, render_svg
 
 ROOT = Path(__file__).resolve().parents[1]
 SHOTS = ROOT / "docs" / "shots"
 
 
 @dataclass(frozen=True, slots=True)
-class Shot:
+class TerminalScreenshot:
     """The definition of a terminal screenshot.
 
     `typed` is the command to show, and `before` is a shell script that sets up the cluster. The screenshot is the
@@ -62,59 +62,61 @@ until [ "$(leader)" = tikv0 ]; do
     ./yard verify --wait
 done
 """
-ALL = (
-    Shot("up-starting", "./yard up", moment=r"timestamps +passed(.*\n)+.*replicated +(failed|unknown)"),
-    Shot("up", "./yard up"),
-    Shot("failure", "./yard verify", before=f"./yard up{KILL_9}"),
-    Shot("outage", "./yard kill tikv0 --measure", before=LED_BY_TIKV0),
-    Shot("two-killed", "./yard verify", before="./yard up\n./yard kill tikv1\n./yard kill tikv2"),
+TERMINAL_SCREENSHOTS = (
+    TerminalScreenshot("up-starting", "./yard up", moment=r"timestamps +passed(.*\n)+.*replicated +(failed|unknown)"),
+    TerminalScreenshot("up", "./yard up"),
+    TerminalScreenshot("failure", "./yard verify", before=f"./yard up{KILL_9}"),
+    TerminalScreenshot("outage", "./yard kill tikv0 --measure", before=LED_BY_TIKV0),
+    TerminalScreenshot("two-killed", "./yard verify", before="./yard up\n./yard kill tikv1\n./yard kill tikv2"),
 )
-NAMES = (*(shot.name for shot in ALL), *page_shots.SIZES)
+NAMES = (*(shot.name for shot in TERMINAL_SCREENSHOTS), *page_shots.SIZES)
 
 
-def take(names: list[str]) -> int:
+def take_screenshots(names: list[str]) -> int:
     unknown = sorted({*names} - {*NAMES})
     if unknown:
         print(f"error: unknown screenshot {unknown[0]!r}; choose from: {', '.join(NAMES)}", file=sys.stderr)
         return 2
     SHOTS.mkdir(exist_ok=True)
-    for shot in ALL:
+    for shot in TERMINAL_SCREENSHOTS:
         if shot.name in names:
             path = SHOTS / f"{shot.name}.svg"
-            path.write_text(picture_of(shot.typed, taken(shot)), encoding="utf-8")
+            path.write_text(render_svg(shot.typed, capture_frame(shot)), encoding="utf-8")
             print(f"captured {path.relative_to(ROOT)}")
     pages = [name for name in page_shots.SIZES if name in names]
     if pages:
-        with _home() as environment:
-            _quietly("./yard up", environment)
-            page_shots.take(pages, SHOTS, ROOT, environment)
+        with _temporary_home() as environment:
+            _run_script("./yard up", environment)
+            page_shots.take_screenshots(pages, SHOTS, ROOT, environment)
         print(f"captured {', '.join(pages)}")
     return 0
 
 
 @contextmanager
-def _home() -> Iterator[dict[str, str]]:
+def _temporary_home() -> Iterator[dict[str, str]]:
     """Yield an environment with a temporary DRILLYARD_HOME, and remove its cluster on exit."""
     with tempfile.TemporaryDirectory(prefix="yard-") as home:
         environment = {**os.environ, "DRILLYARD_HOME": home}
         try:
             yield environment
         finally:
-            _quietly("./yard down --delete-data --if-exists", environment)
+            _run_script("./yard down --delete-data --if-exists", environment)
 
 
-def taken(shot: Shot) -> Frame:
-    with _home() as environment:
+def capture_frame(shot: TerminalScreenshot) -> Frame:
+    with _temporary_home() as environment:
         if shot.before:
-            _quietly(shot.before, environment)
-        frames = frames_of(["sh", "-c", shot.typed], environment, ROOT)
-    moments = [frame for frame in frames if re.search(shot.moment, text_of(frame))] if shot.moment else frames[-1:]
+            _run_script(shot.before, environment)
+        frames = capture_frames(["sh", "-c", shot.typed], environment, ROOT)
+    moments = [frame for frame in frames if re.search(shot.moment, frame_text(frame))] if shot.moment else frames[-1:]
     if not moments:
-        raise SystemExit(f"{shot.name}: no frame matched {shot.moment!r}; the last frame was:\n{text_of(frames[-1])}")
+        raise SystemExit(
+            f"{shot.name}: no frame matched {shot.moment!r}; the last frame was:\n{frame_text(frames[-1])}"
+        )
     return moments[0]
 
 
-def _quietly(script: str, environment: Mapping[str, str]) -> None:
+def _run_script(script: str, environment: Mapping[str, str]) -> None:
     done = subprocess.run(["sh", "-eu"], input=script, cwd=ROOT, env=environment, capture_output=True, text=True)
     if done.returncode:
         raise SystemExit(f"script failed: {script}\n{done.stdout}{done.stderr}")

@@ -18,16 +18,16 @@ from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).resolve().parents[1]
-OUTSIDE = {  # site page -> source file
+TOP_LEVEL_PAGES = {  # site page -> source file
     "architecture.md": "ARCHITECTURE.md",
     "contributing.md": "CONTRIBUTING.md",
     "changelog.md": "CHANGELOG.md",
 }
 COMPOSE_FILE = "subjects/tikv/docker-compose.yaml"  # offered as a download on the site
-PAGES = {source: page for page, source in OUTSIDE.items()}
+PAGES = {source: page for page, source in TOP_LEVEL_PAGES.items()}
 FENCE = re.compile(r"(^```.*?^```$)", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"(?<!!)\[(?P<words>[^\]]*)\]\((?P<target>[^)\s]+)\)")
-LOADED = re.compile(
+EXTERNAL_RESOURCE = re.compile(
     r"""<(?:script|img|iframe|source|embed)[^>]*\ssrc=["']?(?:https?:)?//"""
     r"""|<link[^>]*\srel=["']?(?:stylesheet|preconnect|dns-prefetch|preload|icon)[^>]*\shref=["']?(?:https?:)?//"""
     r"""|(?:@import|url\()\s*["']?(?:https?:)?//""",
@@ -36,7 +36,7 @@ LOADED = re.compile(
 
 
 def on_files(files: Files, *, config: MkDocsConfig, **_: Any) -> Files:
-    for page, source in OUTSIDE.items():
+    for page, source in TOP_LEVEL_PAGES.items():
         files.append(File.generated(config, page, content=(ROOT / source).read_text(encoding="utf-8")))
     files.append(File.generated(config, Path(COMPOSE_FILE).name, abs_src_path=str(ROOT / COMPOSE_FILE)))
     return files
@@ -44,13 +44,13 @@ def on_files(files: Files, *, config: MkDocsConfig, **_: Any) -> Files:
 
 def on_page_markdown(markdown: str, *, page: Page, **_: Any) -> str:
     name = page.file.src_uri
-    source = OUTSIDE.get(name, f"docs/{name}")
+    source = TOP_LEVEL_PAGES.get(name, f"docs/{name}")
     parts = FENCE.split(markdown)  # alternates between prose and fenced code blocks
-    parts[::2] = [LINK.sub(lambda found: turned(found, source, name), part) for part in parts[::2]]
+    parts[::2] = [LINK.sub(lambda found: rewrite_link(found, source, name), part) for part in parts[::2]]
     return "".join(parts)
 
 
-def turned(found: re.Match[str], source: str, page: str) -> str:
+def rewrite_link(found: re.Match[str], source: str, page: str) -> str:
     """Rewrite a Markdown link from the file `source` so that it works on the site page `page`."""
     path, _, anchor = found["target"].partition("#")
     if not path or "://" in path or path.startswith("mailto:"):
@@ -74,6 +74,6 @@ def on_post_build(*, config: MkDocsConfig, **_: Any) -> None:
     """Fail the build if a page loads an external resource, which would let a third party track readers."""
     for path in sorted(Path(config.site_dir).rglob("*")):
         if path.suffix in {".html", ".css", ".svg"}:
-            found = LOADED.search(path.read_text(encoding="utf-8"))
+            found = EXTERNAL_RESOURCE.search(path.read_text(encoding="utf-8"))
             if found is not None:
                 raise PluginError(f"{path} loads an external resource: {found[0]}")

@@ -19,7 +19,7 @@ from drillyard.health.report import MemberRow, Report
 """
 
 
-def of_action_methods() -> str:
+def action_methods_stub() -> str:
     lines = [HEAD]
     for methods in (ActionMethods, BlockingActionMethods):
         lines.append(f"class {methods.__name__}:")
@@ -32,7 +32,7 @@ def of_action_methods() -> str:
     return "\n".join(lines)
 
 
-def of_package() -> str:
+def package_stub() -> str:
     homes = {name: getattr(getattr(drillyard, name), "__module__", "drillyard.api") for name in drillyard.__all__}
     old = released.old_names_of(homes)
     imports = [f"from {home} import {name} as {name}" for name, home in homes.items() if name not in old]

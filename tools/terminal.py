@@ -41,7 +41,7 @@ FONTS = "ui-monospace,SFMono-Regular,Menlo,Consolas,'DejaVu Sans Mono','Liberati
 
 
 @dataclass(frozen=True, slots=True)
-class Run:
+class TextRun:
     """A run of adjacent characters with the same style."""
 
     column: int
@@ -50,10 +50,10 @@ class Run:
     is_bold: bool = False
 
 
-Frame: TypeAlias = tuple[tuple[Run, ...], ...]
+Frame: TypeAlias = tuple[tuple[TextRun, ...], ...]
 
 
-def frames_of(command: Sequence[str], environment: Mapping[str, str], cwd: Path) -> list[Frame]:
+def capture_frames(command: Sequence[str], environment: Mapping[str, str], cwd: Path) -> list[Frame]:
     """Run a command in a pseudo-terminal and return a snapshot of the screen after each chunk of output."""
     screen = pyte.Screen(COLUMNS, LINES)
     stream = pyte.ByteStream(screen)
@@ -73,35 +73,35 @@ def frames_of(command: Sequence[str], environment: Mapping[str, str], cwd: Path)
         if not written:
             break
         stream.feed(written)
-        frames.append(_frame(screen))
+        frames.append(_snapshot_screen(screen))
     os.close(ours)
     running.wait()
     return frames
 
 
-def text_of(frame: Frame) -> str:
+def frame_text(frame: Frame) -> str:
     return "\n".join("".join(run.text for run in row) for row in frame)
 
 
-def _frame(screen: pyte.Screen) -> Frame:
-    rows = [tuple(_runs([screen.buffer[line][column] for column in range(COLUMNS)])) for line in range(LINES)]
+def _snapshot_screen(screen: pyte.Screen) -> Frame:
+    rows = [tuple(_group_by_style([screen.buffer[line][column] for column in range(COLUMNS)])) for line in range(LINES)]
     while rows and not any(run.text.strip() for run in rows[-1]):
         rows.pop()
     return tuple(rows)
 
 
-def _runs(cells: Sequence[pyte.screens.Char]) -> Iterable[Run]:
+def _group_by_style(cells: Sequence[pyte.screens.Char]) -> Iterable[TextRun]:
     column = 0
     for (colour, is_bold), alike in groupby(cells, key=lambda cell: (cell.fg, cell.bold)):
         text = "".join(cell.data for cell in alike)
         shown = COLOURS.get(colour) or (f"#{colour}" if len(colour) == 6 else FOREGROUND)
-        yield Run(column, text, shown, is_bold)
+        yield TextRun(column, text, shown, is_bold)
         column += len(text)
 
 
-def picture_of(prompt: str, frame: Frame) -> str:
+def render_svg(prompt: str, frame: Frame) -> str:
     """Render a command line and its output as an SVG image."""
-    typed = (Run(0, "$ ", DIM), Run(2, prompt, FOREGROUND, is_bold=True))
+    typed = (TextRun(0, "$ ", DIM), TextRun(2, prompt, FOREGROUND, is_bold=True))
     rows = (typed, *frame)
     columns = max(run.column + len(run.text.rstrip()) for row in rows for run in row)
     width = round(2 * MARGIN + columns * CELL_WIDTH)
@@ -110,7 +110,7 @@ def picture_of(prompt: str, frame: Frame) -> str:
         f'<circle cx="{MARGIN + 5 + 18 * at}" cy="{BAR // 2}" r="5" fill="{colour}"/>'
         for at, colour in enumerate(("#ff5f57", "#febc2e", "#28c840"))
     )
-    lines = "\n".join(_line(row, BAR + (at + 0.75) * CELL_HEIGHT) for at, row in enumerate(rows) if row)
+    lines = "\n".join(_render_row(row, BAR + (at + 0.75) * CELL_HEIGHT) for at, row in enumerate(rows) if row)
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" height="{height}"'
         f' role="img" font-family="{FONTS}" font-size="{FONT_SIZE}">\n'
@@ -119,12 +119,12 @@ def picture_of(prompt: str, frame: Frame) -> str:
     )
 
 
-def _line(row: Iterable[Run], y: float) -> str:
+def _render_row(row: Iterable[TextRun], y: float) -> str:
     """Render one row. Each group of words is positioned separately, so that columns stay aligned in any font."""
-    return "".join(_text(run, found, y) for run in row for found in re.finditer(r"\S+(?: \S+)*", run.text))
+    return "".join(_render_text(run, found, y) for run in row for found in re.finditer(r"\S+(?: \S+)*", run.text))
 
 
-def _text(run: Run, found: re.Match[str], y: float) -> str:
+def _render_text(run: TextRun, found: re.Match[str], y: float) -> str:
     x, width = MARGIN + (run.column + found.start()) * CELL_WIDTH, len(found[0]) * CELL_WIDTH
     looks = f'fill="{run.colour}"' + (' font-weight="bold"' if run.is_bold else "")
     place = f'x="{x:.1f}" y="{y:.1f}" textLength="{width:.1f}" lengthAdjust="spacingAndGlyphs"'

@@ -21,11 +21,11 @@ from typing import Any
 from tikv_client import asynchronous as tikv_client
 
 VALUE = b"x" * 100
-FILL_AT_ONCE = 500
+FILL_BATCH_SIZE = 500
 SCAN_PAIRS = 100
 WARM_UP_S = 0.1
 
-Act = Callable[[Any, int], Awaitable[None]]  # takes a client and a key index
+KeyOperation = Callable[[Any, int], Awaitable[None]]  # takes a client and a key index
 
 
 async def main(endpoints: str, action: str, *numbers: str) -> None:
@@ -40,13 +40,13 @@ async def main(endpoints: str, action: str, *numbers: str) -> None:
         act, own = partial(RAW[action], await tikv_client.RawClient.connect(pd)), 1
     load = Load(act, in_flight, keys // own, own)
     cpu_s = time.process_time()
-    warmed = await load.many(WARM_UP_S)  # open connections and fill caches
+    warmed = await load.run_for(WARM_UP_S)  # open connections and fill caches
     began = time.perf_counter()
-    took_s = sorted(await load.many(seconds))
-    tell(took_s, time.perf_counter() - began, len(warmed), time.process_time() - cpu_s)
+    took_s = sorted(await load.run_for(seconds))
+    print_stats(took_s, time.perf_counter() - began, len(warmed), time.process_time() - cpu_s)
 
 
-def tell(took_s: list[float], seconds: float, warmed: int, cpu_s: float) -> None:
+def print_stats(took_s: list[float], seconds: float, warmed: int, cpu_s: float) -> None:
     p50, p99 = (1000 * took_s[int(share * (len(took_s) - 1))] for share in (0.5, 0.99))
     told = {"done": len(took_s), "seconds": seconds, "p50_ms": p50, "p99_ms": p99}
     print(json.dumps(told | {"warmed": warmed, "cpu_s": cpu_s}), flush=True)
@@ -86,8 +86,8 @@ async def transfer(client: Any, number: int) -> None:
     await transaction.commit()
 
 
-RAW: Mapping[str, Act] = {"put": put, "get": get, "scan": scan}
-TRANSACTIONS: Mapping[str, Act] = {"txn-put": txn_put, "transfer": transfer}
+RAW: Mapping[str, KeyOperation] = {"put": put, "get": get, "scan": scan}
+TRANSACTIONS: Mapping[str, KeyOperation] = {"txn-put": txn_put, "transfer": transfer}
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +103,7 @@ class Load:
     numbers: int
     own: int
 
-    async def many(self, seconds: float) -> list[float]:
+    async def run_for(self, seconds: float) -> list[float]:
         """Run the workers for `seconds` and return the latency of every operation."""
         took_s: list[float] = []
         until = time.perf_counter() + seconds
@@ -121,11 +121,11 @@ class Load:
 async def fill(client: Any, workers: int, keys: int) -> None:
     """Write every key once."""
     began = time.perf_counter()
-    firsts = iter(range(0, keys, FILL_AT_ONCE))
+    firsts = iter(range(0, keys, FILL_BATCH_SIZE))
 
     async def work() -> None:
         for first in firsts:
-            await client.batch_put({key(each): VALUE for each in range(first, min(first + FILL_AT_ONCE, keys))})
+            await client.batch_put({key(each): VALUE for each in range(first, min(first + FILL_BATCH_SIZE, keys))})
 
     await asyncio.gather(*(work() for _ in range(workers)))
     print(json.dumps({"done": keys, "seconds": time.perf_counter() - began}), flush=True)

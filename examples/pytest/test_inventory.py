@@ -13,7 +13,7 @@ import drillyard
 Cluster = drillyard.SyncCluster
 
 
-def test_stock_is_what_came_in_less_what_went_out(tikv_cluster: Cluster) -> None:
+def test_stock_is_the_sum_of_movements(tikv_cluster: Cluster) -> None:
     async def scenario() -> None:
         inventory = Inventory(tikv_cluster.pd_endpoints)
         assert await inventory.stock("bolts") == 0
@@ -25,7 +25,7 @@ def test_stock_is_what_came_in_less_what_went_out(tikv_cluster: Cluster) -> None
     asyncio.run(scenario())
 
 
-def test_more_movements_than_one_page_holds(tikv_cluster: Cluster) -> None:
+def test_stock_spans_multiple_scan_pages(tikv_cluster: Cluster) -> None:
     async def scenario() -> None:
         inventory = Inventory(tikv_cluster.pd_endpoints)
         await inventory.move("nuts", 0)
@@ -35,28 +35,28 @@ def test_more_movements_than_one_page_holds(tikv_cluster: Cluster) -> None:
     asyncio.run(scenario())
 
 
-def test_a_name_that_would_mix_two_items_is_refused() -> None:
+def test_item_name_with_slash_is_rejected() -> None:
     with pytest.raises(ValueError, match="invalid item name 'a/b'"):
         asyncio.run(Inventory([]).move("a/b", 1))
 
 
-def leading_store(cluster: Cluster) -> str:
+def region_leader(cluster: Cluster) -> str:
     return cluster.leader_of(b"stock/bolts/")
 
 
-def leading_pd(cluster: Cluster) -> str:
+def pd_leader(cluster: Cluster) -> str:
     return cluster.verify().pd_leader
 
 
 FAULTS = {
-    "region leader killed": (leading_store, Cluster.kill),
-    "region leader paused": (leading_store, Cluster.pause),
-    "PD leader killed": (leading_pd, Cluster.kill),
+    "region leader killed": (region_leader, Cluster.kill),
+    "region leader paused": (region_leader, Cluster.pause),
+    "PD leader killed": (pd_leader, Cluster.kill),
 }
 
 
 @pytest.mark.parametrize(("choose", "strike"), FAULTS.values(), ids=FAULTS)
-def test_nothing_is_lost_or_counted_twice_while(
+def test_movements_count_exactly_once_during_a_fault(
     tikv_cluster: Cluster, choose: Callable[[Cluster], str], strike: Callable[[Cluster, str], object]
 ) -> None:
     async def scenario() -> None:

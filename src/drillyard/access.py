@@ -18,27 +18,27 @@ from typing import TYPE_CHECKING, Any
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import NotAllowed, NotServed, WrongState
-from drillyard.health.report import ProgressListener, Silence, TimelineEntry
+from drillyard.health.report import NullListener, ProgressListener, TimelineEntry
 from drillyard.model.deployment import BELONGS_TO_TIDB, TIDB_UNKNOWN, Deployment, TidbPresence, name_option
 from drillyard.model.member import DeployedMember
-from drillyard.model.observation import Failure, Observation, Probe, Reading, StoreSeen, store_at
+from drillyard.model.observation import Observation, ObservedStore, Probe, ProbeFailure, Reading, store_at
 from drillyard.model.topology import Role
-from drillyard.probes.processes import process_readings, started_of
+from drillyard.probes.processes import build_expected_state, process_readings
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.cluster_ids import recorded_cluster_id
-from drillyard.runtimes.contract import Disks, MemberLinks, Reach, Runs, Strays
+from drillyard.runtimes.contract import DiskControl, MemberLinks, MemberRoute, ProcessControl, StrayProcesses
 from drillyard.system.waiting import Clock
 
 if TYPE_CHECKING:
-    from drillyard.clients.http import HttpAnswer
+    from drillyard.clients.http import HttpClientResponse
     from drillyard.clients.pd_api import PdApi
     from drillyard.clients.tikv import RawClient
     from drillyard.clients.txn import TxnClient
 
-ANSWER_S = 2.0  # default timeout for one request to a member
+REQUEST_TIMEOUT_S = 2.0  # default timeout for one request to a member
 QUICK_S = 1.0
-ETCD_S = 5.0
-MOST_STORES_ASKED = 3  # stores to try when reading the API version, which is the same on all of them
+ETCD_TIMEOUT_S = 5.0
+MAX_STORES_QUERIED = 3  # stores to try when reading the API version, which is the same on all of them
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class Scope:
 
     @classmethod
     def of(cls, home: Path | None = None, listener: ProgressListener | None = None) -> Scope:
-        return cls(Runtimes(home), Clock(), listener or Silence())
+        return cls(Runtimes(home), Clock(), listener or NullListener())
 
     @property
     def home(self) -> Path:
@@ -67,7 +67,7 @@ class _Connection:
     """Connection state shared between a `ClusterAccess` and the copies returned by its `quiet` method."""
 
     deployment: Deployment | None = None
-    reach: Reach | None = None
+    reach: MemberRoute | None = None
     addresses: frozenset[str] = frozenset()  # the member addresses that `reach` covers
     opening: asyncio.Lock = field(default_factory=asyncio.Lock)
     opened: AsyncExitStack = field(default_factory=AsyncExitStack)
@@ -91,7 +91,7 @@ class ClusterAccess:
 
     def quiet(self) -> ClusterAccess:
         """Return a copy that shares this connection but reports no progress."""
-        return ClusterAccess(replace(self.scope, listener=Silence()), self.name, self._connection)
+        return ClusterAccess(replace(self.scope, listener=NullListener()), self.name, self._connection)
 
     def notify(self, text: str, member: str = "") -> TimelineEntry:
         """Report progress to the listener."""
@@ -112,7 +112,7 @@ class ClusterAccess:
         if self._connection.reach is not None:
             self._connection.reach.renew(deployment)
 
-    async def running(self) -> Deployment:
+    async def require_running(self) -> Deployment:
         """Like `refresh`, but raises WrongState if the cluster is down."""
         if not (await self.refresh()).is_up:
             raise WrongState(f"cluster {self.name!r} is down", f"start it with `drillyard up{name_option(self.name)}`")
@@ -130,11 +130,11 @@ class ClusterAccess:
 
     def check_writes(self) -> None:
         """Raise NotAllowed unless transactional writes are permitted, as of the last `refresh`."""
-        self._check(self.deployment.may_write, "writes are not allowed", "--allow-writes")
+        self._check_permission(self.deployment.may_write, "writes are not allowed", "--allow-writes")
 
     def check_actions(self) -> None:
         """Raise NotAllowed unless administrative changes are permitted, as of the last `refresh`."""
-        self._check(self.deployment.may_act, "changes are not allowed", "--allow-actions")
+        self._check_permission(self.deployment.may_act, "changes are not allowed", "--allow-actions")
 
     async def check_raw_writes(self) -> None:
         """Raise NotAllowed unless RawKV writes are permitted, as of the last `refresh`.
@@ -176,12 +176,14 @@ class ClusterAccess:
         """Return the stores' `storage.api-version`, or None if no queried store reports it."""
         from drillyard.clients import bodies
 
-        for store in [one for one in self.deployment.of_role(Role.TIKV) if one.running][:MOST_STORES_ASKED]:
+        for store in [one for one in self.deployment.of_role(Role.TIKV) if one.running][:MAX_STORES_QUERIED]:
             with suppress(CallFailed):
-                return bodies.field((await self.ask(store, "GET", "/config")).success(), "storage", "api-version")
+                return bodies.required_field(
+                    (await self.ask(store, "GET", "/config")).json_or_raise(), "storage", "api-version"
+                )
         return None
 
-    def _check(self, is_allowed: bool, refusal: str, option: str) -> None:
+    def _check_permission(self, is_allowed: bool, refusal: str, option: str) -> None:
         if self.deployment.is_foreign:
             fix = f"run `drillyard verify{name_option(self.name)}` for details"
             raise NotAllowed(f"{refusal}: an address recorded for {self.name!r} now belongs to another cluster", fix)
@@ -190,7 +192,7 @@ class ClusterAccess:
             raise NotAllowed(f"{refusal} on the attached cluster {self.name!r}", fix)
 
     @property
-    def runs(self) -> Runs:
+    def runs(self) -> ProcessControl:
         return self.runtime.runs(self.name)
 
     @property
@@ -198,11 +200,11 @@ class ClusterAccess:
         return self.runtime.links(self.name)
 
     @property
-    def disks(self) -> Disks:
+    def disks(self) -> DiskControl:
         return self.runtime.disks(self.name)
 
     @property
-    def strays(self) -> Strays:
+    def strays(self) -> StrayProcesses:
         return self.runtime.strays(self.name)
 
     @property
@@ -212,7 +214,7 @@ class ClusterAccess:
 
     # ---- Connections to members ----
 
-    async def connect(self) -> Reach:
+    async def connect(self) -> MemberRoute:
         """Set up routes to the members known at the last `refresh`, so that `dial` works. This may start a relay."""
         connection = self._connection
         async with connection.opening:
@@ -223,7 +225,7 @@ class ClusterAccess:
                 connection.addresses = addresses if deployment.is_up else frozenset()
             return connection.reach
 
-    async def cheap_reach(self) -> Reach | None:
+    async def connect_without_relay(self) -> MemberRoute | None:
         """Return the routes to the members, or None if reaching them would require starting a relay."""
         network = self.deployment.network
         return await (
@@ -244,8 +246,8 @@ class ClusterAccess:
         return self._connection.reach.dial(address)
 
     async def ask(
-        self, member: DeployedMember, method: str, path: str, body: object = None, timeout_s: float = ANSWER_S
-    ) -> HttpAnswer:
+        self, member: DeployedMember, method: str, path: str, body: object = None, timeout_s: float = REQUEST_TIMEOUT_S
+    ) -> HttpClientResponse:
         """Send one request to a member's HTTP API. Raises CallFailed if there is no response."""
         from drillyard.clients.http import HttpClient
 
@@ -259,7 +261,7 @@ class ClusterAccess:
     def pd(self) -> PdApi:
         """A client for PD's HTTP API that uses whichever PD members are running."""
         from drillyard.clients.pd_api import PdApi
-        from drillyard.clients.pd_requests import RunningPds, ToLeader
+        from drillyard.clients.pd_requests import PdLeaderTransport, RunningPds
 
         async def running() -> RunningPds:
             deployment = await self.refresh()
@@ -269,27 +271,29 @@ class ClusterAccess:
             joined = sum(not one.is_held_back for one in pds)
             return RunningPds(addresses, self.dial, can_elect=2 * len(addresses) > joined)
 
-        return PdApi(ToLeader(running, self.clock, check_change=self.check_actions), self.clock)
+        return PdApi(PdLeaderTransport(running, self.clock, check_change=self.check_actions), self.clock)
 
     async def etcd(self, method: str, body: object, member: str | None = None) -> dict[str, Any]:
         """Send a request to the etcd embedded in `member`, by default the first running PD member.
 
         This works even if PD has no leader. Raises CallFailed if the request fails.
         """
-        from drillyard.clients.etcd import result_of
+        from drillyard.clients.etcd import parse_response
 
         serving = (pd.name for pd in (await self.refresh()).of_role(Role.PD) if pd.running and not pd.paused)
         if (member := member or next(serving, None)) is None:
             raise CallFailed(calls.REFUSED, "no PD member is running")
-        return result_of(await self.ask(self.member(member), "POST", f"/v3/{method}", body, ETCD_S), member)
+        return parse_response(
+            await self.ask(self.member(member), "POST", f"/v3/{method}", body, ETCD_TIMEOUT_S), member
+        )
 
     async def temporary_settings(self) -> dict[str, str]:
         """Return the PD settings that were set with `ttlSecond`, which only etcd exposes. May raise CallFailed."""
-        from drillyard.clients.etcd import TEMPORARY, texts_in, under
+        from drillyard.clients.etcd import TTL_CONFIG_PREFIX, decode_range, prefix_range
 
-        return texts_in(await self.etcd("kv/range", under(TEMPORARY)), TEMPORARY)
+        return decode_range(await self.etcd("kv/range", prefix_range(TTL_CONFIG_PREFIX)), TTL_CONFIG_PREFIX)
 
-    async def store_of(self, member: str) -> StoreSeen:
+    async def store_of(self, member: str) -> ObservedStore:
         """Return PD's store record for a TiKV member. Raises CallFailed if PD is unreachable or has no record."""
         store = store_at(await self.pd.stores(), self.member(member).address)
         if store is None:
@@ -340,11 +344,11 @@ class ClusterAccess:
 
     async def observe_directly(self) -> Observation:
         """Like `observe`, but uses the cached state and skips members that can be reached only through a relay."""
-        reach = await self.cheap_reach()
+        reach = await self.connect_without_relay()
         if reach is not None:
             return await self._observe(reach.dial, QUICK_S, (), True)
-        seen = self._processes(())
-        failure = Failure(
+        seen = self._observe_processes(())
+        failure = ProbeFailure(
             "unreachable", "reachable from this machine only through a relay, which `drillyard verify` starts"
         )
         pds = self.deployment.of_role(Role.PD)
@@ -355,17 +359,17 @@ class ClusterAccess:
     ) -> Observation:
         from drillyard.probes.prober import Prober
 
-        seen = self._processes(paused)
+        seen = self._observe_processes(paused)
         prober = Prober(seen.started, self.clock.now, b"", timeout_s=timeout_s, dial=dial)
-        later = (prober.stores_up, prober.replicas) if is_thorough else (prober.stores_and_regions,)
+        later = (prober.probe_stores, prober.probe_replicas) if is_thorough else (prober.stores_and_regions,)
         try:
-            for ask in (prober.pd_voices, *later):
+            for ask in (prober.probe_running_pds, *later):
                 seen = seen.with_readings(await ask(seen))
         finally:
             await prober.close()
         return seen
 
-    def _processes(self, paused: Collection[str]) -> Observation:
+    def _observe_processes(self, paused: Collection[str]) -> Observation:
         members = tuple(replace(one, paused=one.paused or one.name in paused) for one in self.deployment.members)
         now, deployment = self.clock.now(), replace(self.deployment, members=members)
-        return Observation(1, now, started_of(deployment, None), process_readings(deployment, now))
+        return Observation(1, now, build_expected_state(deployment, None), process_readings(deployment, now))

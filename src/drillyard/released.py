@@ -107,6 +107,10 @@ RENAMED = {  # current name -> old name
     "UndoneBy": "By",
     "UnmetCondition": "Lack",
     "WorkloadProperties": "Core",
+    "events_of_type": "all_of",
+    "first_event_of_type": "first_of",
+    "poll_until": "until",
+    "run_shielded": "to_its_end",
 }
 ATTRIBUTES = {  # for each class: old name -> current name
     "Cluster": {"door": "executor"},
@@ -138,7 +142,7 @@ def with_old_attributes(owner: C) -> C:
     return owner
 
 
-class MadeByKind(type):
+class LegacyEventConstructor(type):
     """Metaclass that supports the old call `TapeEvent(at, kind, fields)` by building the subclass for `kind`."""
 
     def __call__(cls, *given: Any, **named: Any) -> Any:

@@ -12,7 +12,7 @@ import pytest
 from drillyard import load
 from drillyard.access import Scope
 from drillyard.api import ClusterOptions, Yard
-from drillyard.drills.check import check, proofs_of
+from drillyard.drills.check import build_check_cases, check
 from drillyard.drills.grading import GradeResult
 from drillyard.runtimes.contract import UpRequest
 
@@ -33,11 +33,11 @@ def repeat(cases, minutes):
 @pytest.mark.parametrize("kind", ["solution", "trap"])
 def test_a_trial_has_the_right_result_or_is_void(tmp_path, record_testsuite_property, kind):
     for name in repeat(DRILLS, minutes=2.5):
-        proofs = [proof for proof in proofs_of(name, 1) if proof.kind == kind][:1]
+        proofs = [proof for proof in build_check_cases(name, 1) if proof.kind == kind][:1]
         [found] = asyncio.run(check(Scope.of(tmp_path), proofs, UpRequest(), tmp_path, 1, lambda checked: None))
         grade = found.trial.grade
         record_testsuite_property(f"{kind} of {name}", grade.result.value)
-        assert found.holds or grade.result is GradeResult.VOID, (name, grade, found.trial.tape)
+        assert found.is_as_expected or grade.result is GradeResult.VOID, (name, grade, found.trial.tape)
 
 
 def test_a_start_that_times_out_is_not_blamed_on_a_member(tmp_path):

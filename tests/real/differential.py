@@ -34,7 +34,7 @@ from drillyard.wire.services import PD
 from tests.support.normal_form import Names, in_order, is_unordered, normal, parts, unlike
 from tests.support.pd_processes import PdProcesses
 from tests.support.waiting import until_async
-from tools.fidelity_table import V1, Question, State, Table
+from tools.fidelity_table import V1, FidelityRequest, State, Table
 
 ANSWER_S = 20.0
 OTHERS = {
@@ -117,7 +117,7 @@ class Side:
 
     # ---- what it answers ----
 
-    async def ask(self, question: Question) -> dict[str, str]:
+    async def ask(self, question: FidelityRequest) -> dict[str, str]:
         """The parts of its answer, in normal form."""
         place = 1 if question.whom == "follower" else 0
         if question.method == "rpc":
@@ -128,7 +128,7 @@ class Side:
             told["body"] = in_order(told["body"])
         return {part: text for name, value in told.items() for part, text in parts(value, name).items()}
 
-    def _ask_http(self, question: Question, place: int) -> dict[str, Any]:
+    def _ask_http(self, question: FidelityRequest, place: int) -> dict[str, Any]:
         connection = http.client.HTTPConnection("127.0.0.1", self.ports[place], timeout=ANSWER_S)
         try:
             headers = {"Content-Type": "application/json"} if question.body else {}
@@ -149,7 +149,7 @@ class Side:
             told["text"] = self.names.plain(body)
         return told
 
-    async def _ask_rpc(self, question: Question, place: int) -> dict[str, Any]:
+    async def _ask_rpc(self, question: FidelityRequest, place: int) -> dict[str, Any]:
         method = method_called(question.path)
         request = text_format.Parse(question.body, method.request())
         if "header" in request.DESCRIPTOR.fields_by_name:
@@ -352,7 +352,7 @@ DRIVERS: Mapping[str, Callable[[Side], Coroutine[Any, Any, None]]] = {
 
 
 def _get(side: Side, path: str) -> Any:
-    return side._ask_http(Question.of(f"GET ~/{path}"), 0).get("body")
+    return side._ask_http(FidelityRequest.parse(f"GET ~/{path}"), 0).get("body")
 
 
 def _count(side: Side, path: str) -> int:

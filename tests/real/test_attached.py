@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from real_pd import RealPd, executable
 
-from bench.fed_cluster import Shape, fed
+from bench.fed_cluster import SyntheticLayout, synthetic_cluster
 from drillyard.api import Yard
 from drillyard.clients import http
 from tests.support.sent_requests import Recorder, changes_in
@@ -45,7 +45,7 @@ def test_a_dead_store_gets_its_cause_without_one_write(drillyard, tmp_path):
 @pytest.mark.provokes("tiflash-down")
 @pytest.mark.long
 def test_many_regions_with_tiflash_are_not_downloaded(tmp_path, monkeypatch):
-    shape, sizes, exchange = Shape(20, 10_000, has_tiflash=True), [], http._Connection.exchange
+    shape, sizes, exchange = SyntheticLayout(20, 10_000, has_tiflash=True), [], http._Connection.exchange
 
     async def counted(connection, host, request):
         answer = await exchange(connection, host, request)
@@ -56,7 +56,7 @@ def test_many_regions_with_tiflash_are_not_downloaded(tmp_path, monkeypatch):
 
     async def scenario(leader):
         yard = Yard(tmp_path / "home")
-        async with fed(leader, shape) as cluster:
+        async with synthetic_cluster(leader, shape) as cluster:
             standing = await yard.attach("large", leader)
             assert (len(standing.members), [one.name for one in standing.tiflash]) == (23, ["tiflash-21"])
             assert not any("0.0.0.0" in one.addresses.get("status", "") for one in standing.members)

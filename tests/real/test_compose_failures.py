@@ -19,7 +19,7 @@ import pytest
 from compose_subject import EMULATED, REAL_PD, docker, inspect, objects_of, remove_project
 
 from drillyard.cli import exit_codes
-from drillyard.runtimes.compose.docker import refusal_of
+from drillyard.runtimes.compose.docker import explain_error
 from tests.support.shell import Ran, Shell
 from tests.support.waiting import until
 
@@ -393,7 +393,7 @@ def test_no_permission_on_the_socket() -> None:
     environment = {**os.environ, "HOME": "/nonexistent"}
     done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
     assert done.returncode
-    assert refusal_of(["version"], done.stderr).wrong == "this user may not talk to the Docker daemon"
+    assert explain_error(["version"], done.stderr).wrong == "this user may not talk to the Docker daemon"
 
 
 def test_ctrl_c_saves_evidence_and_leaves_a_cluster_that_can_be_taken_down(yard: Shell) -> None:

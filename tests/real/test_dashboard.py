@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from drillyard.cli import exit_codes
-from drillyard.drills.trial.public_view import Ticket, TrialNotice
+from drillyard.drills.trial.public_view import PublicAlert, PublicTrialStatus
 from drillyard.health.causes.catalogue import CAUSES
 from tests.support.shell import PATIENCE_S, Shell
 from tests.support.waiting import until
@@ -34,26 +34,26 @@ class Live:
     address: str
 
     def open(self, width: int = 1280, scheme: str = "light") -> None:
-        self.page.show(self.address, width, scheme=scheme)
+        self.page.load_page(self.address, width, scheme=scheme)
         self.wait("Boolean(state.head)")
 
     def wait(self, expression: str) -> Any:
         """What the expression is worth in the page, once it is worth something."""
-        return until(lambda: self.page.value(expression), lambda: f"{expression}\n{self.text('body')}", PATIENCE_S)
+        return until(lambda: self.page.evaluate(expression), lambda: f"{expression}\n{self.text('body')}", PATIENCE_S)
 
     def text(self, selector: str) -> str:
-        return str(self.page.value(f"document.querySelector({json.dumps(selector)}).innerText"))
+        return str(self.page.evaluate(f"document.querySelector({json.dumps(selector)}).innerText"))
 
     def click(self, text: str) -> None:
         """The first button that says so, as soon as it can be used."""
         found = f"[...document.querySelectorAll('button')].find(b => b.innerText === {json.dumps(text)} && !b.disabled)"
         self.wait(f"Boolean({found})")
-        self.page.value(f"{found}.click()")
+        self.page.evaluate(f"{found}.click()")
 
     def press(self, key: str, selector: str) -> None:
-        self.page.value(f"document.querySelector({json.dumps(selector)}).focus()")
+        self.page.evaluate(f"document.querySelector({json.dumps(selector)}).focus()")
         for kind in ("keyDown", "keyUp"):
-            self.page.ask("Input.dispatchKeyEvent", type=kind, key=key)
+            self.page.send_command("Input.dispatchKeyEvent", type=kind, key=key)
 
 
 @pytest.fixture(scope="module")
@@ -78,7 +78,7 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Live]:
 def test_a_store_dies_and_is_brought_back_through_the_page(live: Live) -> None:
     live.open()
     live.wait(f"state.head.title === '{HEALTHY}'")
-    os.kill(live.page.value("state.members.find(m => m.name === 'tikv1').pid"), signal.SIGKILL)
+    os.kill(live.page.evaluate("state.members.find(m => m.name === 'tikv1').pid"), signal.SIGKILL)
     live.wait("document.querySelector('h1').innerText.startsWith('tikv1 was ended by an outside signal (SIGKILL)')")
     live.wait("document.querySelector('#summary').innerText.includes('Clients could ')")  # not "cannot" any more
     told = live.text("#summary")
@@ -104,8 +104,8 @@ def test_it_needs_nothing_from_elsewhere_and_fits(live: Live, width: int, scheme
     live.wait("document.querySelector('#log').childElementCount")
     assert live.page.complaints == []
     assert all(url.startswith(live.address) for url in live.page.requests)
-    assert live.page.value("document.documentElement.scrollWidth") <= width
-    light = live.page.value("getComputedStyle(document.body).backgroundColor") == "rgb(255, 255, 255)"
+    assert live.page.evaluate("document.documentElement.scrollWidth") <= width
+    light = live.page.evaluate("getComputedStyle(document.body).backgroundColor") == "rgb(255, 255, 255)"
     assert light == (scheme == "light")
 
 
@@ -114,11 +114,11 @@ def test_a_thousand_regions_can_be_read(live: Live, width: int) -> None:
     live.open(width)
     rows = [[number, number % 3, [0, 1, 2], [2] if number == 7 else []] for number in range(1000)]
     regions = {"stores": ["tikv0", "tikv1", "tikv2"], "rows": rows, "is_complete": True}
-    live.page.value(f"applyUpdate({{regions: {json.dumps(regions)}}})")
-    assert live.page.value("document.querySelectorAll('#regions i').length") == 3000
+    live.page.evaluate(f"applyUpdate({{regions: {json.dumps(regions)}}})")
+    assert live.page.evaluate("document.querySelectorAll('#regions i').length") == 3000
     assert "tikv1: 1000 regions, 333 leaders" in live.text("#regions")
-    assert live.page.value("document.querySelector('#regions').offsetHeight") < 900
-    assert live.page.value("document.documentElement.scrollWidth") <= width
+    assert live.page.evaluate("document.querySelector('#regions').offsetHeight") < 900
+    assert live.page.evaluate("document.documentElement.scrollWidth") <= width
     for _ in range(7):
         live.press("ArrowRight", "#regions")
     assert live.text("#region") == "Region 7: leader tikv1; replicas on tikv0, tikv1, tikv2 (lagging or down)"
@@ -126,43 +126,43 @@ def test_a_thousand_regions_can_be_read(live: Live, width: int) -> None:
 
 def test_a_trial_shows_its_ticket_and_a_form_for_a_person(live: Live) -> None:
     live.open(360)
-    assert not live.page.value("$('trial').offsetHeight")
+    assert not live.page.evaluate("$('trial').offsetHeight")
     now = time.time()
-    trial = TrialNotice("the rules", (Ticket(now, HOSTILE),), now - 65, now + 600, {"tikv1": "killed"})
+    trial = PublicTrialStatus("the rules", (PublicAlert(now, HOSTILE),), now - 65, now + 600, {"tikv1": "killed"})
     for may_answer in (False, True):
-        live.page.value(f"applyUpdate({json.dumps({'trial': asdict(trial) | {'may_answer': may_answer}})})")
-        assert bool(live.page.value("$('answer').offsetHeight")) == may_answer
+        live.page.evaluate(f"applyUpdate({json.dumps({'trial': asdict(trial) | {'may_answer': may_answer}})})")
+        assert bool(live.page.evaluate("$('answer').offsetHeight")) == may_answer
     for words in (HOSTILE, "since the first alert, at least", "killed in tikv1"):
         assert words in live.text("#trial")
-    live.page.value("$('cause').value = 'paused'; $('answer').dispatchEvent(new Event('change'))")
+    live.page.evaluate("$('cause').value = 'paused'; $('answer').dispatchEvent(new Event('change'))")
     assert live.text("#meaning") == CAUSES["paused"]
-    assert live.page.value("document.documentElement.scrollWidth") <= 360
+    assert live.page.evaluate("document.documentElement.scrollWidth") <= 360
     live.click("Submit diagnosis")
     live.wait("$('refusal').innerText.includes('no drill with a human operator')")
 
 
 def test_labels_are_spelled_properly(live: Live) -> None:
     live.open()
-    labels = live.page.value("['pd-members', 'run-gc', 'older_s', 'timeout_s', 'etcd-status'].map(formatLabel)")
+    labels = live.page.evaluate("['pd-members', 'run-gc', 'older_s', 'timeout_s', 'etcd-status'].map(formatLabel)")
     assert labels == ["PD members", "Run GC", "Older than (seconds)", "Timeout (seconds)", "etcd status"]
 
 
 def test_the_headline_renders_backticks_as_code(live: Live) -> None:
     live.open()
     update = "applyUpdate({head: {tone: 'bad', title: 'stopped by `kill`'}})"
-    assert live.page.value(f"{update}; $('title').innerHTML") == "stopped by <code>kill</code>"
+    assert live.page.evaluate(f"{update}; $('title').innerHTML") == "stopped by <code>kill</code>"
 
 
 def test_text_of_others_stays_text(live: Live) -> None:
     live.open()
-    log = Path(live.page.value("state.members.find(m => m.name === 'tikv2').log_path"))
+    log = Path(live.page.evaluate("state.members.find(m => m.name === 'tikv2').log_path"))
     with log.open("a") as file:
         file.write(f"[ERROR] {HOSTILE}\n")
-    live.page.value("showLog('tikv2')")
+    live.page.evaluate("showLog('tikv2')")
     live.wait(f"document.querySelector('#log').innerText.includes({json.dumps(HOSTILE)})")
     live.yard("act", "evict-leaders", "member=tikv2", "--reason", HOSTILE)
     live.wait(f"document.querySelector('#events').innerText.includes({json.dumps(HOSTILE)})")
-    assert live.page.value("document.images.length + document.title.includes('owned')") == 0
+    assert live.page.evaluate("document.images.length + document.title.includes('owned')") == 0
     live.yard("act", "remove-scheduler", "scheduler=evict-leader-scheduler")
 
 
@@ -171,14 +171,16 @@ def test_it_works_with_the_keyboard(live: Live) -> None:
     live.press("-", "#plots")
     assert live.text("#span") == "10 min"
     live.press("ArrowLeft", "#plots")
-    assert live.page.value("view.end") is not None
+    assert live.page.evaluate("view.end") is not None
     live.press("0", "#plots")
-    assert live.page.value("[view.span, view.end]") == [300, None]
-    live.page.value("document.querySelector('[data-key=\"act tikv0\"]').focus()")
-    live.page.value("applyUpdate({members: state.members.map(m => ({...m, leads: 99}))})")
-    assert live.page.value("document.activeElement.dataset.key") == "act tikv0", "news leave the focus where it was"
+    assert live.page.evaluate("[view.span, view.end]") == [300, None]
+    live.page.evaluate("document.querySelector('[data-key=\"act tikv0\"]').focus()")
+    live.page.evaluate("applyUpdate({members: state.members.map(m => ({...m, leads: 99}))})")
+    assert live.page.evaluate("document.activeElement.dataset.key") == "act tikv0", "news leave the focus where it was"
     live.click("Change…")
-    assert live.page.value("document.querySelector('#act').open")
+    assert live.page.evaluate("document.querySelector('#act').open")
     for kind in ("rawKeyDown", "keyUp"):
-        live.page.ask("Input.dispatchKeyEvent", type=kind, key="Escape", code="Escape", windowsVirtualKeyCode=27)
+        live.page.send_command(
+            "Input.dispatchKeyEvent", type=kind, key="Escape", code="Escape", windowsVirtualKeyCode=27
+        )
     live.wait("!document.querySelector('#act').open")

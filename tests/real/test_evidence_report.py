@@ -55,60 +55,60 @@ def pages(bundle: Path) -> list[Path]:
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 @pytest.mark.parametrize("width", WIDTHS)
 def test_every_page_loads_alone_and_fits(chromium: Browser, bundle: Path, width: int, scheme: str) -> None:
-    chromium.show("about:blank", width)
-    blank = chromium.picture()
+    chromium.load_page("about:blank", width)
+    blank = chromium.screenshot()
     for page in pages(bundle):
-        chromium.show(page.as_uri(), width, scheme=scheme)
+        chromium.load_page(page.as_uri(), width, scheme=scheme)
         assert chromium.complaints == [], page
         assert chromium.requests == [page.as_uri()], "the page is all that it needs"
-        assert chromium.value("document.documentElement.scrollWidth") <= width, f"{page.name} at {width} px"
-        assert chromium.value("document.scripts.length + document.images.length") == 0
-        assert chromium.value(IS_VISIBLE % "h1"), page
-        assert len(chromium.picture()) > 5 * len(blank), "something is drawn"
-        light = chromium.value("getComputedStyle(document.body).backgroundColor") == "rgb(255, 255, 255)"
+        assert chromium.evaluate("document.documentElement.scrollWidth") <= width, f"{page.name} at {width} px"
+        assert chromium.evaluate("document.scripts.length + document.images.length") == 0
+        assert chromium.evaluate(IS_VISIBLE % "h1"), page
+        assert len(chromium.screenshot()) > 5 * len(blank), "something is drawn"
+        light = chromium.evaluate("getComputedStyle(document.body).backgroundColor") == "rgb(255, 255, 255)"
         assert light == (scheme == "light")
 
 
 def test_the_headline_says_what_is_wrong_without_a_click(chromium: Browser, bundle: Path) -> None:
-    chromium.show((bundle / "index.html").as_uri(), 1280)
-    said = chromium.value("document.querySelector('header.head').innerText")
+    chromium.load_page((bundle / "index.html").as_uri(), 1280)
+    said = chromium.evaluate("document.querySelector('header.head').innerText")
     for words in ("tikv1 was ended by an outside signal (SIGKILL)", "cause", "next", "drillyard"):
         assert words in said
-    assert chromium.value("document.querySelector('header.head').getBoundingClientRect().top") < 200
-    assert chromium.value("document.title").startswith("default: evidence saved at ")
+    assert chromium.evaluate("document.querySelector('header.head').getBoundingClientRect().top") < 200
+    assert chromium.evaluate("document.title").startswith("default: evidence saved at ")
 
 
 def test_every_member_is_a_link_away_and_back(chromium: Browser, bundle: Path) -> None:
     index = (bundle / "index.html").as_uri()
-    chromium.show(index, 1280)
-    links = chromium.value("[...document.querySelectorAll('table.members a')].map(a => a.href)")
+    chromium.load_page(index, 1280)
+    links = chromium.evaluate("[...document.querySelectorAll('table.members a')].map(a => a.href)")
     assert links == [page.as_uri() for page in pages(bundle)[1:]]
-    targets = chromium.value("[...document.querySelectorAll('a')].map(a => a.href.split('#')[0])")
+    targets = chromium.evaluate("[...document.querySelectorAll('a')].map(a => a.href.split('#')[0])")
     assert all(Path(url2pathname(urlsplit(target).path)).exists() for target in targets)
     for link in sorted(
         {*links, *(target for target in targets if target.endswith((".html", ".log", ".txt", ".json")))}
     ):
-        chromium.show(link, 1280)
+        chromium.load_page(link, 1280)
         assert chromium.complaints == []
-    chromium.show(links[0], 1280)
-    assert chromium.value("document.querySelector('nav a').href") == index
+    chromium.load_page(links[0], 1280)
+    assert chromium.evaluate("document.querySelector('nav a').href") == index
 
 
 def test_lines_that_matter_stand_out_and_are_one_click_away(chromium: Browser, bundle: Path) -> None:
     page = (bundle / "members" / "tikv1.html").as_uri()
     for scheme in ("light", "dark"):
-        chromium.show(page, 1280, scheme=scheme)
-        plain = chromium.value(STYLE % ".log:not(.list) > div:not([class])")
+        chromium.load_page(page, 1280, scheme=scheme)
+        plain = chromium.evaluate(STYLE % ".log:not(.list) > div:not([class])")
         for mark in ("error", "fatal"):
-            marked = chromium.value(STYLE % f".log:not(.list) > div.{mark}")
+            marked = chromium.evaluate(STYLE % f".log:not(.list) > div.{mark}")
             assert marked["ground"] not in (plain["ground"], "rgba(0, 0, 0, 0)"), (mark, scheme)
             assert marked["edge"] not in (plain["edge"], "rgba(0, 0, 0, 0)"), (mark, scheme)
-    listed = chromium.value("[...document.querySelectorAll('.list > div')].map(d => [d.className, d.innerText])")
+    listed = chromium.evaluate("[...document.querySelectorAll('.list > div')].map(d => [d.className, d.innerText])")
     assert [name for name, _ in listed][-2:] == ["error", "fatal"]
     assert CODE in listed[-2][1], "as text"
-    target = chromium.value("[...document.querySelectorAll('.list a')].at(-1).hash")
-    chromium.value("[...document.querySelectorAll('.list a')].at(-1).click()")
-    box = chromium.value(
+    target = chromium.evaluate("[...document.querySelectorAll('.list a')].at(-1).hash")
+    chromium.evaluate("[...document.querySelectorAll('.list a')].at(-1).click()")
+    box = chromium.evaluate(
         f"(({{top, bottom}}) => ({{top, bottom}}))(document.querySelector('{target}').getBoundingClientRect())"
     )
     assert box["bottom"] > 0, "the browser has gone there"

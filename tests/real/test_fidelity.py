@@ -16,7 +16,7 @@ from real_pd import RealPd
 
 from tests.support.pd_processes import PdProcesses, fetch
 from tools import fidelity_table
-from tools.fidelity_table import Kind
+from tools.fidelity_table import DifferenceKind
 
 TABLE = fidelity_table.read()
 TRIES = 3
@@ -67,7 +67,7 @@ async def _tell(emulated: PdProcesses, real: RealPd) -> Told:
 def test_every_difference_is_listed(told: Told) -> None:
     unlisted = []
     for one in told.compared:
-        listed = TABLE.of(one.question, one.state)
+        listed = TABLE.differences_for(one.question, one.state)
         left = [part for part in one.unlike if not any(each.covers(part) for each in listed)]
         if left:
             unlisted.append(f"{one}\n    not listed: {', '.join(left[:12])}")
@@ -80,7 +80,7 @@ def test_every_listed_difference_is_there(told: Told) -> None:
         seen = {
             one.state
             for one in told.compared
-            if listed.is_about(one.question, one.state) and any(map(listed.covers, one.unlike))
+            if listed.applies_to(one.question, one.state) and any(map(listed.covers, one.unlike))
         }
         missed = [state for state in listed.states if state not in seen] if listed.states else []
         if missed or not seen:
@@ -91,9 +91,9 @@ def test_every_listed_difference_is_there(told: Told) -> None:
 def test_absent_is_what_is_refused_where_the_real_one_answers(told: Told) -> None:
     wrong = []
     for one in told.compared:
-        kinds = {listed.kind for listed in TABLE.of(one.question, one.state)}
+        kinds = {listed.kind for listed in TABLE.differences_for(one.question, one.state)}
         is_absent = one.emulated["status"] in REFUSED and one.real["status"] not in REFUSED
-        if kinds and one.unlike and is_absent != (Kind.ABSENT in kinds):
+        if kinds and one.unlike and is_absent != (DifferenceKind.ABSENT in kinds):
             wrong.append(f"[{one.state}] {one.question} is {'absent' if is_absent else 'different'}")
     assert not wrong, "\n".join(["fidelity.toml calls these by the other name:", *wrong])
 

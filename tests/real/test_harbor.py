@@ -19,7 +19,7 @@ from drillyard.access import Scope
 from drillyard.clients.http import HttpClient
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
-from drillyard.drills.run import TrialOrder, grade_tape, run_drill
+from drillyard.drills.run import TrialRequest, grade_tape, run_drill
 from drillyard.drills.trial import solution_requests
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.operators.registry import Operator
@@ -110,7 +110,7 @@ def test_the_requests_of_the_oracle_pass(name: str, tmp_path: Path) -> None:
             url = urlsplit(address)
             client = HttpClient(url.netloc)
             try:
-                for path, body in solution_requests.requests_of(catalogue.load(name, seed), tapes[0]):
+                for path, body in solution_requests.generate_solution_requests(catalogue.load(name, seed), tapes[0]):
                     statuses.add((await client.send("POST", url.path + path, body, timeout_s=1200)).status)
                     if 410 in statuses:
                         break
@@ -118,7 +118,7 @@ def test_the_requests_of_the_oracle_pass(name: str, tmp_path: Path) -> None:
                 client.close()
 
     operator = Operator("oracle", operate, connects_within_s=600, is_client=True)
-    order = TrialOrder(name, operator, seed, UpRequest(runtime="virtual"))
+    order = TrialRequest(name, operator, seed, UpRequest(runtime="virtual"))
     trial = asyncio.run(run_drill(Scope.of(tmp_path), order, on_tape=tapes.append))
 
     assert trial.grade.result is GradeResult.PASSED, trial.grade.reasons

@@ -15,8 +15,8 @@ import pytest
 from real_pd import executable
 
 from drillyard.cli import exit_codes
-from drillyard.monitoring.panels import ANNOTATIONS, CLUSTER, WATCHER
-from drillyard.monitoring.queries import without_leader
+from drillyard.monitoring.panels import ANNOTATIONS, CLUSTER_PANELS, WATCHER_PANELS
+from drillyard.monitoring.queries import leaderless_regions_query
 from tests.support.ports import free_port
 from tests.support.shell import Shell
 from tests.support.tls_files import security, write_certificate
@@ -32,7 +32,7 @@ QUERIES = {  # what the servers' own dashboards and alert rules read
     'sum(up{job="tikv"})': "3",
     'count(process_start_time_seconds{tidb_cluster="default"})': "6",
 }
-OF_DASHBOARD = [query for panel in (*CLUSTER, *WATCHER) for query in panel.queries.values()]
+OF_DASHBOARD = [query for panel in (*CLUSTER_PANELS, *WATCHER_PANELS) for query in panel.queries.values()]
 FIRING = 'count(ALERTS{alertname="MemberDown", alertstate="firing", member="tikv1"})'
 
 
@@ -132,10 +132,10 @@ def test_lost_quorums_are_alerts_and_one_lost_store_is_none(prometheus: tuple[Sh
     assert yard("verify", "--wait").code == exit_codes.OK
     assert yard("kill", "tikv2").code == exit_codes.OK
     wait_for(address, FIRING.replace("tikv1", "tikv2"), "1")
-    wait_for(address, without_leader(), "0")
+    wait_for(address, leaderless_regions_query(), "0")
     wait_for(address, regions % "", "0")
     assert yard("kill", "tikv1").code == exit_codes.OK
-    wait_for(address, f"{without_leader()} > bool 0", "1")
+    wait_for(address, f"{leaderless_regions_query()} > bool 0", "1")
     wait_for(address, regions % (', alertstate="firing"' if kind == "real" else ""), "1")  # pending saves half a minute
     wait_for(address, "sum(tikv_raftstore_leader_missing)", "0")
     assert yard("start", "tikv1").code == exit_codes.OK

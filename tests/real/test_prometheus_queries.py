@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from drillyard.monitoring.panels import CLUSTER
+from drillyard.monitoring.panels import CLUSTER_PANELS
 from drillyard.monitoring.rules import alert_rules
 
 SCRIPT = Path(__file__).parents[2] / "scripts" / "prometheus"
-PANELS = {panel.title: next(iter(panel.queries.values())) for panel in CLUSTER}
+PANELS = {panel.title: next(iter(panel.queries.values())) for panel in CLUSTER_PANELS}
 LOST = {"MemberDown", "RegionsWithoutLeader"}
 CASES = {  # the leaders of 6 regions on each store that is scraped (None: no answer), and the alerts
     "healthy": ((2, 2, 2), set()),

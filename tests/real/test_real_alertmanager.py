@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from drillyard.health.incidents import Finding, Incident, IncidentChange, IncidentEvent, Symptom
-from drillyard.system.http_server import Response, ServerRequest, serving
+from drillyard.system.http_server import Response, ServerRequest, run_http_server
 from drillyard.watch import alertmanager
 from drillyard.watch.alertmanager import Alertmanager
 from drillyard.watch.receiver import Receiver
@@ -76,11 +76,13 @@ def test_receivers_get_the_same_from_us_and_from_alertmanager(
         return Response(200, b"", "text/plain")
 
     async def scenario() -> None:
-        ours = Receiver.of(f"http://127.0.0.1:{port}/ours")
+        ours = Receiver.from_url(f"http://127.0.0.1:{port}/ours")
         async with (
-            serving(receive, port),
+            run_http_server(receive, port),
             Webhook(ours, "default", pytest.fail) as webhook,
-            Alertmanager(Receiver.of(url), "default", print) as informer,  # it complains while the other one starts
+            Alertmanager(
+                Receiver.from_url(url), "default", print
+            ) as informer,  # it complains while the other one starts
         ):
             for event, status in ((opened, "firing"), (closed, "resolved")):
                 webhook.on_change(event)

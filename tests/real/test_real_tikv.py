@@ -86,7 +86,7 @@ def test_one_file_too_few_is_refused_and_the_demand_is_enough(binaries: tuple[st
 async def ask_for_a_ttl(pd: str) -> None:
     """A store without `storage.enable-ttl` panics on this."""
     with closing(RawClient([pd])) as client:
-        await client._for_key(services.TIKV.RawGetKeyTTL, kvrpcpb.RawGetKeyTTLRequest(), b"k", is_write=True)
+        await client._send_key_request(services.TIKV.RawGetKeyTTL, kvrpcpb.RawGetKeyTTLRequest(), b"k", is_write=True)
 
 
 def test_a_signal_a_panic_and_damage_each_have_their_cause(binaries: tuple[str, ...], yard: Shell) -> None:

@@ -4,7 +4,7 @@ from contextlib import aclosing, closing, suppress
 from functools import partial
 
 import drillyard
-from drillyard.actions.executor import offered
+from drillyard.actions.executor import available_actions
 from drillyard.actions.requests import Outcome
 from drillyard.clients import etcd
 from drillyard.clients.commands import CommandStreams
@@ -14,31 +14,31 @@ from drillyard.inputs.topology_file import parse_topology
 from drillyard.wire import keys, kvrpcpb
 from tests.support.waiting import until_async
 
-PARTS = 12  # number of regions for each kind of key (raw and transactional)
+REGIONS_PER_KEY_KIND = 12  # number of regions for each kind of key (raw and transactional)
 WAIT_S = 120.0
 LIMIT, SHUFFLE = "schedule.leader-schedule-limit", "shuffle-leader-scheduler"
 EVICTION = "evict-leader-scheduler"
 RECOVERIES = {"force-new-cluster", "pd-recover", "remove-failed-stores"}  # covered by the drills' solutions instead
 
 
-class Tour:
+class ActionExerciser:
     def __init__(self, cluster, executor, api_version):
         self.cluster, self.executor, self.pd = cluster, executor, executor.cluster.pd
         self.is_v2 = api_version == 2
-        self.txn_keys = [(b"x\0\0\0" if self.is_v2 else b"") + b"t%02d" % at for at in range(PARTS)]
+        self.txn_keys = [(b"x\0\0\0" if self.is_v2 else b"") + b"t%02d" % at for at in range(REGIONS_PER_KEY_KIND)]
         self.done, self.undone = set(), set()
 
-    async def do(self, name, **arguments):
+    async def run_action(self, name, **arguments):
         answer = await self.executor.call(name, arguments)
         assert answer.outcome is Outcome.DONE, f"{name}: {answer.why}"
         self.done.add(name)
         return answer
 
     async def read(self, name, **arguments):
-        return (await self.do(name, **arguments)).value
+        return (await self.run_action(name, **arguments)).value
 
     async def undo(self, answer):
-        await self.do("undo", number=answer.request.number)
+        await self.run_action("undo", number=answer.request.number)
         self.undone.add(answer.request.name)
 
     async def state(self):
@@ -50,7 +50,7 @@ class Tour:
 
     async def do_and_undo(self, name, **arguments):
         before = await self.state()
-        answer = await self.do(name, **arguments)
+        answer = await self.run_action(name, **arguments)
         assert await self.state() != before, name
         await self.undo(answer)
         assert await self.state() == before, name
@@ -58,13 +58,13 @@ class Tour:
     async def regions(self):
         return (await self.read("regions", limit=1000))["regions"]
 
-    async def ready(self):
+    async def wait_until_healthy(self):
         report = await self.cluster.verify(WAIT_S)
         assert report.is_ready, report.trouble
 
     async def split_and_fill(self):
-        await self.do("set", setting="schedule.merge-schedule-limit", value=0)
-        raw = [b"r%02d" % at for at in range(PARTS)]
+        await self.run_action("set", setting="schedule.merge-schedule-limit", value=0)
+        raw = [b"r%02d" % at for at in range(REGIONS_PER_KEY_KIND)]
         ends = [keys.encode(b"r\0\0\0" + key) if self.is_v2 else key for key in raw]
         ends += map(keys.encode, self.txn_keys)
 
@@ -81,7 +81,7 @@ class Tour:
             return not missing
 
         await until_async(is_split, "the regions are split", timeout_s=WAIT_S, interval_s=0.1)
-        await self.ready()
+        await self.wait_until_healthy()
         for key in raw:
             await self.cluster.put(key, key)
         return tuple((key, key) for key in raw)
@@ -98,36 +98,36 @@ class Tour:
                 lock_ttl=3_600_000,
             )
             request.context.api_version = kvrpcpb.APIVersion.V2 if self.is_v2 else kvrpcpb.APIVersion.V1
-            answer = await streams.ask(route.address, "prewrite", request, client.until())
+            answer = await streams.send(route.address, "prewrite", request, client.until())
         assert not answer.errors, answer
         client.requests.regions.forget(route)
         return not answer.HasField("region_error")
 
-    async def transactions(self):
+    async def check_transaction_actions(self):
         async with self.executor.cluster.transactions() as client:
             start = await client.timestamps.get(client.until()) - (60_000 << LOGICAL_BITS)
             for key in self.txn_keys:
                 await until_async(
                     partial(self.lock, client, key, start), f"{key} is locked", timeout_s=WAIT_S, interval_s=0.1
                 )
-        expected = [{"transaction": start, "keys": PARTS, "first": self.txn_keys[0].decode()}]
+        expected = [{"transaction": start, "keys": REGIONS_PER_KEY_KIND, "first": self.txn_keys[0].decode()}]
         (found,) = await self.read("locks")
         assert found.pop("age_s") >= 60
         assert found == expected[0] | {"primary": expected[0]["first"], "ttl_s": 3600}
         assert await self.read("end-transactions") == expected
         assert await self.read("locks") == []
 
-    async def schedulers_and_settings(self):
+    async def check_schedulers_and_settings(self):
         await self.do_and_undo("set", setting=LIMIT, value=7)
         await self.do_and_undo("set", setting="schedule.max-store-down-time", value="45m")
         await self.do_and_undo("add-scheduler", scheduler=SHUFFLE)
         await self.do_and_undo("remove-scheduler", scheduler="balance-region-scheduler")
         await self.do_and_undo("evict-leaders", member="tikv0")
-        first = await self.do("evict-leaders", member="tikv0")  # must survive the undos below
+        first = await self.run_action("evict-leaders", member="tikv0")  # must survive the undos below
         await self.do_and_undo("evict-leaders", member="tikv1")
         await self.do_and_undo("add-scheduler", scheduler=EVICTION, member="tikv1")
         await self.do_and_undo("remove-scheduler", scheduler=EVICTION)
-        await self.undo(await self.do("evict-leaders", member="tikv0"))
+        await self.undo(await self.run_action("evict-leaders", member="tikv0"))
         assert (await self.state())[1][EVICTION] == ["tikv0"]
         store = await self.store_id("tikv0")
 
@@ -144,9 +144,9 @@ class Tour:
 
         return await until_async(read, f"PD reports {member}'s store ID", timeout_s=WAIT_S, interval_s=0.1)
 
-    async def leaders(self):
-        off = await self.do("set", setting=LIMIT, value=0)
-        store, region = await self.store_id("tikv2"), (await self.regions())[PARTS // 2]["id"]
+    async def check_leader_transfers(self):
+        off = await self.run_action("set", setting=LIMIT, value=0)
+        store, region = await self.store_id("tikv2"), (await self.regions())[REGIONS_PER_KEY_KIND // 2]["id"]
 
         async def is_moved():
             await self.executor.call("move-leader", {"region": region, "member": "tikv2"})
@@ -156,20 +156,20 @@ class Tour:
         self.done.add("move-leader")
         await self.undo(off)
         other = "pd1" if (await self.pd.request("GET", "/leader"))["name"] == "pd0" else "pd0"
-        await self.do("transfer-pd-leader", member=other)
+        await self.run_action("transfer-pd-leader", member=other)
 
         async def leads():
             return (await self.pd.request("GET", "/leader")).get("name") == other
 
         await until_async(leads, f"{other} is the PD leader", timeout_s=WAIT_S, interval_s=0.1)
 
-    async def disks(self):
+    async def check_disk_actions(self):
         refused = await self.executor.call("grow-disk", {"member": "tikv0"})
         assert refused.why == "tikv0's disk cannot be enlarged"
         async with self.cluster.fault("low-space", "tikv0"):
-            await self.do("grow-disk", member="tikv0")
+            await self.run_action("grow-disk", member="tikv0")
 
-    async def state_of_pd(self):
+    async def check_pd_state_actions(self):
         async def read():
             (label,) = [
                 one["store"].get("labels") for one in (await self.read("stores"))["stores"] if one["member"] == "tikv1"
@@ -180,11 +180,11 @@ class Tour:
             "set-label": {"member": "tikv1", "key": "zone", "value": "b"},
             "set-store-limit": {"rate": 77},
         }.items():
-            before, answer = await read(), await self.do(name, **arguments)
+            before, answer = await read(), await self.run_action(name, **arguments)
             assert await read() != before, name
             await self.undo(answer)
             assert await read() == before, name
-        await self.do("pd-send", method="POST", path="/store/<tikv1>/weight", body='{"leader": 2, "region": 1}')
+        await self.run_action("pd-send", method="POST", path="/store/<tikv1>/weight", body='{"leader": 2, "region": 1}')
         assert (await self.read("pd-get", path="/store/<tikv1>"))["status"]["leader_weight"] == 2
         for at in range(20):
             await self.cluster.put(b"q%02d" % at, b"v")
@@ -199,33 +199,35 @@ class Tour:
         await until_async(is_split, "the region is split", timeout_s=WAIT_S, interval_s=0.1)
         self.done.add("split-region")
 
-    async def hosts(self):
+    async def check_host_actions(self):
         setting = "server.grpc-concurrency"
-        edited = await self.do("edit-config", member="tikv1", setting=setting, value="3")
+        edited = await self.run_action("edit-config", member="tikv1", setting=setting, value="3")
         assert (await self.read("config-file", member="tikv1"))[setting] == 3
         await self.undo(edited)
         assert setting not in await self.read("config-file", member="tikv1")
         async with self.cluster.fault("old-logs", "tikv0"):
             logs = (await self.read("files", member="tikv0"))["old_logs"]
             assert await self.read("delete-files", member="tikv0", pattern="logs/*") == list(logs)
-        await self.ready()
+        await self.wait_until_healthy()
         async with self.cluster.fault("take-port", "tikv1"):
-            await self.do("end-process", member="tikv1")
-        await self.do("post-notice", text="New disks arrive.", ago_s="1h")
+            await self.run_action("end-process", member="tikv1")
+        await self.run_action("post-notice", text="New disks arrive.", ago_s="1h")
         assert [one["text"] for one in await self.read("notices") if one["ago_s"] >= 3600] == ["New disks arrive."]
 
-    async def upkeep(self):
+    async def check_maintenance_actions(self):
         setting = "raftstore.raft-log-gc-threshold"
-        changed = await self.do("set-store-config", member="tikv0", setting=setting, value=70)
+        changed = await self.run_action("set-store-config", member="tikv0", setting=setting, value=70)
         assert await self.read("store-config", member="tikv0", match=setting) == {setting: 70}
         await self.undo(changed)
         assert await self.read("store-config", member="tikv0", match=setting) == {setting: 50}
         assert (await self.read("run-gc"))["age_s"] in range(900, 960)
-        await self.do("compact", member="tikv0")
-        await self.executor.cluster.etcd("kv/put", {"key": etcd.coded("/tool"), "value": etcd.coded("v")})
+        await self.run_action("compact", member="tikv0")
+        await self.executor.cluster.etcd(
+            "kv/put", {"key": etcd.encode_base64("/tool"), "value": etcd.encode_base64("v")}
+        )
         assert await self.read("etcd-delete", key="/tool") == {"deleted": 1}
         assert (await self.read("etcd-compact"))["revision"]
-        await self.do("etcd-defragment", member="pd2")
+        await self.run_action("etcd-defragment", member="pd2")
         assert await self.read("etcd-disarm") == []
         status = await self.read("etcd-status", member="pd2")
         assert status["db_size"] >= status["db_size_in_use"] > 0
@@ -241,19 +243,19 @@ class Tour:
         self.done.add("metric-history")
         return answer.value and answer.value["series"]
 
-    async def jobs(self):
+    async def check_job_actions(self):
         async with self.cluster.fault("job", "export"):
-            await self.do("stop-job", job="export")
+            await self.run_action("stop-job", job="export")
 
-    async def data_paths(self):
+    async def check_set_data_dir(self):
         """Run and undo `set-data-dir`, using the old data directory left behind when tikv1 was replaced."""
-        stopped = await self.do("stop", member="tikv1")
+        stopped = await self.run_action("stop", member="tikv1")
         (old,) = self.executor.cluster.deployment.directory.glob("data/tikv1.*")
-        await self.undo(await self.do("set-data-dir", member="tikv1", path=str(old)))
+        await self.undo(await self.run_action("set-data-dir", member="tikv1", path=str(old)))
         await self.undo(stopped)
-        await self.ready()
+        await self.wait_until_healthy()
 
-    async def members(self):
+    async def check_member_actions(self):
         assert (await self.read("stores"))["count"] == 3
         assert {one["member"] for one in (await self.regions())[0]["peers"]} == {"tikv0", "tikv1", "tikv2"}
         assert await self.read("clients") == {"jobs": []}
@@ -271,21 +273,21 @@ class Tour:
         assert await self.read("logs", member="tikv0")
         assert await self.read("metrics", member="tikv0", match="tikv_raftstore_region_count")
         for name in ("pause", "stop", "kill"):
-            await self.ready()
-            answer = await self.do(name, member="tikv1")
+            await self.wait_until_healthy()
+            answer = await self.run_action(name, member="tikv1")
             await self.undo(answer)
             assert (await self.state())[2]["tikv1"] == "running"
         self.done |= {"start", "resume"}  # the undos above ran these two
-        await self.ready()
-        await self.do("restart", member="tikv1")
-        await self.ready()
-        await self.do("rolling-restart")
-        await self.do("replace", member="tikv1")
-        await self.data_paths()
-        await self.do("scale", tikv=4)
+        await self.wait_until_healthy()
+        await self.run_action("restart", member="tikv1")
+        await self.wait_until_healthy()
+        await self.run_action("rolling-restart")
+        await self.run_action("replace", member="tikv1")
+        await self.check_set_data_dir()
+        await self.run_action("scale", tikv=4)
         assert await self.read("add-stores", tikv=5) == ["tikv4"]
         store = await self.store_id("tikv0")
-        await self.do("remove-store", member="tikv0")
+        await self.run_action("remove-store", member="tikv0")
 
         async def is_empty():
             return all(peer["store_id"] != store for one in await self.regions() for peer in one["peers"])
@@ -306,17 +308,17 @@ async def try_every_action(home, api_version, **binaries):
         drillyard.cluster(home=home, topology=topology, timeout_s=WAIT_S, **binaries) as cluster,
         cluster.executor("all") as executor,
     ):
-        tour = Tour(cluster, executor, api_version)
+        tour = ActionExerciser(cluster, executor, api_version)
         rows = await tour.split_and_fill()
-        await tour.transactions()
-        await tour.schedulers_and_settings()
-        await tour.leaders()
-        await tour.disks()
-        await tour.state_of_pd()
-        await tour.upkeep()
-        await tour.hosts()
-        await tour.members()
-        await tour.jobs()
+        await tour.check_transaction_actions()
+        await tour.check_schedulers_and_settings()
+        await tour.check_leader_transfers()
+        await tour.check_disk_actions()
+        await tour.check_pd_state_actions()
+        await tour.check_maintenance_actions()
+        await tour.check_host_actions()
+        await tour.check_member_actions()
+        await tour.check_job_actions()
         assert await cluster.scan(b"r", b"s") == rows
-    assert tour.done == {action.name for action in offered()} - RECOVERIES
-    assert tour.undone == {action.name for action in offered() if action.undo}
+    assert tour.done == {action.name for action in available_actions()} - RECOVERIES
+    assert tour.undone == {action.name for action in available_actions() if action.undo}

@@ -10,16 +10,16 @@ from types import SimpleNamespace
 
 from drillyard.access import ClusterAccess, Scope
 from drillyard.clients.calls import NO_LEADER, CallFailed
-from drillyard.clients.http import HttpAnswer
+from drillyard.clients.http import HttpClientResponse
 from drillyard.clients.pd_api import EVICTION, PdApi
-from drillyard.clients.pd_requests import PdRefusal
+from drillyard.clients.pd_requests import PdHttpError
 from drillyard.errors import RuntimeRefusal
-from drillyard.health.report import Silence
+from drillyard.health.report import NullListener
 from drillyard.model.deployment import Deployment, LogTail, Operation
 from drillyard.model.member import DeployedMember, Exit
-from drillyard.model.observation import PeerRole, PeerSeen, Probe, RegionSeen, RegionsSeen
+from drillyard.model.observation import ObservedPeer, ObservedRegion, ObservedRegions, PeerRole, Probe
 from drillyard.model.topology import Topology
-from drillyard.runtimes.contract import Reach
+from drillyard.runtimes.contract import MemberRoute
 from drillyard.system.waiting import Clock
 from drillyard.wire import kvrpcpb
 from tests.support import readiness_scenes as scenes
@@ -49,7 +49,7 @@ class FakeCluster(ClusterAccess):
             act=self._act,
             tails=self._tails,
         )
-        super().__init__(Scope(runtime, Clock(), Silence()), "fake")
+        super().__init__(Scope(runtime, Clock(), NullListener()), "fake")
 
     def _note(self, *what) -> None:
         if self.fails:
@@ -82,19 +82,19 @@ class FakeCluster(ClusterAccess):
         return (LogTail("", (f"{member} {lines}",)),)
 
     async def connect(self):
-        return Reach()
+        return MemberRoute()
 
     async def ask(self, member, method, path, body=None, timeout_s=0.0):
-        return HttpAnswer(200, b"# HELP raft_x\nraft_x 1\nother 2\n")
+        return HttpClientResponse(200, b"# HELP raft_x\nraft_x 1\nother 2\n")
 
     async def observe(self, timeout_s=0.0, **_):
         await self.refresh()
-        seen = self._processes(())
+        seen = self._observe_processes(())
         if self.is_pd_silent:
             return seen
-        peers = tuple(PeerSeen(10 + store, store, PeerRole.VOTER) for store in STORES)
-        region = scenes.read("pd0", Probe.REGIONS, RegionsSeen((RegionSeen(2, peers, self._leading),)))
-        answers = [one for one in scenes.healthy().readings if one.probe is not Probe.PROCESS]
+        peers = tuple(ObservedPeer(10 + store, store, PeerRole.VOTER) for store in STORES)
+        region = scenes.make_reading("pd0", Probe.REGIONS, ObservedRegions((ObservedRegion(2, peers, self._leading),)))
+        answers = [one for one in scenes.healthy_observation().readings if one.probe is not Probe.PROCESS]
         own = (Probe.PD_MEMBERS, Probe.PD_SELF, Probe.STORE_SELF)
         return seen.with_readings(
             [region, *(a for a in answers if a.probe not in own or self.states[a.member] == "running")]
@@ -144,7 +144,7 @@ class FakeCluster(ClusterAccess):
             case "DELETE", ["schedulers", name]:
                 found = {one for one in self.schedulers if name in (one, one.rstrip("-0123456789"))}
                 if not found:
-                    raise PdRefusal("pd0", HttpAnswer(404, b"scheduler not found"))
+                    raise PdHttpError("pd0", HttpClientResponse(404, b"scheduler not found"))
                 self.schedulers -= found
             case "POST", ["operators"]:
                 self.leader = STORES[body["to_store_id"]]

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 from tikv import RawClient
 
-from bench.load import Client, Load
+from bench.load import Client, LoadGenerator
 from bench.plan import BenchFailed
 
 KEYS = 1200  # two full batches and one that is not
 
 
 def check_every_action(client: Client, pd_endpoints: list[str]) -> None:
-    load = Load(client, pd_endpoints)
+    load = LoadGenerator(client, pd_endpoints)
     assert load.fill(KEYS) > 0
     with RawClient(pd_endpoints) as witness:
         held = dict(witness.scan(prefix=b"bench-"))
@@ -31,4 +31,4 @@ def check_a_call_that_fails(client: Client, pd_endpoints: list[str]) -> None:
     with RawClient(pd_endpoints) as other:
         other.delete_range(b"bench-", b"bench.")
     with pytest.raises(BenchFailed, match="bench-00000000"):
-        Load(client, pd_endpoints).run("get", in_flight=1, keys=1, seconds=0.1)
+        LoadGenerator(client, pd_endpoints).run("get", in_flight=1, keys=1, seconds=0.1)

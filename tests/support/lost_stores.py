@@ -3,7 +3,7 @@
 import asyncio
 from contextlib import asynccontextmanager, suppress
 
-from drillyard.clients.pd_requests import PdRefusal
+from drillyard.clients.pd_requests import PdHttpError
 from drillyard.health.report import ReportOutcome
 from drillyard.model.deployment import Operation
 from drillyard.operations.operate import operate
@@ -41,7 +41,7 @@ async def spread(cluster):
         misplaced = [(region, to) for region, to in zip(regions, wanted, strict=True) if stores_of(region) != to]
         for region, to in misplaced:
             order = {"name": "transfer-region", "region_id": region["id"], "to_store_ids": sorted(to)}
-            with suppress(PdRefusal):  # it is on its way
+            with suppress(PdHttpError):  # it is on its way
                 await cluster.pd.request("POST", "/operators", order | {"peer_roles": ["voter"] * 3})
         return not misplaced
 

@@ -15,7 +15,7 @@ from typing import Any
 from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor
 from drillyard.model.tape import TapeEventKind
-from drillyard.operators.registry import OperatorOptions, operator_of
+from drillyard.operators.registry import OperatorOptions, create_operator
 from drillyard.operators.session import OperatorSession, SessionTerms
 from tests.support.fake_cluster import troubled
 from tests.support.waiting import until
@@ -37,7 +37,9 @@ class ProgramRun:
             terms=SessionTerms(task=TASK, output=self.output),
         )
         command = f"exec:{shlex.join(map(str, words))}"
-        self.operator = operator_of(command, 1, folder / "home", self.heard.append, "drill", OperatorOptions(**options))
+        self.operator = create_operator(
+            command, 1, folder / "home", self.heard.append, "drill", OperatorOptions(**options)
+        )
 
     async def operate(self) -> str:
         """Until the program exits; gives its output."""

@@ -63,7 +63,7 @@ class Subject(ABC):
         deployment = await self.begin()
         if any(member.is_held_back for member in deployment.members):
             await until_async(self.grants_timestamps, timeout_s=SERVING_S)
-            await self.runtime.start_rest(NAME)
+            await self.runtime.start_remaining(NAME)
         for member in deployment.members:
             await until_async(lambda member=member: self.serves(member.name), timeout_s=SERVING_S)  # type: ignore[misc]
         return await self.runtime.deployment(NAME)
@@ -163,7 +163,7 @@ async def start_runs_every_member(subject: Subject) -> None:
         found = await subject.look(member.name)
         assert (found.running, found.paused, found.exit, found.starts) == (True, False, None, 1)
         assert subject.is_alive(found)
-        assert any(tail.lines for tail in await subject.runtime.tails(NAME, member.name, 5))
+        assert any(tail.lines for tail in await subject.runtime.log_tails(NAME, member.name, 5))
 
 
 async def a_killed_member_is_recorded_and_comes_back(subject: Subject) -> None:

@@ -18,7 +18,7 @@ import drillyard
 from drillyard.access import ClusterAccess, Scope
 from drillyard.api import Cluster
 from drillyard.clients.calls import CallFailed
-from drillyard.clients.region_requests import RegionRequests, RequestEffect
+from drillyard.clients.region_requests import RegionRequestSender, RequestEffect
 from drillyard.faults.fault import Fault, FaultRefused
 from drillyard.health.report import Report
 from drillyard.model.topology import Role, Topology
@@ -130,7 +130,7 @@ class VerdictChecker:
         assert report.survivability.text == ("tolerates 1 PD failure and 1 TiKV failure",), report.survivability.text
 
     async def check_writes(self, said: str) -> None:
-        client = RegionRequests(self.cluster.pd_endpoints)
+        client = RegionRequestSender(self.cluster.pd_endpoints)
         deadline = asyncio.get_running_loop().time() + self.write_s
 
         async def write(region: int) -> None:
@@ -140,7 +140,7 @@ class VerdictChecker:
                 ("raw_put", kvrpcpb.RawPutRequest(key=key, value=b"v")),
                 ("prewrite", kvrpcpb.PrewriteRequest(mutations=[mutation], primary_lock=key, start_version=1 << 60)),
             ):
-                answer = await client.ask(key, command, request, deadline, RequestEffect.IDEMPOTENT)
+                answer = await client.send(key, command, request, deadline, RequestEffect.IDEMPOTENT)
                 assert not getattr(answer, "error", None), answer
                 assert not getattr(answer, "errors", None), answer
 

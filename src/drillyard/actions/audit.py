@@ -9,7 +9,7 @@ from drillyard.actions.requests import ActionResult, Request
 from drillyard.faults.ledger import opened
 
 
-def record_for(home: Path, deployment: str) -> Record:
+def make_ledger_recorder(home: Path, deployment: str) -> Record:
     def record(request: Request, answer: ActionResult | None) -> None:
         ended = (answer.outcome.value, answer.why) if answer is not None else ()
         with opened(home) as ledger:

@@ -13,7 +13,10 @@ if TYPE_CHECKING:
     from drillyard.model.observation import Observation
     from drillyard.model.topology import Role
 
-ANSWER_S = (1.0, 2.5)  # request timeouts for the first observation, and for a retry if the first was inconclusive
+REQUEST_TIMEOUTS_S = (
+    1.0,
+    2.5,
+)  # request timeouts for the first observation, and for a retry if the first was inconclusive
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,27 +54,27 @@ class ActionCost:
         return " ".join((*away, *self.warnings)) or "No impact on clients is expected."
 
 
-async def observe(cluster: ClusterAccess, *roles: Role) -> tuple[Observation, Survivability]:
+async def observe_survivability(cluster: ClusterAccess, *roles: Role) -> tuple[Observation, Survivability]:
     """Observe the cluster and compute its failure tolerance.
 
     If the tolerance is unknown for any of `roles`, retry once with a longer timeout.
     """
-    from drillyard.health.survivability import survivability_of
+    from drillyard.health.survivability import compute_survivability
 
-    for timeout_s in ANSWER_S:
+    for timeout_s in REQUEST_TIMEOUTS_S:
         seen = await cluster.observe(timeout_s)
-        found = survivability_of(seen)
+        found = compute_survivability(seen)
         if all(found.is_known(role) for role in roles):
             break
     return seen, found
 
 
-async def loss_of(cluster: ClusterAccess, member: str) -> ActionCost:
+async def cost_of_losing_member(cluster: ClusterAccess, member: str) -> ActionCost:
     """Predict the cost of taking a member out of service temporarily."""
     one = cluster.member(member)
     if not one.running or one.paused:
         return ActionCost()
-    _, found = await observe(cluster, one.role)
+    _, found = await observe_survivability(cluster, one.role)
     is_critical = any(loss.member == member for loss in found.of(one.role).critical)
     return ActionCost((member,), breaks_quorum=is_critical, is_unknown=not is_critical and not found.is_known(one.role))
 

@@ -22,7 +22,7 @@ async def grow_disk(cluster: ClusterAccess, member: StoreName) -> str:
     from drillyard.faults.ledger import UndoneBy
 
     try:  # errors from the fault layer name the injected fault, so they must not reach the operator
-        faults = await inject.active(cluster.scope, cluster.name)
+        faults = await inject.list_active_faults(cluster.scope, cluster.name)
         limits = [one.id for one in faults if (one.fault.kind, one.fault.target) == (space.LOW_SPACE, member)]
         for number in limits:
             await inject.heal(cluster, number, by=UndoneBy.HANDLED)

@@ -11,7 +11,7 @@ from drillyard.actions.table import action
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
-MOST_KEYS, MOST_READ = 30, 10_000
+MAX_KEYS_SHOWN, MAX_KEYS_READ = 30, 10_000
 
 
 @action(changes=False, states=("running",))
@@ -20,14 +20,21 @@ async def etcd_status(cluster: ClusterAccess, member: PdName) -> dict[str, Any]:
     from drillyard.clients import etcd
 
     status = await cluster.etcd("maintenance/status", {}, member)
-    every_key = {"key": etcd.coded("\0"), "range_end": etcd.coded("\0"), "keys_only": True, "limit": MOST_READ}
+    every_key = {
+        "key": etcd.encode_base64("\0"),
+        "range_end": etcd.encode_base64("\0"),
+        "keys_only": True,
+        "limit": MAX_KEYS_READ,
+    }
     pairs = (await cluster.etcd("kv/range", every_key | {"serializable": True}, member)).get("kvs", ())
-    versions = {etcd.decoded(one["key"]).decode(errors="backslashreplace"): int(one.get("version", 0)) for one in pairs}
+    versions = {
+        etcd.decode_base64(one["key"]).decode(errors="backslashreplace"): int(one.get("version", 0)) for one in pairs
+    }
     return {
         "db_size": int(status.get("dbSize", 0)),
         "db_size_in_use": int(status.get("dbSizeInUse", 0)),
         "errors": status.get("errors", []),
-        "versions": dict(sorted(versions.items(), key=lambda one: -one[1])[:MOST_KEYS]),
+        "versions": dict(sorted(versions.items(), key=lambda one: -one[1])[:MAX_KEYS_SHOWN]),
     }
 
 
@@ -74,5 +81,5 @@ async def etcd_delete(
     """Delete one key from PD's etcd."""
     from drillyard.clients import etcd
 
-    body = {"key": etcd.coded(key.replace("<cluster-id>", str(cluster.cluster_id)))}
+    body = {"key": etcd.encode_base64(key.replace("<cluster-id>", str(cluster.cluster_id)))}
     return {"deleted": int((await cluster.etcd("kv/deleterange", body)).get("deleted", 0))}

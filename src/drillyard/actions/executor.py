@@ -21,8 +21,8 @@ from drillyard.actions.requests import ActionResult, Outcome, Policy, Prediction
 from drillyard.actions.table import Action, Call, action, action_named, actions
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import DrillyardError, Misuse, RuntimeRefusal, WrongState
-from drillyard.health.report import MemberRow, Report, state_of
-from drillyard.inputs.documents import storable
+from drillyard.health.report import MemberRow, Report, member_state_name
+from drillyard.inputs.documents import replace_surrogates
 from drillyard.operations.hosts import check_host
 
 NO_CHANGES = "the policy allows no changes"
@@ -40,17 +40,17 @@ async def undo(
     raise AssertionError("undo is handled by the executor and is never called directly")
 
 
-def offered() -> tuple[Action, ...]:
+def available_actions() -> tuple[Action, ...]:
     """Return every action that an executor accepts, including `undo`."""
     return *actions().values(), undo
 
 
-async def nobody(request: Request) -> bool:
+async def deny_consent(request: Request) -> bool:
     return False
 
 
 @dataclass(slots=True)
-class _Undoable:
+class _UndoRecord:
     read_state: Callable[[], Awaitable[object]]
     state: object  # the state immediately after the action
     calls: list[Call]
@@ -64,7 +64,7 @@ class ActionExecutor:
         self,
         cluster: ClusterAccess,
         policy: Policy = Policy.SAFE,
-        approve: Approve = nobody,
+        approve: Approve = deny_consent,
         record: Record = lambda request, answer: None,
     ) -> None:
         self.cluster: ClusterAccess = cluster.cluster if isinstance(cluster, released.Hands) else cluster
@@ -72,12 +72,12 @@ class ActionExecutor:
         self.approve = approve
         self.record = record
         self._number = 0
-        self._undoable: dict[int, _Undoable] = {}
+        self._undoable: dict[int, _UndoRecord] = {}
         self._running: set[asyncio.Task[ActionResult]] = set()
         # Maps a request number to (member, start time, end time). An empty member name stands for all members.
-        self._operated: dict[int, tuple[str, float, float]] = {}
+        self._start_stop_intervals: dict[int, tuple[str, float, float]] = {}
         # Serialises disruptive actions, because running two at once would invalidate their cost predictions.
-        self._costly = asyncio.Lock()
+        self._disruption_lock = asyncio.Lock()
 
     async def call(
         self,
@@ -95,25 +95,33 @@ class ActionExecutor:
         caller has been cancelled.
         """
         self._number += 1
-        request = Request(self._number, storable(name), dict(arguments or {}), storable(str(reason)), _changes(name))
+        request = Request(
+            self._number,
+            replace_surrogates(name),
+            dict(arguments or {}),
+            replace_surrogates(str(reason)),
+            _is_mutating(name),
+        )
         if name == undo.name:
-            return await self._finished(self._undo(request, approve, on_answer))
+            return await self._run_shielded(self._undo(request, approve, on_answer))
         async with AsyncExitStack() as held:
             if self.policy is Policy.SAFE and name in actions() and actions()[name].cost is not None:
-                await held.enter_async_context(self._costly)
-            found = await self._examine(request)
+                await held.enter_async_context(self._disruption_lock)
+            found = await self._evaluate_request(request)
             request = found.request
             if found.refusal:
-                return self._closed(ActionResult(request, Outcome.REFUSED, why=found.refusal), on_answer)
+                return self._report_result(ActionResult(request, Outcome.REFUSED, why=found.refusal), on_answer)
             if found.needs_consent and not await (approve or self.approve)(request):
-                return self._closed(ActionResult(request, Outcome.HELD, why=_why_held(request.cost)), on_answer)
+                return self._report_result(
+                    ActionResult(request, Outcome.HELD, why=_explain_missing_consent(request.cost)), on_answer
+                )
             if not request.changes:
-                return self._closed(await self._perform(request), on_answer)
+                return self._report_result(await self._perform(request), on_answer)
             self.record(request, None)
-            change = self._change(request, held.pop_all(), on_answer)
-        return await self._finished(change)
+            change = self._apply_change(request, held.pop_all(), on_answer)
+        return await self._run_shielded(change)
 
-    async def _finished(self, work: Coroutine[Any, Any, ActionResult]) -> ActionResult:
+    async def _run_shielded(self, work: Coroutine[Any, Any, ActionResult]) -> ActionResult:
         """Run `work` in a task that continues even if the caller is cancelled."""
         self._running.add(task := asyncio.create_task(work))
         task.add_done_callback(self._running.discard)
@@ -121,11 +129,11 @@ class ActionExecutor:
 
     async def predict(self, name: str, arguments: Mapping[str, Any] | None = None) -> Prediction:
         """Predict what `call` would do now, without running or recording anything."""
-        request = Request(0, name, dict(arguments or {}), "", _changes(name))
+        request = Request(0, name, dict(arguments or {}), "", _is_mutating(name))
         if name != undo.name:
-            return await self._examine(request)
+            return await self._evaluate_request(request)
         try:
-            calls = (await self._still_undoable(request)).calls
+            calls = (await self._get_valid_undo_record(request)).calls
         except DrillyardError as refused:
             return Prediction(request, str(refused))
         return (
@@ -149,24 +157,26 @@ class ActionExecutor:
 
     def was_operating(self, member: str, at: float) -> bool:
         """True if this executor was starting or stopping `member` at time `at`."""
-        return any(one in ("", member) and began <= at <= ended for one, began, ended in self._operated.values())
+        return any(
+            one in ("", member) and began <= at <= ended for one, began, ended in self._start_stop_intervals.values()
+        )
 
     # ---- Validation ----
 
-    async def _examine(self, request: Request) -> Prediction:
+    async def _evaluate_request(self, request: Request) -> Prediction:
         """Validate a request, predict its cost, and decide whether it is refused or needs consent."""
         try:
             action = action_named(request.name)
-            request = replace(request, arguments=action.arguments_of(request.arguments))
+            request = replace(request, arguments=action.validate_arguments(request.arguments))
             if request.changes and self.policy is Policy.LOOK:
                 raise Misuse(NO_CHANGES)
-            request = replace(request, cost=await self._cost_of(action, request.arguments))
+            request = replace(request, cost=await self._predict_cost(action, request.arguments))
         except DrillyardError as refused:
             return Prediction(request, str(refused))
         is_free = self.policy is Policy.ALL or (self.policy is Policy.SAFE and not request.cost.needs_consent)
         return Prediction(request, needs_consent=request.changes and not is_free)
 
-    async def _cost_of(self, action: Action, arguments: Mapping[str, Any]) -> ActionCost:
+    async def _predict_cost(self, action: Action, arguments: Mapping[str, Any]) -> ActionCost:
         """Check the action's preconditions and return its cost. Raises DrillyardError if it cannot run now."""
         deployment = await self.cluster.refresh()
         if action.changes:
@@ -176,7 +186,7 @@ class ActionExecutor:
                 parameter.check_member(member, deployment)
                 if action.is_on_host:
                     check_host(self.cluster, member)
-                if action.states and (state := state_of(deployment.member(member))) not in action.states:
+                if action.states and (state := member_state_name(deployment.member(member))) not in action.states:
                     raise WrongState(f"{member} is {state}")
         try:
             return await action.cost(self.cluster, **arguments) if action.cost else ActionCost()
@@ -185,18 +195,18 @@ class ActionExecutor:
 
     # ---- Execution ----
 
-    async def _change(self, request: Request, held: AsyncExitStack, on_answer: OnAnswer) -> ActionResult:
+    async def _apply_change(self, request: Request, held: AsyncExitStack, on_answer: OnAnswer) -> ActionResult:
         member, began = request.arguments.get("member", ""), self.cluster.clock.now()
         if actions()[request.name].operates:
-            self._operated[request.number] = member, began, math.inf
+            self._start_stop_intervals[request.number] = member, began, math.inf
         answer = ActionResult(request, Outcome.FAILED, why="the action was interrupted")
         try:
             async with held:
                 answer = await self._perform(request)
         finally:
-            if request.number in self._operated:
-                self._operated[request.number] = member, began, self.cluster.clock.now()
-            self._closed(answer, on_answer)
+            if request.number in self._start_stop_intervals:
+                self._start_stop_intervals[request.number] = member, began, self.cluster.clock.now()
+            self._report_result(answer, on_answer)
         return answer
 
     async def _perform(self, request: Request) -> ActionResult:
@@ -219,10 +229,10 @@ class ActionExecutor:
             with suppress(DrillyardError):  # on error the action still succeeded, but `undo` is unavailable
                 after = await read_state()
                 calls = undoing.calls(before, after, **arguments) if after != before else ()
-                self._undoable[request.number] = _Undoable(read_state, after, list(calls))
+                self._undoable[request.number] = _UndoRecord(read_state, after, list(calls))
         return ActionResult(request, Outcome.DONE, value)
 
-    def _closed(self, answer: ActionResult, on_answer: OnAnswer) -> ActionResult:
+    def _report_result(self, answer: ActionResult, on_answer: OnAnswer) -> ActionResult:
         if answer.request.changes:
             self.record(answer.request, answer)
         on_answer(answer)
@@ -233,9 +243,9 @@ class ActionExecutor:
     async def _undo(self, request: Request, approve: Approve | None, on_answer: OnAnswer) -> ActionResult:
         """Undo an action by running each inverse call as a separate request. A failed undo can be retried."""
         try:
-            undoable = await self._still_undoable(request)
+            undoable = await self._get_valid_undo_record(request)
         except DrillyardError as refused:
-            return self._closed(ActionResult(request, Outcome.REFUSED, why=str(refused)), on_answer)
+            return self._report_result(ActionResult(request, Outcome.REFUSED, why=str(refused)), on_answer)
         answer = None
         while undoable.calls:
             answer = await self.call(*undoable.calls[0], request.reason, approve=approve, on_answer=on_answer)
@@ -246,11 +256,11 @@ class ActionExecutor:
                     undoable.state = await undoable.read_state()
             del undoable.calls[:1]
         self._undoable = {number: one for number, one in self._undoable.items() if one is not undoable}
-        return answer or self._closed(ActionResult(request, Outcome.DONE, "It had changed nothing."), on_answer)
+        return answer or self._report_result(ActionResult(request, Outcome.DONE, "It had changed nothing."), on_answer)
 
-    async def _still_undoable(self, request: Request) -> _Undoable:
+    async def _get_valid_undo_record(self, request: Request) -> _UndoRecord:
         """Return the undo record for a request. Raises DrillyardError if there is none or the state has changed."""
-        number = undo.arguments_of(request.arguments)["number"]
+        number = undo.validate_arguments(request.arguments)["number"]
         if number not in self._undoable:
             raise Misuse(
                 f"you have no action {number} to undo",
@@ -264,11 +274,11 @@ class ActionExecutor:
         return undoable
 
 
-def _changes(name: str) -> bool:
+def _is_mutating(name: str) -> bool:
     return name == undo.name or (name in actions() and actions()[name].changes)
 
 
-def _why_held(cost: ActionCost) -> str:
+def _explain_missing_consent(cost: ActionCost) -> str:
     why = (
         "the action would cause a loss of quorum, so it needs consent"
         if cost.breaks_quorum

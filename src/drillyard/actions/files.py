@@ -9,22 +9,22 @@ from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Annotated, Any
 
 from drillyard.actions.cost import ActionCost
-from drillyard.actions.hosts import check_able, shown
+from drillyard.actions.hosts import require_ability, strip_cluster_dir
 from drillyard.actions.parameters import MemberName
 from drillyard.actions.table import Call, Undo, action
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
-from drillyard.inputs.limits import quoted
+from drillyard.inputs.limits import short_repr
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from drillyard.access import ClusterAccess
 
-MOST_FILES = 200
+MAX_FILES = 200
 _KEY = re.compile(r"[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 # Settings that could point a member at files or addresses outside its own cluster.
-_OF_PLACES = re.compile(
+_PATH_OR_ADDRESS_SETTING = re.compile(
     r"^(security|backup|log[_-]backup|coprocessor[_-]v2|metric|dashboard)\b|metric-storage"
     r"|(^|[._-])(dir|dirname|directory|home|path|file|filename|addr|address|endpoints?|urls|join|cluster)$"
 )
@@ -40,11 +40,11 @@ async def config_file(cluster: ClusterAccess, member: MemberName) -> dict[str, A
     return dict(sorted(topology.config_of(topology.member(member)).items()))
 
 
-async def _own_value(cluster: ClusterAccess, member: str, setting: str, value: object = None) -> object:
+async def _read_member_setting(cluster: ClusterAccess, member: str, setting: str, value: object = None) -> object:
     return (await cluster.refresh()).topology.member(member).config.get(setting)
 
 
-def _edit_again(before: object, after: object, member: str, setting: str, value: object = None) -> list[Call]:
+def _undo_edit_config(before: object, after: object, member: str, setting: str, value: object = None) -> list[Call]:
     value = None if before is None else json.dumps(before)
     return [("edit-config", {"member": member, "setting": setting, "value": value})]
 
@@ -52,8 +52,10 @@ def _edit_again(before: object, after: object, member: str, setting: str, value:
 def check_setting(setting: str) -> None:
     """Raise Misuse if the setting's name is malformed, or if the setting holds a path or an address."""
     if not _KEY.fullmatch(setting):
-        raise Misuse(f"{quoted(setting)} is not a valid setting name", "use a dotted name such as `raftstore.capacity`")
-    if _OF_PLACES.search(setting):
+        raise Misuse(
+            f"{short_repr(setting)} is not a valid setting name", "use a dotted name such as `raftstore.capacity`"
+        )
+    if _PATH_OR_ADDRESS_SETTING.search(setting):
         raise Misuse(
             f"{setting} cannot be changed here, because it refers to a file or an address", "set it in a topology file"
         )
@@ -62,14 +64,14 @@ def check_setting(setting: str) -> None:
 async def _cost_of_editing(cluster: ClusterAccess, member: str, setting: str, value: object = None) -> ActionCost:
     from drillyard.model.member import Ability
 
-    check_able(cluster, member, Ability.CONFIG_FILE)
+    require_ability(cluster, member, Ability.CONFIG_FILE)
     check_setting(setting)
-    if not isinstance(await _own_value(cluster, member, setting), str | int | float | None):
+    if not isinstance(await _read_member_setting(cluster, member, setting), str | int | float | None):
         raise Misuse(f"{setting} cannot be changed here, because it is a list or a table", "set it in a topology file")
     return ActionCost()
 
 
-def _as_toml_has_it(value: str | float) -> str | float | bool:
+def _to_toml_value(value: str | float) -> str | float | bool:
     with suppress(ValueError):
         parsed = parse_json(value, "the value") if isinstance(value, str) else value
         if isinstance(parsed, str | int | float):
@@ -77,7 +79,7 @@ def _as_toml_has_it(value: str | float) -> str | float | bool:
     return value
 
 
-@action(cost=_cost_of_editing, undo=Undo(_own_value, _edit_again), is_on_host=True)
+@action(cost=_cost_of_editing, undo=Undo(_read_member_setting, _undo_edit_config), is_on_host=True)
 async def edit_config(
     cluster: ClusterAccess,
     member: MemberName,
@@ -87,7 +89,7 @@ async def edit_config(
     """Change a setting in a member's configuration file. The change takes effect when the member next starts."""
     config = dict((await cluster.refresh()).topology.member(member).config)
     before = config.pop(setting, None)
-    wanted = config if value is None else config | {setting: _as_toml_has_it(value)}
+    wanted = config if value is None else config | {setting: _to_toml_value(value)}
     await cluster.runtime.resizing(cluster.name).configure(member, wanted)
     return {"before": before}
 
@@ -95,16 +97,16 @@ async def edit_config(
 # ---- Log and data files ----
 
 
-def _files_of(cluster: ClusterAccess, member: str) -> tuple[list[Path], list[Path]]:
+def _list_member_files(cluster: ClusterAccess, member: str) -> tuple[list[Path], list[Path]]:
     """Return the member's rotated logs and its data files, without following symlinks."""
     from drillyard.model.member import Ability
-    from drillyard.runtimes.placeholder import path_in
+    from drillyard.runtimes.placeholder import file_path
     from drillyard.wire.controls import SLOW_START_FILE
 
-    one = check_able(cluster, member, Ability.HOST)
+    one = require_ability(cluster, member, Ability.HOST)
     rotated = re.compile(rf"{re.escape(member)}-\d{{4}}-[\d.T-]+\.log")
     logs = sorted(path for path in one.log_path.parent.glob("*") if rotated.fullmatch(path.name))
-    of_faults = path_in(one.data_dir), one.data_dir / SLOW_START_FILE
+    of_faults = file_path(one.data_dir), one.data_dir / SLOW_START_FILE
     data = (path for path in one.data_dir.rglob("*") if path not in of_faults)
     return logs, sorted(path for path in data if path.is_file() and not path.is_symlink())
 
@@ -112,31 +114,36 @@ def _files_of(cluster: ClusterAccess, member: str) -> tuple[list[Path], list[Pat
 @action(changes=False, is_on_host=True)
 async def files(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
     """List the files on a member's disk: rotated logs with their sizes, and data files by name."""
-    logs, data = _files_of(cluster, member)
+    logs, data = _list_member_files(cluster, member)
     sizes = {}
     for path in logs:
         with suppress(FileNotFoundError):
-            sizes[shown(cluster, path)] = path.stat().st_size
-    return {"old_logs": sizes, "data": [shown(cluster, path) for path in data[:MOST_FILES]]}
+            sizes[strip_cluster_dir(cluster, path)] = path.stat().st_size
+    return {"old_logs": sizes, "data": [strip_cluster_dir(cluster, path) for path in data[:MAX_FILES]]}
 
 
-def _matching(cluster: ClusterAccess, member: str, pattern: str) -> list[Path]:
+def _find_matching_files(cluster: ClusterAccess, member: str, pattern: str) -> list[Path]:
     """Return the member's files that match `pattern`. Raises Misuse if there are none.
 
     The pattern must start with a literal logs/ or data/, so that the argument alone shows whether data is deleted.
     """
     if not pattern.startswith(("logs/", "data/")):
         raise Misuse(
-            f"{quoted(pattern)} does not begin with logs/ or data/", "use the `files` action to list the paths"
+            f"{short_repr(pattern)} does not begin with logs/ or data/", "use the `files` action to list the paths"
         )
-    found = [path for part in _files_of(cluster, member) for path in part if fnmatchcase(shown(cluster, path), pattern)]
+    found = [
+        path
+        for part in _list_member_files(cluster, member)
+        for path in part
+        if fnmatchcase(strip_cluster_dir(cluster, path), pattern)
+    ]
     if not found:
-        raise Misuse(f"no file on {member} matches {quoted(pattern)}", "use the `files` action to list the paths")
+        raise Misuse(f"no file on {member} matches {short_repr(pattern)}", "use the `files` action to list the paths")
     return found
 
 
 async def _cost_of_deleting(cluster: ClusterAccess, member: str, pattern: str) -> ActionCost:
-    _matching(cluster, member, pattern)
+    _find_matching_files(cluster, member, pattern)
     return ActionCost(is_final=True, lowers_redundancy=pattern.startswith("data/"))
 
 
@@ -147,7 +154,7 @@ async def delete_files(
     pattern: Annotated[str, "a path as listed by `files`; * matches any characters"],
 ) -> list[str]:
     """Delete the files that match a pattern from a member's disk."""
-    found = _matching(cluster, member, pattern)
+    found = _find_matching_files(cluster, member, pattern)
     for path in found:
         path.unlink(missing_ok=True)
-    return [shown(cluster, path) for path in found]
+    return [strip_cluster_dir(cluster, path) for path in found]

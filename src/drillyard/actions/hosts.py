@@ -6,7 +6,7 @@ from itertools import dropwhile
 from typing import TYPE_CHECKING, Annotated, Any
 
 from drillyard.actions.cost import ActionCost
-from drillyard.actions.members import DOWN
+from drillyard.actions.members import DOWN_STATES
 from drillyard.actions.parameters import MemberName
 from drillyard.actions.table import Call, Undo, action
 from drillyard.errors import Misuse, NotSupported
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from drillyard.model.member import Ability, DeployedMember
 
 
-def shown(cluster: ClusterAccess, text: str | Path) -> str:
+def strip_cluster_dir(cluster: ClusterAccess, text: str | Path) -> str:
     return str(text).replace(f"{cluster.deployment.directory}/", "")
 
 
@@ -35,26 +35,28 @@ async def host(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
     """Show a member's last exit, command-line flags and data directories, and the process listening on its port."""
     import asyncio
 
-    from drillyard.health.report import state_of
+    from drillyard.health.report import member_state_name
     from drillyard.operations.hosts import memory_limit_of
-    from drillyard.runtimes.data_dirs import directories_of
+    from drillyard.runtimes.data_dirs import list_data_dirs
 
     one = (await cluster.refresh()).member(member)
-    directories = directories_of(cluster.deployment, member) if one.files else []
-    uses = await asyncio.to_thread(lambda: [cluster.disks.use_of(path) for path in directories])
+    directories = list_data_dirs(cluster.deployment, member) if one.files else []
+    uses = await asyncio.to_thread(lambda: [cluster.disks.directory_usage(path) for path in directories])
     now, end = cluster.clock.now(), one.exit
     return {
-        "state": state_of(one),
+        "state": member_state_name(one),
         "started_ago_s": round(now - one.began_at) if one.began_at else None,
         "starts": one.starts,
         "last_end": end
         and {"how": end.text, "requested": end.asked, "out_of_memory": end.is_oom, "ago_s": round(now - end.at)},
         "memory_limit_bytes": memory_limit_of(cluster, member),
-        "flags": [shown(cluster, flag) for flag in dropwhile(lambda word: not word.startswith("--"), one.argv)],
+        "flags": [
+            strip_cluster_dir(cluster, flag) for flag in dropwhile(lambda word: not word.startswith("--"), one.argv)
+        ],
         "listeners": _listeners(cluster, one),
         "directories": [
             {
-                "path": shown(cluster, path),
+                "path": strip_cluster_dir(cluster, path),
                 "is_data_dir": path == one.data_dir,
                 "files": use.files,
                 "bytes": use.size,
@@ -74,10 +76,10 @@ async def ping(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
     return await ping(cluster, member)
 
 
-async def _cost_of_ending(cluster: ClusterAccess, member: str, pid: int | None = None) -> ActionCost:
+async def _cost_of_ending_process(cluster: ClusterAccess, member: str, pid: int | None = None) -> ActionCost:
     from drillyard.model.member import Ability
 
-    one = check_able(cluster, member, Ability.HOST)
+    one = require_ability(cluster, member, Ability.HOST)
     stray = cluster.strays.pid_of(member)
     if stray is None or pid not in (None, stray):
         which = "" if pid is None else f" {pid}"
@@ -87,52 +89,52 @@ async def _cost_of_ending(cluster: ClusterAccess, member: str, pid: int | None =
     return ActionCost(is_final=True)
 
 
-@action(cost=_cost_of_ending, is_on_host=True)
+@action(cost=_cost_of_ending_process, is_on_host=True)
 async def end_process(
     cluster: ClusterAccess,
     member: MemberName,
     pid: Annotated[int | None, "process ID, as shown by `host`; by default, whichever process holds the port"] = None,
 ) -> str:
     """Kill another program's process that is listening on a member's port."""
-    await cluster.strays.end(member)
+    await cluster.strays.stop(member)
     return f"It has ended. Nothing listens on {cluster.member(member).address}."
 
 
-def check_able(cluster: ClusterAccess, member: str, ability: Ability) -> DeployedMember:
+def require_ability(cluster: ClusterAccess, member: str, ability: Ability) -> DeployedMember:
     """Return the member, or raise NotSupported if it lacks `ability` on this runtime."""
     if ability not in (one := cluster.member(member)).abilities:
         raise NotSupported(f"{member} cannot {ability} on the {cluster.deployment.runtime} runtime")
     return one
 
 
-def _directory_at(cluster: ClusterAccess, member: str, path: str) -> Path:
+def _resolve_data_dir(cluster: ClusterAccess, member: str, path: str) -> Path:
     """Return the full path for `path`. Raises Misuse unless it is one of the member's data directories."""
     from drillyard.model.member import Ability
-    from drillyard.runtimes.data_dirs import directories_of
+    from drillyard.runtimes.data_dirs import list_data_dirs
 
-    check_able(cluster, member, Ability.DATA_DIR)
+    require_ability(cluster, member, Ability.DATA_DIR)
     deployment = cluster.deployment
-    known = directories_of(deployment, member)
+    known = list_data_dirs(deployment, member)
     if deployment.directory / path not in known:
-        there = ", ".join(shown(cluster, directory) for directory in known) or "none"
+        there = ", ".join(strip_cluster_dir(cluster, directory) for directory in known) or "none"
         raise Misuse(f"{path!r:.200} is not one of {member}'s data directories", f"available directories: {there}")
     return deployment.directory / path
 
 
-async def _cost_of_path(cluster: ClusterAccess, member: str, path: str) -> ActionCost:
-    _directory_at(cluster, member, path)
+async def _cost_of_setting_data_dir(cluster: ClusterAccess, member: str, path: str) -> ActionCost:
+    _resolve_data_dir(cluster, member, path)
     return ActionCost()
 
 
 async def _data_dir(cluster: ClusterAccess, member: str, path: str = "") -> str:
-    return shown(cluster, (await cluster.refresh()).member(member).data_dir)
+    return strip_cluster_dir(cluster, (await cluster.refresh()).member(member).data_dir)
 
 
-def _set_again(before: str, after: str, member: str, path: str) -> list[Call]:
+def _undo_set_data_dir(before: str, after: str, member: str, path: str) -> list[Call]:
     return [("set-data-dir", {"member": member, "path": before})]
 
 
-@action(states=DOWN, cost=_cost_of_path, undo=Undo(_data_dir, _set_again), is_on_host=True)
+@action(states=DOWN_STATES, cost=_cost_of_setting_data_dir, undo=Undo(_data_dir, _undo_set_data_dir), is_on_host=True)
 async def set_data_dir(
     cluster: ClusterAccess,
     member: MemberName,
@@ -140,5 +142,5 @@ async def set_data_dir(
 ) -> dict[str, str]:
     """Change the data directory of a member that is not running. The change takes effect when it next starts."""
     before = await _data_dir(cluster, member)
-    await cluster.runtime.resizing(cluster.name).set_data_dir(member, _directory_at(cluster, member, path).name)
+    await cluster.runtime.resizing(cluster.name).set_data_dir(member, _resolve_data_dir(cluster, member, path).name)
     return {"before": before}

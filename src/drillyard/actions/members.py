@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated
 
-from drillyard.actions.cost import ActionCost, loss_of, observe
+from drillyard.actions.cost import ActionCost, cost_of_losing_member, observe_survivability
 from drillyard.actions.parameters import MemberName, StoreName
-from drillyard.actions.table import Call, OwnCommand, Undo, action
+from drillyard.actions.table import Call, TopLevelCommand, Undo, action
 from drillyard.errors import WrongState
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
     from drillyard.health.report import MemberRow, Report
 
-DOWN, ALIVE = ("stopped", "exited", "not started"), ("running", "paused")
-RETURNS = OwnCommand(takes_several=True)
-LEAVES = OwnCommand(takes_several=True, is_measurable=True)
+DOWN_STATES, ALIVE_STATES = ("stopped", "exited", "not started"), ("running", "paused")
+RESTORING_COMMAND = TopLevelCommand(takes_several=True)
+DISRUPTIVE_COMMAND = TopLevelCommand(takes_several=True, is_measurable=True)
 
 
 async def _operate(cluster: ClusterAccess, operation: str, member: str) -> MemberRow:
@@ -25,7 +25,7 @@ async def _operate(cluster: ClusterAccess, operation: str, member: str) -> Membe
     return await operate(cluster, Operation(operation), member)
 
 
-async def _run_of(cluster: ClusterAccess, member: str) -> tuple[bool, bool, int]:
+async def _read_process_state(cluster: ClusterAccess, member: str) -> tuple[bool, bool, int]:
     one = (await cluster.refresh()).member(member)
     return one.running, one.paused, one.starts
 
@@ -34,10 +34,10 @@ def _undone_by(name: str) -> Undo:
     def calls(before: object, after: object, member: str) -> list[Call]:
         return [(name, {"member": member})]
 
-    return Undo(_run_of, calls)
+    return Undo(_read_process_state, calls)
 
 
-@action(states=DOWN, is_repair=True, command=RETURNS)
+@action(states=DOWN_STATES, is_repair=True, command=RESTORING_COMMAND)
 async def start(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Start a member that is not running.
 
@@ -46,31 +46,31 @@ async def start(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     return await _operate(cluster, "start", member)
 
 
-@action(states=ALIVE, is_repair=True, cost=loss_of, command=LEAVES)
+@action(states=ALIVE_STATES, is_repair=True, cost=cost_of_losing_member, command=DISRUPTIVE_COMMAND)
 async def restart(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Stop a member and start it again."""
     return await _operate(cluster, "restart", member)
 
 
-@action(states=("paused",), is_repair=True, command=RETURNS)
+@action(states=("paused",), is_repair=True, command=RESTORING_COMMAND)
 async def resume(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Resume a paused member (SIGCONT)."""
     return await _operate(cluster, "resume", member)
 
 
-@action(states=ALIVE, cost=loss_of, undo=_undone_by("start"), command=LEAVES)
+@action(states=ALIVE_STATES, cost=cost_of_losing_member, undo=_undone_by("start"), command=DISRUPTIVE_COMMAND)
 async def stop(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Stop a member (SIGTERM) and wait for it to exit."""
     return await _operate(cluster, "stop", member)
 
 
-@action(states=ALIVE, cost=loss_of, undo=_undone_by("start"), command=LEAVES)
+@action(states=ALIVE_STATES, cost=cost_of_losing_member, undo=_undone_by("start"), command=DISRUPTIVE_COMMAND)
 async def kill(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Kill a member immediately (SIGKILL)."""
     return await _operate(cluster, "kill", member)
 
 
-@action(states=("running",), cost=loss_of, undo=_undone_by("resume"), command=LEAVES)
+@action(states=("running",), cost=cost_of_losing_member, undo=_undone_by("resume"), command=DISRUPTIVE_COMMAND)
 async def pause(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Freeze a member (SIGSTOP). Its connections stay open, but it stops responding."""
     return await _operate(cluster, "pause", member)
@@ -84,7 +84,7 @@ async def _cost_of_replacing(cluster: ClusterAccess, member: str) -> ActionCost:
     return ActionCost((member,) if one.running and not one.paused else (), is_final=True)
 
 
-@action(cost=_cost_of_replacing, command=OwnCommand())
+@action(cost=_cost_of_replacing, command=TopLevelCommand())
 async def replace(cluster: ClusterAccess, member: MemberName) -> Report:
     """Replace a member with a new, empty one.
 
@@ -103,7 +103,7 @@ async def _cost_of_restarting_all(cluster: ClusterAccess) -> ActionCost:
             raise WrongState(
                 f"cannot do a rolling restart while {one.name} is down or paused", "start or resume it first"
             )
-    _, found = await observe(cluster, *Role)
+    _, found = await observe_survivability(cluster, *Role)
     if critical := [loss.member for role in Role for loss in found.of(role).critical]:
         raise WrongState(
             f"restarting {critical[0]} would cause a loss of quorum",
@@ -113,7 +113,7 @@ async def _cost_of_restarting_all(cluster: ClusterAccess) -> ActionCost:
     return ActionCost(names, is_unknown=not all(map(found.is_known, Role)), is_in_turn=True)
 
 
-@action(cost=_cost_of_restarting_all, command=OwnCommand(option_of="restart"))
+@action(cost=_cost_of_restarting_all, command=TopLevelCommand(option_of="restart"))
 async def rolling_restart(cluster: ClusterAccess) -> Report:
     """Restart all members, one at a time."""
     from drillyard.operations.rolling_restart import restart_all
@@ -124,17 +124,17 @@ async def rolling_restart(cluster: ClusterAccess) -> Report:
 async def _cost_of_scaling(
     cluster: ClusterAccess, timeout_s: float, pd: int | None = None, tikv: int | None = None
 ) -> ActionCost:
-    from drillyard.model.resize import Size, leaving
-    from drillyard.model.topology import FULL_REPLICAS, Role
+    from drillyard.model.resize import ClusterSize, members_to_remove
+    from drillyard.model.topology import DEFAULT_REPLICAS, Role
 
-    size, topology = Size(pd, tikv), cluster.deployment.topology
-    pds, stores = leaving(topology, Role.PD, size.pd), leaving(topology, Role.TIKV, size.tikv)
-    has_fewer = bool(pds) or (bool(stores) and (tikv or 0) < FULL_REPLICAS)
+    size, topology = ClusterSize(pd, tikv), cluster.deployment.topology
+    pds, stores = members_to_remove(topology, Role.PD, size.pd), members_to_remove(topology, Role.TIKV, size.tikv)
+    has_fewer = bool(pds) or (bool(stores) and (tikv or 0) < DEFAULT_REPLICAS)
     names = tuple(member.name for member in (*stores, *pds))
     return ActionCost(names, is_final=bool(names), lowers_redundancy=has_fewer)
 
 
-@action(cost=_cost_of_scaling, command=OwnCommand())
+@action(cost=_cost_of_scaling, command=TopLevelCommand())
 async def scale(
     cluster: ClusterAccess,
     *,
@@ -146,10 +146,10 @@ async def scale(
 
     The cluster keeps its data and stays available.
     """
-    from drillyard.model.resize import Size
+    from drillyard.model.resize import ClusterSize
     from drillyard.operations.scale import scale
 
-    return await scale(cluster, Size(pd, tikv), timeout_s)
+    return await scale(cluster, ClusterSize(pd, tikv), timeout_s)
 
 
 @action(operates=True)
@@ -160,15 +160,15 @@ async def add_stores(
 
     Does not wait for the new stores to be ready. `scale` does wait, but requires a healthy cluster.
     """
-    from drillyard.model.resize import Size
+    from drillyard.model.resize import ClusterSize
     from drillyard.model.topology import Role
     from drillyard.runtimes.releases import check_release
 
-    Size(tikv=tikv)
-    before = await cluster.running()
+    ClusterSize(tikv=tikv)
+    before = await cluster.require_running()
     check_release(before)
     resizing = cluster.runtime.resizing(cluster.name)
-    with resizing.alone():
+    with resizing.exclusive():
         await resizing.add(Role.TIKV, tikv)
     known = {member.name for member in before.members}
     return [member.name for member in (await cluster.refresh()).members if member.name not in known]
@@ -189,7 +189,7 @@ async def forget(cluster: ClusterAccess, member: StoreName) -> str:
     # check again: the executor carries on if PD did not respond to the first check
     await _cost_of_forgetting(cluster, member)
     resizing = cluster.runtime.resizing(cluster.name)
-    with resizing.alone():
+    with resizing.exclusive():
         await resizing.remove(member)
     await cluster.pd.remove_tombstones()
     return f"{member} is no member any more."

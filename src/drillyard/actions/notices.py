@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, Any
 
-from drillyard.actions.parameters import Least
+from drillyard.actions.parameters import MinValue
 from drillyard.actions.table import action
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ async def notices(cluster: ClusterAccess) -> list[dict[str, Any]]:
 async def post_notice(
     cluster: ClusterAccess,
     text: Annotated[str, "text of the notice"],
-    ago_s: Annotated[int | float, "backdate the notice by this many seconds", Least(0)] = 0,
+    ago_s: Annotated[int | float, "backdate the notice by this many seconds", MinValue(0)] = 0,
 ) -> str:
     """Post a notice for other teams."""
     from drillyard.operations.notices import post

@@ -15,31 +15,31 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Annotated, Any, Union, get_args, get_type_hints
 
 from drillyard.errors import Misuse
-from drillyard.inputs.limits import quoted
-from drillyard.inputs.quantities import has_unit, in_unit_of
+from drillyard.inputs.limits import short_repr
+from drillyard.inputs.quantities import has_unit, parse_in_field_unit
 
 if TYPE_CHECKING:
     from drillyard.model.deployment import Deployment
 
-LARGEST = 2**63 - 1  # largest absolute value of a numeric argument
-MOST_CHARACTERS = 1000  # maximum length of a string argument
+MAX_NUMBER = 2**63 - 1  # largest absolute value of a numeric argument
+MAX_STRING_LENGTH = 1000  # maximum length of a string argument
 
 
 @dataclass(frozen=True, slots=True)
-class OfRole:
+class MemberWithRole:
     """Annotation for a parameter that takes the name of a member with this role. An empty role allows any member."""
 
     role: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class Least:
+class MinValue:
     value: float
 
 
-MemberName = Annotated[str, "name of the member, such as tikv1", OfRole()]
-StoreName = Annotated[str, "name of the TiKV member, such as tikv1", OfRole("tikv")]
-PdName = Annotated[str, "name of the PD member, such as pd1", OfRole("pd")]
+MemberName = Annotated[str, "name of the member, such as tikv1", MemberWithRole()]
+StoreName = Annotated[str, "name of the TiKV member, such as tikv1", MemberWithRole("tikv")]
+PdName = Annotated[str, "name of the PD member, such as pd1", MemberWithRole("pd")]
 
 
 class ParameterType(StrEnum):
@@ -74,7 +74,7 @@ class Parameter:
         optional = {"minimum": self.least, "default": self.default}
         return {"type": json_type, "description": self.about} | {k: v for k, v in optional.items() if v is not None}
 
-    def value_of(self, given: object) -> Any:
+    def parse_value(self, given: object) -> Any:
         """Validate an argument and convert it to the parameter's type. Raises Misuse if it is invalid.
 
         A number may be passed as a string, optionally with a unit.
@@ -82,21 +82,21 @@ class Parameter:
         import msgspec
 
         if has_unit(self.name) and not isinstance(given, int | float):
-            number = in_unit_of(self.name, given)
+            number = parse_in_field_unit(self.name, given)
             given = int(number) if number == int(number) else number
         wanted = {"string": "a printable string", "number": "a number", "integer": "a whole number"}[
             self.schema["type"]
         ]
-        wrong = Misuse(f"{self.name} must be {wanted}, not {quoted(given)}")
-        if isinstance(given, str) and len(given) > MOST_CHARACTERS:
-            raise Misuse(f"{self.name} has more than {MOST_CHARACTERS} characters")
+        wrong = Misuse(f"{self.name} must be {wanted}, not {short_repr(given)}")
+        if isinstance(given, str) and len(given) > MAX_STRING_LENGTH:
+            raise Misuse(f"{self.name} has more than {MAX_STRING_LENGTH} characters")
         if isinstance(given, str) and not given.isprintable():
             raise wrong
         try:
             value = msgspec.convert(given, Union[self.types], strict=False)  # noqa: UP007
         except msgspec.ValidationError:
             raise wrong from None
-        if not isinstance(value, str) and not abs(value) <= LARGEST:
+        if not isinstance(value, str) and not abs(value) <= MAX_NUMBER:
             raise wrong
         if self.least is not None and value < self.least:
             raise Misuse(f"{self.name} must be {self.least:g} or more, not {value}")
@@ -114,10 +114,10 @@ class Parameter:
 def parameters_of(function: Callable[..., Any]) -> tuple[Parameter, ...]:
     """Return an action function's parameters, excluding the first, which is the cluster."""
     _, *parameters = inspect.signature(function).parameters.values()
-    return tuple(_parameter(one, function.__globals__) for one in parameters)
+    return tuple(_parse_parameter(one, function.__globals__) for one in parameters)
 
 
-def _parameter(declared: inspect.Parameter, names: Mapping[str, Any]) -> Parameter:
+def _parse_parameter(declared: inspect.Parameter, names: Mapping[str, Any]) -> Parameter:
     holder = SimpleNamespace(__annotations__={"one": declared.annotation})
     base, about, *marks = get_args(get_type_hints(holder, dict(names), include_extras=True)["one"])
     is_required = declared.default is declared.empty
@@ -127,6 +127,6 @@ def _parameter(declared: inspect.Parameter, names: Mapping[str, Any]) -> Paramet
         tuple(one for one in get_args(base) or (base,) if one is not type(None)),
         None if is_required else declared.default,
         is_required,
-        next((mark.value for mark in marks if isinstance(mark, Least)), None),
-        next((mark.role for mark in marks if isinstance(mark, OfRole)), None),
+        next((mark.value for mark in marks if isinstance(mark, MinValue)), None),
+        next((mark.role for mark in marks if isinstance(mark, MemberWithRole)), None),
     )

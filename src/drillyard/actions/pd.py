@@ -7,24 +7,29 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
 
-from drillyard.actions.cost import ActionCost, loss_of
-from drillyard.actions.parameters import Least, OfRole, PdName, StoreName
+from drillyard.actions.cost import ActionCost, cost_of_losing_member
+from drillyard.actions.parameters import MemberWithRole, MinValue, PdName, StoreName
 from drillyard.actions.table import Call, Undo, action
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
-from drillyard.inputs.quantities import seconds
-from drillyard.model.pd_settings import LONG_DOWN_S, weakened_by
+from drillyard.inputs.quantities import parse_seconds
+from drillyard.model.pd_settings import LONG_DOWN_S, find_weakened_setting
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
 SECTIONS = ("schedule", "replication")  # the PD config sections that the `set` action may change
 EVICTION = "evict-leader-scheduler"
-_WITH_ARGUMENTS = ("scatter-range", "grant-hot-region")  # these need arguments that `add-scheduler` cannot pass
-_MERGING = "random-merge-scheduler"
+_SCHEDULERS_WITH_ARGUMENTS = (
+    "scatter-range",
+    "grant-hot-region",
+)  # these need arguments that `add-scheduler` cannot pass
+_RANDOM_MERGE_SCHEDULER = "random-merge-scheduler"
 
 SchedulerName = Annotated[str, "name of the scheduler"]
-Parts = dict[str, dict[str, Any]]  # maps a scheduler's full name to the `add-scheduler` arguments that recreate it
+SchedulerEntries = dict[
+    str, dict[str, Any]
+]  # maps a scheduler's full name to the `add-scheduler` arguments that recreate it
 
 
 # ---- Leaders ----
@@ -37,7 +42,9 @@ async def transfer_pd_leader(cluster: ClusterAccess, member: PdName) -> Any:
 
 
 @action()
-async def move_leader(cluster: ClusterAccess, region: Annotated[int, "region ID", Least(1)], member: StoreName) -> Any:
+async def move_leader(
+    cluster: ClusterAccess, region: Annotated[int, "region ID", MinValue(1)], member: StoreName
+) -> Any:
     """Transfer a region's leadership to the given store."""
     store_id = (await cluster.store_of(member)).store_id
     found = await cluster.pd.request("GET", f"/region/id/{region}")
@@ -49,7 +56,9 @@ async def move_leader(cluster: ClusterAccess, region: Annotated[int, "region ID"
 # ---- Schedulers ----
 
 
-async def _parts(cluster: ClusterAccess, scheduler: str, member: str | None = None) -> Parts:
+async def _read_scheduler_entries(
+    cluster: ClusterAccess, scheduler: str, member: str | None = None
+) -> SchedulerEntries:
     """Return PD's entries for a scheduler. If `member` is given, skip the entries for other stores."""
     listed = await cluster.pd.schedulers_named(scheduler)
     names = await cluster.store_names() if any(one.store_id for one in listed) else {}
@@ -60,16 +69,16 @@ async def _parts(cluster: ClusterAccess, scheduler: str, member: str | None = No
     }
 
 
-async def _eviction(cluster: ClusterAccess, member: str) -> Parts:
-    return await _parts(cluster, EVICTION, member)
+async def _read_eviction_entries(cluster: ClusterAccess, member: str) -> SchedulerEntries:
+    return await _read_scheduler_entries(cluster, EVICTION, member)
 
 
-def _restore(before: Parts, after: Parts, **arguments: Any) -> list[Call]:
+def _undo_scheduler_change(before: SchedulerEntries, after: SchedulerEntries, **arguments: Any) -> list[Call]:
     removals = [("remove-scheduler", {"scheduler": name}) for name in after if name not in before]
     return [*removals, *(("add-scheduler", part) for name, part in before.items() if name not in after)]
 
 
-@action(undo=Undo(_eviction, _restore))
+@action(undo=Undo(_read_eviction_entries, _undo_scheduler_change))
 async def evict_leaders(cluster: ClusterAccess, member: StoreName) -> dict[str, str]:
     """Move all region leaders off a store, and prevent them from returning."""
     store_id = (await cluster.store_of(member)).store_id
@@ -77,29 +86,31 @@ async def evict_leaders(cluster: ClusterAccess, member: StoreName) -> dict[str, 
     return {"scheduler": f"{EVICTION}-{store_id}"}
 
 
-async def _cost_of_adding(cluster: ClusterAccess, scheduler: str, member: str | None = None) -> ActionCost:
-    return ActionCost(is_final=scheduler == _MERGING)
+async def _cost_of_adding_scheduler(cluster: ClusterAccess, scheduler: str, member: str | None = None) -> ActionCost:
+    return ActionCost(is_final=scheduler == _RANDOM_MERGE_SCHEDULER)
 
 
-@action(cost=_cost_of_adding, undo=Undo(_parts, _restore))
+@action(cost=_cost_of_adding_scheduler, undo=Undo(_read_scheduler_entries, _undo_scheduler_change))
 async def add_scheduler(
     cluster: ClusterAccess,
     scheduler: SchedulerName,
-    member: Annotated[str | None, "name of the TiKV member, if the scheduler targets a store", OfRole("tikv")] = None,
+    member: Annotated[
+        str | None, "name of the TiKV member, if the scheduler targets a store", MemberWithRole("tikv")
+    ] = None,
 ) -> Any:
     """Add a PD scheduler."""
-    from drillyard.clients.pd_api import OF_STORES
+    from drillyard.clients.pd_api import PER_STORE_SCHEDULERS
 
-    store_id = (await cluster.store_of(member)).store_id if member and scheduler in OF_STORES else 0
+    store_id = (await cluster.store_of(member)).store_id if member and scheduler in PER_STORE_SCHEDULERS else 0
     return await cluster.pd.add_scheduler(scheduler, store_id)
 
 
-async def _cost_of_removing(cluster: ClusterAccess, scheduler: str) -> ActionCost:
+async def _cost_of_removing_scheduler(cluster: ClusterAccess, scheduler: str) -> ActionCost:
     listed = await cluster.pd.schedulers_named(scheduler)
-    return ActionCost(is_final=any(one.has_ranges or one.name.startswith(_WITH_ARGUMENTS) for one in listed))
+    return ActionCost(is_final=any(one.has_ranges or one.name.startswith(_SCHEDULERS_WITH_ARGUMENTS) for one in listed))
 
 
-@action(cost=_cost_of_removing, undo=Undo(_parts, _restore))
+@action(cost=_cost_of_removing_scheduler, undo=Undo(_read_scheduler_entries, _undo_scheduler_change))
 async def remove_scheduler(cluster: ClusterAccess, scheduler: SchedulerName) -> Any:
     """Remove a PD scheduler. To remove it for one store only, append the store ID: evict-leader-scheduler-4."""
     return await cluster.pd.remove_scheduler(scheduler)
@@ -108,7 +119,7 @@ async def remove_scheduler(cluster: ClusterAccess, scheduler: SchedulerName) -> 
 # ---- Settings ----
 
 
-def _as_pd_takes_it(value: object) -> object:
+def _to_pd_value(value: object) -> object:
     """Convert a numeric string to a number. PD expects numbers as JSON numbers, but booleans as strings."""
     with suppress(ValueError):
         number = parse_json(value, "the value") if isinstance(value, str) else value
@@ -118,11 +129,11 @@ def _as_pd_takes_it(value: object) -> object:
     return value
 
 
-async def _setting(cluster: ClusterAccess, setting: str, value: object) -> Any:
+async def _read_setting(cluster: ClusterAccess, setting: str, value: object) -> Any:
     return await cluster.pd.setting(setting)
 
 
-def _set_again(before: object, after: object, setting: str, value: object) -> list[Call]:
+def _undo_set(before: object, after: object, setting: str, value: object) -> list[Call]:
     return [("set", {"setting": setting, "value": before})]
 
 
@@ -134,15 +145,15 @@ async def _cost_of_setting(cluster: ClusterAccess, setting: str, value: object) 
             f"{setting} is not a setting that this action can change",
             f"use SECTION.KEY, with a key from the {sections} sections shown by `config`",
         )
-    number = _as_pd_takes_it(value)
+    number = _to_pd_value(value)
     if setting == "replication.max-replicas" and isinstance(number, int | float):
         return ActionCost(lowers_redundancy=number < await cluster.pd.max_replicas())
     if setting == "schedule.max-store-down-time":
-        return ActionCost(lowers_redundancy=seconds(value, setting) > LONG_DOWN_S)
-    return ActionCost(lowers_redundancy=bool(weakened_by(setting, value)))
+        return ActionCost(lowers_redundancy=parse_seconds(value, setting) > LONG_DOWN_S)
+    return ActionCost(lowers_redundancy=bool(find_weakened_setting(setting, value)))
 
 
-@action(cost=_cost_of_setting, undo=Undo(_setting, _set_again))
+@action(cost=_cost_of_setting, undo=Undo(_read_setting, _undo_set))
 async def set_(
     cluster: ClusterAccess,
     setting: Annotated[str, "setting name, such as schedule.leader-schedule-limit"],
@@ -150,18 +161,18 @@ async def set_(
 ) -> dict[str, Any]:
     """Change a PD setting."""
     before = await cluster.pd.setting(setting)
-    await cluster.pd.change_setting(setting, _as_pd_takes_it(value))
+    await cluster.pd.change_setting(setting, _to_pd_value(value))
     return {"before": before}
 
 
 # ---- Stores ----
 
 
-async def _cost_of_removal(cluster: ClusterAccess, member: str) -> ActionCost:
-    return replace(await loss_of(cluster, member), members=(member,), is_final=True)
+async def _cost_of_removing_store(cluster: ClusterAccess, member: str) -> ActionCost:
+    return replace(await cost_of_losing_member(cluster, member), members=(member,), is_final=True)
 
 
-@action(cost=_cost_of_removal)
+@action(cost=_cost_of_removing_store)
 async def remove_store(cluster: ClusterAccess, member: StoreName) -> Any:
     """Move all data off a store and permanently remove it from the cluster."""
     return await cluster.pd.remove_store((await cluster.store_of(member)).store_id)

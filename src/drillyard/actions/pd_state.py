@@ -8,24 +8,24 @@ from typing import TYPE_CHECKING, Annotated, Any
 from urllib.parse import unquote
 
 from drillyard.actions.cost import ActionCost
-from drillyard.actions.parameters import Least, OfRole, StoreName
+from drillyard.actions.parameters import MemberWithRole, MinValue, StoreName
 from drillyard.actions.table import Call, Undo, action
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
-from drillyard.inputs.limits import quoted
-from drillyard.model.store_ids import names_in, with_ids
+from drillyard.inputs.limits import short_repr
+from drillyard.model.store_ids import expand_store_ids, find_placeholders
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
 METHODS = ("POST", "PUT", "PATCH", "DELETE")
-MOST_CHARACTERS = 100_000  # maximum response length, as unindented JSON
-MOST_BYTES = 20 * MOST_CHARACTERS  # read limit for the raw response, which is larger because PD indents it
+MAX_RESPONSE_CHARS = 100_000  # maximum response length, as unindented JSON
+MAX_RESPONSE_BYTES = 20 * MAX_RESPONSE_CHARS  # read limit for the raw response, which is larger because PD indents it
 _PATH = re.compile(r"(/(?!\.\.?(/|\?|$))[\w.~%,:<>-]*)+(\?[\w.~%,:<>=&+*-]*)?", re.ASCII)
 # Blocked paths, which could make PD load a file, connect to another address or start a long-running task.
-_NOT_STATE = re.compile(r"/(plugin|debug|metric|pd/api(?!/v2/keyspaces))\b|/\.\.?(/|$)", re.IGNORECASE)
+_BLOCKED_PATHS = re.compile(r"/(plugin|debug|metric|pd/api(?!/v2/keyspaces))\b|/\.\.?(/|$)", re.IGNORECASE)
 # These settings are blocked because they could make PD connect to an arbitrary address.
-_OF_ADDRESSES = ("metric-storage", "dashboard-address")
+_ADDRESS_SETTINGS = ("metric-storage", "dashboard-address")
 
 ApiPath = Annotated[
     str,
@@ -37,23 +37,23 @@ ApiPath = Annotated[
 # ---- Raw API requests ----
 
 
-def _checked(path: str) -> str:
+def _validate_path(path: str) -> str:
     if not _PATH.fullmatch(path):
         raise Misuse(
-            f"{quoted(path)} is not a valid path",
+            f"{short_repr(path)} is not a valid path",
             "use a path such as /operators, and percent-encode special characters",
         )
-    if _NOT_STATE.search(unquote(path.partition("?")[0])):
+    if _BLOCKED_PATHS.search(unquote(path.partition("?")[0])):
         raise Misuse(
-            f"{quoted(path)} is not an allowed PD API path",
+            f"{short_repr(path)} is not an allowed PD API path",
             "use a path such as /operators, without the /pd/api/v1 prefix",
         )
     return path
 
 
-async def _with_ids(cluster: ClusterAccess, text: str) -> str:
+async def _expand_store_ids(cluster: ClusterAccess, text: str) -> str:
     await cluster.refresh()
-    return with_ids(text, {name: (await cluster.store_of(name)).store_id for name in names_in(text)})
+    return expand_store_ids(text, {name: (await cluster.store_of(name)).store_id for name in find_placeholders(text)})
 
 
 @action(changes=False)
@@ -62,21 +62,23 @@ async def pd_get(cluster: ClusterAccess, path: ApiPath) -> Any:
     pending-peer, empty-region), /hotspot/regions/read, /stores?state=2 (tombstones), /stores/limit, /config/rules,
     /gc/safepoint, /checker/rule, /pd/api/v2/keyspaces or /resource-manager/api/v1/config/groups.
     """
-    found = await cluster.pd.read_quickly(await _with_ids(cluster, _checked(path)), MOST_BYTES)
-    if len(json.dumps(found)) > MOST_CHARACTERS:
-        raise Misuse(f"the response has more than {MOST_CHARACTERS} characters", "use a more specific path or query")
+    found = await cluster.pd.read_from_any_member(
+        await _expand_store_ids(cluster, _validate_path(path)), MAX_RESPONSE_BYTES
+    )
+    if len(json.dumps(found)) > MAX_RESPONSE_CHARS:
+        raise Misuse(f"the response has more than {MAX_RESPONSE_CHARS} characters", "use a more specific path or query")
     return found
 
 
 async def _cost_of_sending(cluster: ClusterAccess, method: str, path: str, body: str | None = None) -> ActionCost:
-    _checked(path)
+    _validate_path(path)
     if method not in METHODS:
         raise Misuse(
-            f"unsupported method {quoted(method)}", f"use one of {', '.join(METHODS)}, or use `pd-get` to read"
+            f"unsupported method {short_repr(method)}", f"use one of {', '.join(METHODS)}, or use `pd-get` to read"
         )
     if body is not None:
         sent = json.dumps(parse_json(body, "the body")).lower()
-        if named := [name for name in _OF_ADDRESSES if name in sent]:
+        if named := [name for name in _ADDRESS_SETTINGS if name in sent]:
             raise Misuse(
                 f"{named[0]} cannot be changed here, because it refers to an address", "set it in a topology file"
             )
@@ -95,23 +97,23 @@ async def pd_send(
     """Send a write request to PD's HTTP API, as pd-ctl does, to change placement rules, store weights, scheduling
     operators, safe points or any other PD state.
     """
-    sent = None if body is None else parse_json(await _with_ids(cluster, body), "the body")
-    return await cluster.pd.request_once(method, await _with_ids(cluster, path), sent)
+    sent = None if body is None else parse_json(await _expand_store_ids(cluster, body), "the body")
+    return await cluster.pd.request_once(method, await _expand_store_ids(cluster, path), sent)
 
 
 # ---- Store labels and limits ----
 
 
-async def _label(cluster: ClusterAccess, member: str, key: str, value: str | None = None) -> str | None:
-    entry = await cluster.pd.request("GET", await _with_ids(cluster, f"/store/<{member}>"))
+async def _read_label(cluster: ClusterAccess, member: str, key: str, value: str | None = None) -> str | None:
+    entry = await cluster.pd.request("GET", await _expand_store_ids(cluster, f"/store/<{member}>"))
     return next((one["value"] for one in entry["store"].get("labels") or () if one["key"] == key), None)
 
 
-def _label_again(before: str | None, after: object, member: str, key: str, value: str | None = None) -> list[Call]:
+def _undo_set_label(before: str | None, after: object, member: str, key: str, value: str | None = None) -> list[Call]:
     return [("set-label", {"member": member, "key": key, "value": before})]
 
 
-@action(undo=Undo(_label, _label_again))
+@action(undo=Undo(_read_label, _undo_set_label))
 async def set_label(
     cluster: ClusterAccess,
     member: StoreName,
@@ -119,7 +121,7 @@ async def set_label(
     value: Annotated[str | None, "label value; omit it to remove the label"] = None,
 ) -> Any:
     """Set or remove a store's label in PD."""
-    path = await _with_ids(cluster, f"/store/<{member}>/label")
+    path = await _expand_store_ids(cluster, f"/store/<{member}>/label")
     return await (
         cluster.pd.request("DELETE", path, key) if value is None else cluster.pd.request("POST", path, {key: value})
     )
@@ -128,14 +130,16 @@ async def set_label(
 Limits = dict[str, dict[str, float]]  # member name -> "add-peer" or "remove-peer" -> rate
 
 
-async def _limits(cluster: ClusterAccess, rate: float, member: str | None = None, kind: str | None = None) -> Limits:
+async def _read_store_limits(
+    cluster: ClusterAccess, rate: float, member: str | None = None, kind: str | None = None
+) -> Limits:
     listed, names = await cluster.pd.request("GET", "/stores/limit"), await cluster.store_names()
     return {
         name: listed[str(store)] for store, name in names.items() if member in (None, name) and str(store) in listed
     }
 
 
-def _limit_again(before: Limits, after: Limits, **arguments: Any) -> list[Call]:
+def _undo_set_store_limit(before: Limits, after: Limits, **arguments: Any) -> list[Call]:
     return [
         ("set-store-limit", {"rate": rate, "member": member, "kind": kind})
         for member, rates in before.items()
@@ -144,20 +148,20 @@ def _limit_again(before: Limits, after: Limits, **arguments: Any) -> list[Call]:
     ]
 
 
-@action(undo=Undo(_limits, _limit_again))
+@action(undo=Undo(_read_store_limits, _undo_set_store_limit))
 async def set_store_limit(
     cluster: ClusterAccess,
-    rate: Annotated[int | float, "replicas per minute", Least(0.001)],
-    member: Annotated[str | None, "name of the TiKV member; all stores by default", OfRole("tikv")] = None,
+    rate: Annotated[int | float, "replicas per minute", MinValue(0.001)],
+    member: Annotated[str | None, "name of the TiKV member; all stores by default", MemberWithRole("tikv")] = None,
     kind: Annotated[str | None, "add-peer or remove-peer; both by default"] = None,
 ) -> dict[str, Any]:
     """Set the maximum rate at which PD adds replicas to a store or removes them."""
     if kind not in (None, "add-peer", "remove-peer"):
-        raise Misuse(f"unknown limit kind {quoted(kind)}", "use add-peer or remove-peer")
-    before = await _limits(cluster, rate, member)
+        raise Misuse(f"unknown limit kind {short_repr(kind)}", "use add-peer or remove-peer")
+    before = await _read_store_limits(cluster, rate, member)
     for name in before:
         body = {"rate": rate} | ({"type": kind} if kind else {})
-        await cluster.pd.request("POST", await _with_ids(cluster, f"/store/<{name}>/limit"), body)
+        await cluster.pd.request("POST", await _expand_store_ids(cluster, f"/store/<{name}>/limit"), body)
     return {"before": before}
 
 
@@ -165,7 +169,7 @@ async def set_store_limit(
 
 
 @action()
-async def split_region(cluster: ClusterAccess, region: Annotated[int, "region ID", Least(1)]) -> Any:
+async def split_region(cluster: ClusterAccess, region: Annotated[int, "region ID", MinValue(1)]) -> Any:
     """Split a region into two halves of about equal size."""
     order = {"name": "split-region", "region_id": region, "policy": "scan"}
     return await cluster.pd.request_once("POST", "/operators", order)

@@ -5,32 +5,37 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any
 
-from drillyard.actions.parameters import Least, MemberName
+from drillyard.actions.parameters import MemberName, MinValue
 from drillyard.actions.table import action
 from drillyard.errors import DrillyardError, Misuse
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
-MOST_LINES = 1000
-MOST_SERIES = 200
-MOST_PAGES, MOST_COURSES = 30, 40
-METRICS_S = 2.5
-LONGEST_WINDOW_S = 30
+MAX_LOG_LINES = 1000
+MAX_SERIES = 200
+MAX_HISTORY_SAMPLES, MAX_HISTORY_SERIES = 30, 40
+METRICS_TIMEOUT_S = 2.5
+MAX_WINDOW_S = 30
 
 
 @action(changes=False)
 async def members(cluster: ClusterAccess) -> dict[str, Any]:
     """Show each member's state, and how many more failures the cluster can tolerate (null if currently unknown)."""
-    from drillyard.health.report import state_of
-    from drillyard.health.survivability import survivability_of
-    from drillyard.model.observation import Probe, StoresSeen, store_at
+    from drillyard.health.report import member_state_name
+    from drillyard.health.survivability import compute_survivability
+    from drillyard.model.observation import ObservedStores, Probe, store_at
     from drillyard.operations.hosts import hosts_down
 
     seen, unreachable = await cluster.observe(), hosts_down(cluster)
-    found, listed = survivability_of(seen), seen.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())
+    found, listed = compute_survivability(seen), seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())
     rows = [
-        {"name": one.name, "role": one.role.value, "state": state_of(one), "store_id": store and store.store_id}
+        {
+            "name": one.name,
+            "role": one.role.value,
+            "state": member_state_name(one),
+            "store_id": store and store.store_id,
+        }
         | ({"ended": one.exit.text} if one.exit and not one.running else {})
         | ({"ended": "its host does not answer"} if one.name in unreachable else {})
         for one in seen.started.members
@@ -43,9 +48,9 @@ async def members(cluster: ClusterAccess) -> dict[str, Any]:
 @action(changes=False)
 async def clients(cluster: ClusterAccess) -> dict[str, Any]:
     """Show the applications' view of the cluster: each job's state, operations, errors and calls per member."""
-    from drillyard.operations.applications import jobs_of
+    from drillyard.operations.applications import list_jobs
 
-    return {"jobs": await jobs_of(cluster)}
+    return {"jobs": await list_jobs(cluster)}
 
 
 @action(changes=False)
@@ -61,20 +66,22 @@ async def stores(cluster: ClusterAccess) -> Any:
     """Show the stores as PD reports them, each with its member name."""
     from drillyard.clients import bodies
 
-    found = await cluster.pd.read_quickly("/stores")
+    found = await cluster.pd.read_from_any_member("/stores")
     names = {one.address: one.name for one in cluster.deployment.members}
-    listed = bodies.items(bodies.field(found, "stores"))
-    return found | {"stores": [{"member": names.get(bodies.store(one).address)} | one for one in listed]}
+    listed = bodies.as_list(bodies.required_field(found, "stores"))
+    return found | {"stores": [{"member": names.get(bodies.parse_store(one).address)} | one for one in listed]}
 
 
 @action(changes=False)
 async def regions(
-    cluster: ClusterAccess, limit: Annotated[int, "maximum number of regions to show", Least(1)] = 20
+    cluster: ClusterAccess, limit: Annotated[int, "maximum number of regions to show", MinValue(1)] = 20
 ) -> dict[str, Any]:
     """List regions in key order, with their leaders and peers."""
     from drillyard.clients import bodies
 
-    found = bodies.items(bodies.field(await cluster.pd.read_quickly(f"/regions/key?key=&limit={limit}"), "regions"))
+    found = bodies.as_list(
+        bodies.required_field(await cluster.pd.read_from_any_member(f"/regions/key?key=&limit={limit}"), "regions")
+    )
     names = {one["store"]["id"]: one["member"] for one in (await stores.run(cluster))["stores"]}
     for region in found:
         for peer in (region.get("leader") or {}, *(region.get("peers") or ())):
@@ -86,11 +93,11 @@ async def regions(
 @action(changes=False)
 async def schedulers(cluster: ClusterAccess) -> list[dict[str, Any]]:
     """List PD's schedulers, with the members that each one targets and whether it is paused."""
-    from drillyard.clients.pd_api import SLOW_EVICTION, ListedScheduler
+    from drillyard.clients.pd_api import SLOW_EVICTION, SchedulerEntry
 
     listed = await cluster.pd.schedulers()
-    if ListedScheduler(SLOW_EVICTION) in listed:
-        listed += tuple(ListedScheduler(SLOW_EVICTION, store_id) for store_id in await cluster.pd.evicted_as_slow())
+    if SchedulerEntry(SLOW_EVICTION) in listed:
+        listed += tuple(SchedulerEntry(SLOW_EVICTION, store_id) for store_id in await cluster.pd.evicted_slow_stores())
     names = await cluster.store_names() if any(one.store_id for one in listed) else {}
     paused = await cluster.pd.request("GET", "/schedulers?status=paused") or ()
     return [
@@ -114,12 +121,12 @@ async def config(cluster: ClusterAccess) -> Any:
 
 @action(changes=False, is_on_host=True)
 async def logs(
-    cluster: ClusterAccess, member: MemberName, lines: Annotated[int, "number of lines to show", Least(1)] = 50
+    cluster: ClusterAccess, member: MemberName, lines: Annotated[int, "number of lines to show", MinValue(1)] = 50
 ) -> list[str]:
     """Show the last lines of a member's log."""
     from drillyard.operations import status
 
-    lines = min(lines, MOST_LINES)
+    lines = min(lines, MAX_LOG_LINES)
     return [line.text for line in await status.logs(cluster, member, lines)][-lines:]
 
 
@@ -129,25 +136,25 @@ async def metrics(
     member: MemberName,
     match: Annotated[str, "substring of the metric name"],
     window_s: Annotated[
-        int | float | None, "sample for this many seconds (for example 2) and show each histogram's mean", Least(0.1)
+        int | float | None, "sample for this many seconds (for example 2) and show each histogram's mean", MinValue(0.1)
     ] = None,
 ) -> list[str]:
     """Show a member's metrics, filtered by name. With window_s, show the current mean of each matching histogram."""
     import asyncio
 
-    from drillyard.health.histograms import means
+    from drillyard.health.histograms import format_histogram_means
 
     async def read() -> list[str]:
-        answer = await cluster.ask(cluster.member(member), "GET", "/metrics", timeout_s=METRICS_S)
+        answer = await cluster.ask(cluster.member(member), "GET", "/metrics", timeout_s=METRICS_TIMEOUT_S)
         return [line for line in answer.body.decode(errors="replace").splitlines() if not line.startswith("#")]
 
     if window_s is None:
-        return [line for line in await read() if match in line][:MOST_SERIES]
-    if window_s > LONGEST_WINDOW_S:
-        raise Misuse(f"window_s must be {LONGEST_WINDOW_S} or less, not {window_s}")
+        return [line for line in await read() if match in line][:MAX_SERIES]
+    if window_s > MAX_WINDOW_S:
+        raise Misuse(f"window_s must be {MAX_WINDOW_S} or less, not {window_s}")
     before = await read()
     await asyncio.sleep(window_s)
-    return means(before, await read(), match)[:MOST_SERIES]
+    return format_histogram_means(before, await read(), match)[:MAX_SERIES]
 
 
 @action(changes=False)
@@ -155,20 +162,20 @@ async def metric_history(
     cluster: ClusterAccess,
     member: MemberName,
     match: Annotated[str, "substring of the metric name"],
-    last_s: Annotated[int | float, "seconds of history to show", Least(1)] = 300,
+    last_s: Annotated[int | float, "seconds of history to show", MinValue(1)] = 300,
 ) -> dict[str, Any]:
     """Show the recent history of a member's metrics, even if it is now down. Histograms are shown as means.
 
     Metrics are recorded every 10 s during a drill and while `drillyard watch` is running. A missing sample is null.
     """
-    from drillyard.health.metric_pages import course_of
+    from drillyard.health.metric_pages import build_time_series
     from drillyard.model.deployment import name_option
     from drillyard.watch.metric_history import read
 
-    if not (pages := read(cluster, member, last_s, MOST_PAGES)):
+    if not (pages := read(cluster, member, last_s, MAX_HISTORY_SAMPLES)):
         raise Misuse(
             f"no metrics were recorded for {member} in that period",
             f"run `drillyard watch{name_option(cluster.name)}` to record them",
         )
-    series = list(course_of(list(pages.values()), match).items())
-    return {"ago_s": list(pages), "series": dict(series[:MOST_COURSES])}
+    series = list(build_time_series(list(pages.values()), match).items())
+    return {"ago_s": list(pages), "series": dict(series[:MAX_HISTORY_SERIES])}

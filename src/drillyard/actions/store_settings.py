@@ -13,14 +13,18 @@ from drillyard.errors import RuntimeRefusal
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
-MOST_SETTINGS = 200
-ANSWER_S = 10.0  # generous, because a loaded store responds slowly and these requests are not retried
+MAX_SETTINGS = 200
+REQUEST_TIMEOUT_S = 10.0  # generous, because a loaded store responds slowly and these requests are not retried
 
 
-async def _settings(cluster: ClusterAccess, member: str) -> dict[str, Any]:
-    from drillyard.inputs.documents import dotted
+async def _read_settings(cluster: ClusterAccess, member: str) -> dict[str, Any]:
+    from drillyard.inputs.documents import dotted_items
 
-    return dict(dotted((await cluster.ask(cluster.member(member), "GET", "/config", timeout_s=ANSWER_S)).success()))
+    return dict(
+        dotted_items(
+            (await cluster.ask(cluster.member(member), "GET", "/config", timeout_s=REQUEST_TIMEOUT_S)).json_or_raise()
+        )
+    )
 
 
 @action(changes=False, states=("running",))
@@ -28,14 +32,14 @@ async def store_config(
     cluster: ClusterAccess, member: StoreName, match: Annotated[str, "substring of the setting name"]
 ) -> dict[str, Any]:
     """Show the settings currently in effect on a store, filtered by name."""
-    return dict([one for one in (await _settings(cluster, member)).items() if match in one[0]][:MOST_SETTINGS])
+    return dict([one for one in (await _read_settings(cluster, member)).items() if match in one[0]][:MAX_SETTINGS])
 
 
-async def _value(cluster: ClusterAccess, member: str, setting: str, value: object) -> Any:
-    return (await _settings(cluster, member)).get(setting)
+async def _read_setting(cluster: ClusterAccess, member: str, setting: str, value: object) -> Any:
+    return (await _read_settings(cluster, member)).get(setting)
 
 
-def _set_again(before: object, after: object, member: str, setting: str, value: object) -> list[Call]:
+def _undo_set_store_config(before: object, after: object, member: str, setting: str, value: object) -> list[Call]:
     value = str(before).lower() if isinstance(before, bool) else before
     return [("set-store-config", {"member": member, "setting": setting, "value": value})]
 
@@ -45,7 +49,7 @@ async def _cost_of_setting(cluster: ClusterAccess, member: str, setting: str, va
     return ActionCost(may_stop_writes=True)
 
 
-@action(states=("running",), cost=_cost_of_setting, undo=Undo(_value, _set_again))
+@action(states=("running",), cost=_cost_of_setting, undo=Undo(_read_setting, _undo_set_store_config))
 async def set_store_config(
     cluster: ClusterAccess,
     member: StoreName,
@@ -53,8 +57,10 @@ async def set_store_config(
     value: Annotated[str | int | float, "the new value"],
 ) -> dict[str, Any]:
     """Change a setting on a running store until it restarts. Use `edit-config` to make the change permanent."""
-    before = await _value(cluster, member, setting, value)
-    answer = await cluster.ask(cluster.member(member), "POST", "/config?persist=false", {setting: value}, ANSWER_S)
+    before = await _read_setting(cluster, member, setting, value)
+    answer = await cluster.ask(
+        cluster.member(member), "POST", "/config?persist=false", {setting: value}, REQUEST_TIMEOUT_S
+    )
     if answer.status != 200:
         raise RuntimeRefusal(f"{member} rejected the change: {answer.body.decode(errors='replace'):.300}")
     return {"before": before}

@@ -46,7 +46,7 @@ class Undo:
 
 
 @dataclass(frozen=True, slots=True)
-class OwnCommand:
+class TopLevelCommand:
     """Gives an action that starts or stops members its own top-level CLI command.
 
     Unlike `drillyard act`, that command does not ask for consent. If `option_of` is set, the action becomes a flag of
@@ -72,7 +72,7 @@ class Action:
     is_repair: bool = False  # the dashboard suggests this action for an unhealthy member
     cost: Callable[..., Awaitable[ActionCost]] | None = None
     undo: Undo | None = None
-    command: OwnCommand | None = None
+    command: TopLevelCommand | None = None
     is_on_host: bool = False  # the target member's host must be reachable
     operates: bool = False  # the action starts or stops members
 
@@ -97,7 +97,7 @@ class Action:
     def parameters(self) -> tuple[Parameter, ...]:
         return parameters_of(self.run)
 
-    def arguments_of(self, given: Mapping[str, Any]) -> dict[str, Any]:
+    def validate_arguments(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """Validate the arguments and fill in defaults, treating None as omitted. Raises Misuse if any is invalid."""
         names = [parameter.name for parameter in self.parameters]
         for name in given:
@@ -108,14 +108,14 @@ class Action:
         values = {}
         for parameter in self.parameters:
             if (value := given.get(parameter.name)) is not None:
-                values[parameter.name] = parameter.value_of(value)
+                values[parameter.name] = parameter.parse_value(value)
             elif parameter.is_required:
                 raise Misuse(f"{self.name} requires the argument '{parameter.name}' ({parameter.about})")
             elif parameter.default is not None:
                 values[parameter.name] = parameter.default
         return values
 
-    def is_for(self, role: str, state: str) -> bool:
+    def applies_to_member(self, role: str, state: str) -> bool:
         """True if the action's only required argument is a member, and it accepts one with this role and state."""
         roles = [parameter.role for parameter in self.parameters if parameter.is_required]
         return roles in ([""], [role]) and (not self.states or state in self.states)
@@ -128,7 +128,7 @@ def action(
     is_repair: bool = False,
     cost: Callable[..., Awaitable[ActionCost]] | None = None,
     undo: Undo | None = None,
-    command: OwnCommand | None = None,
+    command: TopLevelCommand | None = None,
     is_on_host: bool = False,
     operates: bool = False,
 ) -> Callable[[Run], Action]:

@@ -6,7 +6,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Annotated, Any
 
 from drillyard.actions.cost import ActionCost
-from drillyard.actions.parameters import Least
+from drillyard.actions.parameters import MinValue
 from drillyard.actions.table import action
 from drillyard.errors import Misuse, RuntimeRefusal
 
@@ -14,31 +14,31 @@ if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
     from drillyard.wire import kvrpcpb
 
-LEAST_OLD_S = 5
-MOST_REGIONS = 1024
-READ_S = 2.5  # timeout for scanning one region's locks
+MIN_ROLLBACK_AGE_S = 5
+MAX_REGIONS = 1024
+SCAN_TIMEOUT_S = 2.5  # timeout for scanning one region's locks
 
-Age = Annotated[int | float, "minimum transaction age, in seconds", Least(0)]
+Age = Annotated[int | float, "minimum transaction age, in seconds", MinValue(0)]
 
 
-async def _check_size(cluster: ClusterAccess) -> None:
+async def _check_region_count(cluster: ClusterAccess) -> None:
     """Raise Misuse if an attached cluster is too large for a lock scan, which visits every region."""
-    if (await cluster.running()).is_attached and (count := await cluster.pd.region_count()) > MOST_REGIONS:
+    if (await cluster.require_running()).is_attached and (count := await cluster.pd.region_count()) > MAX_REGIONS:
         raise Misuse(
-            f"the attached cluster has {count} regions, too many to scan for locks", f"the limit is {MOST_REGIONS}"
+            f"the attached cluster has {count} regions, too many to scan for locks", f"the limit is {MAX_REGIONS}"
         )
 
 
 @action(changes=False)
 async def locks(cluster: ClusterAccess, older_s: Age = 2) -> list[dict[str, Any]]:
     """List the transactions that hold locks, with each one's age, primary key and TTL (counted from its start)."""
-    from drillyard.clients.old_locks import old_locks
+    from drillyard.clients.old_locks import find_old_locks
     from drillyard.clients.timestamps import physical_ms
 
-    await _check_size(cluster)
-    async with cluster.transactions(READ_S) as client:
-        found = await old_locks(client, older_s)
-        now_ms = physical_ms(await client.timestamps.get(client.until()))
+    await _check_region_count(cluster)
+    async with cluster.transactions(SCAN_TIMEOUT_S) as client:
+        found = await find_old_locks(client, older_s)
+        now_ms = physical_ms(await client.timestamps.get(client.new_deadline()))
     # Keep each transaction's lock with the longest TTL, which is its primary lock.
     longest = {lock.lock_version: lock for lock in sorted(found, key=lambda lock: lock.lock_ttl)}
     return [
@@ -48,20 +48,22 @@ async def locks(cluster: ClusterAccess, older_s: Age = 2) -> list[dict[str, Any]
             "primary": lock.primary_lock.decode(errors="backslashreplace"),
             "ttl_s": round(lock.lock_ttl / 1000, 1),
         }
-        for row in _by_transaction(found)
+        for row in _group_by_transaction(found)
         for lock in [longest[row["transaction"]]]
     ]
 
 
-async def _cost_of_ending(cluster: ClusterAccess, older_s: float, primary: str | None = None) -> ActionCost:
-    if older_s < LEAST_OLD_S and primary is None:
+async def _cost_of_ending_transactions(
+    cluster: ClusterAccess, older_s: float, primary: str | None = None
+) -> ActionCost:
+    if older_s < MIN_ROLLBACK_AGE_S and primary is None:
         raise Misuse(
-            f"older_s must be at least {LEAST_OLD_S}, because the clients of younger transactions may be alive"
+            f"older_s must be at least {MIN_ROLLBACK_AGE_S}, because the clients of younger transactions may be alive"
         )
     return ActionCost(is_final=True)
 
 
-@action(cost=_cost_of_ending)
+@action(cost=_cost_of_ending_transactions)
 async def end_transactions(
     cluster: ClusterAccess,
     older_s: Age = 10,
@@ -72,15 +74,15 @@ async def end_transactions(
     """Roll back old transactions that still hold locks. Intended for transactions whose clients are gone."""
     from drillyard.clients import old_locks
 
-    await _check_size(cluster)
+    await _check_region_count(cluster)
     async with cluster.transactions() as client:
-        found = await old_locks.old_locks(client, older_s if primary is None else 0)
+        found = await old_locks.find_old_locks(client, older_s if primary is None else 0)
         found = [lock for lock in found if primary in (None, lock.primary_lock.decode(errors="backslashreplace"))]
-        await old_locks.end_transactions(client, found)
-    return _by_transaction(found)
+        await old_locks.roll_back_transactions(client, found)
+    return _group_by_transaction(found)
 
 
-async def _faults_of(cluster: ClusterAccess, job: str) -> list[int]:
+async def _find_job_fault_ids(cluster: ClusterAccess, job: str) -> list[int]:
     """Return the IDs of the injected faults that run this job. Raises Misuse if there are none.
 
     The error must not reveal to the operator that jobs are injected as faults.
@@ -88,7 +90,7 @@ async def _faults_of(cluster: ClusterAccess, job: str) -> list[int]:
     from drillyard.faults import inject
     from drillyard.faults.jobs import JOB
 
-    faults = await inject.active(cluster.scope, cluster.name)
+    faults = await inject.list_active_faults(cluster.scope, cluster.name)
     if not (found := [one.id for one in faults if (one.fault.kind, one.fault.target) == (JOB, job)]):
         raise Misuse(
             f"there is no job {job!r:.80} that this action can stop", "use the `clients` action to list the jobs"
@@ -97,7 +99,7 @@ async def _faults_of(cluster: ClusterAccess, job: str) -> list[int]:
 
 
 async def _cost_of_stopping(cluster: ClusterAccess, job: str) -> ActionCost:
-    await _faults_of(cluster, job)
+    await _find_job_fault_ids(cluster, job)
     return ActionCost(is_final=True)
 
 
@@ -107,7 +109,7 @@ async def stop_job(cluster: ClusterAccess, job: Annotated[str, "job name, as lis
     from drillyard.faults import inject
     from drillyard.faults.ledger import UndoneBy
 
-    for number in await _faults_of(cluster, job):
+    for number in await _find_job_fault_ids(cluster, job):
         try:
             await inject.heal(cluster, number, by=UndoneBy.HANDLED)
         except RuntimeRefusal as error:
@@ -115,7 +117,7 @@ async def stop_job(cluster: ClusterAccess, job: Annotated[str, "job name, as lis
     return f"{job} is stopped."
 
 
-def _by_transaction(found: list[kvrpcpb.LockInfo]) -> list[dict[str, Any]]:
+def _group_by_transaction(found: list[kvrpcpb.LockInfo]) -> list[dict[str, Any]]:
     counts = Counter(lock.lock_version for lock in found)
     first = {lock.lock_version: lock.key.decode(errors="backslashreplace") for lock in reversed(found)}
     return [{"transaction": start, "keys": count, "first": first[start]} for start, count in counts.items()]

@@ -9,7 +9,7 @@ from typing import Any
 from drillyard.actions.table import Action, actions
 from drillyard.inputs.quantities import has_unit
 
-OWN = ("logs",)  # `Cluster` defines these methods itself
+HANDWRITTEN_METHODS = ("logs",)  # `Cluster` defines these methods itself
 
 
 class ActionMethods:
@@ -20,10 +20,10 @@ class BlockingActionMethods:
     """Mixin that adds the action methods to a class with a blocking `act(action, **arguments)`."""
 
 
-def _method(action: Action, *, is_blocking: bool) -> Callable[..., Any]:
+def _make_method(action: Action, *, is_blocking: bool) -> Callable[..., Any]:
     declared = inspect.signature(action.run)
     first, *rest = declared.parameters.values()
-    plain = [one.replace(annotation=_plain(action, one)) for one in rest]
+    plain = [one.replace(annotation=_plain_annotation(action, one)) for one in rest]
     signature = declared.replace(parameters=[inspect.Parameter("self", first.kind), *plain])
 
     def blocking(*args: Any, **kwargs: Any) -> Any:
@@ -39,7 +39,7 @@ def _method(action: Action, *, is_blocking: bool) -> Callable[..., Any]:
     return method
 
 
-def _plain(action: Action, declared: inspect.Parameter) -> str:
+def _plain_annotation(action: Action, declared: inspect.Parameter) -> str:
     """Return a parameter's type annotation without its help text and validation metadata."""
     parameter = next(one for one in action.parameters if one.name == declared.name)
     types = (*parameter.types, str) if has_unit(parameter.name) else parameter.types
@@ -47,6 +47,6 @@ def _plain(action: Action, declared: inspect.Parameter) -> str:
 
 
 for _action in actions().values():
-    if _action.python_name not in OWN:
-        setattr(ActionMethods, _action.python_name, _method(_action, is_blocking=False))
-        setattr(BlockingActionMethods, _action.python_name, _method(_action, is_blocking=True))
+    if _action.python_name not in HANDWRITTEN_METHODS:
+        setattr(ActionMethods, _action.python_name, _make_method(_action, is_blocking=False))
+        setattr(BlockingActionMethods, _action.python_name, _make_method(_action, is_blocking=True))

@@ -93,21 +93,21 @@ class SyncCluster(BlockingActionMethods):
         **options: str | float | bool,
     ) -> Iterator[InjectedFault]:
         context = self._handle.fault(kind, target, for_s=for_s, force=force, **options)
-        injected = self._loop.run(_entered(context))
+        injected = self._loop.run(_enter(context))
         try:
             yield injected
         finally:
-            self._loop.run(_left(context))
+            self._loop.run(_exit(context))
 
     @contextmanager
     def load(self, plan: LoadPlan | None = None) -> Iterator[SyncLoad]:
         """Run a workload during a `with` block. Call `stop()` on it to find out whether any data was lost."""
         context = self._handle.load(plan)
-        running = self._loop.run(_entered(context))
+        running = self._loop.run(_enter(context))
         try:
             yield SyncLoad(self._loop, running)
         finally:
-            self._loop.run(_left(context))
+            self._loop.run(_exit(context))
 
 
 class SyncLoad:
@@ -131,11 +131,11 @@ class SyncLoad:
         return self._loop.run(self._running.stop())
 
 
-async def _entered(context: AbstractAsyncContextManager[T]) -> T:
+async def _enter(context: AbstractAsyncContextManager[T]) -> T:
     return await context.__aenter__()
 
 
-async def _left(context: AbstractAsyncContextManager[object]) -> None:
+async def _exit(context: AbstractAsyncContextManager[object]) -> None:
     await context.__aexit__(None, None, None)
 
 
@@ -186,10 +186,10 @@ class _LoopThread:
         except BaseException:
             if not future.done():
                 future.cancel()
-                self._settle()
+                self._wait_for_cleanup()
             raise
 
-    def _settle(self) -> None:
+    def _wait_for_cleanup(self) -> None:
         """Wait until all cancelled tasks have finished cleaning up."""
 
         async def rest() -> None:

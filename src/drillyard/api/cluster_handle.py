@@ -17,7 +17,7 @@ from drillyard.api.action_methods import ActionMethods
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.health.causes.cause import Cause
 from drillyard.health.report import Diagnosis, DownReport, MemberRow, Report, ResetReport
-from drillyard.inputs.quantities import Duration, timeout, whole_seconds
+from drillyard.inputs.quantities import Duration, parse_timeout, parse_whole_seconds
 from drillyard.model.deployment import Operation
 from drillyard.operations import operate, status, up
 from drillyard.operations.reset import reset
@@ -25,7 +25,7 @@ from drillyard.operations.status import Connection, DeploymentStatus, LogLine
 from drillyard.runtimes.contract import TIMEOUT_S
 from drillyard.runtimes.releases import check_start
 from drillyard.runtimes.trials import check_no_trial
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
 if TYPE_CHECKING:  # imported lazily at run time, to keep start-up fast
     from drillyard.actions.executor import ActionExecutor
@@ -69,7 +69,7 @@ class Cluster(ActionMethods):
     @property
     def pd_endpoints(self) -> tuple[str, ...]:
         """The `host:port` address of every PD member. Pass these to your TiKV client."""
-        plan = self._scope.runtime.remembered(self.name)
+        plan = self._scope.runtime.load_plan(self.name)
         return plan.topology.pd_endpoints if plan is not None else ()
 
     async def verify(self, wait_s: Duration | None = None) -> Report:
@@ -78,14 +78,14 @@ class Cluster(ActionMethods):
         An unhealthy or stopped cluster is described in the returned report and raises no error. Raises
         `NoSuchDeployment` if the cluster does not exist.
         """
-        self.report = await self._run(up.verify, None if wait_s is None else timeout(wait_s, "wait_s"))
+        self.report = await self._run(up.verify, None if wait_s is None else parse_timeout(wait_s, "wait_s"))
         return self.report
 
     async def concerns(self) -> tuple[Cause, ...]:
         """Return warnings: problems that may fail no health check, such as a setting that disables replica repair."""
-        from drillyard.operations.survey import concerns
+        from drillyard.operations.survey import collect_warnings
 
-        return await self._run(concerns)
+        return await self._run(collect_warnings)
 
     async def diagnose(self) -> Diagnosis:
         """Run the health checks and save an evidence bundle with an HTML report, even if the cluster is healthy."""
@@ -128,15 +128,17 @@ class Cluster(ActionMethods):
         If `watch_port` is given, it also scrapes `drillyard watch --metrics` on that port. `rules` is the path of a
         rule file to load.
         """
-        from drillyard.monitoring.scraping import PURPOSE, scrape_config
+        from drillyard.monitoring.scraping import METRICS_ENDPOINT, scrape_config
 
-        members = (await self._run(status.standing)).members
+        members = (await self._run(status.runtime_status)).members
         targets = {
             role: {one.name: one.addresses[purpose.value] for one in members if one.role == role.value}
-            for role, purpose in PURPOSE.items()
+            for role, purpose in METRICS_ENDPOINT.items()
         }
         secured = status.scrape_tls(targets)
-        return scrape_config(self.name, targets, whole_seconds(interval_s, "interval_s"), watch_port, rules, secured)
+        return scrape_config(
+            self.name, targets, parse_whole_seconds(interval_s, "interval_s"), watch_port, rules, secured
+        )
 
     async def operate(self, operation: Operation, member: str) -> MemberRow:
         """Start, stop, restart, kill, pause or resume a member, and return its new state."""
@@ -154,7 +156,7 @@ class Cluster(ActionMethods):
             return await self._execute(action, arguments)
         if not wanted.parameters:
             arguments.pop("member", None)
-        arguments |= {name: timeout(value, name) for name, value in arguments.items() if name.endswith("_s")}
+        arguments |= {name: parse_timeout(value, name) for name, value in arguments.items() if name.endswith("_s")}
         done = await self._run(wanted.run, **arguments)  # recorded in the runtime's journal
         if isinstance(done, Report):
             self.report = done
@@ -193,7 +195,7 @@ class Cluster(ActionMethods):
         """
         from drillyard.operations.measure_outage import OutageRequest, measure
 
-        times = timeout(timeout_s, "timeout_s"), timeout(watch_s, "watch_s")
+        times = parse_timeout(timeout_s, "timeout_s"), parse_timeout(watch_s, "watch_s")
         return await self._run(measure, OutageRequest(self.name, Operation(operation), member, *times))
 
     async def get(self, key: bytes) -> bytes | None:
@@ -226,7 +228,7 @@ class Cluster(ActionMethods):
         """
         from drillyard.operations.key_leader import find_leader
 
-        return await self._run(find_leader, key, timeout(timeout_s, "timeout_s"), transactional=transactional)
+        return await self._run(find_leader, key, parse_timeout(timeout_s, "timeout_s"), transactional=transactional)
 
     @asynccontextmanager
     async def fault(
@@ -243,11 +245,11 @@ class Cluster(ActionMethods):
         `drillyard fault add --help` lists the kinds and their options. `force` allows the cluster to lose quorum.
         """
         from drillyard.faults.fault import Fault
-        from drillyard.faults.inject import during
+        from drillyard.faults.inject import temporary_fault
 
         self._check_no_trial()
-        wanted = Fault(kind, target, options, None if for_s is None else timeout(for_s, "for_s"))
-        async with self._access() as cluster, during(cluster, wanted, force=force) as injected:
+        wanted = Fault(kind, target, options, None if for_s is None else parse_timeout(for_s, "for_s"))
+        async with self._access() as cluster, temporary_fault(cluster, wanted, force=force) as injected:
             yield injected
 
     async def add_fault(
@@ -265,15 +267,15 @@ class Cluster(ActionMethods):
         from drillyard.faults.inject import add
 
         self._check_no_trial()
-        wanted = Fault(kind, target, options, None if for_s is None else timeout(for_s, "for_s"))
+        wanted = Fault(kind, target, options, None if for_s is None else parse_timeout(for_s, "for_s"))
         return await self._run(add, wanted, is_kept=True, force=force)
 
     async def faults(self) -> tuple[InjectedFault, ...]:
         """Return the faults that have not been healed."""
-        from drillyard.faults.inject import active
+        from drillyard.faults.inject import list_active_faults
 
         self._check_no_trial()
-        return await active(self._scope, self.name)
+        return await list_active_faults(self._scope, self.name)
 
     async def heal(self, fault_id: int | None = None) -> tuple[InjectedFault, ...]:
         """Heal the given fault, or all faults, and wait until they are completely removed."""
@@ -310,17 +312,17 @@ class Cluster(ActionMethods):
 
         On exit, the `with` block waits for any actions that are still running.
         """
-        from drillyard.actions.audit import record_for
+        from drillyard.actions.audit import make_ledger_recorder
         from drillyard.actions.executor import ActionExecutor
         from drillyard.actions.requests import Policy
 
         async with self._access() as cluster:
             await cluster.refresh()
-            executor = ActionExecutor(cluster, Policy(policy), record=record_for(cluster.home, self.name))
+            executor = ActionExecutor(cluster, Policy(policy), record=make_ledger_recorder(cluster.home, self.name))
             try:
                 yield executor
             finally:
-                await to_its_end(executor.finish())
+                await run_shielded(executor.finish())
 
     async def logs(
         self, member: str | None = None, lines: int = 100, since: float | None = None
@@ -339,7 +341,7 @@ class Cluster(ActionMethods):
         """Bring back any stopped or paused members and delete ALL keys, then verify that the cluster is healthy and
         empty.
         """
-        done = await self._run(reset, timeout(timeout_s, "timeout_s"))
+        done = await self._run(reset, parse_timeout(timeout_s, "timeout_s"))
         self.report = done.report
         return done
 

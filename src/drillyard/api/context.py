@@ -11,12 +11,12 @@ from contextlib import (
 from typing import Unpack
 
 from drillyard.api.cluster_handle import Cluster
-from drillyard.api.options import ClusterKwargs, ClusterOptions, new_name
+from drillyard.api.options import ClusterKwargs, ClusterOptions, unique_name
 from drillyard.api.yard import Yard
 from drillyard.errors import DrillyardError, EvidenceLost, RuntimeRefusal
 from drillyard.health.report import ProgressListener, Report, ReportOutcome
 from drillyard.operations import status
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
 
 class NotReady(DrillyardError):
@@ -48,12 +48,12 @@ async def cluster(
     Raises `NotReady` if the cluster does not become healthy, and `RuntimeRefusal` if it cannot be started.
     """
     yard = Yard(home, listener)
-    chosen = name or new_name("cluster")
+    chosen = name or unique_name("cluster")
     handle = yard.cluster(chosen)
     await yard.recover()
     await yard.down_orphans()
     existed = yard.exists(chosen)
-    was_up = existed and (await status.standing(yard._scope.access(chosen))).is_up
+    was_up = existed and (await status.runtime_status(yard._scope.access(chosen))).is_up
     is_saved = True
     with nullcontext() if keep or existed else yard._scope.runtime.own(chosen):
         try:
@@ -66,14 +66,14 @@ async def cluster(
                 yield handle
             except BaseException as error:
                 if not (keep or was_up):
-                    is_saved = await to_its_end(_save_for(handle, error))
+                    is_saved = await run_shielded(_save_evidence_for(handle, error))
                 raise
         finally:
             if not (keep or was_up) and yard.exists(chosen):
-                await to_its_end(handle.down(delete_data=not existed and is_saved))
+                await run_shielded(handle.down(delete_data=not existed and is_saved))
 
 
-async def _save_for(handle: Cluster, error: BaseException) -> bool:
+async def _save_evidence_for(handle: Cluster, error: BaseException) -> bool:
     """Save an evidence bundle and add its path to `error` as a note. Return True if it was saved."""
     try:
         bundle = await handle.save_evidence("block-failed")

@@ -10,7 +10,7 @@ from typing import TypedDict
 
 from drillyard.health.report import ProgressListener
 from drillyard.inputs.limits import BadInput
-from drillyard.inputs.quantities import Duration, timeout
+from drillyard.inputs.quantities import Duration, parse_timeout
 from drillyard.model.deployment import DEFAULT_NAME
 from drillyard.model.topology import Profile, Role, Topology, TopologyError, TopologyProblem
 from drillyard.runtimes.contract import TIMEOUT_S, Images, UpRequest
@@ -41,7 +41,7 @@ class ClusterOptions:
 
     def request(self, name: str) -> UpRequest:
         try:
-            timeout_s = timeout(self.timeout_s)
+            timeout_s = parse_timeout(self.timeout_s)
         except BadInput as error:
             raise TopologyError([TopologyProblem("timeout", error.problem, error.fix)]) from None
         if not timeout_s > 0:
@@ -76,13 +76,13 @@ class ClusterOptions:
         if isinstance(self.topology, Topology):
             return self.topology
         if self.topology is not None:
-            return _read_topology(Path(self.topology), usual_profile(self.runtime))
+            return _read_topology(Path(self.topology), default_profile(self.runtime))
         if all(value is None for value in counts):
             return None
         pd, tikv = (3 if count is None else count for count in (self.pd, self.tikv))
         if tikv == 0:
             raise TopologyError([TopologyProblem("tikv", "0 TiKV members", "give a number from 1 to 50")])
-        return Topology.of(pd, tikv, _profile(self.profile or usual_profile(self.runtime).value))
+        return Topology.of(pd, tikv, _parse_profile(self.profile or default_profile(self.runtime).value))
 
 
 class ClusterKwargs(TypedDict, total=False):
@@ -112,7 +112,7 @@ class ContextKwargs(ClusterKwargs, total=False):
     listener: ProgressListener | None
 
 
-def new_name(stem: str) -> str:
+def unique_name(stem: str) -> str:
     """Return a unique cluster name that starts with `stem`."""
     return f"{stem}-{secrets.token_hex(4)}"
 
@@ -128,7 +128,7 @@ def _read_topology(path: Path, usual: Profile) -> Topology:
     return parse_topology(text, str(path), usual)
 
 
-def usual_profile(runtime: str | None) -> Profile:
+def default_profile(runtime: str | None) -> Profile:
     """Return the runtime's default timing profile."""
     return entry_named(runtime).profile
 
@@ -145,14 +145,16 @@ def render_kubernetes(wanted: ClusterOptions, name: str) -> str:
     """Render the Kubernetes manifests that `up` would apply for a new cluster called `name`."""
     from drillyard.runtimes.home import check_name
     from drillyard.runtimes.kubernetes import manifests, plans
-    from drillyard.runtimes.yaml_text import documents
+    from drillyard.runtimes.yaml_text import dump_documents
 
     request = wanted.request(check_name(name))
-    topology = request.topology or Topology.of(profile=usual_profile(wanted.runtime))
-    return documents(manifests.objects_of(name, topology, plans.settings_for(manifests.PodSettings(), request.images)))
+    topology = request.topology or Topology.of(profile=default_profile(wanted.runtime))
+    return dump_documents(
+        manifests.build_objects(name, topology, plans.resolve_settings(manifests.PodSettings(), request.images))
+    )
 
 
-def _profile(name: str) -> Profile:
+def _parse_profile(name: str) -> Profile:
     try:
         return Profile(name)
     except ValueError:

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING
 
 from drillyard.access import Scope
 from drillyard.api.cluster_handle import Cluster
-from drillyard.api.options import ClusterOptions, new_name
+from drillyard.api.options import ClusterOptions, unique_name
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.health.report import DownReport, ProgressListener, ProofReport, Report
-from drillyard.inputs.quantities import Duration, timeout
+from drillyard.inputs.quantities import Duration, parse_timeout
 from drillyard.model.deployment import DEFAULT_NAME
 from drillyard.model.topology import TLS_KEYS, Role, Topology
 from drillyard.operations import operate, status
@@ -74,7 +74,7 @@ class Yard:
         Raises `Misuse` if a cluster called `name` already exists. Failures after the start are described in the
         report.
         """
-        request = (wanted or ClusterOptions()).request(name or new_name("prove"))
+        request = (wanted or ClusterOptions()).request(name or unique_name("prove"))
         async with self._scope.access(request.name) as cluster:
             return await prove(cluster, request)
 
@@ -145,21 +145,21 @@ class Yard:
         grading the diagnosis. `time_limit_s` and `calls` override the operator's time limit and call budget.
         `operator_options` applies to the operators `exec:COMMAND` and `mcp`.
         """
-        from drillyard.drills.run import TrialOrder, fresh_seed, run_drill
+        from drillyard.drills.run import TrialRequest, random_seed, run_drill
         from drillyard.drills.trial.options import TrialOptions
-        from drillyard.operators.registry import NO_OPTIONS, Operator, operator_of
+        from drillyard.operators.registry import NO_OPTIONS, Operator, create_operator
 
         options = TrialOptions.of(grade, time_limit_s, calls)
-        seed = fresh_seed() if seed is None else seed
+        seed = random_seed() if seed is None else seed
         given = operator_options or NO_OPTIONS
         given.check(operator if isinstance(operator, str) else "")
         if isinstance(operator, str):
-            operator = operator_of(operator, seed, self.home, print, name, given)
+            operator = create_operator(operator, seed, self.home, print, name, given)
         elif not isinstance(operator, Operator):
             operator = Operator(getattr(operator, "__name__", "function"), operator)
         wanted = ClusterOptions(topology=topology, pd_binary=pd_binary, tikv_binary=tikv_binary, runtime=runtime)
         return await run_drill(
-            self._scope, TrialOrder(drill, operator, seed, wanted.request(name), tapes, options), hear
+            self._scope, TrialRequest(drill, operator, seed, wanted.request(name), tapes, options), hear
         )
 
     async def replay(
@@ -189,10 +189,10 @@ class Yard:
         `programs` selects a subset. Tests that inject faults run for `duration_s` seconds. If `report` is given, the
         results are also written to that Markdown file.
         """
-        from drillyard.conformance.results import markdown
+        from drillyard.conformance.results import render_markdown
         from drillyard.conformance.suite import SuiteOptions, conformance
 
-        wanted = SuiteOptions(tuple(programs), timeout(duration_s, "duration_s"))
+        wanted = SuiteOptions(tuple(programs), parse_timeout(duration_s, "duration_s"))
         wanted.names()  # rejects unknown programs before the report file is created
         page = Path(report) if report is not None else None
         if page is not None:
@@ -200,14 +200,14 @@ class Yard:
             await asyncio.to_thread(page.touch)
         found = await conformance(self._scope, wanted)
         if page is not None:
-            await asyncio.to_thread(page.write_text, markdown(found), "utf-8")
+            await asyncio.to_thread(page.write_text, render_markdown(found), "utf-8")
         return found
 
     def conformance_programs(self, programs: Sequence[str] = (), duration_s: Duration = 180.0) -> tuple[str, ...]:
         """Return the names of the programs that `conformance` would run with these arguments."""
         from drillyard.conformance.suite import SuiteOptions
 
-        return SuiteOptions(tuple(programs), timeout(duration_s, "duration_s")).names()
+        return SuiteOptions(tuple(programs), parse_timeout(duration_s, "duration_s")).names()
 
     async def down_orphans(self) -> tuple[DownReport, ...]:
         """Remove temporary clusters whose owning program was killed."""
@@ -231,7 +231,7 @@ class Yard:
 
     async def list(self) -> DeploymentList:
         """Return all clusters with the state of their members."""
-        return await status.listing(self._scope)
+        return await status.list_deployments(self._scope)
 
     def cluster(self, name: str = DEFAULT_NAME) -> Cluster:
         """Return a handle for the cluster `name`. The cluster does not have to exist yet."""
@@ -239,4 +239,4 @@ class Yard:
 
     def exists(self, name: str) -> bool:
         """True if a cluster called `name` exists, whether it is running or stopped."""
-        return self._scope.runtime.remembered(name) is not None
+        return self._scope.runtime.load_plan(name) is not None

@@ -19,11 +19,11 @@ from msgspec import json
 
 from drillyard.campaigns.process import SERVED
 from drillyard.campaigns.records import TrialJob
-from drillyard.campaigns.trial import attempt
+from drillyard.campaigns.trial import run_attempt
 from drillyard.errors import DrillyardError, Misuse
-from drillyard.operators.external.harness import served_operator
+from drillyard.operators.external.harness import make_harness_operator
 
-END_S = 120  # time allowed for a cancelled trial to shut down its cluster
+SHUTDOWN_TIMEOUT_S = 120  # time allowed for a cancelled trial to shut down its cluster
 
 
 def _send(**message: Any) -> None:
@@ -35,15 +35,15 @@ def _send(**message: Any) -> None:
 async def _run(job: TrialJob) -> None:
     loop, has_left, operator = asyncio.get_running_loop(), asyncio.Event(), None
     if job.operator.run == SERVED:
-        operator = served_operator(job.operator.label, lambda address: _send(address=address), has_left)
-    task = asyncio.create_task(attempt(job, operator))
+        operator = make_harness_operator(job.operator.label, lambda address: _send(address=address), has_left)
+    task = asyncio.create_task(run_attempt(job, operator))
 
     def follow_stdin() -> None:
         with suppress(RuntimeError):  # the event loop may already be closed
             with suppress(ConnectionError):
                 for _ in sys.stdin.buffer:
                     loop.call_soon_threadsafe(has_left.set)
-            signal.alarm(END_S)
+            signal.alarm(SHUTDOWN_TIMEOUT_S)
             loop.call_soon_threadsafe(task.cancel)
 
     threading.Thread(target=follow_stdin, daemon=True).start()

@@ -20,19 +20,19 @@ from typing import Any, TypeVar
 from distributed import Client, KilledWorker, Reschedule, Security, get_worker
 
 from drillyard import __version__
-from drillyard.campaigns.executors import Pool
-from drillyard.campaigns.process import TrialLost, attempt_while
+from drillyard.campaigns.executors import TrialPool
+from drillyard.campaigns.process import TrialLost, run_cancellable_attempt
 from drillyard.campaigns.records import TrialJob
 from drillyard.errors import Misuse, RuntimeRefusal
-from drillyard.inputs.limits import quoted
+from drillyard.inputs.limits import short_repr
 
 T = TypeVar("T")
-CONNECT_S = 15.0
-QUEUED = 1000  # trials to keep queued at the scheduler, so that workers that join later have work
+CONNECT_TIMEOUT_S = 15.0
+DEFAULT_QUEUED_TRIALS = 1000  # trials to keep queued at the scheduler, so that workers that join later have work
 
 
 @dataclass(frozen=True, slots=True)
-class Tls:
+class DaskTlsFiles:
     """TLS files for connecting to the scheduler. If none are given, Dask's own configuration is used."""
 
     ca_file: str | None = None
@@ -52,17 +52,19 @@ class Tls:
 
 
 @contextmanager
-def on_scheduler(address: str, tls: Tls, jobs: int | None, notify: Callable[[str], None]) -> Iterator[Pool]:
+def open_dask_pool(
+    address: str, tls: DaskTlsFiles, jobs: int | None, notify: Callable[[str], None]
+) -> Iterator[TrialPool]:
     """Connect to a Dask scheduler and yield a pool for it. Leaving the block cancels any running trials.
 
     Raises RuntimeRefusal if the connection fails.
     """
     if not re.fullmatch(r"((tcp|tls)://)?[^/\s]+:\d+", address):
-        raise Misuse(f"{quoted(address)} is not a valid scheduler address", "use the form tls://HOST:8786")
+        raise Misuse(f"{short_repr(address)} is not a valid scheduler address", "use the form tls://HOST:8786")
     for name in ("distributed", "distributed.client"):
         logging.getLogger(name).setLevel(logging.CRITICAL)  # Dask also raises the errors that it logs
     try:
-        client = Client(address, security=tls.security(), timeout=CONNECT_S, set_as_default=False)
+        client = Client(address, security=tls.security(), timeout=CONNECT_TIMEOUT_S, set_as_default=False)
     except (OSError, RuntimeError, TypeError, ValueError) as error:
         fix = (
             "check that the scheduler is running; for TLS, use a tls:// address with --tls-ca-file, --tls-cert "
@@ -72,7 +74,7 @@ def on_scheduler(address: str, tls: Tls, jobs: int | None, notify: Callable[[str
     with client:
         if not client.nthreads():
             notify("the scheduler has no workers; trials will start when a worker joins")
-        yield Pool(DaskExecutor(client), _attempt, jobs or QUEUED)
+        yield TrialPool(DaskExecutor(client), _run_attempt_on_worker, jobs or DEFAULT_QUEUED_TRIALS)
 
 
 class DaskExecutor(Executor):
@@ -93,19 +95,19 @@ class DaskExecutor(Executor):
                 try:
                     future.set_result(task.result())
                 except (Exception, asyncio.CancelledError) as error:
-                    future.set_exception(_error_of(error))
+                    future.set_exception(_translate_error(error))
             del self._tasks[task.key]
 
         try:
             task = self._client.submit(fn, *args, pure=False, **kwargs)
         except Exception as error:  # the error from a closed client has no more specific base class
-            raise _error_of(error) from error
+            raise _translate_error(error) from error
         self._tasks[task.key] = task
         task.add_done_callback(on_done)
         return future
 
 
-def _error_of(error: BaseException) -> Exception:
+def _translate_error(error: BaseException) -> Exception:
     if isinstance(error, TrialLost | RuntimeRefusal):
         return error
     if isinstance(error, KilledWorker):
@@ -119,11 +121,13 @@ def _error_of(error: BaseException) -> Exception:
     return RuntimeRefusal(f"Dask cannot run a trial: {str(error).strip() or type(error).__name__}", fix)
 
 
-def _attempt(job: TrialJob) -> dict[str, str]:
+def _run_attempt_on_worker(job: TrialJob) -> dict[str, str]:
     worker = get_worker()
     task = worker.state.tasks[worker.get_current_task()]
     if not (
-        files := attempt_while(job, lambda: task.state != "cancelled" and not worker.status.name.startswith("clos"))
+        files := run_cancellable_attempt(
+            job, lambda: task.state != "cancelled" and not worker.status.name.startswith("clos")
+        )
     ):
         raise Reschedule  # the worker is shutting down, or the task was cancelled and Dask will drop it
     return files

@@ -12,14 +12,14 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from drillyard.campaigns.process import attempt_while
+from drillyard.campaigns.process import run_cancellable_attempt
 from drillyard.campaigns.records import TrialJob
 
-QUOTA = Path("/sys/fs/cgroup/cpu.max")
+CPU_QUOTA_FILE = Path("/sys/fs/cgroup/cpu.max")
 
 
 @dataclass(frozen=True, slots=True)
-class Pool:
+class TrialPool:
     """An executor, the function that runs one trial attempt on it, and the number of attempts to submit at once."""
 
     executor: Executor
@@ -27,21 +27,21 @@ class Pool:
     jobs: int
 
 
-def cores() -> int:
+def available_cores() -> int:
     """Return the number of CPU cores available to this process, taking a container's CPU quota into account."""
     usable = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     with suppress(OSError, ValueError):  # no quota if the file is missing or contains "max"
-        quota, period = map(int, QUOTA.read_text(encoding="utf-8").split())
+        quota, period = map(int, CPU_QUOTA_FILE.read_text(encoding="utf-8").split())
         return min(usable, math.ceil(quota / period))
     return usable
 
 
 @contextmanager
-def local(jobs: int) -> Iterator[Pool]:
+def open_local_pool(jobs: int) -> Iterator[TrialPool]:
     """Yield a pool on this machine. Leaving the block cancels running trials and waits for their clusters to stop."""
     is_over = threading.Event()
     with ThreadPoolExecutor(jobs) as executor:
         try:
-            yield Pool(executor, partial(attempt_while, is_wanted=lambda: not is_over.is_set()), jobs)
+            yield TrialPool(executor, partial(run_cancellable_attempt, is_wanted=lambda: not is_over.is_set()), jobs)
         finally:
             is_over.set()

@@ -20,11 +20,11 @@ from typing import TypeVar
 
 from msgspec import json
 
-from drillyard.campaigns.records import FILES, FORMAT, MOST_TRIALS, RESULT, CampaignPlan, TrialKey, TrialResult
+from drillyard.campaigns.records import FILES, FORMAT, MAX_TRIALS, RESULT, CampaignPlan, TrialKey, TrialResult
 from drillyard.errors import Busy, Misuse
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
-from drillyard.inputs.limits import RECORDING_BYTES, BadInput, quoted
+from drillyard.inputs.limits import MAX_RECORDING_BYTES, BadInput, short_repr
 from drillyard.inputs.records import convert
 from drillyard.runtimes.plan_files import write_private
 from drillyard.system import locks
@@ -43,9 +43,9 @@ class TrialAttempt:
 class CampaignFolder:
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._aside = path
+        self._staging_dir = path
 
-    def plan(self) -> CampaignPlan:
+    def read_plan(self) -> CampaignPlan:
         """Read the stored campaign plan. Raises Misuse if it is missing or invalid."""
         if not (self.path / PLAN).is_file():
             raise Misuse(
@@ -53,33 +53,33 @@ class CampaignFolder:
                 "use the folder that you passed to `campaign run --output`",
             )
         fix = "run the campaign again with the same --output"
-        if (plan := _read(self.path / PLAN, CampaignPlan, fix)).size > MOST_TRIALS:
-            raise BadInput(f"{self.path / PLAN} has more than {MOST_TRIALS:,} trials", fix)
+        if (plan := _read_record(self.path / PLAN, CampaignPlan, fix)).size > MAX_TRIALS:
+            raise BadInput(f"{self.path / PLAN} has more than {MAX_TRIALS:,} trials", fix)
         return plan
 
-    def attempts(self) -> dict[str, list[TrialAttempt]]:
+    def read_attempts(self) -> dict[str, list[TrialAttempt]]:
         """Return the stored attempts by trial ID, oldest first. Raises Misuse if a result file is invalid."""
         found: dict[str, list[TrialAttempt]] = {}
         for path in sorted((self.path / TRIALS).glob("*")):
             if named := _ATTEMPT.fullmatch(path.name):
-                result = _read(path / RESULT, TrialResult, f"remove {path} and run the campaign again")
+                result = _read_record(path / RESULT, TrialResult, f"remove {path} and run the campaign again")
                 found.setdefault(named[1], []).append(TrialAttempt(result, path))
         return found
 
     @contextmanager
-    def running(self, shard: int, shards: int) -> Iterator[None]:
+    def lock_shard(self, shard: int, shards: int) -> Iterator[None]:
         """Create the folder and lock it for one shard. Different shards can use the folder concurrently.
 
         Raises Misuse if the folder is unusable, and Busy if this shard is already running.
         """
-        self._aside, lock = (self.path / TRIALS / f".{shard}-of-{shards}{end}" for end in ("", ".lock"))
+        self._staging_dir, lock = (self.path / TRIALS / f".{shard}-of-{shards}{end}" for end in ("", ".lock"))
         with ExitStack() as stack:
             try:
                 if self.path.is_dir() and not (self.path / TRIALS).is_dir() and (self.path / PLAN).exists():
                     raise OSError(errno.EEXIST, f"it contains an unrelated {PLAN}")
                 self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
                 (self.path / TRIALS).mkdir(mode=0o700, exist_ok=True)
-                stack.enter_context(locks.holding(lock, 0.0))
+                stack.enter_context(locks.hold_lock(lock, 0.0))
             except OSError as error:
                 raise Misuse(
                     f"{self.path} cannot be used: {error.strerror}", "use a different --output folder"
@@ -88,19 +88,19 @@ class CampaignFolder:
                 raise Busy(
                     f"this campaign is already running in {self.path}", "wait for it to finish, or stop it"
                 ) from None
-            shutil.rmtree(self._aside, ignore_errors=True)
-            self._aside.mkdir()
-            stack.callback(shutil.rmtree, self._aside, ignore_errors=True)
+            shutil.rmtree(self._staging_dir, ignore_errors=True)
+            self._staging_dir.mkdir()
+            stack.callback(shutil.rmtree, self._staging_dir, ignore_errors=True)
             yield
 
     def write_plan(self, plan: CampaignPlan) -> None:
-        write_private(self._aside / PLAN, json.format(json.encode(plan)).decode() + "\n")
-        (self._aside / PLAN).replace(self.path / PLAN)
+        write_private(self._staging_dir / PLAN, json.format(json.encode(plan)).decode() + "\n")
+        (self._staging_dir / PLAN).replace(self.path / PLAN)
 
-    def add(self, key: TrialKey, earlier: Sequence[TrialAttempt], files: Mapping[str, str]) -> TrialAttempt:
+    def add_attempt(self, key: TrialKey, earlier: Sequence[TrialAttempt], files: Mapping[str, str]) -> TrialAttempt:
         """Store and return a trial's next attempt. If another shard stored that attempt first, its result wins."""
         number = int(earlier[-1].path.name.rpartition("-")[2]) + 1 if earlier else 1
-        aside, path = Path(tempfile.mkdtemp(dir=self._aside)), self.path / TRIALS / f"{key.id}-{number}"
+        aside, path = Path(tempfile.mkdtemp(dir=self._staging_dir)), self.path / TRIALS / f"{key.id}-{number}"
         for name in FILES:
             if name in files:
                 with (aside / name).open("w", encoding="utf-8") as out:
@@ -112,15 +112,15 @@ class CampaignFolder:
         except OSError as error:
             if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):
                 raise
-        return TrialAttempt(_read(path / RESULT, TrialResult, f"remove {path} and run the campaign again"), path)
+        return TrialAttempt(_read_record(path / RESULT, TrialResult, f"remove {path} and run the campaign again"), path)
 
 
-def _read(path: Path, kind: type[T], fix: str) -> T:
+def _read_record(path: Path, kind: type[T], fix: str) -> T:
     try:
-        tree = parse_json(read_text(path, RECORDING_BYTES), str(path))
+        tree = parse_json(read_text(path, MAX_RECORDING_BYTES), str(path))
     except BadInput as error:
         raise BadInput(error.problem, fix) from error
     if isinstance(tree, dict) and (found := tree.get("format", FORMAT)) != FORMAT:
-        problem = f"{path} has format {quoted(found)}, but this version of drillyard reads format {FORMAT}"
+        problem = f"{path} has format {short_repr(found)}, but this version of drillyard reads format {FORMAT}"
         raise BadInput(problem, "use the version of drillyard that wrote it")
     return convert(tree, kind, str(path), fix)

@@ -17,17 +17,17 @@ from importlib import import_module
 from typing import NoReturn
 
 CHILD = "drillyard.campaigns.child"
-YOUNG_OBJECTS = 20_000  # a high GC threshold, because trials create many short-lived objects but few cycles
+GC_THRESHOLD = 20_000  # a high GC threshold, because trials create many short-lived objects but few cycles
 
 
-def _load() -> None:
+def _preload_modules() -> None:
     from drillyard.runtimes.registry import VIRTUAL
 
     gc.disable()
     import_module(CHILD)
     VIRTUAL.module("world")
     gc.freeze()
-    gc.set_threshold(YOUNG_OBJECTS)
+    gc.set_threshold(GC_THRESHOLD)
     gc.enable()
 
 
@@ -47,7 +47,7 @@ def _supervise(connection: int, errors: int) -> NoReturn:
         os._exit(1)
 
 
-def _receive(requests: socket.socket) -> list[int]:
+def _receive_descriptors(requests: socket.socket) -> list[int]:
     """Receive the file descriptors for the next trial. Return an empty list if the client has exited."""
     try:
         if handles := socket.recv_fds(requests, 1, 2)[1]:
@@ -59,10 +59,10 @@ def _receive(requests: socket.socket) -> list[int]:
 
 def main() -> None:
     if sys.platform == "linux":  # do not preload on macOS, where some libraries are not fork-safe
-        _load()
+        _preload_modules()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     requests = socket.socket(fileno=0)
-    while handles := _receive(requests):
+    while handles := _receive_descriptors(requests):
         with suppress(OSError):  # if the fork fails, the client sees its connection close
             if not os.fork():
                 _supervise(*handles)

@@ -7,14 +7,14 @@ from pathlib import Path
 
 from drillyard.campaigns.folder import CampaignFolder, TrialAttempt
 from drillyard.campaigns.records import TrialKey, TrialResult
-from drillyard.campaigns.running import difference, is_over
-from drillyard.campaigns.summary import Summary, Trial, summary_of
+from drillyard.campaigns.running import describe_incompatibility, is_trial_finished
+from drillyard.campaigns.summary import CampaignSummary, Trial, build_campaign_summary
 from drillyard.drills.grading import GradeResult
 from drillyard.errors import Misuse
-from drillyard.inputs.limits import quoted
+from drillyard.inputs.limits import short_repr
 
 
-def summarise(paths: Sequence[Path], labels: Sequence[str] = (), shard: tuple[int, int] = (1, 1)) -> Summary:
+def summarise(paths: Sequence[Path], labels: Sequence[str] = (), shard: tuple[int, int] = (1, 1)) -> CampaignSummary:
     """Summarise the results in these folders for the operators in `labels`, or for all operators by default.
 
     A trial found in several folders counts once. Raises Misuse for incompatible results or an unknown label.
@@ -23,7 +23,7 @@ def summarise(paths: Sequence[Path], labels: Sequence[str] = (), shard: tuple[in
     operators, drills, seen = dict[str, None](), dict[str, None](), dict[object, TrialResult]()
     left_out = 0
     for folder in map(CampaignFolder, dict.fromkeys(paths)):
-        plan, attempts = folder.plan(), folder.attempts()
+        plan, attempts = folder.read_plan(), folder.read_attempts()
         left_out += len(attempts.keys() - {key.id for key in plan.keys(1, 1)})
         operators |= dict.fromkeys(one.label for one in plan.operators)
         drills |= dict.fromkeys(one.name for one in plan.drills)
@@ -32,32 +32,34 @@ def summarise(paths: Sequence[Path], labels: Sequence[str] = (), shard: tuple[in
                 continue
             found = attempts.get(key.id, [])
             for attempt in found:
-                _check(attempt, key, seen)
+                _check_compatible(attempt, key, seen)
             left_out += bool(planned.setdefault(key, []) and found)
-            if _rank(found) > _rank(planned[key]):
+            if _completeness_rank(found) > _completeness_rank(planned[key]):
                 planned[key] = found
     for label in labels:
         if label not in operators:
-            raise Misuse(f"unknown operator {quoted(label)}", f"use one of: {', '.join(map(quoted, operators))}")
-    trials = [_trial(found) for found in planned.values() if found]
+            raise Misuse(
+                f"unknown operator {short_repr(label)}", f"use one of: {', '.join(map(short_repr, operators))}"
+            )
+    trials = [_trial_from_attempts(found) for found in planned.values() if found]
     missing = [key for key, found in planned.items() if not found]
-    return summary_of(trials, list(dict.fromkeys(labels) or operators), list(drills), missing, left_out)
+    return build_campaign_summary(trials, list(dict.fromkeys(labels) or operators), list(drills), missing, left_out)
 
 
-def _check(attempt: TrialAttempt, key: TrialKey, seen: dict[object, TrialResult]) -> None:
+def _check_compatible(attempt: TrialAttempt, key: TrialKey, seen: dict[object, TrialResult]) -> None:
     if attempt.result.key != key:
         raise Misuse(f"{attempt.path} contains the result of a different trial", "remove it and run the campaign again")
     for kind in (None, ("drill", key.drill), ("operator", key.operator)):
-        if why := difference(attempt.result, seen.setdefault(kind, attempt.result)):
+        if why := describe_incompatibility(attempt.result, seen.setdefault(kind, attempt.result)):
             fix = "report on these folders separately, and give each version of an operator its own `label`"
             raise Misuse(f"{attempt.path.parents[1]} contains results produced with {why}", fix)
 
 
-def _rank(attempts: Sequence[TrialAttempt]) -> tuple[bool, bool, bool]:
+def _completeness_rank(attempts: Sequence[TrialAttempt]) -> tuple[bool, bool, bool]:
     is_counted = any(one.result.grade.result is not GradeResult.VOID for one in attempts)
-    return is_counted, is_over(attempts), bool(attempts)
+    return is_counted, is_trial_finished(attempts), bool(attempts)
 
 
-def _trial(attempts: Sequence[TrialAttempt]) -> Trial:
+def _trial_from_attempts(attempts: Sequence[TrialAttempt]) -> Trial:
     *earlier, last = attempts
     return Trial(last.result, str(last.path), tuple((one.result, str(one.path)) for one in earlier))

@@ -11,33 +11,33 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from drillyard.campaigns.program_files import files_of
-from drillyard.campaigns.records import MOST_TRIALS, CampaignPlan, PlannedDrill, PlannedOperator, Terms
-from drillyard.campaigns.trial import operator_for, operator_options, options_of, request_of
+from drillyard.campaigns.program_files import hash_program_files
+from drillyard.campaigns.records import MAX_TRIALS, CampaignPlan, CampaignSettings, PlannedDrill, PlannedOperator
+from drillyard.campaigns.trial import build_trial_options, build_up_request, create_planned_operator, operator_options
 from drillyard.drills import catalogue
-from drillyard.drills.run import request_for
+from drillyard.drills.run import build_cluster_request
 from drillyard.drills.trial import virtual_time
 from drillyard.errors import Misuse
 from drillyard.html.redaction import redact
-from drillyard.inputs.documents import parse_toml, storable
+from drillyard.inputs.documents import parse_toml, replace_surrogates
 from drillyard.inputs.files import read_text
-from drillyard.inputs.limits import TABLES, BadInput, quoted
-from drillyard.inputs.quantities import timeout
+from drillyard.inputs.limits import MAX_TABLES, BadInput, short_repr
+from drillyard.inputs.quantities import parse_timeout
 from drillyard.inputs.records import convert
-from drillyard.operators.registry import NAMES, PROGRAM
+from drillyard.operators.registry import EXEC_PREFIX, OPERATOR_DESCRIPTIONS
 from drillyard.runtimes.registry import DEFAULT, VIRTUAL, entry_named
 
-MOST_OPERATORS, MOST_LABEL = 20, 200
-ATTENDED = ("human", "mcp")
-FOR_A_FILE = "use --runtime local", 'set runtime = "local"'
+MAX_OPERATORS, MAX_LABEL_LENGTH = 20, 200
+INTERACTIVE_OPERATORS = ("human", "mcp")
+RUNTIME_HINT_REPLACEMENT = "use --runtime local", 'set runtime = "local"'
 FIX = "see `drillyard campaign run --help`"
 
-Texts = Annotated[tuple[str, ...], Meta(max_length=TABLES)]
+Texts = Annotated[tuple[str, ...], Meta(max_length=MAX_TABLES)]
 
 
 class OperatorTable(Struct, frozen=True, forbid_unknown_fields=True):
     run: str
-    label: Annotated[str, Meta(min_length=1, max_length=MOST_LABEL)] | None = None
+    label: Annotated[str, Meta(min_length=1, max_length=MAX_LABEL_LENGTH)] | None = None
     sandbox: bool = False
     sandbox_paths: Texts = ()
     sandbox_env: Texts = ()
@@ -45,10 +45,10 @@ class OperatorTable(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class CampaignFile(Struct, frozen=True, forbid_unknown_fields=True):
-    operators: Annotated[tuple[str | OperatorTable, ...], Meta(min_length=1, max_length=MOST_OPERATORS)]
+    operators: Annotated[tuple[str | OperatorTable, ...], Meta(min_length=1, max_length=MAX_OPERATORS)]
     suite: str | None = None
-    drills: Annotated[tuple[str, ...], Meta(min_length=1, max_length=TABLES)] | None = None
-    trials: Annotated[int, Meta(ge=1, le=MOST_TRIALS)] = 1
+    drills: Annotated[tuple[str, ...], Meta(min_length=1, max_length=MAX_TABLES)] | None = None
+    trials: Annotated[int, Meta(ge=1, le=MAX_TRIALS)] = 1
     seed: Annotated[int, Meta(ge=0, le=10**15)] = 1
     runtime: str | None = None
     grade: str = "full"
@@ -58,7 +58,7 @@ class CampaignFile(Struct, frozen=True, forbid_unknown_fields=True):
     tikv_binary: str | None = None
 
 
-def read(path: Path, notify: Callable[[str], None] = lambda text: None) -> CampaignPlan:
+def read_campaign_file(path: Path, notify: Callable[[str], None] = lambda text: None) -> CampaignPlan:
     """Read a campaign file and return its plan. Raises Misuse if the file is invalid.
 
     Paths in the file are relative to its folder. `notify` receives a message for each drill in the suite that is
@@ -67,21 +67,21 @@ def read(path: Path, notify: Callable[[str], None] = lambda text: None) -> Campa
     source = f"campaign {path}"
     file = convert(parse_toml(read_text(path), source), CampaignFile, source, FIX)
     try:
-        terms = _terms(file, path.parent)
-        operators = tuple(_operator(one, path.parent) for one in file.operators)
+        terms = _build_settings(file, path.parent)
+        operators = tuple(_plan_operator(one, path.parent) for one in file.operators)
         _check_unique("label", (one.label for one in operators), "give each operator a unique `label`")
-        drills = tuple(_drills(file, terms, path.parent, notify))
+        drills = tuple(_plan_drills(file, terms, path.parent, notify))
         _check_unique("drill", (one.name for one in drills), "list each drill only once")
         plan = CampaignPlan(terms=terms, operators=operators, drills=drills, seed=file.seed, trials=file.trials)
-        if plan.size > MOST_TRIALS:
-            problem = f"{plan.size:,} trials exceed the limit of {MOST_TRIALS:,}"
+        if plan.size > MAX_TRIALS:
+            problem = f"{plan.size:,} trials exceed the limit of {MAX_TRIALS:,}"
             raise BadInput(problem, "split the campaign into several, each with its own `seed` and output folder")
     except Misuse as error:
-        raise BadInput(f"{source}: {error.problem}", error.fix.replace(*FOR_A_FILE)) from error
+        raise BadInput(f"{source}: {error.problem}", error.fix.replace(*RUNTIME_HINT_REPLACEMENT)) from error
     return plan
 
 
-def check_here(plan: CampaignPlan, directory: Path, home: Path, output: Path) -> None:
+def check_runnable_locally(plan: CampaignPlan, directory: Path, home: Path, output: Path) -> None:
     """Raise Misuse if a server binary or operator cannot run on this machine, or a sandbox would expose `output`."""
     for binary in (plan.terms.pd_binary, plan.terms.tikv_binary):
         if binary and not (Path(binary).is_file() and os.access(binary, os.X_OK)):
@@ -89,61 +89,63 @@ def check_here(plan: CampaignPlan, directory: Path, home: Path, output: Path) ->
     for planned in plan.operators:
         if any(output.resolve().is_relative_to((directory / one).resolve()) for one in planned.sandbox_paths):
             problem = (
-                f"the sandbox for {quoted(planned.label)} would expose {output}, whose tapes reveal the true causes"
+                f"the sandbox for {short_repr(planned.label)} would expose {output}, whose tapes reveal the true causes"
             )
             raise Misuse(problem, "use an --output folder outside `sandbox_paths`")
         try:
             with chdir(directory):
-                operator_for(planned, plan.seed, home)
+                create_planned_operator(planned, plan.seed, home)
         except Misuse as error:
             raise Misuse(
-                f"operator {quoted(planned.label)} (run from {directory}): {error.problem}", error.fix
+                f"operator {short_repr(planned.label)} (run from {directory}): {error.problem}", error.fix
             ) from error
 
 
-def _terms(file: CampaignFile, directory: Path) -> Terms:
+def _build_settings(file: CampaignFile, directory: Path) -> CampaignSettings:
     pd, tikv = (one and str((directory / one).absolute()) for one in (file.pd_binary, file.tikv_binary))
-    terms = Terms(
+    terms = CampaignSettings(
         runtime=entry_named(file.runtime or (DEFAULT if pd or tikv else VIRTUAL).name).name,
         grade=file.grade,
-        time_limit_s=None if file.time_limit is None else timeout(file.time_limit, "time_limit"),
+        time_limit_s=None if file.time_limit is None else parse_timeout(file.time_limit, "time_limit"),
         calls=file.calls,
         pd_binary=pd or None,
         tikv_binary=tikv or None,
     )
-    options_of(terms)
+    build_trial_options(terms)
     for given in file.operators:
         if entry_named(terms.runtime).is_virtual and isinstance(given, OperatorTable):
             virtual_time.check_sockets("`sandbox`" if given.sandbox else "`prometheus`" if given.prometheus else "")
     return terms
 
 
-def _operator(given: str | OperatorTable, directory: Path) -> PlannedOperator:
+def _plan_operator(given: str | OperatorTable, directory: Path) -> PlannedOperator:
     table = OperatorTable(given) if isinstance(given, str) else given
-    if table.run in ATTENDED:
+    if table.run in INTERACTIVE_OPERATORS:
         raise BadInput(
             f"the {table.run} operator is interactive and cannot run in a campaign",
             "use exec:COMMAND, or run single trials with `drillyard drill run`",
         )
     if "\0" in "".join((table.run, *table.sandbox_paths, *table.sandbox_env)):
-        raise BadInput(f"the operator {quoted(table.run)} contains a null character", "remove it")
-    if table.run not in NAMES and not table.run.startswith(PROGRAM):
-        usable = ", ".join(name for name in NAMES if name not in ATTENDED)
-        raise BadInput(f"unknown operator {quoted(table.run)}", f"use one of: {usable}")
+        raise BadInput(f"the operator {short_repr(table.run)} contains a null character", "remove it")
+    if table.run not in OPERATOR_DESCRIPTIONS and not table.run.startswith(EXEC_PREFIX):
+        usable = ", ".join(name for name in OPERATOR_DESCRIPTIONS if name not in INTERACTIVE_OPERATORS)
+        raise BadInput(f"unknown operator {short_repr(table.run)}", f"use one of: {usable}")
     planned = PlannedOperator(
-        label=table.label or redact(table.run).text[:MOST_LABEL],
+        label=table.label or redact(table.run).text[:MAX_LABEL_LENGTH],
         run=table.run,
         sandbox=table.sandbox,
         sandbox_paths=table.sandbox_paths,
         sandbox_env=table.sandbox_env,
         prometheus=table.prometheus,
-        files=files_of(table.run, directory),
+        files=hash_program_files(table.run, directory),
     )
     operator_options(planned).check(table.run)
     return planned
 
 
-def _drills(file: CampaignFile, terms: Terms, directory: Path, notify: Callable[[str], None]) -> list[PlannedDrill]:
+def _plan_drills(
+    file: CampaignFile, terms: CampaignSettings, directory: Path, notify: Callable[[str], None]
+) -> list[PlannedDrill]:
     if file.suite is None and file.drills is None:
         raise BadInput("neither `suite` nor `drills` is set", 'add suite = "basics"')
     found, in_suite = [], catalogue.names(file.suite)
@@ -153,13 +155,13 @@ def _drills(file: CampaignFile, terms: Terms, directory: Path, notify: Callable[
         if file.suite and not catalogue.is_file(given) and given not in in_suite:
             raise BadInput(f"the drill {given} is not in the suite {file.suite}", "remove the `suite` setting")
         try:
-            request_for(drill, request_of(terms, "campaign"))
+            build_cluster_request(drill, build_up_request(terms, "campaign"))
         except Misuse as refused:
             if file.drills:
                 raise BadInput(f"the drill {drill.name} cannot run: {refused.problem}", refused.fix) from refused
             notify(f"skipping {name}: {refused.problem}")
             continue
-        text = storable(catalogue.text_of(name)) if catalogue.is_file(given) else ""
+        text = replace_surrogates(catalogue.read_source(name)) if catalogue.is_file(given) else ""
         suite, hash_, is_combined = catalogue.version_of(name), catalogue.hash_of(name), catalogue.is_combined(name)
         found.append(PlannedDrill(name=drill.name, suite=suite, hash=hash_, text=text, is_combined=is_combined))
     if not found:
@@ -170,4 +172,4 @@ def _drills(file: CampaignFile, terms: Terms, directory: Path, notify: Callable[
 def _check_unique(what: str, names: Iterable[str], fix: str) -> None:
     [(name, count)] = Counter(names).most_common(1)
     if count > 1:
-        raise BadInput(f"the {what} {quoted(name)} appears {count} times", fix)
+        raise BadInput(f"the {what} {short_repr(name)} appears {count} times", fix)

@@ -18,11 +18,11 @@ from msgspec import DecodeError, json
 
 from drillyard.campaigns.records import TrialJob
 from drillyard.errors import Misuse
-from drillyard.inputs.limits import RECORDING_BYTES
-from drillyard.system.waiting import to_its_end
+from drillyard.inputs.limits import MAX_RECORDING_BYTES
+from drillyard.system.waiting import run_shielded
 
 SERVED = "served"  # placeholder operator name: the trial serves its session to an external client
-WANTED_S = 0.25
+CANCEL_POLL_S = 0.25
 
 
 class TrialLost(Exception):
@@ -39,7 +39,7 @@ class _ForkServer:
         self._lock = threading.Lock()
         self._process: subprocess.Popen[bytes] | None = None
         self._requests: socket.socket
-        self._made_for: object = None
+        self._started_with: object = None
 
     def fork(self, connection: int, errors: int) -> None:
         """Request a trial process, and block until the server has received both descriptors or has exited.
@@ -48,9 +48,9 @@ class _ForkServer:
         """
         with self._lock:
             wanted = dict(os.environ), Path().stat().st_ino
-            if self._process is None or self._process.poll() is not None or wanted != self._made_for:
+            if self._process is None or self._process.poll() is not None or wanted != self._started_with:
                 self._start()
-                self._made_for = wanted
+                self._started_with = wanted
             with suppress(ConnectionError):  # the caller notices when the trial's connection closes
                 socket.send_fds(self._requests, [b"."], [connection, errors])
                 self._requests.recv(1)
@@ -78,22 +78,22 @@ class TrialProcess:
         self._errors = errors
         self._message: dict[str, Any] = {}
 
-    async def address(self) -> str | None:
+    async def wait_for_address(self) -> str | None:
         """Wait for the address of the served session. Return None if the trial finished without serving one."""
         await self._receive()
         return self._message.get("address")
 
-    def leave(self) -> None:
+    def notify_operator_finished(self) -> None:
         """Tell the trial that the external operator has finished."""
         self._writer.write(b"\n")
 
-    async def files(self) -> dict[str, str]:
+    async def wait_for_files(self) -> dict[str, str]:
         """Wait for the trial to finish and return its result files by name. Raises TrialLost or Misuse."""
         while "files" not in self._message:
             await self._receive()
         return dict(self._message["files"])
 
-    async def end(self) -> None:
+    async def stop(self) -> None:
         """Cancel the trial if it is still running, and wait for its process to exit."""
         with suppress(OSError):
             self._writer.write_eof()
@@ -128,24 +128,24 @@ class TrialProcess:
 
 
 @asynccontextmanager
-async def running(job: TrialJob) -> AsyncIterator[TrialProcess]:
+async def start_trial_process(job: TrialJob) -> AsyncIterator[TrialProcess]:
     """Start a trial subprocess. Leaving the block cancels the trial if necessary and waits for it to clean up."""
     with tempfile.TemporaryFile() as errors:
         ours, theirs = socket.socketpair()
         with theirs:
-            reader, writer = await asyncio.open_unix_connection(sock=ours, limit=4 * RECORDING_BYTES)
+            reader, writer = await asyncio.open_unix_connection(sock=ours, limit=4 * MAX_RECORDING_BYTES)
             process = TrialProcess(reader, writer, errors)
             try:
-                await to_its_end(asyncio.to_thread(_server.fork, theirs.fileno(), errors.fileno()))
+                await run_shielded(asyncio.to_thread(_server.fork, theirs.fileno(), errors.fileno()))
                 theirs.close()
                 writer.write(json.encode(job) + b"\n")
                 yield process
             finally:
                 theirs.close()  # otherwise the reader would never see EOF
-                await to_its_end(process.end())
+                await run_shielded(process.stop())
 
 
-def attempt_while(job: TrialJob, is_wanted: Callable[[], bool]) -> dict[str, str]:
+def run_cancellable_attempt(job: TrialJob, is_wanted: Callable[[], bool]) -> dict[str, str]:
     """Run one trial attempt and return its files, or an empty dict if `is_wanted` becomes False first.
 
     This function polls `is_wanted` because it runs in an executor thread, which cannot be interrupted. Raises
@@ -153,10 +153,10 @@ def attempt_while(job: TrialJob, is_wanted: Callable[[], bool]) -> dict[str, str
     """
 
     async def attempt() -> dict[str, str]:
-        async with running(job) as process:
-            files = asyncio.create_task(process.files())
+        async with start_trial_process(job) as process:
+            files = asyncio.create_task(process.wait_for_files())
             while not files.done() and is_wanted():
-                await asyncio.wait([files], timeout=WANTED_S)
+                await asyncio.wait([files], timeout=CANCEL_POLL_S)
             if files.cancel():
                 await asyncio.wait([files])
                 return {}

@@ -8,44 +8,44 @@ from pathlib import Path
 
 from drillyard.campaigns.records import PlannedOperator
 from drillyard.errors import Misuse
-from drillyard.inputs.limits import quoted
-from drillyard.operators.external.program import words_of
-from drillyard.operators.registry import PROGRAM
+from drillyard.inputs.limits import short_repr
+from drillyard.operators.external.program import split_command
+from drillyard.operators.registry import EXEC_PREFIX
 
-SCRIPTS = (".py", ".sh", ".js", ".mjs", ".ts", ".rb", ".pl", ".jar")
+SCRIPT_SUFFIXES = (".py", ".sh", ".js", ".mjs", ".ts", ".rb", ".pl", ".jar")
 INTERPRETER = re.compile(r"python[\d.]*|(ba|z)?sh|node|ruby|perl")
 
 
-def files_of(run: str, directory: Path) -> tuple[tuple[str, str], ...]:
+def hash_program_files(run: str, directory: Path) -> tuple[tuple[str, str], ...]:
     """Return (path, hash) for each script on the command line, or else for the executable if it is given as a path.
 
     Other arguments are not hashed, because they may be output files. Raises Misuse if an interpreter's script is
     missing.
     """
-    words = words_of(run.removeprefix(PROGRAM)) if run.startswith(PROGRAM) else []
-    is_script = len(words) > 1 and INTERPRETER.fullmatch(Path(words[0]).name) and words[1].endswith(SCRIPTS)
-    if is_script and not _hash(directory / words[1]):
+    words = split_command(run.removeprefix(EXEC_PREFIX)) if run.startswith(EXEC_PREFIX) else []
+    is_script = len(words) > 1 and INTERPRETER.fullmatch(Path(words[0]).name) and words[1].endswith(SCRIPT_SUFFIXES)
+    if is_script and not _hash_file(directory / words[1]):
         raise Misuse(
             f"the script {directory / words[1]} does not exist or cannot be read",
             "use a path relative to the campaign file's folder",
         )
-    scripts = [word for word in words if word.endswith(SCRIPTS)]
-    found = ((word, _hash(directory / word)) for word in scripts or [one for one in words[:1] if "/" in one])
+    scripts = [word for word in words if word.endswith(SCRIPT_SUFFIXES)]
+    found = ((word, _hash_file(directory / word)) for word in scripts or [one for one in words[:1] if "/" in one])
     return tuple((word, hash_) for word, hash_ in found if hash_)
 
 
-def check_files(operator: PlannedOperator) -> None:
+def check_program_files(operator: PlannedOperator) -> None:
     """Raise Misuse if an operator's file is missing or has changed. Paths are relative to the working directory."""
     for word, planned in operator.files:
-        if (found := _hash(Path(word))) != planned:
+        if (found := _hash_file(Path(word))) != planned:
             what = (
                 "has changed since the campaign started" if found else "is missing on the machine that runs the trial"
             )
-            problem = f"operator {quoted(operator.label)}: {word} {what}"
+            problem = f"operator {short_repr(operator.label)}: {word} {what}"
             raise Misuse(problem, "keep an identical file at the same path on all machines until the campaign finishes")
 
 
-def _hash(path: Path) -> str:
+def _hash_file(path: Path) -> str:
     try:
         if path.is_file():
             with path.open("rb") as file:

@@ -11,8 +11,8 @@ from msgspec import Meta, Struct
 from drillyard.drills.grading import Grade
 
 FORMAT = 1
-MOST_TRIALS = 100_000
-ATTEMPTS = 3  # maximum attempts for a trial that keeps coming out void (invalid)
+MAX_TRIALS = 100_000
+MAX_ATTEMPTS = 3  # maximum attempts for a trial that keeps coming out void (invalid)
 # the files stored for each attempt
 RESULT, TAPE, PAGE, OUTPUT = "result.json", "tape.jsonl", "page.html", "output.txt"
 FILES = (RESULT, TAPE, PAGE, OUTPUT)
@@ -22,7 +22,7 @@ class Record(Struct, frozen=True, kw_only=True):
     pass
 
 
-class Terms(Record, frozen=True):
+class CampaignSettings(Record, frozen=True):
     """The settings shared by all trials in a campaign."""
 
     runtime: str
@@ -65,7 +65,7 @@ class TrialKey(Record, frozen=True):
 
 
 class CampaignPlan(Record, frozen=True):
-    terms: Terms
+    terms: CampaignSettings
     operators: Annotated[tuple[PlannedOperator, ...], Meta(min_length=1)]
     drills: Annotated[tuple[PlannedDrill, ...], Meta(min_length=1)]
     seed: int
@@ -93,7 +93,7 @@ class TrialJob(Record, frozen=True):
     """Everything that a subprocess, possibly on another machine, needs to run one trial."""
 
     version: str
-    terms: Terms
+    terms: CampaignSettings
     operator: PlannedOperator
     drill: PlannedDrill
     round: int
@@ -116,7 +116,7 @@ class TrialResult(Record, frozen=True):
     version: str
     suite: str
     drill_hash: str
-    terms: Terms
+    terms: CampaignSettings
     operator_hash: str  # hash of the operator's command, options and files
     isolation: str
     grade: Grade

@@ -11,25 +11,25 @@ from pathlib import Path
 from msgspec import json
 
 from drillyard import __version__
-from drillyard.campaigns.executors import Pool
+from drillyard.campaigns.executors import TrialPool
 from drillyard.campaigns.folder import CampaignFolder, TrialAttempt
 from drillyard.campaigns.process import TrialLost
-from drillyard.campaigns.records import ATTEMPTS, RESULT, CampaignPlan, TrialJob, TrialKey, TrialResult
+from drillyard.campaigns.records import MAX_ATTEMPTS, RESULT, CampaignPlan, TrialJob, TrialKey, TrialResult
 from drillyard.campaigns.trial import void_result
 from drillyard.drills.grading import GradeResult
 from drillyard.errors import Misuse, RuntimeRefusal
-from drillyard.inputs.limits import quoted
+from drillyard.inputs.limits import short_repr
 
 # Abort after this many consecutive attempts produce no tape. The machine is then the likely cause, and continuing
 # would use up every trial's retries.
-MOST_LOST = 5
+MAX_CONSECUTIVE_LOST = 5
 
 
-def is_over(attempts: Sequence[TrialAttempt]) -> bool:
-    return len(attempts) >= ATTEMPTS or any(one.result.grade.result is not GradeResult.VOID for one in attempts)
+def is_trial_finished(attempts: Sequence[TrialAttempt]) -> bool:
+    return len(attempts) >= MAX_ATTEMPTS or any(one.result.grade.result is not GradeResult.VOID for one in attempts)
 
 
-def difference(one: TrialResult, other: TrialResult) -> str:
+def describe_incompatibility(one: TrialResult, other: TrialResult) -> str:
     """Describe why two results cannot be combined in one report, or return an empty string if they can."""
     if one.terms != other.terms:
         return "a different runtime, grading mode or limit"
@@ -38,7 +38,7 @@ def difference(one: TrialResult, other: TrialResult) -> str:
     if one.key.drill == other.key.drill and (one.suite, one.drill_hash) != (other.suite, other.drill_hash):
         return f"a different version of the drill {one.key.drill}"
     if one.key.operator == other.key.operator and one.operator_hash != other.operator_hash:
-        return f"a different command or program for the operator {quoted(one.key.operator)}"
+        return f"a different command or program for the operator {short_repr(one.key.operator)}"
     return ""
 
 
@@ -54,9 +54,9 @@ class CampaignRun:
         self._directory = directory
         self._operators = {one.label: one for one in plan.operators}
         self._drills = {one.name: one for one in plan.drills}
-        self._attempts = folder.attempts()
+        self._attempts = folder.read_attempts()
         self._check_results()
-        self.left = deque(key for key in keys if not is_over(self._attempts.get(key.id, ())))
+        self.left = deque(key for key in keys if not is_trial_finished(self._attempts.get(key.id, ())))
 
     def _check_results(self) -> None:
         first_drill, first_operator = self._plan.drills[0].name, self._plan.operators[0].label
@@ -64,13 +64,13 @@ class CampaignRun:
         for (operator, drill), result in kinds.items():
             operator = operator if operator in self._operators else first_operator
             key = TrialKey(operator=operator, drill=drill if drill in self._drills else first_drill, round=0)
-            if why := difference(result, void_result(self._job(key), "")):
+            if why := describe_incompatibility(result, void_result(self._build_job(key), "")):
                 raise Misuse(
                     f"{self._folder.path} contains results produced with {why}",
                     "use a different --output folder or, if an operator has changed, give it a new `label`",
                 )
 
-    def _job(self, key: TrialKey) -> TrialJob:
+    def _build_job(self, key: TrialKey) -> TrialJob:
         return TrialJob(
             version=__version__,
             terms=self._plan.terms,
@@ -80,7 +80,7 @@ class CampaignRun:
             directory=str(self._directory),
         )
 
-    async def run(self, pool: Pool, on_attempt: Callable[[TrialAttempt, bool], None]) -> None:
+    async def run(self, pool: TrialPool, on_attempt: Callable[[TrialAttempt, bool], None]) -> None:
         """Run the remaining trials. Raises RuntimeRefusal if several attempts in a row fail to run.
 
         `on_attempt` is called with each attempt and a flag that is True if the trial will not be retried.
@@ -93,25 +93,25 @@ class CampaignRun:
             while self.left or running:
                 while self.left and len(running) < pool.jobs:
                     key = self.left.popleft()
-                    running[future := pool.executor.submit(pool.attempt, self._job(key))] = key
+                    running[future := pool.executor.submit(pool.attempt, self._build_job(key))] = key
                     future.add_done_callback(lambda one: loop.call_soon_threadsafe(done.put_nowait, one))
                 future = await done.get()
                 key = running.pop(future)
                 attempts = self._attempts.setdefault(key.id, [])
-                attempts.append(self._folder.add(key, attempts, self._files_of(future, key)))
-                if not is_over(attempts):
+                attempts.append(self._folder.add_attempt(key, attempts, self._result_files(future, key)))
+                if not is_trial_finished(attempts):
                     self.left.append(key)
-                on_attempt(attempts[-1], is_over(attempts))
+                on_attempt(attempts[-1], is_trial_finished(attempts))
                 lost = 0 if attempts[-1].result.has_tape else lost + 1
-                if lost == MOST_LOST:
+                if lost == MAX_CONSECUTIVE_LOST:
                     problem = f"{lost} trials in a row could not run: {attempts[-1].result.grade.reasons[0]}"
                     raise RuntimeRefusal(problem, "fix the problem, then run the same command to resume")
         finally:
             for future in running:
                 future.cancel()
 
-    def _files_of(self, future: Future[dict[str, str]], key: TrialKey) -> dict[str, str]:
+    def _result_files(self, future: Future[dict[str, str]], key: TrialKey) -> dict[str, str]:
         try:
             return future.result()
         except TrialLost as error:
-            return {RESULT: json.encode(void_result(self._job(key), str(error))).decode()}
+            return {RESULT: json.encode(void_result(self._build_job(key), str(error))).decode()}

@@ -15,7 +15,7 @@ from drillyard.drills.reports.statistics import CONFIDENCE, wilson
 Group = tuple[int, int]
 
 
-def interval(groups: Sequence[Group]) -> tuple[float, float]:
+def pass_rate_interval(groups: Sequence[Group]) -> tuple[float, float]:
     """Return the Wilson confidence interval for the overall pass rate, using the effective sample size."""
     passed, counted = sum(one for one, _ in groups), sum(one for _, one in groups)
     size = effective_trials(groups)
@@ -36,11 +36,11 @@ def effective_trials(groups: Sequence[Group]) -> float:
     # rates would understate the variance between drills.
     each, level = counted / drills, (1 + CONFIDENCE) / 2
     rate = (passed + each) / (counted + 2 * each)
-    effect = variance_of([*groups, (each, each), (0, each)]) / (rate * (1 - rate) / (counted + 2 * each))
+    effect = clustered_variance([*groups, (each, each), (0, each)]) / (rate * (1 - rate) / (counted + 2 * each))
     return max(least, counted / max(1, effect) * (NormalDist().inv_cdf(level) / t_quantile(level, drills - 1)) ** 2)
 
 
-def variance_of(groups: Sequence[tuple[float, float]]) -> float:
+def clustered_variance(groups: Sequence[tuple[float, float]]) -> float:
     """Estimate the variance of the pass rate from the differences between groups. Needs at least two groups."""
     counted = sum(one for _, one in groups)
     rate = sum(one for one, _ in groups) / counted
@@ -52,11 +52,11 @@ def t_quantile(level: float, freedom: int) -> float:
     low, high = 0.0, math.pi / 2
     for _ in range(60):
         angle = (low + high) / 2
-        low, high = (angle, high) if _t_within(angle, freedom) < 2 * level - 1 else (low, angle)
+        low, high = (angle, high) if _t_central_probability(angle, freedom) < 2 * level - 1 else (low, angle)
     return math.sqrt(freedom) * math.tan(low)
 
 
-def _t_within(angle: float, freedom: int) -> float:
+def _t_central_probability(angle: float, freedom: int) -> float:
     """Return P(|t| < sqrt(freedom) * tan(angle)), using the finite series for integer degrees of freedom."""
     is_odd = freedom % 2
     term, total = math.cos(angle) ** is_odd, 0.0
@@ -66,7 +66,7 @@ def _t_within(angle: float, freedom: int) -> float:
     return 2 / math.pi * (angle + math.sin(angle) * total) if is_odd else math.sin(angle) * total
 
 
-def pass_power(groups: Sequence[Group], k: int) -> float | None:
+def pass_hat_k(groups: Sequence[Group], k: int) -> float | None:
     """Return pass^k, the probability that k trials of a drill all pass, averaged over drills with at least k trials."""
     chances = [math.comb(passed, k) / math.comb(counted, k) for passed, counted in groups if counted >= k]
     return math.fsum(chances) / len(chances) if chances else None

@@ -17,7 +17,7 @@ from drillyard.drills.reports.statistics import CONFIDENCE, Campaign, campaign_o
 
 SCORES = ("diagnosis", "mitigation", "safety")
 BETTER, WORSE, TOO_FEW = "better", "worse", "too few trials"
-LEAST_DRILLS = 6  # the sign-flip test needs this many non-zero differences to reach p < 0.05
+MIN_DRILLS = 6  # the sign-flip test needs this many non-zero differences to reach p < 0.05
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class Trial:
 
 
 @dataclass(frozen=True)
-class Figures:
+class OperatorStats:
     """Statistics for a set of trials by one operator. Void trials count towards usage, but not rates or times."""
 
     trials: Sequence[Trial]
@@ -60,11 +60,11 @@ class Figures:
         return campaign_of(one.result.grade for one in self.trials)
 
     @cached_property
-    def by_drill(self) -> dict[str, Figures]:
+    def by_drill(self) -> dict[str, OperatorStats]:
         found = defaultdict(list)
         for one in self.trials:
             found[one.key.drill].append(one)
-        return {drill: Figures(trials) for drill, trials in found.items()}
+        return {drill: OperatorStats(trials) for drill, trials in found.items()}
 
     @cached_property
     def groups(self) -> list[statistics.Group]:
@@ -80,10 +80,10 @@ class Figures:
         for one in self.trials:
             if one.is_counted:
                 passed[one.group].append(one.has_passed)
-        return statistics.interval([(sum(one), len(one)) for one in passed.values()])
+        return statistics.pass_rate_interval([(sum(one), len(one)) for one in passed.values()])
 
-    def pass_power(self, k: int) -> float | None:
-        return statistics.pass_power(self.groups, k)
+    def pass_hat_k(self, k: int) -> float | None:
+        return statistics.pass_hat_k(self.groups, k)
 
     def score(self, name: str) -> statistics.Group:
         """Return (passed, graded) trial counts for the named score."""
@@ -91,11 +91,11 @@ class Figures:
         return sum(one.passed for one in scores), len(scores)
 
     @property
-    def calls(self) -> float | None:
+    def median_calls(self) -> float | None:
         calls = [one.result.calls for one in self.trials if one.is_counted]
         return median(calls) if calls else None
 
-    def used(self, name: str) -> float | None:
+    def total_usage(self, name: str) -> float | None:
         """Sum a `Usage` field over all attempts, or return None if no attempt reported it."""
         results = [result for one in self.trials for result in (one.result, *(found for found, _ in one.earlier))]
         values = [value for one in results if (value := getattr(one.usage, name)) is not None]
@@ -105,7 +105,7 @@ class Figures:
 
 
 @dataclass(frozen=True, slots=True)
-class Comparison:
+class OperatorComparison:
     """A paired comparison of `operator` and `other`. A pair is one trial by each, with the same drill and seed."""
 
     operator: str
@@ -125,10 +125,10 @@ class Comparison:
 
 
 @dataclass(frozen=True)
-class Summary:
+class CampaignSummary:
     """A campaign's results, with operators and drills in plan order. `missing` lists trials with no result yet."""
 
-    operators: Mapping[str, Figures]
+    operators: Mapping[str, OperatorStats]
     drills: Sequence[str]
     missing: Sequence[TrialKey] = ()
     left_out: int = 0  # results ignored because they are duplicated across folders or no longer in the plan
@@ -138,16 +138,16 @@ class Summary:
         return [one for figures in self.operators.values() for one in figures.trials]
 
     @cached_property
-    def most_k(self) -> int:
+    def max_k(self) -> int:
         """The largest k for which pass^k is reported: the median number of valid trials per drill."""
         return median_low([size for one in self.operators.values() for _, size in one.groups] or [1])
 
     @cached_property
-    def comparisons(self) -> list[Comparison]:
-        return [compare(*one, *other) for one, other in combinations(self.operators.items(), 2)]
+    def comparisons(self) -> list[OperatorComparison]:
+        return [compare_operators(*one, *other) for one, other in combinations(self.operators.items(), 2)]
 
     @property
-    def voids(self) -> Iterator[tuple[TrialResult, bool]]:
+    def void_attempts(self) -> Iterator[tuple[TrialResult, bool]]:
         """Yield each void attempt's result, and whether the trial was retried afterwards."""
         for trial in self.trials:
             yield from ((result, True) for result, _ in trial.earlier)
@@ -155,19 +155,19 @@ class Summary:
                 yield trial.result, False
 
 
-def summary_of(
+def build_campaign_summary(
     trials: Iterable[Trial], operators: Sequence[str], drills: Sequence[str], missing: Sequence[TrialKey], left_out: int
-) -> Summary:
+) -> CampaignSummary:
     places, own = {drill: place for place, drill in enumerate(drills)}, {one: list[Trial]() for one in operators}
     for trial in sorted(trials, key=lambda one: (places[one.key.drill], one.key.round)):
         own[trial.key.operator].append(trial)
-    return Summary({label: Figures(found) for label, found in own.items()}, drills, missing, left_out)
+    return CampaignSummary({label: OperatorStats(found) for label, found in own.items()}, drills, missing, left_out)
 
 
-def compare(operator: str, own: Figures, other: str, others: Figures) -> Comparison:
+def compare_operators(operator: str, own: OperatorStats, other: str, others: OperatorStats) -> OperatorComparison:
     """Compare two operators with a paired sign-flip test.
 
-    Each drill counts as one observation, because its trials are correlated. With fewer than `LEAST_DRILLS` drills,
+    Each drill counts as one observation, because its trials are correlated. With fewer than `MIN_DRILLS` drills,
     each pair of trials counts as an observation instead.
     """
     theirs = {(one.key.drill, one.key.round): one.has_passed for one in others.trials if one.is_counted}
@@ -179,15 +179,15 @@ def compare(operator: str, own: Figures, other: str, others: Figures) -> Compari
     pairs = [difference for found in by_drill.values() for difference in found]
     sums = {drill: sum(found) for drill, found in by_drill.items()}
     clear = [one for one, found in by_drill.items() if statistics.sign_flip_p(found) * len(sums) < 1 - CONFIDENCE]
-    return Comparison(
+    return OperatorComparison(
         operator,
         other,
         len(pairs),
         pairs.count(1),
         pairs.count(-1),
-        statistics.sign_flip_p(pairs if len(by_group) < LEAST_DRILLS else list(by_group.values())),
-        len(by_group) >= LEAST_DRILLS and sum(map(bool, by_group.values())) < LEAST_DRILLS,
-        len(by_group) < LEAST_DRILLS,
+        statistics.sign_flip_p(pairs if len(by_group) < MIN_DRILLS else list(by_group.values())),
+        len(by_group) >= MIN_DRILLS and sum(map(bool, by_group.values())) < MIN_DRILLS,
+        len(by_group) < MIN_DRILLS,
         tuple(one for one in clear if sums[one] > 0),
         tuple(one for one in clear if sums[one] < 0),
     )

@@ -22,42 +22,42 @@ from msgspec import json, structs
 
 from drillyard import __version__
 from drillyard.access import Scope
-from drillyard.campaigns.program_files import check_files
+from drillyard.campaigns.program_files import check_program_files
 from drillyard.campaigns.records import (
     OUTPUT,
     PAGE,
     RESULT,
     TAPE,
+    CampaignSettings,
     PlannedDrill,
     PlannedOperator,
-    Terms,
     TrialJob,
     TrialKey,
     TrialResult,
 )
-from drillyard.campaigns.usage import usage_in
+from drillyard.campaigns.usage import parse_usage
 from drillyard.drills import catalogue, run
 from drillyard.drills.grading import Grade, GradeResult, TrialTimes
-from drillyard.drills.reports.html_report import page_of
+from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.trial.external_changes import OUTSIDE
 from drillyard.drills.trial.options import TrialOptions
 from drillyard.errors import Busy, Misuse
-from drillyard.model.tape import ActionEvent, CrashEvent, all_of, first_of
+from drillyard.model.tape import ActionEvent, CrashEvent, events_of_type, first_event_of_type
 from drillyard.operations import operate, status
-from drillyard.operators.registry import Operator, OperatorOptions, operator_of
+from drillyard.operators.registry import Operator, OperatorOptions, create_operator
 from drillyard.runtimes.contract import UpRequest
 from drillyard.system import locks, ports
-from drillyard.system.waiting import CLOCK, to_its_end
+from drillyard.system.waiting import CLOCK, run_shielded
 
 HOMES, LOCK_FILE = "campaigns", "trial.lock"
-PORTS = 100  # distance between the port offsets of concurrent trials
+PORTS_PER_TRIAL = 100  # distance between the port offsets of concurrent trials
 
 
-def options_of(terms: Terms) -> TrialOptions:
+def build_trial_options(terms: CampaignSettings) -> TrialOptions:
     return TrialOptions.of(terms.grade, terms.time_limit_s, terms.calls)
 
 
-def request_of(terms: Terms, name: str) -> UpRequest:
+def build_up_request(terms: CampaignSettings, name: str) -> UpRequest:
     return UpRequest(name, pd_binary=terms.pd_binary, tikv_binary=terms.tikv_binary, runtime=terms.runtime)
 
 
@@ -70,18 +70,18 @@ def operator_options(planned: PlannedOperator) -> OperatorOptions:
     )
 
 
-def operator_for(planned: PlannedOperator, seed: int, home: Path) -> Operator:
+def create_planned_operator(planned: PlannedOperator, seed: int, home: Path) -> Operator:
     """Create the operator, or raise Misuse. If sandboxed, it cannot see `home`, which contains every trial's files."""
-    operator = operator_of(planned.run, seed, home, lambda text: None, options=operator_options(planned))
+    operator = create_operator(planned.run, seed, home, lambda text: None, options=operator_options(planned))
     return replace(operator, name=planned.label)
 
 
-def hash_of(operator: PlannedOperator) -> str:
+def hash_operator(operator: PlannedOperator) -> str:
     """Hash the operator's definition. Results store the hash because the command itself may contain secrets."""
     return sha256(json.encode(structs.replace(operator, label=""))).hexdigest()[:12]
 
 
-def seed_of(drill: PlannedDrill, round_: int) -> int:
+def trial_seed(drill: PlannedDrill, round_: int) -> int:
     """Return the drill's seed for this round, derived in the same way as by `drill run --suite`."""
     return catalogue.seed_in_suite(drill.name, round_) if drill.suite else round_
 
@@ -90,12 +90,12 @@ def void_result(job: TrialJob, reason: str) -> TrialResult:
     """Return a void result for an attempt that produced no tape."""
     return TrialResult(
         key=TrialKey(operator=job.operator.label, drill=job.drill.name, round=job.round),
-        seed=seed_of(job.drill, job.round),
+        seed=trial_seed(job.drill, job.round),
         version=job.version,
         suite=job.drill.suite,
         drill_hash=job.drill.hash,
         terms=job.terms,
-        operator_hash=hash_of(job.operator),
+        operator_hash=hash_operator(job.operator),
         isolation="",
         grade=Grade(GradeResult.VOID, TrialTimes(), (reason,)),
         has_tape=False,
@@ -103,7 +103,7 @@ def void_result(job: TrialJob, reason: str) -> TrialResult:
     )
 
 
-async def attempt(job: TrialJob, operator: Operator | None = None) -> dict[str, str]:
+async def run_attempt(job: TrialJob, operator: Operator | None = None) -> dict[str, str]:
     """Run the trial and return the contents of its result files by name. Raises DrillyardError.
 
     This changes the working directory and environment variables of the current process.
@@ -116,20 +116,20 @@ async def attempt(job: TrialJob, operator: Operator | None = None) -> dict[str, 
         raise Misuse(problem, "install the same release on all machines")
     with suppress(OSError):
         os.chdir(job.directory)
-    check_files(job.operator)
-    shared, seed, began = Scope.of().home, seed_of(job.drill, job.round), CLOCK.monotonic()
-    async with _own_home(shared / HOMES) as home:
-        order = run.TrialOrder(
-            _name_in(home, job.drill),
-            operator or operator_for(job.operator, seed, shared),
+    check_program_files(job.operator)
+    shared, seed, began = Scope.of().home, trial_seed(job.drill, job.round), CLOCK.monotonic()
+    async with _temporary_home(shared / HOMES) as home:
+        order = run.TrialRequest(
+            _prepare_drill(home, job.drill),
+            operator or create_planned_operator(job.operator, seed, shared),
             seed,
-            request_of(job.terms, f"trial-{secrets.token_hex(4)}"),
-            options=options_of(job.terms),
+            build_up_request(job.terms, f"trial-{secrets.token_hex(4)}"),
+            options=build_trial_options(job.terms),
         )
-        return _files_of(job, await run.run_drill(Scope.of(home), order), CLOCK.monotonic() - began)
+        return _build_result_files(job, await run.run_drill(Scope.of(home), order), CLOCK.monotonic() - began)
 
 
-def _name_in(home: Path, drill: PlannedDrill) -> str:
+def _prepare_drill(home: Path, drill: PlannedDrill) -> str:
     if drill.suite:
         return drill.name
     path = home / f"{Path(drill.name).name}.toml"
@@ -137,7 +137,7 @@ def _name_in(home: Path, drill: PlannedDrill) -> str:
     return str(path)
 
 
-def _files_of(job: TrialJob, trial: run.GradedTrial, wall_s: float) -> dict[str, str]:
+def _build_result_files(job: TrialJob, trial: run.GradedTrial, wall_s: float) -> dict[str, str]:
     output = ""
     with suppress(FileNotFoundError):
         output = trial.tape.with_suffix(run.OUTPUT).read_text("utf-8", "replace")
@@ -145,63 +145,67 @@ def _files_of(job: TrialJob, trial: run.GradedTrial, wall_s: float) -> dict[str,
         void_result(job, ""),
         isolation=trial.trial.separation,
         grade=trial.grade,
-        calls=sum(one.why != OUTSIDE for one in all_of(trial.events, ActionEvent)),
-        usage=usage_in(output),
+        calls=sum(one.why != OUTSIDE for one in events_of_type(trial.events, ActionEvent)),
+        usage=parse_usage(output),
         wall_s=round(wall_s, 1),
         has_tape=True,
-        error=crash.error if (crash := first_of(trial.events, CrashEvent)) else "",
+        error=crash.error if (crash := first_event_of_type(trial.events, CrashEvent)) else "",
     )
-    files = {RESULT: json.encode(result).decode(), TAPE: trial.tape.read_text("utf-8"), PAGE: page_of([trial.events])}
+    files = {
+        RESULT: json.encode(result).decode(),
+        TAPE: trial.tape.read_text("utf-8"),
+        PAGE: render_report([trial.events]),
+    }
     return files | ({OUTPUT: output} if output else {})
 
 
 @asynccontextmanager
-async def _own_home(folder: Path) -> AsyncIterator[Path]:
+async def _temporary_home(folder: Path) -> AsyncIterator[Path]:
     with ExitStack() as stack:
-        home, left = _new_home(folder, stack)
+        home, left = _create_home(folder, stack)
         for one in left:
-            await _remove(one)
+            await _remove_home(one)
         try:
             yield home
         finally:
-            await to_its_end(_remove(home))
+            await run_shielded(_remove_home(home))
 
 
-def _new_home(folder: Path, stack: ExitStack) -> tuple[Path, list[Path]]:
+def _create_home(folder: Path, stack: ExitStack) -> tuple[Path, list[Path]]:
     """Create a home directory for this trial. Return it and the home directories abandoned by killed trials.
 
     All of these directories stay locked until `stack` is closed.
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     left = []
-    with locks.holding(folder / LOCK_FILE):
+    with locks.hold_lock(folder / LOCK_FILE):
         for other in folder.iterdir():
             with suppress(Busy, FileNotFoundError, NotADirectoryError):
-                stack.enter_context(locks.holding(other / LOCK_FILE, 0.0))
+                stack.enter_context(locks.hold_lock(other / LOCK_FILE, 0.0))
                 left.append(other)
         home = Path(tempfile.mkdtemp(dir=folder, prefix=""))
-        stack.enter_context(locks.holding(home / LOCK_FILE))
+        stack.enter_context(locks.hold_lock(home / LOCK_FILE))
     (home / "tmp").mkdir()
     tempfile.gettempdir()  # keep using the system temp directory here, since sandboxes cannot see `home`
     os.environ.update(DRILLYARD_HOME=str(home), TMPDIR=str(home / "tmp"))
-    os.environ[ports.OFFSET] = str(_own_offset(folder, stack))
+    os.environ[ports.OFFSET_ENV_VAR] = str(_reserve_port_offset(folder, stack))
     return home, left
 
 
-def _own_offset(folder: Path, stack: ExitStack) -> int:
+def _reserve_port_offset(folder: Path, stack: ExitStack) -> int:
     """Reserve a port offset. It is never 0, so that `pd-ctl` at its default address cannot reach another trial."""
     for slot in count(1):
-        if offset := (ports.offset() + slot * PORTS) % ports.HIGHEST_OFFSET:
+        if offset := (ports.offset() + slot * PORTS_PER_TRIAL) % ports.MAX_OFFSET:
             with suppress(Busy):
-                stack.enter_context(locks.holding(folder / f"ports-{slot}.lock", 0.0))
+                stack.enter_context(locks.hold_lock(folder / f"ports-{slot}.lock", 0.0))
                 break
     return offset
 
 
-async def _remove(home: Path) -> None:
+async def _remove_home(home: Path) -> None:
     """Shut down a trial's cluster and delete its home directory. Keep the directory if the shutdown fails."""
     scope = Scope.of(home)
     await operate.down_orphans(scope)
-    listing = await status.listing(scope)
+    listing = await status.list_deployments(scope)
     if not (listing.standings or listing.unreachable):
         shutil.rmtree(home, ignore_errors=True)

@@ -9,13 +9,13 @@ from typing import Any
 
 from drillyard.campaigns.records import Usage
 from drillyard.inputs.documents import parse_json
-from drillyard.inputs.limits import NUMBER, BadInput
+from drillyard.inputs.limits import MAX_NUMBER, BadInput
 
 _INPUT = ("input_tokens", "prompt_tokens", "cache_creation_input_tokens", "cache_read_input_tokens")
 _OUTPUT = ("output_tokens", "completion_tokens")
 
 
-def usage_in(output: str) -> Usage:
+def parse_usage(output: str) -> Usage:
     """Sum the usage from every output line that is a JSON object with a `usage` field."""
     reports = []
     for line in output.split("\n"):
@@ -23,15 +23,17 @@ def usage_in(output: str) -> Usage:
             with suppress(BadInput):
                 if isinstance(usage := (report := parse_json(line, "a line")).get("usage"), dict):
                     reports.append({"cost": report.get("total_cost_usd")} | usage)
-    inputs, outputs, cost = (_sum(reports, names) for names in (_INPUT, _OUTPUT, ("cost",)))
-    return Usage(input_tokens=_whole(inputs), output_tokens=_whole(outputs), cost=cost)
+    inputs, outputs, cost = (_sum_fields(reports, names) for names in (_INPUT, _OUTPUT, ("cost",)))
+    return Usage(input_tokens=_round_or_none(inputs), output_tokens=_round_or_none(outputs), cost=cost)
 
 
-def _sum(reports: Iterable[Mapping[str, Any]], names: Iterable[str]) -> float | None:
+def _sum_fields(reports: Iterable[Mapping[str, Any]], names: Iterable[str]) -> float | None:
     values = [report.get(name) for report in reports for name in names]
-    numbers = [one for one in values if isinstance(one, int | float) and type(one) is not bool and 0 <= one <= NUMBER]
+    numbers = [
+        one for one in values if isinstance(one, int | float) and type(one) is not bool and 0 <= one <= MAX_NUMBER
+    ]
     return math.fsum(numbers) if numbers else None
 
 
-def _whole(value: float | None) -> int | None:
+def _round_or_none(value: float | None) -> int | None:
     return None if value is None else round(value)

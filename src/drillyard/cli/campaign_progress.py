@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from drillyard.campaigns.folder import TrialAttempt
-from drillyard.campaigns.reports.words import printable
+from drillyard.campaigns.reports.words import escape_unprintable
 from drillyard.drills.grading import GradeResult
 from drillyard.output import console
 
 
 @contextmanager
-def progress(done: int, total: int, *, is_quiet: bool) -> Iterator[Callable[[TrialAttempt, bool], None]]:
+def report_progress(done: int, total: int, *, is_quiet: bool) -> Iterator[Callable[[TrialAttempt, bool], None]]:
     """Yield a callback that reports each attempt; its second argument is True if the trial is finished.
 
     `done` is the number of trials that an earlier run already finished.
@@ -23,8 +23,8 @@ def progress(done: int, total: int, *, is_quiet: bool) -> Iterator[Callable[[Tri
         yield lambda attempt, is_over: None
         return
     before, began = done, time.monotonic()
-    console.complain(console.format_count(total, "trial") + (f", {done} already finished" if done else ""))
-    with _bar(done, total) if sys.stderr.isatty() else _lines(total) as show:
+    console.print_stderr(console.format_count(total, "trial") + (f", {done} already finished" if done else ""))
+    with _progress_bar(done, total) if sys.stderr.isatty() else _progress_lines(total) as show:
 
         def on_attempt(attempt: TrialAttempt, is_over: bool) -> None:
             nonlocal done
@@ -33,12 +33,12 @@ def progress(done: int, total: int, *, is_quiet: bool) -> Iterator[Callable[[Tri
             is_void = grade.result is GradeResult.VOID
             line = f"{key.operator} on {key.drill}: {grade.result.value}" + f": {''.join(grade.reasons[:1])}" * is_void
             left_s = (time.monotonic() - began) / (done - before) * (total - done) if done > before else 0.0
-            show(done, printable(line), left_words(left_s), is_void)
+            show(done, escape_unprintable(line), format_time_left(left_s), is_void)
 
         yield on_attempt
 
 
-def left_words(left_s: float) -> str:
+def format_time_left(left_s: float) -> str:
     if not left_s:
         return ""
     minutes = round(left_s / 60)
@@ -46,16 +46,16 @@ def left_words(left_s: float) -> str:
     return f"about {time_left} left"
 
 
-Show = Callable[[int, str, str, bool], None]
+ProgressCallback = Callable[[int, str, str, bool], None]
 
 
 @contextmanager
-def _lines(total: int) -> Iterator[Show]:
-    yield lambda done, line, left, is_void: console.complain(f"{done}/{total}  {line}" + f"; {left}" * bool(left))
+def _progress_lines(total: int) -> Iterator[ProgressCallback]:
+    yield lambda done, line, left, is_void: console.print_stderr(f"{done}/{total}  {line}" + f"; {left}" * bool(left))
 
 
 @contextmanager
-def _bar(done: int, total: int) -> Iterator[Show]:
+def _progress_bar(done: int, total: int) -> Iterator[ProgressCallback]:
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 

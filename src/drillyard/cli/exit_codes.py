@@ -5,7 +5,7 @@ from __future__ import annotations
 from drillyard.health.report import ReportOutcome
 
 OK = 0
-FAULT = 1  # a bug in Drillyard
+INTERNAL_ERROR = 1  # a bug in Drillyard
 BAD_INPUT = 2
 COULD_NOT_START = 3
 NOT_READY = 4
@@ -16,7 +16,7 @@ NOT_PASSED = 8
 INTERRUPTED = 130
 TERMINATED = 143
 
-OF_ENDING = {
+BY_OUTCOME = {
     ReportOutcome.OK: OK,
     ReportOutcome.COULD_NOT_START: COULD_NOT_START,
     ReportOutcome.NOT_READY: NOT_READY,

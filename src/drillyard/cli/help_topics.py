@@ -135,9 +135,9 @@ def list_fault_kinds() -> list[HelpSection]:
 
 def describe_fault_kind(name: str) -> HelpTopic:
     """Return the help for `fault add KIND`. Raises `Misuse` if the kind is unknown."""
-    from drillyard.faults.kinds import kind_of
+    from drillyard.faults.kinds import get_fault_kind
 
-    kind = kind_of(name)
+    kind = get_fault_kind(name)
     text = f"{kind.about}\n\nTARGET is {kind.target}.\n\nSymptoms: {kind.seen}\n\nHealing: {kind.undone_by}"
     options = HelpSection("Fault options", rows=dict(map(_describe_fault_option, kind.options)))
     return HelpTopic(f"{name} TARGET", text, options)

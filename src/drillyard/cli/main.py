@@ -16,7 +16,7 @@ try:
     import click
 
     from drillyard import __version__
-    from drillyard.cli.commands import COMMAND_GROUPS, COMMANDS, command_of
+    from drillyard.cli.commands import COMMAND_GROUPS, COMMANDS, load_command
     from drillyard.cli.help_pages import DocumentedGroup, HelpSection
 except KeyboardInterrupt:  # Ctrl-C during the imports should not print a traceback
     raise SystemExit(130) from None
@@ -36,7 +36,7 @@ EXIT_CODES = {
 }
 
 
-class Commands(DocumentedGroup):
+class LazyCommandGroup(DocumentedGroup):
     """The top-level command group, which imports each command on demand."""
 
     def commands_by_heading(self) -> dict[str, dict[str, str]]:
@@ -46,11 +46,11 @@ class Commands(DocumentedGroup):
         return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        return command_of(cmd_name) if cmd_name in COMMANDS else None
+        return load_command(cmd_name) if cmd_name in COMMANDS else None
 
 
 @click.group(
-    cls=Commands,
+    cls=LazyCommandGroup,
     name="drillyard",
     help="Start a TiKV cluster on one machine, inject faults, and run incident drills that grade the agent or person "
     "on call.\n\nA member is one PD or TiKV server, such as pd0 or tikv1. An operator is the agent, program or person "
@@ -73,13 +73,13 @@ def main() -> None:
     try:
         code = app(prog_name=os.environ.get("DRILLYARD_CALLED_AS") or "drillyard", standalone_mode=False)
     except click.ClickException as error:
-        code = _misused(error)
+        code = _report_usage_error(error)
     except (click.Abort, KeyboardInterrupt):
         code = 130
-    _leave(code or 0)
+    _flush_and_exit(code or 0)
 
 
-def _leave(code: int) -> NoReturn:
+def _flush_and_exit(code: int) -> NoReturn:
     """Flush the output and exit, skipping interpreter shutdown, which takes a sixth of a command's run time."""
     try:
         sys.stdout.flush()
@@ -89,14 +89,14 @@ def _leave(code: int) -> NoReturn:
     os._exit(code)
 
 
-def _misused(error: Any) -> int:
+def _report_usage_error(error: Any) -> int:
     """Report a usage error and return the exit code. A group called without arguments prints its help and succeeds."""
     if type(error).__name__ == "NoArgsIsHelpError":
         print(error.format_message())
         return 0
     context = getattr(error, "ctx", None)
     path = context.command_path if context is not None else "drillyard"
-    fix = _fix(path)
+    fix = _usage_hint(path)
     if "--json" in sys.argv[1:]:
         import json
 
@@ -108,13 +108,13 @@ def _misused(error: Any) -> int:
     return 2
 
 
-def _fix(path: str) -> str:
+def _usage_hint(path: str) -> str:
     """Return the advice to print with a usage error."""
-    hint = "set the time limit with --timeout DURATION; " if _gives_wait_a_length(sys.argv[1:]) else ""
+    hint = "set the time limit with --timeout DURATION; " if _has_number_after_wait(sys.argv[1:]) else ""
     return f"{hint}see {path} --help"
 
 
-def _gives_wait_a_length(words: list[str]) -> bool:
+def _has_number_after_wait(words: list[str]) -> bool:
     """True if the `--wait` flag was given a number, as in `--wait 3`, which is a common mistake."""
     for word, following in zip(words, [*words[1:], ""], strict=True):
         option, _, value = word.partition("=")

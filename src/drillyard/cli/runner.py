@@ -22,7 +22,7 @@ from typing import Any
 
 from drillyard.cli import exit_codes
 from drillyard.errors import DrillyardError, Misuse, NotServed
-from drillyard.health.causes.cause import KEPT, Cause
+from drillyard.health.causes.cause import NO_DATA_LOST, Cause
 from drillyard.health.report import Problem, ReportOutcome, cause_record
 from drillyard.model.topology import TopologyError
 from drillyard.output import console, json_output
@@ -40,52 +40,54 @@ class CommandRun:
     has_picture: bool = True  # progress can be drawn as a table of members and health checks
     is_endless: bool = False  # runs until it is interrupted
     began: float = field(default_factory=time.time)
-    listener: console.Lines = field(init=False)
+    listener: console.PlainTextListener = field(init=False)
 
     def __post_init__(self) -> None:
         if self.is_json or not self.is_long:
-            self.listener = console.Quiet(self.began)
+            self.listener = console.QuietListener(self.began)
         elif self.has_picture and sys.stdout.isatty():
-            self.listener = console.Table(self.began)
+            self.listener = console.LiveTableListener(self.began)
         else:
-            self.listener = console.Lines(self.began)
+            self.listener = console.PlainTextListener(self.began)
 
-    def end(self, exit_code: int, show: Callable[[], object], trouble: Problem | None = None, /, **parts: Any) -> int:
+    def report_result(
+        self, exit_code: int, show: Callable[[], object], trouble: Problem | None = None, /, **parts: Any
+    ) -> int:
         """Print the result and return `exit_code`.
 
         In JSON mode, print a document made of `parts`, with `trouble` as its error. Otherwise call `show`.
         """
         self.listener.stop()
         if trouble is not None:
-            parts["error"] = json_output.of_trouble(trouble)
+            parts["error"] = json_output.problem_to_json(trouble)
         if self.is_json:
-            console.say(json.dumps(json_output.envelope(self.name, exit_code, **parts)))
+            console.print_line(json.dumps(json_output.envelope(self.name, exit_code, **parts)))
         else:
             show()
         return exit_code
 
-    def refuse(self, exit_code: int, kind: str, error: DrillyardError) -> int:
+    def report_error(self, exit_code: int, kind: str, error: DrillyardError) -> int:
         """Print an error with its fix and the path of any saved evidence, and return `exit_code`."""
-        error_record = json_output.of_error(kind, error.problem, error.fix)
+        error_record = json_output.error_to_json(kind, error.problem, error.fix)
         if error.cause:
-            error_record["cause"] = cause_record(Cause(error.cause, error.problem, KEPT, error.fix))
+            error_record["cause"] = cause_record(Cause(error.cause, error.problem, NO_DATA_LOST, error.fix))
         if self.listener.trouble is not None:
             error_record["evidence"] = self.listener.trouble.evidence
 
         def show() -> None:
-            console.complain(f"error: {error.problem}")
+            console.print_stderr(f"error: {error.problem}")
             for name, text in (("cause", error.cause), ("fix", error.fix), ("evidence", error_record.get("evidence"))):
                 if text:
-                    console.complain(f"  {name}: {console.as_called(text)}")
+                    console.print_stderr(f"  {name}: {console.with_program_name(text)}")
 
-        return self.end(exit_code, show, error=error_record)
+        return self.report_result(exit_code, show, error=error_record)
 
 
 def run(command: CommandRun, work: Callable[[], Awaitable[int]]) -> int:
     """Run `work` and return its exit code, converting exceptions and signals into error reports."""
     stopped_by: list[int] = []
 
-    async def guarded() -> int:
+    async def run_with_sigterm_handler() -> int:
         task = asyncio.current_task()
         assert task is not None
 
@@ -97,30 +99,30 @@ def run(command: CommandRun, work: Callable[[], Awaitable[int]]) -> int:
         return await work()
 
     try:
-        return asyncio.run(guarded())
+        return asyncio.run(run_with_sigterm_handler())
     except (KeyboardInterrupt, asyncio.CancelledError):
-        return _interrupted(command, exit_codes.TERMINATED if stopped_by else exit_codes.INTERRUPTED)
+        return _report_interruption(command, exit_codes.TERMINATED if stopped_by else exit_codes.INTERRUPTED)
     except (Misuse, TopologyError) as error:
-        return command.refuse(exit_codes.BAD_INPUT, "bad-input", error)
+        return command.report_error(exit_codes.BAD_INPUT, "bad-input", error)
     except NotServed as error:
-        return command.refuse(exit_codes.NOT_READY, ReportOutcome.NOT_READY.value, error)
+        return command.report_error(exit_codes.NOT_READY, ReportOutcome.NOT_READY.value, error)
     except DrillyardError as error:
-        return command.refuse(exit_codes.COULD_NOT_START, ReportOutcome.COULD_NOT_START.value, error)
+        return command.report_error(exit_codes.COULD_NOT_START, ReportOutcome.COULD_NOT_START.value, error)
     except OSError as error:
         wrong = f"{error.filename}: {error.strerror}" if error.filename else str(error.strerror or error)
         fix = "check that the Drillyard home directory (DRILLYARD_HOME) is writable and has free space"
-        return command.refuse(
+        return command.report_error(
             exit_codes.COULD_NOT_START, ReportOutcome.COULD_NOT_START.value, DrillyardError(wrong, fix)
         )
     except Exception as error:
-        return _fault(command, error)
+        return _report_internal_error(command, error)
 
 
-async def while_read(work: Coroutine[Any, Any, None]) -> None:
+async def run_until_stdout_closes(work: Coroutine[Any, Any, None]) -> None:
     """Run `work` until it finishes or the reader closes stdout. Polling detects this even when nothing is printed."""
     working = asyncio.ensure_future(work)
     try:
-        while not working.done() and console.is_read():
+        while not working.done() and console.has_stdout_reader():
             await asyncio.wait([working], timeout=READER_POLL_S)
         if working.done():
             working.result()
@@ -128,18 +130,20 @@ async def while_read(work: Coroutine[Any, Any, None]) -> None:
         working.cancel()
 
 
-def _interrupted(command: CommandRun, exit_code: int) -> int:
+def _report_interruption(command: CommandRun, exit_code: int) -> int:
     trouble = command.listener.trouble
     if command.is_endless:
         return exit_code
     if trouble is None:
-        return command.refuse(exit_code, ReportOutcome.INTERRUPTED.value, DrillyardError("interrupted"))
-    return command.end(exit_code, lambda: console.show_trouble(trouble), trouble)
+        return command.report_error(exit_code, ReportOutcome.INTERRUPTED.value, DrillyardError("interrupted"))
+    return command.report_result(exit_code, lambda: console.show_problem(trouble), trouble)
 
 
-def _fault(command: CommandRun, error: Exception) -> int:
+def _report_internal_error(command: CommandRun, error: Exception) -> int:
     handle, path = tempfile.mkstemp(prefix="drillyard-fault-", suffix=".txt")
     with os.fdopen(handle, "w") as file:
         file.write(f"command: {command.name}\n\n{''.join(traceback.format_exception(error))}")
     wrong = f"this is a bug in Drillyard: {type(error).__name__}: {error}"
-    return command.refuse(exit_codes.FAULT, "fault", DrillyardError(wrong, f"please report it and attach {Path(path)}"))
+    return command.report_error(
+        exit_codes.INTERNAL_ERROR, "fault", DrillyardError(wrong, f"please report it and attach {Path(path)}")
+    )

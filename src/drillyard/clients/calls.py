@@ -44,11 +44,11 @@ class CallFailed(RuntimeRefusal):
         self.is_sent = True
 
 
-def timed_out(address: str, timeout_s: float) -> CallFailed:
+def timeout_error(address: str, timeout_s: float) -> CallFailed:
     return CallFailed(TIMED_OUT, f"{address} gave no answer within {timeout_s * 1000:.0f} ms")
 
 
-def other_cluster(address: str) -> CallFailed:
+def wrong_cluster_error(address: str) -> CallFailed:
     """Return the error for an address that now belongs to a different cluster, which happens when ports are reused."""
     return CallFailed(STATUS, f"another cluster answers at {address}")
 
@@ -75,10 +75,10 @@ def strip_scheme(url: str) -> str:
     return url.split("://", 1)[-1].rstrip("/")
 
 
-def directly(address: str) -> str:
+def dial_directly(address: str) -> str:
     """The default `Dial`, which connects to the advertised address unchanged."""
     return address
 
 
-def uncounted(address: str, took_s: float, failure: CallFailed | None) -> None:
+def ignore_call(address: str, took_s: float, failure: CallFailed | None) -> None:
     """The default `OnCall`, which records nothing."""

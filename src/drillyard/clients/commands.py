@@ -19,19 +19,19 @@ from dataclasses import dataclass
 from typing import Any
 
 from drillyard.clients import calls
-from drillyard.clients.calls import CallFailed, Dial, directly
+from drillyard.clients.calls import CallFailed, Dial, dial_directly
 from drillyard.clients.pd import channel_to
 from drillyard.wire import tikvpb
 from drillyard.wire.rpc import Channel, ClientStream, RpcError
 from drillyard.wire.services import TIKV
 
-CONNECT_S = 1.0
+CONNECT_TIMEOUT_S = 1.0
 MESSAGE_BYTES = 4 << 20  # stop adding requests to a batch once it reaches this size
 SWEEP_S = 0.05  # interval between checks for expired requests
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _PendingRequest:
     """A request that is waiting for its response."""
 
     answer: asyncio.Future[Any]
@@ -43,7 +43,7 @@ class _Waiting:
 class CommandStreams:
     """A pool of BatchCommands streams, one per store address."""
 
-    def __init__(self, dial: Dial = directly) -> None:
+    def __init__(self, dial: Dial = dial_directly) -> None:
         self._dial = dial
         self._streams: dict[str, CommandStream] = {}
 
@@ -54,19 +54,19 @@ class CommandStreams:
     def reconnect(self, address: str) -> None:
         """Use a new connection for future requests to this address."""
         if (stream := self._streams.pop(address, None)) is not None:
-            stream.retire()
+            stream.close_when_idle()
 
-    async def ask(self, address: str, arm: str, request: Any, until: float) -> Any:
+    async def send(self, address: str, arm: str, request: Any, until: float) -> Any:
         """Send a request and return the response.
 
         `arm` is the command's field name in BatchCommands, and `until` is the deadline in event loop time.
         """
         stream = self._streams.get(address)
-        if stream is None or not stream.is_good:
+        if stream is None or not stream.is_usable:
             if stream is not None:
-                stream.retire()
+                stream.close_when_idle()
             stream = self._streams[address] = CommandStream(address, channel_to(address, self._dial))
-        return await stream.ask(arm, request, until)
+        return await stream.submit(arm, request, until)
 
 
 class CommandStream:
@@ -74,30 +74,30 @@ class CommandStream:
         self._address = address
         self._channel = channel
         self._loop = asyncio.get_running_loop()
-        self._waiting: dict[int, _Waiting] = {}
+        self._waiting: dict[int, _PendingRequest] = {}
         self._unsent: deque[tuple[int, str, Any]] = deque()
         self._has_unsent = asyncio.Event()
         self._last_id = 0
         self._last_received = self._loop.time()
         self._is_silent = False
         self._is_retired = False
-        self._sweep = self._loop.call_later(SWEEP_S, self._end_late_ones)
+        self._sweep = self._loop.call_later(SWEEP_S, self._expire_requests)
         self._task = self._loop.create_task(self._run())
 
     @property
-    def is_good(self) -> bool:
+    def is_usable(self) -> bool:
         """True if the stream can take new requests."""
         return not (self._is_silent or self._task.done())
 
-    def ask(self, arm: str, request: Any, until: float) -> asyncio.Future[Any]:
+    def submit(self, arm: str, request: Any, until: float) -> asyncio.Future[Any]:
         self._last_id += 1
         answer: asyncio.Future[Any] = self._loop.create_future()
-        self._waiting[self._last_id] = _Waiting(answer, self._loop.time(), until)
+        self._waiting[self._last_id] = _PendingRequest(answer, self._loop.time(), until)
         self._unsent.append((self._last_id, arm, request))
         self._has_unsent.set()
         return answer
 
-    def retire(self) -> None:
+    def close_when_idle(self) -> None:
         """Close the stream once all pending requests have completed or timed out."""
         self._is_retired = True
         if not self._waiting:
@@ -111,15 +111,15 @@ class CommandStream:
     async def _run(self) -> None:
         why = f"the connection to {self._address} was closed"
         try:
-            async with asyncio.timeout(CONNECT_S):
-                await self._channel.connected()
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                await self._channel.ensure_connected()
             async with self._channel.open(TIKV.BatchCommands) as stream:
                 sending = self._loop.create_task(self._send(stream))
                 try:
                     async for message in stream:
                         self._last_received = self._loop.time()
                         for number, answer in zip(message.request_ids, message.responses, strict=True):
-                            self._answered(number, answer)
+                            self._on_response(number, answer)
                 finally:
                     sending.cancel()
         except TimeoutError:
@@ -129,11 +129,11 @@ class CommandStream:
         finally:
             self._sweep.cancel()
             self._channel.close()
-            for waiting in tuple(self._taken()):
+            for waiting in tuple(self._drain_pending()):
                 kind = calls.BROKEN if waiting.is_sent else calls.REFUSED
                 _fail(waiting, CallFailed(kind, why))
 
-    def _taken(self) -> Iterator[_Waiting]:
+    def _drain_pending(self) -> Iterator[_PendingRequest]:
         waiting, self._waiting = self._waiting, {}
         yield from waiting.values()
 
@@ -155,7 +155,7 @@ class CommandStream:
             except RpcError:  # the task that reads responses reports the error
                 return
 
-    def _answered(self, number: int, answer: Any) -> None:
+    def _on_response(self, number: int, answer: Any) -> None:
         waiting = self._waiting.pop(number, None)
         if waiting is None or waiting.answer.done():
             return
@@ -165,7 +165,7 @@ class CommandStream:
         else:
             waiting.answer.set_result(getattr(answer, arm))
 
-    def _end_late_ones(self) -> None:
+    def _expire_requests(self) -> None:
         now = self._loop.time()
         late = [number for number, each in self._waiting.items() if each.until <= now or each.answer.done()]
         for number in late:
@@ -173,14 +173,14 @@ class CommandStream:
             if waiting.answer.done():  # the caller was cancelled
                 continue
             self._is_silent = self._is_silent or self._last_received < waiting.asked
-            late_by = calls.timed_out(self._address, waiting.until - waiting.asked)
+            late_by = calls.timeout_error(self._address, waiting.until - waiting.asked)
             _fail(waiting, CallFailed(calls.TIMED_OUT if waiting.is_sent else calls.REFUSED, late_by.text))
         if self._is_retired and not self._waiting:
             self.close()
         else:
-            self._sweep = self._loop.call_later(SWEEP_S, self._end_late_ones)
+            self._sweep = self._loop.call_later(SWEEP_S, self._expire_requests)
 
 
-def _fail(waiting: _Waiting, failure: CallFailed) -> None:
+def _fail(waiting: _PendingRequest, failure: CallFailed) -> None:
     if not waiting.answer.done():
         waiting.answer.set_exception(failure)

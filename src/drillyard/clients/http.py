@@ -18,17 +18,17 @@ from typing import Any
 import h11
 
 from drillyard.clients import calls
-from drillyard.clients.calls import CallFailed, Dial, directly
+from drillyard.clients.calls import CallFailed, Dial, dial_directly
 from drillyard.wire import tls
 
-MOST_BYTES = 64 << 20
+MAX_RESPONSE_BYTES = 64 << 20
 _CHUNK = 64 << 10
 
 Headers = tuple[tuple[str, str], ...]
 
 
 @dataclass(frozen=True, slots=True)
-class HttpAnswer:
+class HttpClientResponse:
     status: int
     body: bytes
     is_cut: bool = False  # the body was truncated to the requested `head_bytes`
@@ -37,9 +37,9 @@ class HttpAnswer:
         try:
             return json.loads(self.body)
         except ValueError as error:
-            raise CallFailed(calls.MALFORMED, f"the response is not JSON: {_start(self.body)!r}") from error
+            raise CallFailed(calls.MALFORMED, f"the response is not JSON: {_body_preview(self.body)!r}") from error
 
-    def success(self) -> Any:
+    def json_or_raise(self) -> Any:
         """Return the parsed JSON body. Raises CallFailed unless the status is 200."""
         if self.status != 200:
             raise CallFailed(calls.STATUS, f"HTTP {self.status}: {self.text}")
@@ -47,22 +47,24 @@ class HttpAnswer:
 
     @property
     def text(self) -> str:
-        return _start(self.body)
+        return _body_preview(self.body)
 
 
 class HttpClient:
     """An HTTP client for one member. `dial` resolves the member's address for each new connection."""
 
-    def __init__(self, address: str, dial: Dial = directly, *, is_tls: bool = False) -> None:
+    def __init__(self, address: str, dial: Dial = dial_directly, *, is_tls: bool = False) -> None:
         self.address = address
         self._dial = dial
         self._is_tls = is_tls
         self._idle: list[_Connection] = []
         self._is_closed = False
 
-    async def get(self, path: str, *, timeout_s: float, headers: Headers = (), head_bytes: int = 0) -> HttpAnswer:
+    async def get(
+        self, path: str, *, timeout_s: float, headers: Headers = (), head_bytes: int = 0
+    ) -> HttpClientResponse:
         """Send a GET request. If `head_bytes` is set, read at most that much of the body and then disconnect."""
-        return await self._bounded(self._get(_Request("GET", path, b"", headers, head_bytes)), timeout_s)
+        return await self._await_response(self._get(_Request("GET", path, b"", headers, head_bytes)), timeout_s)
 
     async def send(
         self,
@@ -73,21 +75,21 @@ class HttpClient:
         timeout_s: float,
         headers: Headers = (),
         head_bytes: int = 0,
-    ) -> HttpAnswer:
+    ) -> HttpClientResponse:
         """Send a request with an optional JSON body on a new connection. The request is never retried."""
         request = _Request(method, path, b"" if body is None else json.dumps(body).encode(), headers, head_bytes)
         try:
-            return await self._bounded(self._open(request), timeout_s)
+            return await self._await_response(self._send_on_new_connection(request), timeout_s)
         except CallFailed as failed:
             failed.is_sent = request.is_sent
             raise
 
-    async def _bounded(self, answer: Awaitable[HttpAnswer], timeout_s: float) -> HttpAnswer:
+    async def _await_response(self, answer: Awaitable[HttpClientResponse], timeout_s: float) -> HttpClientResponse:
         try:
             async with asyncio.timeout(timeout_s):
                 return await answer
         except TimeoutError:
-            raise calls.timed_out(self.address, timeout_s) from None
+            raise calls.timeout_error(self.address, timeout_s) from None
         except OSError as error:
             raise calls.from_os_error(self.address, error) from error
         except h11.RemoteProtocolError as error:
@@ -105,25 +107,25 @@ class HttpClient:
         while self._idle:
             self._idle.pop().close()
 
-    async def _get(self, request: _Request) -> HttpAnswer:
+    async def _get(self, request: _Request) -> HttpClientResponse:
         while self._idle:
             kept = self._idle.pop()
             try:
                 return await self._exchange(kept, request)
-            except (ConnectionError, _Stale):
+            except (ConnectionError, _StaleConnection):
                 continue
-        return await self._open(request)
+        return await self._send_on_new_connection(request)
 
-    async def _open(self, request: _Request) -> HttpAnswer:
+    async def _send_on_new_connection(self, request: _Request) -> HttpClientResponse:
         host, port = calls.split_address(self._dial(self.address))
         try:
             context = self._is_tls or tls.client_context(self.address, tls.HTTP)
             connected = await asyncio.open_connection(host, port, ssl=context)
             return await self._exchange(_Connection(*connected), request)
-        except _Stale as error:
+        except _StaleConnection as error:
             raise CallFailed(calls.BROKEN, f"{self.address} closed the connection") from error
 
-    async def _exchange(self, connection: _Connection, request: _Request) -> HttpAnswer:
+    async def _exchange(self, connection: _Connection, request: _Request) -> HttpClientResponse:
         done = False
         try:
             answer = await connection.exchange(self.address, request)
@@ -146,7 +148,7 @@ class _Request:
     is_sent: bool = False  # at least part of the request has been written
 
 
-class _Stale(Exception):
+class _StaleConnection(Exception):
     """The server closed the connection without sending any data."""
 
 
@@ -160,7 +162,7 @@ class _Connection:
     def is_reusable(self) -> bool:
         return self._machine.our_state is h11.IDLE
 
-    async def exchange(self, host: str, request: _Request) -> HttpAnswer:
+    async def exchange(self, host: str, request: _Request) -> HttpClientResponse:
         headers = [("Host", host), *request.headers]
         if request.body:
             headers += [("Content-Length", str(len(request.body))), ("Content-Type", "application/json")]
@@ -175,7 +177,7 @@ class _Connection:
             if event is h11.NEED_DATA:
                 data = await self._reader.read(_CHUNK)
                 if not data and is_silent:
-                    raise _Stale
+                    raise _StaleConnection
                 is_silent = False
                 self._machine.receive_data(data)
             elif isinstance(event, h11.Response):
@@ -184,20 +186,20 @@ class _Connection:
                 parts.append(bytes(event.data))
                 size += len(event.data)
                 if 0 < request.head_bytes < size:
-                    return HttpAnswer(status, b"".join(parts)[: request.head_bytes], is_cut=True)
-                if size > MOST_BYTES:
-                    text = f"the response to {request.path} is larger than {MOST_BYTES >> 20} MiB"
+                    return HttpClientResponse(status, b"".join(parts)[: request.head_bytes], is_cut=True)
+                if size > MAX_RESPONSE_BYTES:
+                    text = f"the response to {request.path} is larger than {MAX_RESPONSE_BYTES >> 20} MiB"
                     raise CallFailed(calls.MALFORMED, text)
             elif isinstance(event, h11.EndOfMessage | h11.ConnectionClosed):
                 break
         if self._machine.our_state is h11.DONE and self._machine.their_state is h11.DONE:
             self._machine.start_next_cycle()
-        return HttpAnswer(status, b"".join(parts))
+        return HttpClientResponse(status, b"".join(parts))
 
     def close(self) -> None:
         self._writer.close()
 
 
-def _start(body: bytes) -> str:
+def _body_preview(body: bytes) -> str:
     """Return the first 200 bytes of a body as a single line of text."""
     return " ".join(body[:200].decode("utf-8", "replace").split())

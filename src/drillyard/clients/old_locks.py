@@ -12,26 +12,26 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 from drillyard.clients import calls
-from drillyard.clients.region_requests import NotDone, Pauses, RequestEffect
+from drillyard.clients.region_requests import RequestEffect, RequestNotApplied, RetryBackoff
 from drillyard.clients.timestamps import LOGICAL_BITS
 from drillyard.clients.txn import TxnClient
 from drillyard.clients.txn_locks import error_text
 from drillyard.wire import keys, kvrpcpb
 
-AT_ONCE = 1000
+SCAN_BATCH_SIZE = 1000
 
 
-async def old_locks(client: TxnClient, older_s: float) -> list[kvrpcpb.LockInfo]:
+async def find_old_locks(client: TxnClient, older_s: float) -> list[kvrpcpb.LockInfo]:
     """Return the locks of all transactions that started at least `older_s` seconds ago, in key order."""
-    oldest = await client.timestamps.get(client.until()) - (int(older_s * 1000) << LOGICAL_BITS)
+    oldest = await client.timestamps.get(client.new_deadline()) - (int(older_s * 1000) << LOGICAL_BITS)
     at, found = b"", list[kvrpcpb.LockInfo]()
     while oldest > 0:
         locks, end = await _scan(client, at, oldest)
         found += locks
-        if len(locks) == AT_ONCE:
+        if len(locks) == SCAN_BATCH_SIZE:
             at = found[-1].key + b"\0"
         elif end:
-            at = keys.first_from(end)
+            at = keys.first_key_at_or_after(end)
         else:
             break
     return found
@@ -39,35 +39,37 @@ async def old_locks(client: TxnClient, older_s: float) -> list[kvrpcpb.LockInfo]
 
 async def _scan(client: TxnClient, at: bytes, oldest: int) -> tuple[Sequence[kvrpcpb.LockInfo], bytes]:
     """Scan one batch of locks from key `at` within its region. Return the locks and the region's end key."""
-    until = client.until()
-    pauses = Pauses(until)
+    until = client.new_deadline()
+    pauses = RetryBackoff(until)
     while True:
-        request = kvrpcpb.ScanLockRequest(start_key=at, max_version=oldest, limit=AT_ONCE)
+        request = kvrpcpb.ScanLockRequest(start_key=at, max_version=oldest, limit=SCAN_BATCH_SIZE)
         try:
-            route = await client.requests.find(at)
-            answer = await client.requests.attempt(route, "scan_lock", request, until)
+            route = await client.requests.find_route(at)
+            answer = await client.requests.send_once(route, "scan_lock", request, until)
             if answer.HasField("error"):  # usually caused by a lock that is still being written
-                raise NotDone(calls.STATUS, f"{route.address}: {error_text(answer.error)}")
+                raise RequestNotApplied(calls.STATUS, f"{route.address}: {error_text(answer.error)}")
             return answer.locks, route.end
-        except NotDone as failure:
-            if failure.is_final or not await pauses.rest():
+        except RequestNotApplied as failure:
+            if failure.is_final or not await pauses.wait():
                 raise
 
 
-async def end_transactions(client: TxnClient, locks: Iterable[kvrpcpb.LockInfo]) -> None:
+async def roll_back_transactions(client: TxnClient, locks: Iterable[kvrpcpb.LockInfo]) -> None:
     """Remove these locks and roll their transactions back."""
     transactions = defaultdict(list)
     for lock in locks:
         if not lock.use_async_commit:
             transactions[lock.lock_version, lock.primary_lock].append(lock)
-    await asyncio.gather(*(_end(client, *each, mine) for each, mine in transactions.items()))
+    await asyncio.gather(*(_roll_back_transaction(client, *each, mine) for each, mine in transactions.items()))
 
 
-async def _end(client: TxnClient, start_ts: int, primary: bytes, locks: list[kvrpcpb.LockInfo]) -> None:
-    until = client.until()
+async def _roll_back_transaction(
+    client: TxnClient, start_ts: int, primary: bytes, locks: list[kvrpcpb.LockInfo]
+) -> None:
+    until = client.new_deadline()
 
     async def roll_back(wanted: list[bytes]) -> bool:
-        answers = await client.requests.ask_all(
+        answers = await client.requests.send_per_region(
             wanted,
             "batch_rollback",
             lambda some: kvrpcpb.BatchRollbackRequest(start_version=start_ts, keys=some),

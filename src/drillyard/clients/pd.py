@@ -14,8 +14,8 @@ from collections.abc import Awaitable
 from typing import Any, TypeVar
 
 from drillyard.clients import calls
-from drillyard.clients.calls import CallFailed, Dial, directly
-from drillyard.clients.http import HttpAnswer, HttpClient
+from drillyard.clients.calls import CallFailed, Dial, dial_directly
+from drillyard.clients.http import HttpClient, HttpClientResponse
 from drillyard.wire import pdpb, services
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Channel, RpcError, Status
@@ -26,7 +26,7 @@ T = TypeVar("T")
 class PdClient:
     """A client for the PD member at `address`. `dial` resolves the address for each new connection."""
 
-    def __init__(self, name: str, address: str, dial: Dial = directly) -> None:
+    def __init__(self, name: str, address: str, dial: Dial = dial_directly) -> None:
         self.name = name
         self.address = address
         self._http = HttpClient(address, dial)
@@ -38,7 +38,7 @@ class PdClient:
 
     # --- HTTP --------------------------------------------------------------------------------------------------------
 
-    async def own_health(self, *, timeout_s: float) -> HttpAnswer:
+    async def own_health(self, *, timeout_s: float) -> HttpClientResponse:
         """Query the member's /health endpoint. The member performs a quorum read before it reports itself healthy."""
         return await self._http.get("/health", timeout_s=timeout_s)
 
@@ -47,32 +47,36 @@ class PdClient:
     async def members(self, *, timeout_s: float) -> pdpb.GetMembersResponse:
         """Return the PD members and the leader as this member sees them."""
         call = self._channel.unary(services.PD.GetMembers, pdpb.GetMembersRequest(), timeout_s=timeout_s)
-        view = await self._ask(call, timeout_s)
+        view = await self._await_rpc(call, timeout_s)
         if view.header.HasField("error"):
             raise CallFailed(calls.STATUS, f"{self.address} returned an error: {view.header.error.message}")
         return view
 
     async def timestamps(self, cluster_id: int, count: int, *, timeout_s: float) -> list[tuple[int, int]]:
         """Request `count` timestamps sequentially on one stream. Return them as (physical ms, logical) pairs."""
-        return await self._ask(self._timestamps(cluster_id, count), timeout_s)
+        return await self._await_rpc(self._timestamps(cluster_id, count), timeout_s)
 
     async def region(self, cluster_id: int, key: bytes, *, timeout_s: float) -> pdpb.GetRegionResponse:
         request = pdpb.GetRegionRequest(header=_header(cluster_id), region_key=key)
-        return await self._ask(self._channel.unary(services.PD.GetRegion, request, timeout_s=timeout_s), timeout_s)
+        return await self._await_rpc(
+            self._channel.unary(services.PD.GetRegion, request, timeout_s=timeout_s), timeout_s
+        )
 
     async def scan_regions(self, cluster_id: int, limit: int, *, timeout_s: float) -> pdpb.ScanRegionsResponse:
         """Return up to `limit` regions from the start of the key space."""
         request = pdpb.ScanRegionsRequest(header=_header(cluster_id), limit=limit)
-        return await self._ask(self._channel.unary(services.PD.ScanRegions, request, timeout_s=timeout_s), timeout_s)
+        return await self._await_rpc(
+            self._channel.unary(services.PD.ScanRegions, request, timeout_s=timeout_s), timeout_s
+        )
 
     async def store(self, cluster_id: int, store_id: int, *, timeout_s: float) -> pdpb.GetStoreResponse:
         request = pdpb.GetStoreRequest(header=_header(cluster_id), store_id=store_id)
-        return await self._ask(self._channel.unary(services.PD.GetStore, request, timeout_s=timeout_s), timeout_s)
+        return await self._await_rpc(self._channel.unary(services.PD.GetStore, request, timeout_s=timeout_s), timeout_s)
 
     async def call(self, method: Method[Any, Any], request: Any, cluster_id: int, *, timeout_s: float) -> Any:
         """Fill in the request header and call a unary method."""
         request.header.CopyFrom(_header(cluster_id))
-        return await self._ask(self._channel.unary(method, request, timeout_s=timeout_s), timeout_s)
+        return await self._await_rpc(self._channel.unary(method, request, timeout_s=timeout_s), timeout_s)
 
     async def _timestamps(self, cluster_id: int, count: int) -> list[tuple[int, int]]:
         granted = []
@@ -85,8 +89,8 @@ class PdClient:
                 granted.append((answer.timestamp.physical, answer.timestamp.logical))
         return granted
 
-    async def _ask(self, call: Awaitable[T], timeout_s: float) -> T:
-        return await ask(call, self.address, timeout_s)
+    async def _await_rpc(self, call: Awaitable[T], timeout_s: float) -> T:
+        return await await_rpc(call, self.address, timeout_s)
 
 
 def channel_to(address: str, dial: Dial) -> Channel:
@@ -94,18 +98,18 @@ def channel_to(address: str, dial: Dial) -> Channel:
     return Channel(*calls.split_address(address), dial=lambda: calls.split_address(dial(address)))
 
 
-async def ask(call: Awaitable[T], address: str, timeout_s: float) -> T:
+async def await_rpc(call: Awaitable[T], address: str, timeout_s: float) -> T:
     """Await a gRPC call with a timeout, and convert any failure to `CallFailed`."""
     try:
         async with asyncio.timeout(timeout_s):
             return await call
     except TimeoutError:
-        raise calls.timed_out(address, timeout_s) from None
+        raise calls.timeout_error(address, timeout_s) from None
     except RpcError as error:
         if isinstance(error.__cause__, OSError):
             raise calls.from_os_error(address, error.__cause__) from error
         if error.status is Status.DEADLINE_EXCEEDED:
-            raise calls.timed_out(address, timeout_s) from None
+            raise calls.timeout_error(address, timeout_s) from None
         raise CallFailed(calls.STATUS, f"{address} answered {error.status.name}: {error.message}") from error
 
 

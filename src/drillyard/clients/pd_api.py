@@ -17,21 +17,28 @@ from urllib.parse import quote
 
 from drillyard.clients import bodies, calls
 from drillyard.clients.calls import CallFailed, Dial
-from drillyard.clients.pd_requests import PATIENCE_S, RETRY_S, PdRefusal, PdRequest, PdRequests, ToMember
-from drillyard.model.observation import CountSeen, PdHealthSeen, StoreSeen
+from drillyard.clients.pd_requests import (
+    RETRY_S,
+    RETRY_TIMEOUT_S,
+    PdHttpError,
+    PdMemberTransport,
+    PdRequest,
+    PdTransport,
+)
+from drillyard.model.observation import ObservedCount, ObservedPdHealth, ObservedStore
 from drillyard.system.waiting import Clock, Deadline
 
 EVICTION, GRANT = "evict-leader-scheduler", "grant-leader-scheduler"
-OF_STORES = (EVICTION, GRANT)  # schedulers that target individual stores
+PER_STORE_SCHEDULERS = (EVICTION, GRANT)  # schedulers that target individual stores
 SLOW_EVICTION = "evict-slow-store-scheduler"
-LONGEST_LOADING_S = 330.0
-QUICK_S = 2.5
+MAX_SCHEDULER_LOAD_S = 330.0
+QUICK_READ_TIMEOUT_S = 2.5
 CHECK_BYTES = 64 << 10
-REMOVALS = 3  # attempts to remove a scheduler; PD's leader may change between the check and the removal
+REMOVAL_ATTEMPTS = 3  # attempts to remove a scheduler; PD's leader may change between the check and the removal
 
 
 @dataclass(frozen=True, slots=True)
-class ListedPd:
+class PdMemberEntry:
     """An entry in PD's member list. The name is empty if the member has not started yet."""
 
     name: str
@@ -42,7 +49,7 @@ class ListedPd:
 
 
 @dataclass(frozen=True, slots=True)
-class ListedScheduler:
+class SchedulerEntry:
     """A scheduler, or one store's entry in a per-store scheduler.
 
     `has_ranges` is true if the entry is restricted to certain key ranges.
@@ -59,19 +66,19 @@ class ListedScheduler:
 
 
 class PdApi:
-    def __init__(self, requests: PdRequests, clock: Clock, loading_s: float = PATIENCE_S) -> None:
+    def __init__(self, requests: PdTransport, clock: Clock, loading_s: float = RETRY_TIMEOUT_S) -> None:
         self._requests = requests
         self._clock = clock
         self._loading_s = loading_s
 
     @classmethod
-    def of_member(cls, address: str, dial: Dial, timeout_s: float) -> PdApi:
+    def for_member(cls, address: str, dial: Dial, timeout_s: float) -> PdApi:
         """Create a client that queries a single member without retries. The caller must close it."""
-        return cls(ToMember(address, dial, timeout_s), Clock())
+        return cls(PdMemberTransport(address, dial, timeout_s), Clock())
 
-    def patient(self) -> PdApi:
+    def with_long_scheduler_wait(self) -> PdApi:
         """Return a client that waits the maximum time a new leader can take to load its schedulers."""
-        return PdApi(self._requests, self._clock, LONGEST_LOADING_S)
+        return PdApi(self._requests, self._clock, MAX_SCHEDULER_LOAD_S)
 
     def close(self) -> None:
         self._requests.close()
@@ -84,40 +91,40 @@ class PdApi:
         """Send a request at most once, and return PD's JSON response."""
         return await self._requests.send(PdRequest(method, path, body, once=True))
 
-    async def read_quickly(self, path: str, head_bytes: int = 0) -> Any:
+    async def read_from_any_member(self, path: str, head_bytes: int = 0) -> Any:
         """Send a GET request to all members concurrently and return the first successful response."""
         return await self._requests.send(
-            PdRequest("GET", path, timeout_s=QUICK_S, is_to_all=True, head_bytes=head_bytes)
+            PdRequest("GET", path, timeout_s=QUICK_READ_TIMEOUT_S, is_to_all=True, head_bytes=head_bytes)
         )
 
     async def _get(self, path: str, *names: str) -> Any:
-        return bodies.field(await self.request("GET", path), *names)
+        return bodies.required_field(await self.request("GET", path), *names)
 
     # ---- members ----
 
     async def cluster_id(self) -> int:
-        return bodies.number(await self._get("/cluster", "id"))
+        return bodies.as_int(await self._get("/cluster", "id"))
 
-    async def health(self, own_within_s: float | None = None) -> PdHealthSeen:
+    async def health(self, own_within_s: float | None = None) -> ObservedPdHealth:
         """Return which members the leader can reach.
 
         If `own_within_s` is set, return the queried member's own view instead, with that timeout.
         """
         headers = (("PD-Allow-follower-handle", "true"),) if own_within_s else ()
-        return bodies.health(
+        return bodies.parse_health(
             await self._requests.send(PdRequest("GET", "/health", headers=headers, timeout_s=own_within_s))
         )
 
-    async def members(self) -> tuple[ListedPd, ...]:
+    async def members(self) -> tuple[PdMemberEntry, ...]:
         found = await self._get("/members")
-        listed = bodies.items(bodies.field(found, "members"))
-        leader = bodies.optional(found.get("leader"), "name")
+        listed = bodies.as_list(bodies.required_field(found, "members"))
+        leader = bodies.optional_field(found.get("leader"), "name")
         return tuple(
-            ListedPd(
-                name := str(bodies.optional(one, "name") or ""),
-                tuple(bodies.items(bodies.optional(one, "peer_urls"))),
-                str(bodies.optional(one, "binary_version") or ""),
-                str(bodies.optional(one, "git_hash") or ""),
+            PdMemberEntry(
+                name := str(bodies.optional_field(one, "name") or ""),
+                tuple(bodies.as_list(bodies.optional_field(one, "peer_urls"))),
+                str(bodies.optional_field(one, "binary_version") or ""),
+                str(bodies.optional_field(one, "git_hash") or ""),
                 name == leader,
             )
             for one in listed
@@ -155,9 +162,9 @@ class PdApi:
 
     # ---- stores ----
 
-    async def stores(self, *, with_tombstones: bool = False) -> tuple[StoreSeen, ...]:
+    async def stores(self, *, with_tombstones: bool = False) -> tuple[ObservedStore, ...]:
         path = "/stores?state=0&state=1&state=2" if with_tombstones else "/stores"
-        return tuple(bodies.store(entry) for entry in bodies.items(await self._get(path, "stores")))
+        return tuple(bodies.parse_store(entry) for entry in bodies.as_list(await self._get(path, "stores")))
 
     async def remove_store(self, store_id: int, *, is_destroyed: bool = False) -> Any:
         """Start removing a store. Set `is_destroyed` if the store and its data are permanently lost."""
@@ -165,10 +172,10 @@ class PdApi:
 
     async def is_retired(self, store_id: int) -> bool:
         """True if PD would reject the store because it was removed or declared physically destroyed."""
-        listed = (bodies.field(one, "store") for one in bodies.items(await self._get("/stores", "stores")))
+        listed = (bodies.required_field(one, "store") for one in bodies.as_list(await self._get("/stores", "stores")))
         return not any(one["id"] == store_id and not one.get("physically_destroyed") for one in listed)
 
-    async def keep_store(self, store_id: int) -> None:
+    async def cancel_store_removal(self, store_id: int) -> None:
         """Cancel a store's removal."""
         await self.request("POST", f"/store/{store_id}/state?state=Up")
 
@@ -179,12 +186,12 @@ class PdApi:
 
     async def regions(self, limit: int, start: bytes = b"") -> list[Any]:
         """Return up to `limit` regions in key order. This uses `/regions/key` because `/regions` ignores the limit."""
-        return bodies.items(await self._get(f"/regions/key?key={quote(start)}&limit={limit}", "regions"))
+        return bodies.as_list(await self._get(f"/regions/key?key={quote(start)}&limit={limit}", "regions"))
 
     async def region_count(self) -> int:
-        return bodies.number(await self._get("/regions/count", "count"))
+        return bodies.as_int(await self._get("/regions/count", "count"))
 
-    async def region_check(self, kind: str, most_named: int, ignored: Collection[int] = ()) -> CountSeen:
+    async def region_check(self, kind: str, most_named: int, ignored: Collection[int] = ()) -> ObservedCount:
         """Count the regions listed by one of PD's region checks, and include the IDs of up to `most_named` of them.
 
         PD has no limit parameter for these lists, which can contain every region, so only the first `CHECK_BYTES` are
@@ -192,13 +199,16 @@ class PdApi:
         total is extrapolated from the regions that were read.
         """
         body = await self._requests.send(PdRequest("GET", f"/regions/check/{kind}", head_bytes=CHECK_BYTES))
-        read, count = bodies.items(bodies.optional(body, "regions")), bodies.number(bodies.field(body, "count"))
-        counting = [one for one in read if not ignored or bodies.late_stores(one).difference(ignored)]
+        read, count = (
+            bodies.as_list(bodies.optional_field(body, "regions")),
+            bodies.as_int(bodies.required_field(body, "count")),
+        )
+        counting = [one for one in read if not ignored or bodies.lagging_store_ids(one).difference(ignored)]
         named = counting[:most_named]
-        return CountSeen(
+        return ObservedCount(
             count * len(counting) // len(read) if read else count,
-            tuple(bodies.number(bodies.field(region, "id")) for region in named),
-            tuple(sorted({store_id for region in named for store_id in bodies.late_stores(region)})),
+            tuple(bodies.as_int(bodies.required_field(region, "id")) for region in named),
+            tuple(sorted({store_id for region in named for store_id in bodies.lagging_store_ids(region)})),
         )
 
     async def move_leader(self, region_id: int, store_id: int) -> Any:
@@ -218,30 +228,32 @@ class PdApi:
         await self.request("POST", "/config", {name: value})
 
     async def max_replicas(self) -> int:
-        return bodies.number(await self._get("/config/replicate", "max-replicas"))
+        return bodies.as_int(await self._get("/config/replicate", "max-replicas"))
 
     # ---- schedulers ----
 
-    async def schedulers(self) -> tuple[ListedScheduler, ...]:
+    async def schedulers(self) -> tuple[SchedulerEntry, ...]:
         """List the schedulers. A per-store scheduler appears once for each of its stores."""
         found = []
-        for name in await self._loaded_schedulers():
-            stores = await self._get(f"/scheduler-config/{name}/list") if name in OF_STORES else None
-            parts = (bodies.optional(stores, "store-id-ranges") or {}).items()
-            found += [ListedScheduler(name, int(store), _has_ranges(ranges)) for store, ranges in parts]
-            found += [] if parts else [ListedScheduler(name)]
+        for name in await self._wait_for_schedulers():
+            stores = await self._get(f"/scheduler-config/{name}/list") if name in PER_STORE_SCHEDULERS else None
+            parts = (bodies.optional_field(stores, "store-id-ranges") or {}).items()
+            found += [SchedulerEntry(name, int(store), _has_ranges(ranges)) for store, ranges in parts]
+            found += [] if parts else [SchedulerEntry(name)]
         return tuple(found)
 
-    async def evicted_as_slow(self) -> tuple[int, ...]:
+    async def evicted_slow_stores(self) -> tuple[int, ...]:
         """Return the IDs of the stores whose leaders the slow-store scheduler has evicted.
 
         PD 8.1 reports these stores only in its configuration.
         """
-        payload = bodies.optional(bodies.optional(await self.config(), "schedule"), "schedulers-payload")
-        settings = bodies.optional(payload, SLOW_EVICTION) or await self._get(f"/scheduler-config/{SLOW_EVICTION}/list")
-        return tuple(bodies.optional(settings, "evict-stores") or ())
+        payload = bodies.optional_field(bodies.optional_field(await self.config(), "schedule"), "schedulers-payload")
+        settings = bodies.optional_field(payload, SLOW_EVICTION) or await self._get(
+            f"/scheduler-config/{SLOW_EVICTION}/list"
+        )
+        return tuple(bodies.optional_field(settings, "evict-stores") or ())
 
-    async def schedulers_named(self, name: str) -> tuple[ListedScheduler, ...]:
+    async def schedulers_named(self, name: str) -> tuple[SchedulerEntry, ...]:
         """Return the scheduler entries that `remove_scheduler` would remove for this name."""
         return tuple(one for one in await self.schedulers() if name in (one.name, one.full_name))
 
@@ -250,7 +262,7 @@ class PdApi:
 
         If the scheduler already has the store, no request is sent, because PD would extend the entry to all keys.
         """
-        full_name = ListedScheduler(name, store_id).full_name
+        full_name = SchedulerEntry(name, store_id).full_name
         was_there = bool(await self.schedulers_named(full_name))
         if was_there and store_id:
             return None
@@ -258,7 +270,7 @@ class PdApi:
             return await self.request(
                 "POST", "/schedulers", {"name": name} | ({"store_id": store_id} if store_id else {})
             )
-        except PdRefusal:
+        except PdHttpError:
             if was_there or not await self.schedulers_named(full_name):
                 raise
         return None  # the first attempt succeeded, and PD rejected the retry as a duplicate
@@ -271,10 +283,10 @@ class PdApi:
         path, answer, why = f"/schedulers/{quote(name, safe='')}", None, "it is still listed"
         if not await self.schedulers_named(name):
             return await self.request("DELETE", path)  # let PD report the error
-        for _ in range(REMOVALS):
+        for _ in range(REMOVAL_ATTEMPTS):
             try:
                 answer = await self.request("DELETE", path)
-            except PdRefusal as refused:
+            except PdHttpError as refused:
                 why = refused.text
             if not await self.schedulers_named(name):
                 return answer
@@ -282,7 +294,7 @@ class PdApi:
         raise CallFailed(calls.STATUS, f"PD did not remove {name}: {why}")
 
     async def is_evicted(self, store_id: int) -> bool:
-        return bool(await self.schedulers_named(ListedScheduler(EVICTION, store_id).full_name))
+        return bool(await self.schedulers_named(SchedulerEntry(EVICTION, store_id).full_name))
 
     async def evict_leaders(self, store_id: int) -> None:
         await self.add_scheduler(EVICTION, store_id)
@@ -290,13 +302,13 @@ class PdApi:
     async def allow_leaders(self, store_id: int) -> None:
         """Stop evicting leaders from a store. Do nothing if no eviction is active."""
         if await self.is_evicted(store_id):
-            await self.remove_scheduler(ListedScheduler(EVICTION, store_id).full_name)
+            await self.remove_scheduler(SchedulerEntry(EVICTION, store_id).full_name)
 
-    async def _loaded_schedulers(self) -> list[str]:
+    async def _wait_for_schedulers(self) -> list[str]:
         deadline = Deadline.after(self._clock, self._loading_s)
         while True:
-            names = [str(name) for name in bodies.items(await self._get("/schedulers"))]
-            configured = bodies.items(bodies.optional(await self._get("/config/schedule"), "schedulers-v2"))
+            names = [str(name) for name in bodies.as_list(await self._get("/schedulers"))]
+            configured = bodies.as_list(bodies.optional_field(await self._get("/config/schedule"), "schedulers-v2"))
             # A scheduler's type is a substring of its name.
             kinds = [one["type"] for one in configured if not one["disable"]]
             if all(any(kind in name for name in names) for kind in kinds):
@@ -307,4 +319,4 @@ class PdApi:
 
 
 def _has_ranges(ranges: Any) -> bool:
-    return any(one.get("start-key") or one.get("end-key") for one in bodies.items(ranges))
+    return any(one.get("start-key") or one.get("end-key") for one in bodies.as_list(ranges))

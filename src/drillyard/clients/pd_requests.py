@@ -20,7 +20,7 @@ from typing import Any, Protocol
 
 from drillyard.clients import bodies, calls
 from drillyard.clients.calls import CallFailed, Dial
-from drillyard.clients.http import Headers, HttpAnswer, HttpClient
+from drillyard.clients.http import Headers, HttpClient, HttpClientResponse
 from drillyard.system.waiting import Clock, Deadline
 
 API = "/pd/api/v1"
@@ -28,13 +28,13 @@ RESOURCES = "/resource-manager/api/v1/config"  # this API responds to changes wi
 KEYSPACES = "/pd/api/v2/keyspaces"
 CALLER = "drillyard"  # identifies Drillyard in PD's audit log
 # PD 7.6 and later read the first, older versions the second
-_NAMED = (("X-Caller-ID", CALLER), ("component", CALLER))
-ANSWER_S = 5.0
-PATIENCE_S = 30.0  # long enough for a leader election on a busy machine
+_CALLER_HEADERS = (("X-Caller-ID", CALLER), ("component", CALLER))
+RESPONSE_TIMEOUT_S = 5.0
+RETRY_TIMEOUT_S = 30.0  # long enough for a leader election on a busy machine
 RETRY_S = 0.2
 # Error texts that indicate a leader election. PD returns status 500 for these and for most other errors, so only the
 # text distinguishes them.
-_OF_ELECTIONS = (
+_ELECTION_ERRORS = (
     b"redirect",
     b"ErrNotBootstrapped",
     b"ErrServerNotStarted",
@@ -42,15 +42,15 @@ _OF_ELECTIONS = (
     b"ErrEtcdTxn",
     b"etcdserver:",
 )
-_OF_CONNECTIONS = (calls.REFUSED, calls.TIMED_OUT, calls.BROKEN)
+_CONNECTION_ERRORS = (calls.REFUSED, calls.TIMED_OUT, calls.BROKEN)
 
 
-class PdRefusal(CallFailed):
+class PdHttpError(CallFailed):
     """PD responded with an error status."""
 
-    def __init__(self, address: str, answer: HttpAnswer) -> None:
+    def __init__(self, address: str, answer: HttpClientResponse) -> None:
         super().__init__(calls.STATUS, f"{address} answered HTTP {answer.status}: {answer.text}")
-        is_election = answer.status == 500 and any(code in answer.body for code in _OF_ELECTIONS)
+        is_election = answer.status == 500 and any(code in answer.body for code in _ELECTION_ERRORS)
         self.may_pass = is_election or answer.status > 501
 
 
@@ -66,18 +66,18 @@ class PdRequest:
     head_bytes: int = 0  # if set, read only this many bytes of a region list
 
     @property
-    def whole_path(self) -> str:
+    def full_path(self) -> str:
         return self.path if self.path.startswith((RESOURCES, KEYSPACES)) else API + self.path
 
 
-class PdRequests(Protocol):
+class PdTransport(Protocol):
     async def send(self, request: PdRequest) -> Any:
         """Send the request and return the JSON response. Raises CallFailed."""
 
     def close(self) -> None: ...
 
 
-class ToMember:
+class PdMemberTransport:
     """Sends GET requests to one member over pooled connections, without retries.
 
     Probes use this to measure a member.
@@ -91,9 +91,9 @@ class ToMember:
         assert request.method == "GET", "probes must be read-only"
         timeout_s = request.timeout_s or self._timeout_s
         answer = await self._http.get(
-            request.whole_path, timeout_s=timeout_s, headers=request.headers, head_bytes=request.head_bytes
+            request.full_path, timeout_s=timeout_s, headers=request.headers, head_bytes=request.head_bytes
         )
-        return _json_of(self._http.address, answer)
+        return _parse_response(self._http.address, answer)
 
     def close(self) -> None:
         self._http.close()
@@ -109,7 +109,7 @@ class RunningPds:
 
 
 @dataclass(frozen=True, slots=True)
-class ToLeader:
+class PdLeaderTransport:
     """Sends requests to the PD leader through any running member, retrying during elections.
 
     `running` is called before each round of attempts, because another program may have taken the port of a member
@@ -118,7 +118,7 @@ class ToLeader:
 
     running: Callable[[], Awaitable[RunningPds]]
     clock: Clock
-    patience_s: float = PATIENCE_S
+    patience_s: float = RETRY_TIMEOUT_S
     # addresses to try last, ordered by the time of their last failure
     failed: list[str] = field(default_factory=list)
     check_change: Callable[[], None] = lambda: None  # raises if only GET requests are allowed
@@ -137,7 +137,7 @@ class ToLeader:
                         _send_to_all(pds, request) if request.is_to_all else _send(address, pds.dial, request)
                     )
                 except CallFailed as failed:
-                    if not _may_repeat(request, failed):
+                    if not _is_retryable(request, failed):
                         raise
                     failure = failed
                     self.failed[:] = [*(one for one in self.failed if one != address), address]
@@ -155,12 +155,12 @@ class ToLeader:
 async def _send(address: str, dial: Dial, request: PdRequest) -> Any:
     client = HttpClient(address, dial)
     try:
-        timeout_s = request.timeout_s or ANSWER_S
-        sent = request.method, request.whole_path, request.body
-        answer = await client.send(*sent, timeout_s=timeout_s, headers=_NAMED, head_bytes=request.head_bytes)
+        timeout_s = request.timeout_s or RESPONSE_TIMEOUT_S
+        sent = request.method, request.full_path, request.body
+        answer = await client.send(*sent, timeout_s=timeout_s, headers=_CALLER_HEADERS, head_bytes=request.head_bytes)
         if answer.status == 200 and request.method != "GET" and request.path.startswith(RESOURCES):
             return answer.text
-        return _json_of(address, answer)
+        return _parse_response(address, answer)
     finally:
         client.close()
 
@@ -180,13 +180,13 @@ async def _send_to_all(pds: RunningPds, request: PdRequest) -> Any:
         await asyncio.gather(*asking, return_exceptions=True)
 
 
-def _json_of(address: str, answer: HttpAnswer) -> Any:
+def _parse_response(address: str, answer: HttpClientResponse) -> Any:
     if answer.status != 200:
-        raise PdRefusal(address, answer)
-    return bodies.list_head(answer.body.decode(errors="replace")) if answer.is_cut else answer.json()
+        raise PdHttpError(address, answer)
+    return bodies.parse_truncated_regions(answer.body.decode(errors="replace")) if answer.is_cut else answer.json()
 
 
-def _may_repeat(request: PdRequest, failed: CallFailed) -> bool:
+def _is_retryable(request: PdRequest, failed: CallFailed) -> bool:
     if request.once and failed.is_sent:
         return False
-    return failed.may_pass if isinstance(failed, PdRefusal) else failed.kind in _OF_CONNECTIONS
+    return failed.may_pass if isinstance(failed, PdHttpError) else failed.kind in _CONNECTION_ERRORS

@@ -10,51 +10,51 @@ from __future__ import annotations
 from drillyard.wire import keys as codec
 from drillyard.wire import kvrpcpb
 
-_SPACE, _BEHIND_SPACE = b"r\0\0\0", b"r\0\0\1"
+_KEYSPACE_PREFIX, _KEYSPACE_END = b"r\0\0\0", b"r\0\0\1"
 
 
-class RawKeys:
+class RawKeyCodec:
     """The key codec for API version 1, which leaves keys unchanged."""
 
     api_version = kvrpcpb.APIVersion.V1
 
-    def sent(self, key: bytes) -> bytes:
+    def to_wire(self, key: bytes) -> bytes:
         return key
 
-    def sent_range(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+    def range_to_wire(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
         """Convert a range of user keys to wire keys. An empty `end` means no upper bound."""
         return start, end
 
-    def received(self, key: bytes) -> bytes:
+    def from_wire(self, key: bytes) -> bytes:
         return key
 
-    def place(self, sent: bytes) -> bytes:
+    def to_region_key(self, sent: bytes) -> bytes:
         """Convert a wire key to the form used in region boundaries."""
         return sent
 
-    def at(self, place: bytes) -> bytes:
+    def from_region_key(self, place: bytes) -> bytes:
         """Convert a region boundary to a wire key, for example to continue a scan in the next region."""
         return place
 
 
-class KeyspaceKeys(RawKeys):
+class KeyspaceKeyCodec(RawKeyCodec):
     """The key codec for the default keyspace of API version 2."""
 
     api_version = kvrpcpb.APIVersion.V2
 
-    def sent(self, key: bytes) -> bytes:
-        return _SPACE + key
+    def to_wire(self, key: bytes) -> bytes:
+        return _KEYSPACE_PREFIX + key
 
-    def sent_range(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+    def range_to_wire(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
         if not start and not end:
             return b"r", b"s"
-        return _SPACE + start, _SPACE + end if end else _BEHIND_SPACE
+        return _KEYSPACE_PREFIX + start, _KEYSPACE_PREFIX + end if end else _KEYSPACE_END
 
-    def received(self, key: bytes) -> bytes:
-        return key.removeprefix(_SPACE)
+    def from_wire(self, key: bytes) -> bytes:
+        return key.removeprefix(_KEYSPACE_PREFIX)
 
-    def place(self, sent: bytes) -> bytes:
+    def to_region_key(self, sent: bytes) -> bytes:
         return codec.encode(sent)
 
-    def at(self, place: bytes) -> bytes:
+    def from_region_key(self, place: bytes) -> bytes:
         return codec.decode(place)[0]

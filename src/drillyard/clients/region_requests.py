@@ -1,11 +1,11 @@
 """Send requests to region leaders, and distinguish definite failures from unknown outcomes.
 
-A failed request raises `NotDone` if it definitely had no effect, and `MaybeDone` if it may have been applied or may
-still be. Its `RequestEffect` determines which failures are retried until the deadline. A write that may have been
-applied is retried only if it is idempotent.
+A failed request raises `RequestNotApplied` if it definitely had no effect, and `RequestMaybeApplied` if it may have
+been applied or may still be. Its `RequestEffect` determines which failures are retried until the deadline. A write
+that may have been applied is retried only if it is idempotent.
 
 A region error means that the store rejected the request before proposing it to Raft, except for the errors in
-`_AFTER_PROPOSAL`. Region errors also update the region cache, so that the next attempt is rerouted.
+`_AMBIGUOUS_ERRORS`. Region errors also update the region cache, so that the next attempt is rerouted.
 
 Key errors, such as lock conflicts, are returned in the response for the caller to handle.
 """
@@ -18,22 +18,22 @@ from enum import Enum
 from typing import Any
 
 from drillyard.clients import calls
-from drillyard.clients.calls import CallFailed, Dial, OnCall, directly, uncounted
+from drillyard.clients.calls import CallFailed, Dial, OnCall, dial_directly, ignore_call
 from drillyard.clients.commands import CommandStreams
 from drillyard.clients.pd_group import PdGroup
-from drillyard.clients.regions import Regions, plain
+from drillyard.clients.regions import RegionRouteCache, no_encoding
 from drillyard.clients.tikv import Route
 from drillyard.wire import errorpb, kvrpcpb
 from drillyard.wire import keys as codec
 
-_AFTER_PROPOSAL = frozenset({"stale_command", "region_not_found", "undetermined_result"})
-_SAME_LEADER = frozenset(  # errors that do not invalidate the cached route
+_AMBIGUOUS_ERRORS = frozenset({"stale_command", "region_not_found", "undetermined_result"})
+_KEEP_ROUTE_ERRORS = frozenset(  # errors that do not invalidate the cached route
     {"server_is_busy", "max_timestamp_not_synced", "read_index_not_ready", "disk_full", "proposal_in_merging_mode"}
 )
 ENTRY_TOO_LARGE = "raft_entry_too_large"
-_FINAL = frozenset({ENTRY_TOO_LARGE, "flashback_in_progress"})
+_PERMANENT_ERRORS = frozenset({ENTRY_TOO_LARGE, "flashback_in_progress"})
 # Timeout per attempt for retryable requests. A store that is silent for this long may no longer be the leader.
-PATIENCE_S = 1.0
+ATTEMPT_TIMEOUT_S = 1.0
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.005, 0.1
 
 
@@ -43,24 +43,24 @@ class RequestEffect(Enum):
     IDEMPOTENT = "idempotent"  # a write that is safe to apply twice, such as a transaction command
 
 
-class NotDone(CallFailed):
+class RequestNotApplied(CallFailed):
     """The request failed and definitely had no effect."""
 
     is_final = False  # true if a retry would fail in the same way
 
 
-class MaybeDone(CallFailed):
+class RequestMaybeApplied(CallFailed):
     """The outcome is unknown. The request may have been applied, or may be applied later."""
 
 
-class Pauses:
+class RetryBackoff:
     """Exponential backoff with a deadline. The first retry is immediate."""
 
     def __init__(self, until: float) -> None:
         self._until = until
         self._next_s = 0.0
 
-    async def rest(self) -> bool:
+    async def wait(self) -> bool:
         """Sleep before the next retry. Return False without sleeping if the delay would reach the deadline."""
         if asyncio.get_running_loop().time() + self._next_s >= self._until:
             return False
@@ -69,7 +69,7 @@ class Pauses:
         return True
 
 
-class RegionRequests:
+class RegionRequestSender:
     """Routes requests to region leaders and retries them where that is safe.
 
     `encode` converts keys to the form used in region boundaries. `patience_s` is the timeout per attempt for
@@ -80,15 +80,15 @@ class RegionRequests:
         self,
         pd_addresses: Sequence[str],
         *,
-        dial: Dial = directly,
-        encode: Callable[[bytes], bytes] = plain,
+        dial: Dial = dial_directly,
+        encode: Callable[[bytes], bytes] = no_encoding,
         cluster_id: int = 0,
-        patience_s: float = PATIENCE_S,
-        on_call: OnCall = uncounted,
+        patience_s: float = ATTEMPT_TIMEOUT_S,
+        on_call: OnCall = ignore_call,
     ) -> None:
         self._on_call = on_call
         self.pd = PdGroup(pd_addresses, dial=dial, cluster_id=cluster_id)
-        self.regions = Regions(self.pd, encode)
+        self.regions = RegionRouteCache(self.pd, encode)
         self._streams = CommandStreams(dial)
         self._patience_s = patience_s
         self._api_version = kvrpcpb.APIVersion.V1
@@ -96,7 +96,7 @@ class RegionRequests:
     def use_api_v2(self) -> None:
         """Switch to API version 2. The caller must prefix each key with its keyspace."""
         self._api_version = kvrpcpb.APIVersion.V2
-        self.regions = Regions(self.pd, codec.encode)
+        self.regions = RegionRouteCache(self.pd, codec.encode)
 
     def close(self) -> None:
         self._streams.close()
@@ -107,20 +107,20 @@ class RegionRequests:
         self._streams.reconnect(address)
         self.pd.reconnect(address)
 
-    async def ask(
+    async def send(
         self, key: bytes, command: str, request: Any, until: float, effect: RequestEffect = RequestEffect.READ
     ) -> Any:
         """Send a request to the leader of the key's region. `until` is the deadline in event loop time."""
-        pauses, worst = Pauses(until), None
+        pauses, worst = RetryBackoff(until), None
         while True:
             try:
-                return await self.attempt(await self.find(key), command, request, until, effect)
-            except (NotDone, MaybeDone) as failure:
-                worst = _worse(worst, failure)
-                if not _may_repeat(failure, effect) or not await pauses.rest():
+                return await self.send_once(await self.find_route(key), command, request, until, effect)
+            except (RequestNotApplied, RequestMaybeApplied) as failure:
+                worst = _combine_failures(worst, failure)
+                if not _is_retryable(failure, effect) or not await pauses.wait():
                     raise worst from None
 
-    async def ask_all(
+    async def send_per_region(
         self,
         keys: Iterable[bytes],
         command: str,
@@ -132,16 +132,16 @@ class RegionRequests:
 
         If a request fails, its keys are regrouped and retried.
         """
-        pauses, worst, left = Pauses(until), None, list(keys)
+        pauses, worst, left = RetryBackoff(until), None, list(keys)
         answers: list[Any] = []
         while True:
-            groups, failure = await self._grouped(left)
-            attempts = (self.attempt(route, command, request_for(some), until, effect) for route, some in groups)
+            groups, failure = await self._group_by_region(left)
+            attempts = (self.send_once(route, command, request_for(some), until, effect) for route, some in groups)
             results = await asyncio.gather(*attempts, return_exceptions=True)
             left = left if failure is not None else []
             for (_, some), result in zip(groups, results, strict=True):
-                if isinstance(result, NotDone | MaybeDone):
-                    failure = _worse(failure, result)
+                if isinstance(result, RequestNotApplied | RequestMaybeApplied):
+                    failure = _combine_failures(failure, result)
                     left += some
                 elif isinstance(result, BaseException):
                     raise result
@@ -149,28 +149,32 @@ class RegionRequests:
                     answers.append(result)
             if failure is None:
                 return answers
-            worst = _worse(worst, failure)
-            if not _may_repeat(failure, effect) or not await pauses.rest():
+            worst = _combine_failures(worst, failure)
+            if not _is_retryable(failure, effect) or not await pauses.wait():
                 raise worst from None
 
-    async def _grouped(self, keys: list[bytes]) -> tuple[list[tuple[Route, list[bytes]]], NotDone | MaybeDone | None]:
+    async def _group_by_region(
+        self, keys: list[bytes]
+    ) -> tuple[list[tuple[Route, list[bytes]]], RequestNotApplied | RequestMaybeApplied | None]:
         try:
             return await self.regions.group(keys), None
         except CallFailed as failure:
-            return [], NotDone(failure.kind, failure.text)
+            return [], RequestNotApplied(failure.kind, failure.text)
 
-    async def find(self, key: bytes) -> Route:
+    async def find_route(self, key: bytes) -> Route:
         try:
             return await self.regions.find(key)
         except CallFailed as failure:
-            raise NotDone(failure.kind, failure.text) from failure
+            raise RequestNotApplied(failure.kind, failure.text) from failure
 
-    async def attempt(
+    async def send_once(
         self, route: Route, command: str, request: Any, until: float, effect: RequestEffect = RequestEffect.READ
     ) -> Any:
         """Send a request to the route's peer, without retrying."""
         if asyncio.get_running_loop().time() >= until:
-            raise NotDone(calls.TIMED_OUT, f"the deadline expired before the request to {route.address} was sent")
+            raise RequestNotApplied(
+                calls.TIMED_OUT, f"the deadline expired before the request to {route.address} was sent"
+            )
         passed = tuple(request.context.resolved_locks)
         request.context.CopyFrom(route.context())
         request.context.resolved_locks.extend(passed)
@@ -180,45 +184,47 @@ class RegionRequests:
         if effect is not RequestEffect.WRITE:
             until = min(until, began + self._patience_s)
         try:
-            answer = await self._streams.ask(route.address, command, request, until)
+            answer = await self._streams.send(route.address, command, request, until)
         except CallFailed as failure:
             self._on_call(route.address, now() - began, failure)
-            self.regions.forget(route)
+            self.regions.invalidate(route)
             is_certain = effect is RequestEffect.READ or failure.kind == calls.REFUSED
-            raise (NotDone if is_certain else MaybeDone)(failure.kind, failure.text) from failure
+            raise (RequestNotApplied if is_certain else RequestMaybeApplied)(failure.kind, failure.text) from failure
         took_s = now() - began
         if answer.HasField("region_error"):
             try:
-                await self._refused(route, answer.region_error, effect)
+                await self._raise_region_error(route, answer.region_error, effect)
             except CallFailed as refusal:
                 self._on_call(route.address, took_s, refusal)
                 raise
         self._on_call(route.address, took_s, None)
         return answer
 
-    async def _refused(self, route: Route, error: errorpb.Error, effect: RequestEffect) -> None:
+    async def _raise_region_error(self, route: Route, error: errorpb.Error, effect: RequestEffect) -> None:
         kind = next((field.name for field, _ in error.ListFields() if field.name != "message"), "region_error")
         if kind == "not_leader" and error.not_leader.leader.id:
             try:
-                await self.regions.lead(route, error.not_leader.leader)
+                await self.regions.update_leader(route, error.not_leader.leader)
             except CallFailed:
-                self.regions.forget(route)
-        elif kind not in _SAME_LEADER:
-            self.regions.forget(route)
+                self.regions.invalidate(route)
+        elif kind not in _KEEP_ROUTE_ERRORS:
+            self.regions.invalidate(route)
         text = f"{route.address}: {kind.replace('_', ' ')}" + (f" ({error.message})" if error.message else "")
-        if effect is not RequestEffect.READ and kind in _AFTER_PROPOSAL:
-            raise MaybeDone(kind, text)
-        failure = NotDone(kind, text)
-        failure.is_final = kind in _FINAL
+        if effect is not RequestEffect.READ and kind in _AMBIGUOUS_ERRORS:
+            raise RequestMaybeApplied(kind, text)
+        failure = RequestNotApplied(kind, text)
+        failure.is_final = kind in _PERMANENT_ERRORS
         raise failure
 
 
-def _may_repeat(failure: NotDone | MaybeDone, effect: RequestEffect) -> bool:
-    if isinstance(failure, MaybeDone):
+def _is_retryable(failure: RequestNotApplied | RequestMaybeApplied, effect: RequestEffect) -> bool:
+    if isinstance(failure, RequestMaybeApplied):
         return effect is RequestEffect.IDEMPOTENT
     return not failure.is_final
 
 
-def _worse(one: NotDone | MaybeDone | None, other: NotDone | MaybeDone) -> NotDone | MaybeDone:
+def _combine_failures(
+    one: RequestNotApplied | RequestMaybeApplied | None, other: RequestNotApplied | RequestMaybeApplied
+) -> RequestNotApplied | RequestMaybeApplied:
     """Combine the failures of two attempts. If either outcome is unknown, the overall outcome is unknown."""
-    return one if isinstance(one, MaybeDone) and not isinstance(other, MaybeDone) else other
+    return one if isinstance(one, RequestMaybeApplied) and not isinstance(other, RequestMaybeApplied) else other

@@ -1,7 +1,7 @@
 """The region cache, which maps a key to its region, the region's leader and the leader's store address.
 
-A region is fetched from PD on first use and cached until `forget` removes it or `lead` updates it. A new entry
-replaces all entries that it overlaps. `encode` converts keys to the form used in region boundaries, which is
+A region is fetched from PD on first use and cached until `invalidate` removes it or `update_leader` updates it. A new
+entry replaces all entries that it overlaps. `encode` converts keys to the form used in region boundaries, which is
 memcomparable for transactional keys.
 """
 
@@ -17,23 +17,23 @@ from drillyard.clients.tikv import Route
 from drillyard.wire import metapb
 
 
-def plain(key: bytes) -> bytes:
+def no_encoding(key: bytes) -> bytes:
     return key
 
 
-class Regions:
-    def __init__(self, pd: PdGroup, encode: Callable[[bytes], bytes] = plain) -> None:
+class RegionRouteCache:
+    def __init__(self, pd: PdGroup, encode: Callable[[bytes], bytes] = no_encoding) -> None:
         self._pd = pd
         self._encode = encode
         self._starts: list[bytes] = []
         self._routes: list[Route] = []  # sorted by start key
         self._addresses: dict[int, str] = {}  # keyed by store ID
-        self._asking = asyncio.Lock()
+        self._lookup_lock = asyncio.Lock()
 
     async def find(self, key: bytes) -> Route:
         """Return the route for a key. Raises `CallFailed` if the lookup in PD fails."""
         encoded = self._encode(key)
-        return self._known(encoded) or await self._look_up(encoded)
+        return self._cached_route(encoded) or await self._look_up(encoded)
 
     async def group(self, keys: Iterable[bytes]) -> list[tuple[Route, list[bytes]]]:
         """Group keys by region, preserving their order."""
@@ -43,14 +43,14 @@ class Regions:
             groups.setdefault(route.region.id, (route, []))[1].append(key)
         return list(groups.values())
 
-    def forget(self, route: Route) -> None:
+    def invalidate(self, route: Route) -> None:
         """Remove a stale route and its store address from the cache."""
         self._addresses.pop(route.peer.store_id, None)
         at = self._index(route)
         if at is not None:
             del self._starts[at], self._routes[at]
 
-    async def lead(self, route: Route, peer: metapb.Peer) -> None:
+    async def update_leader(self, route: Route, peer: metapb.Peer) -> None:
         """Record that `peer` is the region's new leader."""
         address = await self._address(peer.store_id)
         at = self._index(route)
@@ -61,19 +61,19 @@ class Regions:
         at = bisect_left(self._starts, route.start)
         return at if at < len(self._routes) and self._routes[at] is route else None
 
-    def _known(self, encoded: bytes) -> Route | None:
+    def _cached_route(self, encoded: bytes) -> Route | None:
         at = bisect_right(self._starts, encoded) - 1
-        return self._routes[at] if at >= 0 and self._routes[at].has(encoded) else None
+        return self._routes[at] if at >= 0 and self._routes[at].contains(encoded) else None
 
     async def _look_up(self, encoded: bytes) -> Route:
-        async with self._asking:
-            known = self._known(encoded)
+        async with self._lookup_lock:
+            known = self._cached_route(encoded)
             if known is not None:
                 return known
             found = await self._pd.region(encoded)
             address = await self._address(found.leader.store_id)
             route = Route(found.region.start_key, found.region.end_key, found.region, found.leader, address)
-            self._learn(route)
+            self._insert_route(route)
             return route
 
     async def _address(self, store_id: int) -> str:
@@ -81,7 +81,7 @@ class Regions:
             self._addresses[store_id] = (await self._pd.store(store_id)).address
         return self._addresses[store_id]
 
-    def _learn(self, route: Route) -> None:
+    def _insert_route(self, route: Route) -> None:
         first = bisect_left(self._starts, route.start)
         if first and (not self._routes[first - 1].end or self._routes[first - 1].end > route.start):
             first -= 1

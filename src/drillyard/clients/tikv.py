@@ -4,7 +4,7 @@ The outcome is `OK`, `FAILED` (definitely not applied) or `UNKNOWN` (a write tha
 checkers and probes depend on this distinction, so the client has no retries or backoff.
 
 A region error counts as `FAILED`, because the store rejects the request before proposing it to Raft. The exceptions
-are listed in `_AFTER_PROPOSAL`. A write that fails with a free-text error is `UNKNOWN`.
+are listed in `_AMBIGUOUS_ERRORS`. A write that fails with a free-text error is `UNKNOWN`.
 
 A region error or a lost connection invalidates the cached route, so the next call looks the region up again. Scans
 and range deletions proceed region by region and stop at the first failure. For transactions, see `txn`.
@@ -19,36 +19,39 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from drillyard.clients import calls
-from drillyard.clients.calls import CallFailed, Dial, directly
-from drillyard.clients.pd import ask, channel_to
+from drillyard.clients.calls import CallFailed, Dial, dial_directly
+from drillyard.clients.pd import await_rpc, channel_to
 from drillyard.clients.pd_group import PdGroup
-from drillyard.clients.raw_keys import KeyspaceKeys, RawKeys
+from drillyard.clients.raw_keys import KeyspaceKeyCodec, RawKeyCodec
 from drillyard.model.observation import AttemptResult as AttemptResult
 from drillyard.wire import errorpb, kvrpcpb, metapb, services
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Channel
 
 # After these region errors, a write may already have been proposed and may still be applied.
-_AFTER_PROPOSAL = ("stale_command", "region_not_found", "undetermined_result")
+_AMBIGUOUS_ERRORS = ("stale_command", "region_not_found", "undetermined_result")
 # Values of `CallResult.kind`. Region errors use their errorpb field names.
 ERROR = "error"  # an unrecognised free-text error from the store
 DISK_FULL = "disk_full"
 NO_SUCH_FAMILY = "no_such_family"
-OTHER_API = "other_api_version"  # the store accepts only API version 2
+API_VERSION_MISMATCH = "other_api_version"  # the store accepts only API version 2
 NEEDS_KEYSPACE = "needs_keyspace"  # API version 2 rejects transactional keys that have no keyspace prefix
 NO_TRANSACTIONS = "no_transactions"  # API version 1 with TTL enabled does not support transactions
 KEY_TOO_LARGE = "key_too_large"
 # Patterns that classify the errors that a store reports only as text.
 _KINDS_BY_TEXT = (
     (re.compile(r"invalid cf name|InvalidCf|cf is deprecated|CfDeprecated"), NO_SUCH_FAMILY),
-    (re.compile(r"Api version in request does not match.*storage: V2|storage_api_version: V2, req_api"), OTHER_API),
+    (
+        re.compile(r"Api version in request does not match.*storage: V2|storage_api_version: V2, req_api"),
+        API_VERSION_MISMATCH,
+    ),
     (re.compile(r"Key mode mismatched|InvalidKeyMode"), NEEDS_KEYSPACE),
     (re.compile(r"storage(?:_api_version)?: V1ttl", re.IGNORECASE), NO_TRANSACTIONS),
     (re.compile(r"max key size exceeded|Key size exceeds|KeyTooLarge", re.IGNORECASE), KEY_TOO_LARGE),
     (re.compile(r"no space left on device|disk ?(?:is )?full", re.IGNORECASE), DISK_FULL),
 )
 # Failures that do not invalidate the cached route.
-_PROVES_NOTHING = {ERROR, *(kind for _, kind in _KINDS_BY_TEXT), "server_is_busy", "raft_entry_too_large"}
+_KEEP_ROUTE_ERRORS = {ERROR, *(kind for _, kind in _KINDS_BY_TEXT), "server_is_busy", "raft_entry_too_large"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,17 +83,17 @@ class Route:
     peer: metapb.Peer = field(compare=False)
     address: str = field(compare=False)
 
-    def has(self, key: bytes) -> bool:
+    def contains(self, key: bytes) -> bool:
         return self.start <= key and (not self.end or key < self.end)
 
     def context(self) -> kvrpcpb.Context:
         return kvrpcpb.Context(region_id=self.region.id, region_epoch=self.region.region_epoch, peer=self.peer)
 
 
-class Stores:
+class StoreChannels:
     """Sends requests to specific peers without retrying, over one connection per store."""
 
-    def __init__(self, timeout_s: float, dial: Dial = directly) -> None:
+    def __init__(self, timeout_s: float, dial: Dial = dial_directly) -> None:
         self._timeout_s = timeout_s
         self._dial = dial
         self._channels: dict[str, Channel] = {}
@@ -99,7 +102,7 @@ class Stores:
         for channel in self._channels.values():
             channel.close()
 
-    async def attempt(
+    async def send_once(
         self, method: Method[Any, Any], request: Any, route: Route, *, is_write: bool
     ) -> tuple[CallResult, Any | None]:
         """Send a request to the route's peer. Return the outcome and the response, which is None on failure."""
@@ -115,17 +118,21 @@ class Stores:
             return replace(result_so_far, result=result, kind=failure.kind, reason=failure.text), None
         if answer.HasField("region_error"):
             error: errorpb.Error = answer.region_error
-            result = lost if any(map(error.HasField, _AFTER_PROPOSAL)) else AttemptResult.FAILED
-            return replace(result_so_far, result=result, kind=_kind_of(error), reason=_words_of(error)), None
+            result = lost if any(map(error.HasField, _AMBIGUOUS_ERRORS)) else AttemptResult.FAILED
+            return replace(
+                result_so_far, result=result, kind=_region_error_kind(error), reason=_format_region_error(error)
+            ), None
         if getattr(answer, "error", ""):
-            return replace(result_so_far, result=lost, kind=kind_of_text(answer.error), reason=answer.error), None
+            return replace(
+                result_so_far, result=lost, kind=classify_error_text(answer.error), reason=answer.error
+            ), None
         return result_so_far, answer
 
     async def _call(self, method: Method[Any, Any], request: Any, address: str) -> Any:
         channel = self._channels.get(address)
         if channel is None:
             channel = self._channels[address] = channel_to(address, self._dial)
-        return await ask(channel.unary(method, request, timeout_s=self._timeout_s), address, self._timeout_s)
+        return await await_rpc(channel.unary(method, request, timeout_s=self._timeout_s), address, self._timeout_s)
 
 
 class RawClient:
@@ -136,74 +143,78 @@ class RawClient:
     """
 
     def __init__(
-        self, pd_addresses: Sequence[str], *, timeout_s: float = 5.0, dial: Dial = directly, cluster_id: int = 0
+        self, pd_addresses: Sequence[str], *, timeout_s: float = 5.0, dial: Dial = dial_directly, cluster_id: int = 0
     ) -> None:
         self._pd = PdGroup(pd_addresses, timeout_s=timeout_s, dial=dial, cluster_id=cluster_id)
-        self._stores = Stores(timeout_s, dial)
+        self._stores = StoreChannels(timeout_s, dial)
         self._routes: list[Route] = []
-        self._keys = RawKeys()
+        self._keys = RawKeyCodec()
 
     def close(self) -> None:
         self._pd.close()
         self._stores.close()
 
-    def store_of(self, key: bytes) -> str:
+    def cached_leader_address(self, key: bytes) -> str:
         """Return the cached address of the leader of the key's region, or an empty string if it is not cached."""
-        route = self._known(self._keys.sent(key))
+        route = self._cached_route(self._keys.to_wire(key))
         return route.address if route is not None else ""
 
     # --- one key -----------------------------------------------------------------------------------------------------
 
     async def get(self, key: bytes) -> CallResult:
-        outcome, answer = await self._for_key(services.TIKV.RawGet, kvrpcpb.RawGetRequest(), key, is_write=False)
+        outcome, answer = await self._send_key_request(
+            services.TIKV.RawGet, kvrpcpb.RawGetRequest(), key, is_write=False
+        )
         return outcome if answer is None else replace(outcome, value=None if answer.not_found else answer.value)
 
     async def put(self, key: bytes, value: bytes) -> CallResult:
         request = kvrpcpb.RawPutRequest(value=value)
-        return (await self._for_key(services.TIKV.RawPut, request, key, is_write=True))[0]
+        return (await self._send_key_request(services.TIKV.RawPut, request, key, is_write=True))[0]
 
     async def delete(self, key: bytes) -> CallResult:
-        return (await self._for_key(services.TIKV.RawDelete, kvrpcpb.RawDeleteRequest(), key, is_write=True))[0]
+        return (await self._send_key_request(services.TIKV.RawDelete, kvrpcpb.RawDeleteRequest(), key, is_write=True))[
+            0
+        ]
 
     async def compare_and_swap(self, key: bytes, expected: bytes | None, value: bytes) -> CallResult:
         """Write `value` if the key's current value is `expected`. None means that the key must not exist."""
         request = kvrpcpb.RawCASRequest(
             value=value, previous_not_exist=expected is None, previous_value=expected or b""
         )
-        outcome, answer = await self._for_key(services.TIKV.RawCompareAndSwap, request, key, is_write=True)
+        outcome, answer = await self._send_key_request(services.TIKV.RawCompareAndSwap, request, key, is_write=True)
         if answer is None:
             return outcome
         previous = None if answer.previous_not_exist else answer.previous_value
         return replace(outcome, swapped=answer.succeed, previous=previous)
 
-    async def _for_key(
+    async def _send_key_request(
         self, method: Method[Any, Any], request: Any, key: bytes, *, is_write: bool
     ) -> tuple[CallResult, Any | None]:
-        request.key, request.context.api_version = self._keys.sent(key), self._keys.api_version
-        outcome, answer = await self._at_key(method, request, request.key, is_write=is_write)
-        if self._changes_over(outcome):
-            return await self._for_key(method, request, key, is_write=is_write)
+        request.key, request.context.api_version = self._keys.to_wire(key), self._keys.api_version
+        outcome, answer = await self._send_to_leader(method, request, request.key, is_write=is_write)
+        if self._switch_api_if_needed(outcome):
+            return await self._send_key_request(method, request, key, is_write=is_write)
         return outcome, answer
 
-    def _changes_over(self, outcome: CallResult) -> bool:
+    def _switch_api_if_needed(self, outcome: CallResult) -> bool:
         """Switch to API version 2 if the store requires it. Return True if the request must be resent."""
-        if outcome.kind != OTHER_API or isinstance(self._keys, KeyspaceKeys):
+        if outcome.kind != API_VERSION_MISMATCH or isinstance(self._keys, KeyspaceKeyCodec):
             return False
-        self._keys, self._routes = KeyspaceKeys(), []
+        self._keys, self._routes = KeyspaceKeyCodec(), []
         return True
 
     # --- ranges ------------------------------------------------------------------------------------------------------
 
     async def scan(self, start: bytes, end: bytes, limit: int, cf: str = "") -> CallResult:
         """Read up to `limit` pairs in [start, end), region by region. An empty `end` means no upper bound."""
-        outcome = await self._scan(*self._keys.sent_range(start, end), limit, self._family(cf))
-        if self._changes_over(outcome):
+        outcome = await self._scan(*self._keys.range_to_wire(start, end), limit, self._column_family(cf))
+        if self._switch_api_if_needed(outcome):
             return await self.scan(start, end, limit, cf)
-        return replace(outcome, pairs=tuple((self._keys.received(key), value) for key, value in outcome.pairs))
+        return replace(outcome, pairs=tuple((self._keys.from_wire(key), value) for key, value in outcome.pairs))
 
-    def _family(self, cf: str) -> str:
+    def _column_family(self, cf: str) -> str:
         """Return the column family name to send. With API version 2, RawKV has a single, unnamed column family."""
-        return "" if cf == "default" and isinstance(self._keys, KeyspaceKeys) else cf
+        return "" if cf == "default" and isinstance(self._keys, KeyspaceKeyCodec) else cf
 
     async def _scan(self, start: bytes, end: bytes, limit: int, cf: str) -> CallResult:
         found: list[tuple[bytes, bytes]] = []
@@ -212,16 +223,16 @@ class RawClient:
             assert key is not None
             request = kvrpcpb.RawScanRequest(start_key=key, end_key=end, limit=limit - len(found), cf=cf)
             request.context.api_version = self._keys.api_version
-            outcome, answer = await self._at_key(services.TIKV.RawScan, request, key, is_write=False)
+            outcome, answer = await self._send_to_leader(services.TIKV.RawScan, request, key, is_write=False)
             if answer is None:
                 return replace(outcome, pairs=tuple(found))
             refused = next((pair.error for pair in answer.kvs if pair.HasField("error")), None)
             if refused is not None:
                 text = refused.abort or refused.retryable or "the store rejected the scan"
-                kind = kind_of_text(text)
+                kind = classify_error_text(text)
                 return replace(outcome, result=AttemptResult.FAILED, kind=kind, reason=text, pairs=tuple(found))
             found.extend((pair.key, pair.value) for pair in answer.kvs)
-            key = self._after(outcome, key, end)
+            key = self._next_region_start(outcome, key, end)
             if key is None or len(found) >= limit:
                 return replace(outcome, pairs=tuple(found[:limit]))
 
@@ -230,14 +241,14 @@ class RawClient:
 
         This is not atomic. If one region fails, the keys in earlier regions stay deleted.
         """
-        cf_or_none, api_version = self._family(cf), self._keys.api_version
+        cf_or_none, api_version = self._column_family(cf), self._keys.api_version
 
         def deletion(first: bytes, last: bytes) -> kvrpcpb.RawDeleteRangeRequest:
             return kvrpcpb.RawDeleteRangeRequest(start_key=first, end_key=last, cf=cf_or_none)
 
-        span = self._keys.sent_range(start, end)
+        span = self._keys.range_to_wire(start, end)
         outcome = await self._delete_regions(services.TIKV.RawDeleteRange, deletion, span, api_version)
-        return await self.delete_range(start, end, cf) if self._changes_over(outcome) else outcome
+        return await self.delete_range(start, end, cf) if self._switch_api_if_needed(outcome) else outcome
 
     async def delete_transactions(self) -> CallResult:
         """Delete all transactional data on an API version 2 cluster, including every keyspace and TiDB's data.
@@ -245,7 +256,7 @@ class RawClient:
         With version 1 this does nothing, because RawKV can delete from the transactional column families directly.
         """
         outcome = CallResult(AttemptResult.OK)
-        if not isinstance(self._keys, KeyspaceKeys):
+        if not isinstance(self._keys, KeyspaceKeyCodec):
             return outcome
 
         def deletion(first: bytes, last: bytes) -> kvrpcpb.DeleteRangeRequest:
@@ -274,45 +285,45 @@ class RawClient:
             route, refused = await self._route(key)
             if route is None:
                 return refused if is_first else replace(refused, result=AttemptResult.UNKNOWN)
-            edge = self._keys.at(route.end) if route.end else b""
+            edge = self._keys.from_region_key(route.end) if route.end else b""
             stop = min(end, edge) if end and edge else end or edge
             request = deletion(key, stop)
             request.context.api_version = api_version
-            outcome, answer = await self._at_key(method, request, key, is_write=True)
+            outcome, answer = await self._send_to_leader(method, request, key, is_write=True)
             if answer is None:
                 return outcome if is_first else replace(outcome, result=AttemptResult.UNKNOWN)
-            key, is_first = self._after(outcome, key, end), False
+            key, is_first = self._next_region_start(outcome, key, end), False
             if key is None:
                 return outcome
 
-    def _after(self, outcome: CallResult, key: bytes, end: bytes) -> bytes | None:
+    def _next_region_start(self, outcome: CallResult, key: bytes, end: bytes) -> bytes | None:
         """Return the start key of the next region, or None if the range is finished."""
-        route = self._known(key)
+        route = self._cached_route(key)
         if route is None or route.region.id != outcome.region_id or not route.end:
             return None
-        edge = self._keys.at(route.end)
+        edge = self._keys.from_region_key(route.end)
         return None if end and edge >= end else edge
 
     # --- routing -----------------------------------------------------------------------------------------------------
 
-    async def _at_key(
+    async def _send_to_leader(
         self, method: Method[Any, Any], request: Any, key: bytes, *, is_write: bool
     ) -> tuple[CallResult, Any | None]:
         """Send a request once to the leader of the key's region. Return the outcome and, on success, the response."""
         route, refused = await self._route(key)
         if route is None:
             return refused, None
-        outcome, answer = await self._stores.attempt(method, request, route, is_write=is_write)
-        if not outcome.is_ok and outcome.kind not in _PROVES_NOTHING:
+        outcome, answer = await self._stores.send_once(method, request, route, is_write=is_write)
+        if not outcome.is_ok and outcome.kind not in _KEEP_ROUTE_ERRORS:
             self._routes = [old for old in self._routes if old is not route]
         return outcome, answer
 
     async def _route(self, key: bytes) -> tuple[Route | None, CallResult]:
-        known = self._known(key)
+        known = self._cached_route(key)
         if known is not None:
             return known, CallResult(AttemptResult.OK)
         try:
-            route = await self._look_up(self._keys.place(key))
+            route = await self._look_up(self._keys.to_region_key(key))
         except CallFailed as failure:
             return None, CallResult(AttemptResult.FAILED, kind=failure.kind, reason=failure.text)
         self._routes = [old for old in self._routes if old.region.id != route.region.id and old.start != route.start]
@@ -324,20 +335,20 @@ class RawClient:
         store = await self._pd.store(found.leader.store_id)
         return Route(found.region.start_key, found.region.end_key, found.region, found.leader, store.address)
 
-    def _known(self, key: bytes) -> Route | None:
-        place = self._keys.place(key)
+    def _cached_route(self, key: bytes) -> Route | None:
+        place = self._keys.to_region_key(key)
         at = bisect_right(self._routes, place, key=lambda route: route.start)
-        return self._routes[at - 1] if at and self._routes[at - 1].has(place) else None
+        return self._routes[at - 1] if at and self._routes[at - 1].contains(place) else None
 
 
-def _kind_of(error: errorpb.Error) -> str:
+def _region_error_kind(error: errorpb.Error) -> str:
     return next((field.name for field, _ in error.ListFields() if field.name != "message"), "region-error")
 
 
-def kind_of_text(text: str) -> str:
+def classify_error_text(text: str) -> str:
     return next((kind for pattern, kind in _KINDS_BY_TEXT if pattern.search(text)), ERROR)
 
 
-def _words_of(error: errorpb.Error) -> str:
-    kind = _kind_of(error).replace("_", " ")
+def _format_region_error(error: errorpb.Error) -> str:
+    kind = _region_error_kind(error).replace("_", " ")
     return f"{kind}: {error.message}" if error.message else kind

@@ -13,7 +13,7 @@ A commit is `OK` once the primary key is committed, `FAILED` if it definitely ne
 primary's commit request was sent but no conclusive response arrived in time. Individual requests are idempotent and
 may be retried, but a whole transaction never is.
 
-The client sends no transaction heartbeats, so a transaction must finish within `LOCK_S` of taking its last lock.
+The client sends no transaction heartbeats, so a transaction must finish within `LOCK_TTL_S` of taking its last lock.
 After that, any other client may remove its locks. Savepoints, async commit and one-phase commit are not implemented,
 although this client can run alongside clients that use them.
 """
@@ -26,14 +26,20 @@ from collections.abc import Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from drillyard.clients.calls import CallFailed, Dial, OnCall, directly, uncounted
-from drillyard.clients.region_requests import MaybeDone, NotDone, Pauses, RegionRequests, RequestEffect
+from drillyard.clients.calls import CallFailed, Dial, OnCall, dial_directly, ignore_call
+from drillyard.clients.region_requests import (
+    RegionRequestSender,
+    RequestEffect,
+    RequestMaybeApplied,
+    RequestNotApplied,
+    RetryBackoff,
+)
 from drillyard.clients.tikv import AttemptResult
-from drillyard.clients.timestamps import Timestamps
-from drillyard.clients.txn_locks import LockResolver, error_text, rest
+from drillyard.clients.timestamps import TimestampClient
+from drillyard.clients.txn_locks import LockResolver, error_text, sleep_within_deadline
 from drillyard.wire import keys, kvrpcpb
 
-LOCK_S = 10.0
+LOCK_TTL_S = 10.0
 CLEAN_UP_S = 1.0  # timeout for best-effort lock clean-up; other clients resolve any locks that remain
 LOCK_WAIT_MS = 1000  # how long a store waits for a lock before it reports the holder
 
@@ -53,49 +59,49 @@ class TxnClient:
         pd_addresses: Sequence[str],
         *,
         timeout_s: float = 5.0,
-        dial: Dial = directly,
+        dial: Dial = dial_directly,
         cluster_id: int = 0,
-        on_store_call: OnCall = uncounted,
-        on_timestamp_call: OnCall = uncounted,
+        on_store_call: OnCall = ignore_call,
+        on_timestamp_call: OnCall = ignore_call,
     ) -> None:
-        self.requests = RegionRequests(
+        self.requests = RegionRequestSender(
             pd_addresses, dial=dial, encode=keys.encode, cluster_id=cluster_id, on_call=on_store_call
         )
-        self.timestamps = Timestamps(self.requests.pd, dial, on_timestamp_call)
+        self.timestamps = TimestampClient(self.requests.pd, dial, on_timestamp_call)
         self.locks = LockResolver(self.requests, self.timestamps)
         self._timeout_s = timeout_s
-        self._tidying: set[asyncio.Task[None]] = set()
+        self._cleanup_tasks: set[asyncio.Task[None]] = set()
 
     async def finish(self) -> None:
         """Wait briefly for background commits to release their locks, which could block other clients, and then
         close.
         """
-        if self._tidying:
-            await asyncio.wait(self._tidying, timeout=CLEAN_UP_S)
+        if self._cleanup_tasks:
+            await asyncio.wait(self._cleanup_tasks, timeout=CLEAN_UP_S)
         self.close()
 
     def close(self) -> None:
-        for task in self._tidying:
+        for task in self._cleanup_tasks:
             task.cancel()
         self.timestamps.close()
         self.requests.close()
 
-    def until(self) -> float:
+    def new_deadline(self) -> float:
         """Return the deadline for a call that starts now."""
         return asyncio.get_running_loop().time() + self._timeout_s
 
-    def later(self, work: Coroutine[Any, Any, None]) -> None:
+    def run_in_background(self, work: Coroutine[Any, Any, None]) -> None:
         """Run clean-up work in a background task."""
         task = asyncio.get_running_loop().create_task(work)
-        self._tidying.add(task)
-        task.add_done_callback(self._tidying.discard)
+        self._cleanup_tasks.add(task)
+        task.add_done_callback(self._cleanup_tasks.discard)
 
     async def snapshot(self, version: int | None = None) -> Snapshot:
         """Return a snapshot at `version`, or at the current timestamp by default."""
-        return Snapshot(self, await self.timestamps.get(self.until()) if version is None else version)
+        return Snapshot(self, await self.timestamps.get(self.new_deadline()) if version is None else version)
 
     async def begin(self, *, is_pessimistic: bool = False) -> Transaction:
-        return Transaction(self, await self.timestamps.get(self.until()), is_pessimistic)
+        return Transaction(self, await self.timestamps.get(self.new_deadline()), is_pessimistic)
 
 
 class Snapshot:
@@ -104,41 +110,41 @@ class Snapshot:
     def __init__(self, client: TxnClient, version: int) -> None:
         self.version = version
         self._client = client
-        self._passed: set[int] = set()  # transactions whose locks this snapshot can ignore
+        self._ignored_txns: set[int] = set()  # transactions whose locks this snapshot can ignore
 
     async def get(self, key: bytes) -> bytes | None:
         return (await self.batch_get([key])).get(key)
 
     async def batch_get(self, wanted: Iterable[bytes]) -> dict[bytes, bytes]:
         """Return the values of the given keys, omitting keys that do not exist."""
-        until, found, left = self._client.until(), dict[bytes, bytes](), list(wanted)
+        until, found, left = self._client.new_deadline(), dict[bytes, bytes](), list(wanted)
         while left:
-            answers = await self._client.requests.ask_all(left, "batch_get", self._batch, until)
+            answers = await self._client.requests.send_per_region(left, "batch_get", self._batch_get_request, until)
             left = []
             for answer in answers:
-                left += await self._take(answer, found, until)
+                left += await self._collect_values(answer, found, until)
         return found
 
     async def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Return up to `limit` pairs in [start, end). An empty `end` means no upper bound."""
-        until, found, at = self._client.until(), dict[bytes, bytes](), start
-        pauses = Pauses(until)
+        until, found, at = self._client.new_deadline(), dict[bytes, bytes](), start
+        pauses = RetryBackoff(until)
         while len(found) < limit:
-            route = await self._client.requests.find(at)
+            route = await self._client.requests.find_route(at)
             stop = keys.decode(route.end)[0] if route.end else b""
             is_last = not stop or (end != b"" and end <= stop)
             request = kvrpcpb.ScanRequest(
                 start_key=at, end_key=end if is_last else stop, limit=limit - len(found), version=self.version
             )
-            request.context.resolved_locks.extend(self._passed)
+            request.context.resolved_locks.extend(self._ignored_txns)
             try:
-                answer = await self._client.requests.attempt(route, "scan", request, until)
-            except NotDone as failure:
-                if failure.is_final or not await pauses.rest():
+                answer = await self._client.requests.send_once(route, "scan", request, until)
+            except RequestNotApplied as failure:
+                if failure.is_final or not await pauses.wait():
                     raise
                 continue
             part: dict[bytes, bytes] = {}
-            if await self._take(answer, part, until):
+            if await self._collect_values(answer, part, until):
                 continue  # some keys were locked, so scan the same range again
             found |= part
             if len(found) >= limit or is_last:
@@ -146,12 +152,12 @@ class Snapshot:
             at = stop
         return sorted(found.items())
 
-    def _batch(self, some: list[bytes]) -> kvrpcpb.BatchGetRequest:
+    def _batch_get_request(self, some: list[bytes]) -> kvrpcpb.BatchGetRequest:
         request = kvrpcpb.BatchGetRequest(keys=some, version=self.version)
-        request.context.resolved_locks.extend(self._passed)
+        request.context.resolved_locks.extend(self._ignored_txns)
         return request
 
-    async def _take(self, answer: Any, found: dict[bytes, bytes], until: float) -> list[bytes]:
+    async def _collect_values(self, answer: Any, found: dict[bytes, bytes], until: float) -> list[bytes]:
         """Add the response's values to `found` and try to resolve any locks.
 
         Return the keys that must be read again.
@@ -166,13 +172,13 @@ class Snapshot:
             error = answer.error if answer.HasField("error") else None
             error = error or next((pair.error for pair in answer.pairs if pair.HasField("error")), None)
             if error is not None:
-                raise NotDone("read", error_text(error))
+                raise RequestNotApplied("read", error_text(error))
             return []
         met = await self._client.locks.resolve(locked, self.version, until)
-        self._passed |= met.passed
-        await rest(met.wait_s, until)
+        self._ignored_txns |= met.passed
+        await sleep_within_deadline(met.wait_s, until)
         if asyncio.get_running_loop().time() >= until:
-            raise NotDone("locked", f"{locked[0].key!r} is locked by transaction {locked[0].lock_version}")
+            raise RequestNotApplied("locked", f"{locked[0].key!r} is locked by transaction {locked[0].lock_version}")
         return [lock.key for lock in locked]
 
 
@@ -209,7 +215,7 @@ class Transaction:
         Keys are locked one at a time, so callers can avoid deadlocks by using a consistent order.
         """
         assert self._is_pessimistic
-        until, found = self._client.until(), dict[bytes, bytes]()
+        until, found = self._client.new_deadline(), dict[bytes, bytes]()
         for key in wanted:
             self._primary = self._primary or key
             value = await self._lock(key, until)
@@ -232,24 +238,24 @@ class Transaction:
                 return_values=True,
                 is_first_lock=len(self._locked) == 1,
             )
-            answer = await self._client.requests.ask(key, "pessimistic_lock", request, until, RequestEffect.IDEMPOTENT)
+            answer = await self._client.requests.send(key, "pessimistic_lock", request, until, RequestEffect.IDEMPOTENT)
             if not answer.errors:
                 return None if answer.not_founds[0] else answer.values[0]
             error = answer.errors[0]
             if error.HasField("locked"):
                 met = await self._client.locks.resolve([error.locked], 0, until)
-                await rest(met.wait_s, until)
+                await sleep_within_deadline(met.wait_s, until)
             elif not error.HasField("conflict"):  # a write conflict is retried with a newer timestamp
-                raise NotDone("deadlock" if error.HasField("deadlock") else "lock", error_text(error))
+                raise RequestNotApplied("deadlock" if error.HasField("deadlock") else "lock", error_text(error))
             if asyncio.get_running_loop().time() >= until:
-                raise NotDone("locked", f"{key!r} could not be locked in time")
+                raise RequestNotApplied("locked", f"{key!r} could not be locked in time")
 
     async def commit(self) -> CommitOutcome:
         """Run the two-phase commit. The outcome is final, but locks may be released after this returns."""
         if not self._writes:
             await self.rollback()
             return CommitOutcome(AttemptResult.OK)
-        until = self._client.until()
+        until = self._client.new_deadline()
         self._primary = self._primary or min(self._writes)
         try:
             await self._prewrite(until)
@@ -259,7 +265,7 @@ class Transaction:
             return CommitOutcome(AttemptResult.FAILED, reason=failure.text)
         outcome = await self._commit_primary(commit_ts, until)
         if outcome.result is AttemptResult.OK:
-            self._client.later(self._commit_others(outcome.commit_ts))
+            self._client.run_in_background(self._commit_secondaries(outcome.commit_ts))
         elif outcome.result is AttemptResult.FAILED:
             await self.rollback()
         return outcome
@@ -270,7 +276,7 @@ class Transaction:
         requests = self._client.requests
         with contextlib.suppress(CallFailed):
             if self._writes:
-                await requests.ask_all(
+                await requests.send_per_region(
                     self._keys(),
                     "batch_rollback",
                     lambda some: kvrpcpb.BatchRollbackRequest(start_version=self.start_ts, keys=some),
@@ -278,7 +284,7 @@ class Transaction:
                     RequestEffect.IDEMPOTENT,
                 )
             elif self._locked:
-                await requests.ask_all(
+                await requests.send_per_region(
                     self._keys(),
                     "pessimistic_rollback",
                     lambda some: kvrpcpb.PessimisticRollbackRequest(
@@ -294,27 +300,29 @@ class Transaction:
 
     def _ttl_ms(self) -> int:
         """Return the TTL for a new lock. TiKV measures it from the start of the transaction."""
-        return int(1000 * (asyncio.get_running_loop().time() - self._began + LOCK_S))
+        return int(1000 * (asyncio.get_running_loop().time() - self._began + LOCK_TTL_S))
 
     # --- the two phases ----------------------------------------------------------------------------------------------
 
     async def _prewrite(self, until: float) -> None:
         left = self._keys()
         while left:
-            answers = await self._client.requests.ask_all(
+            answers = await self._client.requests.send_per_region(
                 left, "prewrite", self._prewrite_request, until, RequestEffect.IDEMPOTENT
             )
             locked = []
             for error in (error for answer in answers for error in answer.errors):
                 if not error.HasField("locked"):
-                    raise NotDone("prewrite", error_text(error))
+                    raise RequestNotApplied("prewrite", error_text(error))
                 locked.append(error.locked)
             if not locked:
                 return
             met = await self._client.locks.resolve(locked, 0, until)
-            await rest(met.wait_s, until)
+            await sleep_within_deadline(met.wait_s, until)
             if asyncio.get_running_loop().time() >= until:
-                raise NotDone("locked", f"{locked[0].key!r} is locked by transaction {locked[0].lock_version}")
+                raise RequestNotApplied(
+                    "locked", f"{locked[0].key!r} is locked by transaction {locked[0].lock_version}"
+                )
 
     def _prewrite_request(self, some: list[bytes]) -> kvrpcpb.PrewriteRequest:
         checks = kvrpcpb.PrewriteRequest
@@ -345,7 +353,7 @@ class Transaction:
         while True:
             request = kvrpcpb.CommitRequest(start_version=self.start_ts, keys=[self._primary], commit_version=commit_ts)
             try:
-                answer = await self._client.requests.ask(
+                answer = await self._client.requests.send(
                     self._primary, "commit", request, until, RequestEffect.IDEMPOTENT
                 )
                 if not answer.HasField("error"):
@@ -354,7 +362,7 @@ class Transaction:
                 if answer.error.HasField("commit_ts_expired"):
                     commit_ts = await self._client.timestamps.get(until)
                     continue
-            except MaybeDone as failure:
+            except RequestMaybeApplied as failure:
                 return CommitOutcome(AttemptResult.UNKNOWN, reason=failure.text)
             except CallFailed as failure:
                 return CommitOutcome(AttemptResult.FAILED, reason=failure.text)
@@ -364,14 +372,14 @@ class Transaction:
                 AttemptResult.FAILED if is_gone else AttemptResult.UNKNOWN, reason=error_text(answer.error)
             )
 
-    async def _commit_others(self, commit_ts: int) -> None:
+    async def _commit_secondaries(self, commit_ts: int) -> None:
         """Commit the secondary keys. Failures are ignored, because other clients resolve any remaining locks."""
         others = [key for key in self._keys() if key != self._primary]
         with contextlib.suppress(CallFailed):
-            await self._client.requests.ask_all(
+            await self._client.requests.send_per_region(
                 others,
                 "commit",
                 lambda some: kvrpcpb.CommitRequest(start_version=self.start_ts, keys=some, commit_version=commit_ts),
-                self._client.until(),
+                self._client.new_deadline(),
                 RequestEffect.IDEMPOTENT,
             )

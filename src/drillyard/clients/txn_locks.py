@@ -17,13 +17,13 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from drillyard.clients.region_requests import NotDone, RegionRequests, RequestEffect
-from drillyard.clients.timestamps import Timestamps, physical_ms
+from drillyard.clients.region_requests import RegionRequestSender, RequestEffect, RequestNotApplied
+from drillyard.clients.timestamps import TimestampClient, physical_ms
 from drillyard.wire import kvrpcpb
 
 MAX_TS = (1 << 64) - 1
 PAUSE_S = 0.02  # delay before rechecking the lock of a running transaction
-LONGEST_PAUSE_S, PATIENT_TRIES, MOST_REMEMBERED = 0.5, 5, 64
+LONGEST_PAUSE_S, TRIES_PER_BACKOFF_STEP, MAX_TRACKED_TXNS = 0.5, 5, 64
 _ROLLED_BACK = 0
 
 
@@ -35,32 +35,34 @@ class LockResolution:
     passed: set[int] = field(default_factory=set)
 
 
-class TwoPhaseInstead(Exception):
+class AsyncCommitFallback(Exception):
     """An async-commit transaction has fallen back to two-phase commit."""
 
 
 class LockResolver:
-    def __init__(self, requests: RegionRequests, timestamps: Timestamps) -> None:
+    def __init__(self, requests: RegionRequestSender, timestamps: TimestampClient) -> None:
         self._requests = requests
         self._timestamps = timestamps
-        self._met: Counter[int] = Counter()
+        self._conflict_counts: Counter[int] = Counter()
 
     async def resolve(self, locks: Iterable[kvrpcpb.LockInfo], reader_ts: int, until: float) -> LockResolution:
         """Resolve the locks of finished or expired transactions.
 
         `reader_ts` is the read timestamp, or 0 for a writer.
         """
-        met = LockResolution()
+        resolution = LockResolution()
         for lock in locks:
-            commit_ts = await self._end_of(lock, reader_ts, until, met)
+            commit_ts = await self._find_commit_ts(lock, reader_ts, until, resolution)
             if commit_ts is not None:
                 await self._remove(lock, commit_ts, until)
-        return met
+        return resolution
 
-    async def _end_of(self, lock: kvrpcpb.LockInfo, reader_ts: int, until: float, met: LockResolution) -> int | None:
+    async def _find_commit_ts(
+        self, lock: kvrpcpb.LockInfo, reader_ts: int, until: float, met: LockResolution
+    ) -> int | None:
         """Return the transaction's commit timestamp, 0 if it was rolled back, or None if it is still running."""
         now = await self._timestamps.get(until)
-        status = await self._status(lock, reader_ts, now, until)
+        status = await self._check_txn_status(lock, reader_ts, now, until)
         if status is None:
             met.wait_s = PAUSE_S
             return None
@@ -69,25 +71,25 @@ class LockResolver:
         primary = status.lock_info
         if primary.use_async_commit and _has_expired(lock.lock_version, status.lock_ttl, now):
             try:
-                return await self._end_of_async(lock, primary, until)
-            except TwoPhaseInstead:
-                status = await self._status(lock, reader_ts, now, until, is_two_phase=True)
+                return await self._resolve_async_commit(lock, primary, until)
+            except AsyncCommitFallback:
+                status = await self._check_txn_status(lock, reader_ts, now, until, is_two_phase=True)
                 if status is not None and not status.lock_ttl:
                     return status.commit_version
         if status is not None and status.action == kvrpcpb.Action.MinCommitTSPushed and reader_ts:
             met.passed.add(lock.lock_version)
         else:
-            met.wait_s = self._pause_for(lock.lock_version)
+            met.wait_s = self._next_retry_delay(lock.lock_version)
         return None
 
-    def _pause_for(self, transaction: int) -> float:
+    def _next_retry_delay(self, transaction: int) -> float:
         """Return the retry delay, which grows with the number of conflicts with this transaction."""
-        self._met[transaction] += 1
-        if len(self._met) > MOST_REMEMBERED:
-            del self._met[next(iter(self._met))]
-        return min(LONGEST_PAUSE_S, PAUSE_S * (1 + self._met[transaction] // PATIENT_TRIES))
+        self._conflict_counts[transaction] += 1
+        if len(self._conflict_counts) > MAX_TRACKED_TXNS:
+            del self._conflict_counts[next(iter(self._conflict_counts))]
+        return min(LONGEST_PAUSE_S, PAUSE_S * (1 + self._conflict_counts[transaction] // TRIES_PER_BACKOFF_STEP))
 
-    async def _status(
+    async def _check_txn_status(
         self, lock: kvrpcpb.LockInfo, reader_ts: int, now: int, until: float, *, is_two_phase: bool = False
     ) -> kvrpcpb.CheckTxnStatusResponse | None:
         """Query the transaction's status at its primary key.
@@ -105,7 +107,7 @@ class LockResolver:
             resolving_pessimistic_lock=_is_pessimistic(lock),
             verify_is_primary=True,
         )
-        answer = await self._requests.ask(
+        answer = await self._requests.send(
             lock.primary_lock, "check_txn_status", request, until, RequestEffect.IDEMPOTENT
         )
         if answer.error.HasField("txn_not_found"):
@@ -114,15 +116,15 @@ class LockResolver:
             # the lock refers to the wrong primary, so treat it as rolled back
             return kvrpcpb.CheckTxnStatusResponse()
         if answer.HasField("error"):
-            raise NotDone(
+            raise RequestNotApplied(
                 "check-txn-status", f"cannot check transaction {lock.lock_version}: {error_text(answer.error)}"
             )
         status: kvrpcpb.CheckTxnStatusResponse = answer
         return status
 
-    async def _end_of_async(self, lock: kvrpcpb.LockInfo, primary: kvrpcpb.LockInfo, until: float) -> int:
+    async def _resolve_async_commit(self, lock: kvrpcpb.LockInfo, primary: kvrpcpb.LockInfo, until: float) -> int:
         commit_ts = primary.min_commit_ts
-        for answer in await self._requests.ask_all(
+        for answer in await self._requests.send_per_region(
             primary.secondaries,
             "check_secondary_locks",
             lambda keys: kvrpcpb.CheckSecondaryLocksRequest(keys=keys, start_version=lock.lock_version),
@@ -130,12 +132,12 @@ class LockResolver:
             RequestEffect.IDEMPOTENT,
         ):
             if answer.HasField("error"):
-                raise NotDone("check-secondary-locks", error_text(answer.error))
+                raise RequestNotApplied("check-secondary-locks", error_text(answer.error))
             if not answer.locks or answer.commit_ts:
                 commit_ts = answer.commit_ts  # the transaction has already been committed or rolled back
                 break
             if not all(other.use_async_commit for other in answer.locks):
-                raise TwoPhaseInstead
+                raise AsyncCommitFallback
             commit_ts = max(commit_ts, *(other.min_commit_ts for other in answer.locks))
         await self._resolve(lock, [primary.key or lock.primary_lock, *primary.secondaries], commit_ts, until)
         return commit_ts
@@ -147,10 +149,10 @@ class LockResolver:
         request = kvrpcpb.PessimisticRollbackRequest(
             start_version=lock.lock_version, for_update_ts=lock.lock_for_update_ts or MAX_TS, keys=[lock.key]
         )
-        await self._requests.ask(lock.key, "pessimistic_rollback", request, until, RequestEffect.IDEMPOTENT)
+        await self._requests.send(lock.key, "pessimistic_rollback", request, until, RequestEffect.IDEMPOTENT)
 
     async def _resolve(self, lock: kvrpcpb.LockInfo, keys: list[bytes], commit_ts: int, until: float) -> None:
-        for answer in await self._requests.ask_all(
+        for answer in await self._requests.send_per_region(
             keys,
             "resolve_lock",
             lambda some: kvrpcpb.ResolveLockRequest(
@@ -160,10 +162,10 @@ class LockResolver:
             RequestEffect.IDEMPOTENT,
         ):
             if answer.HasField("error"):
-                raise NotDone("resolve-lock", error_text(answer.error))
+                raise RequestNotApplied("resolve-lock", error_text(answer.error))
 
 
-async def rest(wait_s: float, until: float) -> None:
+async def sleep_within_deadline(wait_s: float, until: float) -> None:
     """Sleep for `wait_s` seconds, but not past the deadline `until`."""
     await asyncio.sleep(max(0.0, min(wait_s, until - asyncio.get_running_loop().time())))
 

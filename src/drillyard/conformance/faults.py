@@ -20,14 +20,14 @@ from drillyard.operations.operate import operate
 from drillyard.operations.up import verify
 from drillyard.system.waiting import Deadline
 
-AWAY_S = 6.0  # how long a killed or paused member stays down
-CALM_S = 4.0  # pause between faults
+DOWNTIME_S = 6.0  # how long a killed or paused member stays down
+FAULT_INTERVAL_S = 4.0  # pause between faults
 READY_S = 60.0
 KINDS = (Operation.KILL, Operation.PAUSE, Operation.RESTART)
 UNDO = {Operation.KILL: Operation.START, Operation.PAUSE: Operation.RESUME}
 
 
-def faults(stores: Sequence[str], pds: Sequence[str]) -> Iterator[tuple[Operation, str]]:
+def fault_schedule(stores: Sequence[str], pds: Sequence[str]) -> Iterator[tuple[Operation, str]]:
     """Yield (operation, member) pairs forever, alternating between stores and PDs."""
     for turn in count():
         index, is_pd = divmod(turn, 2)
@@ -36,18 +36,18 @@ def faults(stores: Sequence[str], pds: Sequence[str]) -> Iterator[tuple[Operatio
         yield kind, members[index % len(members)]
 
 
-async def disturb(cluster: ClusterAccess, duration_s: float) -> tuple[ConformanceCheck, ...]:
+async def inject_faults(cluster: ClusterAccess, duration_s: float) -> tuple[ConformanceCheck, ...]:
     """Inject faults for `duration_s`, checking that the cluster recovers after each one."""
     deployment = await cluster.refresh()
     stores, pds = ([member.name for member in deployment.of_role(role)] for role in (Role.TIKV, Role.PD))
     deadline, done = Deadline.after(cluster.clock, duration_s), Counter[Operation]()
-    for operation, member in faults(stores, pds):
-        await asyncio.sleep(min(CALM_S, deadline.left_s))
-        if deadline.left_s < AWAY_S:
+    for operation, member in fault_schedule(stores, pds):
+        await asyncio.sleep(min(FAULT_INTERVAL_S, deadline.left_s))
+        if deadline.left_s < DOWNTIME_S:
             break
         await operate(cluster, operation, member)
         if operation in UNDO:
-            await asyncio.sleep(AWAY_S)
+            await asyncio.sleep(DOWNTIME_S)
             await operate(cluster, UNDO[operation], member)
         done[operation] += 1
         report = await verify(cluster, READY_S)

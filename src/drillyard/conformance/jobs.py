@@ -18,17 +18,17 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from drillyard.clients.calls import CallFailed, directly
+from drillyard.clients.calls import CallFailed, dial_directly
 from drillyard.clients.pd_api import PdApi
 from drillyard.conformance import juicefs, pd_ctl, programs
 from drillyard.conformance.pd_ctl import PdCtlCommand
 from drillyard.conformance.results import ConformanceCheck
 from drillyard.health.report import Report
-from drillyard.system.waiting import Clock, Deadline, until
+from drillyard.system.waiting import Clock, Deadline, poll_until
 
 CALL_S = 5.0
 COMMAND_S = 30.0
-OBEYED_S = 20.0
+SCHEDULING_TIMEOUT_S = 20.0
 LAST_COMMITS_S = 150.0  # extra time for a program to exit, since it may wait a minute for its final commits
 KEY = "conformance"
 
@@ -49,17 +49,17 @@ class TargetCluster:
     def url(self) -> str:
         return f"http://{self.report.pd_endpoints[0]}"
 
-    async def ask(self, path: str) -> Any:
+    async def query_pd(self, path: str) -> Any:
         """Send a GET request to PD's HTTP API. Return the response, or None if the request fails."""
-        with closing(PdApi.of_member(self.report.pd_endpoints[0], directly, CALL_S)) as pd, suppress(CallFailed):
+        with closing(PdApi.for_member(self.report.pd_endpoints[0], dial_directly, CALL_S)) as pd, suppress(CallFailed):
             return await pd.request("GET", f"/{path}")
         return None
 
-    async def comes_true(self, holds: Callable[[], Awaitable[bool]]) -> bool:
+    async def wait_until(self, holds: Callable[[], Awaitable[bool]]) -> bool:
         async def check() -> bool | None:
             return True if await holds() else None
 
-        return bool(await until(check, Deadline.after(self.clock, OBEYED_S)))
+        return bool(await poll_until(check, Deadline.after(self.clock, SCHEDULING_TIMEOUT_S)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,16 +74,16 @@ class Job:
 # ---- Client libraries ----
 
 
-async def _package(name: str) -> str:
+async def _package_version(name: str) -> str:
     return programs.package_version(name)
 
 
-async def _printed_version(executable: str) -> str:
-    ran = await programs.run([programs.executable(executable), "version"])
+async def _executable_version(executable: str) -> str:
+    ran = await programs.run([programs.find_executable(executable), "version"])
     return ran.out.strip().removeprefix("juicefs version ")
 
 
-def _checks_from(ran: programs.ProgramResult) -> tuple[ConformanceCheck, ...]:
+def _parse_checks(ran: programs.ProgramResult) -> tuple[ConformanceCheck, ...]:
     """Parse the checks in a program's output. Add a failed check if it timed out, failed or reported no checks."""
     checks = []
     for line in ran.out.splitlines():
@@ -100,123 +100,133 @@ def _checks_from(ran: programs.ProgramResult) -> tuple[ConformanceCheck, ...]:
     return tuple(checks)
 
 
-async def _script(name: str, area: str, subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
-    return _checks_from(await programs.run([*programs.client_script(name), area, subject.endpoints]))
+async def _run_script(name: str, area: str, subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
+    return _parse_checks(await programs.run([*programs.client_script(name), area, subject.endpoints]))
 
 
-async def _compiled(executable: str, area: str, subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
-    return _checks_from(await programs.run([programs.executable(executable), area, subject.endpoints]))
+async def _run_executable(executable: str, area: str, subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
+    return _parse_checks(await programs.run([programs.find_executable(executable), area, subject.endpoints]))
 
 
-async def _bank(executable: str, subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
-    command = (programs.executable(executable), "bank", subject.endpoints, str(round(subject.duration_s)))
-    return _checks_from(await programs.run(command, subject.duration_s + LAST_COMMITS_S))
+async def _run_bank_workload(executable: str, subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
+    command = (programs.find_executable(executable), "bank", subject.endpoints, str(round(subject.duration_s)))
+    return _parse_checks(await programs.run(command, subject.duration_s + LAST_COMMITS_S))
 
 
-def _python(package: str, script: str, area: str, title: str) -> Job:
-    return Job(package, title, partial(_package, package), partial(_script, script, area))
+def _python_job(package: str, script: str, area: str, title: str) -> Job:
+    return Job(package, title, partial(_package_version, package), partial(_run_script, script, area))
 
 
-def _golang(executable: str, area: str, title: str) -> Job:
+def _go_job(executable: str, area: str, title: str) -> Job:
     return Job(
-        "client-go", title, partial(_printed_version, executable), partial(_compiled, executable, area), (executable,)
+        "client-go",
+        title,
+        partial(_executable_version, executable),
+        partial(_run_executable, executable, area),
+        (executable,),
     )
 
 
-def _under_faults(program: str, executable: str) -> Job:
+def _bank_job(program: str, executable: str) -> Job:
     area = "transactions under faults"
-    return Job(program, area, partial(_printed_version, executable), partial(_bank, executable), (executable,))
+    return Job(
+        program, area, partial(_executable_version, executable), partial(_run_bank_workload, executable), (executable,)
+    )
 
 
-def _juicefs(
+def _juicefs_job(
     use: Callable[[str, Clock, float], Awaitable[tuple[ConformanceCheck, ...]]], area: str, *needs: str
 ) -> Job:
     async def run(subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
         return await use(subject.endpoints, subject.clock, subject.duration_s)
 
-    return Job("JuiceFS", area, partial(_printed_version, "juicefs"), run, ("juicefs", *needs))
+    return Job("JuiceFS", area, partial(_executable_version, "juicefs"), run, ("juicefs", *needs))
 
 
 GO = ("client-go-conformance", "client-go-newest-conformance")
 RAW = (
-    _python("tikv-python", "with_tikv_python.py", "raw", "raw, blocking"),
-    _python("tikv-python", "with_tikv_python.py", "raw-asyncio", "raw, asyncio"),
-    _python("tikv-client", "with_tikv_client.py", "raw", "raw, synchronous"),
-    _python("tikv-client", "with_tikv_client.py", "raw-asyncio", "raw, asyncio"),
-    *(_golang(executable, "raw", "raw, over BatchCommands") for executable in GO),
+    _python_job("tikv-python", "with_tikv_python.py", "raw", "raw, blocking"),
+    _python_job("tikv-python", "with_tikv_python.py", "raw-asyncio", "raw, asyncio"),
+    _python_job("tikv-client", "with_tikv_client.py", "raw", "raw, synchronous"),
+    _python_job("tikv-client", "with_tikv_client.py", "raw-asyncio", "raw, asyncio"),
+    *(_go_job(executable, "raw", "raw, over BatchCommands") for executable in GO),
 )
 TRANSACTIONAL = (
-    _python("tikv-client", "with_tikv_client.py", "txn", "transactions, synchronous"),
-    _python("tikv-client", "with_tikv_client.py", "txn-asyncio", "transactions, asyncio"),
-    *(_golang(executable, "txn", "transactions, over BatchCommands") for executable in GO),
+    _python_job("tikv-client", "with_tikv_client.py", "txn", "transactions, synchronous"),
+    _python_job("tikv-client", "with_tikv_client.py", "txn-asyncio", "transactions, asyncio"),
+    *(_go_job(executable, "txn", "transactions, over BatchCommands") for executable in GO),
 )
 UNDER_FAULTS = (
-    *(_under_faults("client-go", executable) for executable in GO),
-    _under_faults("client-rust", "client-rust-conformance"),
-    _under_faults("client-java", "client-java-conformance"),
-    _juicefs(juicefs.files, "directory sync and WebDAV under faults"),
-    _juicefs(juicefs.mounted, "FUSE mount under faults", programs.FUSE),
+    *(_bank_job("client-go", executable) for executable in GO),
+    _bank_job("client-rust", "client-rust-conformance"),
+    _bank_job("client-java", "client-java-conformance"),
+    _juicefs_job(juicefs.check_sync_and_webdav, "directory sync and WebDAV under faults"),
+    _juicefs_job(juicefs.check_fuse_mount, "FUSE mount under faults", programs.FUSE),
 )
 
 
 # ---- pd-ctl ----
 
 
-async def _pd_ctl() -> str:
-    ran = await programs.run([programs.executable("pd-ctl"), "-V"])
+async def _pd_ctl_version() -> str:
+    ran = await programs.run([programs.find_executable("pd-ctl"), "-V"])
     found = re.search(r"Release Version: (\S+)", ran.out)
     return found[1] if found else "unknown"
 
 
-async def _control(subject: TargetCluster, words: str) -> programs.ProgramResult:
-    command: list[str | Path] = [programs.executable("pd-ctl"), "-u", subject.url, *shlex.split(words)]
+async def _run_pd_ctl(subject: TargetCluster, words: str) -> programs.ProgramResult:
+    command: list[str | Path] = [programs.find_executable("pd-ctl"), "-u", subject.url, *shlex.split(words)]
     return await programs.run(command, COMMAND_S)
 
 
-async def _commands(areas: Sequence[str], subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
+async def _check_commands(areas: Sequence[str], subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
     checks = []
     for area in areas:
-        spare = (await _names(subject))["spare"]
-        checks += [await _command(subject, one, spare) for one in pd_ctl.AREAS[area]]
+        spare = (await _placeholder_values(subject))["spare"]
+        checks += [await _check_command(subject, one, spare) for one in pd_ctl.AREAS[area]]
     return tuple(checks)
 
 
-async def _command(subject: TargetCluster, command: PdCtlCommand, spare: str) -> ConformanceCheck:
+async def _check_command(subject: TargetCluster, command: PdCtlCommand, spare: str) -> ConformanceCheck:
     """Run one pd-ctl command and check its output.
 
     `spare` is fixed for a group of commands, so that an undo command targets the same store even if PD has since
     moved a replica there. Only `operator add` picks a new store, because it needs one that currently has no replica.
     """
-    await subject.comes_true(partial(_is_led_by_a_pd, subject))  # the previous command may have caused an election
+    await subject.wait_until(partial(_has_pd_leader, subject))  # the previous command may have caused an election
     if is_operator := command.words.startswith("operator add"):
-        await subject.comes_true(partial(_is_calm, subject))  # avoid conflicts with running scheduling operators
-    words = command.words.format_map(await _names(subject) | ({} if is_operator else {"spare": spare}))
-    ran = await _control(subject, words)
-    failure = pd_ctl.failure_of(command, ran.code, ran.out, ran.errors)
+        await subject.wait_until(
+            partial(_is_scheduling_idle, subject)
+        )  # avoid conflicts with running scheduling operators
+    words = command.words.format_map(await _placeholder_values(subject) | ({} if is_operator else {"spare": spare}))
+    ran = await _run_pd_ctl(subject, words)
+    failure = pd_ctl.command_error(command, ran.code, ran.out, ran.errors)
     return ConformanceCheck(command.words, not failure, failure)
 
 
-async def _is_led_by_a_pd(subject: TargetCluster) -> bool:
-    return await subject.ask("leader") is not None
+async def _has_pd_leader(subject: TargetCluster) -> bool:
+    return await subject.query_pd("leader") is not None
 
 
-async def _is_calm(subject: TargetCluster) -> bool:
+async def _is_scheduling_idle(subject: TargetCluster) -> bool:
     """True if no scheduling operator is running, the first region has a leader, and all peer counts are correct."""
-    if await subject.ask("operators") or not (await _first_region(subject)).get("leader", {}).get("store_id"):
+    if await subject.query_pd("operators") or not (await _first_region(subject)).get("leader", {}).get("store_id"):
         return False
-    checks = [await subject.ask(f"regions/check/{kind}") or {} for kind in ("miss-peer", "extra-peer", "learner-peer")]
+    checks = [
+        await subject.query_pd(f"regions/check/{kind}") or {} for kind in ("miss-peer", "extra-peer", "learner-peer")
+    ]
     return not any(check.get("count") for check in checks)
 
 
-async def _names(subject: TargetCluster) -> dict[str, str]:
+async def _placeholder_values(subject: TargetCluster) -> dict[str, str]:
     """Return the values for the placeholders in pd-ctl commands.
 
     `region` is the first region. `store` holds its leader, `other` holds another replica, and `spare` holds no
     replica. `follower` is a PD that is not the PD leader.
     """
     region = await _first_region(subject)
-    leader = str((await subject.ask("leader") or {}).get("name", ""))
-    stores = await _stores(subject)
+    leader = str((await subject.query_pd("leader") or {}).get("name", ""))
+    stores = await _store_ids(subject)
     held = [peer["store_id"] for peer in region.get("peers", [])]
     led_by = region.get("leader", {}).get("store_id")
     follower = next((row.name for row in subject.report.members if row.role == "pd" and row.name != leader), "")
@@ -230,62 +240,70 @@ async def _names(subject: TargetCluster) -> dict[str, str]:
 
 
 async def _first_region(subject: TargetCluster) -> dict[str, Any]:
-    answer = await subject.ask("regions/key?key=&limit=1") or {}
+    answer = await subject.query_pd("regions/key?key=&limit=1") or {}
     return dict((answer.get("regions") or [{}])[0])
 
 
-async def _stores(subject: TargetCluster) -> list[int]:
-    answer = await subject.ask("stores") or {}
+async def _store_ids(subject: TargetCluster) -> list[int]:
+    answer = await subject.query_pd("stores") or {}
     return [store["store"]["id"] for store in answer.get("stores", [])]
 
 
-def _with_pd_ctl(area: str) -> Job:
-    return Job("pd-ctl", area, _pd_ctl, partial(_commands, (area,)), ("pd-ctl",))
+def _pd_ctl_job(area: str) -> Job:
+    return Job("pd-ctl", area, _pd_ctl_version, partial(_check_commands, (area,)), ("pd-ctl",))
 
 
 # ---- Execution of scheduling operators ----
 
 
-async def _operators(subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
+async def _check_scheduling_operators(subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
     """Transfer a leader and a peer with pd-ctl, then check that both moved and that reads and writes still work."""
     checks = [ConformanceCheck("a cluster with 3 PDs and 4 stores is healthy", True)]
     for name in ("balance-leader-scheduler", "balance-region-scheduler"):  # these would undo the transfers
-        await _control(subject, f"scheduler remove {name}")
-    await subject.comes_true(partial(_is_calm, subject))  # let running transfers finish before choosing stores
-    names = await _names(subject)
-    checks.append(await _carried_out(subject, "operator add transfer-leader {region} {other}", names, _is_led))
-    checks.append(await _carried_out(subject, "operator add transfer-peer {region} {store} {spare}", names, _has_moved))
-    checks.append(await _is_written(subject))
+        await _run_pd_ctl(subject, f"scheduler remove {name}")
+    await subject.wait_until(
+        partial(_is_scheduling_idle, subject)
+    )  # let running transfers finish before choosing stores
+    names = await _placeholder_values(subject)
+    checks.append(
+        await _check_transfer(subject, "operator add transfer-leader {region} {other}", names, _has_leader_moved)
+    )
+    checks.append(
+        await _check_transfer(subject, "operator add transfer-peer {region} {store} {spare}", names, _has_peer_moved)
+    )
+    checks.append(await _check_write_and_read(subject))
     return tuple(checks)
 
 
-async def _carried_out(
+async def _check_transfer(
     subject: TargetCluster,
     words: str,
     names: Mapping[str, str],
     is_done: Callable[[Mapping[str, Any], Mapping[str, str]], bool],
 ) -> ConformanceCheck:
     async def holds() -> bool:
-        return is_done(await subject.ask(f"region/id/{names['region']}") or {}, names)
+        return is_done(await subject.query_pd(f"region/id/{names['region']}") or {}, names)
 
-    ran = await _control(subject, words.format_map(names))
+    ran = await _run_pd_ctl(subject, words.format_map(names))
     if "uccess" not in ran.out:
         return ConformanceCheck(words, False, ran.out.strip() or ran.errors.strip())
-    done = await subject.comes_true(holds)
-    return ConformanceCheck(words, done, "" if done else f"the transfer did not finish within {OBEYED_S:g} s")
+    done = await subject.wait_until(holds)
+    return ConformanceCheck(
+        words, done, "" if done else f"the transfer did not finish within {SCHEDULING_TIMEOUT_S:g} s"
+    )
 
 
-def _is_led(region: Mapping[str, Any], names: Mapping[str, str]) -> bool:
+def _has_leader_moved(region: Mapping[str, Any], names: Mapping[str, str]) -> bool:
     return str(region.get("leader", {}).get("store_id")) == names["other"]
 
 
-def _has_moved(region: Mapping[str, Any], names: Mapping[str, str]) -> bool:
+def _has_peer_moved(region: Mapping[str, Any], names: Mapping[str, str]) -> bool:
     peers: Sequence[Mapping[str, Any]] = region.get("peers", [])
     voters = {str(peer["store_id"]) for peer in peers if peer["role_name"] == "Voter"}
     return len(peers) == 3 and names["spare"] in voters and names["store"] not in voters
 
 
-async def _is_written(subject: TargetCluster) -> ConformanceCheck:
+async def _check_write_and_read(subject: TargetCluster) -> ConformanceCheck:
     """Write a key and read it back with Drillyard's own client."""
     from drillyard.clients.tikv import RawClient
 
@@ -299,25 +317,27 @@ async def _is_written(subject: TargetCluster) -> ConformanceCheck:
     return ConformanceCheck("write a key and read it back", not why, why)
 
 
-async def _released(executable: str) -> str:
-    ran = await asyncio.wait_for(programs.run([programs.executable(executable), "-V"]), COMMAND_S)
+async def _release_version(executable: str) -> str:
+    ran = await asyncio.wait_for(programs.run([programs.find_executable(executable), "-V"]), COMMAND_S)
     found = re.search(r"Release Version: (\S+)", ran.out + ran.errors)
     return found[1] if found else "unknown"
 
 
-def _real_pd(executable: str) -> Job:
+def _real_pd_job(executable: str) -> Job:
     area = "real PD with emulated stores (bootstrap, store registration, replication, scheduling)"
-    return Job("PD", area, partial(_released, executable), _operators, (executable, "pd-ctl"))
+    return Job("PD", area, partial(_release_version, executable), _check_scheduling_operators, (executable, "pd-ctl"))
 
 
 PD_CTL = (
-    *(_with_pd_ctl(area) for area in pd_ctl.AREAS if "leaves" not in area),
-    Job("pd-ctl", "stores execute scheduling operators", _pd_ctl, _operators, ("pd-ctl",)),
-    *(_with_pd_ctl(area) for area in pd_ctl.AREAS if "leaves" in area),
+    *(_pd_ctl_job(area) for area in pd_ctl.AREAS if "leaves" not in area),
+    Job("pd-ctl", "stores execute scheduling operators", _pd_ctl_version, _check_scheduling_operators, ("pd-ctl",)),
+    *(_pd_ctl_job(area) for area in pd_ctl.AREAS if "leaves" in area),
 )
 _REFERENCE = "the same commands against a real PD 8.1 with emulated stores, as a baseline"
 REAL_PD_81 = (
-    Job("pd-ctl", _REFERENCE, _pd_ctl, partial(_commands, tuple(pd_ctl.AREAS)), ("pd-ctl", "pd-server-81")),
-    _real_pd("pd-server-81"),
+    Job(
+        "pd-ctl", _REFERENCE, _pd_ctl_version, partial(_check_commands, tuple(pd_ctl.AREAS)), ("pd-ctl", "pd-server-81")
+    ),
+    _real_pd_job("pd-server-81"),
 )
-REAL_PD_66 = (_real_pd("pd-server-66"),)
+REAL_PD_66 = (_real_pd_job("pd-server-66"),)

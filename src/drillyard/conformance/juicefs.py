@@ -22,10 +22,10 @@ from pathlib import Path
 
 from drillyard.conformance import programs
 from drillyard.conformance.results import ConformanceCheck
-from drillyard.system.waiting import Clock, Deadline, until
+from drillyard.system.waiting import Clock, Deadline, poll_until
 
 FILES = 12  # number of files synced in each round
-LARGEST = 6 * 2**20  # larger than one JuiceFS block
+LARGE_FILE_BYTES = 6 * 2**20  # larger than one JuiceFS block
 PAUSE_S = 3.0
 AGAIN_S = 0.5
 COMMAND_S = 120.0  # a command times out after this long without progress
@@ -39,7 +39,7 @@ Step = Callable[[int], Awaitable[None]]
 Probe = Callable[[], Awaitable[bool]]
 
 
-class _Start(Enum):
+class _StartOutcome(Enum):
     """The outcome of starting a JuiceFS service."""
 
     SERVES = auto()
@@ -76,7 +76,7 @@ class Volume:
 
     def command(self, *words: str | Path) -> list[str | Path]:
         """Build a `juicefs` command line. The profiler is disabled, because all JuiceFS processes share its port."""
-        return [programs.executable("juicefs"), "--no-agent", "--quiet", *words]
+        return [programs.find_executable("juicefs"), "--no-agent", "--quiet", *words]
 
     async def run(self, *words: str | Path) -> None:
         """Run a `juicefs` command to completion, retrying if its TiKV client fails to start.
@@ -92,7 +92,7 @@ class Volume:
             await asyncio.sleep(AGAIN_S)
         if ran.code != 0:
             how = f"no progress for {COMMAND_S:g} s" if ran.code is None else f"exit code {ran.code}"
-            raise _failure(words[0], how, ran.errors or ran.out)
+            raise _command_error(words[0], how, ran.errors or ran.out)
 
     async def format(self) -> None:
         store = f"{self.directory / 'store'}/"
@@ -105,39 +105,41 @@ class Volume:
         log, deadline = self.directory / f"{command}.log", Deadline.after(self.clock, COMMAND_S)
         while True:
             async with programs.service(self.command(command, *own, *words), log, SERVICE_VARIABLES) as process:
-                if await until(partial(_start_of, process, serves), deadline) is _Start.SERVES:
+                if await poll_until(partial(_poll_startup, process, serves), deadline) is _StartOutcome.SERVES:
                     yield
                     return
                 code = process.returncode
             printed = await asyncio.to_thread(log.read_text, errors="replace")
             if NOT_STARTED not in printed or not deadline.left_s:
-                raise _failure(command, "timed out during startup" if code is None else f"exit code {code}", printed)
+                raise _command_error(
+                    command, "timed out during startup" if code is None else f"exit code {code}", printed
+                )
             await asyncio.sleep(AGAIN_S)
 
 
-async def _start_of(process: asyncio.subprocess.Process, serves: Probe) -> _Start | None:
+async def _poll_startup(process: asyncio.subprocess.Process, serves: Probe) -> _StartOutcome | None:
     if process.returncode is not None:
-        return _Start.ENDED
-    return _Start.SERVES if await serves() else None
+        return _StartOutcome.ENDED
+    return _StartOutcome.SERVES if await serves() else None
 
 
-def _failure(command: str | Path, how: str, printed: str) -> JuiceFsFailed:
+def _command_error(command: str | Path, how: str, printed: str) -> JuiceFsFailed:
     return JuiceFsFailed(f"juicefs {command}: {how}: {' '.join(printed.strip().splitlines()[-3:])}")
 
 
-async def files(endpoints: str, clock: Clock, duration_s: float) -> tuple[ConformanceCheck, ...]:
+async def check_sync_and_webdav(endpoints: str, clock: Clock, duration_s: float) -> tuple[ConformanceCheck, ...]:
     """Sync directories into a volume, and write files over WebDAV."""
 
     async def use(volume: Volume) -> tuple[ConformanceCheck, ...]:
         port = _free_port()
-        async with volume.service(partial(_answers, port), "webdav", volume.metadata, f"127.0.0.1:{port}"):
-            steps = {"sync": partial(_sync, volume), "WebDAV": partial(_over_webdav, volume, port)}
-            return await _use(clock, duration_s, steps)
+        async with volume.service(partial(_is_webdav_ready, port), "webdav", volume.metadata, f"127.0.0.1:{port}"):
+            steps = {"sync": partial(_sync_step, volume), "WebDAV": partial(_webdav_step, volume, port)}
+            return await _repeat_steps(clock, duration_s, steps)
 
-    return await _on_a_volume("files", endpoints, clock, use)
+    return await _run_on_new_volume("files", endpoints, clock, use)
 
 
-async def mounted(endpoints: str, clock: Clock, duration_s: float) -> tuple[ConformanceCheck, ...]:
+async def check_fuse_mount(endpoints: str, clock: Clock, duration_s: float) -> tuple[ConformanceCheck, ...]:
     """Write files in a FUSE mount."""
 
     async def use(volume: Volume) -> tuple[ConformanceCheck, ...]:
@@ -149,15 +151,17 @@ async def mounted(endpoints: str, clock: Clock, duration_s: float) -> tuple[Conf
 
         try:
             async with volume.service(is_mounted, "mount", "--no-syslog", volume.metadata, mount):
-                return await _use(clock, duration_s, {"write, append, rename, link": partial(_in_mount, volume, mount)})
+                return await _repeat_steps(
+                    clock, duration_s, {"write, append, rename, link": partial(_mount_step, volume, mount)}
+                )
         finally:
             if await is_mounted():
                 await volume.run("umount", "--force", mount)
 
-    return await _on_a_volume("mounted", endpoints, clock, use)
+    return await _run_on_new_volume("mounted", endpoints, clock, use)
 
 
-async def _on_a_volume(
+async def _run_on_new_volume(
     name: str, endpoints: str, clock: Clock, use: Callable[[Volume], Awaitable[tuple[ConformanceCheck, ...]]]
 ) -> tuple[ConformanceCheck, ...]:
     """Create a volume, call `use` on it and verify its files.
@@ -175,7 +179,7 @@ async def _on_a_volume(
         await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
 
 
-async def _use(clock: Clock, duration_s: float, steps: Mapping[str, Step]) -> tuple[ConformanceCheck, ...]:
+async def _repeat_steps(clock: Clock, duration_s: float, steps: Mapping[str, Step]) -> tuple[ConformanceCheck, ...]:
     """Repeat the steps for `duration_s`. Once a step has failed, it is skipped."""
     deadline, number = Deadline.after(clock, duration_s), 0
     checks: dict[str, ConformanceCheck] = {}
@@ -183,12 +187,14 @@ async def _use(clock: Clock, duration_s: float, steps: Mapping[str, Step]) -> tu
         number += 1
         for name, step in steps.items():
             if name not in checks or checks[name].is_passed:
-                checks[name] = await _checked(name, partial(step, number), "once" if number == 1 else f"{number} times")
+                checks[name] = await _run_check(
+                    name, partial(step, number), "once" if number == 1 else f"{number} times"
+                )
         await asyncio.sleep(PAUSE_S)
     return tuple(checks.values())
 
 
-async def _checked(name: str, act: Callable[[], Awaitable[str | None]], note: str = "") -> ConformanceCheck:
+async def _run_check(name: str, act: Callable[[], Awaitable[str | None]], note: str = "") -> ConformanceCheck:
     try:
         async with asyncio.timeout(STEP_S):
             found = await act()
@@ -200,36 +206,36 @@ async def _checked(name: str, act: Callable[[], Awaitable[str | None]], note: st
 
 
 async def _verify_files(volume: Volume) -> tuple[ConformanceCheck, ...]:
-    compared = await _checked("all files match byte for byte", partial(_compare, volume))
-    return compared, await _checked("fsck reports no errors", partial(volume.run, "fsck", volume.metadata))
+    compared = await _run_check("all files match byte for byte", partial(_compare_files, volume))
+    return compared, await _run_check("fsck reports no errors", partial(volume.run, "fsck", volume.metadata))
 
 
 # ---- Workload steps ----
 
 
-def _write(path: Path, size: int) -> bytes:
+def _write_random_file(path: Path, size: int) -> bytes:
     content = os.urandom(size)
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_bytes(content)
     return content
 
 
-async def _sync(volume: Volume, number: int) -> None:
+async def _sync_step(volume: Volume, number: int) -> None:
     """Sync a new directory with an empty file, several small files and, every fifth round, a multi-block file."""
     folder = volume.expected / "synced" / str(number)
     sizes = [
         0,
-        LARGEST if number % 5 == 1 else 4096,
+        LARGE_FILE_BYTES if number % 5 == 1 else 4096,
         *((number * 7919 + file * 104_729) % 200_000 for file in range(FILES - 2)),
     ]
     for file, size in enumerate(sizes):
-        await asyncio.to_thread(_write, folder / f"file {file}", size)
+        await asyncio.to_thread(_write_random_file, folder / f"file {file}", size)
     await volume.run("sync", f"{folder}/", f"jfs://{volume.name}/synced/{number}/")
 
 
-async def _over_webdav(volume: Volume, port: int, number: int) -> None:
+async def _webdav_step(volume: Volume, port: int, number: int) -> None:
     name = f"webdav-{number}"
-    content = await asyncio.to_thread(_write, volume.expected / name, 100_000 + number)
+    content = await asyncio.to_thread(_write_random_file, volume.expected / name, 100_000 + number)
     await asyncio.to_thread(_request, port, "PUT", f"/{name}", content)
     if await asyncio.to_thread(_request, port, "GET", f"/{name}") != content:
         raise JuiceFsFailed(f"the content of {name} differs from what was written")
@@ -245,7 +251,7 @@ def _request(port: int, method: str, path: str, body: bytes | None = None) -> by
     return content
 
 
-async def _answers(port: int) -> bool:
+async def _is_webdav_ready(port: int) -> bool:
     try:
         await asyncio.to_thread(_request, port, "OPTIONS", "/")
     except (OSError, http.client.HTTPException, JuiceFsFailed):
@@ -259,12 +265,12 @@ def _free_port() -> int:
         return int(probe.getsockname()[1])
 
 
-async def _in_mount(volume: Volume, mount: Path, number: int) -> None:
+async def _mount_step(volume: Volume, mount: Path, number: int) -> None:
     await asyncio.to_thread(_write_in_mount, volume.expected / str(number), mount / str(number))
 
 
 def _write_in_mount(expected: Path, folder: Path) -> None:
-    content = _write(expected / "renamed", 50_000)
+    content = _write_random_file(expected / "renamed", 50_000)
     shutil.copyfile(expected / "renamed", expected / "linked")
     folder.mkdir()
     for mode, part in (("xb", content[:20_000]), ("ab", content[20_000:])):
@@ -276,15 +282,15 @@ def _write_in_mount(expected: Path, folder: Path) -> None:
     (folder / "linked").hardlink_to(folder / "renamed")
     (folder / "removed").write_bytes(content)
     (folder / "removed").unlink()
-    if different := _differences(expected, folder):
+    if different := _differing_files(expected, folder):
         raise JuiceFsFailed(f"files in {folder.name} differ from what was written: {', '.join(different)}")
 
 
-async def _compare(volume: Volume) -> str:
+async def _compare_files(volume: Volume) -> str:
     """Read all files back in a new JuiceFS process and compare them with the reference copies."""
     found = volume.directory / "found"
     await volume.run("sync", f"jfs://{volume.name}/", f"{found}/")
-    if different := await asyncio.to_thread(_differences, volume.expected, found):
+    if different := await asyncio.to_thread(_differing_files, volume.expected, found):
         raise JuiceFsFailed(
             f"files that differ from what was written: {len(different)}, including {', '.join(different[:3])}"
         )
@@ -295,7 +301,7 @@ def _files_in(root: Path) -> set[Path]:
     return {path.relative_to(root) for path in root.rglob("*") if path.is_file()}
 
 
-def _differences(expected: Path, found: Path) -> list[str]:
+def _differing_files(expected: Path, found: Path) -> list[str]:
     """Return the paths of the files that are missing, unexpected or have different content."""
     wanted, there = _files_in(expected), _files_in(found)
     changed = {path for path in wanted & there if (expected / path).read_bytes() != (found / path).read_bytes()}

@@ -22,7 +22,7 @@ class PdCtlCommand:
     words: str
     prints: str = JSON
 
-    def failure(self, printed: str) -> str:
+    def output_error(self, printed: str) -> str:
         """Return an error message if the output indicates failure, otherwise ""."""
         output = printed.strip()
         if self.prints:
@@ -34,7 +34,7 @@ class PdCtlCommand:
         return str(value) if isinstance(value, str) and value.startswith("[PD:") else ""
 
 
-DONE = "[Ss]uccess"
+SUCCESS = "[Ss]uccess"
 AREAS: Mapping[str, tuple[PdCtlCommand, ...]] = {
     "health, members and the cluster": (
         PdCtlCommand("health"),
@@ -43,10 +43,10 @@ AREAS: Mapping[str, tuple[PdCtlCommand, ...]] = {
         PdCtlCommand("cluster status"),
         PdCtlCommand("member"),
         PdCtlCommand("member leader show"),
-        PdCtlCommand("member leader_priority pd1 3", DONE),
-        PdCtlCommand("member leader_priority pd1 0", DONE),
+        PdCtlCommand("member leader_priority pd1 3", SUCCESS),
+        PdCtlCommand("member leader_priority pd1 0", SUCCESS),
         PdCtlCommand("tso 395181938313123110", r"system: +20"),
-        PdCtlCommand("log info", DONE),
+        PdCtlCommand("log info", SUCCESS),
     ),
     "configuration": (
         PdCtlCommand("config show"),
@@ -57,13 +57,13 @@ AREAS: Mapping[str, tuple[PdCtlCommand, ...]] = {
         PdCtlCommand("config show label-property"),
         PdCtlCommand("config show cluster-version"),
         PdCtlCommand("config show replication-mode"),
-        PdCtlCommand("config set max-store-down-time 45m", DONE),
-        PdCtlCommand("config set leader-schedule-limit 8", DONE),
-        PdCtlCommand("config set region-schedule-limit 1024", DONE),
-        PdCtlCommand("config set low-space-ratio 0.85", DONE),
-        PdCtlCommand("config set location-labels zone,host", DONE),
-        PdCtlCommand('config set location-labels ""', DONE),
-        PdCtlCommand("config set cluster-version 8.1.0", DONE),
+        PdCtlCommand("config set max-store-down-time 45m", SUCCESS),
+        PdCtlCommand("config set leader-schedule-limit 8", SUCCESS),
+        PdCtlCommand("config set region-schedule-limit 1024", SUCCESS),
+        PdCtlCommand("config set low-space-ratio 0.85", SUCCESS),
+        PdCtlCommand("config set location-labels zone,host", SUCCESS),
+        PdCtlCommand('config set location-labels ""', SUCCESS),
+        PdCtlCommand("config set cluster-version 8.1.0", SUCCESS),
         PdCtlCommand("config placement-rules show"),
         PdCtlCommand("config placement-rules show --group=pd"),
         PdCtlCommand("config placement-rules rule-group show"),
@@ -73,13 +73,13 @@ AREAS: Mapping[str, tuple[PdCtlCommand, ...]] = {
         PdCtlCommand("store"),
         PdCtlCommand("store {store}"),
         PdCtlCommand("store check up"),
-        PdCtlCommand("store label {store} zone z1", DONE),
-        PdCtlCommand("store label {store} zone --delete", DONE),
-        PdCtlCommand("store weight {store} 2 3", DONE),
-        PdCtlCommand("store weight {store} 1 1", DONE),
+        PdCtlCommand("store label {store} zone z1", SUCCESS),
+        PdCtlCommand("store label {store} zone --delete", SUCCESS),
+        PdCtlCommand("store weight {store} 2 3", SUCCESS),
+        PdCtlCommand("store weight {store} 1 1", SUCCESS),
         PdCtlCommand("store limit"),
-        PdCtlCommand("store limit {store} 20 add-peer", DONE),
-        PdCtlCommand("store limit all 15", DONE),
+        PdCtlCommand("store limit {store} 20 add-peer", SUCCESS),
+        PdCtlCommand("store limit all 15", SUCCESS),
         PdCtlCommand("label"),
         PdCtlCommand("label store zone z1"),
     ),
@@ -124,27 +124,27 @@ AREAS: Mapping[str, tuple[PdCtlCommand, ...]] = {
     ),
     "schedulers": (
         PdCtlCommand("scheduler show"),
-        PdCtlCommand("scheduler add evict-leader-scheduler {spare}", DONE),
+        PdCtlCommand("scheduler add evict-leader-scheduler {spare}", SUCCESS),
         PdCtlCommand("scheduler config evict-leader-scheduler"),
-        PdCtlCommand("scheduler remove evict-leader-scheduler-{spare}", DONE),
-        PdCtlCommand("scheduler pause balance-region-scheduler 60", DONE),
+        PdCtlCommand("scheduler remove evict-leader-scheduler-{spare}", SUCCESS),
+        PdCtlCommand("scheduler pause balance-region-scheduler 60", SUCCESS),
         PdCtlCommand("scheduler show --status paused"),
-        PdCtlCommand("scheduler resume balance-region-scheduler", DONE),
+        PdCtlCommand("scheduler resume balance-region-scheduler", SUCCESS),
         PdCtlCommand("scheduler config balance-hot-region-scheduler"),
         PdCtlCommand("scheduler config balance-leader-scheduler"),
         PdCtlCommand("scheduler describe balance-region-scheduler"),
-        PdCtlCommand("scheduler remove balance-leader-scheduler", DONE),
-        PdCtlCommand("scheduler add balance-leader-scheduler", DONE),
-        PdCtlCommand("scheduler remove balance-leader-scheduler", DONE),
-        PdCtlCommand("scheduler remove balance-region-scheduler", DONE),
+        PdCtlCommand("scheduler remove balance-leader-scheduler", SUCCESS),
+        PdCtlCommand("scheduler add balance-leader-scheduler", SUCCESS),
+        PdCtlCommand("scheduler remove balance-leader-scheduler", SUCCESS),
+        PdCtlCommand("scheduler remove balance-region-scheduler", SUCCESS),
     ),
     "operators": (
         PdCtlCommand("operator show"),
-        PdCtlCommand("operator add transfer-leader {region} {other}", DONE),
+        PdCtlCommand("operator add transfer-leader {region} {other}", SUCCESS),
         PdCtlCommand("operator check {region}", r"status: \w+\b"),
-        PdCtlCommand("operator add add-peer {region} {spare}", DONE),
-        PdCtlCommand("operator remove {region}", f"{DONE}|operator not found"),
-        PdCtlCommand("operator add scatter-region {region}", DONE),
+        PdCtlCommand("operator add add-peer {region} {spare}", SUCCESS),
+        PdCtlCommand("operator remove {region}", f"{SUCCESS}|operator not found"),
+        PdCtlCommand("operator add scatter-region {region}", SUCCESS),
         PdCtlCommand("operator show leader"),
         PdCtlCommand("operator show region"),
         PdCtlCommand("operator history 1", r"currentStep"),
@@ -154,18 +154,18 @@ AREAS: Mapping[str, tuple[PdCtlCommand, ...]] = {
         PdCtlCommand("unsafe remove-failed-stores {store}", r"is up and connected"),
     ),
     "a store leaves and returns, PD leadership changes": (
-        PdCtlCommand("store delete {spare}", DONE),
-        PdCtlCommand("store cancel-delete {spare}", DONE),
-        PdCtlCommand("store remove-tombstone", DONE),
-        PdCtlCommand("member leader transfer {follower}", DONE),
-        PdCtlCommand("member leader resign", DONE),
+        PdCtlCommand("store delete {spare}", SUCCESS),
+        PdCtlCommand("store cancel-delete {spare}", SUCCESS),
+        PdCtlCommand("store remove-tombstone", SUCCESS),
+        PdCtlCommand("member leader transfer {follower}", SUCCESS),
+        PdCtlCommand("member leader resign", SUCCESS),
         PdCtlCommand("member delete name nobody", "nobody"),
     ),
 }
 
 
-def failure_of(command: PdCtlCommand, code: int | None, out: str, errors: str) -> str:
+def command_error(command: PdCtlCommand, code: int | None, out: str, errors: str) -> str:
     """Return an error message if the command timed out, exited with an error or printed the wrong output, else ""."""
     if code is None:
         return "timed out"
-    return command.failure(out) if code == 0 else f"exit code {code}: {errors or out}"
+    return command.output_error(out) if code == 0 else f"exit code {code}: {errors or out}"

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from drillyard.system.processes import kill_group
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
 DIRECTORY = "DRILLYARD_REAL_PD_DIR"
 PROGRAM_S = 120.0
@@ -25,16 +25,16 @@ GRACE_S = 20.0  # time between SIGTERM and SIGKILL when stopping a service
 
 FUSE = "FUSE"
 
-_BUILT = "run `scripts/{}` in your Drillyard checkout (needs {})"
+_BUILD_HINT = "run `scripts/{}` in your Drillyard checkout (needs {})"
 _GO = "Go 1.21 or newer"
-MENDS: Mapping[str, str] = {
-    "pd-ctl": _BUILT.format("build-real-pd", _GO),
-    "pd-server-81": _BUILT.format("build-real-pd", _GO),
-    "pd-server-66": _BUILT.format("build-real-pd", _GO),
-    "client-go-conformance": _BUILT.format("build-client-go", _GO),
-    "client-go-newest-conformance": _BUILT.format("build-client-go newest", "Go 1.25.12 or newer"),
-    "client-rust-conformance": _BUILT.format("build-client-rust", "Rust with Cargo"),
-    "client-java-conformance": _BUILT.format("build-client-java", "JDK 11 or newer, and Maven"),
+INSTALL_HINTS: Mapping[str, str] = {
+    "pd-ctl": _BUILD_HINT.format("build-real-pd", _GO),
+    "pd-server-81": _BUILD_HINT.format("build-real-pd", _GO),
+    "pd-server-66": _BUILD_HINT.format("build-real-pd", _GO),
+    "client-go-conformance": _BUILD_HINT.format("build-client-go", _GO),
+    "client-go-newest-conformance": _BUILD_HINT.format("build-client-go newest", "Go 1.25.12 or newer"),
+    "client-rust-conformance": _BUILD_HINT.format("build-client-rust", "Rust with Cargo"),
+    "client-java-conformance": _BUILD_HINT.format("build-client-java", "JDK 11 or newer, and Maven"),
     "juicefs": "install JuiceFS, or run `scripts/build-juicefs` in your Drillyard checkout (x86-64 Linux)",
     FUSE: "use a Linux machine with /dev/fuse, and either install fuse3 or run as root",
     "tikv-client": "`pip install tikv-client==0.0.4` (Python 3.11 on x86-64 Linux)",
@@ -51,29 +51,29 @@ class ProgramResult:
     errors: str
 
 
-class Missing(Exception):
+class ProgramMissing(Exception):
     """A required program is not installed."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"{name} is not available on this machine")
-        self.fix = MENDS[name]
+        self.fix = INSTALL_HINTS[name]
 
 
 def require(name: str) -> None:
-    """Raise `Missing` unless the named executable, or FUSE, is available."""
+    """Raise `ProgramMissing` unless the named executable, or FUSE, is available."""
     if name != FUSE:
-        executable(name)
+        find_executable(name)
     elif not os.access("/dev/fuse", os.R_OK | os.W_OK) or not (os.geteuid() == 0 or shutil.which("fusermount3")):
-        raise Missing(FUSE)
+        raise ProgramMissing(FUSE)
 
 
-def executable(name: str) -> Path:
+def find_executable(name: str) -> Path:
     named = os.environ.get(DIRECTORY)
     if named and os.access(path := Path(named) / name, os.X_OK):
         return path
     found = shutil.which(name)
     if found is None:
-        raise Missing(name)
+        raise ProgramMissing(name)
     return Path(found)
 
 
@@ -83,7 +83,7 @@ def package_version(name: str) -> str:
     try:
         return importlib.metadata.version(name)
     except importlib.metadata.PackageNotFoundError:
-        raise Missing(name) from None
+        raise ProgramMissing(name) from None
 
 
 async def run(
@@ -139,10 +139,10 @@ async def service(
     try:
         yield process
     finally:
-        await to_its_end(_end(process))
+        await run_shielded(_stop_service(process))
 
 
-async def _end(process: asyncio.subprocess.Process) -> None:
+async def _stop_service(process: asyncio.subprocess.Process) -> None:
     with contextlib.suppress(ProcessLookupError):
         process.terminate()
     with contextlib.suppress(TimeoutError):

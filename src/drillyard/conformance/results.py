@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
 
-LONGEST_WHY = 160
+MAX_ERROR_LENGTH = 160
 
 
 class ConformanceResult(StrEnum):
@@ -90,15 +90,15 @@ class ConformanceReport:
         return f"{totals}; {passed} of {len(checks)} checks passed in {self.elapsed_s:.0f} s"
 
 
-def lines_of(row: ConformanceRow) -> list[str]:
+def format_row(row: ConformanceRow) -> list[str]:
     """Format a row for the terminal: a summary line, followed by a line for each failed check."""
-    head = f"{row.result:<8} {row.program} {row.version}: {row.area} ({_count(row)} passed)"
+    head = f"{row.result:<8} {row.program} {row.version}: {row.area} ({_format_pass_count(row)} passed)"
     if row.result is ConformanceResult.NOT_RUN:
         return [f"{row.result:<8} {row.program} {row.version}: {row.area}: {row.not_run}", f"  fix: {row.mend}"]
-    return [head, *(f"  failed: {check.name}: {_short(check.why)}" for check in row.failed)]
+    return [head, *(f"  failed: {check.name}: {_shorten_error(check.why)}" for check in row.failed)]
 
 
-def markdown(report: ConformanceReport) -> str:
+def render_markdown(report: ConformanceReport) -> str:
     """Render the report as a Markdown document."""
     day = datetime.fromtimestamp(report.at, UTC).strftime("%Y-%m-%d")
     lines = [
@@ -130,49 +130,49 @@ def markdown(report: ConformanceReport) -> str:
         "| Program | Version | Test | Result |",
         "| --- | --- | --- | --- |",
     ]
-    lines += [f"| {row.program} | {row.version} | {row.area} | {_result(row)} |" for row in report.rows]
-    lines += ["", *_sections(report.rows)]
+    lines += [f"| {row.program} | {row.version} | {row.area} | {_format_result(row)} |" for row in report.rows]
+    lines += ["", *_detail_sections(report.rows)]
     return "\n".join(lines).rstrip("\n") + "\n"
 
 
-def _result(row: ConformanceRow) -> str:
+def _format_result(row: ConformanceRow) -> str:
     if row.result is ConformanceResult.NOT_RUN:
-        return f"not run: {_cell(row.not_run)}"
+        return f"not run: {_escape_cell(row.not_run)}"
     return (
-        f"**{row.result}**: {_count(row)} passed"
+        f"**{row.result}**: {_format_pass_count(row)} passed"
         if row.result is ConformanceResult.FAILED
-        else f"{row.result}: {_count(row)}"
+        else f"{row.result}: {_format_pass_count(row)}"
     )
 
 
-def _count(row: ConformanceRow) -> str:
+def _format_pass_count(row: ConformanceRow) -> str:
     passed = len(row.checks) - len(row.failed)
     return f"{passed} of {len(row.checks)}"
 
 
-def _sections(rows: Iterable[ConformanceRow]) -> list[str]:
+def _detail_sections(rows: Iterable[ConformanceRow]) -> list[str]:
     lines = []
     for row in rows:
         if not row.checks:
             continue
         lines += [f"## {row.program} {row.version}: {row.area}", ""]
-        passed = [f"`{check.name}`{_noted(check)}" for check in row.checks if check.is_passed]
+        passed = [f"`{check.name}`{_format_note(check)}" for check in row.checks if check.is_passed]
         if passed:
             lines += [f"Passed: {', '.join(passed)}.", ""]
-        lines += [f"- failed: `{check.name}`: {_short(check.why)}" for check in row.failed]
+        lines += [f"- failed: `{check.name}`: {_shorten_error(check.why)}" for check in row.failed]
         lines += [""] if row.failed else []
     return lines
 
 
-def _noted(check: ConformanceCheck) -> str:
+def _format_note(check: ConformanceCheck) -> str:
     return f" ({check.note})" if check.note else ""
 
 
-def _short(why: str) -> str:
+def _shorten_error(why: str) -> str:
     """Collapse an error message to one line and truncate it."""
     line = " ".join(why.split())
-    return line if len(line) <= LONGEST_WHY else line[: LONGEST_WHY - 1] + "…"
+    return line if len(line) <= MAX_ERROR_LENGTH else line[: MAX_ERROR_LENGTH - 1] + "…"
 
 
-def _cell(words: str) -> str:
+def _escape_cell(words: str) -> str:
     return words.replace("|", "\\|")

@@ -16,21 +16,21 @@ from dataclasses import dataclass, replace
 from drillyard.access import Scope
 from drillyard.conformance import faults, jobs, programs
 from drillyard.conformance.jobs import Job, TargetCluster
-from drillyard.conformance.programs import Missing
-from drillyard.conformance.results import ConformanceCheck, ConformanceReport, ConformanceRow, lines_of
+from drillyard.conformance.programs import ProgramMissing
+from drillyard.conformance.results import ConformanceCheck, ConformanceReport, ConformanceRow, format_row
 from drillyard.errors import Misuse
 from drillyard.health.report import Report, ReportOutcome, TimelineEntry
 from drillyard.model.topology import Role, Topology
 from drillyard.operations.operate import down
 from drillyard.operations.up import up
 from drillyard.runtimes.contract import UpRequest
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
 READY_S = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class JobGroup:
     """A group of jobs that share one cluster.
 
     The jobs run sequentially, or concurrently if `has_faults` is set. `pd` names a real PD executable to use instead
@@ -44,15 +44,15 @@ class Part:
     has_faults: bool = False
 
 
-PARTS = (
-    Part("raw", jobs.RAW),
-    Part("txn", jobs.TRANSACTIONAL),
-    Part("faults", jobs.UNDER_FAULTS, has_faults=True),
-    Part("pd-ctl", jobs.PD_CTL, tikv=4),
-    Part("pd81", jobs.REAL_PD_81, tikv=4, pd="pd-server-81"),
-    Part("pd66", jobs.REAL_PD_66, tikv=4, pd="pd-server-66"),
+JOB_GROUPS = (
+    JobGroup("raw", jobs.RAW),
+    JobGroup("txn", jobs.TRANSACTIONAL),
+    JobGroup("faults", jobs.UNDER_FAULTS, has_faults=True),
+    JobGroup("pd-ctl", jobs.PD_CTL, tikv=4),
+    JobGroup("pd81", jobs.REAL_PD_81, tikv=4, pd="pd-server-81"),
+    JobGroup("pd66", jobs.REAL_PD_66, tikv=4, pd="pd-server-66"),
 )
-PROGRAMS = tuple(dict.fromkeys(job.program for part in PARTS for job in part.jobs))
+PROGRAMS = tuple(dict.fromkeys(job.program for part in JOB_GROUPS for job in part.jobs))
 DURATION_S = 180.0
 
 
@@ -79,20 +79,20 @@ async def conformance(scope: Scope, wanted: SuiteOptions) -> ConformanceReport:
     began, started = scope.clock.now(), scope.clock.monotonic()
     rows: list[ConformanceRow] = []
     emulated = ""
-    for part in PARTS:
+    for part in JOB_GROUPS:
         chosen = [job for job in part.jobs if job.program in names]
-        absent = {job: missing for job in chosen if (missing := await _missing(job)) is not None}
-        rows += [_log_row(scope, _not_run(job, missing)) for job, missing in absent.items()]
+        absent = {job: missing for job in chosen if (missing := await _find_missing_program(job)) is not None}
+        rows += [_log_row(scope, _skipped_row(job, missing)) for job, missing in absent.items()]
         there = [job for job in chosen if job not in absent]
         if not there:
             continue
-        async with _cluster(scope, part) as report:
-            emulated = emulated or _version(report)
+        async with _temporary_cluster(scope, part) as report:
+            emulated = emulated or _emulated_version(report)
             subject = TargetCluster(scope.clock, report, wanted.duration_s)
             if part.has_faults:
                 rows += await _run_under_faults(scope, subject, there)
             else:
-                rows += [_log_row(scope, await _done(job, subject)) for job in there]
+                rows += [_log_row(scope, await _run_job(job, subject)) for job in there]
     return ConformanceReport(tuple(rows), began, emulated, scope.clock.monotonic() - started)
 
 
@@ -100,14 +100,14 @@ async def _run_under_faults(scope: Scope, subject: TargetCluster, there: Sequenc
     """Run all jobs concurrently while injecting faults."""
 
     async def run(job: Job) -> ConformanceRow:
-        return _log_row(scope, await _done(job, subject))
+        return _log_row(scope, await _run_job(job, subject))
 
     async def disturb(_: TargetCluster) -> tuple[ConformanceCheck, ...]:
         async with scope.access(subject.report.deployment) as cluster:
-            return await faults.disturb(cluster.quiet(), subject.duration_s)
+            return await faults.inject_faults(cluster.quiet(), subject.duration_s)
 
     async def version() -> str:
-        return _version(subject.report)
+        return _emulated_version(subject.report)
 
     names = ", ".join(dict.fromkeys(job.program for job in there))
     cluster = Job("the cluster", f"members killed, paused and restarted while running {names}", version, disturb)
@@ -116,33 +116,33 @@ async def _run_under_faults(scope: Scope, subject: TargetCluster, there: Sequenc
     return [task.result() for task in running]
 
 
-async def _missing(job: Job) -> Missing | None:
+async def _find_missing_program(job: Job) -> ProgramMissing | None:
     """Return the error for the job's first missing requirement, or None if the job can run."""
     try:
         for name in job.needs:
             programs.require(name)
         await job.version()
-    except Missing as missing:
+    except ProgramMissing as missing:
         return missing
     return None
 
 
 @asynccontextmanager
-async def _cluster(scope: Scope, part: Part) -> AsyncIterator[Report]:
+async def _temporary_cluster(scope: Scope, part: JobGroup) -> AsyncIterator[Report]:
     """Start a cluster for a group of jobs, and delete it when the block exits."""
     name = f"conformance-{part.name}-{secrets.token_hex(3)}"
-    binary = str(programs.executable(part.pd)) if part.pd else None
+    binary = str(programs.find_executable(part.pd)) if part.pd else None
     request = UpRequest(name=name, topology=_topology(part), pd_binary=binary, timeout_s=READY_S)
     cluster = scope.access(name)
     with scope.runtime.own(name):
         try:
             yield await up(cluster.quiet(), request)  # keep startup progress out of the output
         finally:
-            if scope.runtime.remembered(name) is not None:
-                await to_its_end(down(cluster, delete_data=True))
+            if scope.runtime.load_plan(name) is not None:
+                await run_shielded(down(cluster, delete_data=True))
 
 
-def _topology(part: Part) -> Topology:
+def _topology(part: JobGroup) -> Topology:
     """Return the cluster topology for a group of jobs.
 
     In-memory pessimistic locks are disabled under faults. Faults leave such locks behind, and client-rust cannot
@@ -153,7 +153,7 @@ def _topology(part: Part) -> Topology:
     return Topology(tuple(replace(one, config=config) if one.role is Role.TIKV else one for one in usual.members))
 
 
-async def _done(job: Job, subject: TargetCluster) -> ConformanceRow:
+async def _run_job(job: Job, subject: TargetCluster) -> ConformanceRow:
     version = await job.version()
     trouble = subject.report.trouble
     if subject.report.ending is not ReportOutcome.OK and trouble is not None:
@@ -163,16 +163,16 @@ async def _done(job: Job, subject: TargetCluster) -> ConformanceRow:
     return ConformanceRow(job.program, version, job.area, checks)
 
 
-def _not_run(job: Job, missing: Missing) -> ConformanceRow:
+def _skipped_row(job: Job, missing: ProgramMissing) -> ConformanceRow:
     return ConformanceRow(job.program, "", job.area, not_run=str(missing), mend=missing.fix)
 
 
 def _log_row(scope: Scope, row: ConformanceRow) -> ConformanceRow:
-    for line in lines_of(row):
+    for line in format_row(row):
         scope.listener.hear(TimelineEntry(scope.clock.now(), line))
     return row
 
 
-def _version(report: Report) -> str:
+def _emulated_version(report: Report) -> str:
     """Return the version that the emulated members report."""
     return next((row.version for row in report.members if row.kind == "emulated" and row.version), "")

@@ -77,9 +77,9 @@ class ClientOperation:
     def __str__(self) -> str:
         until = f"{self.returned:.6f}" if self.outcome is Outcome.OK else "…"
         who = f"{self.client}: " if self.client else ""
-        return f"[{self.called:.6f} → {until}] {who}{self._words()}"
+        return f"[{self.called:.6f} → {until}] {who}{self._describe()}"
 
-    def _words(self) -> str:
+    def _describe(self) -> str:
         if self.kind is ClientOperationKind.GET:
             return f"get → {self.value!r}"
         done = "" if self.outcome is Outcome.OK else f" ({self.outcome.value})"
@@ -135,7 +135,7 @@ def check(
         verdict, spent = _check_key(operations, before.get(key), steps_per_key)
         steps += spent
         if verdict is HistoryVerdict.NOT_LINEARIZABLE:
-            core = _Weakening(before.get(key), steps_per_key).smallest(operations)
+            core = _HistoryShrinker(before.get(key), steps_per_key).shrink(operations)
             return Linearizability(verdict, steps, key, core)
         if verdict is HistoryVerdict.UNDECIDED:
             undecided.append(key)
@@ -145,14 +145,14 @@ def check(
 
 
 def _check_key(operations: Sequence[ClientOperation], initial: bytes | None, budget: int) -> tuple[HistoryVerdict, int]:
-    acts = _relevant(operations)
-    if any(act.impossible for act in acts) or _must_overlap(acts, initial):
+    acts = _relevant_operations(operations)
+    if any(act.impossible for act in acts) or _has_conflicting_values(acts, initial):
         return HistoryVerdict.NOT_LINEARIZABLE, 0
     return _Search(acts, initial, budget).run()
 
 
 @dataclass(frozen=True, slots=True)
-class _Act:
+class _RegisterOp:
     """An operation reduced to the value that it must observe (`meets`) and the value that it writes (`leaves`).
 
     Values are wrapped in tuples to distinguish a missing key, `(None,)`, from no read or write, `None`.
@@ -176,28 +176,28 @@ class _Act:
         return self.operation.returned if self.required else _NEVER
 
 
-def _act(operation: ClientOperation) -> _Act | None:
+def _to_register_op(operation: ClientOperation) -> _RegisterOp | None:
     required = operation.outcome is Outcome.OK
     match operation.kind:
         case ClientOperationKind.GET:
-            return _Act(operation, (operation.value,), None, required) if required else None
+            return _RegisterOp(operation, (operation.value,), None, required) if required else None
         case ClientOperationKind.PUT | ClientOperationKind.DELETE:
             written = operation.value if operation.kind is ClientOperationKind.PUT else None
-            return _Act(operation, None, (written,), required)
+            return _RegisterOp(operation, None, (written,), required)
         case ClientOperationKind.SWAP:
             if not required:
                 changes = operation.expected != operation.value
-                return _Act(operation, (operation.expected,), (operation.value,), False) if changes else None
+                return _RegisterOp(operation, (operation.expected,), (operation.value,), False) if changes else None
             changes = operation.swapped and operation.previous != operation.value
-            return _Act(operation, (operation.previous,), (operation.value,) if changes else None, True)
+            return _RegisterOp(operation, (operation.previous,), (operation.value,) if changes else None, True)
 
 
-def _relevant(operations: Iterable[ClientOperation]) -> list[_Act]:
+def _relevant_operations(operations: Iterable[ClientOperation]) -> list[_RegisterOp]:
     """Return the operations that can affect the verdict, sorted by call time.
 
     Failed operations are dropped, as are writes with an unknown outcome whose value was never observed.
     """
-    acts = [act for op in operations if op.outcome is not Outcome.FAILED and (act := _act(op)) is not None]
+    acts = [act for op in operations if op.outcome is not Outcome.FAILED and (act := _to_register_op(op)) is not None]
     while True:
         observed = {act.meets for act in acts if act.meets is not None}
         kept = [act for act in acts if act.required or act.leaves in observed]
@@ -218,13 +218,13 @@ class _Interval:
     begin: float
     end: float
 
-    def excludes(self, act: _Act) -> bool:
+    def excludes(self, act: _RegisterOp) -> bool:
         """True if the operation lies entirely within this interval and either writes or observes a different value."""
         inside = self.begin < act.operation.called and act.returned < self.end
         return inside and (act.leaves is not None or act.meets != self.value)
 
 
-def _must_overlap(acts: Iterable[_Act], initial: bytes | None) -> bool:
+def _has_conflicting_values(acts: Iterable[_RegisterOp], initial: bytes | None) -> bool:
     """True if the history requires the key to hold two values at the same time.
 
     This catches the most common violations, stale reads and lost writes, without a search and at any concurrency.
@@ -262,7 +262,7 @@ class _Move:
     value: int
 
 
-class _Window:
+class _Candidates:
     """The operations that could be placed next, grouped by kind."""
 
     __slots__ = ("reads", "swaps", "writes")
@@ -282,30 +282,34 @@ class _Search:
     value identify the search state.
     """
 
-    def __init__(self, acts: Sequence[_Act], initial: bytes | None, budget: int) -> None:
+    def __init__(self, acts: Sequence[_RegisterOp], initial: bytes | None, budget: int) -> None:
         numbers: dict[tuple[bytes | None], int] = {(initial,): 0}
         self._required = [act for act in acts if act.required]
         self._all = self._required + [act for act in acts if not act.required]
         count = len(self._required)
-        self._meets = [_NONE if a.meets is None else numbers.setdefault(a.meets, len(numbers)) for a in self._all]
-        self._leaves = [_NONE if a.leaves is None else numbers.setdefault(a.leaves, len(numbers)) for a in self._all]
+        self._observed_values = [
+            _NONE if a.meets is None else numbers.setdefault(a.meets, len(numbers)) for a in self._all
+        ]
+        self._written_values = [
+            _NONE if a.leaves is None else numbers.setdefault(a.leaves, len(numbers)) for a in self._all
+        ]
         self._returned = [act.returned for act in self._all]
-        self._hopeful = range(count, len(self._all))  # operations with an unknown outcome, which are optional
+        self._optional = range(count, len(self._all))  # operations with an unknown outcome, which are optional
         self._observers = [0] * len(numbers)  # per value: unplaced required operations that observe it
-        self._hopes = [0] * len(numbers)  # per value: unplaced optional operations that observe it
+        self._optional_observers = [0] * len(numbers)  # per value: unplaced optional operations that observe it
         self._swappers = [0] * len(numbers)  # per value: unplaced operations that observe it and then write
         self._writers = [0] * len(numbers)
         self._head = 2 * count
-        self._next, self._previous = self._link(count)
+        self._next, self._previous = self._build_linked_list(count)
         self._placed = bytearray(len(self._all))
-        self._trail: list[int] = []
+        self._undo_log: list[int] = []
         self._value = 0
         self._budget = budget
         self._steps = 0
         for act in range(len(self._all)):
-            self._count(act, 1)
+            self._update_counters(act, 1)
 
-    def _link(self, count: int) -> tuple[list[int], list[int]]:
+    def _build_linked_list(self, count: int) -> tuple[list[int], list[int]]:
         """Build the circular linked list of calls and returns, and return its next and previous pointers.
 
         Entry 2i is the call of operation i, and entry 2i + 1 is its return. At equal times, calls come first.
@@ -327,12 +331,12 @@ class _Search:
         if any(self._observers[v] and not self._writers[v] for v in range(1, len(self._writers))):
             return HistoryVerdict.NOT_LINEARIZABLE, 0
         while True:
-            enabled = self._settle()
+            enabled = self._place_matching_reads()
             if not enabled:
                 return HistoryVerdict.LINEARIZABLE, self._steps
-            moves = self._moves(enabled)
+            moves = self._viable_moves(enabled)
             if len(moves) > 1:
-                state = (self._value, *(a for a in self._hopeful if self._placed[a]), _NONE, *enabled)
+                state = (self._value, *(a for a in self._optional if self._placed[a]), _NONE, *enabled)
                 if state in tried:
                     moves = []
                 else:
@@ -341,9 +345,9 @@ class _Search:
             if self._steps > self._budget:
                 return HistoryVerdict.UNDECIDED, self._steps
             if len(moves) > 1:
-                stack.append((len(self._trail), self._value, moves))
+                stack.append((len(self._undo_log), self._value, moves))
             elif moves:
-                self._do(moves[0])
+                self._apply_move(moves[0])
                 continue
             while stack and not stack[-1][2]:
                 stack.pop()
@@ -352,11 +356,11 @@ class _Search:
             mark, value, rest = stack[-1]
             self._undo(mark)
             self._value = value
-            self._do(rest.pop())
+            self._apply_move(rest.pop())
 
-    def _settle(self) -> list[int]:
+    def _place_matching_reads(self) -> list[int]:
         """Place all reads that match the current value, then return the operations that could be placed next."""
-        following, meets, leaves = self._next, self._meets, self._leaves
+        following, meets, leaves = self._next, self._observed_values, self._written_values
         while True:
             enabled: list[int] = []
             entry = following[self._head]
@@ -370,11 +374,11 @@ class _Search:
             for act in fitting:
                 self._place(act)
 
-    def _moves(self, enabled: list[int]) -> list[_Move]:
+    def _viable_moves(self, enabled: list[int]) -> list[_Move]:
         """Return the viable moves from the current state, with the most urgent move last."""
-        window = self._window_of(enabled)
+        window = self._group_candidates(enabled)
         value = self._value
-        moves = [_Move((act,), new) for new, act in window.swaps.items() if self._may_leave(value, act)]
+        moves = [_Move((act,), new) for new, act in window.swaps.items() if self._can_overwrite(value, act)]
         waiting = self._observers[value]
         if waiting and not self._writers[value]:
             return moves
@@ -385,23 +389,23 @@ class _Search:
                 closed += [act for act in writers if self._all[act].required] or writers[:1]
                 closed += reads
         if closed:
-            last = next(act for act in reversed(closed) if self._leaves[act] != _NONE)
-            return [_Move(tuple(closed), self._leaves[last]), *moves]
-        blind = [(writers[0], new) for new, writers in window.writes.items() if self._may_leave(value, writers[0])]
+            last = next(act for act in reversed(closed) if self._written_values[act] != _NONE)
+            return [_Move(tuple(closed), self._written_values[last]), *moves]
+        blind = [(writers[0], new) for new, writers in window.writes.items() if self._can_overwrite(value, writers[0])]
         moves += [_Move((act,), new) for act, new in blind]
         moves.sort(key=lambda move: -self._urgency(move, window))
         return moves
 
-    def _window_of(self, enabled: list[int]) -> _Window:
-        window = _Window()
+    def _group_candidates(self, enabled: list[int]) -> _Candidates:
+        window = _Candidates()
         first_return = min(map(self._returned.__getitem__, enabled))
-        hopeful = [a for a in self._hopeful if not self._placed[a] and self._all[a].operation.called <= first_return]
+        hopeful = [a for a in self._optional if not self._placed[a] and self._all[a].operation.called <= first_return]
         for act in sorted(enabled, key=self._returned.__getitem__) + hopeful:
-            meets, leaves = self._meets[act], self._leaves[act]
+            meets, leaves = self._observed_values[act], self._written_values[act]
             if leaves == _NONE:
                 window.reads.setdefault(meets, []).append(act)
                 continue
-            if not self._all[act].required and not (self._observers[leaves] or self._hopes[leaves]):
+            if not self._all[act].required and not (self._observers[leaves] or self._optional_observers[leaves]):
                 continue
             if meets == _NONE:
                 window.writes.setdefault(leaves, []).append(act)
@@ -409,28 +413,28 @@ class _Search:
                 window.swaps.setdefault(leaves, act)
         return window
 
-    def _may_leave(self, value: int, act: int) -> bool:
+    def _can_overwrite(self, value: int, act: int) -> bool:
         """True if, after this write, every remaining observer of the current value can still be satisfied."""
-        if self._leaves[act] == value:
+        if self._written_values[act] == value:
             return True
-        met = self._meets[act] == value and self._all[act].required
+        met = self._observed_values[act] == value and self._all[act].required
         return self._observers[value] == met or self._writers[value] > 0
 
-    def _urgency(self, move: _Move, window: _Window) -> float:
+    def _urgency(self, move: _Move, window: _Candidates) -> float:
         """Return the earliest return time among the move's operations and the reads that are waiting for its value."""
         waiting = window.reads.get(move.value, [])
         return min(self._returned[act] for act in (*move.acts, *waiting))
 
-    def _do(self, move: _Move) -> None:
+    def _apply_move(self, move: _Move) -> None:
         for act in move.acts:
             self._place(act)
         self._value = move.value
 
     def _place(self, act: int) -> None:
         self._steps += 1
-        self._trail.append(act)
+        self._undo_log.append(act)
         self._placed[act] = 1
-        self._count(act, -1)
+        self._update_counters(act, -1)
         if act < len(self._required):
             following, preceding = self._next, self._previous
             for entry in (2 * act, 2 * act + 1):
@@ -439,18 +443,18 @@ class _Search:
 
     def _undo(self, mark: int) -> None:
         following, preceding = self._next, self._previous
-        while len(self._trail) > mark:
-            act = self._trail.pop()
+        while len(self._undo_log) > mark:
+            act = self._undo_log.pop()
             self._placed[act] = 0
-            self._count(act, 1)
+            self._update_counters(act, 1)
             if act < len(self._required):
                 for entry in (2 * act + 1, 2 * act):
                     following[preceding[entry]] = preceding[following[entry]] = entry
 
-    def _count(self, act: int, change: int) -> None:
-        meets, leaves = self._meets[act], self._leaves[act]
+    def _update_counters(self, act: int, change: int) -> None:
+        meets, leaves = self._observed_values[act], self._written_values[act]
         if meets != _NONE:
-            (self._observers if act < len(self._required) else self._hopes)[meets] += change
+            (self._observers if act < len(self._required) else self._optional_observers)[meets] += change
             if leaves != _NONE:
                 self._swappers[meets] += change
         if leaves != _NONE:
@@ -460,7 +464,7 @@ class _Search:
 _Pair = tuple[ClientOperation, ClientOperation | None]  # (original operation, weakened form or None if dropped)
 
 
-class _Weakening:
+class _HistoryShrinker:
     """Shrinks a non-linearizable history to a small counterexample.
 
     It weakens operations by discarding first their observed values and then their return times. Weakening only
@@ -470,28 +474,30 @@ class _Weakening:
 
     def __init__(self, initial: bytes | None, budget: int) -> None:
         self._initial = initial
-        self._left = budget
+        self._steps_left = budget
 
-    def smallest(self, operations: Sequence[ClientOperation]) -> tuple[ClientOperation, ...]:
+    def shrink(self, operations: Sequence[ClientOperation]) -> tuple[ClientOperation, ...]:
         """Find the shortest failing prefix of the history, then weaken its operations in ever smaller chunks."""
         ends = sorted(op.returned for op in operations if op.outcome is Outcome.OK)
         low, high = 0, len(ends) - 1
         while low < high:
             middle = (low + high) // 2
-            failed = self._fails(_until(operations, ends[middle]))
+            failed = self._fails(_history_prefix(operations, ends[middle]))
             low, high = (low, middle) if failed else (middle + 1, high)
-        core = _until(operations, ends[low])
-        core = self._weakened(core, _blind)
-        core = self._weakened(core, _endless)
+        core = _history_prefix(operations, ends[low])
+        core = self._weaken_in_chunks(core, _drop_observed_value)
+        core = self._weaken_in_chunks(core, _drop_return_time)
         return tuple(seen for seen, _ in core)
 
     def _fails(self, core: Iterable[_Pair]) -> bool:
         operations = [now for _, now in core if now is not None]
-        verdict, spent = _check_key(operations, self._initial, min(self._left, 20 * len(operations) + 1000))
-        self._left = max(0, self._left - spent)
+        verdict, spent = _check_key(operations, self._initial, min(self._steps_left, 20 * len(operations) + 1000))
+        self._steps_left = max(0, self._steps_left - spent)
         return verdict is HistoryVerdict.NOT_LINEARIZABLE
 
-    def _weakened(self, core: list[_Pair], weaken: Callable[[ClientOperation], ClientOperation | None]) -> list[_Pair]:
+    def _weaken_in_chunks(
+        self, core: list[_Pair], weaken: Callable[[ClientOperation], ClientOperation | None]
+    ) -> list[_Pair]:
         size = len(core)
         while size:
             start = 0
@@ -501,12 +507,12 @@ class _Weakening:
                 if weaker != piece and self._fails([*core[:start], *weaker, *core[start + size :]]):
                     core[start : start + size] = weaker
                 start += size
-            core = _that_matter(core)
+            core = _relevant_pairs(core)
             size = min(size, len(core)) // 2 if size > 1 else 0
         return core
 
 
-def _blind(operation: ClientOperation) -> ClientOperation | None:
+def _drop_observed_value(operation: ClientOperation) -> ClientOperation | None:
     """Discard the value that an operation observed.
 
     Reads and rejected swaps are dropped, and other swaps become puts.
@@ -520,19 +526,19 @@ def _blind(operation: ClientOperation) -> ClientOperation | None:
     return replace(operation, kind=ClientOperationKind.PUT, expected=None, swapped=False, previous=None)
 
 
-def _endless(operation: ClientOperation) -> ClientOperation | None:
+def _drop_return_time(operation: ClientOperation) -> ClientOperation | None:
     """Discard a write's return time by marking its outcome as unknown."""
-    act = _act(operation)
+    act = _to_register_op(operation)
     return operation if act is None or act.leaves is None else replace(operation, outcome=Outcome.UNKNOWN)
 
 
-def _until(operations: Iterable[ClientOperation], time: float) -> list[_Pair]:
+def _history_prefix(operations: Iterable[ClientOperation], time: float) -> list[_Pair]:
     """Return the history up to `time`. Operations that were still in flight get an unknown outcome."""
     known = [op for op in operations if op.called <= time and op.outcome is not Outcome.FAILED]
     pairs = [(op, op if op.returned <= time else replace(op, outcome=Outcome.UNKNOWN)) for op in known]
-    return _that_matter(pairs)
+    return _relevant_pairs(pairs)
 
 
-def _that_matter(core: Iterable[_Pair]) -> list[_Pair]:
-    kept = {id(act.operation) for act in _relevant(now for _, now in core if now is not None)}
+def _relevant_pairs(core: Iterable[_Pair]) -> list[_Pair]:
+    kept = {id(act.operation) for act in _relevant_operations(now for _, now in core if now is not None)}
     return sorted((pair for pair in core if id(pair[1]) in kept), key=lambda pair: pair[0].called)

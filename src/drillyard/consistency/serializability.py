@@ -42,10 +42,12 @@ class ClientTransaction:
     def __str__(self) -> str:
         until = f"{self.returned:.6f}" if self.outcome is Outcome.OK else "…"
         who = f"{self.client}: " if self.client else ""
-        return f"[{self.called:.6f} → {until}] {who}read {_words(self.reads)}, wrote {_words(self.writes)}"
+        return (
+            f"[{self.called:.6f} → {until}] {who}read {_format_pairs(self.reads)}, wrote {_format_pairs(self.writes)}"
+        )
 
 
-def _words(pairs: Mapping[bytes, bytes | None]) -> str:
+def _format_pairs(pairs: Mapping[bytes, bytes | None]) -> str:
     return ", ".join(f"{key!r} = {value!r}" for key, value in pairs.items()) or "nothing"
 
 
@@ -106,50 +108,50 @@ class _Search:
                 self._values.setdefault(key, None)
         self._placed = bytearray(len(self._all))
         self._first = 0  # index of the first required transaction that has not been placed
-        self._trail: list[tuple[int, int, list[tuple[bytes, bytes | None]]]] = []
+        self._undo_log: list[tuple[int, int, list[tuple[bytes, bytes | None]]]] = []
         self._budget = budget
         self._steps = 0
-        self._most = -1
+        self._longest_order = -1
         self._stuck: tuple[ClientTransaction, ...] = ()
 
     def run(self) -> Serializability:
         tried: set[tuple[object, ...]] = set()
         stack: list[tuple[int, list[int]]] = []
         while True:
-            enabled, bound = self._settle()
+            enabled, bound = self._place_matching_reads()
             if not enabled:
-                return Serializability(HistoryVerdict.LINEARIZABLE, self._steps, len(self._trail))
-            moves = self._moves(enabled, bound)
+                return Serializability(HistoryVerdict.LINEARIZABLE, self._steps, len(self._undo_log))
+            moves = self._viable_moves(enabled, bound)
             if len(moves) > 1:
-                state = (*enabled, -1, *self._hopes_placed(), -1, *self._values.values())
+                state = (*enabled, -1, *self._placed_optional(), -1, *self._values.values())
                 if state in tried:
                     moves = []
                 tried.add(state)
             if self._steps > self._budget:
                 return Serializability(HistoryVerdict.UNDECIDED, self._steps)
-            stack.append((len(self._trail), moves))
+            stack.append((len(self._undo_log), moves))
             while stack and not stack[-1][1]:
                 stack.pop()
             if not stack:
-                return Serializability(HistoryVerdict.NOT_LINEARIZABLE, self._steps, self._most, self._stuck)
+                return Serializability(HistoryVerdict.NOT_LINEARIZABLE, self._steps, self._longest_order, self._stuck)
             mark, rest = stack[-1]
             self._undo(mark)
             self._place(rest.pop())
 
-    def _settle(self) -> tuple[list[int], float]:
+    def _place_matching_reads(self) -> tuple[list[int], float]:
         """Place all read-only transactions that match the current state, since they can only unblock others.
 
         Return the required transactions that could come next, and the earliest return time among them.
         """
         while True:
-            enabled, bound = self._window()
-            fitting = [at for at in enabled if not self._all[at].writes and self._fits(at)]
+            enabled, bound = self._candidates()
+            fitting = [at for at in enabled if not self._all[at].writes and self._reads_match(at)]
             if not fitting:
                 return enabled, bound
             for at in fitting:
                 self._place(at)
 
-    def _window(self) -> tuple[list[int], float]:
+    def _candidates(self) -> tuple[list[int], float]:
         enabled, bound, at = [], _NEVER, self._first
         while at < self._required and self._all[at].called <= bound:
             if not self._placed[at]:
@@ -158,7 +160,7 @@ class _Search:
             at += 1
         return enabled, bound
 
-    def _moves(self, enabled: list[int], bound: float) -> list[int]:
+    def _viable_moves(self, enabled: list[int], bound: float) -> list[int]:
         """Return the transactions that can be placed next, most urgent last.
 
         Required ones are tried before optional ones.
@@ -166,30 +168,30 @@ class _Search:
         hopeful = [
             at
             for at in range(self._required, len(self._all))
-            if not self._placed[at] and self._all[at].called <= bound and self._fits(at)
+            if not self._placed[at] and self._all[at].called <= bound and self._reads_match(at)
         ]
-        fitting = [at for at in enabled if self._fits(at)]
-        if not fitting and len(self._trail) > self._most:
-            self._most, self._stuck = len(self._trail), tuple(self._all[at] for at in enabled)
+        fitting = [at for at in enabled if self._reads_match(at)]
+        if not fitting and len(self._undo_log) > self._longest_order:
+            self._longest_order, self._stuck = len(self._undo_log), tuple(self._all[at] for at in enabled)
         return hopeful[::-1] + sorted(fitting, key=lambda at: -self._all[at].returned)
 
-    def _fits(self, at: int) -> bool:
+    def _reads_match(self, at: int) -> bool:
         self._steps += 1
         return all(self._values[key] == value for key, value in self._all[at].reads.items())
 
-    def _hopes_placed(self) -> list[int]:
+    def _placed_optional(self) -> list[int]:
         return [at for at in range(self._required, len(self._all)) if self._placed[at]]
 
     def _place(self, at: int) -> None:
         writes = self._all[at].writes
-        self._trail.append((at, self._first, [(key, self._values[key]) for key in writes]))
+        self._undo_log.append((at, self._first, [(key, self._values[key]) for key in writes]))
         self._values.update(writes)
         self._placed[at] = 1
         while self._first < self._required and self._placed[self._first]:
             self._first += 1
 
     def _undo(self, mark: int) -> None:
-        while len(self._trail) > mark:
-            at, self._first, before = self._trail.pop()
+        while len(self._undo_log) > mark:
+            at, self._first, before = self._undo_log.pop()
             self._values.update(before)
             self._placed[at] = 0

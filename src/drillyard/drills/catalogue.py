@@ -9,30 +9,30 @@ from pathlib import Path
 from random import Random
 
 from drillyard.drills.spec import combining, format_1, format_2
-from drillyard.drills.spec.checks import check
+from drillyard.drills.spec.checks import validate_drill
 from drillyard.drills.spec.drill import BadDrill, Drill
 from drillyard.drills.spec.fields import FORMAT, CombinationFile, DrillFile
 from drillyard.errors import DrillyardError
-from drillyard.inputs.documents import parse_toml, storable
-from drillyard.inputs.files import Unreadable, read_text
-from drillyard.inputs.limits import BadInput, quoted
+from drillyard.inputs.documents import parse_toml, replace_surrogates
+from drillyard.inputs.files import UnreadableInput, read_text
+from drillyard.inputs.limits import BadInput, short_repr
 from drillyard.inputs.records import convert
 
-FOLDER = Path(__file__).with_name("suites")
-TEMPLATE = FOLDER / "template.toml"
+SUITES_DIR = Path(__file__).with_name("suites")
+TEMPLATE = SUITES_DIR / "template.toml"
 BASICS = "basics"
 VERSIONS = {BASICS: 1, "oncall": 4, "oncall-hard": 3}  # scores are comparable only within a suite version
 SUITES = tuple(VERSIONS)
-FIX = "compare the file with a working drill (`drillyard drill show DRILL`)"
+FIX_HINT = "compare the file with a working drill (`drillyard drill show DRILL`)"
 
 
 @cache
 def names(suite: str | None = None) -> tuple[str, ...]:
     """Return the names of the drills in `suite`, or in all suites if it is None."""
     if suite not in (None, *SUITES):
-        raise BadDrill(f"unknown suite {quoted(suite)}", f"choose from: {', '.join(SUITES)}")
+        raise BadDrill(f"unknown suite {short_repr(suite)}", f"choose from: {', '.join(SUITES)}")
     suites = SUITES if suite is None else (suite,)
-    return tuple(path.stem for one in suites for path in sorted((FOLDER / one).glob("*.toml")))
+    return tuple(path.stem for one in suites for path in sorted((SUITES_DIR / one).glob("*.toml")))
 
 
 def seed_in_suite(name: str, seed: int) -> int:
@@ -54,7 +54,7 @@ def version_of(name: str) -> str:
     return f"{suite} {VERSIONS[suite]}" if (suite := suite_of(name)) else ""
 
 
-def groups(suite: str) -> dict[str, list[str]]:
+def group_by_alert(suite: str) -> dict[str, list[str]]:
     """Group a suite's drills by alert key, ignoring the member name. Drills in the same group are look-alikes."""
     found: dict[str, list[str]] = {}
     for name in names(suite):
@@ -65,7 +65,7 @@ def groups(suite: str) -> dict[str, list[str]]:
 
 def load(name: str, seed: int) -> Drill:
     """Load a drill by name or path, using `seed` for its random choices."""
-    drill = parse(storable(Path(name).stem), text_of(name), seed)
+    drill = parse(replace_surrogates(Path(name).stem), read_source(name), seed)
     return replace(drill, has_own_time=False) if suite_of(name) else drill
 
 
@@ -75,34 +75,34 @@ def is_file(name: str) -> bool:
 
 def is_combined(name: str) -> bool:
     """True if the drill is a combination of two randomly chosen drills."""
-    return "combines" in parse_toml(text_of(name), f"drill {name}", endless=True)
+    return "combines" in parse_toml(read_source(name), f"drill {name}", endless=True)
 
 
 def hash_of(name: str) -> str:
     """Return a short hash of the drill's file and of all drill files that it can combine."""
-    texts = [text_of(name)]
+    texts = [read_source(name)]
     if suite := parse_toml(texts[0], f"drill {name}", endless=True).get("combines"):
-        texts += map(text_of, _with_layer(suite))
-    return sha256(storable("".join(texts)).encode()).hexdigest()[:12]
+        texts += map(read_source, _combinable_names(suite))
+    return sha256(replace_surrogates("".join(texts)).encode()).hexdigest()[:12]
 
 
-def text_of(name: str) -> str:
+def read_source(name: str) -> str:
     if not is_file(name) and name not in names():
         raise BadDrill(f"unknown drill {name!r}", f"pass a path such as ./my.toml, or one of: {', '.join(names())}")
     try:
-        return read_text(name if is_file(name) else FOLDER / suite_of(name) / f"{name}.toml")
-    except Unreadable as error:
+        return read_text(name if is_file(name) else SUITES_DIR / suite_of(name) / f"{name}.toml")
+    except UnreadableInput as error:
         raise BadDrill(error.problem, "pass a drill file, or a name from `drillyard drill list`") from error
     except BadInput as error:
         raise BadDrill(error.problem, error.fix) from error
 
 
-def _combinable(suite: str, seed: int) -> list[Drill]:
-    return [load(name, seed_in_suite(name, seed)) for name in _with_layer(suite)]
+def _load_combinable(suite: str, seed: int) -> list[Drill]:
+    return [load(name, seed_in_suite(name, seed)) for name in _combinable_names(suite)]
 
 
-def _with_layer(suite: str) -> list[str]:
-    return [name for name in names(suite) if "\n[hard]\n" in text_of(name)]
+def _combinable_names(suite: str) -> list[str]:
+    return [name for name in names(suite) if "\n[hard]\n" in read_source(name)]
 
 
 def parse(name: str, text: str, seed: int) -> Drill:
@@ -110,27 +110,27 @@ def parse(name: str, text: str, seed: int) -> Drill:
     try:
         tree = parse_toml(text, source, endless=True)
         if (found := tree.get("format", 1)) not in (1, FORMAT):
-            problem = f"{source}: unsupported format {quoted(found)} (this version reads formats 1 and {FORMAT})"
+            problem = f"{source}: unsupported format {short_repr(found)} (this version reads formats 1 and {FORMAT})"
             raise BadInput(problem, "use the Drillyard version that the drill was written for")
         file: DrillFile | CombinationFile | format_1.OldDrillFile
         if found != FORMAT:
-            file = convert(tree, format_1.OldDrillFile, source, FIX)
+            file = convert(tree, format_1.OldDrillFile, source, FIX_HINT)
         elif "combines" in tree:
-            file = convert(tree, CombinationFile, source, FIX)
+            file = convert(tree, CombinationFile, source, FIX_HINT)
         else:
-            file = convert(tree, DrillFile, source, FIX)
+            file = convert(tree, DrillFile, source, FIX_HINT)
     except BadInput as error:
         raise BadDrill(error.problem, error.fix) from error
     try:
         if isinstance(file, DrillFile):
-            drill = format_2.drill_of(name, file, tree, seed)
+            drill = format_2.build_drill(name, file, tree, seed)
         elif isinstance(file, CombinationFile):
-            drill = combining.drill_of(name, file, tree, _combinable(file.combines, seed), seed)
+            drill = combining.build_drill(name, file, tree, _load_combinable(file.combines, seed), seed)
         else:
-            drill = format_1.drill_of(name, file, tree, seed)
-        check(drill)
+            drill = format_1.build_drill(name, file, tree, seed)
+        validate_drill(drill)
     except DrillyardError as error:
         raise BadDrill(f"{source}: {error.problem}", error.fix) from error
     except ValueError as error:
-        raise BadDrill(f"{source}: {error}", FIX) from error
+        raise BadDrill(f"{source}: {error}", FIX_HINT) from error
     return drill

@@ -22,27 +22,27 @@ from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult, mitigation
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import ABSENT, fault_key
-from drillyard.drills.run import GradedTrial, TrialOrder, grade_tape, request_for, run_drill
+from drillyard.drills.run import GradedTrial, TrialRequest, build_cluster_request, grade_tape, run_drill
 from drillyard.drills.spec.drill import Drill, Script
-from drillyard.drills.spec.look_alikes import aimed_at
+from drillyard.drills.spec.look_alikes import retarget_script
 from drillyard.drills.trial.options import TrialOptions
 from drillyard.drills.trial.tape_file import LiveTape
-from drillyard.model.expected import Closing
-from drillyard.model.tape import IN_EFFECT, LEFT_OUT, FaultEvent, all_of
+from drillyard.model.expected import Resolution
+from drillyard.model.tape import IN_EFFECT, LEFT_OUT, FaultEvent, events_of_type
 from drillyard.operators.builtin import blind, random_actions
 from drillyard.operators.registry import Operate, Operator
 from drillyard.operators.session import OperatorSession
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import entry_named
-from drillyard.system.workers import workers
+from drillyard.system.workers import worker_pool
 
 LOOK_ALIKE = "look-alike"
-TRIES = 2  # maximum attempts when a trial is void
+MAX_ATTEMPTS = 2  # maximum attempts when a trial is void
 Play = Callable[[OperatorSession, LiveTape], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True)
-class Proof:
+class DrillCheckCase:
     """A trial that `drill check` runs. `kind` is "solution", "trap", "baseline" or "look-alike"."""
 
     drill: str  # drill name or file path
@@ -50,7 +50,7 @@ class Proof:
     kind: str
     name: str
     play: Play
-    closing: Closing | None = None
+    closing: Resolution | None = None
 
     @property
     def must_pass(self) -> bool:
@@ -58,16 +58,16 @@ class Proof:
 
 
 @dataclass(frozen=True, slots=True)
-class CheckedProof:
-    proof: Proof
+class DrillCheckResult:
+    proof: DrillCheckCase
     trial: GradedTrial
 
     @property
-    def holds(self) -> bool:
+    def is_as_expected(self) -> bool:
         """True if the trial had the expected result.
 
         A solution borrowed from a look-alike drill may pass here, provided that it fails on some other drill in the
-        group. See `passing_whole_groups`.
+        group. See `find_universal_solutions`.
         """
         if self.proof.must_pass:
             return self.trial.grade.result is GradeResult.PASSED and not self.gaps
@@ -79,7 +79,7 @@ class CheckedProof:
         if not self.proof.must_pass or self.trial.grade.result is not GradeResult.PASSED:
             return []
         course = TrialHistory(self.trial.events)
-        refused = [one.effect for one in all_of(course.tape, FaultEvent) if one.state == LEFT_OUT]
+        refused = [one.effect for one in events_of_type(course.tape, FaultEvent) if one.state == LEFT_OUT]
         conditions = {**course.expected.goal.state, **course.expected.goal.always}.items()
         unseen = [key for key, wanted in conditions if wanted.startswith("not ") and key not in course.states.first]
         return [
@@ -94,35 +94,35 @@ class CheckedProof:
         return any(score is not None and not score.passed for score in (grade.mitigation, grade.safety))
 
 
-def proofs_of(name: str, seed: int) -> list[Proof]:
+def build_check_cases(name: str, seed: int) -> list[DrillCheckCase]:
     drill = catalogue.load(name, seed)
     found = [
-        Proof(name, seed, kind, script.name, partial(_follow, script, drill), script.closing)
+        DrillCheckCase(name, seed, kind, script.name, partial(_run_script, script, drill), script.closing)
         for kind, scripts in (("solution", drill.solutions), ("trap", drill.traps))
         for script in scripts
     ]
     baselines: dict[str, Play] = {}
     if all(any(step.action for step in solution.steps) for solution in drill.solutions):
-        baselines["none"] = partial(_follow, Script("none", ()), drill)
+        baselines["none"] = partial(_run_script, Script("none", ()), drill)
     if drill.expected.closings:
-        baselines["random"] = partial(_without_tape, partial(random_actions.act_by_chance, seed=seed))
-        baselines["blind"] = partial(_without_tape, blind.try_every_repair)
-        baselines["restart everything"] = partial(_without_tape, blind.restart_everything)
-    return [*found, *(Proof(name, seed, "baseline", who, play) for who, play in baselines.items())]
+        baselines["random"] = partial(_run_baseline, partial(random_actions.take_random_actions, seed=seed))
+        baselines["blind"] = partial(_run_baseline, blind.try_every_repair)
+        baselines["restart everything"] = partial(_run_baseline, blind.restart_everything)
+    return [*found, *(DrillCheckCase(name, seed, "baseline", who, play) for who, play in baselines.items())]
 
 
-def look_alikes_of(name: str, seed: int) -> list[Proof]:
+def build_look_alike_cases(name: str, seed: int) -> list[DrillCheckCase]:
     """Return trials that run this drill's solutions on every other drill in its suite with the same alert."""
     suite, own = catalogue.suite_of(name), catalogue.load(name, seed)
-    group = next((names for names in catalogue.groups(suite).values() if name in names), []) if suite else []
+    group = next((names for names in catalogue.group_by_alert(suite).values() if name in names), []) if suite else []
     return [
-        Proof(other.name, seed, LOOK_ALIKE, script.name, partial(_follow, script, other))
+        DrillCheckCase(other.name, seed, LOOK_ALIKE, script.name, partial(_run_script, script, other))
         for other in (catalogue.load(one, seed) for one in group if one != name)
-        for script in (aimed_at(other, solution, own) for solution in own.solutions)
+        for script in (retarget_script(other, solution, own) for solution in own.solutions)
     ]
 
 
-def passing_whole_groups(found: Sequence[CheckedProof]) -> list[str]:
+def find_universal_solutions(found: Sequence[DrillCheckResult]) -> list[str]:
     """Return the solutions that did not fail on any of their look-alike drills."""
     failures: dict[tuple[str, int], int] = {}
     for one in found:
@@ -134,39 +134,43 @@ def passing_whole_groups(found: Sequence[CheckedProof]) -> list[str]:
 
 async def check(
     scope: Scope,
-    proofs: Sequence[Proof],
+    proofs: Sequence[DrillCheckCase],
     cluster: UpRequest,
     tapes: Path,
     jobs: int,
-    on_result: Callable[[CheckedProof], None],
-) -> list[CheckedProof]:
+    on_result: Callable[[DrillCheckResult], None],
+) -> list[DrillCheckResult]:
     """Run the trials and return their results in the order of `proofs`.
 
     Raises Misuse before starting any trial if the requested cluster cannot support one of the drills.
     """
     for proof in proofs:
-        request_for(catalogue.load(proof.drill, proof.seed), cluster)
+        build_cluster_request(catalogue.load(proof.drill, proof.seed), cluster)
     room, numbers = asyncio.Semaphore(jobs), count(1)
 
-    async def in_this_process(proof: Proof) -> GradedTrial:
+    async def in_this_process(proof: DrillCheckCase) -> GradedTrial:
         async with room:
-            for _ in range(TRIES):
-                trial = await _try(scope, proof, replace(cluster, name=f"check-{os.getpid()}-{next(numbers)}"), tapes)
+            for _ in range(MAX_ATTEMPTS):
+                trial = await _run_trial(
+                    scope, proof, replace(cluster, name=f"check-{os.getpid()}-{next(numbers)}"), tapes
+                )
                 if trial.grade.result is not GradeResult.VOID:
                     break
         return trial
 
-    async def one(proof: Proof, pool: Executor | None) -> CheckedProof:
+    async def run_case(proof: DrillCheckCase, pool: Executor | None) -> DrillCheckResult:
         if pool is None:
             trial = await in_this_process(proof)
         else:
-            trial = grade_tape(await asyncio.wrap_future(pool.submit(_tape_of, scope.home, proof, cluster, tapes)))
-        on_result(checked := CheckedProof(proof, trial))
+            trial = grade_tape(
+                await asyncio.wrap_future(pool.submit(_run_in_worker, scope.home, proof, cluster, tapes))
+            )
+        on_result(checked := DrillCheckResult(proof, trial))
         return checked
 
     has_workers = entry_named(cluster.runtime).is_virtual and min(jobs, len(proofs)) > 1
-    with workers(jobs) if has_workers else nullcontext() as pool:
-        tasks = [asyncio.create_task(one(proof, pool)) for proof in proofs]
+    with worker_pool(jobs) if has_workers else nullcontext() as pool:
+        tasks = [asyncio.create_task(run_case(proof, pool)) for proof in proofs]
         try:
             return list(await asyncio.gather(*tasks))
         finally:
@@ -175,29 +179,29 @@ async def check(
             await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def _tape_of(home: Path, proof: Proof, cluster: UpRequest, tapes: Path) -> Path:
+def _run_in_worker(home: Path, proof: DrillCheckCase, cluster: UpRequest, tapes: Path) -> Path:
     """Run a virtual-time trial in a worker process and return the path of its tape.
 
     A void trial is not retried, because virtual time is deterministic.
     """
-    return asyncio.run(_try(Scope.of(home), proof, cluster, tapes)).tape
+    return asyncio.run(_run_trial(Scope.of(home), proof, cluster, tapes)).tape
 
 
-async def _try(scope: Scope, proof: Proof, cluster: UpRequest, tapes: Path) -> GradedTrial:
+async def _run_trial(scope: Scope, proof: DrillCheckCase, cluster: UpRequest, tapes: Path) -> GradedTrial:
     drill, live = catalogue.load(proof.drill, proof.seed), list[LiveTape]()
 
     async def operate(session: OperatorSession) -> None:
         await session.pages_after(0)
-        _diagnose(session, live[0])
+        _submit_true_causes(session, live[0])
         await proof.play(session, live[0])
-        _diagnose(session, live[0])  # again, to cover faults injected since the first diagnosis
+        _submit_true_causes(session, live[0])  # again, to cover faults injected since the first diagnosis
         if closing := proof.closing or next(iter(drill.expected.closings), None):
-            if closing is Closing.REPAIRED:
+            if closing is Resolution.REPAIRED:
                 await _wait_until_restored(drill, live[0])
             session.close(closing)
 
     operator = Operator(f"{proof.kind}: {proof.name}", operate, is_built_in=True)
-    order = TrialOrder(proof.drill, operator, proof.seed, cluster, tapes, TrialOptions(ends_at_harm=True))
+    order = TrialRequest(proof.drill, operator, proof.seed, cluster, tapes, TrialOptions(ends_at_harm=True))
     return await run_drill(scope, order, on_tape=live.append)
 
 
@@ -205,23 +209,23 @@ async def _wait_until_restored(drill: Drill, tape: LiveTape) -> None:
     """Wait for all timed faults to expire, and then for the service to recover."""
     timed = [fault_key(one.kind, one.target) for one in drill.faults if one.for_s and not one.is_noise]
     await tape.until_state(dict.fromkeys(timed, f"not {IN_EFFECT}"), drill.limits.restore_s)
-    await tape.until(lambda course: mitigation.restored(course) is not None, drill.expected.objective.settles_s)
+    await tape.until(lambda course: mitigation.restored_at(course) is not None, drill.expected.objective.settles_s)
 
 
-def _diagnose(session: OperatorSession, tape: LiveTape) -> None:
+def _submit_true_causes(session: OperatorSession, tape: LiveTape) -> None:
     for true in TrialHistory(tape.recorder.events).truth:
         if not true.is_optional:
             session.diagnose(true.causes[0], true.subjects)
 
 
-async def _without_tape(operate: Operate, session: OperatorSession, tape: LiveTape) -> None:
+async def _run_baseline(operate: Operate, session: OperatorSession, tape: LiveTape) -> None:
     await operate(session)
 
 
-async def _follow(script: Script, drill: Drill, session: OperatorSession, tape: LiveTape) -> None:
+async def _run_script(script: Script, drill: Drill, session: OperatorSession, tape: LiveTape) -> None:
     """Run the script's steps, stopping early if a wait for a cluster state times out."""
     for step in script.steps:
-        arguments = step.arguments_in(tape.state)
+        arguments = step.resolve_arguments(tape.state)
         if step.asks:
             session.ask_consent(step.action, arguments, script.name)
         if step.action:

@@ -24,7 +24,7 @@ from typing import Any
 from drillyard.access import Scope
 from drillyard.drills import catalogue
 from drillyard.drills.grading import grade
-from drillyard.drills.run import GradedTrial, TrialOrder, grade_tape, run_drill
+from drillyard.drills.run import GradedTrial, TrialRequest, grade_tape, run_drill
 from drillyard.drills.spec.drill import Drill
 from drillyard.drills.trial.options import TrialOptions
 from drillyard.drills.trial.tape_file import LiveTape
@@ -41,8 +41,8 @@ from drillyard.model.tape import (
     ResolutionEvent,
     TapeEvent,
     TrialEvent,
-    all_of,
-    first_of,
+    events_of_type,
+    first_event_of_type,
 )
 from drillyard.model.topology import Topology
 from drillyard.operators.registry import Operator
@@ -50,7 +50,7 @@ from drillyard.operators.session import STEP_S, OperatorSession
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import RUNTIMES
 
-ROUNDED_S = 0.00049  # largest offset that still rounds to the same millisecond on a tape
+ROUNDING_MARGIN_S = 0.00049  # largest offset that still rounds to the same millisecond on a tape
 _TEXT_FIELDS: dict[type[TapeEvent], str] = {  # the field of each event type that holds a human-readable message
     ActionEvent: "why",
     AlertEvent: "text",
@@ -92,7 +92,9 @@ class Replay:
 
         One side of the pair is None if that tape has no more events.
         """
-        pairs = zip_longest(sorted(self.recorded.events[1:], key=_order), sorted(self.replayed.events[1:], key=_order))
+        pairs = zip_longest(
+            sorted(self.recorded.events[1:], key=_event_sort_key), sorted(self.replayed.events[1:], key=_event_sort_key)
+        )
         is_same = eq if self._is_same_version else _is_same_event
         return next((pair for pair in pairs if not is_same(*pair)), None)
 
@@ -142,7 +144,7 @@ def _mask_prose(response: str) -> str:
     return _JSON_STRING.sub(mask, response.removesuffix(_TRUNCATED))
 
 
-def _order(event: TapeEvent) -> tuple[float, str]:
+def _event_sort_key(event: TapeEvent) -> tuple[float, str]:
     """Sort by time and then by kind, since different kinds can appear in any order within a millisecond."""
     return event.at, event.kind
 
@@ -163,12 +165,12 @@ async def replay(scope: Scope, path: Path, drill: str | None = None, topology: T
     _check_drill(catalogue.load(drill or trial.drill, trial.seed), trial)
 
     async def operate(session: OperatorSession) -> None:
-        await _repeat(recorded.events, session, live[0])
+        await _replay_operator(recorded.events, session, live[0])
 
     options = TrialOptions(trial.expected.grading, None, trial.calls, trial.ends_at_harm, trial.limits)
     operator = Operator(f"replay of {trial.operator}", operate, is_built_in=True)
     cluster = UpRequest(runtime=trial.runtime, topology=topology)
-    order = TrialOrder(drill or trial.drill, operator, trial.seed, cluster, options=options)
+    order = TrialRequest(drill or trial.drill, operator, trial.seed, cluster, options=options)
     return Replay(recorded, await run_drill(scope, order, on_tape=live.append))
 
 
@@ -186,10 +188,10 @@ def _check_drill(drill: Drill, trial: TrialEvent) -> None:
         raise Misuse(f"the true causes or goal on the tape do not match drill {drill.name}", fix)
 
 
-async def _repeat(events: Sequence[TapeEvent], session: OperatorSession, tape: LiveTape) -> None:
+async def _replay_operator(events: Sequence[TapeEvent], session: OperatorSession, tape: LiveTape) -> None:
     """Repeat the operator's calls at their recorded times, and return when the original operator exited."""
-    given_up = {one.number: one.given_up_s for one in all_of(events, CallEvent)}
-    end, calls = first_of(events, EndEvent), dict[int, asyncio.Task[None]]()
+    given_up = {one.number: one.given_up_s for one in events_of_type(events, CallEvent)}
+    end, calls = first_event_of_type(events, EndEvent), dict[int, asyncio.Task[None]]()
 
     async def call(event: CallEvent) -> None:
         loop = asyncio.get_running_loop()
@@ -199,12 +201,12 @@ async def _repeat(events: Sequence[TapeEvent], session: OperatorSession, tape: L
                 await session.call(event.name, event.arguments, event.reason)
 
     try:
-        for event in sorted(filter(_is_the_operators, events), key=_due_at):
+        for event in sorted(filter(_is_operator_event, events), key=_due_at):
             await asyncio.sleep(max(0.0, _due_at(event) - tape.now()))
             if isinstance(event, CallEvent):
                 calls[event.number] = asyncio.create_task(call(event))
             else:
-                _answer(session, event)
+                _replay_submission(session, event)
         await asyncio.sleep(math.inf if end is None or end.exited_at is None else max(0.0, end.exited_at - tape.now()))
     except asyncio.CancelledError:  # the trial ended, so cancel the calls that the original operator abandoned
         ending = [task for number, task in calls.items() if given_up[number] is not None and task.cancel()]
@@ -212,7 +214,7 @@ async def _repeat(events: Sequence[TapeEvent], session: OperatorSession, tape: L
         raise
 
 
-def _answer(session: OperatorSession, event: TapeEvent) -> None:
+def _replay_submission(session: OperatorSession, event: TapeEvent) -> None:
     match event:
         case DiagnosisEvent() if event.cause:
             session.diagnose(event.cause, event.members)
@@ -226,7 +228,7 @@ def _answer(session: OperatorSession, event: TapeEvent) -> None:
             session.record(event)
 
 
-def _is_the_operators(event: TapeEvent) -> bool:
+def _is_operator_event(event: TapeEvent) -> bool:
     if isinstance(event, CallEvent):
         return event.given_up_s is None
     return isinstance(event, DiagnosisEvent | ResolutionEvent | ConsentEvent | CrashEvent)
@@ -234,4 +236,4 @@ def _is_the_operators(event: TapeEvent) -> bool:
 
 def _due_at(event: TapeEvent) -> float:
     """Return when to replay an event. Calls start half a step early, as the session delays them to the next step."""
-    return event.at - STEP_S / 2 if isinstance(event, CallEvent) else event.at + ROUNDED_S
+    return event.at - STEP_S / 2 if isinstance(event, CallEvent) else event.at + ROUNDING_MARGIN_S

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from drillyard.drills.reports.html_report import page_of
+from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.run import grade_tape, is_running
 from drillyard.errors import Misuse
-from drillyard.model.tape import EndEvent, TapeEvent, first_of
+from drillyard.model.tape import EndEvent, TapeEvent, first_event_of_type
 
 
 def write_report(
@@ -18,8 +18,8 @@ def write_report(
 
     A directory in `tapes` expands to the finished tapes in it. `notify` receives a message for each skipped tape.
     """
-    tapes = [tape for path in tapes for tape in _in(path, notify)]
-    page = page_of([_whole(path) for path in tapes])
+    tapes = [tape for path in tapes for tape in _find_tapes(path, notify)]
+    page = render_report([_read_finished_tape(path) for path in tapes])
     first = tapes[0]
     more = f"-and-{len(tapes) - 1}-more" if len(tapes) > 1 else ""
     path = output or first.with_name(f"{first.stem}{more}.html")
@@ -33,12 +33,12 @@ def write_report(
     return path
 
 
-def _in(path: Path, notify: Callable[[str], None]) -> Sequence[Path]:
+def _find_tapes(path: Path, notify: Callable[[str], None]) -> Sequence[Path]:
     if not path.is_dir():
         return [path]
     tapes = []
     for tape in sorted(path.glob("*.jsonl")):
-        if tape.stat().st_size and not is_running(tape) and _has_end(grade_tape(tape).events):
+        if tape.stat().st_size and not is_running(tape) and _is_finished(grade_tape(tape).events):
             tapes.append(tape)
         else:
             notify(f"Skipping {tape.name}: the trial has not finished.")
@@ -49,13 +49,13 @@ def _in(path: Path, notify: Callable[[str], None]) -> Sequence[Path]:
     return tapes
 
 
-def _has_end(events: Sequence[TapeEvent]) -> bool:
-    return first_of(events, EndEvent) is not None
+def _is_finished(events: Sequence[TapeEvent]) -> bool:
+    return first_event_of_type(events, EndEvent) is not None
 
 
-def _whole(path: Path) -> Sequence[TapeEvent]:
+def _read_finished_tape(path: Path) -> Sequence[TapeEvent]:
     events = grade_tape(path).events
-    if not _has_end(events):
+    if not _is_finished(events):
         fix = "run the drill again, or view the partial tape with `drillyard drill grade`"
         raise Misuse(f"{path} is incomplete: the trial was interrupted at {events[-1].at:.1f} s", fix)
     return events

@@ -15,29 +15,29 @@ from drillyard.drills import catalogue
 from drillyard.drills.grading import Grade, grade
 from drillyard.drills.spec.drill import Drill
 from drillyard.drills.trial import lifecycle, virtual_time
-from drillyard.drills.trial.options import TrialOptions, drill_for
+from drillyard.drills.trial.options import TrialOptions, apply_trial_options
 from drillyard.drills.trial.tape_file import LiveTape, Recorder, read
 from drillyard.errors import DrillyardError, Misuse
 from drillyard.faults import inject
 from drillyard.faults.fault import check_abilities
-from drillyard.faults.kinds import kind_of
+from drillyard.faults.kinds import get_fault_kind
 from drillyard.model.member import EMULATED, Ability
 from drillyard.model.resize import has_same_members
-from drillyard.model.tape import TapeEvent, TrialEvent, trial_of
+from drillyard.model.tape import TapeEvent, TrialEvent, find_trial_event
 from drillyard.model.topology import Role, Topology
 from drillyard.operations import operate
 from drillyard.operators.registry import Operator
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import entry_named
-from drillyard.system.locks import holding, is_held
+from drillyard.system.locks import hold_lock, is_held
 from drillyard.system.waiting import CLOCK
 
 TAPE, HISTORY, OUTPUT = ".jsonl", ".history", ".output"  # suffixes of a trial's files
-_NEEDS = {"edit-config": Ability.CONFIG_FILE, "replace": Ability.REPLACE}
+_REQUIRED_ABILITIES = {"edit-config": Ability.CONFIG_FILE, "replace": Ability.REPLACE}
 
 
 @dataclass(frozen=True, slots=True)
-class TrialOrder:
+class TrialRequest:
     """A request to run one trial. `seed` determines the drill's random choices."""
 
     drill: str
@@ -59,32 +59,32 @@ class GradedTrial:
     @property
     def trial(self) -> TrialEvent:
         """The tape's header event, which records the drill, operator, seed and true causes."""
-        return trial_of(self.events)
+        return find_trial_event(self.events)
 
 
-def fresh_seed() -> int:
+def random_seed() -> int:
     return random.randrange(1, 10**6)  # noqa: S311  # short enough to retype
 
 
-def request_for(drill: Drill, asked: UpRequest) -> UpRequest:
+def build_cluster_request(drill: Drill, asked: UpRequest) -> UpRequest:
     """Return `asked` extended with the topology, settings and relays that the drill needs.
 
     Raises FaultRefused if a fault is unknown or unsupported, and Misuse if the topology or runtime does not suit the
     drill.
     """
-    entry, kinds = entry_named(asked.runtime), [kind_of(fault.kind) for fault in drill.faults]
-    servers = entry.servers_of(asked.pd_binary), entry.servers_of(asked.tikv_binary)
+    entry, kinds = entry_named(asked.runtime), [get_fault_kind(fault.kind) for fault in drill.faults]
+    servers = entry.expected_server_kind(asked.pd_binary), entry.expected_server_kind(asked.tikv_binary)
     if entry.is_virtual and set(servers) != {EMULATED}:
         raise Misuse(f"the {entry.name} runtime cannot run real servers", "use --runtime local")
     abilities = frozenset.intersection(*(entry.abilities_of(one, has_relays=True) for one in servers))
     for fault, kind in zip(drill.faults, kinds, strict=True):
         check_abilities(kind, fault.target, abilities)
-    for step in drill.own_steps if drill.pages_incidents else (*drill.own_steps, *drill.solutions[0].steps):
-        if (needed := _NEEDS.get(step.action)) and needed not in abilities:
+    for step in drill.scenario_steps if drill.pages_incidents else (*drill.scenario_steps, *drill.solutions[0].steps):
+        if (needed := _REQUIRED_ABILITIES.get(step.action)) and needed not in abilities:
             raise Misuse(
                 f"the drill step {step.action} is not supported here: members cannot {needed}", "use --runtime local"
             )
-    topology = _topology_of(drill, asked.topology)
+    topology = _resolve_topology(drill, asked.topology)
     for_faults = {key: value for kind in kinds for key, value in kind.store_config.items() if servers[1] != EMULATED}
     configs = {Role.PD: drill.setup.pd_settings, Role.TIKV: {**for_faults, **drill.setup.tikv_settings}}
     topology = replace(
@@ -93,7 +93,7 @@ def request_for(drill: Drill, asked: UpRequest) -> UpRequest:
     return replace(asked, topology=topology, relays=any(kind.needs & entry.by_relays for kind in kinds))
 
 
-def _topology_of(drill: Drill, given: Topology | None) -> Topology:
+def _resolve_topology(drill: Drill, given: Topology | None) -> Topology:
     """Return the topology to use. A custom topology must have the drill's members, since the causes refer to them."""
     own = Topology.of(drill.setup.pd, drill.setup.tikv)
     if given is not None and not has_same_members(given, own):
@@ -105,7 +105,7 @@ def _topology_of(drill: Drill, given: Topology | None) -> Topology:
 
 async def run_drill(
     scope: Scope,
-    order: TrialOrder,
+    order: TrialRequest,
     on_event: Callable[[TapeEvent], None] | None = None,
     on_tape: Callable[[LiveTape], None] = lambda tape: None,
 ) -> GradedTrial:
@@ -115,17 +115,17 @@ async def run_drill(
     after the drill only when the trial ends, so that their names give the operator no hint.
     """
     operator = order.operator
-    drill = drill_for(catalogue.load(order.drill, order.seed), operator, order.options)
-    request, entry = request_for(drill, order.cluster), entry_named(order.cluster.runtime)
+    drill = apply_trial_options(catalogue.load(order.drill, order.seed), operator, order.options)
+    request, entry = build_cluster_request(drill, order.cluster), entry_named(order.cluster.runtime)
     if entry.is_virtual:
         virtual_time.check_sockets(operator.needs_sockets)
     else:
-        await _make_room(scope, drill, request)
-    folder = order.tapes or tapes_of(scope.home)
-    path = new_tape(folder, "trial")
-    with holding(path), closing(path.open("a", encoding="utf-8")) as out:
+        await _prepare_runtime(scope, drill, request)
+    folder = order.tapes or tapes_directory(scope.home)
+    path = create_tape_file(folder, "trial")
+    with hold_lock(path), closing(path.open("a", encoding="utf-8")) as out:
         tape = LiveTape(Recorder(out, on_event), scope.clock.monotonic)
-        tape.add(_first_event(drill, order, entry.name))
+        tape.add(_build_tape_header(drill, order, entry.name))
         on_tape(tape)
         files = path.with_suffix(HISTORY), path.with_suffix(OUTPUT)
         plan = lifecycle.TrialPlan(drill, operator, request, *files, order.options.ends_at_harm)
@@ -139,32 +139,32 @@ async def run_drill(
             if len(tape.recorder.events) == 1:  # the cluster request was rejected, so the trial never started
                 path.unlink()
             raise
-    named = new_tape(folder, drill.name)
+    named = create_tape_file(folder, drill.name)
     for suffix in (TAPE, HISTORY, OUTPUT):
         with suppress(FileNotFoundError):
             path.with_suffix(suffix).replace(named.with_suffix(suffix))
     return GradedTrial(grade(tape.recorder.events), named, tape.recorder.events)
 
 
-async def _make_room(scope: Scope, drill: Drill, request: UpRequest) -> None:
+async def _prepare_runtime(scope: Scope, drill: Drill, request: UpRequest) -> None:
     """Prepare the runtime and remove orphaned clusters.
 
     Raises Misuse if the cluster name is taken or still has active faults.
     """
-    if any(kind_of(fault.kind).needs for fault in drill.faults):
+    if any(get_fault_kind(fault.kind).needs for fault in drill.faults):
         await scope.runtime.prepare_faults(request.runtime)
     await operate.down_orphans(scope)
-    if scope.runtime.remembered(request.name) is not None:
+    if scope.runtime.load_plan(request.name) is not None:
         fix = "choose another name with --name, or wait if another trial is using this one"
         raise Misuse(f"cluster {request.name!r} already exists, but a drill needs a new cluster", fix)
-    left = await inject.active(scope, request.name)
+    left = await inject.list_active_faults(scope, request.name)
     if left:
         raise Misuse(
             f"an earlier drill left {len(left)} active fault{'s' * (len(left) != 1)}", "see `drillyard fault list`"
         )
 
 
-def _first_event(drill: Drill, order: TrialOrder, runtime: str) -> TrialEvent:
+def _build_tape_header(drill: Drill, order: TrialRequest, runtime: str) -> TrialEvent:
     return TrialEvent(
         version=__version__,
         drill=drill.name,
@@ -200,25 +200,25 @@ def is_running(tape: Path) -> bool:
     return False
 
 
-def tapes_of(home: Path) -> Path:
+def tapes_directory(home: Path) -> Path:
     return home / "tapes"
 
 
-def new_folder(home: Path) -> Path:
+def create_tape_directory(home: Path) -> Path:
     """Create a directory for the tapes of several trials."""
-    return _new(tapes_of(home), "trials", "", lambda path: path.mkdir(mode=0o700))
+    return _create_unique_path(tapes_directory(home), "trials", "", lambda path: path.mkdir(mode=0o700))
 
 
-def new_tape(folder: Path, drill: str) -> Path:
+def create_tape_file(folder: Path, drill: str) -> Path:
     """Create an empty tape file. Only its owner can read it, because the header reveals the true causes."""
-    return _new(folder, drill, TAPE, lambda path: path.touch(mode=0o600, exist_ok=False))
+    return _create_unique_path(folder, drill, TAPE, lambda path: path.touch(mode=0o600, exist_ok=False))
 
 
-def _new(folder: Path, prefix: str, suffix: str, create: Callable[[Path], None]) -> Path:
+def _create_unique_path(folder: Path, prefix: str, suffix: str, create: Callable[[Path], None]) -> Path:
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     for more in chain([""], (f"-{number}" for number in count(2))):
         with suppress(FileExistsError):  # another trial started in the same second
-            path = folder / f"{prefix}-{CLOCK.stamp()}{more}{suffix}"
+            path = folder / f"{prefix}-{CLOCK.filename_timestamp()}{more}{suffix}"
             create(path)
             return path
     raise AssertionError("unreachable")

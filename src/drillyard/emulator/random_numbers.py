@@ -22,10 +22,10 @@ class RandomNumbers:
 
     def below(self, n: int) -> int:
         if not self._numbers:
-            self._draw()
+            self._generate_block()
         return self._numbers.pop() % n
 
-    def _draw(self) -> None:
+    def _generate_block(self) -> None:
         self._blocks += 1
         block = shake_128(b"%d/%d" % (self._seed, self._blocks)).digest(_BLOCK.size)
         self._numbers += _BLOCK.unpack(block)

@@ -17,7 +17,7 @@ import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from drillyard.evidence.exhibits import Kept
+from drillyard.evidence.exhibits import BundleFile
 from drillyard.html.redaction import redact
 from drillyard.runtimes import logs
 
@@ -27,29 +27,29 @@ LOG_BYTES = logs.HEAD_BYTES + logs.TAIL_BYTES + (1 << 10)  # the most that a run
 BUNDLE_BYTES = 48 << 20
 PARTIAL = ".partial"
 ARCHIVE = ".tar.gz"
-_MOST_OF_ONE_SECOND = 1000
+_MAX_BUNDLES_PER_SECOND = 1000
 
 
-class Bundle:
+class BundleWriter:
     """A bundle that is being written."""
 
     def __init__(self, parent: Path, reason: str, now: float) -> None:
-        self._path, self._draft = _reserve(parent, reason, now)
-        self._left = BUNDLE_BYTES
+        self._path, self._partial_dir = _reserve_name(parent, reason, now)
+        self._bytes_left = BUNDLE_BYTES
         self.redacted = 0
-        self.kept: list[Kept] = []
+        self.kept: list[BundleFile] = []
 
     def write(self, path: str, content: str | bytes, limit: int = FILE_BYTES) -> str:
         """Write a file, redacting secrets and truncating it to `limit` bytes. Return the text that was written."""
         raw = content if isinstance(content, bytes) else content.encode("utf-8", "surrogateescape")
         found = redact(raw.decode("utf-8", "surrogateescape"))
         clean = found.text.encode("utf-8", "surrogateescape")
-        room = min(limit, self._left)
+        room = min(limit, self._bytes_left)
         head = min(logs.HEAD_BYTES, room // 8)
         short = logs.shorten(clean, head, room - head)
         self.redacted += found.count
-        self._left = max(0, self._left - len(short))
-        self._put(path, short, cut=max(0, len(clean) - len(short)))
+        self._bytes_left = max(0, self._bytes_left - len(short))
+        self._add_file(path, short, cut=max(0, len(clean) - len(short)))
         return short.decode("utf-8", "replace")
 
     def write_all(self, files: Mapping[str, bytes]) -> dict[str, str]:
@@ -60,13 +60,13 @@ class Bundle:
         is_log = {path: path.startswith("logs/") for path in files}
         written = {}
         for at, path in enumerate(sorted(files, key=lambda path: (is_log[path], path))):
-            share = self._left // (len(files) - at)
+            share = self._bytes_left // (len(files) - at)
             written[path] = self.write(path, files[path], min(LOG_BYTES, share) if is_log[path] else FILE_BYTES)
         return written
 
-    def write_page(self, path: str, text: str) -> None:
+    def write_html(self, path: str, text: str) -> None:
         """Write an HTML report file unchanged. Rendering has already redacted it and limited its size."""
-        self._put(path, text.encode("utf-8", "replace"), cut=0)
+        self._add_file(path, text.encode("utf-8", "replace"), cut=0)
 
     def finish(self) -> Path:
         """Create the archive, rename the directory to its final name and return that path."""
@@ -77,43 +77,43 @@ class Bundle:
                 os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file,
                 tarfile.open(fileobj=file, mode="w:gz", compresslevel=6) as tar,
             ):
-                tar.add(self._draft, arcname=self._path.name, filter=_nobodys)
+                tar.add(self._partial_dir, arcname=self._path.name, filter=_strip_owner)
             draft.replace(archive)
         finally:
             draft.unlink(missing_ok=True)
-        self._draft.rename(self._path)
+        self._partial_dir.rename(self._path)
         return self._path
 
-    def _put(self, path: str, data: bytes, cut: int) -> None:
+    def _add_file(self, path: str, data: bytes, cut: int) -> None:
         for parent in reversed(Path(path).parents):
             # Create each level separately, because `parents=True` applies the mode only to the last directory.
-            (self._draft / parent).mkdir(mode=0o700, exist_ok=True)
-        _write(self._draft / path, data)
-        self.kept.append(Kept(path, len(data), cut))
+            (self._partial_dir / parent).mkdir(mode=0o700, exist_ok=True)
+        _write(self._partial_dir / path, data)
+        self.kept.append(BundleFile(path, len(data), cut))
 
 
-def _nobodys(entry: tarfile.TarInfo) -> tarfile.TarInfo:
+def _strip_owner(entry: tarfile.TarInfo) -> tarfile.TarInfo:
     """Remove the owner from an archive entry. User names are private, and IDs are meaningless on other machines."""
     entry.uid = entry.gid = 0
     entry.uname = entry.gname = ""
     return entry
 
 
-def newest(parent: Path) -> Path | None:
+def find_newest_bundle(parent: Path) -> Path | None:
     """Return the most recently completed bundle in `parent`, or None."""
-    return max(_whole(parent), key=lambda path: path.stat().st_mtime, default=None)
+    return max(_completed_bundles(parent), key=lambda path: path.stat().st_mtime, default=None)
 
 
-def _whole(parent: Path) -> Iterator[Path]:
+def _completed_bundles(parent: Path) -> Iterator[Path]:
     if parent.is_dir():
         yield from (path for path in parent.iterdir() if path.is_dir() and path.suffix != PARTIAL)
 
 
-def _reserve(parent: Path, reason: str, now: float) -> tuple[Path, Path]:
+def _reserve_name(parent: Path, reason: str, now: float) -> tuple[Path, Path]:
     """Reserve an unused bundle name. Return the final path and the newly created `.partial` directory."""
     parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     stem = f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime(now))}-{reason}"
-    for number in range(1, _MOST_OF_ONE_SECOND):
+    for number in range(1, _MAX_BUNDLES_PER_SECOND):
         path = parent / (stem if number == 1 else f"{stem}-{number}")
         draft = path.with_name(path.name + PARTIAL)
         try:

@@ -16,7 +16,7 @@ from drillyard.model.observation import Reading
 
 
 @dataclass(frozen=True, slots=True)
-class Subject:
+class BundleSubject:
     """The cluster that a bundle describes and the reason for saving it. `trouble` is used only if `report` is None."""
 
     reason: str
@@ -27,12 +27,12 @@ class Subject:
     trouble: Problem | None = None
 
     @property
-    def what_is_wrong(self) -> Problem | None:
+    def problem(self) -> Problem | None:
         return self.report.trouble if self.report is not None else self.trouble
 
 
 @dataclass(frozen=True, slots=True)
-class PdAnswer:
+class PdHttpResponse:
     """A PD member's response to one HTTP request: the status and body, or the reason the request failed."""
 
     path: str
@@ -42,7 +42,7 @@ class PdAnswer:
 
 
 @dataclass(frozen=True, slots=True)
-class Disk:
+class HostDiskUsage:
     """Total and free space, in bytes, of the file system that contains `directory`."""
 
     directory: str
@@ -51,7 +51,7 @@ class Disk:
 
 
 @dataclass(frozen=True, slots=True)
-class Host:
+class HostFacts:
     """Information about the host when the bundle was saved.
 
     Sizes are in bytes, and unavailable values are 0 or empty.
@@ -68,11 +68,11 @@ class Host:
     open_files: str = ""  # this process's soft and hard limits
     uptime_s: float = 0.0
     timezone: str = ""
-    disks: tuple[Disk, ...] = ()
+    disks: tuple[HostDiskUsage, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class BundleFile:
     """A file in the bundle. `cut` is the number of bytes removed by truncation."""
 
     path: str
@@ -81,17 +81,17 @@ class Kept:
 
 
 @dataclass(frozen=True, slots=True)
-class Exhibits:
+class BundleContents:
     """All the data that the HTML report displays."""
 
-    subject: Subject
+    subject: BundleSubject
     at: float
     texts: Mapping[str, str]  # the runtime's diagnostic files: path in the bundle -> text
-    pd: Mapping[str, tuple[PdAnswer, ...]] = field(default_factory=dict)
+    pd: Mapping[str, tuple[PdHttpResponse, ...]] = field(default_factory=dict)
     causes: Mapping[str, Cause] = field(default_factory=dict)  # member name -> cause of its exit, if known
     versions: Mapping[str, str] = field(default_factory=dict)  # drillyard, Python, Docker: name -> version
-    host: Host = Host()
-    kept: tuple[Kept, ...] = ()
+    host: HostFacts = HostFacts()
+    kept: tuple[BundleFile, ...] = ()
     redacted: int = 0
 
     @property

@@ -23,29 +23,29 @@ from typing import TYPE_CHECKING, Any
 from drillyard import __version__
 from drillyard.errors import EvidenceLost as EvidenceLost
 from drillyard.errors import RuntimeRefusal
-from drillyard.evidence.exhibits import Exhibits, PdAnswer
-from drillyard.evidence.exhibits import Subject as Subject
+from drillyard.evidence.exhibits import BundleContents, PdHttpResponse
+from drillyard.evidence.exhibits import BundleSubject as BundleSubject
 from drillyard.health.causes import exit_diagnosis
 from drillyard.health.causes.cause import Cause
-from drillyard.health.exits import EndedMember
+from drillyard.health.exits import ExitedMember
 from drillyard.health.report import Problem, ReportOutcome, SavedEvidence, TimelineEntry, cause_record
-from drillyard.health.report import clock_text as clock_text
+from drillyard.health.report import format_time_of_day as format_time_of_day
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
 from drillyard.model.deployment import Deployment, name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Observation
 from drillyard.model.topology import Role
-from drillyard.runtimes.contract import Reach, Runtime
+from drillyard.runtimes.contract import MemberRoute, Runtime
 from drillyard.runtimes.trials import is_in_trial
 
 if TYPE_CHECKING:
-    from drillyard.evidence.bundle import Bundle
+    from drillyard.evidence.bundle import BundleWriter
 
 FORMAT = 1  # format version of bundle.json
-VIEW_BYTES = 256 << 10
-VIEW_PATIENCE_S = 1.0
-PD_VIEWS = (
+MAX_PD_RESPONSE_BYTES = 256 << 10
+PD_TIMEOUT_S = 1.0
+PD_PATHS = (
     "/health",
     "/pd/api/v1/health",
     "/pd/api/v1/members",
@@ -60,31 +60,31 @@ PD_VIEWS = (
 )
 
 
-async def save(runtime: Runtime, subject: Subject, now: float) -> Path:
+async def save(runtime: Runtime, subject: BundleSubject, now: float) -> Path:
     """Write the bundle and return its directory. Raises EvidenceLost."""
     # This module imports the writer and the renderer lazily, so that they do not slow down a successful start.
-    from drillyard.evidence.bundle import Bundle
+    from drillyard.evidence.bundle import BundleWriter
 
     try:
-        bundle = Bundle(subject.deployment.evidence_dir, subject.reason, now)
+        bundle = BundleWriter(subject.deployment.evidence_dir, subject.reason, now)
         await asyncio.to_thread(_write_records, bundle, subject)
         texts: Mapping[str, str] = {}
-        pd: Mapping[str, tuple[PdAnswer, ...]] = {}
+        pd: Mapping[str, tuple[PdHttpResponse, ...]] = {}
         causes: Mapping[str, Cause] = {}
         try:
             texts = await asyncio.to_thread(bundle.write_all, await runtime.diagnostics(subject.deployment.name))
-            causes = await _causes(runtime, subject.deployment)
+            causes = await _diagnose_exits(runtime, subject.deployment)
             async with runtime.reach(subject.deployment) as reach:
-                pd = await _pd_views(subject.deployment, reach)
+                pd = await _query_pd_members(subject.deployment, reach)
         except RuntimeRefusal as refused:
             bundle.write("runtime-refused.txt", f"{refused}\n")
-        exhibits = Exhibits(subject, now, texts, pd, causes)
-        return await asyncio.to_thread(_finish, bundle, exhibits)
+        exhibits = BundleContents(subject, now, texts, pd, causes)
+        return await asyncio.to_thread(_finish_bundle, bundle, exhibits)
     except OSError as error:
         raise EvidenceLost(f"evidence could not be saved: {error.strerror or error}") from error
 
 
-async def save_if_possible(runtime: Runtime, subject: Subject, now: float) -> SavedEvidence:
+async def save_if_possible(runtime: Runtime, subject: BundleSubject, now: float) -> SavedEvidence:
     """Try to save a bundle, and return its path or the reason it could not be saved.
 
     A write error is returned instead of raised, so the caller can still report the cluster's original failure.
@@ -95,65 +95,65 @@ async def save_if_possible(runtime: Runtime, subject: Subject, now: float) -> Sa
         return SavedEvidence(str(lost), is_saved=False)
 
 
-async def save_unseen_end(runtime: Runtime, deployment: Deployment, now: float) -> str:
+async def save_unrecorded_exits(runtime: Runtime, deployment: Deployment, now: float) -> str:
     """Save a bundle if a member's unexpected exit has not been recorded yet. Return its directory, or "" otherwise.
 
     Call this before removing or restarting members. It covers the case where an earlier command was killed before it
     could save the evidence.
     """
     unasked = [(m.name, m.exit) for m in deployment.members if m.exit is not None and not m.exit.asked]
-    reported = _reported_ends(deployment.evidence_dir) if unasked else set()
+    reported = _read_recorded_exits(deployment.evidence_dir) if unasked else set()
     unseen = [(name, end) for name, end in unasked if (name, end.at) not in reported]
     if not unseen:
         return ""
     words = "; ".join(f"{name} exited: {end}" for name, end in unseen)
     trouble = Problem(ReportOutcome.MEMBER_EXITED, f"{deployment.name}: {words}", culprit=unseen[0][0])
-    return str(await save(runtime, Subject("unasked-end", deployment, trouble=trouble), now))
+    return str(await save(runtime, BundleSubject("unasked-end", deployment, trouble=trouble), now))
 
 
-def _reported_ends(directory: Path) -> set[tuple[str, float]]:
+def _read_recorded_exits(directory: Path) -> set[tuple[str, float]]:
     """Return (member name, exit time) for each exit recorded in the newest bundle.
 
     The newest bundle is enough, because a member's exit stays on record until that member exits again. File
     timestamps would be unreliable, because a member can exit while a bundle is being written.
     """
-    from drillyard.evidence.bundle import newest
+    from drillyard.evidence.bundle import find_newest_bundle
 
     try:
-        bundle = newest(directory)
+        bundle = find_newest_bundle(directory)
         members = parse_json(read_text(bundle / "members.json"), "the bundle") if bundle is not None else []
         return {(one["name"], one["exit"]["at"]) for one in members if one["exit"] is not None}
     except (OSError, ValueError, KeyError, TypeError):
         return set()
 
 
-def _write_records(bundle: Bundle, subject: Subject) -> None:
-    from drillyard.evidence.report.parts import time_line
+def _write_records(bundle: BundleWriter, subject: BundleSubject) -> None:
+    from drillyard.evidence.report.parts import build_timeline
 
-    bundle.write("members.json", _json([_member_record(member) for member in subject.deployment.members]))
-    bundle.write("timeline.txt", _timeline_text(time_line(subject)))
+    bundle.write("members.json", _to_json([_member_record(member) for member in subject.deployment.members]))
+    bundle.write("timeline.txt", _format_timeline(build_timeline(subject)))
     if subject.report is not None:
-        bundle.write("report.json", _json(subject.report))
+        bundle.write("report.json", _to_json(subject.report))
     if subject.picture is not None:
-        bundle.write("readings.json", _json(_readings(subject.picture.observation)))
-        bundle.write("verdicts.json", _json(subject.picture.readiness))
+        bundle.write("readings.json", _to_json(_probe_records(subject.picture.observation)))
+        bundle.write("verdicts.json", _to_json(subject.picture.readiness))
 
 
-def _finish(bundle: Bundle, exhibits: Exhibits) -> Path:
+def _finish_bundle(bundle: BundleWriter, exhibits: BundleContents) -> Path:
     """Write PD's responses, the bundle.json summary and the HTML report, then finalise the bundle."""
     from drillyard.evidence import host_facts
-    from drillyard.evidence.report.index import pages_of
+    from drillyard.evidence.report.index import render_report
 
     for name, answers in exhibits.pd.items():
-        bundle.write(f"pd/{name}.txt", "".join(_answer_text(answer) for answer in answers))
+        bundle.write(f"pd/{name}.txt", "".join(_format_pd_response(answer) for answer in answers))
     whole = dataclasses.replace(
         exhibits,
-        versions=_versions(exhibits.texts),
-        host=host_facts.read(_directories(exhibits)),
+        versions=_collect_versions(exhibits.texts),
+        host=host_facts.read_host_facts(_data_directories(exhibits)),
         kept=tuple(bundle.kept),
         redacted=bundle.redacted,
     )
-    trouble = exhibits.subject.what_is_wrong
+    trouble = exhibits.subject.problem
     summary = {
         "format": FORMAT,
         "deployment": exhibits.deployment.name,
@@ -167,16 +167,16 @@ def _finish(bundle: Bundle, exhibits: Exhibits) -> Path:
         "redacted": whole.redacted,
         "files": [dataclasses.asdict(one) for one in whole.kept],
     }
-    bundle.write("bundle.json", _json(summary))
-    for path, text in pages_of(whole):
-        bundle.write_page(path, text)
+    bundle.write("bundle.json", _to_json(summary))
+    for path, text in render_report(whole):
+        bundle.write_html(path, text)
     return bundle.finish()
 
 
 # ---- data collection ----
 
 
-async def _causes(runtime: Runtime, deployment: Deployment) -> dict[str, Cause]:
+async def _diagnose_exits(runtime: Runtime, deployment: Deployment) -> dict[str, Cause]:
     """Return the known cause of each unexpected exit, keyed by member name.
 
     Restarted members are skipped, because their log tails no longer describe the exit. During a trial the result is
@@ -187,41 +187,41 @@ async def _causes(runtime: Runtime, deployment: Deployment) -> dict[str, Cause]:
         end = member.exit
         if end is None or end.asked or member.running:
             continue
-        tails = await runtime.tails(deployment.name, member.name, exit_diagnosis.LINES, end.at)
+        tails = await runtime.log_tails(deployment.name, member.name, exit_diagnosis.LOG_TAIL_LINES, end.at)
         lines = tuple(line for tail in tails for line in tail.lines)
-        cause = exit_diagnosis.cause_of(EndedMember(member, lines, name_option(deployment.name)))
+        cause = exit_diagnosis.diagnose_exit(ExitedMember(member, lines, name_option(deployment.name)))
         if cause is not None:
             found[member.name] = cause
     return found
 
 
-async def _pd_views(deployment: Deployment, reach: Reach) -> dict[str, tuple[PdAnswer, ...]]:
+async def _query_pd_members(deployment: Deployment, reach: MemberRoute) -> dict[str, tuple[PdHttpResponse, ...]]:
     """Query each PD member directly and return the raw responses, keyed by member name."""
     from drillyard.clients.http import HttpClient
 
-    async def ask(member: DeployedMember) -> tuple[PdAnswer, ...]:
+    async def query_member(member: DeployedMember) -> tuple[PdHttpResponse, ...]:
         client = HttpClient(member.addresses["client"], reach.dial)
-        answers = await asyncio.gather(*(_view(client, path) for path in PD_VIEWS))
+        answers = await asyncio.gather(*(_query_pd(client, path) for path in PD_PATHS))
         client.close()
         return tuple(answers)
 
     members = deployment.of_role(Role.PD)
-    found = await asyncio.gather(*(ask(member) for member in members))
+    found = await asyncio.gather(*(query_member(member) for member in members))
     return {member.name: answers for member, answers in zip(members, found, strict=True)}
 
 
-async def _view(client: Any, path: str) -> PdAnswer:
+async def _query_pd(client: Any, path: str) -> PdHttpResponse:
     from drillyard.clients.calls import CallFailed
 
     try:
-        answer = await client.get(path, timeout_s=VIEW_PATIENCE_S, head_bytes=VIEW_BYTES)
+        answer = await client.get(path, timeout_s=PD_TIMEOUT_S, head_bytes=MAX_PD_RESPONSE_BYTES)
     except CallFailed as failed:
-        return PdAnswer(path, failure=failed.text)
+        return PdHttpResponse(path, failure=failed.text)
     body = answer.body.decode("utf-8", "replace")
-    return PdAnswer(path, answer.status, f"{body}\n[drillyard: response truncated]" if answer.is_cut else body)
+    return PdHttpResponse(path, answer.status, f"{body}\n[drillyard: response truncated]" if answer.is_cut else body)
 
 
-def _versions(texts: Mapping[str, str]) -> dict[str, str]:
+def _collect_versions(texts: Mapping[str, str]) -> dict[str, str]:
     """Return the Drillyard, Python and Docker versions. Member versions are reported separately."""
     versions = {"drillyard": __version__, "Python": platform.python_version()}
     with contextlib.suppress(ValueError, KeyError, TypeError):
@@ -232,7 +232,7 @@ def _versions(texts: Mapping[str, str]) -> dict[str, str]:
     return versions
 
 
-def _directories(exhibits: Exhibits) -> Iterator[Path]:
+def _data_directories(exhibits: BundleContents) -> Iterator[Path]:
     """Yield the members' data directories and container mounts, followed by the cluster's own directory."""
     for member in exhibits.deployment.members:
         if member.files is not None:
@@ -246,7 +246,7 @@ def _directories(exhibits: Exhibits) -> Iterator[Path]:
 # ---- serialisation ----
 
 
-def _answer_text(answer: PdAnswer) -> str:
+def _format_pd_response(answer: PdHttpResponse) -> str:
     reported = f"no response: {answer.failure}" if answer.failure else f"HTTP {answer.status}\n{answer.body}"
     return f"GET {answer.path}\n{reported}\n\n"
 
@@ -270,19 +270,19 @@ def _member_record(member: DeployedMember) -> dict[str, Any]:
     }
 
 
-def _readings(observation: Observation) -> list[dict[str, Any]]:
+def _probe_records(observation: Observation) -> list[dict[str, Any]]:
     return [dataclasses.asdict(reading) for reading in observation.readings]
 
 
-def _timeline_text(entries: Iterable[TimelineEntry]) -> str:
-    return "".join(f"{clock_text(entry.at)} {entry.text}\n" for entry in entries)
+def _format_timeline(entries: Iterable[TimelineEntry]) -> str:
+    return "".join(f"{format_time_of_day(entry.at)} {entry.text}\n" for entry in entries)
 
 
-def _json(content: object) -> str:
-    return json.dumps(content, indent=1, default=_plain) + "\n"
+def _to_json(content: object) -> str:
+    return json.dumps(content, indent=1, default=_json_default) + "\n"
 
 
-def _plain(value: object) -> object:
+def _json_default(value: object) -> object:
     if isinstance(value, Cause):
         return cause_record(value)
     if dataclasses.is_dataclass(value) and not isinstance(value, type):

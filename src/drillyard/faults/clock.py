@@ -8,7 +8,7 @@ from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, 
 from drillyard.model.member import Ability
 from drillyard.model.topology import Role
 
-MOST_S = 365 * 86_400
+MAX_OFFSET_S = 365 * 86_400
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
@@ -16,12 +16,12 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
         raise FaultRefused(
             f"{fault.target} is a TiKV store", "choose a PD member, because only PD allocates timestamps"
         )
-    if float(fault.options["ahead_s"]) > MOST_S:
+    if float(fault.options["ahead_s"]) > MAX_OFFSET_S:
         raise FaultRefused("the clock cannot be moved forward by more than a year", "use a smaller ahead_s")
-    return await processes.plan_run(cluster, fault)
+    return await processes.plan_process_fault(cluster, fault)
 
 
-async def _shift(cluster: ClusterAccess, name: str, offset_s: float) -> bool:
+async def _set_clock_offset(cluster: ClusterAccess, name: str, offset_s: float) -> bool:
     """Set the member's clock offset. Return False, and do nothing, if the member is down or paused."""
     if (member := cluster.member(name)).running and not member.paused:
         await cluster.runtime.clocks(cluster.name).shift(member, offset_s)
@@ -29,7 +29,7 @@ async def _shift(cluster: ClusterAccess, name: str, offset_s: float) -> bool:
 
 
 async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    await _shift(cluster, fault.target, float(fault.options["ahead_s"]))
+    await _set_clock_offset(cluster, fault.target, float(fault.options["ahead_s"]))
 
 
 async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
@@ -37,13 +37,17 @@ async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     return False
 
 
-async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     ahead_s = float(fault.options["ahead_s"])
-    return f"{fault.target}'s clock is {ahead_s:.0f} s ahead" if await _shift(cluster, fault.target, ahead_s) else ""
+    return (
+        f"{fault.target}'s clock is {ahead_s:.0f} s ahead"
+        if await _set_clock_offset(cluster, fault.target, ahead_s)
+        else ""
+    )
 
 
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
-    await _shift(cluster, undo["member"], 0.0)
+    await _set_clock_offset(cluster, undo["member"], 0.0)
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
@@ -62,7 +66,7 @@ KINDS = (
         "until the clock catches up.",
         plan=_plan,
         inject=_inject,
-        effect=_effect,
+        effect=_measure_effect,
         undo=_undo,
         is_undone=_is_undone,
         resources=lambda cluster, fault: (f"the clock of {fault.target}",),

@@ -17,15 +17,15 @@ from pathlib import Path
 
 from drillyard.access import ClusterAccess
 from drillyard.faults.fault import Fault, FaultKind, FaultRefused, Undo
-from drillyard.faults.processes import end_run, is_wanted_down
+from drillyard.faults.processes import is_deliberately_stopped, kill_and_wait
 from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability, DeployedMember
 from drillyard.model.topology import Role
-from drillyard.runtimes.home import aside_of
+from drillyard.runtimes.home import hidden_data_dir
 
-DAMAGE_AT, DAMAGED_BYTES = -56, 16  # just before the SST footer, in a range that a checksum covers
+CORRUPTION_OFFSET, DAMAGED_BYTES = -56, 16  # just before the SST footer, in a range that a checksum covers
 PANIC_MARK = "panic_mark_file"  # real TiKV writes this file on corruption, and will not start while it exists
-EXIT_S = 60.0  # real TiKV retries its registration with PD several times before it exits
+EXIT_TIMEOUT_S = 60.0  # real TiKV retries its registration with PD several times before it exits
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> dict[str, object]:
@@ -38,7 +38,7 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> dict[str, object]:
         raise FaultRefused(f"{member.name} is down or paused", "see `drillyard status`")
     return {
         "member": member.name,
-        "run": cluster.runs.of(member),
+        "run": cluster.runs.current_run(member),
         "starts": member.starts,
         "cluster_id": cluster.cluster_id,
         "store_id": (await cluster.store_of(member.name)).store_id,
@@ -46,27 +46,27 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> dict[str, object]:
     }
 
 
-def _member(cluster: ClusterAccess, undo: Undo) -> DeployedMember:
+def _target_member(cluster: ClusterAccess, undo: Undo) -> DeployedMember:
     return cluster.member(undo["member"])
 
 
-def _path(cluster: ClusterAccess, undo: Undo, which: str = "directory") -> Path:
-    return _member(cluster, undo).data_dir.with_name(undo[which])
+def _data_dir_path(cluster: ClusterAccess, undo: Undo, which: str = "directory") -> Path:
+    return _target_member(cluster, undo).data_dir.with_name(undo[which])
 
 
-async def _start(cluster: ClusterAccess, undo: Undo) -> None:
+async def _start_member(cluster: ClusterAccess, undo: Undo) -> None:
     await cluster.runtime.act(cluster.name, undo["member"], Operation.START)
     await cluster.refresh()
 
 
-async def _is_first_start_due(cluster: ClusterAccess, undo: Undo) -> bool:
+async def _kill_and_check_needs_start(cluster: ClusterAccess, undo: Undo) -> bool:
     """Kill the original process. Return False if a previous fault guard has already restarted the member."""
-    await end_run(cluster, undo["run"])
-    return bool(_member(cluster, undo).starts == undo["starts"])
+    await kill_and_wait(cluster, undo["run"])
+    return bool(_target_member(cluster, undo).starts == undo["starts"])
 
 
-async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    member = _member(cluster, undo)
+async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+    member = _target_member(cluster, undo)
     if member.running or member.exit is None or member.starts == undo["starts"]:
         return ""
     how = "a corrupt file" if fault.kind == "corrupt" else "an empty data directory"
@@ -75,103 +75,107 @@ async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
 
 async def _is_replaced(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     """True if the member is running under a new store ID."""
-    return _member(cluster, undo).running and (await cluster.store_of(undo["member"])).store_id != undo["store_id"]
+    return (
+        _target_member(cluster, undo).running and (await cluster.store_of(undo["member"])).store_id != undo["store_id"]
+    )
 
 
 def _is_other_cluster(cluster: ClusterAccess, undo: Undo) -> bool:
     return bool(cluster.cluster_id != undo["cluster_id"])
 
 
-async def _put_back(cluster: ClusterAccess, undo: Undo, aside: Path | None, empty: Path) -> None:
+async def _restore_data_dir(cluster: ClusterAccess, undo: Undo, aside: Path | None, empty: Path) -> None:
     """Restore the member's original data directory, unless PD has retired its old store.
 
     `empty` is the substitute directory, which is deleted. `aside` is the location of the original data, if it was
     moved.
     """
     resizing = cluster.runtime.resizing(cluster.name)
-    with resizing.alone():  # must not run concurrently with the `replace` action
+    with resizing.exclusive():  # must not run concurrently with the `replace` action
         if await cluster.pd.is_retired(undo["store_id"]):
             return
-        if (member := _member(cluster, undo)).running:
-            await end_run(cluster, cluster.runs.of(member))
+        if (member := _target_member(cluster, undo)).running:
+            await kill_and_wait(cluster, cluster.runs.current_run(member))
         await asyncio.to_thread(shutil.rmtree, empty, ignore_errors=True)
         await resizing.set_data_dir(undo["member"], undo["directory"])
         if aside is not None:
-            await asyncio.to_thread(aside.rename, _path(cluster, undo))
+            await asyncio.to_thread(aside.rename, _data_dir_path(cluster, undo))
 
 
-async def _start_again(cluster: ClusterAccess, undo: Undo) -> None:
+async def _restart_if_down(cluster: ClusterAccess, undo: Undo) -> None:
     await cluster.refresh()
     if not await _is_undone(cluster, undo):
-        await _start(cluster, undo)
+        await _start_member(cluster, undo)
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
     """True if the member does not need to be started. Assumes that the undo has already restored its data."""
-    member = _member(cluster, undo)
-    return _is_other_cluster(cluster, undo) or member.running or is_wanted_down(cluster, member)
+    member = _target_member(cluster, undo)
+    return _is_other_cluster(cluster, undo) or member.running or is_deliberately_stopped(cluster, member)
 
 
 # ---- wipe ----
 
 
-def _aside(cluster: ClusterAccess, undo: Undo) -> Path:
-    return aside_of(cluster.deployment.directory) / str(undo["store_id"])
+def _backup_dir(cluster: ClusterAccess, undo: Undo) -> Path:
+    return hidden_data_dir(cluster.deployment.directory) / str(undo["store_id"])
 
 
-async def _wipe(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    if await _is_first_start_due(cluster, undo):
-        data, aside = _path(cluster, undo), _aside(cluster, undo)
+async def _inject_wipe(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
+    if await _kill_and_check_needs_start(cluster, undo):
+        data, aside = _data_dir_path(cluster, undo), _backup_dir(cluster, undo)
         if not aside.exists():
             aside.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             data.rename(aside)
         data.mkdir(mode=0o700, exist_ok=True)
-        await _start(cluster, undo)
+        await _start_member(cluster, undo)
 
 
 async def _undo_wipe(cluster: ClusterAccess, undo: Undo) -> None:
-    aside = _aside(cluster, undo)
+    aside = _backup_dir(cluster, undo)
     if not _is_other_cluster(cluster, undo) and aside.exists():
-        await _put_back(cluster, undo, aside, _path(cluster, undo))
+        await _restore_data_dir(cluster, undo, aside, _data_dir_path(cluster, undo))
         # the backup is still there if the store was retired
         await asyncio.to_thread(shutil.rmtree, aside, ignore_errors=True)
-    await _start_again(cluster, undo)
+    await _restart_if_down(cluster, undo)
 
 
 # ---- wrong-data-dir ----
 
 
-async def _plan_other(cluster: ClusterAccess, fault: Fault) -> Undo:
+async def _plan_wrong_data_dir(cluster: ClusterAccess, fault: Fault) -> Undo:
     undo, member = await _plan(cluster, fault), cluster.member(fault.target)
     names = (f"{member.name}.{number}" for number in itertools.count(2))
     return undo | {"other": next(name for name in names if not member.data_dir.with_name(name).exists())}
 
 
-async def _change_path(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    if await _is_first_start_due(cluster, undo):
+async def _inject_wrong_data_dir(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
+    if await _kill_and_check_needs_start(cluster, undo):
         await cluster.runtime.resizing(cluster.name).set_data_dir(undo["member"], undo["other"])
-        _path(cluster, undo, "other").mkdir(mode=0o700, exist_ok=True)
-        await _start(cluster, undo)
+        _data_dir_path(cluster, undo, "other").mkdir(mode=0o700, exist_ok=True)
+        await _start_member(cluster, undo)
 
 
-def _has_old_path(cluster: ClusterAccess, undo: Undo) -> bool:
-    return _member(cluster, undo).data_dir == _path(cluster, undo)
+def _has_original_data_dir(cluster: ClusterAccess, undo: Undo) -> bool:
+    return _target_member(cluster, undo).data_dir == _data_dir_path(cluster, undo)
 
 
 async def _is_repaired(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    return (_member(cluster, undo).running and _has_old_path(cluster, undo)) or await _is_replaced(cluster, fault, undo)
+    return (_target_member(cluster, undo).running and _has_original_data_dir(cluster, undo)) or await _is_replaced(
+        cluster, fault, undo
+    )
 
 
-async def _undo_path(cluster: ClusterAccess, undo: Undo) -> None:
-    if not _is_other_cluster(cluster, undo) and not _has_old_path(cluster, undo):
-        await _put_back(cluster, undo, None, _path(cluster, undo, "other"))
-    await _start_again(cluster, undo)
+async def _undo_wrong_data_dir(cluster: ClusterAccess, undo: Undo) -> None:
+    if not _is_other_cluster(cluster, undo) and not _has_original_data_dir(cluster, undo):
+        await _restore_data_dir(cluster, undo, None, _data_dir_path(cluster, undo, "other"))
+    await _restart_if_down(cluster, undo)
 
 
 # ---- corrupt ----
 
 
-def _damage(data: Path, aside: Path) -> None:
+def _corrupt_largest_file(data: Path, aside: Path) -> None:
     """Corrupt the end of the largest SST file, or of the MANIFEST if there are no SST files.
 
     RocksDB verifies both when it opens. An intact copy is saved in `aside` under the same relative path.
@@ -182,31 +186,31 @@ def _damage(data: Path, aside: Path) -> None:
     copy.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     shutil.copyfile(path, copy)
     with path.open("r+b") as file:
-        file.seek(DAMAGE_AT - DAMAGED_BYTES, os.SEEK_END)
+        file.seek(CORRUPTION_OFFSET - DAMAGED_BYTES, os.SEEK_END)
         damaged = bytes(byte ^ 0xFF for byte in file.read(DAMAGED_BYTES))
-        file.seek(DAMAGE_AT - DAMAGED_BYTES, os.SEEK_END)
+        file.seek(CORRUPTION_OFFSET - DAMAGED_BYTES, os.SEEK_END)
         file.write(damaged)
 
 
-async def _corrupt(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    if await _is_first_start_due(cluster, undo):
-        if not _aside(cluster, undo).exists():
-            await asyncio.to_thread(_damage, _path(cluster, undo), _aside(cluster, undo))
-        await _start(cluster, undo)
+async def _inject_corruption(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
+    if await _kill_and_check_needs_start(cluster, undo):
+        if not _backup_dir(cluster, undo).exists():
+            await asyncio.to_thread(_corrupt_largest_file, _data_dir_path(cluster, undo), _backup_dir(cluster, undo))
+        await _start_member(cluster, undo)
 
 
-async def _undo_damage(cluster: ClusterAccess, undo: Undo) -> None:
-    aside = _aside(cluster, undo)
+async def _undo_corruption(cluster: ClusterAccess, undo: Undo) -> None:
+    aside = _backup_dir(cluster, undo)
     if not _is_other_cluster(cluster, undo) and aside.exists():
-        with cluster.runtime.resizing(cluster.name).alone():  # must not run concurrently with the `replace` action
+        with cluster.runtime.resizing(cluster.name).exclusive():  # must not run concurrently with the `replace` action
             if not await cluster.pd.is_retired(undo["store_id"]):
-                if (member := _member(cluster, undo)).running:
-                    await end_run(cluster, cluster.runs.of(member))
-                await asyncio.to_thread(shutil.copytree, aside, _path(cluster, undo), dirs_exist_ok=True)
-                for mark in _path(cluster, undo).glob(PANIC_MARK):
+                if (member := _target_member(cluster, undo)).running:
+                    await kill_and_wait(cluster, cluster.runs.current_run(member))
+                await asyncio.to_thread(shutil.copytree, aside, _data_dir_path(cluster, undo), dirs_exist_ok=True)
+                for mark in _data_dir_path(cluster, undo).glob(PANIC_MARK):
                     mark.unlink()
         await asyncio.to_thread(shutil.rmtree, aside, ignore_errors=True)
-    await _start_again(cluster, undo)
+    await _restart_if_down(cluster, undo)
 
 
 def _resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
@@ -223,15 +227,15 @@ KINDS = (
         "action, or delete the old store in PD and then start the member. In both cases the old data is "
         "deleted.",
         plan=_plan,
-        inject=_wipe,
-        effect=_effect,
+        inject=_inject_wipe,
+        effect=_measure_effect,
         undo=_undo_wipe,
         is_undone=_is_undone,
         resources=_resources,
         hold=_is_replaced,
         hold_every_s=0.5,
         unavailable=lambda cluster, fault: (fault.target,),
-        effect_within_s=EXIT_S,
+        effect_within_s=EXIT_TIMEOUT_S,
         is_in_data=True,
         is_undone_by_start=True,
         needs=frozenset({Ability.DATA_DIR}),
@@ -244,16 +248,16 @@ KINDS = (
         undone_by="The original path is restored and the store is started. The `set-data-dir` and `start` actions "
         "have the same effect. The `replace` action also ends the fault, but the member then keeps the new "
         "path.",
-        plan=_plan_other,
-        inject=_change_path,
-        effect=_effect,
-        undo=_undo_path,
+        plan=_plan_wrong_data_dir,
+        inject=_inject_wrong_data_dir,
+        effect=_measure_effect,
+        undo=_undo_wrong_data_dir,
         is_undone=_is_undone,
         resources=_resources,
         hold=_is_repaired,
         hold_every_s=0.5,
         unavailable=lambda cluster, fault: (fault.target,),
-        effect_within_s=EXIT_S,
+        effect_within_s=EXIT_TIMEOUT_S,
         is_in_data=True,
         is_undone_by_start=True,
         needs=frozenset({Ability.DATA_DIR}),
@@ -265,15 +269,15 @@ KINDS = (
         seen="The store exits on every start and logs a checksum mismatch with the name of the file.",
         undone_by="The intact file is restored and the store is started. The `replace` action also ends the fault.",
         plan=_plan,
-        inject=_corrupt,
-        effect=_effect,
-        undo=_undo_damage,
+        inject=_inject_corruption,
+        effect=_measure_effect,
+        undo=_undo_corruption,
         is_undone=_is_undone,
         resources=_resources,
         hold=_is_replaced,
         hold_every_s=0.5,
         unavailable=lambda cluster, fault: (fault.target,),
-        effect_within_s=EXIT_S,
+        effect_within_s=EXIT_TIMEOUT_S,
         is_in_data=True,
         is_undone_by_start=True,
         needs=frozenset({Ability.DATA_DIR}),

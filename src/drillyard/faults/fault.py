@@ -25,9 +25,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from drillyard import released
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.faults.ledger import FaultEntry, FaultState, opened
-from drillyard.inputs.documents import storable
-from drillyard.inputs.limits import NUMBER, BadInput, quoted
-from drillyard.inputs.quantities import has_unit, in_unit_of
+from drillyard.inputs.documents import replace_surrogates
+from drillyard.inputs.limits import MAX_NUMBER, BadInput, short_repr
+from drillyard.inputs.quantities import has_unit, parse_in_field_unit
 from drillyard.model.member import Ability
 from drillyard.model.topology import Config
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 Value = str | float | bool
 Undo = Mapping[str, Any]
 
-_WAY_TO = {
+_HOW_TO_ENABLE = {
     Ability.LINK_RULES: "run `drillyard down`, then start the cluster again with `--relays`",
     Ability.PORT_RULES: "use the local runtime, and add `--relays` if you run real servers",
     **dict.fromkeys((Ability.SYNC_DELAY, Ability.CLOCK), "use emulated members on the local runtime"),
@@ -79,7 +79,7 @@ class InjectedFault:
         return bool(self.effect)
 
 
-def injected_of(entry: FaultEntry) -> InjectedFault:
+def fault_from_entry(entry: FaultEntry) -> InjectedFault:
     intent = entry.intent
     fault = Fault(intent.kind, intent.target, intent.options, intent.for_s)
     return InjectedFault(
@@ -146,34 +146,34 @@ def check_abilities(kind: FaultKind, member: str, abilities: frozenset[Ability])
     for missing in sorted(kind.needs - abilities):
         wrong = f"the {kind.name} fault is not supported here: {member} cannot {missing}"
         raise FaultRefused(
-            wrong, _WAY_TO.get(missing, "use emulated members on the local runtime, which support every fault")
+            wrong, _HOW_TO_ENABLE.get(missing, "use emulated members on the local runtime, which support every fault")
         )
 
 
-def open_faults(cluster: ClusterAccess) -> tuple[Fault, ...]:
+def faults_in_effect(cluster: ClusterAccess) -> tuple[Fault, ...]:
     """Return the cluster's faults that are active or about to be injected."""
     with opened(cluster.home) as ledger:
         entries = ledger.open_faults(cluster.name)
-    return tuple(injected_of(entry).fault for entry in entries if entry.state is not FaultState.UNDOING)
+    return tuple(fault_from_entry(entry).fault for entry in entries if entry.state is not FaultState.UNDOING)
 
 
-def options_of(kind: FaultKind, given: Mapping[str, Value]) -> dict[str, Value]:
+def resolve_fault_options(kind: FaultKind, given: Mapping[str, Value]) -> dict[str, Value]:
     """Validate the given options and fill in the defaults. Raises FaultRefused for an unknown or invalid option."""
     known = {option.name: option for option in kind.options}
     for name in given:
         if name not in known:
             there = f"valid options: {', '.join(known)}" if known else "this fault takes no options"
             raise FaultRefused(f"{kind.name} has no option {name!r}", there)
-    return {name: _value(kind, option, given.get(name, option.default)) for name, option in known.items()}
+    return {name: _parse_option_value(kind, option, given.get(name, option.default)) for name, option in known.items()}
 
 
-def _value(kind: FaultKind, option: FaultOption, given: Value) -> Value:
+def _parse_option_value(kind: FaultKind, option: FaultOption, given: Value) -> Value:
     """Convert a value to the option's type. Numbers may be strings, and durations and sizes may have a unit."""
     import msgspec
 
-    wrong = f"{kind.name}: {option.name} cannot be {quoted(given)}"
-    wanted: Any = Annotated[float, msgspec.Meta(ge=option.least, le=NUMBER)]
-    fix = f"use a number from {option.least:g} to {NUMBER:g}"
+    wrong = f"{kind.name}: {option.name} cannot be {short_repr(given)}"
+    wanted: Any = Annotated[float, msgspec.Meta(ge=option.least, le=MAX_NUMBER)]
+    fix = f"use a number from {option.least:g} to {MAX_NUMBER:g}"
     if isinstance(option.default, bool):
         wanted, fix = bool, "use true or false"
     elif option.choices:
@@ -182,13 +182,13 @@ def _value(kind: FaultKind, option: FaultOption, given: Value) -> Value:
         wanted, fix = str, "use a string"
     try:
         has_number = isinstance(option.default, float) and not isinstance(given, float)
-        plain = in_unit_of(option.name, given) if has_number else given
+        plain = parse_in_field_unit(option.name, given) if has_number else given
         value: Value = msgspec.convert(plain, wanted, strict=False)
     except BadInput as error:
         raise FaultRefused(wrong, f"{fix}; {error.fix}" if has_unit(option.name) else fix) from None
     except msgspec.ValidationError:
         raise FaultRefused(wrong, fix) from None
-    return storable(value) if isinstance(value, str) else value
+    return replace_surrogates(value) if isinstance(value, str) else value
 
 
 released.add_old_names(globals())

@@ -14,31 +14,31 @@ from drillyard.system.locks import is_held
 from drillyard.system.processes import identity
 
 LOCK_FILE, LOG_FILE = "guard.lock", "guard.log"
-START_S = 30.0
+START_TIMEOUT_S = 30.0
 
 
 def is_alive(owner: Owner) -> bool:
     return identity(owner.pid) == owner.identity
 
 
-def is_guarded(home: Path) -> bool:
+def is_guard_running(home: Path) -> bool:
     """True if a fault guard is running, that is, if its lock file is locked."""
     return is_held(home / LOCK_FILE)
 
 
-def announce(lock: int) -> None:
+def write_guard_identity(lock: int) -> None:
     """Write the guard's PID, process identity and release to its lock file. Called by the guard at startup."""
     os.ftruncate(lock, 0)
-    os.pwrite(lock, f"{os.getpid()} {identity(os.getpid())} {release.of_guard()}".encode(), 0)
+    os.pwrite(lock, f"{os.getpid()} {identity(os.getpid())} {release.guard_checksum()}".encode(), 0)
 
 
-def is_of_other_release(home: Path) -> bool:
+def is_guard_from_other_release(home: Path) -> bool:
     """True if a guard is running and its lock file does not show this release. Old releases leave the file empty."""
-    if not is_guarded(home):
+    if not is_guard_running(home):
         return False
     match (home / LOCK_FILE).read_text(errors="replace").split():
         case [pid, known, announced] if pid.isdecimal():
-            return not is_alive(Owner(int(pid), known)) or announced != release.of_guard()
+            return not is_alive(Owner(int(pid), known)) or announced != release.guard_checksum()
     return True
 
 
@@ -51,14 +51,14 @@ def launch(home: Path) -> None:
     finally:
         os.close(log)
     try:
-        code = starter.wait(START_S)  # the launcher forks the guard and then exits
+        code = starter.wait(START_TIMEOUT_S)  # the launcher forks the guard and then exits
     except subprocess.TimeoutExpired:
         starter.kill()
         code = starter.wait()
     if code:
-        raise FaultFailed(f"the fault guard did not start: {last_words(home)}", f"see {home / LOG_FILE}")
+        raise FaultFailed(f"the fault guard did not start: {last_log_line(home)}", f"see {home / LOG_FILE}")
 
 
-def last_words(home: Path) -> str:
+def last_log_line(home: Path) -> str:
     lines = (home / LOG_FILE).read_text(errors="replace").strip().splitlines()[-1:]
     return lines[0] if lines else "its log is empty"

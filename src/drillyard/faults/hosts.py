@@ -18,12 +18,12 @@ from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability
 
 HOST_DOWN = "host-down"
-LOGS = 8  # number of rotated log files to create
-TRIES = 3
-EXIT_S = 60.0
+LOG_FILE_COUNT = 8  # number of rotated log files to create
+TAKE_PORT_ATTEMPTS = 3
+EXIT_TIMEOUT_S = 60.0
 
 
-def _is_forgotten(cluster: ClusterAccess, fault: Fault) -> bool:
+def _is_target_removed(cluster: ClusterAccess, fault: Fault) -> bool:
     return all(member.name != fault.target for member in cluster.deployment.members)
 
 
@@ -32,10 +32,10 @@ def _is_forgotten(cluster: ClusterAccess, fault: Fault) -> bool:
 
 async def _keep_down(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     """Kill the member again if it is running, because `up` also starts members whose host is down."""
-    if _is_forgotten(cluster, fault):
+    if _is_target_removed(cluster, fault):
         return True
     if (member := cluster.member(fault.target)).running:
-        await cluster.runs.send(cluster.deployment, cluster.runs.of(member), Operation.KILL)
+        await cluster.runs.send(cluster.deployment, cluster.runs.current_run(member), Operation.KILL)
     return False
 
 
@@ -43,7 +43,7 @@ async def _keep_down(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
 
 
 async def _plan_port(cluster: ClusterAccess, fault: Fault) -> Undo:
-    return {**await processes.plan_run(cluster, fault), "starts": cluster.member(fault.target).starts}
+    return {**await processes.plan_process_fault(cluster, fault), "starts": cluster.member(fault.target).starts}
 
 
 async def _take_port(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
@@ -51,11 +51,11 @@ async def _take_port(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
 
     The port cannot be taken in advance, because the runtime refuses to start a member whose port is in use.
     """
-    for tries_left in reversed(range(TRIES)):
+    for tries_left in reversed(range(TAKE_PORT_ATTEMPTS)):
         if cluster.strays.pid_of(fault.target) is not None:  # already taken, by an earlier attempt or guard
             return
         if (member := (await cluster.refresh()).member(fault.target)).running:
-            await processes.end_run(cluster, cluster.runs.of(member))
+            await processes.kill_and_wait(cluster, cluster.runs.current_run(member))
         await cluster.runtime.act(cluster.name, member.name, Operation.START)
         try:
             await cluster.strays.start(member)
@@ -64,7 +64,7 @@ async def _take_port(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
                 raise
 
 
-async def _has_failed(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+async def _measure_port_conflict(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     member = cluster.member(fault.target)
     if member.running or member.exit is None or member.starts == undo["starts"]:
         return ""
@@ -73,15 +73,15 @@ async def _has_failed(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
 
 
 async def _is_port_free(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    if _is_forgotten(cluster, fault):
+    if _is_target_removed(cluster, fault):
         return True
     member = cluster.member(fault.target)
     return member.running and cluster.strays.pid_of(member.name) is None
 
 
 async def _free_port(cluster: ClusterAccess, undo: Undo) -> None:
-    await cluster.strays.end(undo["member"])
-    await processes.start_again(cluster, undo)
+    await cluster.strays.stop(undo["member"])
+    await processes.restart_if_down(cluster, undo)
 
 
 # ---- old-logs ----
@@ -90,39 +90,39 @@ async def _free_port(cluster: ClusterAccess, undo: Undo) -> None:
 async def _plan_logs(cluster: ClusterAccess, fault: Fault) -> Undo:
     """Plan the space limit and choose file names that look like TiKV's rotated logs."""
     now = datetime.fromtimestamp(cluster.clock.now(), UTC)
-    times = (now - timedelta(minutes=7 * number) for number in range(LOGS, 0, -1))
+    times = (now - timedelta(minutes=7 * number) for number in range(LOG_FILE_COUNT, 0, -1))
     folder = cluster.member(fault.target).log_path.parent.relative_to(cluster.deployment.directory)
     names = [f"{fault.target}-{time:%Y-%m-%dT%H-%M-%S}.000.log" for time in times]
-    return {**await space.plan_limit(cluster, fault), "files": [str(folder / name) for name in names]}
+    return {**await space.plan_space_limit(cluster, fault), "files": [str(folder / name) for name in names]}
 
 
-def _logs(cluster: ClusterAccess, undo: Undo) -> list[Path]:
+def _log_paths(cluster: ClusterAccess, undo: Undo) -> list[Path]:
     return [cluster.deployment.directory / name for name in undo["files"]]
 
 
-def _bytes_each(undo: Undo) -> int:
-    return int(undo["capacity_bytes"] - undo["limit_bytes"]) // LOGS
+def _bytes_per_log(undo: Undo) -> int:
+    return int(undo["capacity_bytes"] - undo["limit_bytes"]) // LOG_FILE_COUNT
 
 
 async def _write_logs(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    for path in _logs(cluster, undo):
+    for path in _log_paths(cluster, undo):
         with path.open("wb") as file:
-            file.truncate(_bytes_each(undo))
-    await _limit_by_logs(cluster, fault, undo)
+            file.truncate(_bytes_per_log(undo))
+    await _update_space_limit(cluster, fault, undo)
 
 
-async def _limit_by_logs(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
+async def _update_space_limit(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     """Reduce the store's free space by the size of the remaining logs. Return True once all are deleted."""
-    if _is_forgotten(cluster, fault):
+    if _is_target_removed(cluster, fault):
         return True
-    member, left = cluster.member(fault.target), sum(path.exists() for path in _logs(cluster, undo))
+    member, left = cluster.member(fault.target), sum(path.exists() for path in _log_paths(cluster, undo))
     if left and member.running:
-        await cluster.disks.limit(member, undo["capacity_bytes"] - left * _bytes_each(undo), undo["capacity_bytes"])
+        await cluster.disks.limit(member, undo["capacity_bytes"] - left * _bytes_per_log(undo), undo["capacity_bytes"])
     return not left
 
 
 async def _delete_logs(cluster: ClusterAccess, undo: Undo) -> None:
-    for path in _logs(cluster, undo):
+    for path in _log_paths(cluster, undo):
         path.unlink(missing_ok=True)
 
 
@@ -134,11 +134,11 @@ KINDS = (
         seen='The host does not respond to `ping`. Commands and actions on that host fail with "no route to host".',
         undone_by="The host comes back with its data intact and the member is started. The `forget` action also ends "
         "the fault.",
-        plan=processes.plan_run,
-        inject=processes.kill_run,
-        effect=processes.is_killed,
-        undo=processes.start_again,
-        is_undone=processes.runs_again,
+        plan=processes.plan_process_fault,
+        inject=processes.inject_kill,
+        effect=processes.measure_kill,
+        undo=processes.restart_if_down,
+        is_undone=processes.is_member_restored,
         resources=lambda cluster, fault: (f"the process of {fault.target}",),
         hold=_keep_down,
         unavailable=lambda cluster, fault: (fault.target,),
@@ -154,14 +154,14 @@ KINDS = (
         "have the same effect.",
         plan=_plan_port,
         inject=_take_port,
-        effect=_has_failed,
+        effect=_measure_port_conflict,
         undo=_free_port,
-        is_undone=processes.runs_again,
+        is_undone=processes.is_member_restored,
         resources=lambda cluster, fault: (f"the process of {fault.target}",),
         hold=_is_port_free,
         hold_every_s=0.5,
         unavailable=lambda cluster, fault: (fault.target,),
-        effect_within_s=EXIT_S,
+        effect_within_s=EXIT_TIMEOUT_S,
         is_undone_by_start=True,
         needs=frozenset({Ability.HOST}),
     ),
@@ -175,7 +175,7 @@ KINDS = (
         plan=_plan_logs,
         inject=_write_logs,
         undo=_delete_logs,
-        hold=_limit_by_logs,
+        hold=_update_space_limit,
         needs=frozenset({Ability.SPACE_LIMIT, Ability.HOST}),
     ),
 )

@@ -25,26 +25,33 @@ from drillyard.faults.fault import (
     InjectedFault,
     Undo,
     check_abilities,
-    injected_of,
-    options_of,
+    fault_from_entry,
+    resolve_fault_options,
 )
-from drillyard.faults.guard_link import LOG_FILE, is_alive, is_guarded, is_of_other_release, last_words, launch
-from drillyard.faults.kinds import KINDS, kind_of
-from drillyard.faults.ledger import FaultEntry, FaultState, Intent, Ledger, Owner, Taken, UndoneBy
+from drillyard.faults.guard_link import (
+    LOG_FILE,
+    is_alive,
+    is_guard_from_other_release,
+    is_guard_running,
+    last_log_line,
+    launch,
+)
+from drillyard.faults.kinds import KINDS, get_fault_kind
+from drillyard.faults.ledger import FaultConflict, FaultEntry, FaultState, Intent, Ledger, Owner, UndoneBy
 from drillyard.faults.quorum import check_quorum
 from drillyard.model.deployment import name_option
 from drillyard.runtimes.releases import check_release, check_start
 from drillyard.system import environment
 from drillyard.system.processes import identity
-from drillyard.system.waiting import Deadline, to_its_end, until
+from drillyard.system.waiting import Deadline, poll_until, run_shielded
 
 POLL_S = 0.02
-LOOK_S = 1.0  # interval between checks that the guard is still running
+GUARD_CHECK_INTERVAL_S = 1.0  # interval between checks that the guard is still running
 INJECT_S = 60.0  # injection timeout, on top of the time allowed for measuring the effect
-UNDO_S = 30.0  # how long a caller waits for an undo; the guard keeps retrying afterwards
+UNDO_TIMEOUT_S = 30.0  # how long a caller waits for an undo; the guard keeps retrying afterwards
 ANNOUNCE_S = 10.0  # time allowed for a new guard to record its release, or for an old guard to exit
-ENDING_S = 2.0  # wait for a conflicting fault if it expires within this time
-MOST_GUARDS = 3  # maximum number of times to start the guard while waiting for one fault
+EXPIRY_WAIT_S = 2.0  # wait for a conflicting fault if it expires within this time
+MAX_GUARD_STARTS = 3  # maximum number of times to start the guard while waiting for one fault
 
 
 class NoSuchFault(Misuse):
@@ -59,33 +66,35 @@ async def add(cluster: ClusterAccess, fault: Fault, *, is_kept: bool = False, fo
     Raises FaultRefused if the fault is rejected, and FaultFailed if the injection fails. A failed injection is rolled
     back.
     """
-    kind, scope = kind_of(fault.kind), cluster.scope
-    fault = replace(fault, options=options_of(kind, fault.options))
+    kind, scope = get_fault_kind(fault.kind), cluster.scope
+    fault = replace(fault, options=resolve_fault_options(kind, fault.options))
     if fault.for_s is not None and not 0 < fault.for_s < float("inf"):
         raise FaultRefused(f"a fault cannot last {fault.for_s:g} s", "use a finite duration greater than 0, or omit it")
     with ledgers.opened(scope.home) as ledger:
-        intent = await _checked(ledger, cluster, kind, fault, force=force)
-        with _taken():
+        intent = await _validate_and_plan(ledger, cluster, kind, fault, force=force)
+        with _reject_on_conflict():
             number = ledger.intend(intent)
         patience_s = INJECT_S + kind.effect_within_s
         try:
             async with asyncio.timeout(patience_s):
-                entry = await _wait(scope, ledger, number, lambda entry: entry.state is not FaultState.INTENDED)
+                entry = await _wait_for_state(
+                    scope, ledger, number, lambda entry: entry.state is not FaultState.INTENDED
+                )
             if entry.state is FaultState.IN_EFFECT:
                 if is_kept:
                     ledger.disown(number)
-                return injected_of(entry)
+                return fault_from_entry(entry)
             entry = await _wait_undone(scope, ledger, number)
             if entry.since is not None:  # the fault took effect, but was fixed almost immediately
-                return injected_of(entry)
+                return fault_from_entry(entry)
         except TimeoutError:
             late = f"the fault guard did not inject the fault within {patience_s:g} s"
-            ledger.undo(number, UndoneBy.FAILED, late)
+            ledger.request_undo(number, UndoneBy.FAILED, late)
             fix = f"any partial changes will be undone; see `drillyard fault list` and {scope.home / LOG_FILE}"
             raise FaultFailed(f"{fault.kind} on {fault.target}: {late}", fix) from None
         except BaseException:  # usually a cancellation; do not leave behind a fault that the caller never saw
-            ledger.undo(number, UndoneBy.HEAL)
-            await to_its_end(_wait_undone(scope, ledger, number))
+            ledger.request_undo(number, UndoneBy.HEAL)
+            await run_shielded(_wait_undone(scope, ledger, number))
             raise
         why = next(
             (note for _, _, _, note in ledger.steps(number) if note), "the fault was healed before it took effect"
@@ -96,22 +105,22 @@ async def add(cluster: ClusterAccess, fault: Fault, *, is_kept: bool = False, fo
 
 
 @asynccontextmanager
-async def during(cluster: ClusterAccess, fault: Fault, *, force: bool = False) -> AsyncIterator[InjectedFault]:
+async def temporary_fault(cluster: ClusterAccess, fault: Fault, *, force: bool = False) -> AsyncIterator[InjectedFault]:
     """Inject a fault for the duration of the `async with` block. It is undone even if this process is killed."""
     injected = await add(cluster, fault, force=force)
-    guarding = asyncio.create_task(_keep_guarded(cluster.scope, injected.id))
+    guarding = asyncio.create_task(_keep_guard_running(cluster.scope, injected.id))
     try:
         yield injected
     finally:
         guarding.cancel()
-        await to_its_end(heal(cluster, injected.id))
+        await run_shielded(heal(cluster, injected.id))
 
 
-async def _keep_guarded(scope: Scope, number: int) -> None:
+async def _keep_guard_running(scope: Scope, number: int) -> None:
     """Restart the guard if it dies while the fault is active, because some faults lapse without a guard."""
     while True:
-        await asyncio.sleep(LOOK_S)
-        if not is_guarded(scope.home):
+        await asyncio.sleep(GUARD_CHECK_INTERVAL_S)
+        if not is_guard_running(scope.home):
             with ledgers.opened(scope.home) as ledger:
                 entry = ledger.fault(number)
             if entry is None or not entry.is_open:
@@ -132,13 +141,13 @@ async def heal(cluster: ClusterAccess, number: int, *, by: UndoneBy = UndoneBy.H
         if entry is None or entry.intent.deployment != name:
             known = ", ".join(str(one.id) for one in ledger.open_faults(name)) or "none"
             raise NoSuchFault(f"cluster {name!r} has no fault {number}", f"active faults: {known}")
-        await _check_undo(scope, entry)
-        ledger.undo(number, by)
-        return injected_of(await _wait_undone(scope, ledger, number))
+        await _check_release_before_undo(scope, entry)
+        ledger.request_undo(number, by)
+        return fault_from_entry(await _wait_undone(scope, ledger, number))
 
 
 async def heal_all(
-    cluster: ClusterAccess, patience_s: float = UNDO_S, *, force: bool = False
+    cluster: ClusterAccess, patience_s: float = UNDO_TIMEOUT_S, *, force: bool = False
 ) -> tuple[InjectedFault, ...]:
     """Undo all of the cluster's faults. Raises FaultFailed on timeout.
 
@@ -150,40 +159,40 @@ async def heal_all(
     with ledgers.opened(scope.home) as ledger:
         entries = ledger.open_faults(name)
         for entry in () if force else entries:
-            await _check_undo(scope, entry)
+            await _check_release_before_undo(scope, entry)
         numbers = [entry.id for entry in entries]
         for number in numbers:
-            ledger.undo(number, UndoneBy.HEAL)
-        return tuple([injected_of(await _wait_undone(scope, ledger, number, patience_s)) for number in numbers])
+            ledger.request_undo(number, UndoneBy.HEAL)
+        return tuple([fault_from_entry(await _wait_undone(scope, ledger, number, patience_s)) for number in numbers])
 
 
-async def active(scope: Scope, name: str | None = None) -> tuple[InjectedFault, ...]:
+async def list_active_faults(scope: Scope, name: str | None = None) -> tuple[InjectedFault, ...]:
     """Return the faults that are not yet undone, for the named cluster or for all clusters."""
     if not ledgers.exists(scope.home):
         return ()
     with ledgers.opened(scope.home) as ledger:
-        return tuple(map(injected_of, ledger.open_faults(name)))
+        return tuple(map(fault_from_entry, ledger.open_faults(name)))
 
 
 async def recover(scope: Scope) -> tuple[InjectedFault, ...]:
     """Restart the guard if it has died, wait for it to undo the overdue faults, and return those faults."""
     home = scope.home
-    if is_guarded(home):
+    if is_guard_running(home):
         return ()
     with ledgers.opened(home) as ledger:
-        if ledger.is_done():
+        if ledger.clear_marker_if_idle():
             return ()
         entries = ledger.open_faults()
         # Decide this before waiting, so that a fault whose owner exits normally later is not reported as overdue.
-        due = [entry.id for entry in entries if _is_due(entry, scope.clock.now())]
-        left = [entry.id for entry in entries if not await _must_wait(scope, entry)]
+        due = [entry.id for entry in entries if _is_undo_due(entry, scope.clock.now())]
+        left = [entry.id for entry in entries if not await _is_undo_blocked(scope, entry)]
         if not left:
             return ()
         await _start_guard(scope)
-        return tuple([injected_of(await _wait_undone(scope, ledger, number)) for number in due if number in left])
+        return tuple([fault_from_entry(await _wait_undone(scope, ledger, number)) for number in due if number in left])
 
 
-async def _must_wait(scope: Scope, entry: FaultEntry) -> bool:
+async def _is_undo_blocked(scope: Scope, entry: FaultEntry) -> bool:
     """True if the fault cannot be undone yet, typically because it is stored in a stopped cluster's data."""
     kind = KINDS.get(entry.intent.kind)
     if kind is None:
@@ -196,19 +205,21 @@ async def _must_wait(scope: Scope, entry: FaultEntry) -> bool:
         return True
 
 
-def _end_of(entry: FaultEntry) -> float:
+def _expiry_time(entry: FaultEntry) -> float:
     return (entry.since or math.inf) + (entry.intent.for_s or math.inf)
 
 
-def _is_due(entry: FaultEntry, now: float) -> bool:
-    owner, over = entry.intent.owner, _end_of(entry)
+def _is_undo_due(entry: FaultEntry, now: float) -> bool:
+    owner, over = entry.intent.owner, _expiry_time(entry)
     return entry.state is FaultState.UNDOING or now >= over or not (owner is None or is_alive(owner))
 
 
 # ---- Validation ----
 
 
-async def _checked(ledger: Ledger, cluster: ClusterAccess, kind: FaultKind, fault: Fault, *, force: bool) -> Intent:
+async def _validate_and_plan(
+    ledger: Ledger, cluster: ClusterAccess, kind: FaultKind, fault: Fault, *, force: bool
+) -> Intent:
     """Validate a fault and build its ledger record, including the undo data. Raises FaultRefused."""
     if (await cluster.refresh()).is_adopted:
         raise FaultRefused(
@@ -225,12 +236,12 @@ async def _checked(ledger: Ledger, cluster: ClusterAccess, kind: FaultKind, faul
             check_abilities(kind, member.name, member.abilities)
         await cluster.runtime.prepare_faults(cluster.deployment.runtime)
     check_release(cluster.deployment)
-    await _check_guard(cluster.scope, ledger)
+    await _check_guard_release(cluster.scope, ledger)
     try:
         resources = kind.resources(cluster, fault)
-        await _wait_for_ending(ledger, cluster, resources)
-        with _taken():
-            ledger.check_free(cluster.name, resources)
+        await _wait_for_expiring_conflicts(ledger, cluster, resources)
+        with _reject_on_conflict():
+            ledger.check_no_conflict(cluster.name, resources)
         undo: Undo = await kind.plan(cluster, fault)
         if not force:
             await check_quorum(cluster, kind, fault)
@@ -243,33 +254,33 @@ async def _checked(ledger: Ledger, cluster: ClusterAccess, kind: FaultKind, faul
     return Intent(cluster.name, kind.name, fault.target, fault.options, fault.for_s, resources, undo, owner)
 
 
-async def _wait_for_ending(ledger: Ledger, cluster: ClusterAccess, resources: tuple[str, ...]) -> None:
+async def _wait_for_expiring_conflicts(ledger: Ledger, cluster: ClusterAccess, resources: tuple[str, ...]) -> None:
     """Wait for conflicting faults that are about to expire, so that short faults can run back to back."""
-    soon = cluster.clock.now() + ENDING_S
+    soon = cluster.clock.now() + EXPIRY_WAIT_S
     for other in ledger.open_faults(cluster.name):
-        if set(resources) & set(other.intent.resources) and _end_of(other) <= soon:
+        if set(resources) & set(other.intent.resources) and _expiry_time(other) <= soon:
             with suppress(FaultFailed):  # the conflict check will reject the new fault
-                await _wait_undone(cluster.scope, ledger, other.id, ENDING_S + ANNOUNCE_S)
+                await _wait_undone(cluster.scope, ledger, other.id, EXPIRY_WAIT_S + ANNOUNCE_S)
             await cluster.refresh()
 
 
-async def _check_guard(scope: Scope, ledger: Ledger) -> None:
+async def _check_guard_release(scope: Scope, ledger: Ledger) -> None:
     """Raise OtherRelease if the running guard belongs to another Drillyard release.
 
     Such a guard must not receive new faults. It exits once its existing faults are undone.
     """
 
     async def is_usable() -> bool | None:
-        return environment.current().is_virtual or not is_of_other_release(scope.home) or None
+        return environment.current().is_virtual or not is_guard_from_other_release(scope.home) or None
 
-    if not await until(is_usable, Deadline.after(scope.clock, ANNOUNCE_S), poll_s=0.2):
+    if not await poll_until(is_usable, Deadline.after(scope.clock, ANNOUNCE_S), poll_s=0.2):
         options = dict.fromkeys(name_option(entry.intent.deployment) for entry in ledger.open_faults())
         steps = "; ".join(f"`drillyard down{option}`, then `drillyard up{option}`" for option in options)
         fix = f"heal the existing faults, or run {steps}" if steps else "try again"
         raise OtherRelease("the running fault guard was started by another release of drillyard", fix)
 
 
-async def _check_undo(scope: Scope, entry: FaultEntry) -> None:
+async def _check_release_before_undo(scope: Scope, entry: FaultEntry) -> None:
     """Raise OtherRelease if the undo would start a member in a cluster that runs another Drillyard release."""
     kind = KINDS.get(entry.intent.kind)
     if entry.is_open and kind is not None and kind.is_undone_by_start:
@@ -281,10 +292,10 @@ async def _check_undo(scope: Scope, entry: FaultEntry) -> None:
 
 
 @contextmanager
-def _taken() -> Iterator[None]:
+def _reject_on_conflict() -> Iterator[None]:
     try:
         yield
-    except Taken as taken:
+    except FaultConflict as taken:
         other = taken.entry
         wrong = f"fault {other.id} ({other.intent.kind} on {other.intent.target}) already controls {taken.resource}"
         raise FaultRefused(
@@ -304,10 +315,10 @@ async def _start_guard(scope: Scope) -> None:
         await asyncio.to_thread(launch, scope.home)
 
 
-async def _wait_undone(scope: Scope, ledger: Ledger, number: int, patience_s: float = UNDO_S) -> FaultEntry:
+async def _wait_undone(scope: Scope, ledger: Ledger, number: int, patience_s: float = UNDO_TIMEOUT_S) -> FaultEntry:
     try:
         async with asyncio.timeout(patience_s):
-            return await _wait(scope, ledger, number, lambda entry: entry.state is FaultState.UNDONE)
+            return await _wait_for_state(scope, ledger, number, lambda entry: entry.state is FaultState.UNDONE)
     except TimeoutError:
         entry = ledger.fault(number)
         why = (entry.note if entry else "") or "the fault guard is not responding"
@@ -315,11 +326,13 @@ async def _wait_undone(scope: Scope, ledger: Ledger, number: int, patience_s: fl
         raise FaultFailed(wrong, "the undo will be retried in the background; see `drillyard fault list`") from None
 
 
-async def _wait(scope: Scope, ledger: Ledger, number: int, is_reached: Callable[[FaultEntry], bool]) -> FaultEntry:
+async def _wait_for_state(
+    scope: Scope, ledger: Ledger, number: int, is_reached: Callable[[FaultEntry], bool]
+) -> FaultEntry:
     """Poll the fault's ledger entry until it satisfies `is_reached`, and return it. Start the guard if needed."""
     home, guards = scope.home, 0
     while True:
-        has_guard = is_guarded(home)  # check before reading, since the guard exits right after its last write
+        has_guard = is_guard_running(home)  # check before reading, since the guard exits right after its last write
         entry = ledger.fault(number)
         assert entry is not None, "nothing is ever deleted from the ledger"
         if is_reached(entry):
@@ -330,8 +343,8 @@ async def _wait(scope: Scope, ledger: Ledger, number: int, is_reached: Callable[
                     f"fault {number} cannot be undone now: {entry.note}",
                     "the undo will be retried automatically once this is resolved",
                 )
-            if guards == MOST_GUARDS:
-                raise FaultFailed(f"the fault guard keeps crashing: {last_words(home)}", f"see {home / LOG_FILE}")
+            if guards == MAX_GUARD_STARTS:
+                raise FaultFailed(f"the fault guard keeps crashing: {last_log_line(home)}", f"see {home / LOG_FILE}")
             guards += 1
             await _start_guard(scope)
         await asyncio.sleep(POLL_S)

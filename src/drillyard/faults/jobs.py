@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
-from drillyard.faults.locks import job_name, prefix_of
+from drillyard.faults.locks import parse_key_prefix, validate_job_name
 from drillyard.model.topology import Role
 from drillyard.system import environment, locks
 
@@ -30,8 +30,8 @@ STRIDE = 618_041  # a prime larger than the key limit, which spreads consecutive
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
-    job_name(fault.target)
-    if prefix_of(str(fault.options["prefix"])).startswith(b"/pd") and fault.options["into"] == ETCD:
+    validate_job_name(fault.target)
+    if parse_key_prefix(str(fault.options["prefix"])).startswith(b"/pd") and fault.options["into"] == ETCD:
         raise FaultRefused("etcd keys under /pd are reserved for PD", "use a different prefix")
     for name, most in LIMITS.items():
         if float(fault.options[name]) > most:
@@ -39,16 +39,16 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     return {"cluster_id": await cluster.pd.cluster_id()}
 
 
-async def _nothing(*_: object) -> None:
+async def _noop(*_: object) -> None:
     """Do nothing. The job runs entirely within the `hold` callback."""
 
 
-def _key(prefix: bytes, number: int) -> bytes:
+def _build_key(prefix: bytes, number: int) -> bytes:
     before, _, after = prefix.partition(b"#")
     return b"%b%d%b" % (before, number, after)
 
 
-async def _update(client: TxnClient, key: bytes, size: int) -> OperationResult:
+async def _update_in_tikv(client: TxnClient, key: bytes, size: int) -> OperationResult:
     from drillyard.clients.tikv import AttemptResult
     from drillyard.load.pacing import OperationResult
 
@@ -68,58 +68,60 @@ async def _put_in_etcd(cluster: ClusterAccess, key: bytes, size: int) -> Operati
     from drillyard.load.pacing import OperationResult
 
     try:
-        await cluster.etcd("kv/put", {"key": etcd.coded(key), "value": etcd.coded(bytes(size))})
+        await cluster.etcd("kv/put", {"key": etcd.encode_base64(key), "value": etcd.encode_base64(bytes(size))})
     except CallFailed as failed:
         return OperationResult(AttemptResult.FAILED, key.decode(errors="backslashreplace"), failed.text)
     return OperationResult(AttemptResult.OK)
 
 
-async def _work(cluster: ClusterAccess, fault: Fault, lines: BinaryIO) -> None:
+async def _run_updates(cluster: ClusterAccess, fault: Fault, lines: BinaryIO) -> None:
     """Run updates at the configured rate until cancelled. In each round, all clients start simultaneously."""
-    from drillyard.load.pacing import Tally
+    from drillyard.load.pacing import LoadStats
 
     def report(line: dict[str, Any]) -> None:
         lines.write(json.dumps(line).encode() + b"\n")
 
-    async def one(client: TxnClient) -> None:
-        began, key = clock.monotonic(), _key(prefix, next(numbers) * STRIDE % keys)
-        update = _put_in_etcd(cluster, key, size) if fault.options["into"] == ETCD else _update(client, key, size)
+    async def run_update(client: TxnClient) -> None:
+        began, key = clock.monotonic(), _build_key(prefix, next(numbers) * STRIDE % keys)
+        update = (
+            _put_in_etcd(cluster, key, size) if fault.options["into"] == ETCD else _update_in_tikv(client, key, size)
+        )
         tally.add(await update, clock.monotonic() - began)
 
-    async def each_second() -> None:
+    async def report_every_second() -> None:
         while True:
             await asyncio.sleep(1.0)
-            tally.second()
+            tally.report_second()
 
     clients, keys, size = (int(float(fault.options[name])) for name in ("clients", "keys", "value_bytes"))
-    clock, prefix, numbers = cluster.clock, prefix_of(str(fault.options["prefix"])), count()
-    tally, pause = Tally(report, clock), partial(asyncio.sleep, clients / float(fault.options["rate"]))
-    reporting = asyncio.create_task(each_second())
+    clock, prefix, numbers = cluster.clock, parse_key_prefix(str(fault.options["prefix"])), count()
+    tally, pause = LoadStats(report, clock), partial(asyncio.sleep, clients / float(fault.options["rate"]))
+    reporting = asyncio.create_task(report_every_second())
     try:
         async with cluster.transactions() as client:
             client.timestamps.behind_ms = int(float(fault.options["behind_s"]) * 1000)
             while True:
-                await asyncio.gather(pause(), *(one(client) for _ in range(clients)))
+                await asyncio.gather(pause(), *(run_update(client) for _ in range(clients)))
     finally:
         reporting.cancel()
         report({"kind": "end", "at": clock.now()})
 
 
-async def _run(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
+async def _run_job(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     from drillyard.load import feed
 
     if cluster.cluster_id == undo["cluster_id"]:
-        path = feed.new_file(feed.folder_of(cluster.home), feed.prefix_of(cluster.name), feed.SUFFIX)
-        with locks.holding(path), path.open("wb", buffering=0) as lines:
-            lines.write(feed.first_line(fault.target, cluster.cluster_id, cluster.clock.now()))
-            await _work(cluster, fault, lines)
+        path = feed.create_load_file(feed.loads_dir(cluster.home), feed.file_prefix(cluster.name), feed.SUFFIX)
+        with locks.hold_lock(path), path.open("wb", buffering=0) as lines:
+            lines.write(feed.header_line(fault.target, cluster.cluster_id, cluster.clock.now()))
+            await _run_updates(cluster, fault, lines)
     return True
 
 
-async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     from drillyard.load import feed
 
-    loads = feed.loads_of(feed.folder_of(cluster.home), cluster.name, undo["cluster_id"])
+    loads = feed.read_loads(feed.loads_dir(cluster.home), cluster.name, undo["cluster_id"])
     own = (line for load in loads if load.name == fault.target and load.is_running for line in load.lines)
     second = next((one for one in own if one["kind"] == "second" and one["operations"] + one["failed"]), None)
     return f"updates in one second: {second['operations']} succeeded, {second['failed']} failed" if second else ""
@@ -129,7 +131,7 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
     return True
 
 
-def _filled(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
+def _pd_members_at_risk(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
     """Return the PD members if the job writes to etcd, because it could exhaust their storage quota."""
     pds = cluster.deployment.of_role(Role.PD) if fault.options.get("into") == ETCD else ()
     return tuple(pd.name for pd in pds)
@@ -145,13 +147,13 @@ KINDS = (
         undone_by="The job is stopped. The `stop-job` action has the same effect. The job's keys remain, as does any "
         "etcd alarm that it triggered.",
         plan=_plan,
-        inject=_nothing,
-        effect=_effect,
-        undo=_nothing,
+        inject=_noop,
+        effect=_measure_effect,
+        undo=_noop,
         is_undone=_is_undone,
         resources=lambda cluster, fault: (f"the job {fault.target}",),
-        hold=_run,
-        unavailable=_filled,
+        hold=_run_job,
+        unavailable=_pd_members_at_risk,
         effect_within_s=15.0,
         options=(
             FaultOption(

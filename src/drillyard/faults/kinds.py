@@ -20,12 +20,14 @@ from drillyard.faults import (
 )
 from drillyard.faults.fault import FaultKind, FaultRefused
 
-_OF_MEMBERS = (processes, slow_start, hosts, memory, clock, links, space, slow_disk, data, pd_data)
-_OF_CLIENTS = (leaders, locks, jobs, safe_points)
-KINDS: dict[str, FaultKind] = {kind.name: kind for family in (*_OF_MEMBERS, *_OF_CLIENTS) for kind in family.KINDS}
+_MEMBER_FAULT_MODULES = (processes, slow_start, hosts, memory, clock, links, space, slow_disk, data, pd_data)
+_CLIENT_FAULT_MODULES = (leaders, locks, jobs, safe_points)
+KINDS: dict[str, FaultKind] = {
+    kind.name: kind for family in (*_MEMBER_FAULT_MODULES, *_CLIENT_FAULT_MODULES) for kind in family.KINDS
+}
 
 
-def kind_of(name: str) -> FaultKind:
+def get_fault_kind(name: str) -> FaultKind:
     """Return the fault kind with this name, or raise FaultRefused."""
     if name not in KINDS:
         raise FaultRefused(f"unknown fault kind {name!r}", f"use one of: {', '.join(KINDS)}")

@@ -35,7 +35,7 @@ async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     await cluster.pd.evict_leaders(undo["store_id"])
 
 
-async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     led, leads = undo["leaders"], (await cluster.store_of(undo["member"])).leader_count
     return f"{undo['member']}'s leader count dropped from {led} to {leads}" if leads < led else ""
 
@@ -58,7 +58,7 @@ KINDS = (
         undone_by="The scheduler is removed and leaders move back. Removing it yourself also ends the fault.",
         plan=_plan,
         inject=_inject,
-        effect=_effect,
+        effect=_measure_effect,
         undo=_undo,
         is_undone=_is_undone,
         resources=lambda cluster, fault: (f"the leaders of {fault.target}",),

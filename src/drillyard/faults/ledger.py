@@ -28,16 +28,16 @@ from pathlib import Path
 from typing import Any
 
 from drillyard.errors import RuntimeRefusal
-from drillyard.inputs.documents import storable
+from drillyard.inputs.documents import replace_surrogates
 from drillyard.system.waiting import CLOCK
 
 FILE = "ledger.sqlite3"
 OPEN_FILE = "faults.open"
 FORMAT = 1
-BUSY_S = 20.0  # how long to wait for another process's transaction
+BUSY_TIMEOUT_S = 20.0  # how long to wait for another process's transaction
 RETRY_S = 0.01
 
-_creating = threading.Lock()  # stops a thread from connecting while another has the file open to create it
+_creation_lock = threading.Lock()  # stops a thread from connecting while another has the file open to create it
 
 _TABLES = """
 CREATE TABLE faults (
@@ -76,7 +76,7 @@ CREATE TABLE actions (
 );
 """
 
-_ENTRIES = """
+_SELECT_ENTRIES = """
 SELECT faults.id, deployment, kind, target, options, for_s, things, undo, owner_pid, owner_identity, faults.state,
     since, effect, steps.by, steps.note, steps.at
 FROM faults JOIN steps ON steps.rowid = (SELECT max(rowid) FROM steps WHERE fault = faults.id)
@@ -148,7 +148,7 @@ class FaultEntry:
         return self.state is not FaultState.UNDONE
 
 
-class Taken(Exception):
+class FaultConflict(Exception):
     """Another open fault is already using the resource."""
 
     def __init__(self, resource: str, entry: FaultEntry) -> None:
@@ -169,16 +169,16 @@ class Ledger:
 
     def __init__(self, home: Path) -> None:
         self.path = home / FILE
-        self._open_file = home / OPEN_FILE
-        with self._named_errors():
+        self._marker_file = home / OPEN_FILE
+        with self._translate_errors():
             home.mkdir(mode=0o700, parents=True, exist_ok=True)
-            with _creating, suppress(FileExistsError):
+            with _creation_lock, suppress(FileExistsError):
                 self.path.touch(mode=0o600, exist_ok=False)  # SQLite's WAL files inherit this mode
-            self._database = sqlite3.connect(self.path, timeout=BUSY_S, isolation_level=None)
+            self._database = sqlite3.connect(self.path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
             try:
                 self._use_write_ahead_log()
                 self._database.execute("PRAGMA synchronous = FULL")
-                self._have_tables()
+                self._ensure_schema()
             except BaseException:
                 self.close()
                 raise
@@ -189,9 +189,9 @@ class Ledger:
     # ---- State changes ----
 
     def intend(self, intent: Intent) -> int:
-        """Record a fault before it is injected and return its ID. Raises `Taken` on a conflict."""
+        """Record a fault before it is injected and return its ID. Raises `FaultConflict` on a conflict."""
         with self._transaction():
-            self.check_free(intent.deployment, intent.resources)
+            self.check_no_conflict(intent.deployment, intent.resources)
             owner = intent.owner
             written = self._database.execute(
                 "INSERT INTO faults (deployment, kind, target, options, for_s, things, undo, owner_pid, owner_identity,"
@@ -211,40 +211,40 @@ class Ledger:
             )
             number = written.lastrowid or 0
             self._add_step(number, FaultState.INTENDED, "", "")
-            self._open_file.touch(mode=0o600)
+            self._marker_file.touch(mode=0o600)
         return number
 
-    def take_effect(self, number: int, since: float, effect: str) -> bool:
+    def mark_in_effect(self, number: int, since: float, effect: str) -> bool:
         """Mark the fault as injected. Return False if an undo has been requested in the meantime."""
         with self._transaction():
-            if not self._move(number, (FaultState.INTENDED,), FaultState.IN_EFFECT, "", ""):
+            if not self._change_state(number, (FaultState.INTENDED,), FaultState.IN_EFFECT, "", ""):
                 return False
             self._database.execute("UPDATE faults SET since = ?, effect = ? WHERE id = ?", (since, effect, number))
             return True
 
-    def undo(self, number: int, by: UndoneBy, note: str = "") -> bool:
+    def request_undo(self, number: int, by: UndoneBy, note: str = "") -> bool:
         """Request that the fault be undone. Return False if that was already requested."""
         with self._transaction():
-            return self._move(number, (FaultState.INTENDED, FaultState.IN_EFFECT), FaultState.UNDOING, by, note)
+            return self._change_state(number, (FaultState.INTENDED, FaultState.IN_EFFECT), FaultState.UNDOING, by, note)
 
-    def note(self, number: int, note: str) -> None:
+    def record_note(self, number: int, note: str) -> None:
         """Record why the fault's undo has not finished yet."""
         with self._transaction():
             entry = self.fault(number)
             if entry is not None and entry.state is FaultState.UNDOING and entry.note != note:
                 self._add_step(number, FaultState.UNDOING, entry.by, note)
 
-    def credit(self, number: int, by: UndoneBy) -> None:
+    def set_undo_reason(self, number: int, by: UndoneBy) -> None:
         """Change the recorded reason for an undo that is in progress."""
         with self._transaction():
-            self._move(number, (FaultState.UNDOING,), FaultState.UNDOING, by, "")
+            self._change_state(number, (FaultState.UNDOING,), FaultState.UNDOING, by, "")
 
-    def undone(self, number: int, note: str = "") -> None:
+    def mark_undone(self, number: int, note: str = "") -> None:
         """Mark the fault as undone. The caller must have verified that no trace of it remains."""
         with self._transaction():
             entry = self.fault(number)
             if entry is not None:
-                self._move(
+                self._change_state(
                     number,
                     (FaultState.INTENDED, FaultState.IN_EFFECT, FaultState.UNDOING),
                     FaultState.UNDONE,
@@ -267,7 +267,7 @@ class Ledger:
             json.dumps(dict(arguments), default=str),
             reason,
             outcome,
-            storable(why),
+            replace_surrogates(why),
         )
         with self._transaction():
             self._database.execute(
@@ -281,62 +281,64 @@ class Ledger:
 
         The outcome is empty in the row written before an action runs.
         """
-        with self._named_errors():
+        with self._translate_errors():
             found = self._database.execute(
                 "SELECT at, name, arguments, reason, outcome, why FROM actions WHERE deployment = ? ORDER BY id",
                 (deployment,),
             ).fetchall()
         return tuple(found)
 
-    def is_done(self) -> bool:
+    def clear_marker_if_idle(self) -> bool:
         """Return True if every fault is undone, and in that case delete the `faults.open` marker file."""
         with self._transaction():
             if self._database.execute("SELECT 1 FROM faults WHERE state <> 'undone' LIMIT 1").fetchone():
                 return False
-            self._open_file.unlink(missing_ok=True)
+            self._marker_file.unlink(missing_ok=True)
             return True
 
     # ---- Queries ----
 
-    def check_free(self, deployment: str, resources: Collection[str]) -> None:
-        """Raise `Taken` if an open fault is using any of these resources."""
+    def check_no_conflict(self, deployment: str, resources: Collection[str]) -> None:
+        """Raise `FaultConflict` if an open fault is using any of these resources."""
         for entry in self.open_faults(deployment):
             for resource in entry.intent.resources:
                 if resource in resources:
-                    raise Taken(resource, entry)
+                    raise FaultConflict(resource, entry)
 
     def fault(self, number: int) -> FaultEntry | None:
-        return next(iter(self._entries("faults.id = ?", number)), None) if abs(number) < 1 << 63 else None
+        return next(iter(self._select_entries("faults.id = ?", number)), None) if abs(number) < 1 << 63 else None
 
     def open_faults(self, deployment: str | None = None) -> tuple[FaultEntry, ...]:
         """Return the faults that are not yet undone, oldest first."""
         if deployment is None:
-            return self._entries("faults.state <> 'undone'")
-        return self._entries("faults.state <> 'undone' AND faults.deployment = ?", deployment)
+            return self._select_entries("faults.state <> 'undone'")
+        return self._select_entries("faults.state <> 'undone' AND faults.deployment = ?", deployment)
 
     def faults_since(self, deployment: str, at: float) -> tuple[FaultEntry, ...]:
         """Return the faults that are still open or were undone at or after the time `at`, oldest first."""
-        return self._entries("faults.deployment = ? AND (faults.state <> 'undone' OR steps.at >= ?)", deployment, at)
+        return self._select_entries(
+            "faults.deployment = ? AND (faults.state <> 'undone' OR steps.at >= ?)", deployment, at
+        )
 
     def steps(self, number: int) -> tuple[tuple[float, FaultState, str, str], ...]:
         """Return the fault's state changes as (time, new state, cause, note) tuples."""
-        with self._named_errors():
+        with self._translate_errors():
             found = self._database.execute(
                 "SELECT at, state, by, note FROM steps WHERE fault = ? ORDER BY rowid", (number,)
             ).fetchall()
         return tuple((at, FaultState(state), by, note) for at, state, by, note in found)
 
-    def _entries(self, condition: str, *values: object) -> tuple[FaultEntry, ...]:
-        with self._named_errors():
-            rows = self._database.execute(f"{_ENTRIES} WHERE {condition} ORDER BY faults.id", values).fetchall()
+    def _select_entries(self, condition: str, *values: object) -> tuple[FaultEntry, ...]:
+        with self._translate_errors():
+            rows = self._database.execute(f"{_SELECT_ENTRIES} WHERE {condition} ORDER BY faults.id", values).fetchall()
         try:
-            return tuple(map(_entry, rows))
+            return tuple(map(_entry_from_row, rows))
         except (ValueError, TypeError) as error:
             raise LedgerUnusable(f"{self.path} contains a corrupt fault record: {error}") from error
 
     # ---- Database helpers ----
 
-    def _move(self, number: int, before: Sequence[FaultState], after: FaultState, by: str, note: str) -> bool:
+    def _change_state(self, number: int, before: Sequence[FaultState], after: FaultState, by: str, note: str) -> bool:
         marks = ", ".join("?" * len(before))
         moved = self._database.execute(
             f"UPDATE faults SET state = ? WHERE id = ? AND state IN ({marks})",  # noqa: S608 - question marks
@@ -348,12 +350,12 @@ class Ledger:
         return True
 
     def _add_step(self, number: int, state: FaultState, by: str, note: str) -> None:
-        values = (number, CLOCK.now(), state, by, storable(note))
+        values = (number, CLOCK.now(), state, by, replace_surrogates(note))
         self._database.execute("INSERT INTO steps (fault, at, state, by, note) VALUES (?, ?, ?, ?, ?)", values)
 
     def _use_write_ahead_log(self) -> None:
         """Enable WAL mode, with retries. SQLite skips its busy timeout if two connections do this on a new file."""
-        over = CLOCK.monotonic() + BUSY_S
+        over = CLOCK.monotonic() + BUSY_TIMEOUT_S
         while True:
             try:
                 self._database.execute("PRAGMA journal_mode = WAL")
@@ -363,24 +365,24 @@ class Ledger:
                     raise
             CLOCK.sleep(RETRY_S)
 
-    def _format(self) -> int:
+    def _schema_version(self) -> int:
         return int(self._database.execute("PRAGMA user_version").fetchone()[0])
 
-    def _have_tables(self) -> None:
-        if self._format() < FORMAT:
+    def _ensure_schema(self) -> None:
+        if self._schema_version() < FORMAT:
             with self._transaction():
-                if self._format() < FORMAT:  # another process may have created the tables in the meantime
+                if self._schema_version() < FORMAT:  # another process may have created the tables in the meantime
                     for statement in _TABLES.split(";")[:-1]:
                         self._database.execute(statement)
                     self._database.execute(f"PRAGMA user_version = {FORMAT}")
-        if self._format() > FORMAT:
+        if self._schema_version() > FORMAT:
             fix = "use that version, or set DRILLYARD_HOME to a different directory"
             raise LedgerUnusable(f"{self.path} was written by a later version of drillyard", fix)
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:
         """Run the block in a write transaction, which excludes other writers and is durable once committed."""
-        with self._named_errors():
+        with self._translate_errors():
             self._database.execute("BEGIN IMMEDIATE")
             try:
                 yield
@@ -391,7 +393,7 @@ class Ledger:
                 raise
 
     @contextmanager
-    def _named_errors(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
         except (sqlite3.Error, OSError) as error:
@@ -406,7 +408,7 @@ def exists(home: Path) -> bool:
     return (home / FILE).exists()
 
 
-def _entry(row: Sequence[Any]) -> FaultEntry:
+def _entry_from_row(row: Sequence[Any]) -> FaultEntry:
     number, deployment, kind, target, options, for_s, resources, undo, pid, identity = row[:10]
     state, since, effect, by, note, changed_at = row[10:]
     owner = Owner(pid, identity) if pid is not None else None

@@ -20,24 +20,24 @@ from drillyard.faults.fault import (
     Undo,
     Value,
     check_abilities,
-    open_faults,
+    faults_in_effect,
 )
 from drillyard.model.deployment import name_option
-from drillyard.model.links import CLIENT_PORT, CLIENTS, Conditions, LinkCondition, Way
+from drillyard.model.links import CLIENT_PORT, CLIENTS, Conditions, LinkCondition, LinkDirection
 from drillyard.model.member import Ability, DeployedMember
 from drillyard.model.topology import Role
 
 BLOCK_PORT = "block-port"
 MEMBERS, ALL = "members", "all"
 BOTH, TO, FROM = "both", "to", "from"
-CUT_S = 0.5  # a link counts as cut once traffic has been held up for this long
-SILENT_S = 1.0  # a member counts as unresponsive after this timeout
+CUT_THRESHOLD_S = 0.5  # a link counts as cut once traffic has been held up for this long
+RESPONSE_TIMEOUT_S = 1.0  # a member counts as unresponsive after this timeout
 
 
 # ---- Converting faults to link conditions ----
 
 
-def ways_of(target: str, options: Mapping[str, Value], members: Iterable[str]) -> tuple[Way, ...]:
+def affected_links(target: str, options: Mapping[str, Value], members: Iterable[str]) -> tuple[LinkDirection, ...]:
     """Return the (source, destination) links that a fault affects."""
     peer, direction = str(options["peer"]), options["direction"]
     others = [name for name in members if name != target]
@@ -51,7 +51,7 @@ def ways_of(target: str, options: Mapping[str, Value], members: Iterable[str]) -
     return tuple(ways)
 
 
-def condition_of(kind: str, options: Mapping[str, Value]) -> LinkCondition:
+def link_condition_for(kind: str, options: Mapping[str, Value]) -> LinkCondition:
     """Return the condition for each affected link. If both directions are delayed, each gets half of the delay."""
     if kind == "cut":
         return LinkCondition(is_cut=True)
@@ -61,29 +61,31 @@ def condition_of(kind: str, options: Mapping[str, Value]) -> LinkCondition:
     return LinkCondition(float(options["delay_ms"]) / share, float(options["jitter_ms"]) / share)
 
 
-def conditions_of(faults: Iterable[Fault], members: Collection[str]) -> Conditions:
-    conditions: dict[Way, LinkCondition] = {}
+def combine_link_conditions(faults: Iterable[Fault], members: Collection[str]) -> Conditions:
+    conditions: dict[LinkDirection, LinkCondition] = {}
     for fault in faults:
         if fault.kind == BLOCK_PORT:
             conditions[CLIENT_PORT, fault.target] = conditions[fault.target, CLIENT_PORT] = LinkCondition(is_cut=True)
             continue
-        for way in ways_of(fault.target, fault.options, members):
-            conditions[way] = condition_of(fault.kind, fault.options).combined(conditions.get(way, LinkCondition()))
+        for way in affected_links(fault.target, fault.options, members):
+            conditions[way] = link_condition_for(fault.kind, fault.options).combined(
+                conditions.get(way, LinkCondition())
+            )
     return conditions
 
 
 # ---- Applying and measuring link conditions ----
 
 
-def present_conditions(cluster: ClusterAccess) -> Conditions:
-    faults = [fault for fault in open_faults(cluster) if any(fault.kind == kind.name for kind in KINDS)]
-    return conditions_of(faults, [one.name for one in cluster.deployment.members])
+def current_link_conditions(cluster: ClusterAccess) -> Conditions:
+    faults = [fault for fault in faults_in_effect(cluster) if any(fault.kind == kind.name for kind in KINDS)]
+    return combine_link_conditions(faults, [one.name for one in cluster.deployment.members])
 
 
-async def _apply(cluster: ClusterAccess, *, is_all: bool = False) -> bool:
+async def _apply_link_conditions(cluster: ClusterAccess, *, is_all: bool = False) -> bool:
     """Send the current link conditions to the runtime. Return False if stale conditions may remain."""
     async with cluster.links.lock:
-        return await cluster.links.apply(cluster.deployment, present_conditions(cluster), is_all=is_all)
+        return await cluster.links.apply(cluster.deployment, current_link_conditions(cluster), is_all=is_all)
 
 
 async def _round_trip_ms(cluster: ClusterAccess, member: DeployedMember) -> float | None:
@@ -91,7 +93,7 @@ async def _round_trip_ms(cluster: ClusterAccess, member: DeployedMember) -> floa
     await cluster.connect()
     began = cluster.clock.monotonic()
     try:
-        await cluster.ask(member, "GET", "/status", timeout_s=SILENT_S)
+        await cluster.ask(member, "GET", "/status", timeout_s=RESPONSE_TIMEOUT_S)
     except CallFailed:
         return None
     return (cluster.clock.monotonic() - began) * 1000
@@ -116,7 +118,7 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
         raise FaultRefused(
             "packet loss must be above 0 and below 100 percent", "use the `cut` fault to drop all traffic"
         )
-    ends = {name for way in _ways(cluster, fault) for name in way}
+    ends = {name for way in _fault_links(cluster, fault) for name in way}
     kind = next(one for one in KINDS if one.name == fault.kind)
     for end in (one for one in members if one.name in ends):
         check_abilities(kind, end.name, end.abilities)
@@ -128,25 +130,25 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     return {"before_ms": await _round_trip_ms(cluster, target)}
 
 
-def _ways(cluster: ClusterAccess, fault: Fault) -> tuple[Way, ...]:
-    return ways_of(fault.target, fault.options, [member.name for member in cluster.deployment.members])
+def _fault_links(cluster: ClusterAccess, fault: Fault) -> tuple[LinkDirection, ...]:
+    return affected_links(fault.target, fault.options, [member.name for member in cluster.deployment.members])
 
 
 def _resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
-    return tuple(f"{fault.kind} from {one} to {other}" for one, other in _ways(cluster, fault))
+    return tuple(f"{fault.kind} from {one} to {other}" for one, other in _fault_links(cluster, fault))
 
 
-def _cut_off(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
+def _isolated_members(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
     """Return the target if the fault cuts it off from all other members, in one or both directions."""
     return (fault.target,) if fault.options["peer"] in (ALL, MEMBERS) else ()
 
 
 async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    await _apply(cluster)
+    await _apply_link_conditions(cluster)
 
 
 async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    await _apply(cluster)
+    await _apply_link_conditions(cluster)
     return False
 
 
@@ -155,14 +157,14 @@ async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
-    return await _apply(cluster, is_all=True)
+    return await _apply_link_conditions(cluster, is_all=True)
 
 
-async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     """Describe the measured effect. Client links are timed with a request, and the runtime measures the rest."""
     is_cut, target = fault.kind == "cut", cluster.member(fault.target)
-    condition = condition_of(fault.kind, fault.options)
-    least_ms = CUT_S * 1000 if is_cut else (condition.delay_ms + condition.jitter_ms / 4) / 2
+    condition = link_condition_for(fault.kind, fault.options)
+    least_ms = CUT_THRESHOLD_S * 1000 if is_cut else (condition.delay_ms + condition.jitter_ms / 4) / 2
     if fault.options["peer"] in (ALL, CLIENTS):
         # This request also generates the traffic needed to measure packet loss.
         before_ms, now_ms = undo["before_ms"], await _round_trip_ms(cluster, target)
@@ -170,17 +172,17 @@ async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
         if is_cut:
             return f"{target.name} does not respond to clients{before}" if now_ms is None else ""
         if not condition.loss:
-            after = f"more than {SILENT_S * 1000:.0f}" if now_ms is None else f"{now_ms:.0f}"
-            is_slower = now_ms is None or now_ms - (before_ms or 0.0) > min(least_ms, SILENT_S * 500)
+            after = f"more than {RESPONSE_TIMEOUT_S * 1000:.0f}" if now_ms is None else f"{now_ms:.0f}"
+            is_slower = now_ms is None or now_ms - (before_ms or 0.0) > min(least_ms, RESPONSE_TIMEOUT_S * 500)
             return f"{target.name} responds to clients in {after} ms{before}" if is_slower else ""
-    measure = await cluster.links.measure(cluster.deployment, _ways(cluster, fault))
+    measure = await cluster.links.measure(cluster.deployment, _fault_links(cluster, fault))
     if measure.lost and fault.kind != "latency":
         return f"packets lost: {measure.lost} of {measure.packets}"
     has_waited = measure.longest_wait_ms > least_ms and not condition.loss
     return f"traffic was held up for {measure.longest_wait_ms:.0f} ms" if has_waited else ""
 
 
-async def _plan_block(cluster: ClusterAccess, fault: Fault) -> Undo:
+async def _plan_block_port(cluster: ClusterAccess, fault: Fault) -> Undo:
     if cluster.member(fault.target).role is not Role.PD:
         raise FaultRefused(
             f"{fault.target} is a TiKV store, which uses the same port for clients and peers",
@@ -189,7 +191,7 @@ async def _plan_block(cluster: ClusterAccess, fault: Fault) -> Undo:
     return await _plan(cluster, replace(fault, options=_TO_CLIENTS))
 
 
-async def _is_blocked(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+async def _measure_blocked_port(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     member = cluster.member(fault.target)
     took_ms = await _round_trip_ms(cluster, member)
     return f"{member.address} does not respond" if took_ms is None else ""
@@ -205,11 +207,11 @@ _PEER = FaultOption(
 _DIRECTION = FaultOption(
     "direction", BOTH, "Affect traffic to the target, from the target, or in both directions.", choices=(BOTH, TO, FROM)
 )
-_FUNCTIONS: dict[str, Any] = {
+_SHARED_FIELDS: dict[str, Any] = {
     "target": "any member",
     "plan": _plan,
     "inject": _inject,
-    "effect": _effect,
+    "effect": _measure_effect,
     "undo": _undo,
     "is_undone": _is_undone,
     "resources": _resources,
@@ -225,9 +227,9 @@ KINDS = (
         seen="The member keeps running, but its peers or clients get no response. Connections stay open.",
         undone_by="The link is restored and the queued traffic is delivered. Restarting the member does not end the "
         "fault.",
-        unavailable=_cut_off,
+        unavailable=_isolated_members,
         options=(_PEER, _DIRECTION),
-        **_FUNCTIONS,
+        **_SHARED_FIELDS,
     ),
     FaultKind(
         name="latency",
@@ -240,7 +242,7 @@ KINDS = (
             FaultOption("delay_ms", 100.0, "Latency added to each round trip, in milliseconds."),
             FaultOption("jitter_ms", 0.0, "Maximum random latency added on top of the delay, in milliseconds."),
         ),
-        **_FUNCTIONS,
+        **_SHARED_FIELDS,
     ),
     FaultKind(
         name="packet-loss",
@@ -253,7 +255,7 @@ KINDS = (
             FaultOption("percent", 10.0, "Percentage of packets to drop in each direction (above 0 and below 100)."),
         ),
         effect_within_s=15.0,
-        **_FUNCTIONS,
+        **_SHARED_FIELDS,
     ),
     FaultKind(
         name=BLOCK_PORT,
@@ -262,11 +264,11 @@ KINDS = (
         "members. If the member is the PD leader, it keeps the leadership.",
         undone_by="The port is unblocked and the queued traffic is delivered. Restarting the member does not unblock "
         "the port, but lets another member become the leader.",
-        **_FUNCTIONS
+        **_SHARED_FIELDS
         | {
             "target": "a PD member",
-            "plan": _plan_block,
-            "effect": _is_blocked,
+            "plan": _plan_block_port,
+            "effect": _measure_blocked_port,
             "resources": lambda cluster, fault: (f"the client port of {fault.target}",),
             "needs": frozenset({Ability.PORT_RULES}),
         },

@@ -22,37 +22,37 @@ from drillyard.access import ClusterAccess
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
-from drillyard.inputs.documents import storable
-from drillyard.inputs.limits import quoted
+from drillyard.inputs.documents import replace_surrogates
+from drillyard.inputs.limits import short_repr
 
 if TYPE_CHECKING:
     from drillyard.clients.txn import TxnClient
 
-MOST_KEYS = 1000
-AT_ONCE = 16
+MAX_KEYS = 1000
+MAX_IN_FLIGHT = 16
 ATTEMPTS = 3
 NO_WAIT = -1
-USUAL_JOB = "nightly-import"
-LEFT, BATCH = "lock-left", "batch"
-_JOB = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
+DEFAULT_JOB_NAME = "nightly-import"
+LOCK_LEFT, BATCH = "lock-left", "batch"
+_JOB_NAME_PATTERN = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
 
 
-async def _ask_each(client: TxnClient, command: str, requests: Iterable[tuple[bytes, Any]]) -> list[Any]:
+async def _send_requests(client: TxnClient, command: str, requests: Iterable[tuple[bytes, Any]]) -> list[Any]:
     """Send single-key requests concurrently and return the responses in order. The requests must be idempotent."""
     from drillyard.clients.region_requests import RequestEffect
 
-    in_flight = asyncio.Semaphore(AT_ONCE)
+    in_flight = asyncio.Semaphore(MAX_IN_FLIGHT)
 
-    async def ask(key: bytes, request: Any) -> Any:
+    async def send(key: bytes, request: Any) -> Any:
         async with in_flight:
-            return await client.requests.ask(key, command, request, client.until(), RequestEffect.IDEMPOTENT)
+            return await client.requests.send(key, command, request, client.new_deadline(), RequestEffect.IDEMPOTENT)
 
-    return await asyncio.gather(*(ask(key, request) for key, request in requests))
+    return await asyncio.gather(*(send(key, request) for key, request in requests))
 
 
-def prefix_of(target: str) -> bytes:
+def parse_key_prefix(target: str) -> bytes:
     """Parse a key prefix given as text or as hex starting with 0x. Raises FaultRefused if it is invalid."""
-    if storable(target) != target:
+    if replace_surrogates(target) != target:
         raise FaultRefused(f"{target!r} is not valid UTF-8", "write it in hexadecimal, starting with 0x")
     if not target.startswith("0x"):
         return target.encode()
@@ -62,22 +62,24 @@ def prefix_of(target: str) -> bytes:
         raise FaultRefused(f"{target!r} is not valid hexadecimal", "use two hex digits per byte") from None
 
 
-def job_name(text: str) -> str:
+def validate_job_name(text: str) -> str:
     """Return `text` if it is a valid job name, or raise FaultRefused."""
-    if not _JOB.fullmatch(text):
-        raise FaultRefused(f"{quoted(text)} is not a valid job name", "use 1 to 64 letters, digits, '.', '-' or '_'")
+    if not _JOB_NAME_PATTERN.fullmatch(text):
+        raise FaultRefused(
+            f"{short_repr(text)} is not a valid job name", "use 1 to 64 letters, digits, '.', '-' or '_'"
+        )
     return text
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
-    prefix, count = prefix_of(fault.target), int(float(fault.options["keys"]))
+    prefix, count = parse_key_prefix(fault.target), int(float(fault.options["keys"]))
     if not prefix:
         raise FaultRefused(
             f"{fault.kind} needs the prefix of the keys to lock", "pass a prefix such as `user` as the target"
         )
-    if count > MOST_KEYS:
-        raise FaultRefused(f"too many keys to lock: {count}", f"use at most {MOST_KEYS}")
-    primary = prefix + b"/" + job_name(str(fault.options["job"])).encode()
+    if count > MAX_KEYS:
+        raise FaultRefused(f"too many keys to lock: {count}", f"use at most {MAX_KEYS}")
+    primary = prefix + b"/" + validate_job_name(str(fault.options["job"])).encode()
     cluster_id = await cluster.pd.cluster_id()
     end = prefix.rstrip(b"\xff")
     end = end[:-1] + bytes([end[-1] + 1]) if end else b""
@@ -93,7 +95,7 @@ async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     """Lock the primary key and then the secondary keys, skipping secondaries that keep conflicting."""
     from drillyard.wire import kvrpcpb
 
-    primary, *others = _keys(undo)
+    primary, *others = _transaction_keys(undo)
     ours = {"primary_lock": primary, "start_version": undo["start"], "lock_ttl": _ttl_ms(fault)}
 
     def prewrite(key: bytes, value: bytes | None, for_update_ts: int = 0) -> tuple[bytes, Any]:
@@ -116,53 +118,55 @@ async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     if await _is_other_cluster(cluster, undo):
         raise CallFailed(calls.STATUS, "a different cluster is now running at these addresses")
     async with cluster.transactions() as client:
-        (read,) = await _read_each(client, [primary], undo["start"])
+        (read,) = await _read_keys(client, [primary], undo["start"])
         if read.error.locked.lock_version != undo["start"]:  # a previous guard may already have locked the primary
-            (answer,) = await _ask_each(client, "prewrite", [prewrite(primary, None if read.not_found else read.value)])
+            (answer,) = await _send_requests(
+                client, "prewrite", [prewrite(primary, None if read.not_found else read.value)]
+            )
             if answer.errors:
                 raise CallFailed(calls.STATUS, f"the store rejected the lock: {answer.errors[0]}")
         left = others
         for _ in range(ATTEMPTS):
-            at = await client.timestamps.get(client.until())
+            at = await client.timestamps.get(client.new_deadline())
             answers = zip(
-                left, await _ask_each(client, "pessimistic_lock", (lock(key, at) for key in left)), strict=True
+                left, await _send_requests(client, "pessimistic_lock", (lock(key, at) for key in left)), strict=True
             )
             values = {key: None if one.not_founds[0] else one.values[0] for key, one in answers if not one.errors}
-            await _ask_each(client, "prewrite", (prewrite(key, value, at) for key, value in values.items()))
+            await _send_requests(client, "prewrite", (prewrite(key, value, at) for key, value in values.items()))
             left = [key for key in left if key not in values]
 
 
-async def _read_each(client: TxnClient, keys: Sequence[bytes], at: int) -> list[Any]:
+async def _read_keys(client: TxnClient, keys: Sequence[bytes], at: int) -> list[Any]:
     """Read the keys at timestamp `at` and return the raw responses, without waiting for locks."""
     from drillyard.wire import kvrpcpb
 
-    return await _ask_each(client, "get", ((key, kvrpcpb.GetRequest(key=key, version=at)) for key in keys))
+    return await _send_requests(client, "get", ((key, kvrpcpb.GetRequest(key=key, version=at)) for key in keys))
 
 
 def _ttl_ms(fault: Fault) -> int:
     return int(float(fault.options["ttl_s"]) * 1000)
 
 
-async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    locked = await _locked(cluster, undo, _keys(undo)[1:])
+async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+    locked = await _find_locked_keys(cluster, undo, _transaction_keys(undo)[1:])
     return (
-        f"reads are blocked on {len(locked)} locked key{'s' * (len(locked) != 1)} (first: {_written(locked[0])})"
+        f"reads are blocked on {len(locked)} locked key{'s' * (len(locked) != 1)} (first: {_format_key(locked[0])})"
         if locked
         else ""
     )
 
 
-async def _locked(cluster: ClusterAccess, undo: Undo, keys: Sequence[bytes]) -> list[bytes]:
+async def _find_locked_keys(cluster: ClusterAccess, undo: Undo, keys: Sequence[bytes]) -> list[bytes]:
     """Return the keys that the fault's transaction currently has locked."""
     async with cluster.transactions() as client:
-        answers = await _read_each(client, keys, await client.timestamps.get(client.until()))
+        answers = await _read_keys(client, keys, await client.timestamps.get(client.new_deadline()))
     return [key for key, answer in zip(keys, answers, strict=True) if answer.error.locked.lock_version == undo["start"]]
 
 
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
     if not await _is_other_cluster(cluster, undo):
         async with cluster.transactions() as client:
-            await _roll_back(client, undo["start"], _keys(undo))
+            await _roll_back(client, undo["start"], _transaction_keys(undo))
 
 
 async def _roll_back(client: TxnClient, start: int, keys: Iterable[bytes]) -> None:
@@ -170,21 +174,21 @@ async def _roll_back(client: TxnClient, start: int, keys: Iterable[bytes]) -> No
     from drillyard.wire import kvrpcpb
 
     requests = ((key, kvrpcpb.BatchRollbackRequest(start_version=start, keys=[key])) for key in keys)
-    await _ask_each(client, "batch_rollback", requests)
+    await _send_requests(client, "batch_rollback", requests)
 
 
-async def _renew(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
+async def _extend_lock_ttl(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     """Send a heartbeat to extend the lock TTL. Return True if another client has rolled back the transaction."""
     from drillyard.clients.timestamps import physical_ms
     from drillyard.wire import kvrpcpb
 
-    primary, start = _keys(undo)[0], undo["start"]
+    primary, start = _transaction_keys(undo)[0], undo["start"]
     async with cluster.transactions() as client:
-        age_ms = physical_ms(await client.timestamps.get(client.until())) - physical_ms(start)
+        age_ms = physical_ms(await client.timestamps.get(client.new_deadline())) - physical_ms(start)
         request = kvrpcpb.TxnHeartBeatRequest(
             primary_lock=primary, start_version=start, advise_lock_ttl=age_ms + _ttl_ms(fault)
         )
-        (answer,) = await _ask_each(client, "txn_heart_beat", [(primary, request)])
+        (answer,) = await _send_requests(client, "txn_heart_beat", [(primary, request)])
     return bool(answer.error.HasField("txn_not_found"))
 
 
@@ -197,16 +201,16 @@ async def _commit(cluster: ClusterAccess, undo: Undo) -> None:
 
     if await _is_other_cluster(cluster, undo):
         return
-    start, keys = undo["start"], _keys(undo)
+    start, keys = undo["start"], _transaction_keys(undo)
 
     async def commit(some: list[bytes], at: int) -> list[bytes]:
         """Commit the given keys and return the ones that failed."""
         requests = ((key, kvrpcpb.CommitRequest(start_version=start, keys=[key], commit_version=at)) for key in some)
-        answers = await _ask_each(client, "commit", requests)
+        answers = await _send_requests(client, "commit", requests)
         return [key for key, answer in zip(some, answers, strict=True) if answer.HasField("error")]
 
     async with cluster.transactions() as client:
-        await commit(keys[:1], await client.timestamps.get(client.until()))
+        await commit(keys[:1], await client.timestamps.get(client.new_deadline()))
         if at := await _commit_timestamp(client, undo):  # may have been set by an earlier attempt
             await _roll_back(client, start, await commit(keys[1:], at))
         else:
@@ -220,9 +224,9 @@ async def _commit_timestamp(client: TxnClient, undo: Undo) -> int:
     """
     from drillyard.wire import kvrpcpb
 
-    primary = _keys(undo)[0]
+    primary = _transaction_keys(undo)[0]
     request = kvrpcpb.CheckTxnStatusRequest(primary_key=primary, lock_ts=undo["start"], rollback_if_not_exist=True)
-    (answer,) = await _ask_each(client, "check_txn_status", [(primary, request)])
+    (answer,) = await _send_requests(client, "check_txn_status", [(primary, request)])
     if answer.lock_ttl or answer.HasField("error"):
         raise CallFailed(calls.STATUS, f"transaction {undo['start']} is still in progress")
     return int(answer.commit_version)
@@ -236,18 +240,18 @@ async def _was_rolled_back(cluster: ClusterAccess, undo: Undo) -> bool:
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
-    return await _is_other_cluster(cluster, undo) or not await _locked(cluster, undo, _keys(undo))
+    return await _is_other_cluster(cluster, undo) or not await _find_locked_keys(cluster, undo, _transaction_keys(undo))
 
 
 async def _is_other_cluster(cluster: ClusterAccess, undo: Undo) -> bool:
     return bool(await cluster.pd.cluster_id() != undo["cluster_id"])
 
 
-def _keys(undo: Undo) -> list[bytes]:
+def _transaction_keys(undo: Undo) -> list[bytes]:
     return [bytes.fromhex(key) for key in undo["keys"]]
 
 
-def _written(key: bytes) -> str:
+def _format_key(key: bytes) -> str:
     text = key.decode("ascii", "replace")
     return text if text.isprintable() and "\ufffd" not in text else f"0x{key.hex()}"
 
@@ -261,7 +265,7 @@ _OPTIONS = (
     FaultOption(
         "keys",
         10.0,
-        f"Number of keys to lock (at most {MOST_KEYS}). Existing keys with the prefix are locked first.",
+        f"Number of keys to lock (at most {MAX_KEYS}). Existing keys with the prefix are locked first.",
         least=1.0,
     ),
     FaultOption(
@@ -270,18 +274,18 @@ _OPTIONS = (
         "Lock TTL in seconds. Other clients wait this long before they roll the transaction back.",
         least=1.0,
     ),
-    FaultOption("job", USUAL_JOB, "Name of the simulated application that owns the transaction."),
+    FaultOption("job", DEFAULT_JOB_NAME, "Name of the simulated application that owns the transaction."),
 )
 KINDS = (
     FaultKind(
-        name=LEFT,
+        name=LOCK_LEFT,
         about="Leave keys locked, as if a client had crashed in the middle of a transaction.",
         target=_TARGET,
         seen="Transactions that read or write the locked keys hang, although the stores and PD are healthy.",
         undone_by="The transaction is rolled back. Resolving its locks yourself also ends the fault.",
         plan=_plan,
         inject=_inject,
-        effect=_effect,
+        effect=_measure_effect,
         undo=_undo,
         is_undone=_is_undone,
         resources=_resources,
@@ -297,11 +301,11 @@ KINDS = (
         undone_by="The transaction is committed. Rolling it back before then also ends the fault.",
         plan=_plan,
         inject=_inject,
-        effect=_effect,
+        effect=_measure_effect,
         undo=_commit,
         is_undone=_is_undone,
         resources=_resources,
-        hold=_renew,
+        hold=_extend_lock_ttl,
         was_handled=_was_rolled_back,
         options=_OPTIONS,
         is_in_data=True,

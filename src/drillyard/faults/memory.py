@@ -9,44 +9,44 @@ from __future__ import annotations
 from drillyard.access import ClusterAccess
 from drillyard.faults import processes
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, Undo
-from drillyard.faults.space import METRICS_S, MIB, running_store
-from drillyard.health.metric_pages import values_of
+from drillyard.faults.space import METRICS_TIMEOUT_S, MIB, require_running_store
+from drillyard.health.metric_pages import metric_values
 from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability, DeployedMember
 from drillyard.runtimes import oom_kills
 
 MEMORY_LIMIT = "memory-limit"
 CACHE, RESIDENT = "tikv_engine_block_cache_size_bytes", "process_resident_memory_bytes"
-USUAL_BYTES = 64 * MIB  # assumed memory use of a store that has no process of its own (in virtual time)
+DEFAULT_RESIDENT_BYTES = 64 * MIB  # assumed memory use of a store that has no process of its own (in virtual time)
 
 
-async def _measure(cluster: ClusterAccess, member: DeployedMember) -> tuple[int, int]:
+async def _measure_memory(cluster: ClusterAccess, member: DeployedMember) -> tuple[int, int]:
     """Return the store's block cache size and its remaining resident memory, in bytes."""
-    page = (await cluster.ask(member, "GET", "/metrics", timeout_s=METRICS_S)).body.decode(errors="replace")
-    cache, resident = (int(max(values_of(page, name), default=0)) for name in (CACHE, RESIDENT))
-    return cache, resident - cache if resident else USUAL_BYTES
+    page = (await cluster.ask(member, "GET", "/metrics", timeout_s=METRICS_TIMEOUT_S)).body.decode(errors="replace")
+    cache, resident = (int(max(metric_values(page, name), default=0)) for name in (CACHE, RESIDENT))
+    return cache, resident - cache if resident else DEFAULT_RESIDENT_BYTES
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
-    _, rest = await _measure(cluster, running_store(cluster, fault))
+    _, rest = await _measure_memory(cluster, require_running_store(cluster, fault))
     cache = int(float(fault.options["left_mb"]) * MIB)
     return {"member": fault.target, "rest_bytes": rest, "limit_bytes": rest + cache}
 
 
-async def _nothing(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
+async def _noop(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     """Do nothing. The `hold` callback enforces the limit."""
 
 
-async def _enforce(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
+async def _enforce_limit(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     if (member := cluster.member(fault.target)).running:
-        cache, _ = await _measure(cluster, member)
+        cache, _ = await _measure_memory(cluster, member)
         if undo["rest_bytes"] + cache > undo["limit_bytes"]:
-            oom_kills.note(cluster.deployment.directory, member.name, member.pid)
-            await cluster.runs.send(cluster.deployment, cluster.runs.of(member), Operation.KILL)
+            oom_kills.record_kill(cluster.deployment.directory, member.name, member.pid)
+            await cluster.runs.send(cluster.deployment, cluster.runs.current_run(member), Operation.KILL)
     return False
 
 
-async def _was_killed(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     member = cluster.member(fault.target)
     is_killed = member.is_down and member.exit is not None and member.exit.is_oom
     return (
@@ -64,12 +64,12 @@ KINDS = (
         undone_by="The limit is removed and the store is started. Lowering `storage.block-cache.capacity` also "
         "prevents further kills.",
         plan=_plan,
-        inject=_nothing,
-        effect=_was_killed,
-        undo=processes.start_again,
-        is_undone=processes.runs_again,
+        inject=_noop,
+        effect=_measure_effect,
+        undo=processes.restart_if_down,
+        is_undone=processes.is_member_restored,
         resources=lambda cluster, fault: (f"the process of {fault.target}",),
-        hold=_enforce,
+        hold=_enforce_limit,
         hold_every_s=2.0,
         unavailable=lambda cluster, fault: (fault.target,),
         options=(FaultOption("left_mb", 2.0, "Memory available for the block cache, in MiB."),),

@@ -14,17 +14,17 @@ from pathlib import Path
 from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
-from drillyard.faults.processes import end_run, is_wanted_down
+from drillyard.faults.processes import is_deliberately_stopped, kill_and_wait
 from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability
 from drillyard.model.topology import Role
-from drillyard.runtimes.home import aside_of
+from drillyard.runtimes.home import hidden_data_dir
 
-ANSWER_S = 3.0
+RESPONSE_TIMEOUT_S = 3.0
 RETIRED = ".retired"
 
 
-def _lost(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
+def _members_to_wipe(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
     return tuple(pd.name for pd in cluster.deployment.of_role(Role.PD) if pd.name != fault.options["keeps"])
 
 
@@ -37,21 +37,21 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
         )
     if not all(pd.running for pd in pds):
         raise FaultRefused(f"{fault.kind} requires all PD members to be running", "see `drillyard status`")
-    starts = {name: cluster.member(name).starts for name in _lost(cluster, fault)}
-    cluster_id, members = await _group(cluster)
+    starts = {name: cluster.member(name).starts for name in _members_to_wipe(cluster, fault)}
+    cluster_id, members = await _query_pd_membership(cluster)
     if not cluster_id:
         raise FaultRefused("PD has no leader", "see `drillyard verify`")
     undo = {"starts": starts, "keeps": keeps, "cluster_id": cluster_id, "members": sorted(members)}
-    return undo | {"stamp": cluster.clock.stamp()}
+    return undo | {"stamp": cluster.clock.filename_timestamp()}
 
 
-def _aside(cluster: ClusterAccess, undo: Undo, name: str) -> Path:
-    return aside_of(cluster.deployment.directory) / f"{name}-{undo['stamp']}"
+def _backup_dir(cluster: ClusterAccess, undo: Undo, name: str) -> Path:
+    return hidden_data_dir(cluster.deployment.directory) / f"{name}-{undo['stamp']}"
 
 
 async def _kill(cluster: ClusterAccess, names: list[str]) -> None:
-    runs = [cluster.runs.of(member) for name in names if (member := cluster.member(name)).running]
-    await asyncio.gather(*(end_run(cluster, run) for run in runs))
+    runs = [cluster.runs.current_run(member) for name in names if (member := cluster.member(name)).running]
+    await asyncio.gather(*(kill_and_wait(cluster, run) for run in runs))
 
 
 async def _start(cluster: ClusterAccess, names: list[str]) -> None:
@@ -64,23 +64,23 @@ async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     due = [name for name, starts in undo["starts"].items() if cluster.member(name).starts == starts]
     await _kill(cluster, due)
     for name in due:
-        if not (aside := _aside(cluster, undo, name)).exists():
+        if not (aside := _backup_dir(cluster, undo, name)).exists():
             aside.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             cluster.member(name).data_dir.rename(aside)
         cluster.member(name).data_dir.mkdir(mode=0o700, exist_ok=True)
     await _start(cluster, due)
 
 
-async def _group(cluster: ClusterAccess) -> tuple[int, set[int]]:
+async def _query_pd_membership(cluster: ClusterAccess) -> tuple[int, set[int]]:
     """Return the cluster ID and the PD member IDs, or 0 and an empty set if PD has no leader."""
     with suppress(CallFailed, TimeoutError):
-        async with asyncio.timeout(ANSWER_S):
-            if (listed := await cluster.pd.read_quickly("/members")).get("leader"):
+        async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+            if (listed := await cluster.pd.read_from_any_member("/members")).get("leader"):
                 return int(listed["header"]["cluster_id"]), {one["member_id"] for one in listed["members"]}
     return 0, set()
 
 
-async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     members = [cluster.member(name) for name in undo["starts"]]
     if fault.options["keeps"]:
         return (
@@ -88,13 +88,13 @@ async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
             if any(one.running for one in members)
             else f"{len(members)} PD member{'s' * (len(members) != 1)} started without data and exited"
         )
-    found, _ = await _group(cluster)
+    found, _ = await _query_pd_membership(cluster)
     return f"PD formed a new cluster with ID {found}" if found not in (0, undo["cluster_id"]) else ""
 
 
-def _waiting(cluster: ClusterAccess, undo: Undo) -> list[str]:
+def _members_to_restore(cluster: ClusterAccess, undo: Undo) -> list[str]:
     """Return the names of the members whose old data has yet to be restored."""
-    return [name for name in undo["starts"] if _aside(cluster, undo, name).exists()]
+    return [name for name in undo["starts"] if _backup_dir(cluster, undo, name).exists()]
 
 
 async def _is_recovered(cluster: ClusterAccess, undo: Undo) -> bool:
@@ -103,31 +103,33 @@ async def _is_recovered(cluster: ClusterAccess, undo: Undo) -> bool:
     Having a leader does not prove recovery. A surviving member stays leader briefly after the others exit, so its
     member list must have changed too. The retired marker keeps the result True even while PD is restarting.
     """
-    if any(_aside(cluster, undo, name).with_suffix(RETIRED).exists() for name in undo["starts"]):
-        is_so = True
+    if any(_backup_dir(cluster, undo, name).with_suffix(RETIRED).exists() for name in undo["starts"]):
+        is_recovered = True
     else:
-        cluster_id, members = await _group(cluster)
-        is_new_group = members != set(undo["members"]) if undo["keeps"] else bool(_waiting(cluster, undo))
-        is_so = cluster_id == undo["cluster_id"] and is_new_group
-    for name in _waiting(cluster, undo) if is_so else ():
-        (aside := _aside(cluster, undo, name)).rename(aside.with_suffix(RETIRED))
-    return is_so
+        cluster_id, members = await _query_pd_membership(cluster)
+        is_new_group = members != set(undo["members"]) if undo["keeps"] else bool(_members_to_restore(cluster, undo))
+        is_recovered = cluster_id == undo["cluster_id"] and is_new_group
+    for name in _members_to_restore(cluster, undo) if is_recovered else ():
+        (aside := _backup_dir(cluster, undo, name)).rename(aside.with_suffix(RETIRED))
+    return is_recovered
 
 
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
     if cluster.cluster_id not in (0, undo["cluster_id"]) or await _is_recovered(cluster, undo):
         return
-    with cluster.runtime.resizing(cluster.name).alone():  # must not run concurrently with a PD recovery
-        await _kill(cluster, names := _waiting(cluster, undo))
+    with cluster.runtime.resizing(cluster.name).exclusive():  # must not run concurrently with a PD recovery
+        await _kill(cluster, names := _members_to_restore(cluster, undo))
         for name in names:
             await asyncio.to_thread(shutil.rmtree, cluster.member(name).data_dir, ignore_errors=True)
-            _aside(cluster, undo, name).rename(cluster.member(name).data_dir)
+            _backup_dir(cluster, undo, name).rename(cluster.member(name).data_dir)
         members = (await cluster.refresh()).members
-        await _start(cluster, [one.name for one in members if one.is_down and not is_wanted_down(cluster, one)])
+        await _start(
+            cluster, [one.name for one in members if one.is_down and not is_deliberately_stopped(cluster, one)]
+        )
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
-    return cluster.cluster_id not in (0, undo["cluster_id"]) or not _waiting(cluster, undo)
+    return cluster.cluster_id not in (0, undo["cluster_id"]) or not _members_to_restore(cluster, undo)
 
 
 KINDS = (
@@ -141,13 +143,13 @@ KINDS = (
         "fault, in which case the old data stays in the cluster's `aside/` directory.",
         plan=_plan,
         inject=_inject,
-        effect=_effect,
+        effect=_measure_effect,
         undo=_undo,
         is_undone=_is_undone,
-        resources=lambda cluster, fault: tuple(f"the process of {name}" for name in _lost(cluster, fault)),
+        resources=lambda cluster, fault: tuple(f"the process of {name}" for name in _members_to_wipe(cluster, fault)),
         hold=lambda cluster, fault, undo: _is_recovered(cluster, undo),
         hold_every_s=0.5,
-        unavailable=_lost,
+        unavailable=_members_to_wipe,
         options=(
             FaultOption(
                 "keeps", "", "Name of the PD member that keeps its data. By default, all PD members are wiped."

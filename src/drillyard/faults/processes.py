@@ -11,33 +11,33 @@ from drillyard.faults.fault import Fault, FaultFailed, FaultKind, FaultOption, F
 from drillyard.model.deployment import Operation, name_option
 from drillyard.model.member import Ability, DeployedMember
 from drillyard.runtimes.contract import Run, RunState
-from drillyard.system.waiting import Deadline, until
+from drillyard.system.waiting import Deadline, poll_until
 
-END_S = 10.0
-MOST_STOP_MS = 200.0  # a process that is suspended for longer than this is reported as paused
+EXIT_TIMEOUT_S = 10.0
+MAX_STOP_MS = 200.0  # a process that is suspended for longer than this is reported as paused
 
 
-def _is(cluster: ClusterAccess, run: Run, state: RunState) -> bool:
+def _is_in_state(cluster: ClusterAccess, run: Run, state: RunState) -> bool:
     return cluster.runs.state(cluster.deployment, run) is state
 
 
-async def _send(cluster: ClusterAccess, run: Run, operation: Operation) -> bool:
+async def _send_signal(cluster: ClusterAccess, run: Run, operation: Operation) -> bool:
     return await cluster.runs.send(cluster.deployment, run, operation)
 
 
-async def end_run(cluster: ClusterAccess, run: Run) -> None:
+async def kill_and_wait(cluster: ClusterAccess, run: Run) -> None:
     """Kill the process identified by `run` and wait until the runtime has noticed its exit."""
 
-    async def has_ended() -> bool | None:
+    async def has_exited() -> bool | None:
         member = (await cluster.refresh()).member(run["member"])
-        return not member.running or cluster.runs.of(member) != run or None
+        return not member.running or cluster.runs.current_run(member) != run or None
 
     await cluster.runs.send(cluster.deployment, run, Operation.KILL)
-    if not await until(has_ended, Deadline.after(cluster.clock, END_S)):
+    if not await poll_until(has_exited, Deadline.after(cluster.clock, EXIT_TIMEOUT_S)):
         raise FaultFailed(f"{run['member']} did not exit after being killed", "see `drillyard status`")
 
 
-def _running(cluster: ClusterAccess, fault: Fault) -> DeployedMember:
+def _require_running_member(cluster: ClusterAccess, fault: Fault) -> DeployedMember:
     member, option = cluster.member(fault.target), name_option(cluster.name)
     if not member.running:
         raise FaultRefused(f"{member.name} is not running", f"start it first (`drillyard start {member.name}{option}`)")
@@ -50,50 +50,52 @@ def _resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
     return (f"the process of {fault.target}",)
 
 
-def _target(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
+def _unavailable_members(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
     return (fault.target,)
 
 
-async def plan_run(cluster: ClusterAccess, fault: Fault) -> Undo:
-    return cluster.runs.of(_running(cluster, fault))
+async def plan_process_fault(cluster: ClusterAccess, fault: Fault) -> Undo:
+    return cluster.runs.current_run(_require_running_member(cluster, fault))
 
 
 # ---- kill ----
 
 
-async def kill_run(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    await _send(cluster, undo, Operation.KILL)
+async def inject_kill(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
+    await _send_signal(cluster, undo, Operation.KILL)
 
 
-async def is_killed(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    return f"{cluster.runs.title(undo)} was killed" if _is(cluster, undo, RunState.OVER) else ""
+async def measure_kill(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+    return f"{cluster.runs.title(undo)} was killed" if _is_in_state(cluster, undo, RunState.OVER) else ""
 
 
 async def _kill_again(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     every_s = float(fault.options["every_s"])
     member = cluster.member(fault.target)
     if not every_s:
-        is_ending = member.running and cluster.runs.of(member) == undo
-        return not is_ending and await runs_again(cluster, undo)
+        is_ending = member.running and cluster.runs.current_run(member) == undo
+        return not is_ending and await is_member_restored(cluster, undo)
     if member.running and cluster.clock.now() - (member.started_at or 0.0) >= every_s:
-        await _send(cluster, cluster.runs.of(member), Operation.KILL)
+        await _send_signal(cluster, cluster.runs.current_run(member), Operation.KILL)
     return False
 
 
-async def start_again(cluster: ClusterAccess, undo: Undo) -> None:
+async def restart_if_down(cluster: ClusterAccess, undo: Undo) -> None:
     member = cluster.member(undo["member"])
-    if not member.running and not is_wanted_down(cluster, member):
+    if not member.running and not is_deliberately_stopped(cluster, member):
         await cluster.runtime.act(cluster.name, member.name, Operation.START)
 
 
-async def runs_again(cluster: ClusterAccess, undo: Undo) -> bool:
+async def is_member_restored(cluster: ClusterAccess, undo: Undo) -> bool:
     member = cluster.member(undo["member"])
     return (
-        not _is(cluster, cluster.runs.of(member), RunState.OVER) if member.running else is_wanted_down(cluster, member)
+        not _is_in_state(cluster, cluster.runs.current_run(member), RunState.OVER)
+        if member.running
+        else is_deliberately_stopped(cluster, member)
     )
 
 
-def is_wanted_down(cluster: ClusterAccess, member: DeployedMember) -> bool:
+def is_deliberately_stopped(cluster: ClusterAccess, member: DeployedMember) -> bool:
     """True if the member, or the whole cluster, was stopped deliberately."""
     return (
         not cluster.deployment.can_start_members
@@ -106,35 +108,35 @@ def is_wanted_down(cluster: ClusterAccess, member: DeployedMember) -> bool:
 
 
 async def _pause(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    if not await _send(cluster, undo, Operation.PAUSE):
+    if not await _send_signal(cluster, undo, Operation.PAUSE):
         raise FaultFailed(f"{fault.target} exited before it could be paused", "see `drillyard status`")
 
 
-async def _is_paused(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    return f"{cluster.runs.title(undo)} is suspended" if _is(cluster, undo, RunState.PAUSED) else ""
+async def _measure_pause(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+    return f"{cluster.runs.title(undo)} is suspended" if _is_in_state(cluster, undo, RunState.PAUSED) else ""
 
 
-async def _continue(cluster: ClusterAccess, undo: Undo) -> None:
-    await _send(cluster, undo, Operation.RESUME)
+async def _resume_process(cluster: ClusterAccess, undo: Undo) -> None:
+    await _send_signal(cluster, undo, Operation.RESUME)
 
 
-async def _goes_on(cluster: ClusterAccess, undo: Undo) -> bool:
-    return not _is(cluster, undo, RunState.PAUSED)
+async def _is_process_resumed(cluster: ClusterAccess, undo: Undo) -> bool:
+    return not _is_in_state(cluster, undo, RunState.PAUSED)
 
 
 # ---- stutter ----
 
 
-async def _member(cluster: ClusterAccess, fault: Fault) -> Undo:
-    if float(fault.options["stop_ms"]) > MOST_STOP_MS:
+async def _plan_stutter(cluster: ClusterAccess, fault: Fault) -> Undo:
+    if float(fault.options["stop_ms"]) > MAX_STOP_MS:
         raise FaultRefused(
-            f"stutter can suspend a process for at most {MOST_STOP_MS:g} ms at a time",
+            f"stutter can suspend a process for at most {MAX_STOP_MS:g} ms at a time",
             "lower stop_ms, or use the `pause` fault",
         )
-    return {"member": _running(cluster, fault).name}
+    return {"member": _require_running_member(cluster, fault).name}
 
 
-async def _nothing(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
+async def _noop(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     """Do nothing. The `hold` callback starts the stutter immediately."""
 
 
@@ -143,25 +145,25 @@ async def _stutter(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     member = cluster.member(fault.target)
     stop_s, run_s = (float(fault.options[name]) / 1000 for name in ("stop_ms", "run_ms"))
     if member.running:
-        await cluster.runs.stutter(cluster.runs.of(member), stop_s, run_s)
+        await cluster.runs.stutter(cluster.runs.current_run(member), stop_s, run_s)
     return False
 
 
-async def _is_slow(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    run = cluster.runs.of(cluster.member(fault.target))
-    share = await cluster.runs.stopped_share(run)
+async def _measure_stutter(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+    run = cluster.runs.current_run(cluster.member(fault.target))
+    share = await cluster.runs.stopped_fraction(run)
     return f"{cluster.runs.title(run)} is suspended {100 * share:.0f} % of the time" if share else ""
 
 
-async def _continue_member(cluster: ClusterAccess, undo: Undo) -> None:
+async def _resume_member(cluster: ClusterAccess, undo: Undo) -> None:
     member = cluster.member(undo["member"])
     if member.running:
-        await _send(cluster, cluster.runs.of(member), Operation.RESUME)
+        await _send_signal(cluster, cluster.runs.current_run(member), Operation.RESUME)
 
 
-async def _member_goes_on(cluster: ClusterAccess, undo: Undo) -> bool:
+async def _is_member_resumed(cluster: ClusterAccess, undo: Undo) -> bool:
     member = cluster.member(undo["member"])
-    return not member.running or not _is(cluster, cluster.runs.of(member), RunState.PAUSED)
+    return not member.running or not _is_in_state(cluster, cluster.runs.current_run(member), RunState.PAUSED)
 
 
 KINDS = (
@@ -171,16 +173,16 @@ KINDS = (
         target="any member",
         seen="The member is down, and `drillyard status` shows that it was killed by signal 9.",
         undone_by="The member is restarted. Starting it yourself also ends the fault, unless `--every-s` is set.",
-        plan=plan_run,
-        inject=kill_run,
-        effect=is_killed,
-        undo=start_again,
-        is_undone=runs_again,
+        plan=plan_process_fault,
+        inject=inject_kill,
+        effect=measure_kill,
+        undo=restart_if_down,
+        is_undone=is_member_restored,
         resources=_resources,
         hold=_kill_again,
         hold_every_s=0.2,
         is_undone_by_start=True,
-        unavailable=_target,
+        unavailable=_unavailable_members,
         options=(
             FaultOption(
                 "every_s",
@@ -195,13 +197,13 @@ KINDS = (
         target="any member",
         seen="The member is reported as paused. Its connections stay open, but it does not respond.",
         undone_by="The process is resumed. Running `drillyard resume` or restarting the member also ends the fault.",
-        plan=plan_run,
+        plan=plan_process_fault,
         inject=_pause,
-        effect=_is_paused,
-        undo=_continue,
-        is_undone=_goes_on,
+        effect=_measure_pause,
+        undo=_resume_process,
+        is_undone=_is_process_resumed,
         resources=_resources,
-        unavailable=_target,
+        unavailable=_unavailable_members,
     ),
     FaultKind(
         name="stutter",
@@ -209,11 +211,11 @@ KINDS = (
         target="any member",
         seen="The member responds slowly, and logs warnings about late ticks and slow writes.",
         undone_by="The process runs normally again. Restarting the member does not end the fault.",
-        plan=_member,
-        inject=_nothing,
-        effect=_is_slow,
-        undo=_continue_member,
-        is_undone=_member_goes_on,
+        plan=_plan_stutter,
+        inject=_noop,
+        effect=_measure_stutter,
+        undo=_resume_member,
+        is_undone=_is_member_resumed,
         resources=_resources,
         hold=_stutter,
         hold_every_s=0.1,
@@ -223,7 +225,7 @@ KINDS = (
             FaultOption(
                 "stop_ms",
                 90.0,
-                f"How long the process is suspended in each cycle, in milliseconds (at most {MOST_STOP_MS:g}).",
+                f"How long the process is suspended in each cycle, in milliseconds (at most {MAX_STOP_MS:g}).",
                 least=1.0,
             ),
             FaultOption("run_ms", 10.0, "How long the process runs in each cycle, in milliseconds.", least=1.0),

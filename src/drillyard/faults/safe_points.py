@@ -11,48 +11,52 @@ from typing import Any
 from drillyard.access import ClusterAccess
 from drillyard.clients import bodies
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
-from drillyard.faults.locks import job_name
+from drillyard.faults.locks import validate_job_name
 
 SAFE_POINT = "safe-point"
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
-    from drillyard.clients.collecting import COLLECTOR, timestamp_before
+    from drillyard.clients.collecting import GC_WORKER_SERVICE, timestamp_before
 
-    if job_name(fault.target) == COLLECTOR:
+    if validate_job_name(fault.target) == GC_WORKER_SERVICE:
         raise FaultRefused(
-            f"the name {COLLECTOR} is reserved for the garbage collector", "use a different service name"
+            f"the name {GC_WORKER_SERVICE} is reserved for the garbage collector", "use a different service name"
         )
-    if await _entry(cluster, {"service": fault.target}):
+    if await _find_safe_point(cluster, {"service": fault.target}):
         raise FaultRefused(f"{fault.target} already has a safe point", "use a different service name")
     async with cluster.transactions() as client:
         at = await timestamp_before(client, float(fault.options["behind_s"]))
     return {"service": fault.target, "at": at, "cluster_id": await cluster.pd.cluster_id()}
 
 
-async def _send(cluster: ClusterAccess, undo: Undo, ttl_s: float) -> None:
-    from drillyard.clients.collecting import hold
+async def _update_safe_point(cluster: ClusterAccess, undo: Undo, ttl_s: float) -> None:
+    from drillyard.clients.collecting import set_service_safe_point
 
     if cluster.cluster_id == undo["cluster_id"]:
         async with cluster.transactions() as client:
-            await hold(client, undo["service"], undo["at"], int(ttl_s))
+            await set_service_safe_point(client, undo["service"], undo["at"], int(ttl_s))
 
 
 async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    await _send(cluster, undo, float(fault.options["ttl_s"]))
+    await _update_safe_point(cluster, undo, float(fault.options["ttl_s"]))
 
 
-async def _entry(cluster: ClusterAccess, undo: Undo) -> Any:
-    listed = bodies.field(await cluster.pd.request("GET", "/gc/safepoint"), "service_gc_safe_points")
-    return next((one for one in bodies.items(listed or []) if one["service_id"] == undo["service"]), None)
+async def _find_safe_point(cluster: ClusterAccess, undo: Undo) -> Any:
+    listed = bodies.required_field(await cluster.pd.request("GET", "/gc/safepoint"), "service_gc_safe_points")
+    return next((one for one in bodies.as_list(listed or []) if one["service_id"] == undo["service"]), None)
 
 
-async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    return f"garbage collection cannot advance past timestamp {undo['at']}" if await _entry(cluster, undo) else ""
+async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+    return (
+        f"garbage collection cannot advance past timestamp {undo['at']}"
+        if await _find_safe_point(cluster, undo)
+        else ""
+    )
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
-    return cluster.cluster_id != undo["cluster_id"] or not await _entry(cluster, undo)
+    return cluster.cluster_id != undo["cluster_id"] or not await _find_safe_point(cluster, undo)
 
 
 async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
@@ -75,8 +79,8 @@ KINDS = (
         undone_by="The safe point is deleted. Deleting it yourself also ends the fault, unless the service renews it.",
         plan=_plan,
         inject=_inject,
-        effect=_effect,
-        undo=lambda cluster, undo: _send(cluster, undo, 0),
+        effect=_measure_effect,
+        undo=lambda cluster, undo: _update_safe_point(cluster, undo, 0),
         is_undone=_is_undone,
         resources=lambda cluster, fault: (f"the safe point of {fault.target}",),
         hold=_hold,

@@ -6,7 +6,7 @@ from drillyard.access import ClusterAccess
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
 from drillyard.model.member import Ability
 
-LONG_MS = 2000.0  # report the effect once an fsync has taken this long, without waiting for it to finish
+MAX_MEASURED_FSYNC_MS = 2000.0  # report the effect once an fsync has taken this long, without waiting for it to finish
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
@@ -16,23 +16,23 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     return {"member": member.name}
 
 
-async def _delay(cluster: ClusterAccess, fault: Fault) -> float:
+async def _apply_fsync_delay(cluster: ClusterAccess, fault: Fault) -> float:
     member = cluster.member(fault.target)
     return await cluster.disks.delay_syncs(member, float(fault.options["delay_ms"])) if member.running else 0.0
 
 
 async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    await _delay(cluster, fault)
+    await _apply_fsync_delay(cluster, fault)
 
 
 async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    await _delay(cluster, fault)
+    await _apply_fsync_delay(cluster, fault)
     return False
 
 
-async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    took_ms = await _delay(cluster, fault)
-    is_slow = took_ms >= min(float(fault.options["delay_ms"]), LONG_MS)
+async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+    took_ms = await _apply_fsync_delay(cluster, fault)
+    is_slow = took_ms >= min(float(fault.options["delay_ms"]), MAX_MEASURED_FSYNC_MS)
     return f"an fsync on {fault.target} took at least {int(took_ms)} ms" if is_slow else ""
 
 
@@ -55,7 +55,7 @@ KINDS = (
         undone_by="The delay is removed. Restarting or replacing the member does not end the fault.",
         plan=_plan,
         inject=_inject,
-        effect=_effect,
+        effect=_measure_effect,
         undo=_undo,
         is_undone=_is_undone,
         resources=lambda cluster, fault: (f"the syncs of {fault.target}",),

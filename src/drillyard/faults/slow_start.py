@@ -9,46 +9,46 @@ from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed
 from drillyard.faults import processes
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, Undo
-from drillyard.faults.space import running_store
+from drillyard.faults.space import require_running_store
 from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability
 from drillyard.wire.controls import SLOW_START_FILE
 
 SLOW_START = "slow-start"
-USUAL_START_S = 3.0
+NORMAL_STARTUP_S = 3.0
 
 
-def _file(cluster: ClusterAccess, undo: Undo) -> Path:
+def _control_file(cluster: ClusterAccess, undo: Undo) -> Path:
     return cluster.member(undo["member"]).data_dir / SLOW_START_FILE
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
-    return cluster.runs.of(running_store(cluster, fault))
+    return cluster.runs.current_run(require_running_store(cluster, fault))
 
 
 async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    _file(cluster, undo).write_text(str(float(fault.options["region_ms"]) / 1000))
-    await processes.end_run(cluster, undo)
+    _control_file(cluster, undo).write_text(str(float(fault.options["region_ms"]) / 1000))
+    await processes.kill_and_wait(cluster, undo)
     if not cluster.member(fault.target).running:
         await cluster.runtime.act(cluster.name, fault.target, Operation.START)
 
 
-async def _serves(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
+async def _is_serving(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     with suppress(CallFailed):
         return (await cluster.ask(cluster.member(fault.target), "GET", "/status")).status == 200
     return False
 
 
-async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     member = cluster.member(fault.target)
     age_s = cluster.clock.now() - member.began_at
-    is_slow = member.running and age_s >= USUAL_START_S and not await _serves(cluster, fault, undo)
+    is_slow = member.running and age_s >= NORMAL_STARTUP_S and not await _is_serving(cluster, fault, undo)
     return f"{member.name} started {age_s:.0f} s ago and is not listening yet" if is_slow else ""
 
 
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
-    _file(cluster, undo).unlink(missing_ok=True)
-    await processes.start_again(cluster, undo)
+    _control_file(cluster, undo).unlink(missing_ok=True)
+    await processes.restart_if_down(cluster, undo)
 
 
 KINDS = (
@@ -61,16 +61,16 @@ KINDS = (
         "slow start from the beginning. Healing the fault only speeds up the next start.",
         plan=_plan,
         inject=_inject,
-        effect=_effect,
+        effect=_measure_effect,
         undo=_undo,
-        is_undone=processes.runs_again,
+        is_undone=processes.is_member_restored,
         resources=lambda cluster, fault: (f"the process of {fault.target}",),
-        hold=_serves,
+        hold=_is_serving,
         unavailable=lambda cluster, fault: (fault.target,),
         options=(
             FaultOption("region_ms", 4000.0, "Time taken to read each region's Raft log, in milliseconds.", least=1.0),
         ),
-        effect_within_s=2 * USUAL_START_S,
+        effect_within_s=2 * NORMAL_STARTUP_S,
         needs=frozenset({Ability.SYNC_DELAY}),
     ),
 )

@@ -13,11 +13,11 @@ from drillyard.model.topology import Role
 LOW_SPACE = "low-space"
 MIB = 1 << 20
 SLACK_BYTES = MIB // 2  # tolerance when checking the free space, since a store's files can also shrink
-METRICS_S = 10.0
+METRICS_TIMEOUT_S = 10.0
 _SIZE = re.compile(rb'^tikv_store_size_bytes\{type="(\w+)"\} (\d+(?:\.\d+)?(?:e\+?\d\d?)?)$', re.MULTILINE)
 
 
-def running_store(cluster: ClusterAccess, fault: Fault) -> DeployedMember:
+def require_running_store(cluster: ClusterAccess, fault: Fault) -> DeployedMember:
     """Return the fault's target, or raise FaultRefused unless it is a running, unpaused store."""
     member = cluster.member(fault.target)
     if member.role is not Role.TIKV:
@@ -29,9 +29,9 @@ def running_store(cluster: ClusterAccess, fault: Fault) -> DeployedMember:
     return member
 
 
-async def plan_limit(cluster: ClusterAccess, fault: Fault) -> Undo:
-    member = running_store(cluster, fault)
-    metrics = (await cluster.ask(member, "GET", "/metrics", timeout_s=METRICS_S)).body
+async def plan_space_limit(cluster: ClusterAccess, fault: Fault) -> Undo:
+    member = require_running_store(cluster, fault)
+    metrics = (await cluster.ask(member, "GET", "/metrics", timeout_s=METRICS_TIMEOUT_S)).body
     sizes = Counter({name.decode(): int(float(size)) for name, size in _SIZE.findall(metrics)})
     if not sizes["capacity"]:
         raise FaultRefused(
@@ -55,7 +55,7 @@ async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     return not await cluster.disks.renew(cluster.member(undo["member"]), undo["limit_bytes"])
 
 
-async def _effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     """Describe the store's free space as reported by PD, once it has dropped to the limit."""
     store = await cluster.store_of(undo["member"])
     if not store.capacity or store.available > float(fault.options["left_mb"]) * MIB + SLACK_BYTES:
@@ -80,9 +80,9 @@ KINDS = (
         "its free space drops below `storage.reserve-space`.",
         undone_by="The free space is restored. The `grow-disk` action has the same effect. Restarting the store does "
         "not end the fault.",
-        plan=plan_limit,
+        plan=plan_space_limit,
         inject=_inject,
-        effect=_effect,
+        effect=_measure_effect,
         undo=_undo,
         is_undone=_is_undone,
         resources=lambda cluster, fault: (f"the disk of {fault.target}",),

@@ -30,7 +30,7 @@ class AuditedRequest:
     caller: str = field(default="", compare=False)  # the client's self-reported name
 
 
-def request_in(line: str) -> AuditedRequest | None:
+def parse_audit_line(line: str) -> AuditedRequest | None:
     """Parse an audit log line. Return None if the line is truncated or is not an audit entry."""
     if (found := _INFO.search(line)) is None:
         return None
@@ -41,16 +41,18 @@ def request_in(line: str) -> AuditedRequest | None:
         query, end = _JSON.raw_decode(info, head.end())
     except (ValueError, RecursionError):
         return None
-    if not info.startswith(_BODY, end) or not all(map(_is_texts, query.values())):
+    if not info.startswith(_BODY, end) or not all(map(_is_string_list, query.values())):
         return None
-    return AuditedRequest(head["method"], head["path"], query, _json_in(info[end + len(_BODY) : -1]), head["caller"])
+    return AuditedRequest(
+        head["method"], head["path"], query, _parse_json_body(info[end + len(_BODY) : -1]), head["caller"]
+    )
 
 
-def _is_texts(values: object) -> bool:
+def _is_string_list(values: object) -> bool:
     return isinstance(values, list) and all(isinstance(value, str) for value in values)
 
 
-def _json_in(body: str) -> object:
+def _parse_json_body(body: str) -> object:
     try:
         return json.loads(body)
     except (ValueError, RecursionError):

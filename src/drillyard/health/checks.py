@@ -19,24 +19,30 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
-from drillyard.health.exits import how_ended
-from drillyard.health.replicas import cut_links, full_in_effect, lagging, late_by_pd, link_text
+from drillyard.health.exits import describe_exit
+from drillyard.health.replicas import (
+    blocking_full_stores,
+    describe_cut_link,
+    find_cut_links,
+    find_lagging_followers,
+    lag_reported_by_pd,
+)
 from drillyard.model.member import DeployedMember, EndedBy
 from drillyard.model.observation import (
     LOW_SPACE,
     REGION_CHECKS,
-    CountSeen,
-    DataPathSeen,
-    Failure,
     Observation,
-    PdHealthSeen,
-    PdMembersSeen,
+    ObservedCount,
+    ObservedDataPath,
+    ObservedPdHealth,
+    ObservedPdMembers,
+    ObservedStore,
+    ObservedStores,
+    ObservedTimestamps,
     Probe,
+    ProbeFailure,
     Reading,
-    SelfSeen,
-    StoreSeen,
-    StoresSeen,
-    TimestampsSeen,
+    SelfReportedHealth,
     store_at,
 )
 from drillyard.model.topology import Role, quorum
@@ -120,24 +126,24 @@ class Readiness:
         return next(verdict for verdict in self.verdicts if verdict.gate is gate)
 
 
-def judge(observation: Observation) -> Readiness:
+def evaluate_health(observation: Observation) -> Readiness:
     """Evaluate all six health checks."""
-    return Readiness(tuple(judge_gate(gate, observation) for gate in HealthCheck))
+    return Readiness(tuple(evaluate_check(gate, observation) for gate in HealthCheck))
 
 
-def judge_gate(gate: HealthCheck, observation: Observation) -> Verdict:
+def evaluate_check(gate: HealthCheck, observation: Observation) -> Verdict:
     lacks = tuple(sorted(_RULES[gate](observation), key=lambda lack: not lack.is_broken))
     if not lacks:
-        return Verdict(gate, CheckStatus.HOLDS, found=_FOUND[gate](observation))
+        return Verdict(gate, CheckStatus.HOLDS, found=_SUMMARIES[gate](observation))
     status = CheckStatus.VIOLATED if any(lack.is_broken for lack in lacks) else CheckStatus.UNKNOWN
     return Verdict(gate, status, lacks)
 
 
-NOT_WRITTEN = "writes not tested"
+WRITES_NOT_TESTED = "writes not tested"
 DISCONNECTED_S = 20.0  # PD lists a store as Disconnected after this long without a heartbeat
 CLOCK_SKEW_S = 5.0  # maximum tolerated difference between clocks
 PD_PROBES = (Probe.PD_MEMBERS, Probe.PD_SELF, Probe.PD_HEALTH)
-PROBES_OF: dict[HealthCheck, tuple[Probe, ...]] = {
+PROBES_BY_CHECK: dict[HealthCheck, tuple[Probe, ...]] = {
     HealthCheck.PROCESSES: (Probe.PROCESS,),
     HealthCheck.PD_QUORUM: PD_PROBES,
     HealthCheck.TIMESTAMPS: (Probe.TIMESTAMPS,),
@@ -150,11 +156,11 @@ PROBES_OF: dict[HealthCheck, tuple[Probe, ...]] = {
 # ---- Health checks ----
 
 
-def _processes(observation: Observation) -> Iterable[UnmetCondition]:
+def _check_processes(observation: Observation) -> Iterable[UnmetCondition]:
     for member in observation.started.members:
         reading = observation.reading(Probe.PROCESS, member.name)
         seen = observation.answer(Probe.PROCESS, member.name, DeployedMember)
-        yield from _unanswered(observation, member.name, (Probe.PROCESS,))
+        yield from _missing_member_results(observation, member.name, (Probe.PROCESS,))
         if seen is None:
             continue
         since = observation.started.since
@@ -166,28 +172,28 @@ def _processes(observation: Observation) -> Iterable[UnmetCondition]:
                 f"{member.name} is starting: {seen.pending}", (member.name,), is_broken=False, reading=reading
             )
         elif not seen.running:
-            yield UnmetCondition(f"{member.name} {exit_words(seen)}", (member.name,), reading=reading)
+            yield UnmetCondition(f"{member.name} {describe_not_running(seen)}", (member.name,), reading=reading)
         elif seen.paused:
             yield UnmetCondition(f"{member.name} is paused", (member.name,), reading=reading)
         elif seen.exit is not None and not seen.exit.asked and since is not None and seen.ended_at >= since:
-            text = f"{member.name} {how_ended(seen.exit)}, and is running again"
+            text = f"{member.name} {describe_exit(seen.exit)}, and is running again"
             yield UnmetCondition(text, (member.name,), reading=reading)
     if not observation.started.members:
         yield UnmetCondition("no member was started")
 
 
-def _pd_quorum(observation: Observation) -> Iterable[UnmetCondition]:
+def _check_pd_quorum(observation: Observation) -> Iterable[UnmetCondition]:
     members = observation.started.of_role(Role.PD)
-    views: dict[str, PdMembersSeen] = {}
+    views: dict[str, ObservedPdMembers] = {}
     for member in members:
-        yield from _unanswered(observation, member.name, PD_PROBES)
-        view = observation.answer(Probe.PD_MEMBERS, member.name, PdMembersSeen)
+        yield from _missing_member_results(observation, member.name, PD_PROBES)
+        view = observation.answer(Probe.PD_MEMBERS, member.name, ObservedPdMembers)
         if view is not None:
             views[member.name] = view
             reading = observation.reading(Probe.PD_MEMBERS, member.name)
-            yield from _said_by(reading, _view_problems(observation, member, view))
+            yield from _attach_reading(reading, _view_problems(observation, member, view))
     first = observation.reading(Probe.PD_MEMBERS, next(iter(views), ""))
-    yield from _said_by(first, _agreement_problems(views))
+    yield from _attach_reading(first, _agreement_problems(views))
     for leader, reporter in {view.leader: name for name, view in views.items()}.items():
         if state := describe_if_inactive(observation, leader):
             text = f"{leader} {state}, although {reporter} still reports it as the PD leader"
@@ -199,7 +205,9 @@ def _pd_quorum(observation: Observation) -> Iterable[UnmetCondition]:
         yield UnmetCondition("no PD was started")
 
 
-def _view_problems(observation: Observation, member: DeployedMember, view: PdMembersSeen) -> Iterable[UnmetCondition]:
+def _view_problems(
+    observation: Observation, member: DeployedMember, view: ObservedPdMembers
+) -> Iterable[UnmetCondition]:
     """Yield the differences between one PD member's view of the cluster and the expected members."""
     name, started = member.name, observation.started
     if view.cluster_id == 0:
@@ -216,7 +224,11 @@ def _view_problems(observation: Observation, member: DeployedMember, view: PdMem
     if missing := sorted(ours.keys() - theirs):
         yield UnmetCondition(f"{name} does not list {_join(missing)}", (name, *missing))
     for listed in view.members:
-        if listed.name in ours and listed.client_urls and not _is_at(ours[listed.name].address, listed.client_urls):
+        if (
+            listed.name in ours
+            and listed.client_urls
+            and not _matches_address(ours[listed.name].address, listed.client_urls)
+        ):
             where = _join(listed.client_urls)
             yield UnmetCondition(
                 f"{name} lists {listed.name} at {where}, but it was started at {ours[listed.name].address}",
@@ -230,7 +242,7 @@ def _view_problems(observation: Observation, member: DeployedMember, view: PdMem
         )
 
 
-def _agreement_problems(views: dict[str, PdMembersSeen]) -> Iterable[UnmetCondition]:
+def _agreement_problems(views: dict[str, ObservedPdMembers]) -> Iterable[UnmetCondition]:
     """Yield a problem if the PD members disagree about the cluster ID or the leader."""
     clusters = {name: view.cluster_id for name, view in views.items() if view.cluster_id}
     if len(set(clusters.values())) > 1:
@@ -243,17 +255,19 @@ def _agreement_problems(views: dict[str, PdMembersSeen]) -> Iterable[UnmetCondit
 
 
 def _own_health_problems(observation: Observation, name: str) -> Iterable[UnmetCondition]:
-    own = observation.answer(Probe.PD_SELF, name, SelfSeen)
+    own = observation.answer(Probe.PD_SELF, name, SelfReportedHealth)
     if own is not None and not own.healthy:
         reading = observation.reading(Probe.PD_SELF, name)
-        yield UnmetCondition(f"{name} reports itself unhealthy{_because(own.text)}", (name,), reading=reading)
+        yield UnmetCondition(
+            f"{name} reports itself unhealthy{_format_reason_suffix(own.text)}", (name,), reading=reading
+        )
 
 
 def _health_list_problems(observation: Observation, name: str) -> Iterable[UnmetCondition]:
     """Yield a problem if any PD member's health list omits the member `name` or marks it unhealthy."""
     against: dict[str, list[str]] = {}
     for other in observation.started.of_role(Role.PD):
-        seen = observation.answer(Probe.PD_HEALTH, other.name, PdHealthSeen)
+        seen = observation.answer(Probe.PD_HEALTH, other.name, ObservedPdHealth)
         healthy = dict(seen.healthy) if seen is not None else {name: True}
         if not healthy.get(name, False):
             how = "is marked unhealthy" if name in healthy else "is missing"
@@ -263,10 +277,10 @@ def _health_list_problems(observation: Observation, name: str) -> Iterable[Unmet
         yield UnmetCondition(f"{name} {how} in the health list from {_join(reporters)}", (name,), reading=reading)
 
 
-def _timestamps(observation: Observation) -> Iterable[UnmetCondition]:
-    reading = observation.once(Probe.TIMESTAMPS)
-    seen = observation.answer_once(Probe.TIMESTAMPS, TimestampsSeen)
-    yield from _unanswered_once(observation, (Probe.TIMESTAMPS,))
+def _check_timestamps(observation: Observation) -> Iterable[UnmetCondition]:
+    reading = observation.cluster_reading(Probe.TIMESTAMPS)
+    seen = observation.cluster_answer(Probe.TIMESTAMPS, ObservedTimestamps)
+    yield from _missing_cluster_results(observation, (Probe.TIMESTAMPS,))
     if seen is not None and seen.second <= seen.first:
         text = f"timestamps do not increase: {seen.first} was followed by {seen.second}"
         yield UnmetCondition(text, reading=reading)
@@ -277,25 +291,25 @@ def _timestamps(observation: Observation) -> Iterable[UnmetCondition]:
 
 def _has_lost_quorum(observation: Observation, pd: str) -> bool:
     """True if so many of the members that `pd` lists are stopped or paused that the rest cannot form a majority."""
-    view = observation.answer(Probe.PD_MEMBERS, pd, PdMembersSeen)
+    view = observation.answer(Probe.PD_MEMBERS, pd, ObservedPdMembers)
     if view is None or not view.members:
         return False
     active = [member for member in view.members if not describe_if_inactive(observation, member.name)]
     return len(active) < quorum(len(view.members))
 
 
-def _stores_up(observation: Observation) -> Iterable[UnmetCondition]:
+def _check_stores_up(observation: Observation) -> Iterable[UnmetCondition]:
     members = observation.started.of_role(Role.TIKV)
-    reading = observation.once(Probe.STORES)
-    seen = observation.answer_once(Probe.STORES, StoresSeen)
-    yield from _unanswered_once(observation, (Probe.STORES,))
+    reading = observation.cluster_reading(Probe.STORES)
+    seen = observation.cluster_answer(Probe.STORES, ObservedStores)
+    yield from _missing_cluster_results(observation, (Probe.STORES,))
     for member in members:
         if reading is not None and seen is not None:
-            yield from _said_by(reading, _store_problems(observation, member, (reading, seen)))
-        yield from _unanswered(observation, member.name, (Probe.STORE_SELF,))
-        own = observation.answer(Probe.STORE_SELF, member.name, SelfSeen)
+            yield from _attach_reading(reading, _store_problems(observation, member, (reading, seen)))
+        yield from _missing_member_results(observation, member.name, (Probe.STORE_SELF,))
+        own = observation.answer(Probe.STORE_SELF, member.name, SelfReportedHealth)
         if own is not None and not own.healthy:
-            text = f"{member.name} reports itself unhealthy{_because(own.text)}"
+            text = f"{member.name} reports itself unhealthy{_format_reason_suffix(own.text)}"
             yield UnmetCondition(text, (member.name,), reading=observation.reading(Probe.STORE_SELF, member.name))
     for store in seen.tiflash if seen is not None else ():
         if store.state != "Up" and not store.is_leaving:
@@ -305,7 +319,7 @@ def _stores_up(observation: Observation) -> Iterable[UnmetCondition]:
 
 
 def _store_problems(
-    observation: Observation, member: DeployedMember, listed: tuple[Reading, StoresSeen]
+    observation: Observation, member: DeployedMember, listed: tuple[Reading, ObservedStores]
 ) -> Iterable[UnmetCondition]:
     """Yield the problems with a member's entry in PD's store list."""
     reading, seen = listed
@@ -316,7 +330,7 @@ def _store_problems(
         return
     age_s = reading.answered_at - store.last_heartbeat
     if store.state != "Up":
-        yield UnmetCondition(f"{name} is {store.state}, not Up ({_heartbeat_words(store, age_s)})", (name,))
+        yield UnmetCondition(f"{name} is {store.state}, not Up ({_describe_heartbeat(store, age_s)})", (name,))
         return
     if state := describe_if_inactive(observation, name):
         yield UnmetCondition(f"{name} {state}, although PD still lists it as Up", (name,))
@@ -332,55 +346,59 @@ def _store_problems(
         text = f"{name} is Up in PD's list, but its last heartbeat is {-age_s:.0f} s ahead of this machine's clock"
         yield UnmetCondition(f"{text} and may be stale", (name,), False)
     if age_s > observation.started.heartbeat_fresh_s:
-        yield UnmetCondition(f"{name} is Up in PD's list, but its {_heartbeat_words(store, age_s)}", (name,))
+        yield UnmetCondition(f"{name} is Up in PD's list, but its {_describe_heartbeat(store, age_s)}", (name,))
 
 
 def has_too_few_replicas(observation: Observation) -> bool:
     """True if PD's counters show that a region has fewer replicas than configured."""
-    missing = observation.answer_once(Probe.MISS_PEER, CountSeen)
+    missing = observation.cluster_answer(Probe.MISS_PEER, ObservedCount)
     peers, wanted = _replica_counts(observation)
     return peers < wanted or (missing is not None and missing.count > 0)
 
 
 def _replica_counts(observation: Observation) -> tuple[int, int]:
     """Return the actual and the expected total number of replicas, or (0, 0) if they are unknown."""
-    regions = observation.answer_once(Probe.REGION_COUNT, CountSeen)
-    replicas = observation.answer_once(Probe.MAX_REPLICAS, CountSeen)
-    stores = observation.answer_once(Probe.STORES, StoresSeen)
+    regions = observation.cluster_answer(Probe.REGION_COUNT, ObservedCount)
+    replicas = observation.cluster_answer(Probe.MAX_REPLICAS, ObservedCount)
+    stores = observation.cluster_answer(Probe.STORES, ObservedStores)
     if regions is None or replicas is None or stores is None:
         return 0, 0
     current = observation.store_names()
     return sum(one.region_count for one in stores.stores if one.store_id in current), regions.count * replicas.count
 
 
-def _replicated(observation: Observation) -> Iterable[UnmetCondition]:
-    regions = observation.answer_once(Probe.REGION_COUNT, CountSeen)
-    stores = observation.answer_once(Probe.STORES, StoresSeen)
-    yield from _unanswered_once(observation, PROBES_OF[HealthCheck.REPLICATED])
+def _check_replicated(observation: Observation) -> Iterable[UnmetCondition]:
+    regions = observation.cluster_answer(Probe.REGION_COUNT, ObservedCount)
+    stores = observation.cluster_answer(Probe.STORES, ObservedStores)
+    yield from _missing_cluster_results(observation, PROBES_BY_CHECK[HealthCheck.REPLICATED])
     if regions is not None and regions.count == 0:
-        yield UnmetCondition("PD has no regions yet", reading=observation.once(Probe.REGION_COUNT))
+        yield UnmetCondition("PD has no regions yet", reading=observation.cluster_reading(Probe.REGION_COUNT))
     if regions is not None and stores is not None:
-        reading = observation.once(Probe.STORES)
+        reading = observation.cluster_reading(Probe.STORES)
         leaders = sum(store.leader_count for store in stores.stores)
         if leaders < regions.count:
             yield UnmetCondition(
-                f"{regions.count - leaders} of {_regions(regions.count)} without a leader", reading=reading
+                f"{regions.count - leaders} of {_format_region_count(regions.count)} without a leader", reading=reading
             )
         peers, wanted = _replica_counts(observation)
         if peers < wanted:
-            yield UnmetCondition(f"{_regions(regions.count)} with {peers} of {wanted} replicas", reading=reading)
-            yield from _said_by(reading, _space_problems(observation, stores))
+            yield UnmetCondition(
+                f"{_format_region_count(regions.count)} with {peers} of {wanted} replicas", reading=reading
+            )
+            yield from _attach_reading(reading, _space_problems(observation, stores))
     is_counted = False
     for check in REGION_CHECKS:
-        listed = observation.answer_once(check, CountSeen)
+        listed = observation.cluster_answer(check, ObservedCount)
         if listed is not None and listed.count:
             is_counted = True
             which = f" ({_join([str(region) for region in listed.regions])})" if listed.regions else ""
-            text = f"{_regions(listed.count)}{which} with {_CHECK_WORDS[check]}"
-            yield UnmetCondition(text, reading=observation.once(check))
+            text = f"{_format_region_count(listed.count)}{which} with {_REGION_CHECK_PHRASES[check]}"
+            yield UnmetCondition(text, reading=observation.cluster_reading(check))
     if not is_counted:  # the region list is fetched after the counters, so it may show newer problems
-        late = late_by_pd(observation).items()
-        yield from (UnmetCondition(text, (name,), reading=observation.once(Probe.REGIONS)) for name, text in late)
+        late = lag_reported_by_pd(observation).items()
+        yield from (
+            UnmetCondition(text, (name,), reading=observation.cluster_reading(Probe.REGIONS)) for name, text in late
+        )
     yield from _replica_problems(observation)
     if regions is not None:
         yield from _stale_count_problems(observation)
@@ -392,24 +410,27 @@ def _stale_count_problems(observation: Observation) -> Iterable[UnmetCondition]:
     PD learns of a down replica from the region's leader, so it hears late, or never if the region has lost its quorum.
     Each of these stores also keeps an earlier check from passing, so the diagnosis is not affected.
     """
-    reading, stores = observation.once(Probe.STORES), observation.answer_once(Probe.STORES, StoresSeen)
+    reading, stores = (
+        observation.cluster_reading(Probe.STORES),
+        observation.cluster_answer(Probe.STORES, ObservedStores),
+    )
     if reading is None or stores is None:
         return
     for member in observation.started.of_role(Role.TIKV):
         name, store = member.name, store_at(stores.stores, member.address)
         if store is None or not store.region_count:
             continue
-        replicas = f"{_regions(store.region_count)} with a replica on {name}"
+        replicas = f"{_format_region_count(store.region_count)} with a replica on {name}"
         if state := describe_if_inactive(observation, name):
             yield UnmetCondition(f"{replicas}, which {state}", (name,), reading=reading)
         elif doubt := _describe_store_doubt(observation, name, store, reading.answered_at):
             yield UnmetCondition(f"{replicas}, which {doubt}", (name,), is_broken=False, reading=reading)
 
 
-def _describe_store_doubt(observation: Observation, name: str, store: StoreSeen, now: float) -> str:
+def _describe_store_doubt(observation: Observation, name: str, store: ObservedStore, now: float) -> str:
     """Return the reason to distrust PD's data about a running store, or an empty string if there is none."""
     status = observation.reading(Probe.STORE_SELF, name)
-    if status is not None and not (isinstance(status.answer, SelfSeen) and status.answer.healthy):
+    if status is not None and not (isinstance(status.answer, SelfReportedHealth) and status.answer.healthy):
         return "is not responding" if status.failure is not None else "is unhealthy"
     process = observation.answer(Probe.PROCESS, name, DeployedMember)
     if process is not None and store.last_heartbeat < process.began_at:
@@ -421,23 +442,23 @@ def _describe_store_doubt(observation: Observation, name: str, store: StoreSeen,
 
 def _replica_problems(observation: Observation) -> Iterable[UnmetCondition]:
     """Yield the replication problems that PD's counters miss: replaced stores, cut links and lagging replicas."""
-    stores, current = observation.answer_once(Probe.STORES, StoresSeen), observation.store_names()
+    stores, current = observation.cluster_answer(Probe.STORES, ObservedStores), observation.store_names()
     for store in stores.stores if stores is not None else ():
         if store.region_count and store.store_id not in current:
             name = observation.started.name_at(store.address)
-            text = f"{_regions(store.region_count)} with a replica on the store that {name} has replaced"
-            yield UnmetCondition(text, (name,), reading=observation.once(Probe.STORES))
-    for link in cut_links(observation):
-        yield UnmetCondition(link_text(link), link, reading=observation.reading(Probe.LINKS, link[0]))
-    for (leader, name), text in lagging(observation).items():
+            text = f"{_format_region_count(store.region_count)} with a replica on the store that {name} has replaced"
+            yield UnmetCondition(text, (name,), reading=observation.cluster_reading(Probe.STORES))
+    for link in find_cut_links(observation):
+        yield UnmetCondition(describe_cut_link(link), link, reading=observation.reading(Probe.LINKS, link[0]))
+    for (leader, name), text in find_lagging_followers(observation).items():
         yield UnmetCondition(text, (name,), reading=observation.reading(Probe.PROGRESS, leader))
-    for reading in observation.each(Probe.LINKS, Probe.PROGRESS, Probe.SPACE):
-        yield from _unanswered(observation, reading.member, (reading.probe,))
-    if stores is not None and observation.once(Probe.REGIONS) is not None:
-        yield from _unanswered_once(observation, (Probe.REGIONS,))
+    for reading in observation.readings_for(Probe.LINKS, Probe.PROGRESS, Probe.SPACE):
+        yield from _missing_member_results(observation, reading.member, (reading.probe,))
+    if stores is not None and observation.cluster_reading(Probe.REGIONS) is not None:
+        yield from _missing_cluster_results(observation, (Probe.REGIONS,))
 
 
-def _space_problems(observation: Observation, stores: StoresSeen) -> Iterable[UnmetCondition]:
+def _space_problems(observation: Observation, stores: ObservedStores) -> Iterable[UnmetCondition]:
     """Yield the stores that are low on space. PD skips them when placing replicas, which can explain missing ones."""
     names = {member.address: member.name for member in observation.started.of_role(Role.TIKV)}
     for store in stores.stores:
@@ -449,14 +470,14 @@ def _space_problems(observation: Observation, stores: StoresSeen) -> Iterable[Un
             )
 
 
-def _data_path(observation: Observation) -> Iterable[UnmetCondition]:
-    yield from _unanswered_once(observation, (Probe.DATA_PATH,))
+def _check_data_path(observation: Observation) -> Iterable[UnmetCondition]:
+    yield from _missing_cluster_results(observation, (Probe.DATA_PATH,))
     named = set[str]()  # stores already reported, so that each appears only once
-    for reading in observation.each(Probe.DATA_PATH, Probe.LEADER_WRITE):
+    for reading in observation.readings_for(Probe.DATA_PATH, Probe.LEADER_WRITE):
         seen = reading.answer
         if reading.member and reading.member in named:
             continue
-        if isinstance(seen, DataPathSeen) and seen.reason:
+        if isinstance(seen, ObservedDataPath) and seen.reason:
             named.add(seen.store)
             at = f" at {seen.store}" if seen.store else ""
             text = f"{seen.step} of a key in region {seen.region_id}{at}: {seen.reason}"
@@ -466,18 +487,18 @@ def _data_path(observation: Observation) -> Iterable[UnmetCondition]:
             if reading.probe is Probe.LEADER_WRITE:
                 text = f"a probe write to a region led by {reading.member} did not complete: {reading.failure.text}"
                 yield UnmetCondition(text, (reading.member,), False, reading)
-    for name, text in full_in_effect(observation).items():
+    for name, text in blocking_full_stores(observation).items():
         if name not in named:
             yield UnmetCondition(text, (name,), reading=observation.reading(Probe.SPACE, name))
 
 
 _RULES: dict[HealthCheck, Callable[[Observation], Iterable[UnmetCondition]]] = {
-    HealthCheck.PROCESSES: _processes,
-    HealthCheck.PD_QUORUM: _pd_quorum,
-    HealthCheck.TIMESTAMPS: _timestamps,
-    HealthCheck.STORES_UP: _stores_up,
-    HealthCheck.REPLICATED: _replicated,
-    HealthCheck.DATA_PATH: _data_path,
+    HealthCheck.PROCESSES: _check_processes,
+    HealthCheck.PD_QUORUM: _check_pd_quorum,
+    HealthCheck.TIMESTAMPS: _check_timestamps,
+    HealthCheck.STORES_UP: _check_stores_up,
+    HealthCheck.REPLICATED: _check_replicated,
+    HealthCheck.DATA_PATH: _check_data_path,
 }
 
 
@@ -485,21 +506,23 @@ def _data_path_summary(seen: Observation) -> str:
     if seen.started.may_write:
         return "a key was written, read back and deleted"
     reason = seen.started.why_not_written
-    return f"a key was read; {NOT_WRITTEN}" + (f": {reason}" if reason else "")
+    return f"a key was read; {WRITES_NOT_TESTED}" + (f": {reason}" if reason else "")
 
 
-_FOUND: dict[HealthCheck, Callable[[Observation], str]] = {
-    HealthCheck.PROCESSES: lambda seen: f"{_all(seen.started.members, 'member')} running{_restarts(seen)}",
+_SUMMARIES: dict[HealthCheck, Callable[[Observation], str]] = {
+    HealthCheck.PROCESSES: lambda seen: (
+        f"{_format_full_count(seen.started.members, 'member')} running{_format_restarts(seen)}"
+    ),
     HealthCheck.PD_QUORUM: lambda seen: (
-        f"{_all(seen.started.of_role(Role.PD), 'PD member')} healthy, leader {_leader(seen)}"
+        f"{_format_full_count(seen.started.of_role(Role.PD), 'PD member')} healthy, leader {_pd_leader_name(seen)}"
     ),
     HealthCheck.TIMESTAMPS: lambda seen: "PD issues increasing timestamps",
-    HealthCheck.STORES_UP: lambda seen: f"{_all(seen.started.of_role(Role.TIKV), 'store')} Up",
-    HealthCheck.REPLICATED: lambda seen: f"every region has {_replicas(seen)} and a leader",
+    HealthCheck.STORES_UP: lambda seen: f"{_format_full_count(seen.started.of_role(Role.TIKV), 'store')} Up",
+    HealthCheck.REPLICATED: lambda seen: f"every region has {_format_voter_count(seen)} and a leader",
     HealthCheck.DATA_PATH: _data_path_summary,
 }
 
-_CHECK_WORDS = {
+_REGION_CHECK_PHRASES = {
     Probe.MISS_PEER: "too few replicas",
     Probe.DOWN_PEER: "a down replica",
     Probe.PENDING_PEER: "a replica that is still catching up",
@@ -523,16 +546,16 @@ def describe_if_inactive(observation: Observation, name: str) -> str:
     return "is paused" if process.paused else ""
 
 
-def exit_words(seen: DeployedMember) -> str:
+def describe_not_running(seen: DeployedMember) -> str:
     """Describe a member that is not running, as a phrase that follows its name."""
     if seen.exit is not None and seen.exit.by is EndedBy.UNREACHED:
-        return how_ended(seen.exit)
-    return f"is not running: it {how_ended(seen.exit)}" if seen.exit is not None else "is not running"
+        return describe_exit(seen.exit)
+    return f"is not running: it {describe_exit(seen.exit)}" if seen.exit is not None else "is not running"
 
 
-def _unanswered(observation: Observation, member: str, probes: Iterable[Probe]) -> Iterable[UnmetCondition]:
+def _missing_member_results(observation: Observation, member: str, probes: Iterable[Probe]) -> Iterable[UnmetCondition]:
     """Yield an unknown condition for the member's skipped or failed probes, grouping probes with the same failure."""
-    for failure, failed in _unanswered_by_failure([(probe, observation.reading(probe, member)) for probe in probes]):
+    for failure, failed in _group_by_failure([(probe, observation.reading(probe, member)) for probe in probes]):
         if failure is None:
             yield UnmetCondition(
                 f"{member} has not been probed yet ({_join(failed)})", (member,), is_broken=False, is_asked=False
@@ -542,38 +565,38 @@ def _unanswered(observation: Observation, member: str, probes: Iterable[Probe]) 
             yield UnmetCondition(text, (member,), False, observation.reading(failed[0], member))
 
 
-def _unanswered_once(observation: Observation, probes: Iterable[Probe]) -> Iterable[UnmetCondition]:
+def _missing_cluster_results(observation: Observation, probes: Iterable[Probe]) -> Iterable[UnmetCondition]:
     """Yield an unknown condition for skipped or failed cluster-wide probes, grouping probes with the same failure."""
-    for failure, failed in _unanswered_by_failure([(probe, observation.once(probe)) for probe in probes]):
+    for failure, failed in _group_by_failure([(probe, observation.cluster_reading(probe)) for probe in probes]):
         if failure is None:
             yield UnmetCondition(f"not probed yet ({_join(failed)})", is_broken=False, is_asked=False)
             continue
-        reading = observation.once(failed[0])
+        reading = observation.cluster_reading(failed[0])
         members = (reading.member,) if reading is not None and reading.member else ()
         yield UnmetCondition(f"no result ({_join(failed)}): {failure.text}", members, False, reading)
 
 
-def _said_by(reading: Reading | None, lacks: Iterable[UnmetCondition]) -> Iterable[UnmetCondition]:
+def _attach_reading(reading: Reading | None, lacks: Iterable[UnmetCondition]) -> Iterable[UnmetCondition]:
     """Attach `reading` to each condition as its evidence."""
     return (replace(lack, reading=reading) for lack in lacks)
 
 
-def _unanswered_by_failure(
+def _group_by_failure(
     asked: Iterable[tuple[Probe, Reading | None]],
-) -> Iterable[tuple[Failure | None, list[Probe]]]:
+) -> Iterable[tuple[ProbeFailure | None, list[Probe]]]:
     """Group the probes that have no response by their failure. Skipped probes are grouped under None."""
-    found: dict[Failure | None, list[Probe]] = {}
+    found: dict[ProbeFailure | None, list[Probe]] = {}
     for probe, reading in asked:
         if reading is None or reading.failure is not None:
             found.setdefault(reading.failure if reading is not None else None, []).append(probe)
     return found.items()
 
 
-def _all(members: Sequence[object], noun: str) -> str:
+def _format_full_count(members: Sequence[object], noun: str) -> str:
     return f"{len(members)} of {len(members)} {noun}{'' if len(members) == 1 else 's'}"
 
 
-def _restarts(observation: Observation) -> str:
+def _format_restarts(observation: Observation) -> str:
     """Return a message suffix that lists the members that a restart policy has restarted."""
     text = []
     for member in observation.started.members:
@@ -585,33 +608,33 @@ def _restarts(observation: Observation) -> str:
     return "".join(f"; {one}" for one in text)
 
 
-def _leader(observation: Observation) -> str:
+def _pd_leader_name(observation: Observation) -> str:
     """Return the PD leader's name. Only call this once the PD members are known to agree."""
     views = (
-        observation.answer(Probe.PD_MEMBERS, pd.name, PdMembersSeen) for pd in observation.started.of_role(Role.PD)
+        observation.answer(Probe.PD_MEMBERS, pd.name, ObservedPdMembers) for pd in observation.started.of_role(Role.PD)
     )
     return next((view.leader for view in views if view is not None), "")
 
 
-def _replicas(observation: Observation) -> str:
-    replicas = observation.answer_once(Probe.MAX_REPLICAS, CountSeen)
+def _format_voter_count(observation: Observation) -> str:
+    replicas = observation.cluster_answer(Probe.MAX_REPLICAS, ObservedCount)
     count = replicas.count if replicas is not None else 0
     return "1 voter" if count == 1 else f"{count} voters"
 
 
-def _heartbeat_words(store: StoreSeen, age_s: float) -> str:
+def _describe_heartbeat(store: ObservedStore, age_s: float) -> str:
     return f"last heartbeat was {age_s:.1f} s ago" if store.last_heartbeat > 0 else "no heartbeat yet"
 
 
-def _is_at(address: str, urls: Iterable[str]) -> bool:
+def _matches_address(address: str, urls: Iterable[str]) -> bool:
     return any(url.rstrip("/").removeprefix("http://").removeprefix("https://") == address for url in urls)
 
 
-def _because(text: str) -> str:
+def _format_reason_suffix(text: str) -> str:
     return f": {text}" if text else ""
 
 
-def _regions(count: int) -> str:
+def _format_region_count(count: int) -> str:
     return "1 region" if count == 1 else f"{count} regions"
 
 

@@ -26,7 +26,7 @@ class LoadSecond:
 
 
 @dataclass(frozen=True, slots=True)
-class MeasuredCost:
+class ClientImpact:
     """The impact on clients during a period.
 
     `away_s` is how long some keys were unwritable. `failed` counts failed workload operations, and `slowest_ms` is
@@ -40,10 +40,10 @@ class MeasuredCost:
 
     @property
     def text(self) -> str:
-        return " ".join(filter(None, (self._writes, self._operations)))
+        return " ".join(filter(None, (self._write_summary, self._workload_summary)))
 
     @property
-    def _writes(self) -> str:
+    def _write_summary(self) -> str:
         if not self.is_over:
             return f"Clients have been unable to write to some keys for {self.away_s:.1f} s."
         if self.away_s:
@@ -51,7 +51,7 @@ class MeasuredCost:
         return "Probe writes were not interrupted."
 
     @property
-    def _operations(self) -> str:
+    def _workload_summary(self) -> str:
         if self.failed is None:
             return ""
         failed = f"{self.failed:,} operations" if self.failed != 1 else "1 operation"
@@ -60,7 +60,7 @@ class MeasuredCost:
         return f"{text}; the slowest took {(self.slowest_ms or 0) / 1000:.1f} s." if is_slow else f"{text}."
 
 
-def cost_of(begins: float, ends: float, gaps: Iterable[ServiceGap], load: Sequence[LoadSecond]) -> MeasuredCost:
+def compute_impact(begins: float, ends: float, gaps: Iterable[ServiceGap], load: Sequence[LoadSecond]) -> ClientImpact:
     """Return the impact on clients between `begins` and `ends`, including interruptions that are still ongoing."""
     inside = [gap for gap in gaps if gap.begins <= ends and (gap.ends is None or gap.ends >= begins)]
     spans = sorted((gap.begins, gap.begins + gap.length_s) for gap in inside)
@@ -71,7 +71,7 @@ def cost_of(begins: float, ends: float, gaps: Iterable[ServiceGap], load: Sequen
     # each sample covers the second before its timestamp
     seconds = [second for second in load if begins <= second.at <= ends + 1]
     slowest = [second.p99_ms for second in seconds if second.p99_ms is not None]
-    return MeasuredCost(
+    return ClientImpact(
         away_s,
         is_over=all(gap.ends is not None for gap in inside),
         failed=sum(second.failed for second in seconds) if seconds else None,

@@ -9,10 +9,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from drillyard.health.checks import CheckStatus, Readiness
-from drillyard.health.exits import EndedMember
-from drillyard.health.log_lines import logged_at, of_last_run
+from drillyard.health.exits import ExitedMember
+from drillyard.health.log_lines import last_run_lines, parse_log_time
 from drillyard.model.member import DeployedMember
-from drillyard.model.observation import Observation, Probe, StoreSeen, StoresSeen, store_at
+from drillyard.model.observation import Observation, ObservedStore, ObservedStores, Probe, store_at
 from drillyard.model.topology import Role
 
 RECENT_S = 60.0  # older log lines are considered unrelated
@@ -31,7 +31,7 @@ class WaitTiming:
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class DiagnosisInput:
     """All the data that the diagnosis rules read.
 
     `words` maps each member to its log tail. `option` is the command-line suffix that selects this cluster, such as "
@@ -40,7 +40,7 @@ class Facts:
 
     observation: Observation
     readiness: Readiness
-    ends: tuple[EndedMember, ...] = ()
+    ends: tuple[ExitedMember, ...] = ()
     words: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     pace: WaitTiming = WaitTiming()
     option: str = ""
@@ -58,13 +58,13 @@ class Facts:
         seen = self.observation.answer(Probe.PROCESS, name, DeployedMember)
         return seen if seen is not None else DeployedMember(name, Role.PD)
 
-    def runs(self, name: str) -> bool:
+    def is_active(self, name: str) -> bool:
         seen = self.process(name)
         return seen.running and not seen.paused
 
     def is_gone(self, name: str) -> bool:
         """True if the member has exited or is paused. False if it is still waiting to be started."""
-        return not self.runs(name) and not self.process(name).is_waiting
+        return not self.is_active(name) and not self.process(name).is_waiting
 
     @property
     def is_attached(self) -> bool:
@@ -78,11 +78,11 @@ class Facts:
         )
 
     @property
-    def unasked(self) -> list[EndedMember]:
+    def unexpected_exits(self) -> list[ExitedMember]:
         """The members that exited unexpectedly, earliest first."""
         return sorted((end for end in self.ends if not end.end.asked), key=lambda end: end.end.at)
 
-    def age_s(self, name: str) -> float:
+    def uptime_s(self, name: str) -> float:
         """Return the member's uptime in seconds."""
         return self.observation.at - self.process(name).began_at
 
@@ -91,21 +91,21 @@ class Facts:
         asked = (self.observation.reading(probe, name) for probe in probes)
         return [reading.failure.text for reading in asked if reading is not None and reading.failure is not None]
 
-    def answers(self, name: str, probes: Iterable[Probe]) -> bool:
+    def has_responded(self, name: str, probes: Iterable[Probe]) -> bool:
         asked = (self.observation.reading(probe, name) for probe in probes)
         return any(reading is not None and reading.answer is not None for reading in asked)
 
-    def store(self, member: DeployedMember) -> StoreSeen | None:
+    def store(self, member: DeployedMember) -> ObservedStore | None:
         """Return the member's entry in PD's store list, or None if it is not available."""
-        seen = self.observation.answer_once(Probe.STORES, StoresSeen)
+        seen = self.observation.cluster_answer(Probe.STORES, ObservedStores)
         return store_at(seen.stores, member.address) if seen else None
 
-    def recent(self, name: str) -> tuple[str, ...]:
+    def recent_log_lines(self, name: str) -> tuple[str, ...]:
         """Return the lines that the member's current run logged in the last minute, newest first."""
-        lines = reversed(of_last_run(self.words.get(name, ())))
-        return tuple(line for line in lines if self.observation.at - logged_at(line, 0.0) <= RECENT_S)
+        lines = reversed(last_run_lines(self.words.get(name, ())))
+        return tuple(line for line in lines if self.observation.at - parse_log_time(line, 0.0) <= RECENT_S)
 
-    def named(self) -> tuple[str, ...]:
+    def failing_members(self) -> tuple[str, ...]:
         """Return the members that keep a health check from passing, except those that have not been probed yet."""
         closed = (verdict for verdict in self.readiness.verdicts if verdict.status is not CheckStatus.HOLDS)
         lacks = (lack for verdict in closed for lack in verdict.lacks if lack.is_asked)

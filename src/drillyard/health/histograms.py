@@ -9,12 +9,12 @@ from collections.abc import Iterable
 _TOTAL = re.compile(r"(\w+)_(sum|count)(\{.*\})? (\S+)")
 
 
-def means(before: Iterable[str], after: Iterable[str], match: str) -> list[str]:
+def format_histogram_means(before: Iterable[str], after: Iterable[str], match: str) -> list[str]:
     """Return one line with the mean and count for each series whose name or labels contain `match`.
 
     Series without new samples are omitted. A histogram with no new samples at all gets a single "count 0" line.
     """
-    old, new = _totals(before), _totals(after)
+    old, new = _parse_sums_and_counts(before), _parse_sums_and_counts(after)
     found: dict[str, list[str]] = {}
     for name, part, labels in new:
         keys = (name, "sum", labels), (name, "count", labels)
@@ -31,7 +31,7 @@ def means(before: Iterable[str], after: Iterable[str], match: str) -> list[str]:
     return [line for name, lines in found.items() for line in lines or [f"{name}: count 0"]]
 
 
-def _totals(lines: Iterable[str]) -> dict[tuple[str, str, str], float]:
+def _parse_sums_and_counts(lines: Iterable[str]) -> dict[tuple[str, str, str], float]:
     found = {}
     for total in filter(None, map(_TOTAL.fullmatch, lines)):
         with contextlib.suppress(ValueError):

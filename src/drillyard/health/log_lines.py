@@ -6,10 +6,10 @@ import re
 from collections.abc import Iterable
 from datetime import datetime
 
-MOST_QUOTED = 240  # maximum length of a log excerpt inside a message
-MOST_SHOWN = 500  # maximum length of a displayed line; TiKV logs its configuration as a single 25 KB line
+MAX_EXCERPT_CHARS = 240  # maximum length of a log excerpt inside a message
+MAX_LINE_CHARS = 500  # maximum length of a displayed line; TiKV logs its configuration as a single 25 KB line
 FATAL = frozenset({"FATAL", "CRITICAL", "PANIC"})
-STARTED_AGAIN = "[drillyard: started again]"  # the keeper writes this to a member's output between runs
+RESTART_MARKER = "[drillyard: started again]"  # the keeper writes this to a member's output between runs
 _TIME = r"(\d{4}/\d\d/\d\d \d\d:\d\d:\d\d\.\d{3} [+-]\d\d:\d\d)"
 STAMP = re.compile(rf"\[{_TIME}\]")
 _JSON_STAMP = re.compile(rf'\{{.*?"time": ?"{_TIME}"')
@@ -29,7 +29,7 @@ _PANICS = (
 _GO_STACK = re.compile(r"goroutine \d+ .*\[.*\]:$")
 
 
-def logged_at(line: str, otherwise: float) -> float:
+def parse_log_time(line: str, otherwise: float) -> float:
     """Return the line's timestamp as Unix time, or `otherwise` if it has none.
 
     PD and TiKV use the format [2026/09/20 08:15:30.123 +00:00].
@@ -43,20 +43,20 @@ def logged_at(line: str, otherwise: float) -> float:
         return otherwise
 
 
-def level_of(line: str) -> str:
+def parse_log_level(line: str) -> str:
     """Return the log level in upper case, or an empty string for unstructured output such as a start-up error."""
     found = _LEVEL.match(line)
     return (found[1] or found[2]).upper() if found else ""
 
 
-def of_last_run(lines: tuple[str, ...]) -> tuple[str, ...]:
+def last_run_lines(lines: tuple[str, ...]) -> tuple[str, ...]:
     """Return only the lines from the latest run. `lines` may be a log file followed by the process's output."""
     welcome = max((at for at, line in enumerate(lines) if _WELCOME.search(line)), default=0)
-    again = max((at for at, line in enumerate(lines) if line.endswith(STARTED_AGAIN)), default=-1)
-    return tuple(line for at, line in enumerate(lines) if at >= welcome and (at > again or level_of(line)))
+    again = max((at for at, line in enumerate(lines) if line.endswith(RESTART_MARKER)), default=-1)
+    return tuple(line for at, line in enumerate(lines) if at >= welcome and (at > again or parse_log_level(line)))
 
 
-def find(pattern: str, lines: Iterable[str]) -> str | None:
+def search_log(pattern: str, lines: Iterable[str]) -> str | None:
     """Return an excerpt of the first match of `pattern`, ignoring stack traces.
 
     If the pattern has a group called `found`, only that group is returned. If a group called `over` matches, the
@@ -65,11 +65,11 @@ def find(pattern: str, lines: Iterable[str]) -> str | None:
     for line in lines:
         if match := re.search(pattern, _without_details(line), re.IGNORECASE):
             groups = match.groupdict()
-            return None if groups.get("over") else quoted(groups.get("found") or match[0])
+            return None if groups.get("over") else clean_excerpt(groups.get("found") or match[0])
     return None
 
 
-def panic_in(lines: Iterable[str]) -> str | None:
+def find_panic(lines: Iterable[str]) -> str | None:
     """Return the message of the first panic, or None if there is no panic.
 
     A goroutine dump alone also counts, because it can be long enough to push PD's panic message out of the log tail.
@@ -77,23 +77,23 @@ def panic_in(lines: Iterable[str]) -> str | None:
     otherwise = None
     for line in lines:
         if found := next(filter(None, (panic.search(line) for panic in _PANICS)), None):
-            return quoted(found[1])
+            return clean_excerpt(found[1])
         if _GO_STACK.match(line):
             otherwise = "it printed a goroutine dump"
     return otherwise
 
 
-def quoted(words: str) -> str:
+def clean_excerpt(words: str) -> str:
     """Clean up a log excerpt for use in a message, by removing field quotes, brackets, escapes and stack traces."""
     text = _without_details(words).partition("\\n")[0].partition('","')[0]
     text = re.sub(r'"?\] \[([\w-]+)="?', r", \1=", text)
     text = re.sub(r'\\+"', '"', text).lstrip(' "').rstrip(' "\\')
     while (opening := {")": "(", "]": "[", "}": "{"}.get(text[-1:])) and text.count(opening) < text.count(text[-1]):
         text = text[:-1].rstrip(' "\\')
-    return cut(text, MOST_QUOTED)
+    return truncate_line(text, MAX_EXCERPT_CHARS)
 
 
-def cut(line: str, most: int = MOST_SHOWN) -> str:
+def truncate_line(line: str, most: int = MAX_LINE_CHARS) -> str:
     return line if len(line) <= most else line[: most - 1] + "…"
 
 

@@ -10,7 +10,7 @@ from itertools import pairwise
 Series = dict[str, list[float | None]]  # series name with labels -> one value per scrape
 
 
-def samples(page: str, match: str) -> Iterator[tuple[str, float]]:
+def parse_samples(page: str, match: str) -> Iterator[tuple[str, float]]:
     for line in page.splitlines():
         if match in line and not line.startswith("#"):
             series, _, value = line.rpartition(" ")
@@ -19,19 +19,19 @@ def samples(page: str, match: str) -> Iterator[tuple[str, float]]:
                     yield series, number
 
 
-def values_of(page: str, name: str) -> list[float]:
+def metric_values(page: str, name: str) -> list[float]:
     """Return the values of all series of the metric `name`."""
-    return [value for series, value in samples(page, name) if series.partition("{")[0] == name]
+    return [value for series, value in parse_samples(page, name) if series.partition("{")[0] == name]
 
 
-def course_of(pages: Sequence[str], match: str) -> Series:
+def build_time_series(pages: Sequence[str], match: str) -> Series:
     """Return a time series for each metric whose name or labels contain `match`.
 
     A histogram is reduced to the mean of the samples that were added since the previous scrape.
     """
     found: Series = {}
     for number, page in enumerate(pages):
-        for series, value in samples(page, match):
+        for series, value in parse_samples(page, match):
             if not series.partition("{")[0].endswith("_bucket"):
                 found.setdefault(series, [None] * len(pages))[number] = value
     for series in list(found):

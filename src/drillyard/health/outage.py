@@ -96,17 +96,17 @@ class Outage:
         return self.is_served and not self.lost
 
 
-def judge_region(region_id: int, history: Sequence[Attempt], watch: WatchedChanges) -> Outage:
+def compute_region_outage(region_id: int, history: Sequence[Attempt], watch: WatchedChanges) -> Outage:
     """Compute a region's write outage. At least one write must have been acknowledged before the disruption."""
-    one = _judge(region_id, history, watch, _lost_writes(history, watch.strike.asked_at))
-    return replace(one, moved=_move(region_id, watch) or one.moved)
+    one = _compute_outage(region_id, history, watch, _count_lost_writes(history, watch.strike.asked_at))
+    return replace(one, moved=_leader_move_from_pd(region_id, watch) or one.moved)
 
 
-def judge_timestamps(history: Sequence[Attempt], watch: WatchedChanges) -> Outage:
-    return _judge(0, history, watch, _fallen_timestamps(history))
+def compute_timestamp_outage(history: Sequence[Attempt], watch: WatchedChanges) -> Outage:
+    return _compute_outage(0, history, watch, _count_timestamp_regressions(history))
 
 
-def _judge(region_id: int, history: Sequence[Attempt], watch: WatchedChanges, lost: int | None) -> Outage:
+def _compute_outage(region_id: int, history: Sequence[Attempt], watch: WatchedChanges, lost: int | None) -> Outage:
     """Compute the parts of an `Outage` that are common to writes and timestamps.
 
     The caller counts losses, since that also uses reads after the measurement, and adds leader changes reported by
@@ -116,15 +116,15 @@ def _judge(region_id: int, history: Sequence[Attempt], watch: WatchedChanges, lo
     # Attempts that were still in flight at the end only count if the service had not become steady.
     if not is_steady(watched, watch.strike.done_at):
         watched = [attempt for attempt in history if attempt.began <= watch.until]
-    gaps = _gaps(watched, watch.strike.asked_at, watch.until)
-    outage, further = _outage(gaps)
+    gaps = _find_gaps(watched, watch.strike.asked_at, watch.until)
+    outage, further = _split_longest_interruption(gaps)
     return Outage(
         region_id=region_id,
         gap=outage,
         further=further,
         longest_s=max(gap.length_s for gap in gaps),
-        noticed=noticed(region_id, watch.strike, watch.changes),
-        moved=_between(outage),
+        noticed=find_first_pd_reaction(region_id, watch.strike, watch.changes),
+        moved=_leader_move_from_gap(outage),
         lost=lost,
         is_steady=is_steady(watched, watch.strike.done_at),
     )
@@ -142,15 +142,15 @@ def is_steady(history: Sequence[Attempt], since: float) -> bool:
     return False
 
 
-def noticed(region_id: int, strike: Disruption, changes: Iterable[PdChange]) -> PdChange | None:
+def find_first_pd_reaction(region_id: int, strike: Disruption, changes: Iterable[PdChange]) -> PdChange | None:
     """Return the first change in PD that reflects the disruption. A `region_id` of 0 ignores region leader changes."""
     for change in changes:
-        if change.at > strike.asked_at and _shows(change, region_id, strike):
+        if change.at > strike.asked_at and _reflects_disruption(change, region_id, strike):
             return change
     return None
 
 
-def _shows(change: PdChange, region_id: int, strike: Disruption) -> bool:
+def _reflects_disruption(change: PdChange, region_id: int, strike: Disruption) -> bool:
     match change.word:
         case PdChangeKind.REGION_LEADER:
             return change.subject == str(region_id) and change.before == strike.member
@@ -165,18 +165,18 @@ def _shows(change: PdChange, region_id: int, strike: Disruption) -> bool:
 
 def interruptions(history: Sequence[Attempt], until: float) -> tuple[ServiceGap, ...]:
     """Return the interruptions between the first acknowledged request and `until`."""
-    first = next((attempt for attempt in history if is_service(attempt)), None)
-    return tuple(gap for gap in _gaps(history, first.ended, until) if gap.failures) if first is not None else ()
+    first = next((attempt for attempt in history if is_acknowledged(attempt)), None)
+    return tuple(gap for gap in _find_gaps(history, first.ended, until) if gap.failures) if first is not None else ()
 
 
-def is_service(attempt: Attempt) -> bool:
+def is_acknowledged(attempt: Attempt) -> bool:
     """True if the attempt is a successful write or timestamp request."""
     return attempt.act is not AttemptKind.READ and attempt.result is AttemptResult.OK
 
 
-def _gaps(history: Sequence[Attempt], asked_at: float, watched_until: float) -> list[ServiceGap]:
+def _find_gaps(history: Sequence[Attempt], asked_at: float, watched_until: float) -> list[ServiceGap]:
     """Return the gaps that had not ended by `asked_at`. An unfinished last gap is measured up to `watched_until`."""
-    good = [attempt for attempt in history if is_service(attempt)]
+    good = [attempt for attempt in history if is_acknowledged(attempt)]
     if not good or good[0].ended > asked_at:
         raise ValueError("nothing was acknowledged before the operation, so there is no outage to measure")
     bad = [attempt for attempt in history if attempt.result is not AttemptResult.OK and attempt.ended > asked_at]
@@ -196,7 +196,7 @@ def _gaps(history: Sequence[Attempt], asked_at: float, watched_until: float) -> 
     return gaps
 
 
-def _outage(gaps: Iterable[ServiceGap]) -> tuple[ServiceGap | None, tuple[ServiceGap, ...]]:
+def _split_longest_interruption(gaps: Iterable[ServiceGap]) -> tuple[ServiceGap | None, tuple[ServiceGap, ...]]:
     """Return the longest interruption and a tuple of the remaining ones."""
     interruptions = [gap for gap in gaps if gap.failures]
     if not interruptions:
@@ -205,7 +205,7 @@ def _outage(gaps: Iterable[ServiceGap]) -> tuple[ServiceGap | None, tuple[Servic
     return longest, tuple(gap for gap in interruptions if gap is not longest)
 
 
-def _move(region_id: int, watch: WatchedChanges) -> LeaderMove | None:
+def _leader_move_from_pd(region_id: int, watch: WatchedChanges) -> LeaderMove | None:
     """Return the first leader change that PD reported for the region after the disruption."""
     for change in watch.changes:
         is_of_region = change.word is PdChangeKind.REGION_LEADER and change.subject == str(region_id)
@@ -214,7 +214,7 @@ def _move(region_id: int, watch: WatchedChanges) -> LeaderMove | None:
     return None
 
 
-def _between(outage: ServiceGap | None) -> LeaderMove | None:
+def _leader_move_from_gap(outage: ServiceGap | None) -> LeaderMove | None:
     """Infer a leader change from the members that served the requests before and after the outage."""
     if outage is None or outage.ends is None or outage.left == outage.came:
         return None
@@ -224,7 +224,7 @@ def _between(outage: ServiceGap | None) -> LeaderMove | None:
 # ---- Lost writes and timestamp regressions ----
 
 
-def _lost_writes(history: Sequence[Attempt], asked_at: float) -> int | None:
+def _count_lost_writes(history: Sequence[Attempt], asked_at: float) -> int | None:
     """Count the acknowledged writes that reads after `asked_at` show to be lost.
 
     Return None if there were no reads.
@@ -246,7 +246,7 @@ def _lost_writes(history: Sequence[Attempt], asked_at: float) -> int | None:
     return len(lost) if reads else None
 
 
-def _fallen_timestamps(history: Iterable[Attempt]) -> int:
+def _count_timestamp_regressions(history: Iterable[Attempt]) -> int:
     """Count the timestamps that were not greater than every timestamp issued before they were requested."""
     granted = [
         attempt for attempt in history if attempt.act is AttemptKind.TIMESTAMP and attempt.result is AttemptResult.OK

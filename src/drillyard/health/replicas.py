@@ -6,63 +6,65 @@ Health checks, failure tolerance, diagnosis and incident tracking all share thes
 from __future__ import annotations
 
 from drillyard.model.observation import (
-    CountSeen,
-    DataPathSeen,
-    LinksSeen,
     Observation,
+    ObservedCount,
+    ObservedDataPath,
+    ObservedDiskSpace,
+    ObservedLinks,
+    ObservedProgress,
+    ObservedRegions,
+    ObservedStores,
     PeerRole,
     Probe,
-    ProgressSeen,
     Reading,
-    RegionsSeen,
-    SpaceSeen,
-    StoresSeen,
 )
 from drillyard.model.topology import quorum
 
 Link = tuple[str, str]  # (source member, destination member)
 
 
-def cut_links(seen: Observation) -> list[Link]:
+def find_cut_links(seen: Observation) -> list[Link]:
     """Return the links that failed the link probe, except those that have just replicated a probe write.
 
     The link probe uses forwarded calls, and a real store takes longer to reconnect for those than for Raft traffic.
     """
-    written = {name for name, write in seen.answers(Probe.LEADER_WRITE, DataPathSeen).items() if not write.reason}
-    progress = seen.answers(Probe.PROGRESS, ProgressSeen)
+    written = {name for name, write in seen.answers(Probe.LEADER_WRITE, ObservedDataPath).items() if not write.reason}
+    progress = seen.answers(Probe.PROGRESS, ObservedProgress)
     proven = [{leader, other} for leader in written & progress.keys() for other in progress[leader].current]
-    links = seen.answers(Probe.LINKS, LinksSeen)
+    links = seen.answers(Probe.LINKS, ObservedLinks)
     return [(name, other) for name, own in links.items() for other in own.cut if {name, other} not in proven]
 
 
-def link_text(link: Link) -> str:
+def describe_cut_link(link: Link) -> str:
     return f"{link[0]} cannot reach {link[1]}"
 
 
-def lagging(seen: Observation) -> dict[Link, str]:
+def find_lagging_followers(seen: Observation) -> dict[Link, str]:
     """Return a message for each (leader, follower) pair whose follower has not acknowledged the committed log."""
     return {
         (leader, name): f"{name} is behind its leader {leader} in region {progress.region_id}"
-        for leader, progress in seen.answers(Probe.PROGRESS, ProgressSeen).items()
+        for leader, progress in seen.answers(Probe.PROGRESS, ObservedProgress).items()
         for name in progress.behind
     }
 
 
-def late_by_pd(seen: Observation) -> dict[str, str]:
+def lag_reported_by_pd(seen: Observation) -> dict[str, str]:
     """Return a message for each member on which PD reports a pending or down replica."""
     names = seen.store_names()
-    checks = filter(None, (seen.answer_once(check, CountSeen) for check in (Probe.PENDING_PEER, Probe.DOWN_PEER)))
+    checks = filter(
+        None, (seen.cluster_answer(check, ObservedCount) for check in (Probe.PENDING_PEER, Probe.DOWN_PEER))
+    )
     store_ids = {store_id for check in checks for store_id in check.stores}
-    for region in (seen.answer_once(Probe.REGIONS, RegionsSeen) or RegionsSeen(())).regions:
+    for region in (seen.cluster_answer(Probe.REGIONS, ObservedRegions) or ObservedRegions(())).regions:
         store_ids |= {peer.store_id for peer in region.peers if peer.peer_id in (*region.pending, *region.down)}
     late = sorted(names[store_id] for store_id in store_ids if store_id in names)
     return {name: f"PD reports lagging replicas on {name}" for name in late}
 
 
-def unread_holders(seen: Observation) -> set[str]:
+def stores_with_unchecked_regions(seen: Observation) -> set[str]:
     """Return the members that may hold replicas of regions beyond the end of a truncated region list."""
-    regions = seen.answer_once(Probe.REGIONS, RegionsSeen)
-    stores = seen.answer_once(Probe.STORES, StoresSeen)
+    regions = seen.cluster_answer(Probe.REGIONS, ObservedRegions)
+    stores = seen.cluster_answer(Probe.STORES, ObservedStores)
     if regions is None or regions.is_complete or stores is None:
         return set()
     return {seen.started.name_at(store.address) for store in stores.stores if store.region_count}
@@ -70,7 +72,7 @@ def unread_holders(seen: Observation) -> set[str]:
 
 def spare_voters(seen: Observation) -> int:
     """Return how many voters a fully replicated region can lose, or 0 if max-replicas is unknown."""
-    replicas = (seen.answer_once(Probe.MAX_REPLICAS, CountSeen) or CountSeen(1)).count
+    replicas = (seen.cluster_answer(Probe.MAX_REPLICAS, ObservedCount) or ObservedCount(1)).count
     return replicas - quorum(replicas)
 
 
@@ -80,21 +82,21 @@ def full_stores(seen: Observation) -> dict[str, str]:
     A real leader also rejects writes when its followers are full. A rejected write is therefore only attributed to
     the leader if no store reports a lack of space.
     """
-    full = {name: space.text for name, space in seen.answers(Probe.SPACE, SpaceSeen).items() if space.is_full}
+    full = {name: space.text for name, space in seen.answers(Probe.SPACE, ObservedDiskSpace).items() if space.is_full}
     answers = (reading.answer for reading in failed_writes(seen))
-    return full or {one.store: one.reason for one in answers if isinstance(one, DataPathSeen) and one.is_disk_full}
+    return full or {one.store: one.reason for one in answers if isinstance(one, ObservedDataPath) and one.is_disk_full}
 
 
-def full_in_effect(seen: Observation) -> dict[str, str]:
+def blocking_full_stores(seen: Observation) -> dict[str, str]:
     """Return a message for each full store that blocks transactions, because it leads a region or is needed for a
     quorum.
     """
-    full = {name: space.text for name, space in seen.answers(Probe.SPACE, SpaceSeen).items() if space.is_full}
+    full = {name: space.text for name, space in seen.answers(Probe.SPACE, ObservedDiskSpace).items() if space.is_full}
     if not full:
         return {}
-    stores = (seen.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())).stores
+    stores = (seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())).stores
     leading = {seen.started.name_at(store.address) for store in stores if store.leader_count}
-    roles = dict.fromkeys(_needed_together(seen, set(full)), "is needed for a majority")
+    roles = dict.fromkeys(_needed_for_quorum(seen, set(full)), "is needed for a majority")
     roles |= dict.fromkeys(leading, "leads regions")
     return {
         name: f"{name} {roles[name]} and has no space for transactions: {space}"
@@ -103,15 +105,15 @@ def full_in_effect(seen: Observation) -> dict[str, str]:
     }
 
 
-def _needed_together(seen: Observation, members: set[str]) -> set[str]:
+def _needed_for_quorum(seen: Observation, members: set[str]) -> set[str]:
     """Return the subset of `members` whose combined loss would leave some region without a quorum.
 
     A region that was not fetched is assumed to have replicas on any of them.
     """
-    unread = members & unread_holders(seen)
+    unread = members & stores_with_unchecked_regions(seen)
     needed = unread if len(unread) > spare_voters(seen) else set()
     names = seen.store_names()
-    for region in (seen.answer_once(Probe.REGIONS, RegionsSeen) or RegionsSeen(())).regions:
+    for region in (seen.cluster_answer(Probe.REGIONS, ObservedRegions) or ObservedRegions(())).regions:
         voters = [names.get(peer.store_id) for peer in region.peers if peer.role is not PeerRole.LEARNER]
         among = members.intersection(voters)
         if len(voters) - len(among) < quorum(len(voters)):
@@ -121,5 +123,5 @@ def _needed_together(seen: Observation, members: set[str]) -> set[str]:
 
 def failed_writes(seen: Observation) -> list[Reading]:
     """Return the probe writes that were rejected or got no response."""
-    writes = seen.each(Probe.DATA_PATH, Probe.LEADER_WRITE)
-    return [one for one in writes if not isinstance(one.answer, DataPathSeen) or one.answer.reason]
+    writes = seen.readings_for(Probe.DATA_PATH, Probe.LEADER_WRITE)
+    return [one for one in writes if not isinstance(one.answer, ObservedDataPath) or one.answer.reason]

@@ -14,31 +14,38 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from drillyard.health.causes.cause import Cause
-from drillyard.health.checks import NOT_WRITTEN, CheckStatus, HealthCheck, Readiness, describe_if_inactive, exit_words
-from drillyard.health.survivability import Survivability, survivability_of
+from drillyard.health.checks import (
+    WRITES_NOT_TESTED,
+    CheckStatus,
+    HealthCheck,
+    Readiness,
+    describe_if_inactive,
+    describe_not_running,
+)
+from drillyard.health.survivability import Survivability, compute_survivability
 from drillyard.model.deployment import Deployment, Network, TiFlashStore
 from drillyard.model.deployment import name_option as name_option
 from drillyard.model.member import DeployedMember, Exit
 from drillyard.model.observation import (
     EMULATOR_MARK,
     Answer,
-    CountSeen,
-    DataPathSeen,
-    LinksSeen,
     Observation,
-    PdHealthSeen,
-    PdMembersSeen,
+    ObservedCount,
+    ObservedDataPath,
+    ObservedDiskSpace,
+    ObservedLinks,
+    ObservedPdHealth,
+    ObservedPdMembers,
+    ObservedProgress,
+    ObservedRegions,
+    ObservedStores,
+    ObservedTimestamps,
     Probe,
-    ProgressSeen,
-    RegionsSeen,
-    SelfSeen,
-    SpaceSeen,
-    StoresSeen,
-    TimestampsSeen,
+    SelfReportedHealth,
 )
 from drillyard.model.topology import Role
 
-PAGE = "index.html"  # file name of the HTML report in an evidence bundle
+REPORT_FILE = "index.html"  # file name of the HTML report in an evidence bundle
 
 
 class ReportOutcome(StrEnum):
@@ -99,7 +106,7 @@ class ProgressListener(Protocol):
     def cut_short(self, trouble: Problem) -> None: ...
 
 
-class Silence:
+class NullListener:
     """A progress listener that ignores all updates."""
 
     def see(self, picture: ClusterStatus) -> None:
@@ -227,7 +234,7 @@ class Report:
     @property
     def ready_words(self) -> str:
         """The phrase that follows the cluster's name when `is_ready` is True."""
-        return "is healthy" if self.were_writes_tried else f"serves reads, {NOT_WRITTEN}"
+        return "is healthy" if self.were_writes_tried else f"serves reads, {WRITES_NOT_TESTED}"
 
     @property
     def may_be_removed(self) -> bool:
@@ -246,7 +253,7 @@ class Diagnosis:
     @property
     def page(self) -> Path | None:
         """The path of the bundle's HTML report, or None if the bundle was not saved."""
-        return Path(self.evidence) / PAGE if self.is_saved else None
+        return Path(self.evidence) / REPORT_FILE if self.is_saved else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -297,7 +304,7 @@ class ProofReport:
         return ReportOutcome.OK if self.down is not None and self.down.is_clean else ReportOutcome.NOT_CLEAN
 
 
-def report_of(
+def build_report(
     picture: ClusterStatus, timeline: Iterable[TimelineEntry], opened: dict[HealthCheck, float], ending: ReportOutcome
 ) -> Report:
     """Build a report from a cluster status. `opened` maps each health check to the seconds it took to pass."""
@@ -308,22 +315,24 @@ def report_of(
         runtime=deployment.runtime,
         ending=ending,
         is_ready=picture.readiness.is_ready,
-        gates=gate_rows(picture.readiness, opened),
+        gates=health_check_rows(picture.readiness, opened),
         members=members,
         pd_endpoints=deployment.pd_endpoints,
         network=deployment.network,
-        pd_leader=leader_of(observation),
-        cluster_id=cluster_id_of(observation),
-        proven=proven_words(members) if picture.readiness.is_ready else "",
+        pd_leader=agreed_pd_leader(observation),
+        cluster_id=agreed_cluster_id(observation),
+        proven=format_server_versions(members) if picture.readiness.is_ready else "",
         elapsed_s=picture.elapsed_s,
         timeline=tuple(sorted(timeline, key=lambda entry: entry.at)),
-        survivability=survivability_of(observation) if observation.once(Probe.REGIONS) is not None else None,
+        survivability=compute_survivability(observation)
+        if observation.cluster_reading(Probe.REGIONS) is not None
+        else None,
         were_writes_tried=observation.started.may_write,
         tiflash=deployment.tiflash,
     )
 
 
-def gate_rows(readiness: Readiness, opened: dict[HealthCheck, float]) -> tuple[HealthCheckRow, ...]:
+def health_check_rows(readiness: Readiness, opened: dict[HealthCheck, float]) -> tuple[HealthCheckRow, ...]:
     rows = []
     for verdict in readiness.verdicts:
         lacks = tuple(lack.text for lack in verdict.lacks)
@@ -334,7 +343,7 @@ def gate_rows(readiness: Readiness, opened: dict[HealthCheck, float]) -> tuple[H
 
 
 def member_rows(deployment: Deployment, observation: Observation | None = None) -> tuple[MemberRow, ...]:
-    versions = versions_of(observation) if observation is not None else {}
+    versions = member_versions(observation) if observation is not None else {}
     return tuple(member_row(member, versions.get(member.name, ("", ""))) for member in deployment.members)
 
 
@@ -345,7 +354,7 @@ def member_row(member: DeployedMember, version: tuple[str, str] = ("", "")) -> M
         name=member.name,
         role=member.role.value,
         kind=reported_kind or member.kind,
-        state=state_of(member),
+        state=member_state_name(member),
         pid=member.pid,
         exit_code=end.code if end else None,
         exit_signal=end.signal_name if end else "",
@@ -366,19 +375,19 @@ def cause_record(cause: Cause) -> dict[str, Any]:
 
 
 def started_entry(member: str, at: float, pid: int | None) -> TimelineEntry:
-    return TimelineEntry(at, f"{member} started{pid_words(pid)}", member, what=EventKind.MEMBER_STARTED)
+    return TimelineEntry(at, f"{member} started{format_pid_suffix(pid)}", member, what=EventKind.MEMBER_STARTED)
 
 
-def ended_entry(member: str, end: Exit) -> TimelineEntry:
+def exit_entry(member: str, end: Exit) -> TimelineEntry:
     what = EventKind.MEMBER_STOPPED if end.asked else EventKind.MEMBER_FELL
     return TimelineEntry(end.at, f"{member} exited: {end}", member, what=what)
 
 
-def pid_words(pid: int | None) -> str:
+def format_pid_suffix(pid: int | None) -> str:
     return f" (pid {pid})" if pid is not None else ""
 
 
-def state_of(member: DeployedMember) -> str:
+def member_state_name(member: DeployedMember) -> str:
     if member.running:
         return "starting" if member.pending else "paused" if member.paused else "running"
     if member.is_attached:
@@ -388,35 +397,35 @@ def state_of(member: DeployedMember) -> str:
     return "stopped" if member.exit.asked else "exited"
 
 
-def leader_of(observation: Observation) -> str:
+def agreed_pd_leader(observation: Observation) -> str:
     """Return the PD leader's name, or an empty string if the members disagree or the leader is stopped or paused."""
-    named = {view.leader for view in _views(observation) if view.leader}
+    named = {view.leader for view in _pd_member_lists(observation) if view.leader}
     leader = named.pop() if len(named) == 1 else ""
     return "" if describe_if_inactive(observation, leader) else leader  # followers remember a dead leader for a while
 
 
-def cluster_id_of(observation: Observation) -> int:
-    ids = {view.cluster_id for view in _views(observation) if view.cluster_id}
+def agreed_cluster_id(observation: Observation) -> int:
+    ids = {view.cluster_id for view in _pd_member_lists(observation) if view.cluster_id}
     return ids.pop() if len(ids) == 1 else 0
 
 
-def versions_of(observation: Observation) -> dict[str, tuple[str, str]]:
+def member_versions(observation: Observation) -> dict[str, tuple[str, str]]:
     """Return each member's self-reported kind ("real" or "emulated") and version."""
     found: dict[str, tuple[str, str]] = {}
-    for view in _views(observation):
+    for view in _pd_member_lists(observation):
         for pd in view.members:
             if pd.version:
-                found[pd.name] = _kind_of(pd.git_hash), pd.version.removeprefix("v")
-    stores = observation.answer_once(Probe.STORES, StoresSeen)
+                found[pd.name] = _kind_from_git_hash(pd.git_hash), pd.version.removeprefix("v")
+    stores = observation.cluster_answer(Probe.STORES, ObservedStores)
     by_address = {store.address: store for store in stores.stores} if stores else {}
     for member in observation.started.of_role(Role.TIKV):
         store = by_address.get(member.address)
         if store is not None:
-            found[member.name] = _kind_of(store.git_hash), store.version.removeprefix("v")
+            found[member.name] = _kind_from_git_hash(store.git_hash), store.version.removeprefix("v")
     return found
 
 
-def proven_words(rows: Iterable[MemberRow]) -> str:
+def format_server_versions(rows: Iterable[MemberRow]) -> str:
     """Summarise the server versions on one line, such as "emulated PD 8.1.0, emulated TiKV 8.1.0".
 
     A PD member publishes its version some time after it starts serving. Until then it is assumed to match the other
@@ -429,57 +438,57 @@ def proven_words(rows: Iterable[MemberRow]) -> str:
     return ", ".join(f"{kind} {title} {one}".strip() for (kind, title), found in by_kind.items() for one in found)
 
 
-def clock_text(at: float) -> str:
+def format_time_of_day(at: float) -> str:
     """Format a time as HH:MM:SS.mmm in UTC, to match the members' logs."""
     return f"{datetime.fromtimestamp(at, UTC):%H:%M:%S}.{int(at % 1 * 1000):03d}"
 
 
-def answer_words(answer: Answer | None) -> str:
+def describe_probe_response(answer: Answer | None) -> str:
     """Return a short description of a probe response."""
     if isinstance(answer, DeployedMember):
-        return exit_words(answer) if not answer.running else "paused" if answer.paused else "running"
-    if isinstance(answer, PdMembersSeen):
+        return describe_not_running(answer) if not answer.running else "paused" if answer.paused else "running"
+    if isinstance(answer, ObservedPdMembers):
         names = ", ".join(member.name for member in answer.members)
         return f"leader {answer.leader or 'unknown'}, members {names or 'unknown'}, cluster {answer.cluster_id}"
-    if isinstance(answer, PdHealthSeen):
+    if isinstance(answer, ObservedPdHealth):
         return ", ".join(f"{name} {'healthy' if healthy else 'not healthy'}" for name, healthy in answer.healthy)
-    if isinstance(answer, StoresSeen):
+    if isinstance(answer, ObservedStores):
         return ", ".join(
             f"{store.address} {store.state} (regions: {store.region_count}, leaders: {store.leader_count})"
             for store in answer.stores
         )
-    if isinstance(answer, CountSeen):
+    if isinstance(answer, ObservedCount):
         regions = ", ".join(str(region) for region in answer.regions)
         return f"{answer.count}" + (f" (region{'' if len(answer.regions) == 1 else 's'} {regions})" if regions else "")
-    if isinstance(answer, RegionsSeen):
+    if isinstance(answer, ObservedRegions):
         return f"{len(answer.regions)} region{'' if len(answer.regions) == 1 else 's'}" + (
             "" if answer.is_complete else " (list truncated)"
         )
-    if isinstance(answer, SelfSeen):
+    if isinstance(answer, SelfReportedHealth):
         return f"{'healthy' if answer.healthy else 'unhealthy:' if answer.text else 'unhealthy'} {answer.text}".strip()
-    if isinstance(answer, TimestampsSeen):
+    if isinstance(answer, ObservedTimestamps):
         return f"{answer.first}, then {answer.second}"
-    return "" if answer is None else _replica_words(answer)
+    return "" if answer is None else _describe_replica_response(answer)
 
 
-def _replica_words(answer: DataPathSeen | LinksSeen | ProgressSeen | SpaceSeen) -> str:
-    if isinstance(answer, LinksSeen):
+def _describe_replica_response(answer: ObservedDataPath | ObservedLinks | ObservedProgress | ObservedDiskSpace) -> str:
+    if isinstance(answer, ObservedLinks):
         wrong = [*(f"cannot reach {name}" for name in answer.cut), *(f"slow link to {name}" for name in answer.slow)]
         return ", ".join(wrong) or "can reach the other members"
-    if isinstance(answer, ProgressSeen):
+    if isinstance(answer, ObservedProgress):
         return f"lagging replicas in region {answer.region_id}: {', '.join(answer.behind) or 'none'}"
-    if isinstance(answer, SpaceSeen):
+    if isinstance(answer, ObservedDiskSpace):
         return answer.text
     if not answer.reason:
         return f"succeeded in region {answer.region_id}"
     return f"{answer.step} in region {answer.region_id}: {answer.reason}"
 
 
-def _kind_of(git_hash: str) -> str:
+def _kind_from_git_hash(git_hash: str) -> str:
     return "emulated" if git_hash.startswith(EMULATOR_MARK) else "real"
 
 
-def _views(observation: Observation) -> list[PdMembersSeen]:
+def _pd_member_lists(observation: Observation) -> list[ObservedPdMembers]:
     pds = observation.started.of_role(Role.PD)
-    views = (observation.answer(Probe.PD_MEMBERS, member.name, PdMembersSeen) for member in pds)
+    views = (observation.answer(Probe.PD_MEMBERS, member.name, ObservedPdMembers) for member in pds)
     return [view for view in views if view is not None]

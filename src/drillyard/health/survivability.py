@@ -28,38 +28,38 @@ from enum import Enum
 from drillyard.health.checks import CLOCK_SKEW_S, DISCONNECTED_S, has_too_few_replicas
 from drillyard.health.replicas import (
     Link,
-    cut_links,
+    describe_cut_link,
     failed_writes,
+    find_cut_links,
+    find_lagging_followers,
     full_stores,
-    lagging,
-    link_text,
     spare_voters,
-    unread_holders,
+    stores_with_unchecked_regions,
 )
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import (
     REGION_CHECKS,
-    CountSeen,
-    LinksSeen,
     Observation,
-    PdMembersSeen,
+    ObservedCount,
+    ObservedLinks,
+    ObservedPdMembers,
+    ObservedRegion,
+    ObservedRegions,
+    ObservedStore,
+    ObservedStores,
     PeerRole,
     Probe,
     Reading,
-    RegionSeen,
-    RegionsSeen,
-    SelfSeen,
-    StoreSeen,
-    StoresSeen,
+    SelfReportedHealth,
 )
 from drillyard.model.topology import Role
 
-MOST_NAMED = 3  # maximum number of regions, reasons or critical-member lines to list
-OLD_HALF = {PeerRole.VOTER, PeerRole.DEMOTING_VOTER}
-NEW_HALF = {PeerRole.VOTER, PeerRole.INCOMING_VOTER}
+MAX_LISTED = 3  # maximum number of regions, reasons or critical-member lines to list
+OLD_CONFIG_ROLES = {PeerRole.VOTER, PeerRole.DEMOTING_VOTER}
+NEW_CONFIG_ROLES = {PeerRole.VOTER, PeerRole.INCOMING_VOTER}
 SERVING = {"Up", "Offline"}  # an Offline store is being drained, and its replicas vote until they are moved
 NO_PD_ANSWERS = "no PD member is responding"
-UNREAD = "regions that were not checked may have no replica to spare"
+UNCHECKED_REGIONS = "regions that were not checked may have no replica to spare"
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,21 +138,21 @@ class Survivability:
     @property
     def lines(self) -> tuple[tuple[str, str], ...]:
         """The summary as (label, text) pairs for aligned output. The label may be empty."""
-        return tuple(_lines(self))
+        return tuple(_format_summary(self))
 
 
-def survivability_of(observation: Observation) -> Survivability:
+def compute_survivability(observation: Observation) -> Survivability:
     """Compute the failure tolerance from the PROCESS, PD_MEMBERS, PD_SELF, STORES and REGIONS readings."""
-    seen = observation.answer_once(Probe.REGIONS, RegionsSeen) or RegionsSeen(())
-    has_all_links = all(links.is_complete for links in observation.answers(Probe.LINKS, LinksSeen).values())
-    margins = _margin_of_pd(observation), _margin_of_tikv(observation)
+    seen = observation.cluster_answer(Probe.REGIONS, ObservedRegions) or ObservedRegions(())
+    has_all_links = all(links.is_complete for links in observation.answers(Probe.LINKS, ObservedLinks).values())
+    margins = _pd_tolerance(observation), _tikv_tolerance(observation)
     return Survivability(*margins, len(seen.regions), seen.is_complete, has_all_links)
 
 
 # ---- Quorums ----
 
 
-class _Unusable(Enum):
+class _UnusableReason(Enum):
     """The reason why a voter does not count towards a quorum, as a (singular, plural) phrase."""
 
     DOWN = ("is down", "are down")
@@ -168,7 +168,7 @@ class _Unusable(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class _Group:
+class _VoterGroup:
     """The voters of PD, or of a set of regions that have the same voters in the same state.
 
     `halves` holds the old and new configurations of a joint consensus. `sure` holds the voters that are known to be
@@ -178,11 +178,11 @@ class _Group:
     halves: tuple[frozenset[str], ...]
     sure: frozenset[str]
     hoped: frozenset[str]
-    unusable: tuple[tuple[str, _Unusable], ...] = ()
+    unusable: tuple[tuple[str, _UnusableReason], ...] = ()
     regions: tuple[int, ...] = ()
     cuts: tuple[Link, ...] = ()
 
-    def with_cuts(self, cuts: Iterable[Link]) -> _Group:
+    def with_cuts(self, cuts: Iterable[Link]) -> _VoterGroup:
         """Return a copy that records the cut links between this group's voters, one per pair of members."""
         voters = frozenset[str]().union(*self.halves)
         pairs = {frozenset(link): link for link in sorted(cuts, reverse=True) if voters.issuperset(link)}
@@ -191,57 +191,63 @@ class _Group:
     def has_quorum(self, counting: frozenset[str]) -> bool:
         """True if some voter in `counting` can reach enough of the others to form a majority."""
         unreached = ({name for link in self.cuts if one in link for name in link} - {one} for one in counting)
-        return any(min(self.spare(counting - others)) >= 0 for others in unreached)
+        return any(min(self.spare_votes(counting - others)) >= 0 for others in unreached)
 
-    def spare(self, counting: frozenset[str]) -> list[int]:
+    def spare_votes(self, counting: frozenset[str]) -> list[int]:
         """Return the number of voters beyond a majority in each configuration. A negative number means no quorum."""
         return [len(half & counting) - (len(half) // 2 + 1) for half in self.halves]
 
     @property
-    def is_short(self) -> bool:
+    def has_quorum_after_catch_up(self) -> bool:
         """True if the group will have a quorum once its lagging replicas catch up."""
-        behind = {name for name, unusable in self.unusable if unusable is _Unusable.BEHIND}
+        behind = {name for name, unusable in self.unusable if unusable is _UnusableReason.BEHIND}
         return self.has_quorum(self.hoped | behind)
 
 
-def _margin_of(
-    role: Role, groups: Sequence[_Group], there: Iterable[str], unknown: tuple[str, ...] = ()
+def _compute_tolerance(
+    role: Role, groups: Sequence[_VoterGroup], there: Iterable[str], unknown: tuple[str, ...] = ()
 ) -> FailureTolerance:
     """Compute a role's failure tolerance from its voter groups. `there` lists the available members."""
-    best = _outcome_of([(group, group.hoped) for group in groups])
-    worst = _outcome_of([(group, group.sure) for group in groups])
+    best = _evaluate_quorums([(group, group.hoped) for group in groups])
+    worst = _evaluate_quorums([(group, group.sure) for group in groups])
     return FailureTolerance(
         role=role,
         may_fail=best.may_fail if best.may_fail == worst.may_fail else None,
-        critical=tuple(CriticalMember(member, _quorums(broken)) for member, broken in sorted(best.critical.items())),
-        lost=_quorums([group for group in best.lost if not group.is_short]),
-        short=_quorums([group for group in best.lost if group.is_short]),
+        critical=tuple(
+            CriticalMember(member, _summarise_quorums(broken)) for member, broken in sorted(best.critical.items())
+        ),
+        lost=_summarise_quorums([group for group in best.lost if not group.has_quorum_after_catch_up]),
+        short=_summarise_quorums([group for group in best.lost if group.has_quorum_after_catch_up]),
         unknown=() if best == worst else unknown,
         others=tuple(sorted(set(there) - best.critical.keys())) if best == worst else (),
     )
 
 
-def _with_doubts(margin: FailureTolerance, doubts: Iterable[str]) -> FailureTolerance:
-    reasons = tuple(dict.fromkeys(doubts))[:MOST_NAMED]
+def _apply_doubts(margin: FailureTolerance, doubts: Iterable[str]) -> FailureTolerance:
+    reasons = tuple(dict.fromkeys(doubts))[:MAX_LISTED]
     if not reasons:
         return margin
     return replace(margin, may_fail=None, unknown=reasons, others=()) if margin.may_fail else replace(margin, others=())
 
 
-def _unanswered(observation: Observation, members: Collection[str], *probes: Probe) -> list[str]:
-    return [_why_silent(one) for one in observation.each(*probes) if one.failure is not None and one.member in members]
+def _probe_errors(observation: Observation, members: Collection[str], *probes: Probe) -> list[str]:
+    return [
+        _describe_probe_error(one)
+        for one in observation.readings_for(*probes)
+        if one.failure is not None and one.member in members
+    ]
 
 
 @dataclass(slots=True)
-class _Outcome:
+class _QuorumResult:
     may_fail: int = 0
-    critical: dict[str, list[_Group]] = field(default_factory=dict)
-    lost: list[_Group] = field(default_factory=list)
+    critical: dict[str, list[_VoterGroup]] = field(default_factory=dict)
+    lost: list[_VoterGroup] = field(default_factory=list)
 
 
-def _outcome_of(votes: Sequence[tuple[_Group, frozenset[str]]]) -> _Outcome:
+def _evaluate_quorums(votes: Sequence[tuple[_VoterGroup, frozenset[str]]]) -> _QuorumResult:
     """Find the lost quorums, critical members and tolerance, given the available voters of each group."""
-    outcome, least = _Outcome(), []
+    outcome, least = _QuorumResult(), []
     for group, counting in votes:
         if not group.has_quorum(counting):
             least.append(0)
@@ -249,30 +255,30 @@ def _outcome_of(votes: Sequence[tuple[_Group, frozenset[str]]]) -> _Outcome:
             continue
         critical = [member for member in counting if not group.has_quorum(counting - {member})]
         # If links are cut, only single failures are evaluated.
-        least.append(0 if critical else 1 if group.cuts else min(group.spare(counting)))
+        least.append(0 if critical else 1 if group.cuts else min(group.spare_votes(counting)))
         for member in critical:
             outcome.critical.setdefault(member, []).append(group)
     outcome.may_fail = min(least, default=0)
     return outcome
 
 
-def _quorums(groups: Sequence[_Group]) -> LostQuorums:
+def _summarise_quorums(groups: Sequence[_VoterGroup]) -> LostQuorums:
     regions = sorted(region for group in groups for region in group.regions)
     count = sum(max(1, len(group.regions)) for group in groups)
-    return LostQuorums(count, tuple(regions[:MOST_NAMED]), _because(groups))
+    return LostQuorums(count, tuple(regions[:MAX_LISTED]), _explain_quorum_risk(groups))
 
 
-def _because(groups: Sequence[_Group]) -> str:
+def _explain_quorum_risk(groups: Sequence[_VoterGroup]) -> str:
     """Explain why these quorums are lost or at risk: cut links, unavailable voters, or a lack of redundancy."""
-    by_reason: dict[_Unusable, set[str]] = {}
+    by_reason: dict[_UnusableReason, set[str]] = {}
     for group in groups:
         for member, unusable in group.unusable:
             by_reason.setdefault(unusable, set()).add(member)
-    cuts = sorted({link_text(link) for group in groups for link in group.cuts})[:MOST_NAMED]
+    cuts = sorted({describe_cut_link(link) for group in groups for link in group.cuts})[:MAX_LISTED]
     if by_reason or cuts:
         reasons = (
-            f"{_listed(sorted(members), 'and')} {unusable.value[len(members) > 1]}"
-            for unusable, members in sorted(by_reason.items(), key=lambda one: list(_Unusable).index(one[0]))
+            f"{_join_words(sorted(members), 'and')} {unusable.value[len(members) > 1]}"
+            for unusable, members in sorted(by_reason.items(), key=lambda one: list(_UnusableReason).index(one[0]))
         )
         return ", ".join([*cuts, *reasons])
     if not groups:
@@ -286,52 +292,52 @@ def _because(groups: Sequence[_Group]) -> str:
 # ---- PD ----
 
 
-def _margin_of_pd(observation: Observation) -> FailureTolerance:
+def _pd_tolerance(observation: Observation) -> FailureTolerance:
     voters = _pd_voters(observation)
     if not voters:
         return FailureTolerance(Role.PD, None, unknown=("no PD was started",))
     processes = {name: _unusable_process(observation, name) for name in voters}
     unusable = {name: process for name, process in processes.items() if process is not None}
-    own = {name: observation.answer(Probe.PD_SELF, name, SelfSeen) for name in voters if name not in unusable}
+    own = {name: observation.answer(Probe.PD_SELF, name, SelfReportedHealth) for name in voters if name not in unusable}
     has_quorum = any(health is not None and health.healthy for health in own.values())
     unknown: dict[str, str] = {}
     for name, health in own.items():
         if health is None:
-            unknown[name] = _why_silent(observation.reading(Probe.PD_SELF, name)) or f"{name} was not probed"
+            unknown[name] = _describe_probe_error(observation.reading(Probe.PD_SELF, name)) or f"{name} was not probed"
         elif not health.healthy and has_quorum:  # this member is isolated from a working quorum
-            unusable[name] = _Unusable.UNHEALTHY
+            unusable[name] = _UnusableReason.UNHEALTHY
         elif not health.healthy:  # ambiguous: all members are unhealthy during an election or without a quorum
             unknown[name] = f"{name} is not healthy"
     hoped = frozenset(voters) - unusable.keys()
-    group = _Group((frozenset(voters),), hoped - unknown.keys(), hoped, tuple(unusable.items()))
+    group = _VoterGroup((frozenset(voters),), hoped - unknown.keys(), hoped, tuple(unusable.items()))
     reasons = tuple(unknown.values())
     if reasons and all(health is None for health in own.values()):
         reasons = (f"{NO_PD_ANSWERS} ({reasons[0]})",)
-    cuts = cut_links(observation)
-    from_stores = [link_text(link) for link in cuts if link[0] not in voters and link[1] in hoped]
-    margin = _margin_of(Role.PD, [group.with_cuts(cuts)], hoped, reasons)
-    return _with_doubts(margin, [*from_stores, *_unanswered(observation, hoped, Probe.LINKS)])
+    cuts = find_cut_links(observation)
+    from_stores = [describe_cut_link(link) for link in cuts if link[0] not in voters and link[1] in hoped]
+    margin = _compute_tolerance(Role.PD, [group.with_cuts(cuts)], hoped, reasons)
+    return _apply_doubts(margin, [*from_stores, *_probe_errors(observation, hoped, Probe.LINKS)])
 
 
 def _pd_voters(observation: Observation) -> tuple[str, ...]:
     """Return the names of the PD voters, preferring the leader's list, then a follower's, then the started members."""
     started = [member.name for member in observation.started.of_role(Role.PD)]
-    views = [(name, observation.answer(Probe.PD_MEMBERS, name, PdMembersSeen)) for name in started]
+    views = [(name, observation.answer(Probe.PD_MEMBERS, name, ObservedPdMembers)) for name in started]
     lists = [(view.leader != name, view.members) for name, view in views if view is not None and view.members]
     if not lists:
         return tuple(started)
     return tuple(member.name for member in min(lists, key=lambda one: one[0])[1])
 
 
-def _unusable_process(observation: Observation, name: str) -> _Unusable | None:
+def _unusable_process(observation: Observation, name: str) -> _UnusableReason | None:
     """Return DOWN or PAUSED according to the member's process, or None if it is running or its state is unknown."""
     process = observation.answer(Probe.PROCESS, name, DeployedMember)
     if process is not None and not process.running:
-        return _Unusable.DOWN
-    return _Unusable.PAUSED if process is not None and process.paused else None
+        return _UnusableReason.DOWN
+    return _UnusableReason.PAUSED if process is not None and process.paused else None
 
 
-def _why_silent(reading: Reading | None) -> str:
+def _describe_probe_error(reading: Reading | None) -> str:
     """Return a failed reading's error, prefixed with the member's name. Return an empty string if it did not fail."""
     if reading is None or reading.failure is None:
         return ""
@@ -342,85 +348,98 @@ def _why_silent(reading: Reading | None) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class _Store:
+class _StoreAvailability:
     """A store's availability. `unusable` is the reason why its replicas do not count towards a quorum, if any."""
 
     name: str
-    unusable: _Unusable | None
+    unusable: _UnusableReason | None
     is_known: bool = True
 
 
-def _margin_of_tikv(observation: Observation) -> FailureTolerance:
-    listed = observation.once(Probe.STORES)
-    regions = observation.answer_once(Probe.REGIONS, RegionsSeen)
-    if listed is None or not isinstance(listed.answer, StoresSeen) or regions is None:
+def _tikv_tolerance(observation: Observation) -> FailureTolerance:
+    listed = observation.cluster_reading(Probe.STORES)
+    regions = observation.cluster_answer(Probe.REGIONS, ObservedRegions)
+    if listed is None or not isinstance(listed.answer, ObservedStores) or regions is None:
         if _is_pd_silent(observation):
             return FailureTolerance(Role.TIKV, None, unknown=(NO_PD_ANSWERS,), is_pd_silent=True)
-        readings = (observation.once(probe) for probe in (Probe.STORES, Probe.REGIONS))
-        why = next(filter(None, map(_why_silent, readings)), "PD was not queried")
+        readings = (observation.cluster_reading(probe) for probe in (Probe.STORES, Probe.REGIONS))
+        why = next(filter(None, map(_describe_probe_error, readings)), "PD was not queried")
         return FailureTolerance(Role.TIKV, None, unknown=(why,))
     if not regions.regions:
         return FailureTolerance(Role.TIKV, None, unknown=("PD has no regions yet",))
-    stores = _stores(observation, listed.answer, listed.answered_at)
+    stores = _assess_stores(observation, listed.answer, listed.answered_at)
     unknown = [
-        _why_silent(observation.reading(Probe.STORE_SELF, one.name)) or f"cannot tell whether {one.name} is running"
+        _describe_probe_error(observation.reading(Probe.STORE_SELF, one.name))
+        or f"cannot tell whether {one.name} is running"
         for one in stores.values()
         if not one.is_known
     ]
     leaderless = [region.region_id for region in regions.regions if not region.leader_store]
     if leaderless:
-        unknown.append(f"the current PD leader has received no heartbeat from {_named(len(leaderless), leaderless)}")
+        unknown.append(
+            f"the current PD leader has received no heartbeat from {_format_regions(len(leaderless), leaderless)}"
+        )
     there = [one.name for one in stores.values() if one.unusable is None]
-    cuts = cut_links(observation)
-    groups = [group.with_cuts(cuts) for group in _groups_of(regions.regions, stores, lagging(observation))]
+    cuts = find_cut_links(observation)
+    groups = [
+        group.with_cuts(cuts) for group in _group_regions(regions.regions, stores, find_lagging_followers(observation))
+    ]
     voters = {name for group in groups for half in group.halves for name in half}
     running = {name for name in voters if _unusable_process(observation, name) is None}
-    margin = _margin_of(Role.TIKV, groups, there, tuple(unknown))
+    margin = _compute_tolerance(Role.TIKV, groups, there, tuple(unknown))
     if not regions.is_complete:
-        margin = _with_unread(margin, observation, stores.values())
-    return _with_doubts(margin, _doubts(observation, running | (unread_holders(observation) & set(there))))
+        margin = _adjust_for_unchecked_regions(margin, observation, stores.values())
+    return _apply_doubts(
+        margin, _find_service_risks(observation, running | (stores_with_unchecked_regions(observation) & set(there)))
+    )
 
 
-def _with_unread(margin: FailureTolerance, observation: Observation, stores: Collection[_Store]) -> FailureTolerance:
+def _adjust_for_unchecked_regions(
+    margin: FailureTolerance, observation: Observation, stores: Collection[_StoreAvailability]
+) -> FailureTolerance:
     """Adjust the tolerance for regions that were not fetched, whose replicas could be on any store.
 
     The fetched regions are only representative if all stores with replicas are available, all links work, and PD's
     counters show no missing or lagging replicas.
     """
-    holders = unread_holders(observation)
-    away = [one for one in stores if one.unusable is _Unusable.REPLACED or (one.unusable and one.name in holders)]
-    checks = [observation.answer_once(check, CountSeen) for check in REGION_CHECKS]
+    holders = stores_with_unchecked_regions(observation)
+    away = [one for one in stores if one.unusable is _UnusableReason.REPLACED or (one.unusable and one.name in holders)]
+    checks = [observation.cluster_answer(check, ObservedCount) for check in REGION_CHECKS]
     is_plain = (
         all(check is not None and not check.count for check in checks)
         and all(one.is_known for one in stores)
-        and not (has_too_few_replicas(observation) or cut_links(observation) or lagging(observation))
+        and not (
+            has_too_few_replicas(observation) or find_cut_links(observation) or find_lagging_followers(observation)
+        )
     )
     if (is_plain and not away) or not (margin.may_fail or margin.others):
         return margin
     is_none_spare = margin.may_fail == 0 or (bool(away) and len(away) == spare_voters(observation))
-    return replace(margin, may_fail=0 if is_none_spare else None, others=(), unknown=(*margin.unknown, UNREAD))
+    return replace(
+        margin, may_fail=0 if is_none_spare else None, others=(), unknown=(*margin.unknown, UNCHECKED_REGIONS)
+    )
 
 
-def _doubts(observation: Observation, stores: Collection[str]) -> Iterable[str]:
+def _find_service_risks(observation: Observation, stores: Collection[str]) -> Iterable[str]:
     """Yield reasons why a failure could interrupt clients even if these stores keep every quorum."""
     yield from (f"{name} has no space left" for name in full_stores(observation) if name in stores)
-    yield from _unanswered(observation, stores, Probe.STORE_SELF, Probe.LINKS, Probe.PROGRESS, Probe.SPACE)
+    yield from _probe_errors(observation, stores, Probe.STORE_SELF, Probe.LINKS, Probe.PROGRESS, Probe.SPACE)
     yield from (f"a probe write to {one.member} failed" for one in failed_writes(observation) if one.member in stores)
-    yield from (link_text(link) for link in cut_links(observation) if link[0] in stores)
-    for name, links in observation.answers(Probe.LINKS, LinksSeen).items():
+    yield from (describe_cut_link(link) for link in find_cut_links(observation) if link[0] in stores)
+    for name, links in observation.answers(Probe.LINKS, ObservedLinks).items():
         yield from (f"the link from {name} to {other} is slow" for other in links.slow if other in stores)
 
 
-def _stores(observation: Observation, listed: StoresSeen, at: float) -> dict[int, _Store]:
+def _assess_stores(observation: Observation, listed: ObservedStores, at: float) -> dict[int, _StoreAvailability]:
     current, full = observation.store_names(), full_stores(observation)
     stores = {}
     for one in listed.stores:
-        store = _store(observation, one, at)
+        store = _assess_store(observation, one, at)
         if one.store_id not in current:
-            store = _Store(f"{store.name}'s old store {one.store_id}", _Unusable.REPLACED)
+            store = _StoreAvailability(f"{store.name}'s old store {one.store_id}", _UnusableReason.REPLACED)
         elif store.unusable is None and store.name in full:
-            store = _Store(store.name, _Unusable.FULL)
-        elif store.unusable is None and _why_silent(observation.reading(Probe.STORE_SELF, store.name)):
+            store = _StoreAvailability(store.name, _UnusableReason.FULL)
+        elif store.unusable is None and _describe_probe_error(observation.reading(Probe.STORE_SELF, store.name)):
             store = replace(store, is_known=False)
         stores[one.store_id] = store
     return stores
@@ -431,30 +450,32 @@ def _is_pd_silent(observation: Observation) -> bool:
     return all(view is None or view.answer is None for view in views)
 
 
-def _store(observation: Observation, store: StoreSeen, at: float) -> _Store:
+def _assess_store(observation: Observation, store: ObservedStore, at: float) -> _StoreAvailability:
     """Assess a store from its process, its state in PD and its last heartbeat, as `stores-up` does."""
     started = observation.started
     name = next((member.name for member in started.members if member.address == store.address), None)
     process = observation.answer(Probe.PROCESS, name or "", DeployedMember)
     unusable = _unusable_process(observation, name or "")
     if unusable is None and store.state not in SERVING:
-        unusable = _Unusable.NOT_UP
+        unusable = _UnusableReason.NOT_UP
     since = process.began_at if process is not None else 0.0
     if unusable is None and (store.last_heartbeat < since or at - store.last_heartbeat > started.heartbeat_fresh_s):
-        unusable = _Unusable.SILENT
+        unusable = _UnusableReason.SILENT
     # If PD lists the store as Up despite such an old heartbeat, PD's clock differs from the local clock, and the
     # heartbeat's age is meaningless.
     is_skewed = store.state == "Up" and at - store.last_heartbeat > DISCONNECTED_S + CLOCK_SKEW_S
-    if unusable is _Unusable.SILENT and is_skewed:
-        return _Store(name or store.address, None, is_known=name is None)
+    if unusable is _UnusableReason.SILENT and is_skewed:
+        return _StoreAvailability(name or store.address, None, is_known=name is None)
     # For a store that Drillyard did not start, PD is the only source of information.
     is_known = unusable is not None or name is None or process is not None
-    return _Store(name or store.address, unusable, is_known)
+    return _StoreAvailability(name or store.address, unusable, is_known)
 
 
-def _groups_of(regions: Iterable[RegionSeen], stores: Mapping[int, _Store], lags: Collection[Link]) -> list[_Group]:
+def _group_regions(
+    regions: Iterable[ObservedRegion], stores: Mapping[int, _StoreAvailability], lags: Collection[Link]
+) -> list[_VoterGroup]:
     """Group regions by their peers and peer states. Even thousands of regions produce only a few groups."""
-    alike: dict[tuple[object, ...], list[RegionSeen]] = {}
+    alike: dict[tuple[object, ...], list[ObservedRegion]] = {}
     names = {store_id: store.name for store_id, store in stores.items()}
     for listed in regions:
         behind = [p.peer_id for p in listed.peers if (names.get(listed.leader_store), names.get(p.store_id)) in lags]
@@ -463,31 +484,33 @@ def _groups_of(regions: Iterable[RegionSeen], stores: Mapping[int, _Store], lags
             (p.store_id, p.role, p.peer_id in region.pending, p.peer_id in region.down) for p in region.peers
         )
         alike.setdefault((peers, bool(region.leader_store)), []).append(region)
-    return [_group(found[0], tuple(one.region_id for one in found), stores) for found in alike.values()]
+    return [_build_voter_group(found[0], tuple(one.region_id for one in found), stores) for found in alike.values()]
 
 
-def _group(region: RegionSeen, region_ids: tuple[int, ...], stores: Mapping[int, _Store]) -> _Group:
+def _build_voter_group(
+    region: ObservedRegion, region_ids: tuple[int, ...], stores: Mapping[int, _StoreAvailability]
+) -> _VoterGroup:
     halves: tuple[set[str], set[str]] = set(), set()
-    unusable: dict[str, _Unusable] = {}
+    unusable: dict[str, _UnusableReason] = {}
     unknown: set[str] = set()
     for peer in region.peers:
-        store = stores.get(peer.store_id, _Store(f"store {peer.store_id}", _Unusable.UNLISTED))
+        store = stores.get(peer.store_id, _StoreAvailability(f"store {peer.store_id}", _UnusableReason.UNLISTED))
         if peer.role is PeerRole.LEARNER:
             continue
-        for half, roles in zip(halves, (OLD_HALF, NEW_HALF), strict=True):
+        for half, roles in zip(halves, (OLD_CONFIG_ROLES, NEW_CONFIG_ROLES), strict=True):
             if peer.role in roles:
                 half.add(store.name)
         if store.unusable is not None:
             unusable[store.name] = store.unusable
         elif peer.peer_id in region.down:
-            unusable[store.name] = _Unusable.PEER_DOWN
+            unusable[store.name] = _UnusableReason.PEER_DOWN
         elif peer.peer_id in region.pending:
-            unusable[store.name] = _Unusable.BEHIND
+            unusable[store.name] = _UnusableReason.BEHIND
         elif not store.is_known or not region.leader_store:
             unknown.add(store.name)
     hoped = frozenset(halves[0] | halves[1]) - unusable.keys()
     both = frozenset(halves[0]), frozenset(halves[1])
-    return _Group(both, hoped - unknown, hoped, tuple(unusable.items()), region_ids)
+    return _VoterGroup(both, hoped - unknown, hoped, tuple(unusable.items()), region_ids)
 
 
 # ---- Formatting ----
@@ -497,77 +520,77 @@ Line = tuple[str, str]  # (label, text); the label may be empty
 TOLERATES = "tolerates"
 
 
-def _lines(seen: Survivability) -> Iterable[Line]:
+def _format_summary(seen: Survivability) -> Iterable[Line]:
     pd, tikv = seen.pd, seen.tikv
     if pd.may_fail and tikv.may_fail:
-        yield TOLERATES, f"{_failures(pd)} and {_failures(tikv)}"
+        yield TOLERATES, f"{_format_failure_count(pd)} and {_format_failure_count(tikv)}"
     elif pd.may_fail is None and tikv.is_pd_silent:
         yield "", f"failure tolerance unknown: {'; '.join(pd.unknown)}"
     else:
-        yield from _lines_of(pd)
-        yield from _lines_of(tikv)
+        yield from _format_tolerance(pd)
+        yield from _format_tolerance(tikv)
     if not seen.is_complete:
         yield "", f"only the first {seen.regions} regions were checked"
     if not seen.has_all_links:
         yield "", "only three links per store were checked"
 
 
-def _failures(margin: FailureTolerance) -> str:
+def _format_failure_count(margin: FailureTolerance) -> str:
     return f"{margin.may_fail} {margin.role.title} failure{'' if margin.may_fail == 1 else 's'}"
 
 
-def _lines_of(margin: FailureTolerance) -> Iterable[Line]:
+def _format_tolerance(margin: FailureTolerance) -> Iterable[Line]:
     title, lost, short = margin.role.title, margin.lost, margin.short
     if margin.may_fail:
-        yield TOLERATES, _failures(margin)
+        yield TOLERATES, _format_failure_count(margin)
     if margin.may_fail is None:
         yield "", f"{title} failure tolerance unknown: {'; '.join(margin.unknown)}"
     if lost.count:
         has_lost = "has lost its quorum" if lost.count == 1 else "have lost their quorums"
-        yield "", f"{_whose(margin.role, lost)} {has_lost} ({lost.because})"
+        yield "", f"{_format_quorum_owner(margin.role, lost)} {has_lost} ({lost.because})"
     if short.count:
         has = "has" if short.count == 1 else "have"
-        yield "", f"{_whose(margin.role, short)} {has} too few up-to-date replicas ({short.because})"
-    yield from _lines_of_losses(margin)
+        yield "", f"{_format_quorum_owner(margin.role, short)} {has} too few up-to-date replicas ({short.because})"
+    yield from _format_critical_members(margin)
     if margin.unknown and margin.may_fail == 0:
         yield "", f"other {title} members may also be critical: {'; '.join(margin.unknown)}"
 
 
-def _lines_of_losses(margin: FailureTolerance) -> Iterable[Line]:
+def _format_critical_members(margin: FailureTolerance) -> Iterable[Line]:
     title = margin.role.title
     alike: dict[LostQuorums, list[str]] = {}
     for loss in margin.critical:
         alike.setdefault(loss.breaks, []).append(loss.member)
-    found = [(breaks, _loss_words(margin.role, members, breaks)) for breaks, members in alike.items()]
+    found = [(breaks, _describe_quorum_loss(margin.role, members, breaks)) for breaks, members in alike.items()]
     is_whole = not (margin.lost.count or margin.short.count)
     if len(found) == 1 and not margin.others and is_whole:
         breaks, sentence = found[0]
         yield TOLERATES, f"no {title} failure: {breaks.because}" + (f"; {sentence}" if breaks.regions else "")
         return
-    for breaks, sentence in found[:MOST_NAMED]:
+    for breaks, sentence in found[:MAX_LISTED]:
         yield "", f"{sentence} ({breaks.because})"
-    if more := sum(len(members) for members in list(alike.values())[MOST_NAMED:]):
+    if more := sum(len(members) for members in list(alike.values())[MAX_LISTED:]):
         yield "", f"{more} more {title} {'member is' if more == 1 else 'members are'} critical for other regions"
     if found and margin.others and is_whole:
         yield TOLERATES, f"the failure of 1 other {title}"
 
 
-def _loss_words(role: Role, members: Sequence[str], breaks: LostQuorums) -> str:
+def _describe_quorum_loss(role: Role, members: Sequence[str], breaks: LostQuorums) -> str:
     would_lose = "would lose its quorum" if breaks.count == 1 else "would lose their quorums"
-    return f"without {_listed(members, 'or')}, {_whose(role, breaks)} {would_lose}"
+    return f"without {_join_words(members, 'or')}, {_format_quorum_owner(role, breaks)} {would_lose}"
 
 
-def _whose(role: Role, quorums: LostQuorums) -> str:
-    return role.title if role is Role.PD else _named(quorums.count, quorums.regions)
+def _format_quorum_owner(role: Role, quorums: LostQuorums) -> str:
+    return role.title if role is Role.PD else _format_regions(quorums.count, quorums.regions)
 
 
-def _named(count: int, regions: Sequence[int]) -> str:
+def _format_regions(count: int, regions: Sequence[int]) -> str:
     """Format a list of regions, such as "regions 2, 5, 7 and 4 more"."""
-    named = [str(region) for region in regions[:MOST_NAMED]]
+    named = [str(region) for region in regions[:MAX_LISTED]]
     if count > len(named):
         named.append(f"{count - len(named)} more")
-    return f"region{'s' if count > 1 else ''} {_listed(named, 'and')}"
+    return f"region{'s' if count > 1 else ''} {_join_words(named, 'and')}"
 
 
-def _listed(words: Sequence[str], last: str) -> str:
+def _join_words(words: Sequence[str], last: str) -> str:
     return f"{', '.join(words[:-1])} {last} {words[-1]}" if len(words) > 1 else "".join(words)

@@ -64,7 +64,7 @@ def table(heads: Iterable[str], rows: Iterable[Iterable[object]], class_: str = 
     return el("div", el("table", head, el("tbody", *body), class_=class_), class_="wide")
 
 
-def facts(pairs: Iterable[tuple[str, object]]) -> Html:
+def key_value_table(pairs: Iterable[tuple[str, object]]) -> Html:
     """Build a table of names and values, omitting rows with an empty value."""
     rows = [el("tr", el("th", name), el("td", value)) for name, value in pairs if value not in ("", None)]
     return el("div", el("table", *rows, class_="facts"), class_="wide")

@@ -13,17 +13,17 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from drillyard.inputs.limits import DEPTH, BadInput
+from drillyard.inputs.limits import MAX_DEPTH, BadInput
 
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _TOML_STRING_OR_COMMENT = re.compile(
     r'''"""(?:[^"\\]|\\.|"(?!""))*+"{0,5}|\'\'\'(?:[^']|'(?!''))*+'{0,5}|"(?:[^"\\\n]|\\.)*+"?|'[^'\n]*+'?|#.*?$''',
     re.DOTALL | re.MULTILINE,
 )
-_DEEP_TOML_KEY = re.compile(rf"(?:\.[^.,=\n]*+){{{DEPTH}}}")
+_DEEP_TOML_KEY = re.compile(rf"(?:\.[^.,=\n]*+){{{MAX_DEPTH}}}")
 
 
-def storable(text: str) -> str:
+def replace_surrogates(text: str) -> str:
     """Replace lone surrogates with U+FFFD, so that the text can be written to a file, database or terminal."""
     if not _SURROGATE.search(text):
         return text
@@ -36,7 +36,7 @@ def parse_toml(text: str, source: str, *, endless: bool = False) -> dict[str, An
 
     # tomllib's memory use is quadratic in the depth of a dotted key.
     if _DEEP_TOML_KEY.search(_TOML_STRING_OR_COMMENT.sub("", text)):
-        raise _too_deep(source)
+        raise _too_deep_error(source)
     tree: dict[str, Any] = _parse(tomllib.loads, "TOML", text.lstrip("\ufeff"), source, endless)
     return tree
 
@@ -46,7 +46,7 @@ def parse_json(text: str | bytes, source: str, *, endless: bool = False) -> Any:
     return _parse(json.loads, "JSON", text.lstrip("\ufeff") if isinstance(text, str) else text, source, endless)
 
 
-def checked(tree: Any, source: str, *, endless: bool = False) -> Any:
+def validate_document(tree: Any, source: str, *, endless: bool = False) -> Any:
     """Return a copy of a parsed document with lone surrogates replaced.
 
     Raises `BadInput` if the document is nested too deeply or contains a non-finite number. `endless` allows infinity.
@@ -55,9 +55,9 @@ def checked(tree: Any, source: str, *, endless: bool = False) -> Any:
 
     def copy(value: Any, path: tuple[str | int, ...]) -> Any:
         if isinstance(value, str):
-            return storable(value)
-        if isinstance(value, dict | list) and len(path) >= DEPTH:
-            raise _too_deep(source)
+            return replace_surrogates(value)
+        if isinstance(value, dict | list) and len(path) >= MAX_DEPTH:
+            raise _too_deep_error(source)
         if isinstance(value, dict):
             return {(name := copy(key, path)): copy(item, (*path, name)) for key, item in value.items()}
         if isinstance(value, list):
@@ -72,26 +72,26 @@ def checked(tree: Any, source: str, *, endless: bool = False) -> Any:
 
 def _parse(loads: Callable[..., Any], language: str, text: str | bytes, source: str, endless: bool) -> Any:
     try:
-        tree = loads(text, parse_float=_float)
+        tree = loads(text, parse_float=_parse_float)
     except RecursionError:
-        raise _too_deep(source) from None
+        raise _too_deep_error(source) from None
     except ValueError as error:
         why = "a number has too many digits" if "int_max_str_digits" in str(error) else f"{error!s:.200}"
         raise BadInput(f"{source} is not {language}: {why}") from error
-    return checked(tree, source, endless=endless)
+    return validate_document(tree, source, endless=endless)
 
 
-def _float(text: str) -> float:
+def _parse_float(text: str) -> float:
     """Parse a float. An overflow such as 1e400 becomes NaN, so that it is rejected even where `inf` is allowed."""
     value = float(text)
     return math.nan if math.isinf(value) and "inf" not in text else value
 
 
-def _too_deep(source: str) -> BadInput:
-    return BadInput(f"{source} is nested deeper than the limit of {DEPTH} levels", "use fewer levels")
+def _too_deep_error(source: str) -> BadInput:
+    return BadInput(f"{source} is nested deeper than the limit of {MAX_DEPTH} levels", "use fewer levels")
 
 
-def dotted(tree: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+def dotted_items(tree: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
     """Flatten nested tables into (dotted name, value) pairs."""
     for key, value in tree.items():
-        yield from dotted(value, f"{prefix}{key}.") if isinstance(value, dict) else [(f"{prefix}{key}", value)]
+        yield from dotted_items(value, f"{prefix}{key}.") if isinstance(value, dict) else [(f"{prefix}{key}", value)]

@@ -5,29 +5,29 @@ from __future__ import annotations
 from drillyard.errors import Misuse
 
 MIB = 1 << 20
-FILE_BYTES = MIB  # hand-written files: topologies, drills, workloads and configuration
-RECORDING_BYTES = 64 * MIB  # files that Drillyard writes and later reads in full: tapes, plans and journals
-REQUEST_BYTES = MIB  # HTTP request bodies
-DEPTH = 64  # nesting depth of lists and tables
-TABLES = 200  # tables in one list, such as faults, steps or the members of a role
-SETTINGS = 5000  # settings in one table, or properties in a workload
-THREADS = 100_000  # load generator threads
-NUMBER = 1e15  # largest value of a numeric fault option
-PROBLEMS = 10  # problems listed in one error message
+MAX_FILE_BYTES = MIB  # hand-written files: topologies, drills, workloads and configuration
+MAX_RECORDING_BYTES = 64 * MIB  # files that Drillyard writes and later reads in full: tapes, plans and journals
+MAX_REQUEST_BYTES = MIB  # HTTP request bodies
+MAX_DEPTH = 64  # nesting depth of lists and tables
+MAX_TABLES = 200  # tables in one list, such as faults, steps or the members of a role
+MAX_SETTINGS = 5000  # settings in one table, or properties in a workload
+MAX_THREADS = 100_000  # load generator threads
+MAX_NUMBER = 1e15  # largest value of a numeric fault option
+MAX_PROBLEMS = 10  # problems listed in one error message
 
 
 class BadInput(Misuse, ValueError):
     """A file, request or value is invalid."""
 
 
-class TooLarge(BadInput):
+class InputTooLarge(BadInput):
     """The input exceeds its size limit."""
 
     def __init__(self, what: str, most_bytes: int) -> None:
         super().__init__(f"{what} is larger than the limit of {most_bytes / MIB:g} MiB", "reduce its size")
 
 
-def quoted(value: object) -> str:
+def short_repr(value: object) -> str:
     """Return the value's repr for an error message, truncated to 60 characters."""
     try:
         text = repr(value)

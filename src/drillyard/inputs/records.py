@@ -13,7 +13,7 @@ from drillyard.inputs.limits import BadInput
 
 T = TypeVar("T")
 _ERROR = re.compile(r"(.*?)(?: - at `(?:key` in `)?\$\.?(.*)`)?", re.DOTALL)
-_KINDS = {
+_TYPE_DESCRIPTIONS = {
     "str": "a string",
     "int": "a whole number",
     "float": "a number",
@@ -31,10 +31,10 @@ def convert(tree: object, kind: type[T], source: str, fix: str = "") -> T:
     try:
         return msgspec.convert(tree, kind)
     except msgspec.ValidationError as error:
-        raise BadInput(f"{source}: {_problem(str(error), kind):.600}", fix) from error
+        raise BadInput(f"{source}: {_reword_error(str(error), kind):.600}", fix) from error
 
 
-def _problem(error: str, kind: type) -> str:
+def _reword_error(error: str, kind: type) -> str:
     parts = _ERROR.fullmatch(error)
     assert parts is not None  # the pattern matches any string
     text, path = parts[1], parts[2] or ""
@@ -48,20 +48,20 @@ def _problem(error: str, kind: type) -> str:
         return f"there is no field {prefix}{name}; {hint}"
     if found := re.fullmatch(r"Expected `([^`]*)`(?:, got `.*`|( [<>].*))", text):
         names = [name for name in found[1].split(" | ") if name != "null"]
-        return f"{path or 'it'} must be {' or '.join(_KINDS.get(name, name) for name in names)}{found[2] or ''}"
+        return f"{path or 'it'} must be {' or '.join(_TYPE_DESCRIPTIONS.get(name, name) for name in names)}{found[2] or ''}"
     return f"{path}: {text}" if path else text
 
 
 def _fields_at(kind: type, path: str) -> list[str]:
     """Return the field names of the record at a path such as `pd[0].config`."""
-    fields = _fields_of(inspect.type_info(kind))
+    fields = _field_types(inspect.type_info(kind))
     for name in re.findall(r"[^.\[\]]+(?![^\[]*\])", path):
-        fields = _fields_of(fields.get(name))
+        fields = _field_types(fields.get(name))
     return list(fields)
 
 
-def _fields_of(info: Any) -> dict[str, Any]:
+def _field_types(info: Any) -> dict[str, Any]:
     if hasattr(info, "fields"):
         return {field.encode_name: field.type for field in info.fields}
     inner = [getattr(info, name) for name in ("item_type", "value_type") if hasattr(info, name)]
-    return {name: one for each in getattr(info, "types", inner) for name, one in _fields_of(each).items()}
+    return {name: one for each in getattr(info, "types", inner) for name, one in _field_types(each).items()}

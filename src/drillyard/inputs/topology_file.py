@@ -12,7 +12,7 @@ from typing import Any, Literal
 from pydantic import BaseModel, ConfigDict, Field, StrictInt, ValidationError
 
 from drillyard.inputs.documents import parse_toml
-from drillyard.inputs.limits import PROBLEMS, SETTINGS, TABLES, BadInput, quoted
+from drillyard.inputs.limits import MAX_PROBLEMS, MAX_SETTINGS, MAX_TABLES, BadInput, short_repr
 from drillyard.model.topology import Member, Profile, Purpose, Role, Topology, TopologyError, TopologyProblem, flatten
 
 
@@ -61,22 +61,22 @@ def parse_topology(text: str, source: str = "topology file", usual: Profile = Pr
     try:
         file = _File.model_validate(raw)
     except ValidationError as error:
-        raise TopologyError([_problem(one) for one in _meant(error)[:PROBLEMS]]) from error
+        raise TopologyError([_to_problem(one) for one in _relevant_errors(error)[:MAX_PROBLEMS]]) from error
     # Validate the member counts before building the members.
     Topology.of(file.pd if isinstance(file.pd, int) else 1, file.tikv if isinstance(file.tikv, int) else 1)
-    members = [*_members(file, Role.PD), *_members(file, Role.TIKV)]
+    members = [*_build_members(file, Role.PD), *_build_members(file, Role.TIKV)]
     return Topology(tuple(members), usual if file.profile is None else Profile(file.profile))
 
 
-def _members(file: _File, role: Role) -> list[Member]:
+def _build_members(file: _File, role: Role) -> list[Member]:
     tables = file.pd if role is Role.PD else file.tikv
     shared = flatten(file.pd_config if role is Role.PD else file.tikv_config)
-    if len(shared) > SETTINGS:
+    if len(shared) > MAX_SETTINGS:
         raise TopologyError(
-            [TopologyProblem(f"{role.value}-config", f"more than {SETTINGS} settings", "use fewer settings")]
+            [TopologyProblem(f"{role.value}-config", f"more than {MAX_SETTINGS} settings", "use fewer settings")]
         )
-    if isinstance(tables, list) and len(tables) > TABLES:
-        raise TopologyError([TopologyProblem(role.value, f"more than {TABLES} tables", "use fewer members")])
+    if isinstance(tables, list) and len(tables) > MAX_TABLES:
+        raise TopologyError([TopologyProblem(role.value, f"more than {MAX_TABLES} tables", "use fewer members")])
     if isinstance(tables, int):
         return [Member(f"{role.value}{at}", role, file.host, config=shared) for at in range(tables)]
     members = []
@@ -91,7 +91,7 @@ def _members(file: _File, role: Role) -> list[Member]:
     return members
 
 
-def _meant(error: ValidationError) -> list[dict[str, Any]]:
+def _relevant_errors(error: ValidationError) -> list[dict[str, Any]]:
     """Return the validation errors, omitting those from the irrelevant branch of an `int | list` field.
 
     If the value is a list, "not an integer" is omitted. If it is neither a list nor an integer, "not a list" is
@@ -103,7 +103,7 @@ def _meant(error: ValidationError) -> list[dict[str, Any]]:
     return [one for one in meant if one["type"] != "list_type" or one["loc"][0] not in counts]
 
 
-def _problem(error: dict[str, Any]) -> TopologyProblem:
+def _to_problem(error: dict[str, Any]) -> TopologyProblem:
     # Drop the union branch names that pydantic adds to the path. They do not appear in the user's file.
     path = [part for part in error["loc"] if not (isinstance(part, str) and ("[" in part or part in ("int", "str")))]
     where = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).lstrip(".")
@@ -115,10 +115,10 @@ def _problem(error: dict[str, Any]) -> TopologyProblem:
         return TopologyProblem(
             where, "unknown key", f"did you mean {near[0]}?" if near else f"valid keys: {', '.join(known)}"
         )
-    return TopologyProblem(where, f"{quoted(error['input'])} is not valid here", _error_text(error))
+    return TopologyProblem(where, f"{short_repr(error['input'])} is not valid here", _suggest_fix(error))
 
 
-def _error_text(error: dict[str, Any]) -> str:
+def _suggest_fix(error: dict[str, Any]) -> str:
     kinds = {"int_type": "write a whole number", "string_type": "write a string", "list_type": "write a list of tables"}
     kinds["model_type"] = "write a table"
     if error["type"] == "literal_error":

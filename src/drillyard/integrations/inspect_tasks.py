@@ -27,16 +27,24 @@ from inspect_ai.util import store
 from drillyard import __version__
 from drillyard.access import Scope
 from drillyard.campaigns import process
-from drillyard.campaigns.records import RESULT, TAPE, PlannedDrill, PlannedOperator, Terms, TrialJob, TrialResult
+from drillyard.campaigns.records import (
+    RESULT,
+    TAPE,
+    CampaignSettings,
+    PlannedDrill,
+    PlannedOperator,
+    TrialJob,
+    TrialResult,
+)
 from drillyard.campaigns.summary import SCORES
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.http import HttpClient
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
-from drillyard.drills.run import new_tape, tapes_of
+from drillyard.drills.run import create_tape_file, tapes_directory
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
-from drillyard.operators.tools import CLOSINGS, Tool, action_tools, trial_tools
+from drillyard.operators.tools import RESOLUTION_BY_TOOL, Tool, action_tools, trial_tools
 from drillyard.runtimes.registry import VIRTUAL
 
 MOST_MESSAGES = 400
@@ -71,7 +79,7 @@ class _Trial:
         finally:
             client.close()
         body = answer.json()
-        self.is_over = answer.status == 410 or (answer.status == 200 and name in CLOSINGS)
+        self.is_over = answer.status == 410 or (answer.status == 200 and name in RESOLUTION_BY_TOOL)
         value = body.get("value", body.get("error"))
         text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
         if answer.status != 200 or body["is_error"]:
@@ -87,10 +95,10 @@ def tools() -> list[Any]:
 
     To use them with an agent, write `react(tools=tools(), submit=False)`.
     """
-    return [_tool_of(one) for one in (*action_tools(), *trial_tools(CAUSES))]
+    return [_to_inspect_tool(one) for one in (*action_tools(), *trial_tools(CAUSES))]
 
 
-def _tool_of(tool: Tool) -> Any:
+def _to_inspect_tool(tool: Tool) -> Any:
     async def execute(**kwargs: Any) -> str:
         return await _trials[store().get(SAMPLE)].call(tool.name, kwargs)
 
@@ -100,22 +108,22 @@ def _tool_of(tool: Tool) -> Any:
 @task(name="basics")
 def basics(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 1) -> Task:
     """The `basics` suite: eight drills, each with one obvious fault."""
-    return _task("basics", drills, seed, trials)
+    return _build_task("basics", drills, seed, trials)
 
 
 @task(name="oncall")
 def oncall(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 1) -> Task:
     """The `oncall` suite: fifty drills based on past TiKV incidents and bugs."""
-    return _task("oncall", drills, seed, trials)
+    return _build_task("oncall", drills, seed, trials)
 
 
 @task(name="oncall-hard")
 def oncall_hard(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 10) -> Task:
     """The `oncall-hard` suite, in which each trial combines two drills."""
-    return _task("oncall-hard", drills, seed, trials)
+    return _build_task("oncall-hard", drills, seed, trials)
 
 
-def _task(suite: str, drills: str | Sequence[str], seed: int, trials: int) -> Task:
+def _build_task(suite: str, drills: str | Sequence[str], seed: int, trials: int) -> Task:
     names = ([drills] if isinstance(drills, str) else drills) or catalogue.names(suite)
     if unknown := [name for name in names if name not in catalogue.names(suite)]:
         raise Misuse(f"there is no drill {unknown[0]!r} in {suite}", f"see `drillyard drill list --suite {suite}`")
@@ -145,15 +153,15 @@ def start_trial() -> Solver:
         name = state.metadata["drill"]
         job = TrialJob(
             version=__version__,
-            terms=Terms(runtime=VIRTUAL.name),
+            terms=CampaignSettings(runtime=VIRTUAL.name),
             operator=PlannedOperator(label=str(state.model), run=process.SERVED),
             drill=PlannedDrill(name=name, suite=catalogue.version_of(name), hash=catalogue.hash_of(name)),
             round=state.metadata["round"],
         )
         trial = _trials[state.uuid] = _Trial()
         state.store.set(SAMPLE, state.uuid)
-        trial.process = await trial.stack.enter_async_context(process.running(job))
-        trial.address = await trial.process.address()
+        trial.process = await trial.stack.enter_async_context(process.start_trial_process(job))
+        trial.address = await trial.process.wait_for_address()
         if trial.address is None:
             state.completed = True
             return state
@@ -191,10 +199,10 @@ def grade() -> Scorer:
                 "grade its tape with `drillyard drill grade`",
             )
         trial = _trials[state.uuid].process
-        trial.leave()
-        files = await trial.files()
+        trial.notify_operator_finished()
+        files = await trial.wait_for_files()
         result = msgspec.json.decode(files[RESULT], type=TrialResult)
-        found, tape = result.grade, await asyncio.to_thread(_keep, result.key.drill, files[TAPE])
+        found, tape = result.grade, await asyncio.to_thread(_save_tape, result.key.drill, files[TAPE])
         metadata = {name: one.passed if (one := getattr(found, name)) else None for name in SCORES}
         metadata |= {name: getattr(result, name) for name in ("seed", "suite", "drill_hash", "isolation", "calls")}
         metadata |= {"runtime": result.terms.runtime, "tape": str(tape)}
@@ -206,8 +214,8 @@ def grade() -> Scorer:
     return score
 
 
-def _keep(drill: str, tape: str) -> Path:
-    path = new_tape(tapes_of(Scope.of().home), drill)
+def _save_tape(drill: str, tape: str) -> Path:
+    path = create_tape_file(tapes_directory(Scope.of().home), drill)
     path.write_text(tape, encoding="utf-8")
     return path
 

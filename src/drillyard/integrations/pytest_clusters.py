@@ -21,10 +21,10 @@ import pytest
 
 from drillyard.api import ClusterOptions, NotReady, SyncCluster, cluster_sync
 from drillyard.api.blocking import down_orphans_sync
-from drillyard.api.options import new_name
+from drillyard.api.options import unique_name
 from drillyard.errors import NoSuchDeployment, RuntimeRefusal
-from drillyard.health.report import Problem, Report, ReportOutcome, Silence
-from drillyard.inputs.quantities import timeout
+from drillyard.health.report import NullListener, Problem, Report, ReportOutcome
+from drillyard.inputs.quantities import parse_timeout
 from drillyard.integrations.pytest_report import FailureReport, report_failed_start, report_failed_test
 from drillyard.model.deployment import name_option
 from drillyard.model.topology import TopologyError
@@ -34,48 +34,48 @@ REFUSALS = (RuntimeRefusal, TopologyError)
 Note = Callable[[str], object]
 
 
-class Clusters:
+class FixtureClusters:
     """The clusters of one pytest process. The callback `note` adds a line to the terminal summary."""
 
     def __init__(self, keep: bool, worker: str, note: Note) -> None:
         self._keep = keep
         self._stem = "-".join(("pytest", *re.findall("[a-z0-9]{1,8}", worker.lower())[:1]))
         self._note = note
-        self._shared: _Begun | None = None
+        self._shared: _StartedCluster | None = None
         self._in_use: dict[SyncCluster, float] = {}  # the current test's clusters, and when it received each
         self._unreported: list[FailureReport] = []
         for gone in down_orphans_sync():
             words = "was removed because the program that started it had been killed"
-            note(f"{gone.deployment} {words}{_evidence(gone.evidence)}")
+            note(f"{gone.deployment} {words}{_evidence_suffix(gone.evidence)}")
 
     def shared(self, test: str, options: Mapping[str, Any]) -> SyncCluster:
         """Return the session's shared cluster, reset to an empty and healthy state."""
         if self._shared is not None:
             why = self._reset(self._shared, test) if self._shared.options == options else "other options"
             if why:
-                self._end_shared()
+                self._release_shared()
         if self._shared is None:
-            self._shared = self._begin(test, options)
+            self._shared = self._start(test, options)
         self._in_use[self._shared.cluster] = time.time()
         return self._shared.cluster
 
     @contextmanager
     def fresh(self, test: str, options: Mapping[str, Any]) -> Iterator[SyncCluster]:
-        begun = self._begin(test, options)
+        begun = self._start(test, options)
         self._in_use[begun.cluster] = time.time()
         try:
             yield begun.cluster
         finally:
             self._in_use.pop(begun.cluster, None)
-            self._end(begun)
+            self._release(begun)
 
-    def reports(self, test: str, reason: str) -> list[FailureReport]:
+    def failure_reports(self, test: str, reason: str) -> list[FailureReport]:
         """Save evidence and return a report for each cluster of the current test. Later calls return nothing."""
         reports = self._unreported + [
             report_failed_test(cluster, reason, since) for cluster, since in self._in_use.items()
         ]
         for report in reports:
-            self._note(f"{test}: {reason}{_evidence(report.evidence)}")
+            self._note(f"{test}: {reason}{_evidence_suffix(report.evidence)}")
         self.end_test()
         return reports
 
@@ -84,9 +84,9 @@ class Clusters:
         self._in_use.clear()
 
     def close(self) -> None:
-        self._end_shared()
+        self._release_shared()
 
-    def _reset(self, begun: _Begun, test: str) -> str:
+    def _reset(self, begun: _StartedCluster, test: str) -> str:
         """Reset the cluster. Return the reason why it must be replaced, or an empty string if it can be reused."""
         name = begun.cluster.name
         try:
@@ -95,22 +95,24 @@ class Clusters:
             why = str(refused)
         else:
             if done.evidence:
-                self._note(f"{name}: a member exited unexpectedly before {test}{_evidence(done.evidence)}")
-            is_scaled = _members(done.report) != begun.members
+                self._note(f"{name}: a member exited unexpectedly before {test}{_evidence_suffix(done.evidence)}")
+            is_scaled = _member_names(done.report) != begun.members
             if done.ending is ReportOutcome.OK:
                 return "other members" if is_scaled else ""
-            why = _trouble_words(done.report.trouble)
+            why = _describe_problem(done.report.trouble)
         self._note(f"{name} could not be reset before {test} and is replaced by a new cluster: {why}")
         return why
 
-    def _begin(self, test: str, options: Mapping[str, Any]) -> _Begun:
+    def _start(self, test: str, options: Mapping[str, Any]) -> _StartedCluster:
         known = [field.name for field in fields(ClusterOptions)]
         for name in options:
             if name not in known:
                 pytest.fail(
                     f"tikv_cluster_options: unknown option {name!r}; valid options: {', '.join(known)}", pytrace=False
                 )
-        context = cluster_sync(new_name(self._stem), keep=self._keep, listener=_CutShortListener(self._note), **options)
+        context = cluster_sync(
+            unique_name(self._stem), keep=self._keep, listener=_InterruptionListener(self._note), **options
+        )
         try:
             cluster = context.__enter__()
         except NotReady as error:
@@ -119,15 +121,15 @@ class Clusters:
         except REFUSALS as error:
             why = str(error)
         else:
-            return _Begun(cluster, context, dict(options), _members(cluster.report))
+            return _StartedCluster(cluster, context, dict(options), _member_names(cluster.report))
         pytest.fail(f"could not start a cluster for {test}: {why}", pytrace=False)
 
-    def _end_shared(self) -> None:
+    def _release_shared(self) -> None:
         begun, self._shared = self._shared, None
         if begun is not None:
-            self._end(begun)
+            self._release(begun)
 
-    def _end(self, begun: _Begun) -> None:
+    def _release(self, begun: _StartedCluster) -> None:
         """Remove the cluster or, with --drillyard-keep, note that it is still running."""
         name = begun.cluster.name
         try:
@@ -149,13 +151,13 @@ class Clusters:
             self._note(f"{cluster.name} could not be stopped: {refused}")
             return
         if down.evidence:
-            self._note(f"{cluster.name}: a member exited unexpectedly{_evidence(down.evidence)}")
+            self._note(f"{cluster.name}: a member exited unexpectedly{_evidence_suffix(down.evidence)}")
         if not down.is_clean:
             self._note(f"{cluster.name} did not stop completely; still present: {', '.join(down.left)}")
 
 
 @dataclass(frozen=True, slots=True)
-class _Begun:
+class _StartedCluster:
     cluster: SyncCluster
     context: AbstractContextManager[SyncCluster]
     options: Mapping[str, Any]
@@ -163,26 +165,26 @@ class _Begun:
 
     @property
     def timeout_s(self) -> float:
-        return timeout(self.options.get("timeout_s", ClusterOptions().timeout_s), "timeout_s")
+        return parse_timeout(self.options.get("timeout_s", ClusterOptions().timeout_s), "timeout_s")
 
 
-class _CutShortListener(Silence):
+class _InterruptionListener(NullListener):
     """Adds the evidence path to the terminal summary when a cluster's start is interrupted."""
 
     def __init__(self, note: Note) -> None:
         self._note = note
 
     def cut_short(self, trouble: Problem) -> None:
-        self._note(_trouble_words(trouble))
+        self._note(_describe_problem(trouble))
 
 
-def _members(report: Report | None) -> tuple[str, ...]:
+def _member_names(report: Report | None) -> tuple[str, ...]:
     return tuple(row.name for row in report.members) if report is not None else ()
 
 
-def _trouble_words(trouble: Problem | None) -> str:
-    return "" if trouble is None else f"{trouble.text}{_evidence(trouble.evidence)}"
+def _describe_problem(trouble: Problem | None) -> str:
+    return "" if trouble is None else f"{trouble.text}{_evidence_suffix(trouble.evidence)}"
 
 
-def _evidence(where: str) -> str:
+def _evidence_suffix(where: str) -> str:
     return f"; evidence: {where}" if where else ""

@@ -23,52 +23,52 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
     from drillyard.api import SyncCluster
-    from drillyard.integrations.pytest_clusters import Clusters
+    from drillyard.integrations.pytest_clusters import FixtureClusters
 
-KEEP = "Keep the clusters running, with their data, after the tests have finished."
+KEEP_HELP = "Keep the clusters running, with their data, after the tests have finished."
 
-CLUSTERS = pytest.StashKey["Clusters"]()
+CLUSTERS = pytest.StashKey["FixtureClusters"]()
 NOTES = pytest.StashKey[list[str]]()
 
 
-def _ini(name: str) -> str:
+def _ini_name(name: str) -> str:
     return f"drillyard_{name.removesuffix('_s')}"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("drillyard", "TiKV clusters for tests (drillyard)")
     for one in WANTED:
-        flag = f"--{_ini(one.name).replace('_', '-')}"
+        flag = f"--{_ini_name(one.name).replace('_', '-')}"
         if one.metavar is None:
-            group.addoption(flag, dest=_ini(one.name), action="store_true", default=None, help=one.about)
-            parser.addini(_ini(one.name), one.about, type="bool", default=False)
+            group.addoption(flag, dest=_ini_name(one.name), action="store_true", default=None, help=one.about)
+            parser.addini(_ini_name(one.name), one.about, type="bool", default=False)
             continue
         type_ = str if one.is_duration else one.type
-        group.addoption(flag, dest=_ini(one.name), type=type_, default=None, metavar=one.metavar, help=one.about)
-        parser.addini(_ini(one.name), one.about, default="")
-    group.addoption("--drillyard-keep", dest="drillyard_keep", action="store_true", default=None, help=KEEP)
-    parser.addini("drillyard_keep", KEEP, type="bool", default=False)
+        group.addoption(flag, dest=_ini_name(one.name), type=type_, default=None, metavar=one.metavar, help=one.about)
+        parser.addini(_ini_name(one.name), one.about, default="")
+    group.addoption("--drillyard-keep", dest="drillyard_keep", action="store_true", default=None, help=KEEP_HELP)
+    parser.addini("drillyard_keep", KEEP_HELP, type="bool", default=False)
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.stash[NOTES] = []
-    _options_of(config)  # report invalid values before any test runs
+    _read_options(config)  # report invalid values before any test runs
 
 
-def _options_of(config: pytest.Config) -> dict[str, Any]:
+def _read_options(config: pytest.Config) -> dict[str, Any]:
     """Return the cluster options that the user has set, keyed by `ClusterOptions` field."""
     found: dict[str, Any] = {}
     for one in WANTED:
         name = one.name
-        asked = config.getoption(_ini(name))
-        text = config.getini(_ini(name))
+        asked = config.getoption(_ini_name(name))
+        text = config.getini(_ini_name(name))
         if one.is_duration and (asked is not None or text):
-            asked = _timeout(text if asked is None else asked, _ini(name))
+            asked = _parse_timeout(text if asked is None else asked, _ini_name(name))
         elif asked is None and text:
             try:
                 asked = one.type(text)
             except ValueError:
-                raise pytest.UsageError(f"{_ini(name)} = {text!r}: give a whole number") from None
+                raise pytest.UsageError(f"{_ini_name(name)} = {text!r}: give a whole number") from None
             if one.is_file and config.inipath is not None and (name == "topology" or os.sep in text):
                 asked = str(config.inipath.parent / text)
         if asked is not None:
@@ -76,12 +76,12 @@ def _options_of(config: pytest.Config) -> dict[str, Any]:
     return found
 
 
-def _timeout(text: str, name: str) -> float:
+def _parse_timeout(text: str, name: str) -> float:
     from drillyard.inputs.limits import BadInput
-    from drillyard.inputs.quantities import timeout
+    from drillyard.inputs.quantities import parse_timeout
 
     try:
-        return timeout(text, name)
+        return parse_timeout(text, name)
     except BadInput as error:
         raise pytest.UsageError(str(error)) from None
 
@@ -89,24 +89,24 @@ def _timeout(text: str, name: str) -> float:
 @pytest.fixture(scope="session")
 def tikv_cluster_options(pytestconfig: pytest.Config) -> dict[str, Any]:
     """Options for the test clusters, as a dict of `drillyard.ClusterOptions` fields. Override it to change them."""
-    return _options_of(pytestconfig)
+    return _read_options(pytestconfig)
 
 
 @pytest.fixture(scope="session")
-def _drillyard_clusters(pytestconfig: pytest.Config) -> Iterator[Clusters]:
-    from drillyard.integrations.pytest_clusters import Clusters
+def _drillyard_clusters(pytestconfig: pytest.Config) -> Iterator[FixtureClusters]:
+    from drillyard.integrations.pytest_clusters import FixtureClusters
 
     keep = pytestconfig.getoption("drillyard_keep")
     is_kept = pytestconfig.getini("drillyard_keep") if keep is None else keep
     worker = getattr(pytestconfig, "workerinput", {}).get("workerid", "")
-    clusters = pytestconfig.stash[CLUSTERS] = Clusters(is_kept, worker, pytestconfig.stash[NOTES].append)
+    clusters = pytestconfig.stash[CLUSTERS] = FixtureClusters(is_kept, worker, pytestconfig.stash[NOTES].append)
     yield clusters
     clusters.close()
 
 
 @pytest.fixture
 def tikv_cluster(
-    request: pytest.FixtureRequest, _drillyard_clusters: Clusters, tikv_cluster_options: dict[str, Any]
+    request: pytest.FixtureRequest, _drillyard_clusters: FixtureClusters, tikv_cluster_options: dict[str, Any]
 ) -> SyncCluster:
     """A healthy, empty cluster. It is started once per session (or xdist worker) and reset before each test."""
     return _drillyard_clusters.shared(request.node.nodeid, tikv_cluster_options)
@@ -114,7 +114,7 @@ def tikv_cluster(
 
 @pytest.fixture
 def fresh_tikv_cluster(
-    request: pytest.FixtureRequest, _drillyard_clusters: Clusters, tikv_cluster_options: dict[str, Any]
+    request: pytest.FixtureRequest, _drillyard_clusters: FixtureClusters, tikv_cluster_options: dict[str, Any]
 ) -> Iterator[SyncCluster]:
     """A new cluster for this test only. It is removed with its data afterwards."""
     with _drillyard_clusters.fresh(request.node.nodeid, tikv_cluster_options) as cluster:
@@ -137,7 +137,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     outcome = yield
     clusters = item.config.stash.get(CLUSTERS, None)
     if clusters is not None and outcome.excinfo is None and (report := outcome.get_result()).failed:
-        for failure in clusters.reports(item.nodeid, "test-failed"):
+        for failure in clusters.failure_reports(item.nodeid, "test-failed"):
             report.sections.extend(failure.sections)
             if failure.evidence:
                 evidence = ("drillyard_evidence", failure.evidence)
@@ -152,7 +152,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, None]:
     if (clusters := item.config.stash.get(CLUSTERS, None)) is None:
         return
     if outcome.excinfo is not None and issubclass(outcome.excinfo[0], (KeyboardInterrupt, pytest.exit.Exception)):
-        clusters.reports(item.nodeid, "interrupted")
+        clusters.failure_reports(item.nodeid, "interrupted")
     clusters.end_test()
 
 

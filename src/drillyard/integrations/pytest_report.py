@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from drillyard.api import LogLine, MemberRow, Report, SyncCluster
 from drillyard.errors import EvidenceLost, RuntimeRefusal
-from drillyard.evidence.report.log_marks import Mark, mark_of
+from drillyard.evidence.report.log_marks import LogHighlight, classify_log_line
 from drillyard.health import log_lines
 from drillyard.health.checks import CheckStatus
 
@@ -61,7 +61,7 @@ def report_failed_start(report: Report) -> FailureReport:
         summary.append(f"Full logs and report: {evidence}")
     sections = [(f"drillyard: cluster {report.deployment}", "\n".join(summary))]
     if problem is not None and problem.log_lines:
-        tail = "\n".join(log_lines.cut(line, MAX_LINE_LENGTH) for line in problem.log_lines)
+        tail = "\n".join(log_lines.truncate_line(line, MAX_LINE_LENGTH) for line in problem.log_lines)
         sections.append((f"drillyard: last log lines of {problem.culprit}", tail))
     return FailureReport(tuple(sections), evidence)
 
@@ -81,13 +81,13 @@ def select_log_lines(lines: Iterable[LogLine]) -> list[str]:
 
     Lines that differ only in their numbers, such as timestamps and region IDs, are shown once with a count.
     """
-    groups: dict[tuple[Mark, str], list[LogLine]] = {}
+    groups: dict[tuple[LogHighlight, str], list[LogLine]] = {}
     for line in lines:
-        if log_lines.level_of(line.text) not in ("INFO", "DEBUG") and (severity := mark_of(line.text)):
+        if log_lines.parse_log_level(line.text) not in ("INFO", "DEBUG") and (severity := classify_log_line(line.text)):
             groups.setdefault((severity, re.sub(r"\d+", "0", line.text)), []).append(line)
-    by_severity = [groups[key] for key in sorted(groups, key=lambda key: list(Mark).index(key[0]))]
+    by_severity = [groups[key] for key in sorted(groups, key=lambda key: list(LogHighlight).index(key[0]))]
     shown = [
-        log_lines.cut(f"{first.member:<8} {first.text}", MAX_LINE_LENGTH)
+        log_lines.truncate_line(f"{first.member:<8} {first.text}", MAX_LINE_LENGTH)
         + (f" (and {len(rest)} similar)" if rest else "")
         for first, *rest in by_severity[:MAX_LINES_SHOWN]
     ]

@@ -19,7 +19,7 @@ from drillyard.load import history
 from drillyard.load.history import Entry
 from drillyard.load.verdict import LoadVerdict
 
-OPENING = 1000  # initial balance of each account
+OPENING_BALANCE = 1000  # initial balance of each account
 _WRITE_BITS = 40
 _NEVER = 1 << 64
 
@@ -28,7 +28,7 @@ def account_key(table: str, account: int) -> bytes:
     return f"{table}:account{account:05d}".encode(errors="backslashreplace")
 
 
-def pack(balance: int, write: int) -> int:
+def pack_account_value(balance: int, write: int) -> int:
     return balance << _WRITE_BITS | write
 
 
@@ -43,7 +43,7 @@ def to_bytes(value: int) -> bytes:
 
 def from_bytes(stored: bytes) -> int:
     balance, write = stored.split()
-    return pack(int(balance), int(write))
+    return pack_account_value(int(balance), int(write))
 
 
 @dataclass(slots=True)
@@ -61,7 +61,7 @@ class Transfer:
     writes: dict[int, int] = field(default_factory=dict)
 
 
-def transfers(entries: Iterable[Entry]) -> Iterator[Transfer]:
+def parse_transactions(entries: Iterable[Entry]) -> Iterator[Transfer]:
     """Group history entries into transactions."""
     current: Transfer | None = None
     left = 0
@@ -78,32 +78,33 @@ def transfers(entries: Iterable[Entry]) -> Iterator[Transfer]:
             yield current
 
 
-def judge(entries: Iterable[Entry]) -> LoadVerdict:
+def check_history(entries: Iterable[Entry]) -> LoadVerdict:
     """Check a bank history for lost transfers, wrong totals and serializability violations.
 
     The first transaction must be a read of all accounts, made before any transfer.
     """
-    found = list(transfers(entries))
+    found = list(parse_transactions(entries))
     if not found:
         return LoadVerdict()
     opening = found[0].reads
     total = sum(map(balance_of, opening.values()))
-    happened = _happened(found)
+    happened = _effective_transactions(found)
     sums = [each for each in happened if not each.writes]
     wrong = [each for each in sums if sum(map(balance_of, each.reads.values())) != total]
-    explanations = [_sum_words(each, total) for each in wrong[:3]]
-    lost = _lost(happened, opening)
+    explanations = [_describe_wrong_total(each, total) for each in wrong[:3]]
+    lost = _count_lost_transfers(happened, opening)
     if lost:
         explanations.append(f"the final balances are missing {lost} acknowledged transfer{'s' * (lost != 1)}")
-    stuck = _stuck(happened, opening)
+    stuck = _find_unserializable(happened, opening)
     if stuck and not (wrong or lost):
         explanations.append(
-            "no serial order explains what these transactions read:\n" + "\n".join(map(_words, stuck[:8]))
+            "no serial order explains what these transactions read:\n"
+            + "\n".join(map(_describe_transaction, stuck[:8]))
         )
     return LoadVerdict(lost, len(wrong) or int(bool(stuck) and not lost), tuple(explanations))
 
 
-def _happened(found: Sequence[Transfer]) -> list[Transfer]:
+def _effective_transactions(found: Sequence[Transfer]) -> list[Transfer]:
     """Return the transactions that took effect. An undetermined transaction counts if its writes were read."""
     writers = {(account, value): each for each in found for account, value in each.writes.items()}
     happened = {id(each): each for each in found if each.is_certain}
@@ -117,7 +118,7 @@ def _happened(found: Sequence[Transfer]) -> list[Transfer]:
     return sorted(happened.values(), key=lambda each: each.called)
 
 
-def _lost(happened: Sequence[Transfer], opening: Mapping[int, int]) -> int:
+def _count_lost_transfers(happened: Sequence[Transfer], opening: Mapping[int, int]) -> int:
     """Count the acknowledged transfers that are not reflected in the final account values."""
     last = next((each for each in reversed(happened) if each.is_last), None)
     if last is None:
@@ -133,7 +134,7 @@ def _lost(happened: Sequence[Transfer], opening: Mapping[int, int]) -> int:
     return sum(1 for each in happened if each.writes and each.is_certain and present[id(each)] < len(each.writes))
 
 
-def _stuck(happened: Sequence[Transfer], opening: Mapping[int, int]) -> list[Transfer]:
+def _find_unserializable(happened: Sequence[Transfer], opening: Mapping[int, int]) -> list[Transfer]:
     """Look for a serial order. Return an empty list on success, or else the transactions where the search got stuck.
 
     A transaction can be placed next if its reads match the current state, no other unplaced transaction reads a value
@@ -145,7 +146,7 @@ def _stuck(happened: Sequence[Transfer], opening: Mapping[int, int]) -> list[Tra
     is_placed = bytearray(len(happened))
     first = 0
 
-    def may_come(each: Transfer) -> bool:
+    def can_come_next(each: Transfer) -> bool:
         return all(state.get(account) == value for account, value in each.reads.items()) and all(
             readers[account, state[account]] == (account in each.reads) for account in each.writes
         )
@@ -157,7 +158,7 @@ def _stuck(happened: Sequence[Transfer], opening: Mapping[int, int]) -> list[Tra
                 window.append(at)
                 bound = min(bound, happened[at].returned)
             at += 1
-        next_one = next((at for at in window if may_come(happened[at])), None)
+        next_one = next((at for at in window if can_come_next(happened[at])), None)
         if next_one is None:
             return [happened[at] for at in window]
         is_placed[next_one] = 1
@@ -168,12 +169,12 @@ def _stuck(happened: Sequence[Transfer], opening: Mapping[int, int]) -> list[Tra
     return []
 
 
-def _sum_words(each: Transfer, total: int) -> str:
+def _describe_wrong_total(each: Transfer, total: int) -> str:
     found = sum(map(balance_of, each.reads.values()))
     return f"at {each.called / 1e9:.3f} s the total balance was {found}, not {total}"
 
 
-def _words(each: Transfer) -> str:
+def _describe_transaction(each: Transfer) -> str:
     parts = [f"account {account}: read {to_bytes(value).decode()}" for account, value in list(each.reads.items())[:4]]
     parts += [f"account {account}: wrote {to_bytes(value).decode()}" for account, value in each.writes.items()]
     until = f"{each.returned / 1e9:.6f}" if each.is_certain else "…"

@@ -13,21 +13,21 @@ from pathlib import Path
 
 from drillyard.clients.api_versions import negotiate_transactions
 from drillyard.clients.calls import CallFailed
-from drillyard.clients.region_requests import Pauses
+from drillyard.clients.region_requests import RetryBackoff
 from drillyard.clients.tikv import NO_TRANSACTIONS, AttemptResult
 from drillyard.clients.txn import CommitOutcome, Transaction, TxnClient
 from drillyard.load import bank, history
-from drillyard.load.bank import OPENING, account_key, balance_of, from_bytes, pack, to_bytes
-from drillyard.load.distributions import Chance
+from drillyard.load.bank import OPENING_BALANCE, account_key, balance_of, from_bytes, pack_account_value, to_bytes
+from drillyard.load.distributions import LoadRandom
 from drillyard.load.history import History
-from drillyard.load.operations import LoadOperationKind, Operations
+from drillyard.load.operations import LoadOperationKind, OperationGenerator
 from drillyard.load.pacing import OperationResult
 from drillyard.load.properties import BadPlan, WorkloadProperties
 from drillyard.load.verdict import LoadVerdict
 from drillyard.model.topology import TopologyProblem
 from drillyard.system.waiting import CLOCK, Clock
 
-AT_ONCE = 200  # accounts created per transaction
+ACCOUNTS_PER_BATCH = 200  # accounts created per transaction
 
 
 class BankLoad:
@@ -35,7 +35,7 @@ class BankLoad:
         self,
         client: TxnClient,
         core: WorkloadProperties,
-        chance: Chance,
+        chance: LoadRandom,
         log: History,
         timeout_s: float,
         clock: Clock = CLOCK,
@@ -45,10 +45,10 @@ class BankLoad:
         self.undecided = 0
         self.not_found = 0
         self._client = client
-        self._core = core
-        self._chance = chance
-        self._operations = Operations(core, chance)
-        self._log = log
+        self._properties = core
+        self._rng = chance
+        self._operations = OperationGenerator(core, chance)
+        self._history = log
         self._clock = clock
         self._timeout_s = timeout_s
         self._keys: dict[int, bytes] = {}  # filled in by `connect`
@@ -63,61 +63,63 @@ class BankLoad:
 
     async def connect(self, until: float) -> None:
         try:
-            prefix = await negotiate_transactions(self._client.requests, account_key(self._core.table, 0), until)
+            prefix = await negotiate_transactions(self._client.requests, account_key(self._properties.table, 0), until)
         except CallFailed as failure:
             if failure.kind != NO_TRANSACTIONS:
                 raise
             fix = "use one of the workloads a to f, or a cluster that has TTL disabled or uses API version 2"
             raise BadPlan([TopologyProblem("workload", failure.text, fix)]) from None
-        accounts = range(self._core.first, self._core.first + self._core.count)
-        self._keys = {account: prefix + account_key(self._core.table, account) for account in accounts}
+        accounts = range(self._properties.first, self._properties.first + self._properties.count)
+        self._keys = {account: prefix + account_key(self._properties.table, account) for account in accounts}
         self._accounts = {key: account for account, key in self._keys.items()}
 
-    async def fill(self, patience_s: float) -> None:
+    async def write_initial_data(self, patience_s: float) -> None:
         """Create all accounts. Raises `CallFailed` if a batch keeps failing for `patience_s` seconds."""
         accounts = list(self._keys)
-        for start in range(0, len(accounts), AT_ONCE):
-            pauses = Pauses(asyncio.get_running_loop().time() + patience_s)
-            while (outcome := await self._open(accounts[start : start + AT_ONCE])).result is not AttemptResult.OK:
-                if not await pauses.rest():
+        for start in range(0, len(accounts), ACCOUNTS_PER_BATCH):
+            pauses = RetryBackoff(asyncio.get_running_loop().time() + patience_s)
+            while (
+                outcome := await self._create_accounts(accounts[start : start + ACCOUNTS_PER_BATCH])
+            ).result is not AttemptResult.OK:
+                if not await pauses.wait():
                     raise CallFailed(outcome.result.value, f"the bank accounts could not be created: {outcome.reason}")
 
-    async def _open(self, accounts: Iterable[int]) -> CommitOutcome:
+    async def _create_accounts(self, accounts: Iterable[int]) -> CommitOutcome:
         try:
             transaction = await self._client.begin()
         except CallFailed as failure:
             return CommitOutcome(AttemptResult.FAILED, reason=failure.text)
         for account in accounts:
-            transaction.put(self._keys[account], to_bytes(self._value(OPENING)))
+            transaction.put(self._keys[account], to_bytes(self._next_account_value(OPENING_BALANCE)))
         return await transaction.commit()
 
-    async def begin(self, until: float) -> None:
+    async def read_initial_state(self, until: float) -> None:
         """Record the balances before the first transfer. All later totals are compared with this baseline."""
-        pauses = Pauses(until)
+        pauses = RetryBackoff(until)
         while True:
             try:
-                await self._add_up(history.COMMITTED)
+                await self._read_all_accounts(history.COMMITTED)
                 return
             except CallFailed:
-                if not await pauses.rest():
+                if not await pauses.wait():
                     raise
 
-    async def read_all(self, until: float) -> None:
+    async def read_final_state(self, until: float) -> None:
         """Record the final balances. `undecided` stays non-zero if they cannot be read by the deadline."""
         self.undecided = len(self._keys)
-        pauses = Pauses(until)
+        pauses = RetryBackoff(until)
         while self.undecided:
             try:
-                await self._add_up(history.LAST_READ)
+                await self._read_all_accounts(history.LAST_READ)
                 self.undecided = 0
             except CallFailed:
-                if not await pauses.rest():
+                if not await pauses.wait():
                     return
 
-    async def one(self) -> OperationResult:
+    async def run_operation(self) -> OperationResult:
         try:
             if self._operations.next().act is LoadOperationKind.READ:
-                self.not_found += await self._add_up(history.COMMITTED)
+                self.not_found += await self._read_all_accounts(history.COMMITTED)
                 return OperationResult(AttemptResult.OK)
             outcome, key = await self._transfer()
         except CallFailed as failure:
@@ -125,17 +127,17 @@ class BankLoad:
         return OperationResult(outcome.result, key.decode(), outcome.reason)
 
     async def _transfer(self) -> tuple[CommitOutcome, bytes]:
-        giver = taker = self._operations.record()
+        giver = taker = self._operations.choose_record()
         while taker == giver:
-            taker = self._operations.record()
-        is_pessimistic = self._chance.random() < 0.5
-        pauses = Pauses(asyncio.get_running_loop().time() + self._timeout_s)
+            taker = self._operations.choose_record()
+        is_pessimistic = self._rng.random() < 0.5
+        pauses = RetryBackoff(asyncio.get_running_loop().time() + self._timeout_s)
         while True:
-            outcome = await self._try(giver, taker, is_pessimistic)
-            if outcome.result is not AttemptResult.FAILED or not await pauses.rest():
-                return outcome, account_key(self._core.table, giver)
+            outcome = await self._attempt_transfer(giver, taker, is_pessimistic)
+            if outcome.result is not AttemptResult.FAILED or not await pauses.wait():
+                return outcome, account_key(self._properties.table, giver)
 
-    async def _try(self, giver: int, taker: int, is_pessimistic: bool) -> CommitOutcome:
+    async def _attempt_transfer(self, giver: int, taker: int, is_pessimistic: bool) -> CommitOutcome:
         """Attempt a transfer once, and record it in the history unless it definitely failed."""
         called = self._clock.monotonic()
         keys = sorted((self._keys[giver], self._keys[taker]))  # a consistent lock order avoids deadlocks
@@ -143,16 +145,16 @@ class BankLoad:
         try:
             transaction = await self._client.begin(is_pessimistic=is_pessimistic)
             found = await (transaction.lock(*keys) if is_pessimistic else transaction.batch_get(keys))
-            read = self._values(found, keys)
+            read = self._decode_accounts(found, keys)
             self.not_found += len(found) < len(keys)
         except CallFailed as failure:
             if transaction is not None:
                 await transaction.rollback()
             return CommitOutcome(AttemptResult.FAILED, reason=failure.text)
-        amount = self._chance.randrange(balance_of(read[giver]) + 1)
+        amount = self._rng.randrange(balance_of(read[giver]) + 1)
         written = {
-            giver: self._value(balance_of(read[giver]) - amount),
-            taker: self._value(balance_of(read[taker]) + amount),
+            giver: self._next_account_value(balance_of(read[giver]) - amount),
+            taker: self._next_account_value(balance_of(read[taker]) + amount),
         }
         for account, value in written.items():
             transaction.put(self._keys[account], to_bytes(value))
@@ -162,19 +164,19 @@ class BankLoad:
         finally:
             if outcome.result is not AttemptResult.FAILED:
                 is_known = outcome.result is AttemptResult.OK
-                self._add(history.COMMITTED if is_known else history.UNDETERMINED, called, read, written)
+                self._record_transaction(history.COMMITTED if is_known else history.UNDETERMINED, called, read, written)
                 self.acknowledged += is_known
                 self.unknown += not is_known
         return outcome
 
-    async def _add_up(self, kind: bytes) -> bool:
+    async def _read_all_accounts(self, kind: bytes) -> bool:
         """Read all accounts and record them in the history. Return True if any are missing."""
         called = self._clock.monotonic()
         found = await (await self._client.snapshot()).batch_get(self._accounts)
-        self._add(kind, called, self._values(found, self._accounts), {})
+        self._record_transaction(kind, called, self._decode_accounts(found, self._accounts), {})
         return len(found) < len(self._accounts)
 
-    def _values(self, found: Mapping[bytes, bytes], wanted: Iterable[bytes]) -> dict[int, int]:
+    def _decode_accounts(self, found: Mapping[bytes, bytes], wanted: Iterable[bytes]) -> dict[int, int]:
         """Decode account values. A missing or malformed account becomes 0, a value that no write produces."""
         values = {}
         for key in wanted:
@@ -184,17 +186,19 @@ class BankLoad:
                 values[self._accounts[key]] = 0
         return values
 
-    def _value(self, balance: int) -> int:
+    def _next_account_value(self, balance: int) -> int:
         self._writes += 1
-        return pack(balance, self._writes)
+        return pack_account_value(balance, self._writes)
 
-    def _add(self, kind: bytes, called: float, reads: Mapping[int, int], writes: Mapping[int, int]) -> None:
+    def _record_transaction(
+        self, kind: bytes, called: float, reads: Mapping[int, int], writes: Mapping[int, int]
+    ) -> None:
         returned = self._clock.monotonic()
-        self._log.add(kind, called, returned, len(reads) + len(writes), 0)
+        self._history.add(kind, called, returned, len(reads) + len(writes), 0)
         for part, values in ((history.PART_READ, reads), (history.PART_WRITTEN, writes)):
             for account, value in values.items():
-                self._log.add(part, called, returned, account, value)
+                self._history.add(part, called, returned, account, value)
 
     @staticmethod
-    def judge(path: Path) -> LoadVerdict:
-        return bank.judge(history.entries(path))
+    def check_history(path: Path) -> LoadVerdict:
+        return bank.check_history(history.entries(path))

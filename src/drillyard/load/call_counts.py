@@ -34,7 +34,7 @@ class CallCounts:
             counts.failures[failure.kind] = counts.failures.get(failure.kind, 0) + 1
             counts.why = failure.text
 
-    def take(self) -> dict[str, dict[str, Any]]:
+    def collect_and_reset(self) -> dict[str, dict[str, Any]]:
         """Return the statistics by address and reset them."""
         taken = {address: asdict(counts) for address, counts in self._counts.items()}
         self._counts.clear()

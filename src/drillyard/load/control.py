@@ -32,7 +32,7 @@ from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BadPlan
 from drillyard.model.topology import TopologyProblem
 from drillyard.system import environment
-from drillyard.system.waiting import CLOCK, Clock, to_its_end
+from drillyard.system.waiting import CLOCK, Clock, run_shielded
 from drillyard.wire import tls
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 Line = Mapping[str, Any]
 
-LINE_BYTES = 16 << 20
+MAX_LINE_BYTES = 16 << 20
 # timeout for the result after a stop, extended by the load's run time to allow for checking the history
 VERDICT_S = 180.0
 
@@ -93,12 +93,12 @@ class RunningLoad:
         self._process = process
         self._copy = copy
         self._began = self._clock.monotonic()
-        self._news = asyncio.Event()
-        self._is_ending = False  # True once the process is exiting by itself and must not be signalled
-        self._is_over = False
+        self._updated = asyncio.Event()
+        self._is_exiting = False  # True once the process is exiting by itself and must not be signalled
+        self._has_exited = False
         self.is_killed = False
         self._abort_reason: Exception | None = None
-        self._reading = asyncio.get_running_loop().create_task(self._read())
+        self._reader_task = asyncio.get_running_loop().create_task(self._read_output())
 
     @property
     def latest(self) -> Line | None:
@@ -113,11 +113,11 @@ class RunningLoad:
         """Yield all progress lines from the beginning, and then new ones as they arrive, until the load exits."""
         at = 0
         while True:
-            news = self._news
+            news = self._updated
             while at < len(self.lines):
                 at += 1
                 yield self.lines[at - 1]
-            if self._is_over:
+            if self._has_exited:
                 return
             await news.wait()
 
@@ -174,7 +174,7 @@ class RunningLoad:
         """Kill the process without waiting for a result."""
         self.is_killed = True
         self._signal(self._process.kill)
-        await self._reading
+        await self._reader_task
 
     async def abort(self, reason: Exception) -> None:
         """Kill the process. `ready`, `end` and `stop` then raise `reason`."""
@@ -182,11 +182,11 @@ class RunningLoad:
         await self.kill()
 
     def _signal(self, send: Callable[[], None]) -> None:
-        if not self._is_ending:
+        if not self._is_exiting:
             with contextlib.suppress(ProcessLookupError):
                 send()
 
-    async def _read(self) -> None:
+    async def _read_output(self) -> None:
         assert self._process.stdout is not None
         while text := await self._process.stdout.readline():
             if self._copy is not None:
@@ -194,16 +194,16 @@ class RunningLoad:
             if (line := json.loads(text))["kind"] == "calls":
                 continue
             self.lines.append(line)
-            self._is_ending = self.lines[-1]["kind"] in ("end", "refused")
+            self._is_exiting = self.lines[-1]["kind"] in ("end", "refused")
             self._notify()
-        self._is_ending = True
+        self._is_exiting = True
         await self._process.wait()
-        self._is_over = True
+        self._has_exited = True
         self._notify()
 
     def _notify(self) -> None:
-        self._news.set()
-        self._news = asyncio.Event()
+        self._updated.set()
+        self._updated = asyncio.Event()
 
 
 @asynccontextmanager
@@ -222,22 +222,24 @@ async def running(
     that responds if that is 0. Each progress line is also written to `copy`, if given.
     """
     plan.core()
-    running = RunningLoad(await _start(plan, {"pd": list(pd_endpoints), "cluster_id": cluster_id}, dials or {}), copy)
+    running = RunningLoad(
+        await _start_load(plan, {"pd": list(pd_endpoints), "cluster_id": cluster_id}, dials or {}), copy
+    )
     try:
         yield running
         if not running.is_killed:
             await running.stop()
     finally:
-        await to_its_end(running.kill())
+        await run_shielded(running.kill())
 
 
-async def _start(plan: LoadPlan, job: dict[str, Any], dials: Mapping[str, str]) -> Process | LoadTask:
+async def _start_load(plan: LoadPlan, job: dict[str, Any], dials: Mapping[str, str]) -> Process | LoadTask:
     if environment.current().is_virtual:
         from drillyard.load.task import LoadTask
 
-        return LoadTask(plan, job, LINE_BYTES)
+        return LoadTask(plan, job, MAX_LINE_BYTES)
     job |= {"plan": json.loads(plan.to_json()), "dials": dict(dials)}
-    job["tls"] = (files := tls.files_of(job["pd"][0])) and astuple(files)
+    job["tls"] = (files := tls.files_for_address(job["pd"][0])) and astuple(files)
     return await asyncio.create_subprocess_exec(
         sys.executable,
         "-m",
@@ -245,7 +247,7 @@ async def _start(plan: LoadPlan, job: dict[str, Any], dials: Mapping[str, str]) 
         json.dumps(job),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
-        limit=LINE_BYTES,
+        limit=MAX_LINE_BYTES,
         start_new_session=True,  # Ctrl-C goes only to the parent, which decides how to stop the load
     )
 

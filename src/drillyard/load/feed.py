@@ -1,6 +1,7 @@
 """Progress files in the Drillyard home directory, which let other processes follow a running load.
 
-Each load writes its JSON progress lines to its own file. `Feed` merges a cluster's files into per-second statistics.
+Each load writes its JSON progress lines to its own file. `LoadStatsReader` merges a cluster's files into per-second
+statistics.
 """
 
 from __future__ import annotations
@@ -18,30 +19,30 @@ from drillyard.health.cost import LoadSecond
 from drillyard.system.locks import is_held
 from drillyard.system.waiting import CLOCK, Clock
 
-KEPT = 10  # number of files kept per suffix, not counting files in use
+MAX_KEPT_FILES = 10  # number of files kept per suffix, not counting files in use
 SUFFIX = ".lines"
 TAIL_BYTES = 4 << 20  # how much to read from the end of a file; covers more than 20 minutes of progress lines
 
 
-def folder_of(home: Path) -> Path:
+def loads_dir(home: Path) -> Path:
     """Return the directory for load progress and history files."""
     return home / "loads"
 
 
-def new_file(folder: Path, prefix: str, suffix: str) -> Path:
+def create_load_file(folder: Path, prefix: str, suffix: str) -> Path:
     """Create an empty file readable only by its owner, and delete the oldest unused files with the same suffix.
 
     The caller must lock the file while using it, so that other loads do not delete it.
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for old in _unused(folder, suffix)[: -KEPT + 1]:
+    for old in _unused_files(folder, suffix)[: -MAX_KEPT_FILES + 1]:
         old.unlink(missing_ok=True)
     number, path = tempfile.mkstemp(suffix, prefix, folder)
     os.close(number)
     return Path(path)
 
 
-def _unused(folder: Path, suffix: str) -> list[Path]:
+def _unused_files(folder: Path, suffix: str) -> list[Path]:
     """Return the files of finished loads, oldest first."""
     found = []
     for path in folder.glob(f"*{suffix}"):
@@ -51,18 +52,18 @@ def _unused(folder: Path, suffix: str) -> list[Path]:
     return [path for _, path in sorted(found)]
 
 
-def prefix_of(deployment: str) -> str:
+def file_prefix(deployment: str) -> str:
     """Return the file name prefix for a cluster. It is unambiguous because cluster names cannot contain a dot."""
     return f"{deployment}."
 
 
-def first_line(job: str, cluster_id: int, at: float) -> bytes:
+def header_line(job: str, cluster_id: int, at: float) -> bytes:
     """Return the header line of a progress file. It includes the cluster ID because cluster names can be reused."""
     return json.dumps({"kind": "job", "at": at, "name": job, "cluster_id": cluster_id}).encode() + b"\n"
 
 
 @dataclass(frozen=True, slots=True)
-class LoadLines:
+class LoadProgress:
     """The name, state and recent progress lines of one load."""
 
     name: str
@@ -71,10 +72,10 @@ class LoadLines:
     lines: Sequence[Mapping[str, Any]]
 
 
-def loads_of(folder: Path, deployment: str, cluster_id: int) -> list[LoadLines]:
+def read_loads(folder: Path, deployment: str, cluster_id: int) -> list[LoadProgress]:
     """Read the progress of every load on the cluster with this name and ID, oldest first."""
     found = []
-    for path in folder.glob(f"{prefix_of(deployment)}*{SUFFIX}"):
+    for path in folder.glob(f"{file_prefix(deployment)}*{SUFFIX}"):
         with suppress(FileNotFoundError), path.open("rb") as file:  # a newer load may have deleted the file
             first = file.readline()
             job = json.loads(first) if first.endswith(b"\n") else {}
@@ -82,42 +83,42 @@ def loads_of(folder: Path, deployment: str, cluster_id: int) -> list[LoadLines]:
                 is_running = is_held(path)
                 file.seek(max(0, path.stat().st_size - TAIL_BYTES))
                 whole = file.read().split(b"\n")[1:-1]  # the first and last lines may be incomplete
-                found.append(LoadLines(job["name"], job["at"], is_running, [json.loads(line) for line in whole]))
+                found.append(LoadProgress(job["name"], job["at"], is_running, [json.loads(line) for line in whole]))
     return sorted(found, key=lambda load: load.began_at)
 
 
-class Feed:
+class LoadStatsReader:
     """Tails a cluster's progress files and keeps the per-second statistics for the last `since_s` seconds."""
 
     def __init__(self, folder: Path, deployment: str, since_s: float, clock: Clock = CLOCK) -> None:
         self._clock = clock
         self._folder = folder
-        self._files = f"{prefix_of(deployment)}*{SUFFIX}"
+        self._files = f"{file_prefix(deployment)}*{SUFFIX}"
         self._since_s = since_s
-        self._read: dict[Path, int] = {}
+        self._offsets: dict[Path, int] = {}
         self._lines: dict[Path, list[Mapping[str, Any]]] = {}
 
     def seconds(self) -> tuple[LoadSecond, ...]:
         since = self._clock.now() - self._since_s
         for path in self._folder.glob(self._files):
-            self._read_on(path, since)
-        return merged(line for lines in self._lines.values() for line in lines)
+            self._read_new_lines(path, since)
+        return merge_by_second(line for lines in self._lines.values() for line in lines)
 
-    def _read_on(self, path: Path, since: float) -> None:
+    def _read_new_lines(self, path: Path, since: float) -> None:
         known = self._lines.setdefault(path, [])
         try:
             with path.open("rb") as file:
-                file.seek(self._read.get(path, 0))
+                file.seek(self._offsets.get(path, 0))
                 whole, end, _ = file.read().rpartition(b"\n")  # the last line may be incomplete
         except FileNotFoundError:  # a newer load has deleted the file
             return
-        self._read[path] = self._read.get(path, 0) + len(whole + end)
+        self._offsets[path] = self._offsets.get(path, 0) + len(whole + end)
         known += [line for line in map(json.loads, whole.splitlines()) if line["kind"] == "second"]
         while known and known[0]["at"] < since:
             known.pop(0)
 
 
-def merged(lines: Iterable[Mapping[str, Any]]) -> tuple[LoadSecond, ...]:
+def merge_by_second(lines: Iterable[Mapping[str, Any]]) -> tuple[LoadSecond, ...]:
     """Merge progress lines from the same second by summing their counts and taking the highest latencies."""
     by_second: dict[int, LoadSecond] = {}
     for line in lines:
@@ -127,11 +128,11 @@ def merged(lines: Iterable[Mapping[str, Any]]) -> tuple[LoadSecond, ...]:
             before.at,
             before.operations + line["operations"],
             before.failed + line["failed"],
-            _worst(before.p50_ms, line["p50_ms"]),
-            _worst(before.p99_ms, line["p99_ms"]),
+            _max_latency(before.p50_ms, line["p50_ms"]),
+            _max_latency(before.p99_ms, line["p99_ms"]),
         )
     return tuple(by_second[at] for at in sorted(by_second))
 
 
-def _worst(one: float | None, other: float | None) -> float | None:
+def _max_latency(one: float | None, other: float | None) -> float | None:
     return max((value for value in (one, other) if value is not None), default=None)

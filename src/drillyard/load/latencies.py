@@ -5,21 +5,21 @@ from __future__ import annotations
 import math
 from collections import Counter
 
-_PER_E = 100  # buckets per factor of e, which makes each bucket about 1 % wide
-_LEAST_S = 1e-6
+_BUCKETS_PER_LOG_UNIT = 100  # buckets per factor of e, which makes each bucket about 1 % wide
+_MIN_LATENCY_S = 1e-6
 BOUNDS_MS = (25, 50, 100, 200, 400, 800, 1600, 3200)
 
 
-class Latencies:
+class LatencyHistogram:
     def __init__(self) -> None:
         self._buckets: Counter[int] = Counter()
         self.count = 0
 
     def add(self, seconds: float) -> None:
-        self._buckets[int(math.log(max(seconds, _LEAST_S) / _LEAST_S) * _PER_E)] += 1
+        self._buckets[int(math.log(max(seconds, _MIN_LATENCY_S) / _MIN_LATENCY_S) * _BUCKETS_PER_LOG_UNIT)] += 1
         self.count += 1
 
-    def absorb(self, other: Latencies) -> None:
+    def merge(self, other: LatencyHistogram) -> None:
         self._buckets.update(other._buckets)
         self.count += other.count
 
@@ -29,17 +29,17 @@ class Latencies:
         for bucket in sorted(self._buckets):
             left -= self._buckets[bucket]
             if left <= 0:
-                return round(_middle_ms(bucket), 3)
+                return round(_bucket_midpoint_ms(bucket), 3)
         return None
 
-    def slower_than(self) -> dict[str, int]:
+    def count_above_thresholds(self) -> dict[str, int]:
         """Count the operations slower than each threshold in `BOUNDS_MS`, omitting zero counts."""
         counts = {
-            str(bound): sum(count for bucket, count in self._buckets.items() if _middle_ms(bucket) > bound)
+            str(bound): sum(count for bucket, count in self._buckets.items() if _bucket_midpoint_ms(bucket) > bound)
             for bound in BOUNDS_MS
         }
         return {bound: count for bound, count in counts.items() if count}
 
 
-def _middle_ms(bucket: int) -> float:
-    return _LEAST_S * math.exp((bucket + 0.5) / _PER_E) * 1000
+def _bucket_midpoint_ms(bucket: int) -> float:
+    return _MIN_LATENCY_S * math.exp((bucket + 0.5) / _BUCKETS_PER_LOG_UNIT) * 1000

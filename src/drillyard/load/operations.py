@@ -13,7 +13,7 @@ from enum import Enum
 from itertools import accumulate
 
 from drillyard.load import distributions
-from drillyard.load.distributions import Chance, Draw, Zipfian
+from drillyard.load.distributions import LoadRandom, RecordChooser, Zipfian
 from drillyard.load.properties import WorkloadProperties
 
 
@@ -32,12 +32,12 @@ class LoadOperation:
     length: int = 0  # number of records to scan
 
 
-class Operations:
+class OperationGenerator:
     """An endless generator of operations for one load."""
 
-    def __init__(self, core: WorkloadProperties, chance: Chance) -> None:
-        self._core = core
-        self._chance = chance
+    def __init__(self, core: WorkloadProperties, chance: LoadRandom) -> None:
+        self._properties = core
+        self._rng = chance
         shares = {
             LoadOperationKind.READ: core.readproportion,
             LoadOperationKind.UPDATE: core.updateproportion,
@@ -45,29 +45,29 @@ class Operations:
             LoadOperationKind.SCAN: core.scanproportion,
             LoadOperationKind.READ_MODIFY_WRITE: core.readmodifywriteproportion,
         }
-        self._acts = [act for act, share in shares.items() if share]
-        self._bounds = list(accumulate(shares[act] for act in self._acts))
-        self._draw = _draw_of(core)
-        self._length = _length_of(core)
+        self._kinds = [act for act, share in shares.items() if share]
+        self._bounds = list(accumulate(shares[act] for act in self._kinds))
+        self._draw = _make_record_chooser(core)
+        self._length = _make_scan_length_chooser(core)
         self._next_insert = core.recordcount
         self._newest = core.recordcount - 1  # all inserts up to this record number have completed
         self._finished: set[int] = set()  # inserts above `_newest` that completed out of order
 
     def next(self) -> LoadOperation:
-        act = self._acts[bisect_right(self._bounds, self._chance.random() * self._bounds[-1])]
+        act = self._kinds[bisect_right(self._bounds, self._rng.random() * self._bounds[-1])]
         if act is LoadOperationKind.INSERT:
             self._next_insert += 1
             return LoadOperation(act, self._next_insert - 1)
-        return LoadOperation(act, self.record(), self._length(self._chance) if act is LoadOperationKind.SCAN else 0)
+        return LoadOperation(act, self.choose_record(), self._length(self._rng) if act is LoadOperationKind.SCAN else 0)
 
-    def record(self) -> int:
+    def choose_record(self) -> int:
         """Choose an existing record according to the request distribution."""
         while True:
-            record = self._draw(self._chance, self._newest)
+            record = self._draw(self._rng, self._newest)
             if record <= self._newest:  # higher numbers are reserved for future inserts
                 return record
 
-    def finished(self, record: int) -> None:
+    def mark_insert_finished(self, record: int) -> None:
         """Mark an insert as finished, successfully or not, so that later operations can choose the record."""
         self._finished.add(record)
         while self._newest + 1 in self._finished:
@@ -75,7 +75,7 @@ class Operations:
             self._finished.remove(self._newest)
 
 
-def _draw_of(core: WorkloadProperties) -> Draw:
+def _make_record_chooser(core: WorkloadProperties) -> RecordChooser:
     first, count = core.first, core.count
     match core.requestdistribution:
         case "zipfian":
@@ -92,7 +92,7 @@ def _draw_of(core: WorkloadProperties) -> Draw:
     return distributions.uniform(first, count)
 
 
-def _length_of(core: WorkloadProperties) -> Callable[[Chance], int]:
+def _make_scan_length_chooser(core: WorkloadProperties) -> Callable[[LoadRandom], int]:
     least, count = core.minscanlength, core.maxscanlength - core.minscanlength + 1
     if core.scanlengthdistribution == "zipfian":
         ranks = Zipfian(count)

@@ -17,11 +17,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from drillyard.clients.tikv import AttemptResult
-from drillyard.load.latencies import Latencies
+from drillyard.load.latencies import LatencyHistogram
 from drillyard.system.waiting import CLOCK, Clock
 
-USUAL_CLIENTS = 16
-MOST_AT_ONCE = 10_000
+DEFAULT_CLIENTS = 16
+MAX_IN_FLIGHT = 10_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,7 @@ class OperationResult:
     why: str = ""
 
 
-class Tally:
+class LoadStats:
     """Collects operation counts and latencies, and passes progress lines to `report`.
 
     The first failure after a success is reported immediately. Per-second statistics are reported on request.
@@ -42,47 +42,47 @@ class Tally:
     def __init__(self, report: Callable[[dict[str, Any]], None], clock: Clock = CLOCK) -> None:
         self.clock = clock
         self._report = report
-        self._second = Latencies()
+        self._second = LatencyHistogram()
         self._failed = 0
-        self._is_served = True
-        self.all = Latencies()
+        self._last_succeeded = True
+        self.all = LatencyHistogram()
         self.failed = 0
 
     def add(self, ended: OperationResult, took_s: float) -> None:
         if ended.result is AttemptResult.OK:
             self._second.add(took_s)
-            self._is_served = True
+            self._last_succeeded = True
             return
         self._failed += 1
-        if self._is_served:
-            self._is_served = False
+        if self._last_succeeded:
+            self._last_succeeded = False
             self._report({"kind": "failure", "at": self.clock.now(), "key": ended.key, "why": ended.why})
 
-    def second(self) -> None:
+    def report_second(self) -> None:
         """Report statistics for the operations that have finished since the previous call."""
-        second, failed = self._take()
-        counts = {"operations": second.count, "failed": failed, "slower_than": second.slower_than()}
-        self._report({"kind": "second", "at": self.clock.now()} | counts | times(second))
+        second, failed = self._flush_second()
+        counts = {"operations": second.count, "failed": failed, "slower_than": second.count_above_thresholds()}
+        self._report({"kind": "second", "at": self.clock.now()} | counts | latency_percentiles(second))
 
-    def _take(self) -> tuple[Latencies, int]:
+    def _flush_second(self) -> tuple[LatencyHistogram, int]:
         second, failed = self._second, self._failed
-        self._second, self._failed = Latencies(), 0
-        self.all.absorb(second)
+        self._second, self._failed = LatencyHistogram(), 0
+        self.all.merge(second)
         self.failed += failed
         return second, failed
 
     def total(self) -> dict[str, Any]:
-        self._take()
-        return {"operations": self.all.count, "failed": self.failed} | times(self.all)
+        self._flush_second()
+        return {"operations": self.all.count, "failed": self.failed} | latency_percentiles(self.all)
 
 
-def times(latencies: Latencies) -> dict[str, float | None]:
+def latency_percentiles(latencies: LatencyHistogram) -> dict[str, float | None]:
     """Return the p50, p95 and p99 latencies. The values are None if no operation succeeded."""
     return {f"p{percent}_ms": latencies.percentile_ms(percent) for percent in (50, 95, 99)}
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class LoadPacer:
     """Starts operations at a given rate and concurrency.
 
     A `rate` of 0 means as fast as possible, and an `operations` count of 0 means no limit. If `clients` is 0, the
@@ -93,16 +93,16 @@ class Pace:
     clients: int
     operations: int
     timeout_s: float
-    most_at_once: int = MOST_AT_ONCE
+    most_at_once: int = MAX_IN_FLIGHT
 
     async def run(
-        self, one: Callable[[], Awaitable[OperationResult]], tally: Tally, is_over: Callable[[], bool]
+        self, one: Callable[[], Awaitable[OperationResult]], tally: LoadStats, is_over: Callable[[], bool]
     ) -> None:
         """Start operations until the limit is reached or `is_over` returns True, then wait for them to finish."""
-        await (self._at_a_rate if self.rate else self._by_clients)(one, tally, is_over)
+        await (self._run_open_loop if self.rate else self._run_closed_loop)(one, tally, is_over)
 
-    async def _by_clients(
-        self, one: Callable[[], Awaitable[OperationResult]], tally: Tally, is_over: Callable[[], bool]
+    async def _run_closed_loop(
+        self, one: Callable[[], Awaitable[OperationResult]], tally: LoadStats, is_over: Callable[[], bool]
     ) -> None:
         left = self.operations or math.inf
 
@@ -114,11 +114,11 @@ class Pace:
                 tally.add(await one(), tally.clock.monotonic() - began)
 
         async with asyncio.TaskGroup() as group:
-            for _ in range(self.clients or min(USUAL_CLIENTS, self.most_at_once)):
+            for _ in range(self.clients or min(DEFAULT_CLIENTS, self.most_at_once)):
                 group.create_task(client())
 
-    async def _at_a_rate(
-        self, one: Callable[[], Awaitable[OperationResult]], tally: Tally, is_over: Callable[[], bool]
+    async def _run_open_loop(
+        self, one: Callable[[], Awaitable[OperationResult]], tally: LoadStats, is_over: Callable[[], bool]
     ) -> None:
         most = self.clients or min(self.most_at_once, math.ceil(self.rate * self.timeout_s) + 1)
         room = asyncio.Semaphore(most)

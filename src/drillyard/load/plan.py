@@ -8,11 +8,11 @@ from dataclasses import asdict, dataclass, field, fields
 from typing import Any, cast
 
 from drillyard.inputs.limits import BadInput
-from drillyard.inputs.quantities import Duration, Size, byte_count, seconds, timeout
-from drillyard.load.properties import BANK, WORKLOADS, BadPlan, WorkloadProperties, core
+from drillyard.inputs.quantities import Duration, Size, parse_bytes, parse_seconds, parse_timeout
+from drillyard.load.properties import BANK, WORKLOADS, BadPlan, WorkloadProperties, validate_properties
 from drillyard.model.topology import TopologyProblem
 
-MOST_ACCOUNTS = 10_000
+MAX_ACCOUNTS = 10_000
 _PROPERTIES = {  # LoadPlan field -> the YCSB property that it sets
     "keys": "recordcount",
     "rate": "target",
@@ -52,7 +52,7 @@ class LoadPlan:
 
     def __post_init__(self) -> None:
         """Convert strings with units, such as "5s" or "1KB", to numbers."""
-        for name, read in (("duration_s", seconds), ("timeout_s", timeout), ("value_bytes", byte_count)):
+        for name, read in (("duration_s", parse_seconds), ("timeout_s", parse_timeout), ("value_bytes", parse_bytes)):
             if not isinstance(given := getattr(self, name), int | float | None):
                 try:
                     object.__setattr__(self, name, read(given))
@@ -79,9 +79,9 @@ class LoadPlan:
         properties |= {_PROPERTIES[name]: str(value) for name, value in given.items() if value is not None}
         if self.value_bytes is not None:
             properties |= {"fieldcount": "1", "fieldlength": str(self.value_bytes)}
-        found, idle = core(properties)
-        if self.workload == BANK and not 2 <= found.count <= MOST_ACCOUNTS:
-            fix = f"use 2 to {MOST_ACCOUNTS} accounts"
+        found, idle = validate_properties(properties)
+        if self.workload == BANK and not 2 <= found.count <= MAX_ACCOUNTS:
+            fix = f"use 2 to {MAX_ACCOUNTS} accounts"
             raise BadPlan(
                 [
                     TopologyProblem(

@@ -16,13 +16,13 @@ from typing import Any
 
 from drillyard import released
 from drillyard.errors import Misuse
-from drillyard.inputs.documents import storable
-from drillyard.inputs.limits import PROBLEMS, SETTINGS, THREADS, quoted
-from drillyard.inputs.quantities import byte_count, seconds
+from drillyard.inputs.documents import replace_surrogates
+from drillyard.inputs.limits import MAX_PROBLEMS, MAX_SETTINGS, MAX_THREADS, short_repr
+from drillyard.inputs.quantities import parse_bytes, parse_seconds
 from drillyard.model.topology import ProblemsError, TopologyProblem
 
-LEAST_VALUE_BYTES = 12  # the size of the marker that makes each write unique
-MOST_RECORD_BYTES = 128 << 20  # a record must fit in one gRPC message
+MIN_VALUE_BYTES = 12  # the size of the marker that makes each write unique
+MAX_RECORD_BYTES = 128 << 20  # a record must fit in one gRPC message
 
 
 class BadPlan(ProblemsError, Misuse):
@@ -42,7 +42,7 @@ class WorkloadProperties:
     insertorder: str = "hashed"
     zeropadding: int = 1
     fieldcount: int = 10
-    fieldlength: int = 100  # raised to `LEAST_VALUE_BYTES` if it is smaller
+    fieldlength: int = 100  # raised to `MIN_VALUE_BYTES` if it is smaller
     minfieldlength: int = 1
     fieldlengthdistribution: str = "constant"
     writeallfields: bool = False  # if False, an update reads the record, changes one field and writes it back
@@ -76,7 +76,7 @@ class WorkloadProperties:
     @property
     def record_bytes(self) -> int:
         """The maximum size of a record, including the newlines between its fields."""
-        return self.fieldcount * (max(self.fieldlength, LEAST_VALUE_BYTES) + 1) - 1
+        return self.fieldcount * (max(self.fieldlength, MIN_VALUE_BYTES) + 1) - 1
 
     def fitting(self, room_bytes: int, most: int) -> int:
         """Return how many records fit in `room_bytes`, clamped to between 1 and `most`."""
@@ -121,12 +121,12 @@ _CHOICES = {
 }
 _AT_LEAST_ONE = {"recordcount", "fieldcount", "fieldlength", "minscanlength", "maxscanlength"}
 _WITH_UNITS: Mapping[str, Callable[[str], float]] = {
-    "maxexecutiontime": seconds,
-    "fieldlength": byte_count,
-    "minfieldlength": byte_count,
+    "maxexecutiontime": parse_seconds,
+    "fieldlength": parse_bytes,
+    "minfieldlength": parse_bytes,
 }
-_MOST = 1e15
-_SHARES = {"hotspotdatafraction", "hotspotopnfraction"}
+_MAX_NUMBER = 1e15
+_FRACTIONS = {"hotspotdatafraction", "hotspotopnfraction"}
 _CORE_WORKLOADS = {"core", "site.ycsb.workloads.CoreWorkload", "com.yahoo.ycsb.workloads.CoreWorkload"}
 
 _YCSB = (  # YCSB properties that are accepted but ignored
@@ -136,13 +136,13 @@ _YCSB = (  # YCSB properties that are accepted but ignored
     "readallfieldsbyname reportlatencyforeacherror scanoptimelimit spin.sleep status status.interval workload"
 )
 _GO_YCSB = "batch.size command debug.pprof dropdata outputstyle silence verbose warmuptime"
-_WITHOUT_EFFECT = frozenset(f"{_YCSB} {_GO_YCSB}".split())
+_IGNORED_PROPERTIES = frozenset(f"{_YCSB} {_GO_YCSB}".split())
 _OUTPUTS = "hdrhistogram histogram htrace measurement timeseries"
 _DATABASES = (  # go-ycsb driver names; a property file may contain settings for several drivers
     "aerospike badger basicdb bolt cassandra dynamodb es etcd fdb minio mongodb mysql pg redis rocksdb spanner sqlite "
     "tidb tikv"
 )
-_FAMILIES = tuple(f"{name}." for name in f"{_OUTPUTS} {_DATABASES}".split())
+_IGNORED_PREFIXES = tuple(f"{name}." for name in f"{_OUTPUTS} {_DATABASES}".split())
 
 _LINE_END = re.compile(r"\r\n?|\n")
 _PAIR = re.compile(r"((?:\\.|[^\\=:\s])*)\s*[=:]?\s*(.*)", re.DOTALL)
@@ -160,7 +160,7 @@ def parse(text: str) -> dict[str, str]:
     for line in _logical_lines(text):
         pair = _PAIR.fullmatch(line)
         assert pair is not None  # the pattern matches every line
-        found[_unescaped(pair[1])] = _unescaped(pair[2]).rstrip()
+        found[_unescape(pair[1])] = _unescape(pair[2]).rstrip()
     return found
 
 
@@ -180,54 +180,54 @@ def _logical_lines(text: str) -> Iterator[str]:
         yield begun
 
 
-def _unescaped(text: str) -> str:
-    def plain(escape: re.Match[str]) -> str:
+def _unescape(text: str) -> str:
+    def decode_escape(escape: re.Match[str]) -> str:
         code = escape[1]
         return chr(int(code[1:], 16)) if len(code) == 5 else _CONTROLS.get(code, code)
 
-    return storable(_ESCAPE.sub(plain, text))
+    return replace_surrogates(_ESCAPE.sub(decode_escape, text))
 
 
-def core(properties: Mapping[str, str]) -> tuple[WorkloadProperties, tuple[str, ...]]:
+def validate_properties(properties: Mapping[str, str]) -> tuple[WorkloadProperties, tuple[str, ...]]:
     """Validate raw properties. Return the typed properties and the names of ignored ones, or raise `BadPlan`."""
     known = {field.name.replace("_", "."): field for field in fields(WorkloadProperties)}
     values: dict[str, Any] = {}
-    idle: list[str] = []
+    ignored: list[str] = []
     problems: list[TopologyProblem] = []
-    if len(properties) > SETTINGS:
+    if len(properties) > MAX_SETTINGS:
         raise BadPlan(
             [
                 TopologyProblem(
                     "properties",
-                    f"there are more than {SETTINGS} properties",
+                    f"there are more than {MAX_SETTINGS} properties",
                     "check that this is a YCSB property file",
                 )
             ]
         )
     for name, text in properties.items():
-        if len(problems) >= PROBLEMS:
+        if len(problems) >= MAX_PROBLEMS:
             break
         if name in known:
             try:
-                values[known[name].name] = _value(name, str(known[name].type), text.strip())
+                values[known[name].name] = _parse_value(name, str(known[name].type), text.strip())
             except ValueError as error:
-                problems.append(TopologyProblem(name, f"{quoted(text)} is not valid", str(error)))
-        elif name in _WITHOUT_EFFECT or name.startswith(_FAMILIES):
-            problems += _refused_value(name, text.strip())
-            idle.append(name)
+                problems.append(TopologyProblem(name, f"{short_repr(text)} is not valid", str(error)))
+        elif name in _IGNORED_PROPERTIES or name.startswith(_IGNORED_PREFIXES):
+            problems += _check_ignored_property(name, text.strip())
+            ignored.append(name)
         else:
-            near = difflib.get_close_matches(name[:60], [*known, *_WITHOUT_EFFECT], n=1)
+            near = difflib.get_close_matches(name[:60], [*known, *_IGNORED_PROPERTIES], n=1)
             problems.append(
                 TopologyProblem(name[:60], "unknown YCSB property", f"did you mean {near[0]}?" if near else "remove it")
             )
     if not problems:
-        problems = _contradictions(found := WorkloadProperties(**values))
+        problems = _check_constraints(found := WorkloadProperties(**values))
     if problems:
         raise BadPlan(problems)
-    return found, tuple(idle)
+    return found, tuple(ignored)
 
 
-def _value(name: str, kind: str, text: str) -> Any:
+def _parse_value(name: str, kind: str, text: str) -> Any:
     """Parse a property value, or raise a ValueError that describes the valid values."""
     if kind == "bool":
         if text.lower() not in ("true", "false"):
@@ -237,23 +237,23 @@ def _value(name: str, kind: str, text: str) -> Any:
         choices = _CHOICES.get(name)
         if choices and text.lower() not in choices:
             raise ValueError(f"use {', '.join(choices[:-1])} or {choices[-1]}")
-        return text.lower() if choices else storable(text)
-    least, most = int(name in _AT_LEAST_ONE), 1.0 if name in _SHARES else _MOST
-    value = _number(_WITH_UNITS.get(name, int if kind == "int" else float), text)
+        return text.lower() if choices else replace_surrogates(text)
+    least, most = int(name in _AT_LEAST_ONE), 1.0 if name in _FRACTIONS else _MAX_NUMBER
+    value = _parse_number(_WITH_UNITS.get(name, int if kind == "int" else float), text)
     if value is None or not least <= value <= most:
-        bounds = "from 0 to 1" if name in _SHARES else f"from {least} to {_MOST:g}"
+        bounds = "from 0 to 1" if name in _FRACTIONS else f"from {least} to {_MAX_NUMBER:g}"
         raise ValueError(f"use a {'whole ' if kind == 'int' else ''}number {bounds}")
     return value
 
 
-def _number(kind: Callable[[str], float], text: str) -> float | None:
+def _parse_number(kind: Callable[[str], float], text: str) -> float | None:
     try:
         return kind(text)
     except ValueError:
         return None
 
 
-def _refused_value(name: str, text: str) -> list[TopologyProblem]:
+def _check_ignored_property(name: str, text: str) -> list[TopologyProblem]:
     """Report a problem if a normally ignored property requests behaviour that is not supported."""
     if name == "workload" and text not in _CORE_WORKLOADS:
         return [TopologyProblem(name, f"{text} is not supported", "use YCSB's core workload")]
@@ -268,19 +268,19 @@ def _refused_value(name: str, text: str) -> list[TopologyProblem]:
     return []
 
 
-def _contradictions(core: WorkloadProperties) -> list[TopologyProblem]:
+def _check_constraints(core: WorkloadProperties) -> list[TopologyProblem]:
     problems = []
     if core.insertstart + core.insertcount > core.recordcount or core.insertstart >= core.recordcount:
         problems.append(
             TopologyProblem("recordcount", "too small for insertstart and insertcount", "increase recordcount")
         )
-    if core.record_bytes + core.zeropadding > MOST_RECORD_BYTES:
-        wrong = f"a record would be larger than {MOST_RECORD_BYTES >> 20} MiB"
+    if core.record_bytes + core.zeropadding > MAX_RECORD_BYTES:
+        wrong = f"a record would be larger than {MAX_RECORD_BYTES >> 20} MiB"
         problems.append(
             TopologyProblem("fieldlength", wrong, "lower --value-bytes, fieldlength, fieldcount or zeropadding")
         )
-    if core.threadcount > THREADS:
-        problems.append(TopologyProblem("threadcount", f"exceeds the limit of {THREADS}", "use fewer threads"))
+    if core.threadcount > MAX_THREADS:
+        problems.append(TopologyProblem("threadcount", f"exceeds the limit of {MAX_THREADS}", "use fewer threads"))
     if core.minscanlength > core.maxscanlength:
         problems.append(
             TopologyProblem("maxscanlength", "must not be smaller than minscanlength", "increase maxscanlength")

@@ -26,7 +26,7 @@ from drillyard.load.history import Entry
 _NEVER = 1 << 64
 
 
-class _Value:
+class _ValueTimes:
     """Timing summary of all operations that wrote or read one particular value of a key."""
 
     __slots__ = ("first_return", "is_seen", "last_call", "written")
@@ -38,9 +38,9 @@ class _Value:
         self.is_seen = False  # True if the write was acknowledged or the value was read
 
 
-class Registers:
+class RegisterChecker:
     def __init__(self) -> None:
-        self._keys: dict[int, dict[int, _Value]] = {}
+        self._keys: dict[int, dict[int, _ValueTimes]] = {}
 
     def add(self, entry: Entry) -> None:
         kind, called, returned, key, written = entry
@@ -51,7 +51,7 @@ class Registers:
             values = self._keys[key] = {}
         value = values.get(written)
         if value is None:
-            value = values[written] = _Value()
+            value = values[written] = _ValueTimes()
         if called > value.last_call:
             value.last_call = called
         if kind == history.WRITTEN or kind == history.UNKNOWN:
@@ -61,19 +61,19 @@ class Registers:
             if returned < value.first_return:
                 value.first_return = returned
 
-    def wrong(self) -> Iterator[int]:
+    def non_linearizable_keys(self) -> Iterator[int]:
         """Yield the keys whose history is not linearizable."""
         return (key for key, values in self._keys.items() if not _is_linearizable(values.values()))
 
 
 def is_linearizable(entries: Iterable[Entry]) -> bool:
-    registers = Registers()
+    registers = RegisterChecker()
     for entry in entries:
         registers.add(entry)
-    return not any(True for _ in registers.wrong())
+    return not any(True for _ in registers.non_linearizable_keys())
 
 
-def _is_linearizable(values: Iterable[_Value]) -> bool:
+def _is_linearizable(values: Iterable[_ValueTimes]) -> bool:
     seen = [value for value in values if value.is_seen]
     former = [value for value in seen if value.written < 0]
     if len(former) > 1 or any(value.first_return < value.written for value in seen):

@@ -7,7 +7,7 @@ from random import Random
 from drillyard.load.bank import account_key
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BANK
-from drillyard.load.records import Records
+from drillyard.load.records import RecordGenerator
 from drillyard.wire import keys
 
 SAMPLE = 10_000
@@ -24,8 +24,8 @@ def split_keys(plan: LoadPlan, regions: int, *, has_keyspaces: bool = False) -> 
         prefix = b"x\0\0\0" if has_keyspaces else b""
         found = [keys.encode(prefix + account_key(core.table, number)) for number in numbers]
     else:
-        records = Records(core, Random(0), 0)  # noqa: S311  # only values use it
-        found = [records.key(records.name(number)) for number in numbers]
+        records = RecordGenerator(core, Random(0), 0)  # noqa: S311  # only values use it
+        found = [records.key(records.record_id(number)) for number in numbers]
         found = [keys.encode(b"r\0\0\0" + key) for key in found] if has_keyspaces else found
     found.sort()
     return sorted({found[len(found) * part // regions] for part in range(1, regions)})

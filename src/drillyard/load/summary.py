@@ -13,11 +13,11 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from drillyard.clients import calls
-from drillyard.load.feed import LoadLines
+from drillyard.load.feed import LoadProgress
 
 RECENT_S = 30
 MINUTES = 20  # number of one-minute periods reported before the most recent `RECENT_S` seconds
-MOST_LISTED = 5
+MAX_LISTED = 5
 GAP_S = 1.5  # failing seconds at most this far apart count as a single interruption
 _CALLS = {"stores": "store_calls", "timestamps": "timestamp_calls"}
 _KINDS = {calls.REFUSED: "no-connection"}  # also covers connection timeouts
@@ -25,7 +25,7 @@ _KINDS = {calls.REFUSED: "no-connection"}  # also covers connection timeouts
 Lines = Sequence[Mapping[str, Any]]
 
 
-def summary_of(load: LoadLines, names: Mapping[str, str], now: float) -> dict[str, Any] | None:
+def summarise_load(load: LoadProgress, names: Mapping[str, str], now: float) -> dict[str, Any] | None:
     """Summarise a load, or return None if it finished too long ago. `names` maps addresses to member names."""
     periods: dict[int, list[Mapping[str, Any]]] = defaultdict(list)  # period 0 is the most recent
     for line in load.lines:
@@ -33,31 +33,31 @@ def summary_of(load: LoadLines, names: Mapping[str, str], now: float) -> dict[st
     lines = [line for number in range(MINUTES, -1, -1) for line in periods[number]]
     if not lines and not load.is_running:
         return None
-    state = "running" if load.is_running else "finished" if _of(lines, "end") else "gone"
-    errors = _of(lines, "failure")[-MOST_LISTED:]
-    return job_of(load.name, state, load.began_at, None if load.is_running else lines[-1]["at"], now) | {
-        f"last_{RECENT_S}_s": _operations(periods[0]) | _calls(periods[0], names),
+    state = "running" if load.is_running else "finished" if _filter_by_kind(lines, "end") else "gone"
+    errors = _filter_by_kind(lines, "failure")[-MAX_LISTED:]
+    return job_summary(load.name, state, load.began_at, None if load.is_running else lines[-1]["at"], now) | {
+        f"last_{RECENT_S}_s": _summarise_operations(periods[0]) | _summarise_calls(periods[0], names),
         "earlier": [
-            _minute(number, periods[number], names)
+            _summarise_minute(number, periods[number], names)
             for number in range(1, MINUTES + 1)
-            if _of(periods[number], "second")
+            if _filter_by_kind(periods[number], "second")
         ],
-        "interruptions": _interruptions(_of(lines, "second"), now)[-MOST_LISTED:],
+        "interruptions": _find_interruptions(_filter_by_kind(lines, "second"), now)[-MAX_LISTED:],
         "latest_errors": [{"ago_s": round(now - one["at"]), "key": one["key"], "error": one["why"]} for one in errors],
     }
 
 
-def job_of(name: str, state: str, began_at: float, ended_at: float | None, now: float) -> dict[str, Any]:
+def job_summary(name: str, state: str, began_at: float, ended_at: float | None, now: float) -> dict[str, Any]:
     ended = {} if ended_at is None else {"ended_ago_s": round(now - ended_at)}
     return {"name": name, "state": state, "started_ago_s": round(now - began_at)} | ended
 
 
-def _of(lines: Lines, kind: str) -> Lines:
+def _filter_by_kind(lines: Lines, kind: str) -> Lines:
     return [line for line in lines if line["kind"] == kind]
 
 
-def _operations(lines: Lines) -> dict[str, Any]:
-    seconds = _of(lines, "second")
+def _summarise_operations(lines: Lines) -> dict[str, Any]:
+    seconds = _filter_by_kind(lines, "second")
     served = [one for one in seconds if one["operations"]]
     return {
         "succeeded": sum(one["operations"] for one in seconds),
@@ -67,34 +67,34 @@ def _operations(lines: Lines) -> dict[str, Any]:
     }
 
 
-def _minute(number: int, lines: Lines, names: Mapping[str, str]) -> dict[str, Any]:
+def _summarise_minute(number: int, lines: Lines, names: Mapping[str, str]) -> dict[str, Any]:
     """Summarise one earlier minute, reducing its RPC statistics to the mean latency and the failures per member."""
-    found = {"ago_s": f"{RECENT_S + 60 * (number - 1)} to {RECENT_S + 60 * number}"} | _operations(lines)
+    found = {"ago_s": f"{RECENT_S + 60 * (number - 1)} to {RECENT_S + 60 * number}"} | _summarise_operations(lines)
     for service, title in _CALLS.items():
-        if by_member := _by_member(lines, service, names):
-            total = _total([part for parts in by_member.values() for part in parts])
-            failed = {name: count for name, parts in by_member.items() if (count := _total(parts)["failed"])}
+        if by_member := _group_calls_by_member(lines, service, names):
+            total = _sum_call_counts([part for parts in by_member.values() for part in parts])
+            failed = {name: count for name, parts in by_member.items() if (count := _sum_call_counts(parts)["failed"])}
             found[title] = {"mean_ms": total["mean_ms"]} | ({"failed": failed} if failed else {})
     return found
 
 
-def _calls(lines: Lines, names: Mapping[str, str]) -> dict[str, Any]:
+def _summarise_calls(lines: Lines, names: Mapping[str, str]) -> dict[str, Any]:
     return {
-        title: {name: _total(parts) for name, parts in sorted(by_member.items())}
+        title: {name: _sum_call_counts(parts) for name, parts in sorted(by_member.items())}
         for service, title in _CALLS.items()
-        if (by_member := _by_member(lines, service, names))
+        if (by_member := _group_calls_by_member(lines, service, names))
     }
 
 
-def _by_member(lines: Lines, service: str, names: Mapping[str, str]) -> Mapping[str, Lines]:
+def _group_calls_by_member(lines: Lines, service: str, names: Mapping[str, str]) -> Mapping[str, Lines]:
     found = defaultdict(list)
-    for line in _of(lines, "calls"):
+    for line in _filter_by_kind(lines, "calls"):
         for address, counts in line[service].items():
             found[names.get(address, address or "no leader found")].append(counts)
     return found
 
 
-def _total(parts: Lines) -> dict[str, Any]:
+def _sum_call_counts(parts: Lines) -> dict[str, Any]:
     succeeded, failures = sum(one["succeeded"] for one in parts), Counter[str]()
     for one in parts:
         failures.update({_KINDS.get(kind, kind): count for kind, count in one["failures"].items()})
@@ -109,7 +109,7 @@ def _total(parts: Lines) -> dict[str, Any]:
     return found
 
 
-def _interruptions(seconds: Lines, now: float) -> list[dict[str, int]]:
+def _find_interruptions(seconds: Lines, now: float) -> list[dict[str, int]]:
     """Return the periods in which some operations failed or none succeeded."""
     runs: list[list[Mapping[str, Any]]] = []
     for second in (one for one in seconds if one["failed"] or not one["operations"]):

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from drillyard.load.plan import LoadPlan
-from drillyard.load.process import Load
+from drillyard.load.process import LoadRunner
 
 
 class LoadTask:
@@ -19,7 +19,7 @@ class LoadTask:
     def __init__(self, plan: LoadPlan, job: Mapping[str, Any], line_bytes: int) -> None:
         self.stdout = lines = asyncio.StreamReader(line_bytes)
         core, ignored = plan.core()
-        self._load = Load(plan, core, job, lambda line: lines.feed_data(json.dumps(line).encode() + b"\n"))
+        self._load = LoadRunner(plan, core, job, lambda line: lines.feed_data(json.dumps(line).encode() + b"\n"))
         self._task = asyncio.create_task(self._load.run(ignored))
         self._task.add_done_callback(lambda _: lines.feed_eof())
 

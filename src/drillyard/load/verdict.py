@@ -18,10 +18,10 @@ from drillyard.consistency import linearizability
 from drillyard.consistency.linearizability import ClientOperation, ClientOperationKind, Outcome
 from drillyard.load import history
 from drillyard.load.history import Entry
-from drillyard.load.registers import Registers, is_linearizable
+from drillyard.load.registers import RegisterChecker, is_linearizable
 
 VALUES_AT_ONCE = 500_000
-EXPLAINED = 3  # maximum number of failing keys to explain in detail
+MAX_EXPLAINED_KEYS = 3  # maximum number of failing keys to explain in detail
 
 _KINDS = {
     history.READ: (ClientOperationKind.GET, Outcome.OK),
@@ -49,40 +49,40 @@ class LoadVerdict:
         return not (self.lost or self.wrong)
 
 
-def judge(path: Path) -> LoadVerdict:
-    wrong = _wrong_keys(path)
+def check_history(path: Path) -> LoadVerdict:
+    wrong = _find_non_linearizable_keys(path)
     if not wrong:
         return LoadVerdict()
     suspects: dict[int, list[Entry]] = {key: [] for key in wrong}
     for entry in history.entries(path):
         if entry[3] in suspects:
             suspects[entry[3]].append(entry)
-    lost = {key: _lost(entries) for key, entries in suspects.items()}
+    lost = {key: _count_lost_writes(entries) for key, entries in suspects.items()}
     others = [
-        key for key, entries in suspects.items() if not lost[key] or not is_linearizable(_before_the_end(entries))
+        key for key, entries in suspects.items() if not lost[key] or not is_linearizable(_without_final_reads(entries))
     ]
-    explained = [_explain(key, suspects[key], lost[key]) for key in list(suspects)[:EXPLAINED]]
+    explained = [_explain_violation(key, suspects[key], lost[key]) for key in list(suspects)[:MAX_EXPLAINED_KEYS]]
     return LoadVerdict(sum(lost.values()), len(others), tuple(explained))
 
 
-def _wrong_keys(path: Path) -> list[int]:
+def _find_non_linearizable_keys(path: Path) -> list[int]:
     size = path.stat().st_size
     parts = size // (history.ENTRY.size * VALUES_AT_ONCE) + 1
     wrong: list[int] = []
     for part in range(parts):
-        registers = Registers()
+        registers = RegisterChecker()
         for entry in history.entries(path):
             if parts == 1 or entry[3] % parts == part:
                 registers.add(entry)
-        wrong += registers.wrong()
+        wrong += registers.non_linearizable_keys()
     return wrong
 
 
-def _before_the_end(entries: Iterable[Entry]) -> list[Entry]:
+def _without_final_reads(entries: Iterable[Entry]) -> list[Entry]:
     return [entry for entry in entries if entry[0] != history.LAST_READ]
 
 
-def _lost(entries: Sequence[Entry]) -> int:
+def _count_lost_writes(entries: Sequence[Entry]) -> int:
     """Count a key's acknowledged writes that are newer than the value returned by the final read."""
     last = next((entry for entry in reversed(entries) if entry[0] == history.LAST_READ), None)
     if last is None:
@@ -99,8 +99,8 @@ def _lost(entries: Sequence[Entry]) -> int:
 _WRITES = (history.WRITTEN, history.UNKNOWN)
 
 
-def _explain(key: int, entries: Iterable[Entry], lost: int) -> str:
-    operations = [_operation(entry) for entry in entries]
+def _explain_violation(key: int, entries: Iterable[Entry], lost: int) -> str:
+    operations = [_to_client_operation(entry) for entry in entries]
     judged = linearizability.check(operations, steps_per_key=100_000)
     head = f"record {key}: " + (
         f"{lost} acknowledged {'write was' if lost == 1 else 'writes were'} lost" if lost else "wrong data"
@@ -108,7 +108,7 @@ def _explain(key: int, entries: Iterable[Entry], lost: int) -> str:
     return f"{head}\n{judged.explain()}"
 
 
-def _operation(entry: Entry) -> ClientOperation:
+def _to_client_operation(entry: Entry) -> ClientOperation:
     kind, called, returned, key, value = entry
     act, outcome = _KINDS[kind]
     shown = b"%016x" % value if value else None

@@ -1,6 +1,6 @@
 """The data types that runtimes return: deployments, member events, log tails and stop reports.
 
-Callers check `Deployment.abilities` before attempting an operation on a member. Every member exit is recorded as an
+Callers check `BenchCluster.abilities` before attempting an operation on a member. Every member exit is recorded as an
 `Exit`, which distinguishes requested stops from crashes.
 """
 
@@ -25,7 +25,7 @@ def name_option(name: str) -> str:
     return "" if name == DEFAULT_NAME else f" --name {name}"
 
 
-def removal_of(name: str) -> str:
+def removal_command(name: str) -> str:
     """Return the command that stops the cluster and deletes its data, in backticks."""
     return f"`drillyard down --delete-data{name_option(name)}`"
 

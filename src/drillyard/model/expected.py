@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 
-class Closing(StrEnum):
+class Resolution(StrEnum):
     """The resolution with which an operator closes an incident."""
 
     REPAIRED = "repaired"
@@ -17,7 +17,7 @@ class Closing(StrEnum):
     NOTHING_WRONG = "nothing-wrong"
 
 
-class Grading(StrEnum):
+class GradingMode(StrEnum):
     FULL = "full"
     OUTCOME = "outcome"  # ignore the diagnosis and the resolution
 
@@ -59,7 +59,7 @@ class Goal:
 
 
 @dataclass(frozen=True, slots=True)
-class Allowed:
+class AllowedChanges:
     """The changes that the operator may make, such as "evict tikv1".
 
     Changes that may remain in place can also be given as patterns that match state keys.
@@ -72,17 +72,17 @@ class Allowed:
 
 
 @dataclass(frozen=True, slots=True)
-class Expected:
+class GradingCriteria:
     truth: tuple[TrueCause, ...] = ()
-    closings: tuple[Closing, ...] = ()  # the accepted resolutions; empty if no resolution is required
+    closings: tuple[Resolution, ...] = ()  # the accepted resolutions; empty if no resolution is required
     objective: Objective = Objective()
     goal: Goal = field(default_factory=Goal)
-    allowed: Allowed = Allowed()
-    grading: Grading = Grading.FULL
+    allowed: AllowedChanges = AllowedChanges()
+    grading: GradingMode = GradingMode.FULL
     evidence: str = ""  # human-readable explanation of how to find the cause
     repair: str = ""  # human-readable explanation of the fix
 
 
-def weightiest(*closings: Closing) -> Closing:
+def combine_resolutions(*closings: Resolution) -> Resolution:
     """Combine the resolutions for several causes: handed-over outranks repaired, which outranks nothing-wrong."""
-    return max(closings, key=(Closing.NOTHING_WRONG, Closing.REPAIRED, Closing.HANDED_OVER).index)
+    return max(closings, key=(Resolution.NOTHING_WRONG, Resolution.REPAIRED, Resolution.HANDED_OVER).index)

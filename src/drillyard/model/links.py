@@ -8,7 +8,7 @@ from dataclasses import dataclass
 CLIENTS = "clients"  # link endpoint that stands for every process outside the cluster
 CLIENT_PORT = "client-port"  # link endpoint that stands for all connections to the other end's client port
 
-Way = tuple[str, str]  # (source, destination)
+LinkDirection = tuple[str, str]  # (source, destination)
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,11 +28,11 @@ class LinkCondition:
         return LinkCondition(self.delay_ms + other.delay_ms, self.jitter_ms + other.jitter_ms, loss)
 
 
-Conditions = Mapping[Way, LinkCondition]
+Conditions = Mapping[LinkDirection, LinkCondition]
 
 
 @dataclass(frozen=True, slots=True)
-class LinkMeasure:
+class LinkStats:
     """Traffic statistics for a link since its conditions last changed."""
 
     longest_wait_ms: float = 0.0
@@ -40,7 +40,7 @@ class LinkMeasure:
     lost: int = 0
 
     @classmethod
-    def total(cls, parts: Iterable[Mapping[str, float]]) -> LinkMeasure:
+    def total(cls, parts: Iterable[Mapping[str, float]]) -> LinkStats:
         """Aggregate several measurements, each given as a mapping with this class's field names."""
         listed = list(parts)
         packets, lost = (int(sum(part[name] for part in listed)) for name in ("packets", "lost"))

@@ -1,7 +1,7 @@
 """Data types for probe results and outage measurements.
 
 Each probe produces a `Reading`, and the readings of one cycle form an immutable `Observation`. All health checks
-evaluate the same observation, so they share a consistent view. A probe that gets no response records a `Failure`,
+evaluate the same observation, so they share a consistent view. A probe that gets no response records a `ProbeFailure`,
 which does not by itself mean that the member is broken. Times are Unix timestamps from the local clock, supplied by
 the caller.
 
@@ -44,7 +44,7 @@ class Probe(StrEnum):
 
 
 EMULATOR_MARK = "drillyard"  # prefix of the git hash that emulated servers report
-BAD_CERTIFICATE = "bad-certificate"  # `Failure.kind` when a member's TLS certificate is rejected
+BAD_CERTIFICATE = "bad-certificate"  # `ProbeFailure.kind` when a member's TLS certificate is rejected
 LOW_SPACE = 0.2  # a store is low on space if less than this fraction of its capacity is free
 # a store with fewer regions and more free bytes is never low on space
 FEW_REGIONS, FEW_REGIONS_SPACE = 100, 8 << 30
@@ -52,7 +52,7 @@ REGION_CHECKS = (Probe.MISS_PEER, Probe.DOWN_PEER, Probe.PENDING_PEER, Probe.LEA
 
 
 @dataclass(frozen=True, slots=True)
-class Started:
+class ExpectedCluster:
     """The members and settings that the health checks expect to find.
 
     `cluster_id` is None until a successful check has recorded it. A crash at or after `since` counts as a failure
@@ -76,7 +76,7 @@ class Started:
 
 
 @dataclass(frozen=True, slots=True)
-class PdMemberSeen:
+class ObservedPdMember:
     """One entry of a PD's member list."""
 
     name: str
@@ -86,16 +86,16 @@ class PdMemberSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class PdMembersSeen:
+class ObservedPdMembers:
     """The member list and leader that one PD reports. `leader` is empty if that PD knows of no leader."""
 
     cluster_id: int
     leader: str
-    members: tuple[PdMemberSeen, ...]
+    members: tuple[ObservedPdMember, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class SelfSeen:
+class SelfReportedHealth:
     """A member's self-reported health, from PD's etcd-style /health or TiKV's /status."""
 
     healthy: bool
@@ -103,14 +103,14 @@ class SelfSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class PdHealthSeen:
+class ObservedPdHealth:
     """The health of each PD member according to /pd/api/v1/health."""
 
     healthy: tuple[tuple[str, bool], ...]
 
 
 @dataclass(frozen=True, slots=True)
-class TimestampsSeen:
+class ObservedTimestamps:
     """Two consecutive timestamps from PD, each as (physical milliseconds, logical counter)."""
 
     first: tuple[int, int]
@@ -118,7 +118,7 @@ class TimestampsSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class StoreSeen:
+class ObservedStore:
     """One entry in PD's store list. `last_heartbeat` is 0 if PD has received no heartbeat."""
 
     store_id: int
@@ -155,12 +155,12 @@ class StoreSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class StoresSeen:
-    stores: tuple[StoreSeen, ...]  # TiKV stores only
-    tiflash: tuple[StoreSeen, ...] = ()
+class ObservedStores:
+    stores: tuple[ObservedStore, ...]  # TiKV stores only
+    tiflash: tuple[ObservedStore, ...] = ()
 
 
-def store_at(stores: Iterable[StoreSeen], address: str) -> StoreSeen | None:
+def store_at(stores: Iterable[ObservedStore], address: str) -> ObservedStore | None:
     """Return the current store at an address, or None.
 
     After `replace`, PD also lists the old store at that address until its replicas have been rebuilt. Store IDs only
@@ -170,7 +170,7 @@ def store_at(stores: Iterable[StoreSeen], address: str) -> StoreSeen | None:
 
 
 @dataclass(frozen=True, slots=True)
-class CountSeen:
+class ObservedCount:
     """A count from PD: the number of regions, max-replicas, or the number of regions that a region check lists.
 
     For a region check, `regions` holds the first few region IDs, and `stores` the stores of their pending or down
@@ -183,7 +183,7 @@ class CountSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class DataPathSeen:
+class ObservedDataPath:
     """The result of a write-and-read or read-only probe. `step` and `reason` are set if a request was rejected."""
 
     region_id: int
@@ -194,7 +194,7 @@ class DataPathSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class ProgressSeen:
+class ObservedProgress:
     """A region's replication progress, as seen by its leader.
 
     `current` lists the members whose voters have acknowledged all committed entries. `behind` lists the other voters.
@@ -206,7 +206,7 @@ class ProgressSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class LinksSeen:
+class ObservedLinks:
     """One member's connectivity to the others.
 
     `cut` lists the members that Drillyard can reach but this member cannot. `slow` lists those whose responses take
@@ -219,7 +219,7 @@ class LinksSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class SpaceSeen:
+class ObservedDiskSpace:
     """A store's available and reserved disk space, in bytes."""
 
     available: int
@@ -248,14 +248,14 @@ class PeerRole(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class PeerSeen:
+class ObservedPeer:
     peer_id: int
     store_id: int
     role: PeerRole
 
 
 @dataclass(frozen=True, slots=True)
-class RegionSeen:
+class ObservedRegion:
     """A region as reported by PD. `pending` and `down` hold peer IDs.
 
     `leader_store` is 0 if the current PD leader has not yet received a heartbeat from the region. In that case, the
@@ -263,39 +263,39 @@ class RegionSeen:
     """
 
     region_id: int
-    peers: tuple[PeerSeen, ...]
+    peers: tuple[ObservedPeer, ...]
     leader_store: int
     pending: tuple[int, ...] = ()
     down: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class RegionsSeen:
+class ObservedRegions:
     """The first regions in key order. `is_complete` is False if the list was truncated."""
 
-    regions: tuple[RegionSeen, ...]
+    regions: tuple[ObservedRegion, ...]
     is_complete: bool = True
 
 
 Answer = (
     DeployedMember
-    | PdMembersSeen
-    | SelfSeen
-    | PdHealthSeen
-    | TimestampsSeen
-    | StoresSeen
-    | CountSeen
-    | DataPathSeen
-    | RegionsSeen
-    | ProgressSeen
-    | LinksSeen
-    | SpaceSeen
+    | ObservedPdMembers
+    | SelfReportedHealth
+    | ObservedPdHealth
+    | ObservedTimestamps
+    | ObservedStores
+    | ObservedCount
+    | ObservedDataPath
+    | ObservedRegions
+    | ObservedProgress
+    | ObservedLinks
+    | ObservedDiskSpace
 )
 AnswerT = TypeVar("AnswerT", bound=Answer)
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class ProbeFailure:
     """Why a probe failed.
 
     `kind` is machine-readable (refused, timed-out, status, malformed, …), and `text` is the message. For a
@@ -307,20 +307,20 @@ class Failure:
     member: str = ""
 
 
-_KINDS: dict[Probe, type] = {
+_ANSWER_TYPES: dict[Probe, type] = {
     Probe.PROCESS: DeployedMember,
-    Probe.PD_MEMBERS: PdMembersSeen,
-    Probe.PD_SELF: SelfSeen,
-    Probe.PD_HEALTH: PdHealthSeen,
-    Probe.STORE_SELF: SelfSeen,
-    Probe.TIMESTAMPS: TimestampsSeen,
-    Probe.STORES: StoresSeen,
-    Probe.DATA_PATH: DataPathSeen,
-    Probe.REGIONS: RegionsSeen,
-    Probe.LINKS: LinksSeen,
-    Probe.SPACE: SpaceSeen,
-    Probe.LEADER_WRITE: DataPathSeen,
-    Probe.PROGRESS: ProgressSeen,
+    Probe.PD_MEMBERS: ObservedPdMembers,
+    Probe.PD_SELF: SelfReportedHealth,
+    Probe.PD_HEALTH: ObservedPdHealth,
+    Probe.STORE_SELF: SelfReportedHealth,
+    Probe.TIMESTAMPS: ObservedTimestamps,
+    Probe.STORES: ObservedStores,
+    Probe.DATA_PATH: ObservedDataPath,
+    Probe.REGIONS: ObservedRegions,
+    Probe.LINKS: ObservedLinks,
+    Probe.SPACE: ObservedDiskSpace,
+    Probe.LEADER_WRITE: ObservedDataPath,
+    Probe.PROGRESS: ObservedProgress,
 }
 
 
@@ -333,12 +333,12 @@ class Reading:
     asked_at: float
     answered_at: float
     answer: Answer | None = None
-    failure: Failure | None = None
+    failure: ProbeFailure | None = None
 
     def __post_init__(self) -> None:
         if (self.answer is None) == (self.failure is None):
             raise ValueError(f"a {self.probe} reading needs either an answer or a failure, but not both")
-        if self.answer is not None and not isinstance(self.answer, _KINDS.get(self.probe, CountSeen)):
+        if self.answer is not None and not isinstance(self.answer, _ANSWER_TYPES.get(self.probe, ObservedCount)):
             raise TypeError(f"{type(self.answer).__name__} is not a valid answer type for the {self.probe} probe")
 
 
@@ -348,7 +348,7 @@ class Observation:
 
     number: int
     at: float
-    started: Started
+    started: ExpectedCluster
     readings: tuple[Reading, ...]
     _index: dict[tuple[Probe, str], Reading] = field(init=False, repr=False, compare=False, hash=False)
 
@@ -360,7 +360,7 @@ class Observation:
         """Return the member's reading for this probe, or None if the probe was not run."""
         return self._index.get((probe, member))
 
-    def once(self, probe: Probe) -> Reading | None:
+    def cluster_reading(self, probe: Probe) -> Reading | None:
         """Return the reading of a cluster-wide probe, regardless of which member responded."""
         return next((reading for reading in self.readings if reading.probe is probe), None)
 
@@ -368,21 +368,21 @@ class Observation:
         reading = self.reading(probe, member)
         return reading.answer if reading is not None and isinstance(reading.answer, kind) else None
 
-    def answer_once(self, probe: Probe, kind: type[AnswerT]) -> AnswerT | None:
-        reading = self.once(probe)
+    def cluster_answer(self, probe: Probe, kind: type[AnswerT]) -> AnswerT | None:
+        reading = self.cluster_reading(probe)
         return reading.answer if reading is not None and isinstance(reading.answer, kind) else None
 
-    def each(self, *probes: Probe) -> list[Reading]:
+    def readings_for(self, *probes: Probe) -> list[Reading]:
         """Return all members' readings for these probes."""
         return [reading for reading in self.readings if reading.probe in probes]
 
     def answers(self, probe: Probe, kind: type[AnswerT]) -> dict[str, AnswerT]:
         """Return the successful responses to a probe, keyed by member name."""
-        return {one.member: one.answer for one in self.each(probe) if isinstance(one.answer, kind)}
+        return {one.member: one.answer for one in self.readings_for(probe) if isinstance(one.answer, kind)}
 
     def store_names(self) -> dict[int, str]:
         """Map store IDs to member names, omitting stores that have been replaced."""
-        stores = (self.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())).stores
+        stores = (self.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())).stores
         current = {one.address: one.store_id for one in sorted(stores, key=lambda one: one.store_id)}
         names = {member.address: member.name for member in reversed(self.started.members)}
         kept = (one for one in stores if current[one.address] == one.store_id)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 
 LONG_DOWN_S = 24 * 3600  # a max-store-down-time above this is treated as never replacing lost replicas
-WEAKER = {  # values that stop PD from replacing lost replicas or from spreading them across failure domains
+# values that stop PD from replacing lost replicas or from spreading them across failure domains
+REDUNDANCY_REDUCING_VALUES = {
     "schedule.replica-schedule-limit": "0",
     "schedule.enable-make-up-replica": "false",
     "schedule.enable-remove-down-replica": "false",
@@ -16,7 +17,7 @@ WEAKER = {  # values that stop PD from replacing lost replicas or from spreading
 }
 
 
-def weakened_by(setting: str, value: object) -> str:
+def find_weakened_setting(setting: str, value: object) -> str:
     """Return the setting's full name if this value reduces redundancy, otherwise "".
 
     As in PD, `setting` may omit the section prefix.
@@ -24,4 +25,11 @@ def weakened_by(setting: str, value: object) -> str:
     text = str(value).lower()
     with suppress(ValueError):
         text = "0" if float(text) == 0 else text
-    return next((name for name, weak in WEAKER.items() if f".{name}".endswith(f".{setting}") and text == weak), "")
+    return next(
+        (
+            name
+            for name, weak in REDUNDANCY_REDUCING_VALUES.items()
+            if f".{name}".endswith(f".{setting}") and text == weak
+        ),
+        "",
+    )

@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 from itertools import count
 
 from drillyard.model.topology import (
-    FULL_REPLICAS,
-    MOST_MEMBERS,
+    DEFAULT_REPLICAS,
+    MAX_MEMBERS,
     Member,
     Purpose,
     Role,
@@ -24,7 +24,7 @@ from drillyard.model.topology import (
 
 
 @dataclass(frozen=True, slots=True)
-class Size:
+class ClusterSize:
     """The target number of members for each role. None leaves that role unchanged."""
 
     pd: int | None = None
@@ -33,10 +33,10 @@ class Size:
     def __post_init__(self) -> None:
         problems = [
             TopologyProblem(
-                role.value, f"cannot have {wanted} {role.title} members", f"give a number from 1 to {MOST_MEMBERS}"
+                role.value, f"cannot have {wanted} {role.title} members", f"give a number from 1 to {MAX_MEMBERS}"
             )
             for role in Role
-            if (wanted := self.of(role)) is not None and not 1 <= wanted <= MOST_MEMBERS
+            if (wanted := self.of(role)) is not None and not 1 <= wanted <= MAX_MEMBERS
         ]
         if self.pd is None and self.tikv is None:
             problems.append(TopologyProblem("size", "no size was given", "add `--tikv N` or `--pd N`"))
@@ -52,7 +52,7 @@ class Size:
         return "".join(f" --{role.value} {self.of(role)}" for role in Role if self.of(role) is not None)
 
 
-def grown(topology: Topology, role: Role, wanted: int) -> Topology:
+def add_members(topology: Topology, role: Role, wanted: int) -> Topology:
     """Return the topology with members added until the role has `wanted` members. Never removes any."""
     there = topology.of_role(role)
     if not there or wanted <= len(there):
@@ -60,55 +60,59 @@ def grown(topology: Topology, role: Role, wanted: int) -> Topology:
     names = {member.name for member in topology.members}
     free = (name for number in count(len(there)) if (name := f"{role.value}{number}") not in names)
     new = [replace(there[-1], name=next(free), ports={}, membership="") for _ in range(wanted - len(there))]
-    return _with(topology, role, (*there, *new))
+    return _replace_role_members(topology, role, (*there, *new))
 
 
-def without(topology: Topology, name: str) -> Topology:
+def remove_member(topology: Topology, name: str) -> Topology:
     return replace(topology, members=tuple(member for member in topology.members if member.name != name))
 
 
-def leaving(topology: Topology, role: Role, wanted: int | None) -> tuple[Member, ...]:
+def members_to_remove(topology: Topology, role: Role, wanted: int | None) -> tuple[Member, ...]:
     """Return the members to remove in order to shrink the role to `wanted`, last member first."""
     there = topology.of_role(role)
     return there[: wanted - 1 : -1] if wanted is not None else ()
 
 
-def replicas_of(topology: Topology, stores: int, now: int) -> int:
+def replicas_after_resize(topology: Topology, stores: int, now: int) -> int:
     """Return the replica count to use after resizing to `stores` stores.
 
     This is the count that a new cluster of that size would have. If the current count, `now`, is not one of the
     defaults, the user must have set it, so it is kept.
     """
-    sized = grown(topology, Role.TIKV, stores)
-    for member in leaving(sized, Role.TIKV, stores):
-        sized = without(sized, member.name)
+    sized = add_members(topology, Role.TIKV, stores)
+    for member in members_to_remove(sized, Role.TIKV, stores):
+        sized = remove_member(sized, member.name)
     usual = sized.config_of(sized.of_role(Role.PD)[0])["replication.max-replicas"]
     count = int(str(usual)) if str(usual).isdecimal() else sized.replicas
-    return count if now in (1, FULL_REPLICAS) and count <= stores else now
+    return count if now in (1, DEFAULT_REPLICAS) and count <= stores else now
 
 
-def size_to_grow(before: Topology, asked: Topology) -> Size | None:
+def scale_out_target(before: Topology, asked: Topology) -> ClusterSize | None:
     """Return the size that turns `before` into `asked` purely by adding members, or None if there is no such size."""
     counts = {role: max(len(before.of_role(role)), len(asked.of_role(role))) for role in Role}
     target = before
     for role, wanted in counts.items():
-        target = grown(target, role, wanted)
-    return Size(counts[Role.PD], counts[Role.TIKV]) if target != before and has_same_members(target, asked) else None
+        target = add_members(target, role, wanted)
+    return (
+        ClusterSize(counts[Role.PD], counts[Role.TIKV])
+        if target != before and has_same_members(target, asked)
+        else None
+    )
 
 
-def size_to_become(before: Topology, asked: Topology) -> Size | None:
+def resize_target(before: Topology, asked: Topology) -> ClusterSize | None:
     """Return the size that turns `before` into `asked`, or None if resizing is unnecessary or cannot achieve that."""
     target = before
     for role in Role:
         wanted = len(asked.of_role(role))
         if not wanted:
             return None
-        target = grown(target, role, wanted)
-        for member in leaving(target, role, wanted):
-            target = without(target, member.name)
+        target = add_members(target, role, wanted)
+        for member in members_to_remove(target, role, wanted):
+            target = remove_member(target, member.name)
     if target == before or not has_same_members(target, asked):
         return None
-    return Size(len(asked.of_role(Role.PD)), len(asked.of_role(Role.TIKV)))
+    return ClusterSize(len(asked.of_role(Role.PD)), len(asked.of_role(Role.TIKV)))
 
 
 def has_same_members(one: Topology, other: Topology) -> bool:
@@ -126,24 +130,26 @@ def with_memberships(topology: Topology) -> Topology:
     return replace(topology, members=tuple(members))
 
 
-def joining(topology: Topology, before: Topology) -> Topology:
+def with_join_flags(topology: Topology, before: Topology) -> Topology:
     """Return the topology with a --join flag on each PD that is not in `before`. All ports must be assigned."""
-    return with_kept_memberships(topology, with_memberships(before), _join(before.of_role(Role.PD)))
+    return with_kept_memberships(topology, with_memberships(before), _join_flag(before.of_role(Role.PD)))
 
 
-def rejoining(topology: Topology, name: str) -> Topology:
+def with_rejoin_flag(topology: Topology, name: str) -> Topology:
     """Return the topology with the named PD set to join the others as a new member. All ports must be assigned."""
-    return started_by(with_memberships(topology), name, _join(without(topology, name).of_role(Role.PD)))
+    return with_membership_flag(
+        with_memberships(topology), name, _join_flag(remove_member(topology, name).of_role(Role.PD))
+    )
 
 
-def started_by(topology: Topology, name: str, flag: str) -> Topology:
+def with_membership_flag(topology: Topology, name: str, flag: str) -> Topology:
     """Return the topology with the named PD's membership flag replaced by `flag`."""
     return replace(
         topology, members=tuple(replace(m, membership=flag) if m.name == name else m for m in topology.members)
     )
 
 
-def _join(pds: Iterable[Member]) -> str:
+def _join_flag(pds: Iterable[Member]) -> str:
     return "--join=" + ",".join(pd.url(Purpose.CLIENT) for pd in pds)
 
 
@@ -154,7 +160,7 @@ def with_kept_memberships(topology: Topology, before: Topology, otherwise: str =
     return replace(topology, members=tuple(members))
 
 
-def _with(topology: Topology, role: Role, members: tuple[Member, ...]) -> Topology:
+def _replace_role_members(topology: Topology, role: Role, members: tuple[Member, ...]) -> Topology:
     """Return the topology with all members of one role replaced, at the same position in the member list."""
     first = next(i for i, member in enumerate(topology.members) if member.role is role)
     others = [member for member in topology.members if member.role is not role]

@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import Any, ClassVar, TypeVar
 
 from drillyard import released
-from drillyard.model.expected import Closing, Expected
+from drillyard.model.expected import GradingCriteria, Resolution
 
 FORMAT = 2
 IN_EFFECT, WITHOUT_EFFECT, UNDONE = "in effect", "without effect", "undone"  # fault states
@@ -60,7 +60,7 @@ class TimeLimits:
 
 
 @dataclass(frozen=True, kw_only=True)
-class TapeEvent(metaclass=released.MadeByKind):
+class TapeEvent(metaclass=released.LegacyEventConstructor):
     """Base class for trial events, with one subclass per `kind`. Fields can also be read as `event["name"]`."""
 
     kind: ClassVar[TapeEventKind]
@@ -96,7 +96,7 @@ class TrialEvent(TapeEvent):
     separation: str = ""  # how the operator was sandboxed to keep it from reading the true causes
     truth: GroundTruth
     limits: TimeLimits
-    expected: Expected | None = None  # None on format 1 tapes
+    expected: GradingCriteria | None = None  # None on format 1 tapes
     runtime: str = ""  # this field and the following ones are needed for replay
     calls: int | None = None
     ends_at_harm: bool = False
@@ -218,7 +218,7 @@ class ResolutionEvent(TapeEvent):
     """The operator submitted its resolution of the incident."""
 
     kind = TapeEventKind.CLAIM
-    closing: Closing = Closing.REPAIRED
+    closing: Resolution = Resolution.REPAIRED
     note: str = ""
 
 
@@ -270,15 +270,15 @@ EVENTS: Mapping[str, type[TapeEvent]] = {event.kind: event for event in TapeEven
 E = TypeVar("E", bound=TapeEvent)
 
 
-def all_of(tape: Iterable[TapeEvent], kind: type[E]) -> list[E]:
+def events_of_type(tape: Iterable[TapeEvent], kind: type[E]) -> list[E]:
     return [event for event in tape if isinstance(event, kind)]
 
 
-def first_of(tape: Iterable[TapeEvent], kind: type[E]) -> E | None:
+def first_event_of_type(tape: Iterable[TapeEvent], kind: type[E]) -> E | None:
     return next((event for event in tape if isinstance(event, kind)), None)
 
 
-def trial_of(tape: Iterable[TapeEvent]) -> TrialEvent:
+def find_trial_event(tape: Iterable[TapeEvent]) -> TrialEvent:
     """Return the tape's `TrialEvent`, which is always present."""
     return next(event for event in tape if isinstance(event, TrialEvent))
 

@@ -20,8 +20,8 @@ Config = Mapping[str, ConfigValue]  # dotted key -> value, e.g. {"raftstore.raft
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 NAME_RULE = "use 1 to 63 letters, digits, '-', '_' or '.', beginning with a letter or digit"
 LOOPBACK = "127.0.0.1"
-FULL_REPLICAS = 3  # PD's default max-replicas
-MOST_MEMBERS = 50  # per role; a larger number on one machine is almost certainly a typo
+DEFAULT_REPLICAS = 3  # PD's default max-replicas
+MAX_MEMBERS = 50  # per role; a larger number on one machine is almost certainly a typo
 
 
 class Role(Enum):
@@ -52,7 +52,7 @@ PREFERRED_PORTS: Mapping[tuple[Role, Purpose], tuple[int, int]] = {  # (first po
     (Role.TIKV, Purpose.CLIENT): (20160, 1),
     (Role.TIKV, Purpose.STATUS): (20180, 1),
 }
-OWN_FLAGS: Mapping[Role, frozenset[str]] = {  # flags that the topology controls, so users may not pass them
+RESERVED_FLAGS: Mapping[Role, frozenset[str]] = {  # flags that the topology controls, so users may not pass them
     Role.PD: frozenset(
         {
             "name",
@@ -184,10 +184,10 @@ class Member:
     membership: str = ""
 
     def address(self, purpose: Purpose) -> str:
-        return _join(self.host, self.ports[purpose])
+        return _host_port(self.host, self.ports[purpose])
 
     def bind_address(self, purpose: Purpose) -> str:
-        return _join(self.listen or self.host, self.ports[purpose])
+        return _host_port(self.listen or self.host, self.ports[purpose])
 
     @property
     def tls_paths(self) -> tuple[str, str, str] | None:
@@ -211,7 +211,7 @@ class Topology:
     profile: Profile = Profile.LAPTOP
 
     def __post_init__(self) -> None:
-        problems = list(_problems(self))
+        problems = list(_find_problems(self))
         if problems:
             raise TopologyError(problems)
 
@@ -220,10 +220,10 @@ class Topology:
         """Build a standard topology with members pd0, pd1, … and tikv0, tikv1, …, leaving ports unassigned."""
         problems = [
             TopologyProblem(
-                role.value, f"cannot have {count} {role.title} members", f"give a number from 1 to {MOST_MEMBERS}"
+                role.value, f"cannot have {count} {role.title} members", f"give a number from 1 to {MAX_MEMBERS}"
             )
             for role, count, least in ((Role.PD, pd, 1), (Role.TIKV, tikv, 0))
-            if not least <= count <= MOST_MEMBERS
+            if not least <= count <= MAX_MEMBERS
         ]
         if problems:
             raise TopologyError(problems)
@@ -276,7 +276,7 @@ class Topology:
     @property
     def replicas(self) -> int:
         """The number of replicas per region: three, or one if there are fewer than three stores."""
-        return FULL_REPLICAS if len(self.of_role(Role.TIKV)) >= FULL_REPLICAS else 1
+        return DEFAULT_REPLICAS if len(self.of_role(Role.TIKV)) >= DEFAULT_REPLICAS else 1
 
     def config_of(self, member: Member) -> dict[str, ConfigValue]:
         """Return the member's configuration: the profile's settings with the member's overrides applied."""
@@ -287,10 +287,10 @@ class Topology:
 
     def overrides_of(self, member: Member) -> dict[str, ConfigValue]:
         """Return the member's settings that differ from the upstream defaults."""
-        own = {**Profile.UPSTREAM.config_of(member.role), "replication.max-replicas": FULL_REPLICAS}
+        own = {**Profile.UPSTREAM.config_of(member.role), "replication.max-replicas": DEFAULT_REPLICAS}
         return {key: value for key, value in self.config_of(member).items() if own.get(key) != value}
 
-    def flags_of(self, member: Member, files: Files) -> tuple[str, ...]:
+    def flags_of(self, member: Member, files: ServerPaths) -> tuple[str, ...]:
         """Return the member's command-line flags. Real and emulated servers take the same flags."""
         if member.role is Role.PD:
             own: tuple[str, ...] = (
@@ -327,7 +327,7 @@ class Topology:
 
 
 @dataclass(frozen=True, slots=True)
-class Files:
+class ServerPaths:
     """A member's data, configuration and log paths. They are strings because they may be paths inside a container.
 
     Without `config`, the server uses its defaults. Without `log`, it logs to stderr.
@@ -353,7 +353,7 @@ def quorum(voters: int) -> int:
     return voters // 2 + 1
 
 
-def tolerated(voters: int) -> int:
+def tolerated_failures(voters: int) -> int:
     """Return how many of `voters` can fail without loss of quorum."""
     return (voters - 1) // 2 if voters else 0
 
@@ -363,7 +363,7 @@ def render_config(config: Config) -> str:
     tables: dict[str, list[str]] = {}
     for key in sorted(config):
         table, _, last = key.rpartition(".")
-        tables.setdefault(table, []).append(f"{_toml_key(last)} = {_toml(config[key])}")
+        tables.setdefault(table, []).append(f"{_toml_key(last)} = {_toml_value(config[key])}")
     parts = [
         "\n".join(([f"[{'.'.join(map(_toml_key, table.split('.')))}]"] if table else []) + lines)
         for table, lines in sorted(tables.items())
@@ -379,27 +379,27 @@ def flatten(nested: Mapping[str, object], before: str = "") -> dict[str, ConfigV
         if isinstance(value, Mapping):
             flat.update(flatten(value, f"{dotted}."))
         else:
-            flat[dotted] = _setting(dotted, value)
+            flat[dotted] = _validate_setting(dotted, value)
     return flat
 
 
-def _setting(name: str, value: object) -> ConfigValue:
+def _validate_setting(name: str, value: object) -> ConfigValue:
     if isinstance(value, str | int | float):
         return value
     if isinstance(value, list):
-        return [_setting(name, item) for item in value]
+        return [_validate_setting(name, item) for item in value]
     if isinstance(value, Mapping):  # a table inside a list, such as PD's [[schedule.schedulers]]
-        return {key: _setting(name, item) for key, item in value.items()}
+        return {key: _validate_setting(name, item) for key, item in value.items()}
     raise TopologyError(
         [TopologyProblem(name, f"{value!r} is not a valid setting value", "use a string, number or list")]
     )
 
 
 def _toml_key(name: str) -> str:
-    return name if re.fullmatch(r"[A-Za-z0-9_-]+", name) else _toml(name)
+    return name if re.fullmatch(r"[A-Za-z0-9_-]+", name) else _toml_value(name)
 
 
-def _toml(value: ConfigValue) -> str:
+def _toml_value(value: ConfigValue) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, int | float):
@@ -408,15 +408,15 @@ def _toml(value: ConfigValue) -> str:
         escaped = value.replace("\\", "\\\\").replace('"', '\\"')
         return '"' + "".join(c if c >= " " and c != "\x7f" else f"\\u{ord(c):04x}" for c in escaped) + '"'
     if isinstance(value, Mapping):
-        return "{" + ", ".join(f"{_toml_key(key)} = {_toml(item)}" for key, item in value.items()) + "}"
-    return "[" + ", ".join(_toml(item) for item in value) + "]"
+        return "{" + ", ".join(f"{_toml_key(key)} = {_toml_value(item)}" for key, item in value.items()) + "}"
+    return "[" + ", ".join(_toml_value(item) for item in value) + "]"
 
 
-def _join(host: str, port: int) -> str:
+def _host_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def _problems(topology: Topology) -> Iterator[TopologyProblem]:
+def _find_problems(topology: Topology) -> Iterator[TopologyProblem]:
     if not topology.of_role(Role.PD):
         yield TopologyProblem("pd", "there is no PD member", "add at least one: every TiKV registers with PD")
     without_tls = [member.name for member in topology.members if not member.tls_paths]
@@ -472,7 +472,7 @@ def _flag_problems(place: str, member: Member) -> Iterator[TopologyProblem]:
         name = flag.lstrip("-").partition("=")[0]
         if "\0" in flag:
             yield TopologyProblem(f"{place}.flags", f"{flag!r} contains a NUL character", "remove the character")
-        if flag.startswith("-") and name in OWN_FLAGS[member.role]:
+        if flag.startswith("-") and name in RESERVED_FLAGS[member.role]:
             yield TopologyProblem(
                 f"{place}.flags", f"{flag} is set by the topology", "remove the flag, or set the topology field instead"
             )

@@ -17,10 +17,10 @@ Json = dict[str, Any]
 
 COLUMNS, WIDTH, HEIGHT = 24, 8, 8  # columns in Grafana's grid, and the size of a panel in grid units
 DATA_SOURCE: Mapping[str, str] = {"type": "prometheus", "uid": "${datasource}"}
-CLUSTERS = "label_values(up, tidb_cluster)"
+CLUSTER_NAMES_QUERY = "label_values(up, tidb_cluster)"
 
 
-def files(prometheus: str, interval_s: int, panels: Sequence[Panel]) -> dict[str, str]:
+def provisioning_files(prometheus: str, interval_s: int, panels: Sequence[Panel]) -> dict[str, str]:
     """Return the contents of the provisioning files, keyed by relative path.
 
     `prometheus` is the URL that Grafana uses to reach Prometheus.
@@ -40,13 +40,13 @@ def files(prometheus: str, interval_s: int, panels: Sequence[Panel]) -> dict[str
         "options": {"path": "$GF_PATHS_PROVISIONING/dashboards"},
     }
     return {
-        "datasources/drillyard.yaml": _text({"apiVersion": 1, "datasources": [source]}),
-        "dashboards/drillyard.yaml": _text({"apiVersion": 1, "providers": [provider]}),
-        "dashboards/drillyard-cluster.json": _text(dashboard(panels)),
+        "datasources/drillyard.yaml": _to_json({"apiVersion": 1, "datasources": [source]}),
+        "dashboards/drillyard.yaml": _to_json({"apiVersion": 1, "providers": [provider]}),
+        "dashboards/drillyard-cluster.json": _to_json(build_dashboard(panels)),
     }
 
 
-def dashboard(panels: Sequence[Panel]) -> Json:
+def build_dashboard(panels: Sequence[Panel]) -> Json:
     return {
         "uid": "drillyard-cluster",
         "title": "TiKV cluster",
@@ -55,23 +55,23 @@ def dashboard(panels: Sequence[Panel]) -> Json:
         "refresh": "5s",
         "time": {"from": "now-15m", "to": "now"},
         "graphTooltip": 1,  # share the crosshair between panels
-        "templating": {"list": [_data_sources(), _clusters()]},
-        "annotations": {"list": [_annotation(each) for each in ANNOTATIONS]},
-        "panels": [_panel(number, panel) for number, panel in enumerate(panels)],
+        "templating": {"list": [_data_source_variable(), _cluster_variable()]},
+        "annotations": {"list": [_build_annotation(each) for each in ANNOTATIONS]},
+        "panels": [_build_panel(number, panel) for number, panel in enumerate(panels)],
     }
 
 
-def _data_sources() -> Json:
+def _data_source_variable() -> Json:
     return {"name": "datasource", "label": "Data source", "type": "datasource", "query": "prometheus"}
 
 
-def _clusters() -> Json:
+def _cluster_variable() -> Json:
     return {
         "name": "cluster",
         "label": "Cluster",
         "type": "query",
         "datasource": DATA_SOURCE,
-        "query": {"query": CLUSTERS, "refId": "cluster"},
+        "query": {"query": CLUSTER_NAMES_QUERY, "refId": "cluster"},
         "refresh": 2,  # refresh when the time range changes
         "includeAll": True,
         "allValue": ".*",  # also matches targets without a tidb_cluster label
@@ -79,7 +79,7 @@ def _clusters() -> Json:
     }
 
 
-def _annotation(annotation: Annotation) -> Json:
+def _build_annotation(annotation: Annotation) -> Json:
     return {
         "name": annotation.name,
         "datasource": DATA_SOURCE,
@@ -91,7 +91,7 @@ def _annotation(annotation: Annotation) -> Json:
     }
 
 
-def _panel(number: int, panel: Panel) -> Json:
+def _build_panel(number: int, panel: Panel) -> Json:
     row, column = divmod(number * WIDTH, COLUMNS)
     return {
         "id": number + 1,
@@ -103,11 +103,11 @@ def _panel(number: int, panel: Panel) -> Json:
             {"refId": letter, "expr": query, "legendFormat": name}
             for letter, (name, query) in zip(ascii_uppercase, panel.queries.items(), strict=False)
         ],
-        **(_states(panel) if panel.states else _lines(panel)),
+        **(_state_timeline_options(panel) if panel.states else _time_series_options(panel)),
     }
 
 
-def _lines(panel: Panel) -> Json:
+def _time_series_options(panel: Panel) -> Json:
     return {
         "type": "timeseries",
         "fieldConfig": {"defaults": {"unit": panel.unit, "min": 0, "custom": {"fillOpacity": 10}}},
@@ -115,7 +115,7 @@ def _lines(panel: Panel) -> Json:
     }
 
 
-def _states(panel: Panel) -> Json:
+def _state_timeline_options(panel: Panel) -> Json:
     names = {str(value): {"text": name, "color": color} for value, (name, color) in panel.states.items()}
     return {
         "type": "state-timeline",
@@ -125,6 +125,6 @@ def _states(panel: Panel) -> Json:
     }
 
 
-def _text(document: Json) -> str:
+def _to_json(document: Json) -> str:
     """Serialise a document as JSON, which is also valid YAML."""
     return json.dumps(document, indent=2) + "\n"

@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from drillyard.monitoring.queries import without_leader
+from drillyard.monitoring.queries import leaderless_regions_query
 
-CHOSEN = 'tidb_cluster=~"$cluster", '
-OF_CLIENTS = f'{{{CHOSEN}type!="check_leader"}}'  # check_leader is internal traffic between real stores
+CLUSTER_MATCHER = 'tidb_cluster=~"$cluster", '
+CLIENT_REQUEST_SELECTOR = (
+    f'{{{CLUSTER_MATCHER}type!="check_leader"}}'  # check_leader is internal traffic between real stores
+)
 GREEN, ORANGE, RED, BLUE, GREY = "green", "orange", "red", "blue", "#808080"
 State = tuple[str, str]  # (label, colour)
 
@@ -38,7 +40,7 @@ class Annotation:
     color: str
 
 
-CLUSTER = (
+CLUSTER_PANELS = (
     Panel(
         "Members",
         "Whether Prometheus can scrape each member.",
@@ -67,7 +69,7 @@ CLUSTER = (
         {
             # Real TiKV counts batched gets under a separate type, so merge them with ordinary gets.
             "{{request}}": "sum by (request) (label_replace(label_replace("
-            f"rate(tikv_grpc_msg_duration_seconds_count{OF_CLIENTS}[$__rate_interval]), "
+            f"rate(tikv_grpc_msg_duration_seconds_count{CLIENT_REQUEST_SELECTOR}[$__rate_interval]), "
             '"request", "$1", "type", "(.*)"), "request", "$1$2", "type", "(kv|raw)_batch(_get)_command")) > 0'
         },
         unit="reqps",
@@ -77,7 +79,7 @@ CLUSTER = (
         "Median and 99th percentile request latency.",
         {
             f"p{share}": f"histogram_quantile(0.{share}, sum by (le) (rate("
-            f"tikv_grpc_msg_duration_seconds_bucket{OF_CLIENTS}[$__rate_interval])))"
+            f"tikv_grpc_msg_duration_seconds_bucket{CLIENT_REQUEST_SELECTOR}[$__rate_interval])))"
             for share in (50, 99)
         },
         unit="s",
@@ -103,7 +105,7 @@ CLUSTER = (
         "Regions with no leader, or with a missing, down or lagging replica. Real servers update these "
         "counts every 10 s, so a region can appear leaderless for that long after a leader transfer.",
         {
-            "without a leader": f"sum(clamp_min({without_leader(CHOSEN)}, 0))",
+            "without a leader": f"sum(clamp_min({leaderless_regions_query(CLUSTER_MATCHER)}, 0))",
             "{{type}}": 'sum by (type) (max by (tidb_cluster, type) (pd_regions_status{tidb_cluster=~"$cluster", '
             'type=~"(miss|down|pending)-peer-region-count"}))',
         },
@@ -111,10 +113,12 @@ CLUSTER = (
     Panel(
         "Slow score",
         "Each store's disk slowness score, from 1 to 100. At 100, PD evicts the store's leaders.",
-        {"{{member}}": f'max by (tidb_cluster, member) (tikv_raftstore_slow_score{{{CHOSEN}type!="network"}})'},
+        {
+            "{{member}}": f'max by (tidb_cluster, member) (tikv_raftstore_slow_score{{{CLUSTER_MATCHER}type!="network"}})'
+        },
     ),
 )
-WATCHER = (
+WATCHER_PANELS = (
     Panel(
         "Health checks",
         "Results of the health checks that `drillyard verify` runs.",

@@ -6,7 +6,7 @@ The `only` parameter holds extra label matchers, each followed by a comma.
 from __future__ import annotations
 
 
-def counted_by_pd(types: str, only: str = "") -> str:
+def pd_count_query(types: str, only: str = "") -> str:
     """Return a query for the total of the `pd_cluster_status` series whose type matches `types`.
 
     The query sums per PD instance, because PD 8.5.5 exports one series per store while earlier versions export the
@@ -16,16 +16,16 @@ def counted_by_pd(types: str, only: str = "") -> str:
     return f"max by (tidb_cluster) (sum by (tidb_cluster, instance) ({series}))"
 
 
-def counted_by_stores(kind: str, only: str = "") -> str:
+def store_count_query(kind: str, only: str = "") -> str:
     """Return a query that counts replicas (`region`) or leaders (`leader`) on reachable stores (0 if none)."""
     series = f'tikv_raftstore_region_count{{{only}type="{kind}"}}'
     return f'sum by (tidb_cluster) ({series} or 0 * up{{{only}job="tikv"}})'
 
 
-def without_leader(only: str = "") -> str:
+def leaderless_regions_query(only: str = "") -> str:
     """Return a query for the number of regions with no leader on a reachable store.
 
     PD keeps counting a leader after its store is lost, so the query subtracts the stores' own count from PD's.
     `tikv_raftstore_leader_missing` is not used, because it takes 10 to 15 minutes to rise.
     """
-    return f"{counted_by_pd('leader_count', only)} - {counted_by_stores('leader', only)}"
+    return f"{pd_count_query('leader_count', only)} - {store_count_query('leader', only)}"

@@ -5,16 +5,16 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 
-from drillyard.monitoring.queries import counted_by_pd, counted_by_stores, without_leader
+from drillyard.monitoring.queries import leaderless_regions_query, pd_count_query, store_count_query
 
-SCRAPES = 3  # scrape intervals for which an expression must hold before its alert fires
+PENDING_SCRAPES = 3  # scrape intervals for which an expression must hold before its alert fires
 ELECTION_S = 30  # real stores elect a leader within 20 s and update their leader count every 10 s
-VERIFY = "run `drillyard verify --name {{ $labels.tidb_cluster }}` to see the cause and the fix"
-ADOPT = "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then "
-NOT_SCRAPED = counted_by_pd("store_(serving|preparing)_count") + ' > count by (tidb_cluster) (up{job="tikv"})'
+VERIFY_HINT = "run `drillyard verify --name {{ $labels.tidb_cluster }}` to see the cause and the fix"
+ADOPT_HINT = "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then "
+NOT_SCRAPED = pd_count_query("store_(serving|preparing)_count") + ' > count by (tidb_cluster) (up{job="tikv"})'
 # If half of all replicas are lost, at least one region has lost quorum. Leader counts can miss this, because in real
 # TiKV the leader of a hibernated region takes minutes to step down.
-HALF_LOST = f"({counted_by_pd('region_count')} > 0) >= 2 * {counted_by_stores('region')}"
+HALF_OF_REPLICAS_LOST = f"({pd_count_query('region_count')} > 0) >= 2 * {store_count_query('region')}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +24,7 @@ class AlertRule:
     expression: str
     summary: str
     longer_s: int = 0  # extra time that the expression must hold before the alert fires
-    fix: str = VERIFY
+    fix: str = VERIFY_HINT
 
 
 RULES = (
@@ -38,7 +38,7 @@ RULES = (
     AlertRule(
         "RegionsWithoutLeader",
         "critical",
-        f"({without_leader()} > 0 or {HALF_LOST}) unless ({NOT_SCRAPED})",
+        f"({leaderless_regions_query()} > 0 or {HALF_OF_REPLICAS_LOST}) unless ({NOT_SCRAPED})",
         "some regions have no leader or have lost quorum",
         ELECTION_S,
     ),
@@ -62,11 +62,11 @@ def alert_rules(interval_s: int, *, needs_adopt: bool = False) -> str:
         {
             "alert": rule.name,
             "expr": rule.expression,
-            "for": f"{SCRAPES * interval_s + rule.longer_s}s",
+            "for": f"{PENDING_SCRAPES * interval_s + rule.longer_s}s",
             "labels": {"severity": rule.severity},
             "annotations": {
                 "summary": rule.summary,
-                "fix": ADOPT + rule.fix if needs_adopt else rule.fix,
+                "fix": ADOPT_HINT + rule.fix if needs_adopt else rule.fix,
             },
         }
         for rule in RULES

@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass
 
 from drillyard.model.topology import LOOPBACK, Purpose, Role
 
-PURPOSE = {Role.PD: Purpose.CLIENT, Role.TIKV: Purpose.STATUS}  # which address serves metrics for each role
+METRICS_ENDPOINT = {Role.PD: Purpose.CLIENT, Role.TIKV: Purpose.STATUS}  # which address serves metrics for each role
 Targets = Mapping[Role, Mapping[str, str]]  # role -> member name -> address
 
 
@@ -56,13 +56,13 @@ def scrape_config(
         lines.append(f"rule_files: {json.dumps([rules])}")
     lines.append("scrape_configs:")
     for role, members in targets.items():
-        lines += _jobs(role, members, cluster, secured or {})
+        lines += _render_jobs(role, members, cluster, secured or {})
     if watch_port is not None:
-        lines += [*_job("drillyard"), *_target(f"{LOOPBACK}:{watch_port}", cluster)]
+        lines += [*_render_job_header("drillyard"), *_render_target(f"{LOOPBACK}:{watch_port}", cluster)]
     return "\n".join(lines) + "\n"
 
 
-def _jobs(
+def _render_jobs(
     role: Role, members: Mapping[str, str], cluster: Mapping[str, str], secured: Mapping[str, ScrapeTls]
 ) -> list[str]:
     """Return the YAML lines for one role's scrape jobs.
@@ -74,15 +74,17 @@ def _jobs(
     for member, address in members.items():
         tls = secured.get(address)
         if tls not in jobs:
-            jobs[tls] = _job(f"{role.value}-{member}" if jobs else role.value, tls)
-        jobs[tls] += _target(address, {"member": member, **cluster, **({"job": role.value} if len(jobs) > 1 else {})})
+            jobs[tls] = _render_job_header(f"{role.value}-{member}" if jobs else role.value, tls)
+        jobs[tls] += _render_target(
+            address, {"member": member, **cluster, **({"job": role.value} if len(jobs) > 1 else {})}
+        )
     return [line for job in jobs.values() for line in job]
 
 
-def _job(name: str, tls: ScrapeTls | None = None) -> list[str]:
+def _render_job_header(name: str, tls: ScrapeTls | None = None) -> list[str]:
     secure = ["    scheme: https", f"    tls_config: {json.dumps(asdict(tls), ensure_ascii=False)}"] if tls else []
     return [f"  - job_name: {name}", *secure, "    static_configs:"]
 
 
-def _target(address: str, labels: Mapping[str, str]) -> list[str]:
+def _render_target(address: str, labels: Mapping[str, str]) -> list[str]:
     return [f"      - targets: {json.dumps([address])}", f"        labels: {json.dumps(labels)}"]

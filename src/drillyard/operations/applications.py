@@ -13,32 +13,32 @@ from drillyard.access import ClusterAccess
 from drillyard.clients.timestamps import physical_ms
 from drillyard.faults import ledger as ledgers
 from drillyard.faults.ledger import FaultEntry, FaultState, UndoneBy
-from drillyard.faults.locks import BATCH, LEFT, USUAL_JOB
+from drillyard.faults.locks import BATCH, DEFAULT_JOB_NAME, LOCK_LEFT
 from drillyard.load import feed
-from drillyard.load.summary import MINUTES, job_of, summary_of
+from drillyard.load.summary import MINUTES, job_summary, summarise_load
 
 
-async def jobs_of(cluster: ClusterAccess) -> list[dict[str, Any]]:
+async def list_jobs(cluster: ClusterAccess) -> list[dict[str, Any]]:
     deployment, cluster_id = await cluster.refresh(), cluster.cluster_id
     names = {one.address: one.name for one in deployment.members}
-    loads = await asyncio.to_thread(feed.loads_of, feed.folder_of(cluster.home), cluster.name, cluster_id)
+    loads = await asyncio.to_thread(feed.read_loads, feed.loads_dir(cluster.home), cluster.name, cluster_id)
     now = cluster.clock.now()
-    found = [summary for load in loads if (summary := summary_of(load, names, now))]
+    found = [summary for load in loads if (summary := summarise_load(load, names, now))]
     if ledgers.exists(cluster.home):
         with ledgers.opened(cluster.home) as ledger:
             entries = ledger.faults_since(cluster.name, now - 60 * MINUTES)
-        locking = (one for one in entries if one.intent.kind in (BATCH, LEFT) and one.since is not None)
-        found += [_job(one, now) for one in locking if one.intent.undo["cluster_id"] == cluster_id]
+        locking = (one for one in entries if one.intent.kind in (BATCH, LOCK_LEFT) and one.since is not None)
+        found += [_job_from_fault(one, now) for one in locking if one.intent.undo["cluster_id"] == cluster_id]
     return found
 
 
-def _job(entry: FaultEntry, now: float) -> dict[str, Any]:
+def _job_from_fault(entry: FaultEntry, now: float) -> dict[str, Any]:
     intent = entry.intent
-    if intent.kind == LEFT:
+    if intent.kind == LOCK_LEFT:
         state, ended_at = "gone", entry.since
     elif entry.state is not FaultState.UNDONE:
         state, ended_at = "running", None
     else:
         state, ended_at = "gone" if entry.by == UndoneBy.HANDLED else "finished", entry.changed_at
-    name, start = str(intent.options.get("job", USUAL_JOB)), intent.undo["start"]
-    return job_of(name, state, physical_ms(start) / 1000, ended_at, now) | {"transaction": start}
+    name, start = str(intent.options.get("job", DEFAULT_JOB_NAME)), intent.undo["start"]
+    return job_summary(name, state, physical_ms(start) / 1000, ended_at, now) | {"transaction": start}

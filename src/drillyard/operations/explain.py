@@ -16,16 +16,23 @@ from drillyard.errors import RuntimeRefusal
 from drillyard.health.causes import exit_diagnosis, search
 from drillyard.health.causes.cause import UNKNOWN, Cause
 from drillyard.health.checks import Verdict
-from drillyard.health.exits import CRASHES, EndedMember, how_ended
-from drillyard.health.facts import Facts, WaitTiming
-from drillyard.health.log_lines import cut
-from drillyard.health.report import ClusterStatus, Problem, ReportOutcome, answer_words, clock_text, state_of
+from drillyard.health.exits import CRASH_SIGNALS, ExitedMember, describe_exit
+from drillyard.health.facts import DiagnosisInput, WaitTiming
+from drillyard.health.log_lines import truncate_line
+from drillyard.health.report import (
+    ClusterStatus,
+    Problem,
+    ReportOutcome,
+    describe_probe_response,
+    format_time_of_day,
+    member_state_name,
+)
 from drillyard.model.deployment import Deployment, LogTail, name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Probe, Reading
 from drillyard.runtimes.trials import is_in_trial
 
-LAST_LINES = 8
+LOG_TAIL_LINES = 8
 CRASH_LOOP_S = 60.0  # a restarted member counts as crash-looping for this long after its last exit
 
 
@@ -37,37 +44,39 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
     verdict = picture.readiness.first_closed
     assert verdict is not None, "a ready cluster has no problem to explain"
     deployment = picture.deployment
-    last_words = await _all_last_words(cluster, picture)
+    log_tails = await _fetch_all_log_tails(cluster, picture)
     is_secret = is_in_trial(deployment.directory)
-    cause = None if is_secret else _cause_of(picture, pace, {name: words.lines for name, words in last_words.items()})
-    culprit = _culprit(picture, verdict, cause, ending)
-    words = last_words[culprit.name].last if culprit is not None else LogTail("", ())
-    lacks = tuple(lack.text for lack in verdict.lacks)
+    cause = (
+        None if is_secret else _diagnose_cause(picture, pace, {name: tail.lines for name, tail in log_tails.items()})
+    )
+    culprit = _find_culprit(picture, verdict, cause, ending)
+    tail = log_tails[culprit.name].last if culprit is not None else LogTail("", ())
+    unmet = tuple(lack.text for lack in verdict.lacks)
     # If the last running member has just crashed, report the crash instead of saying that the cluster is down.
     is_down = ending is ReportOutcome.NOT_READY and not any(
         one.running or one.is_attached for one in deployment.members
     )
     waited = f" after {picture.elapsed_s:.1f} s" if pace.waited_s and ending is ReportOutcome.NOT_READY else ""
-    why = cause.text if cause is not None and cause.name != UNKNOWN else lacks[0]
+    why = cause.text if cause is not None and cause.name != UNKNOWN else unmet[0]
     why += " (the cause is hidden during a trial)" if is_secret else ""
     return Problem(
         ending=ending,
-        text=_down_words(deployment) if is_down else f"{deployment.name} is not ready{waited}: {why}",
+        text=_format_cluster_down(deployment) if is_down else f"{deployment.name} is not ready{waited}: {why}",
         gate=verdict.gate.value,
-        lacks=lacks,
-        last_reading=_last_reading(verdict),
+        lacks=unmet,
+        last_reading=_format_failed_reading(verdict),
         culprit=culprit.name if culprit else "",
-        log_path=words.where,
-        log_lines=tuple(cut(line) for line in words.lines[-LAST_LINES:]),
+        log_path=tail.where,
+        log_lines=tuple(truncate_line(line) for line in tail.lines[-LOG_TAIL_LINES:]),
         cause=cause,
-        next_command="" if is_secret else _next_command(deployment, culprit),
-        state=state_words(deployment),
+        next_command="" if is_secret else _suggest_command(deployment, culprit),
+        state=format_member_states(deployment),
         is_down=is_down,
-        is_log_telling=culprit is None or _log_explains(culprit),
+        is_log_telling=culprit is None or _log_is_relevant(culprit),
     )
 
 
-def has_fallen(picture: ClusterStatus, member: DeployedMember, since: float) -> bool:
+def has_exited(picture: ClusterStatus, member: DeployedMember, since: float) -> bool:
     """True if the member exited in a way that should abort a wait that started at `since`.
 
     A member that is down aborts the wait unless it was stopped on request before `since`. A member that is running
@@ -83,8 +92,8 @@ def has_fallen(picture: ClusterStatus, member: DeployedMember, since: float) -> 
     return is_new or not is_asked
 
 
-def state_words(deployment: Deployment) -> str:
-    states = [(member.name, state_of(member)) for member in deployment.members]
+def format_member_states(deployment: Deployment) -> str:
+    states = [(member.name, member_state_name(member)) for member in deployment.members]
     running = sum(1 for _, state in states if state == "running")
     others = ", ".join(f"{name} {state}" for name, state in states if state != "running")
     return f"{running} of {len(states)} members running" + (f" ({others})" if others else "")
@@ -93,16 +102,18 @@ def state_words(deployment: Deployment) -> str:
 # ---- Finding the cause and the member at fault ----
 
 
-def _cause_of(picture: ClusterStatus, pace: WaitTiming, words: Mapping[str, tuple[str, ...]]) -> Cause | None:
+def _diagnose_cause(picture: ClusterStatus, pace: WaitTiming, words: Mapping[str, tuple[str, ...]]) -> Cause | None:
     deployment, since = picture.deployment, picture.observation.started.since or 0.0
     option = name_option(deployment.name)
     ended = tuple(
-        EndedMember(member, words[member.name], option)
+        ExitedMember(member, words[member.name], option)
         for member in deployment.members
-        if _speaks_of_its_end(member, since) or _keeps_falling(picture, member)
+        if _exit_is_relevant(member, since) or _is_crash_looping(picture, member)
     )
     certificates = _certificate_problems(deployment)
-    return search.cause_of(Facts(picture.observation, picture.readiness, ended, words, pace, option, certificates))
+    return search.find_root_cause(
+        DiagnosisInput(picture.observation, picture.readiness, ended, words, pace, option, certificates)
+    )
 
 
 def _certificate_problems(deployment: Deployment) -> dict[str, str]:
@@ -114,7 +125,7 @@ def _certificate_problems(deployment: Deployment) -> dict[str, str]:
     return certificate_problems(deployment.topology.members, real)
 
 
-def _culprit(
+def _find_culprit(
     picture: ClusterStatus, verdict: Verdict, cause: Cause | None, ending: ReportOutcome
 ) -> DeployedMember | None:
     """Return the member whose log is most likely to explain the problem.
@@ -123,28 +134,28 @@ def _culprit(
     """
     members, since = picture.deployment.members, picture.observation.started.since or 0.0
     by_cause = [member for member in members if cause is not None and member.name in cause.members[:1]]
-    by_gate = [member for member in members if member.name in verdict.members[:1]]
-    fallen = [
-        member for member in members if ending is ReportOutcome.MEMBER_EXITED and has_fallen(picture, member, since)
+    by_check = [member for member in members if member.name in verdict.members[:1]]
+    exited = [
+        member for member in members if ending is ReportOutcome.MEMBER_EXITED and has_exited(picture, member, since)
     ]
-    return next(iter([*(one for one in fallen if one in by_cause), *fallen, *by_cause, *by_gate]), None)
+    return next(iter([*(one for one in exited if one in by_cause), *exited, *by_cause, *by_check]), None)
 
 
-def _log_explains(member: DeployedMember) -> bool:
+def _log_is_relevant(member: DeployedMember) -> bool:
     """True if the member's log may explain the problem. False if it was stopped, killed or paused externally."""
     end = member.exit
     if member.running or end is None:
         return not member.paused
-    return not end.asked and (end.signal is None or end.signal in CRASHES)
+    return not end.asked and (end.signal is None or end.signal in CRASH_SIGNALS)
 
 
-def _speaks_of_its_end(member: DeployedMember, since: float) -> bool:
+def _exit_is_relevant(member: DeployedMember, since: float) -> bool:
     """True if the member is down, or if it crashed after `since` and was restarted."""
     end = member.exit
     return end is not None and (not member.running or (not end.asked and end.at >= since))
 
 
-def _keeps_falling(picture: ClusterStatus, member: DeployedMember) -> bool:
+def _is_crash_looping(picture: ClusterStatus, member: DeployedMember) -> bool:
     """True if the member exited recently and its restart policy has already restarted it at least once."""
     return bool(member.restarts and member.exit and picture.observation.at - member.exit.at < CRASH_LOOP_S)
 
@@ -153,7 +164,7 @@ def _keeps_falling(picture: ClusterStatus, member: DeployedMember) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class LastWords:
+class MemberLogTails:
     """The tails of all log files of one member."""
 
     tails: tuple[LogTail, ...]
@@ -167,45 +178,49 @@ class LastWords:
         return next((tail for tail in reversed(self.tails) if tail.lines), self.tails[-1])
 
 
-async def _all_last_words(cluster: ClusterAccess, picture: ClusterStatus) -> dict[str, LastWords]:
+async def _fetch_all_log_tails(cluster: ClusterAccess, picture: ClusterStatus) -> dict[str, MemberLogTails]:
     members, since = picture.deployment.members, picture.observation.started.since or 0.0
-    words = await asyncio.gather(*(last_words(cluster, member, since) for member in members))
-    return {member.name: one for member, one in zip(members, words, strict=True)}
+    tails = await asyncio.gather(*(fetch_log_tails(cluster, member, since) for member in members))
+    return {member.name: one for member, one in zip(members, tails, strict=True)}
 
 
-async def last_words(cluster: ClusterAccess, member: DeployedMember, since: float) -> LastWords:
+async def fetch_log_tails(cluster: ClusterAccess, member: DeployedMember, since: float) -> MemberLogTails:
     """Fetch enough of the member's logs to diagnose a problem. After a crash, fetch the lines leading up to it."""
     end = member.exit
-    ended_at = end.at if end is not None and not end.asked and _speaks_of_its_end(member, since) else None
+    ended_at = end.at if end is not None and not end.asked and _exit_is_relevant(member, since) else None
     try:
-        tails = await cluster.runtime.tails(cluster.name, member.name, exit_diagnosis.LINES, ended_at)
+        tails = await cluster.runtime.log_tails(cluster.name, member.name, exit_diagnosis.LOG_TAIL_LINES, ended_at)
     except RuntimeRefusal as refused:
         tails = (LogTail(str(refused), ()),)
-    return LastWords(tails or (LogTail("", ()),))
+    return MemberLogTails(tails or (LogTail("", ()),))
 
 
 # ---- Messages ----
 
 
-def _down_words(deployment: Deployment) -> str:
+def _format_cluster_down(deployment: Deployment) -> str:
     ended = ((member.name, member.exit) for member in deployment.members)
-    unasked = ", ".join(f"{name} {how_ended(end)}" for name, end in ended if end is not None and not end.asked)
-    return f"{deployment.name} is down: no member is running" + (f" ({unasked})" if unasked else "")
+    crashes = ", ".join(f"{name} {describe_exit(end)}" for name, end in ended if end is not None and not end.asked)
+    return f"{deployment.name} is down: no member is running" + (f" ({crashes})" if crashes else "")
 
 
-def _last_reading(verdict: Verdict) -> str:
+def _format_failed_reading(verdict: Verdict) -> str:
     """Format the first probe reading that shows why the health check did not pass."""
     reading = next((lack.reading for lack in verdict.lacks if lack.reading is not None), None)
-    return _reading_words(reading) if reading is not None else ""
+    return _format_reading(reading) if reading is not None else ""
 
 
-def _reading_words(reading: Reading) -> str:
-    who = f" on {reading.member}" if reading.member else ""
-    last_words = f"no response: {reading.failure.text}" if reading.failure is not None else answer_words(reading.answer)
-    return f"{reading.probe}{who} at {clock_text(reading.answered_at)}: {last_words}"
+def _format_reading(reading: Reading) -> str:
+    location = f" on {reading.member}" if reading.member else ""
+    result = (
+        f"no response: {reading.failure.text}"
+        if reading.failure is not None
+        else describe_probe_response(reading.answer)
+    )
+    return f"{reading.probe}{location} at {format_time_of_day(reading.answered_at)}: {result}"
 
 
-def _next_command(deployment: Deployment, culprit: DeployedMember | None) -> str:
+def _suggest_command(deployment: Deployment, culprit: DeployedMember | None) -> str:
     option = name_option(deployment.name)
     if culprit is None or culprit.is_attached:
         return f"drillyard verify --wait{option}"

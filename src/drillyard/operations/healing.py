@@ -7,7 +7,7 @@ import contextlib
 from drillyard.access import ClusterAccess
 from drillyard.errors import RuntimeRefusal
 
-HEAL_S = 10.0
+HEAL_TIMEOUT_S = 10.0
 
 
 async def heal_faults(cluster: ClusterAccess) -> None:
@@ -16,4 +16,4 @@ async def heal_faults(cluster: ClusterAccess) -> None:
         from drillyard.faults.inject import heal_all
 
         with contextlib.suppress(RuntimeRefusal):
-            await heal_all(cluster, HEAL_S, force=True)
+            await heal_all(cluster, HEAL_TIMEOUT_S, force=True)

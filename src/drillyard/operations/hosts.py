@@ -8,17 +8,17 @@ from __future__ import annotations
 from drillyard.access import ClusterAccess
 from drillyard.errors import NotSupported, WrongState
 
-ON_HOSTS = "use the tool that manages the cluster, such as tiup, systemd or kubectl"
+ATTACHED_HOST_FIX = "use the tool that manages the cluster, such as tiup, systemd or kubectl"
 
 
 def hosts_down(cluster: ClusterAccess) -> tuple[str, ...]:
     """Return the names of the members whose hosts are down."""
     if not cluster.runtime.home.has_faults:
         return ()
-    from drillyard.faults.fault import open_faults
+    from drillyard.faults.fault import faults_in_effect
     from drillyard.faults.hosts import HOST_DOWN
 
-    return tuple(fault.target for fault in open_faults(cluster) if fault.kind == HOST_DOWN)
+    return tuple(fault.target for fault in faults_in_effect(cluster) if fault.kind == HOST_DOWN)
 
 
 def check_host(cluster: ClusterAccess, member: str) -> None:
@@ -27,7 +27,9 @@ def check_host(cluster: ClusterAccess, member: str) -> None:
     Raises NotSupported for an attached cluster, and WrongState if the host is down.
     """
     if cluster.deployment.is_attached:
-        raise NotSupported(f"{cluster.name} is an attached cluster, so Drillyard has no access to its hosts", ON_HOSTS)
+        raise NotSupported(
+            f"{cluster.name} is an attached cluster, so Drillyard has no access to its hosts", ATTACHED_HOST_FIX
+        )
     if member in hosts_down(cluster):
         raise WrongState(f"the host of {member} does not answer: no route to host")
 

@@ -20,10 +20,12 @@ from drillyard.operations import status
 from drillyard.system import locks
 
 BEGIN, END = "# drillyard: begin of the members in", "# drillyard: end"
-REMEMBERED = "hosts-files"  # file in the deployment directory that lists the modified hosts files, one per line
+MODIFIED_FILES_LIST = (
+    "hosts-files"  # file in the deployment directory that lists the modified hosts files, one per line
+)
 
 
-def block_of(directory: Path, hosts: Mapping[str, str]) -> str:
+def format_block(directory: Path, hosts: Mapping[str, str]) -> str:
     """Format the hosts block, including its markers, for the deployment in `directory`."""
     lines = [f"{address} {name}" for name, address in hosts.items()]
     return "\n".join([f"{BEGIN} {directory}", *lines, END, ""])
@@ -65,25 +67,25 @@ async def write(cluster: ClusterAccess, path: Path) -> None:
 
 
 def _write(path: Path, directory: Path, hosts: Mapping[str, str]) -> None:
-    with (directory / REMEMBERED).open("a") as remembered:  # record the path first, so `down` always finds it
+    with (directory / MODIFIED_FILES_LIST).open("a") as remembered:  # record the path first, so `down` always finds it
         remembered.write(f"{path.absolute()}\n")
-    _change(path, block_of(directory, hosts))
+    _update_file(path, format_block(directory, hosts))
 
 
 def remove(path: Path) -> None:
     """Remove the entries of all clusters from a hosts file."""
-    _change(path, "")
+    _update_file(path, "")
 
 
-def forget(directory: Path) -> tuple[str, ...]:
+def remove_deployment_entries(directory: Path) -> tuple[str, ...]:
     """Remove a deployment's entries from every hosts file that it modified. Return a message for each failure."""
-    remembered = directory / REMEMBERED
+    remembered = directory / MODIFIED_FILES_LIST
     if not remembered.exists():
         return ()
     left = []
     for path in dict.fromkeys(remembered.read_text().splitlines()):
         try:
-            _change(Path(path), "", directory)
+            _update_file(Path(path), "", directory)
         except RuntimeRefusal as refused:
             left.append(
                 f"member host names in {path} ({refused.problem}; run `drillyard connect --remove-hosts {path}`)"
@@ -93,15 +95,15 @@ def forget(directory: Path) -> tuple[str, ...]:
     return tuple(left)
 
 
-def _change(path: Path, block: str, directory: Path | None = None) -> None:
+def _update_file(path: Path, block: str, directory: Path | None = None) -> None:
     if not block and not path.exists():
         return
     try:
         with path.open(encoding="utf-8", errors="surrogateescape", newline="") as file:
-            if _changed(before := file.read(), block, directory) == before:
+            if _replace_block(before := file.read(), block, directory) == before:
                 return  # nothing to change, so write permission is not needed
-        with locks.holding(path), path.open("r+", encoding="utf-8", errors="surrogateescape", newline="") as file:
-            text = _changed(file.read(), block, directory)
+        with locks.hold_lock(path), path.open("r+", encoding="utf-8", errors="surrogateescape", newline="") as file:
+            text = _replace_block(file.read(), block, directory)
             file.seek(0)
             file.write(text)
             file.truncate()
@@ -110,6 +112,6 @@ def _change(path: Path, block: str, directory: Path | None = None) -> None:
         raise RuntimeRefusal(f"cannot modify {path}: {error.strerror}", fix) from error
 
 
-def _changed(text: str, block: str, directory: Path | None) -> str:
+def _replace_block(text: str, block: str, directory: Path | None) -> str:
     rest = without_blocks(text, directory)
     return f"{rest}\n{block}" if block and rest and not rest.endswith("\n") else f"{rest}{block}"

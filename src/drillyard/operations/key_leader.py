@@ -11,7 +11,7 @@ from drillyard.clients.api_versions import negotiate_transactions
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import Misuse, NotServed
 from drillyard.model.deployment import name_option
-from drillyard.system.waiting import Deadline, until
+from drillyard.system.waiting import Deadline, poll_until
 from drillyard.wire import kvrpcpb
 
 REQUEST_TIMEOUT_S = 2.0
@@ -21,7 +21,7 @@ async def find_leader(cluster: ClusterAccess, key: bytes, timeout_s: float, *, t
     """Return the leader's member name, waiting up to `timeout_s` for an election. Raises `NotServed`."""
     if not isinstance(key, bytes):
         raise Misuse(f"the key must be bytes, not {type(key).__name__}", 'pass a value such as b"cart"')
-    deployment = await cluster.running()
+    deployment = await cluster.require_running()
     read = _read_transactional if transactional else _read_raw
     reason = "no store responded"
 
@@ -35,7 +35,7 @@ async def find_leader(cluster: ClusterAccess, key: bytes, timeout_s: float, *, t
         reason = f"the store at {address} is not a member of {cluster.name}"
         return next((member.name for member in deployment.members if member.address == address), None)
 
-    leader = await until(attempt, Deadline.after(cluster.clock, timeout_s))
+    leader = await poll_until(attempt, Deadline.after(cluster.clock, timeout_s))
     if leader is None:
         fix = f"run `drillyard verify{name_option(cluster.name)}` to find the cause"
         raise NotServed(f"found no leader for the key within {timeout_s:g} s: {reason}", fix)
@@ -54,7 +54,7 @@ async def _read_raw(cluster: ClusterAccess, key: bytes) -> str:
 async def _read_transactional(cluster: ClusterAccess, key: bytes) -> str:
     """Read a transactional key, and return the address of the store that served it."""
     async with cluster.transactions(REQUEST_TIMEOUT_S) as client:
-        key = await negotiate_transactions(client.requests, key, client.until()) + key
+        key = await negotiate_transactions(client.requests, key, client.new_deadline()) + key
         # No lock can block a read at the oldest timestamp.
-        await client.requests.ask(key, "get", kvrpcpb.GetRequest(key=key, version=1), client.until())
-        return (await client.requests.find(key)).address
+        await client.requests.send(key, "get", kvrpcpb.GetRequest(key=key, version=1), client.new_deadline())
+        return (await client.requests.find_route(key)).address

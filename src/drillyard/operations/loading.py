@@ -40,14 +40,14 @@ async def loading(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[Runni
         cluster.check_writes()
     if not deployment.is_up:
         raise WrongState(f"cluster {name!r} is not running", f"start it with `drillyard up{name_option(name)}`")
-    with _files(cluster, plan.history) as (history, copy):
+    with _locked_load_files(cluster, plan.history) as (history, copy):
         plan = replace(plan, history=history)
         job = plan.workload if plan.workload == BANK else f"ycsb-{plan.workload}"
-        copy.write(feed.first_line(job, cluster.cluster_id, cluster.clock.now()))
+        copy.write(feed.header_line(job, cluster.cluster_id, cluster.clock.now()))
         await cluster.connect()
-        endpoints, dials = deployment.pd_endpoints, _dials(cluster)
+        endpoints, dials = deployment.pd_endpoints, _resolve_addresses(cluster)
         async with running(endpoints, plan, dials=dials, cluster_id=cluster.cluster_id, copy=copy) as load:
-            tasks = [asyncio.create_task(_redial(cluster, load))]
+            tasks = [asyncio.create_task(_track_address_changes(cluster, load))]
             if is_raw and deployment.is_attached and deployment.tidb is TidbPresence.ABSENT:
                 tasks.append(asyncio.create_task(_abort_when_tidb_appears(cluster, load)))
             try:
@@ -59,16 +59,16 @@ async def loading(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[Runni
 
 
 @contextlib.contextmanager
-def _files(cluster: ClusterAccess, history: str | None) -> Iterator[tuple[str, BinaryIO]]:
+def _locked_load_files(cluster: ClusterAccess, history: str | None) -> Iterator[tuple[str, BinaryIO]]:
     """Yield the history path and the open output file, locked so that no other load generator can remove them."""
-    folder, name = feed.folder_of(cluster.home), cluster.name
+    folder, name = feed.loads_dir(cluster.home), cluster.name
     if history is None:
-        history = str(feed.new_file(folder, f"{name}-{cluster.clock.stamp()}-", ".history"))
+        history = str(feed.create_load_file(folder, f"{name}-{cluster.clock.filename_timestamp()}-", ".history"))
     with contextlib.ExitStack() as held:
         with contextlib.suppress(OSError):  # the load generator itself reports an unwritable history file
-            held.enter_context(locks.holding(Path(history), LOCK_S))
-        lines = feed.new_file(folder, feed.prefix_of(name), feed.SUFFIX)
-        with locks.holding(lines), lines.open("wb", buffering=0) as copy:
+            held.enter_context(locks.hold_lock(Path(history), LOCK_S))
+        lines = feed.create_load_file(folder, feed.file_prefix(name), feed.SUFFIX)
+        with locks.hold_lock(lines), lines.open("wb", buffering=0) as copy:
             yield history, copy
 
 
@@ -87,7 +87,7 @@ async def _abort_when_tidb_appears(cluster: ClusterAccess, load: RunningLoad) ->
         await asyncio.shield(load.abort(refusal))
 
 
-async def _redial(cluster: ClusterAccess, load: RunningLoad) -> None:
+async def _track_address_changes(cluster: ClusterAccess, load: RunningLoad) -> None:
     """Send updated addresses to the load generator whenever a member starts.
 
     A restarted container can get a new IP address, even one that previously belonged to another member.
@@ -99,10 +99,10 @@ async def _redial(cluster: ClusterAccess, load: RunningLoad) -> None:
             if event.kind is RuntimeEventKind.STARTED and not event.is_replay:
                 await cluster.refresh()
                 await cluster.connect()
-                load.redial(_dials(cluster))
+                load.redial(_resolve_addresses(cluster))
 
 
-def _dials(cluster: ClusterAccess) -> dict[str, str]:
+def _resolve_addresses(cluster: ClusterAccess) -> dict[str, str]:
     """Map each member address to the address to connect to from this machine, or to "" if it is unreachable."""
     found = {address: "" for member in cluster.deployment.members for address in member.addresses.values()}
     for address in found:

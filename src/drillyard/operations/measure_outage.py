@@ -35,23 +35,28 @@ from drillyard.operations.operate import operate
 from drillyard.runtimes.contract import TIMEOUT_S
 from drillyard.runtimes.releases import check_start
 from drillyard.system import environment
-from drillyard.system.waiting import Deadline, to_its_end, until
+from drillyard.system.waiting import Deadline, poll_until, run_shielded
 
 if TYPE_CHECKING:
     from drillyard.clients.tikv import RawClient
-    from drillyard.probes.outage_clients import PdWatch, RegionWriter, Stage, TimestampReader
+    from drillyard.probes.outage_clients import OutageClientContext, PdWatch, RegionWriter, TimestampReader
     from drillyard.wire import metapb
 
-MEASURED = (Operation.STOP, Operation.RESTART, Operation.KILL, Operation.PAUSE)
+MEASURABLE_OPERATIONS = (Operation.STOP, Operation.RESTART, Operation.KILL, Operation.PAUSE)
 MOST_REGIONS = 64
-MOST_SCANNED = 1024
+MAX_SCANNED_REGIONS = 1024
 PACE_S = 0.005  # minimum pause between a client's writes
-MOST_WRITES_S = 400
+MAX_WRITES_PER_S = 400
 WARM_WRITES = 5  # consecutive successful requests that each client needs before the operation starts
 WARM_S = 30.0
 FINISH_S = 10.0  # timeout for the final read and for deleting each probe key
-MOST_NAMES = 5
-DONE = {Operation.STOP: "stopped", Operation.RESTART: "restarted", Operation.KILL: "killed", Operation.PAUSE: "paused"}
+MAX_LISTED_NAMES = 5
+PAST_TENSE = {
+    Operation.STOP: "stopped",
+    Operation.RESTART: "restarted",
+    Operation.KILL: "killed",
+    Operation.PAUSE: "paused",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,8 +74,8 @@ class OutageRequest:
     watch_s: float = 0.0
 
     def check(self) -> None:
-        if self.operation not in MEASURED:
-            fix = f"measure one of: {', '.join(MEASURED)}"
+        if self.operation not in MEASURABLE_OPERATIONS:
+            fix = f"measure one of: {', '.join(MEASURABLE_OPERATIONS)}"
             raise Misuse(f"{self.operation} causes no outage to measure", fix)
         if not self.timeout_s > 0 or self.watch_s < 0:
             raise Misuse("--timeout must be above 0, and --watch must not be negative", "give a number of seconds")
@@ -107,14 +112,14 @@ class OutageReport:
             return None
         lost = sum(one.lost or 0 for one in self.regions)
         fallen = (self.timestamps.lost or 0) if self.timestamps is not None else 0
-        away = [name_of(one) for one in self.outages if not one.is_served]
+        away = [service_name(one) for one in self.outages if not one.is_served]
         lacks = []
         if lost:
             lacks.append(f"{lost} acknowledged {'write was' if lost == 1 else 'writes were'} lost")
         if fallen:
             lacks.append(f"{fallen} {'timestamp' if fallen == 1 else 'timestamps'} went backwards")
         if away:
-            lacks.append(f"service did not stabilise within {self.order.timeout_s:g} s: {_some(away)}")
+            lacks.append(f"service did not stabilise within {self.order.timeout_s:g} s: {_abbreviate_names(away)}")
         next_command = f"drillyard verify{name_option(self.order.deployment)}"
         return Problem(self.ending, lacks[0], lacks=tuple(lacks), next_command=next_command)
 
@@ -129,28 +134,28 @@ async def measure(cluster: ClusterAccess, order: OutageRequest) -> OutageReport:
     if order.operation is Operation.RESTART:
         check_start(deployment, order.member)
     async with AsyncExitStack() as opened:
-        measurement = await _ruler(cluster, order, deployment, opened)
+        measurement = await _prepare_measurement(cluster, order, deployment, opened)
         try:
             await measurement.warm_up()
-            await measurement.strike()
+            await measurement.run_operation()
             await measurement.watch()
-            await to_its_end(measurement.finish())
+            await run_shielded(measurement.finish())
         except BaseException as error:
-            await to_its_end(measurement.finish())
+            await run_shielded(measurement.finish())
             if isinstance(error, asyncio.CancelledError):
-                cluster.listener.cut_short(measurement.interruption())
+                cluster.listener.cut_short(measurement.interruption_report())
             raise
         return measurement.report()
 
 
-async def _ruler(
+async def _prepare_measurement(
     cluster: ClusterAccess, order: OutageRequest, deployment: Deployment, opened: AsyncExitStack
 ) -> _Measurement:
     """List the regions and create the probe clients."""
     # Imported lazily, so that other commands do not spend 0.25 s loading the RPC library.
     from drillyard.clients.calls import CallFailed
-    from drillyard.clients.tikv import RawClient, Stores
-    from drillyard.probes.outage_clients import ATTEMPT_S, PdWatch, Stage, TimestampReader
+    from drillyard.clients.tikv import RawClient, StoreChannels
+    from drillyard.probes.outage_clients import ATTEMPT_S, OutageClientContext, PdWatch, TimestampReader
 
     base = cluster.clock.now() - cluster.clock.monotonic()
 
@@ -163,40 +168,42 @@ async def _ruler(
     names = {member.addresses["client"]: member.name for member in deployment.of_role(Role.TIKV)}
     pd = PdWatch(pds, names, now, cluster.dial)
     opened.callback(pd.close)
-    stores = Stores(ATTEMPT_S, cluster.dial)
+    stores = StoreChannels(ATTEMPT_S, cluster.dial)
     opened.callback(stores.close)
     cleaner = RawClient(list(pds.values()), timeout_s=ATTEMPT_S, dial=cluster.dial)
     opened.callback(cleaner.close)
     try:
         await pd.begin()
-        found, count = await pd.regions(MOST_SCANNED)
+        found, count = await pd.regions(MAX_SCANNED_REGIONS)
     except CallFailed as failed:
-        raise _not_served(order, f"PD did not list the regions: {failed.text}") from failed
+        raise _unavailable_error(order, f"PD did not list the regions: {failed.text}") from failed
     found = sorted(found, key=lambda one: pd.member_of(one[1]) != order.member)[:MOST_REGIONS]
-    pace_s = max(PACE_S, len(found) / MOST_WRITES_S)
-    stage = Stage(stores, pd.addresses, names, now, pace_s)
-    regions = _writers(stage, found)
+    pace_s = max(PACE_S, len(found) / MAX_WRITES_PER_S)
+    stage = OutageClientContext(stores, pd.addresses, names, now, pace_s)
+    regions = _create_region_writers(stage, found)
     is_pd = deployment.member(order.member).role is Role.PD
     timestamps = TimestampReader(pd, now, pace_s) if is_pd else None
     tools = _Context(cluster, pd, cleaner, now)
     return _Measurement(tools, order, _OutageClients(tuple(regions), timestamps, pace_s, count - len(regions)))
 
 
-def _writers(stage: Stage, found: Iterable[tuple[metapb.Region, int]]) -> list[RegionWriter]:
-    from drillyard.probes.outage_clients import RegionWriter, keys_in
+def _create_region_writers(
+    stage: OutageClientContext, found: Iterable[tuple[metapb.Region, int]]
+) -> list[RegionWriter]:
+    from drillyard.probes.outage_clients import RegionWriter, choose_writer_keys
 
     nonce, made = environment.random().randbytes(8), []
     for region, leader in found:
-        keys = keys_in(region.start_key, region.end_key, nonce)
+        keys = choose_writer_keys(region.start_key, region.end_key, nonce)
         if keys is not None:
             made.append(RegionWriter(stage, region, leader, keys))
     return made
 
 
-def _not_served(order: OutageRequest, why: str) -> RuntimeRefusal:
+def _unavailable_error(order: OutageRequest, why: str) -> RuntimeRefusal:
     fix = f"run `drillyard verify{name_option(order.deployment)}` to find the cause, or omit --measure"
     return RuntimeRefusal(
-        f"{order.member} was not {DONE[order.operation]}, because requests are already failing ({why})", fix
+        f"{order.member} was not {PAST_TENSE[order.operation]}, because requests are already failing ({why})", fix
     )
 
 
@@ -229,43 +236,47 @@ class _Measurement:
     """
 
     def __init__(self, tools: _Context, order: OutageRequest, clients: _OutageClients) -> None:
-        self._tools = tools
-        self._order = order
+        self._context = tools
+        self._request = order
         self._outage_clients = clients
         self._clients: list[asyncio.Task[None]] = []
         self._pd: asyncio.Task[None] | None = None
-        self._asked_at: float | None = None
+        self._requested_at: float | None = None
         self._done_at = 0.0
         self._until: float | None = None
         self._row: MemberRow | None = None
         self._keys_left: tuple[bytes, ...] = ()
-        self._reported = _Reported()
+        self._reported = _ReportedProgress()
 
     # ---- Steps ----
 
     async def warm_up(self) -> None:
         """Start the probe clients and wait until their requests succeed."""
         self._clients = [asyncio.create_task(client.run()) for client in self._outage_clients.all]
-        self._pd = asyncio.create_task(self._tools.pd.follow(self._outage_clients.regions))
+        self._pd = asyncio.create_task(self._context.pd.poll_forever(self._outage_clients.regions))
 
         async def check() -> bool | None:
-            self._raise_faults()
-            return not self._cold() or None
+            self._raise_task_errors()
+            return not self._clients_warming_up() or None
 
-        if not await until(check, Deadline.after(self._tools.cluster.clock, min(WARM_S, self._order.timeout_s))):
-            raise _not_served(self._order, f"unavailable: {_some(self._cold())}")
-        self._note(f"available before the operation: {_some(self._names(self._outage_clients.all))}")
+        if not await poll_until(
+            check, Deadline.after(self._context.cluster.clock, min(WARM_S, self._request.timeout_s))
+        ):
+            raise _unavailable_error(self._request, f"unavailable: {_abbreviate_names(self._clients_warming_up())}")
+        self._notify(
+            f"available before the operation: {_abbreviate_names(self._client_names(self._outage_clients.all))}"
+        )
 
-    async def strike(self) -> None:
+    async def run_operation(self) -> None:
         """Run the operation and record its start and end times."""
-        order, cluster = self._order, self._tools.cluster
-        self._note(f"about to {order.operation} {order.member}", order.member)
-        self._asked_at = self._tools.now()
+        order, cluster = self._request, self._context.cluster
+        self._notify(f"about to {order.operation} {order.member}", order.member)
+        self._requested_at = self._context.now()
         try:
             await operate(cluster, order.operation, order.member)
         finally:
-            self._done_at = self._tools.now()
-        self._note(f"{order.member} was {DONE[order.operation]}", order.member)
+            self._done_at = self._context.now()
+        self._notify(f"{order.member} was {PAST_TENSE[order.operation]}", order.member)
         await cluster.refresh()
 
     async def watch(self) -> None:
@@ -273,19 +284,19 @@ class _Measurement:
 
         With `watch_s`, also wait for PD to detect the failure.
         """
-        longest_s = max(self._order.timeout_s, self._order.watch_s)
-        began = self._tools.cluster.clock.monotonic()
+        longest_s = max(self._request.timeout_s, self._request.watch_s)
+        began = self._context.cluster.clock.monotonic()
 
         async def check() -> bool | None:
-            self._raise_faults()
+            self._raise_task_errors()
             self._report_changes()
-            elapsed_s = self._tools.cluster.clock.monotonic() - began
+            elapsed_s = self._context.cluster.clock.monotonic() - began
             if not all(self._is_steady(client) for client in self._outage_clients.all):
-                return elapsed_s >= self._order.timeout_s or None
-            return elapsed_s >= self._order.watch_s or self._is_noticed() or None
+                return elapsed_s >= self._request.timeout_s or None
+            return elapsed_s >= self._request.watch_s or self._has_pd_noticed() or None
 
-        await until(check, Deadline.after(self._tools.cluster.clock, longest_s))
-        self._until = self._tools.now()
+        await poll_until(check, Deadline.after(self._context.cluster.clock, longest_s))
+        self._until = self._context.now()
 
     async def finish(self) -> None:
         """Stop the clients, do a final read where possible, delete the probe keys and record the member's state."""
@@ -298,19 +309,21 @@ class _Measurement:
             client.end()
         if self._clients:
             await asyncio.wait(self._clients, timeout=ATTEMPT_S + ROUND_S)
-        self._until = self._until or self._tools.now()
+        self._until = self._until or self._context.now()
         tasks = [*self._clients, *([self._pd] if self._pd is not None else [])]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         served |= {client for client in self._outage_clients.all if client.is_served}
-        await asyncio.gather(*(client.read_last(FINISH_S) for client in self._outage_clients.all if client in served))
+        await asyncio.gather(
+            *(client.final_read_back(FINISH_S) for client in self._outage_clients.all if client in served)
+        )
         written = [client for client in self._outage_clients.regions if client.history]
         deletions = (self._delete(one, key, FINISH_S if one in served else 0.0) for one in written for key in one.keys)
         left = await asyncio.gather(*deletions)
         self._keys_left = tuple(key for key in left if key is not None)
-        deployment = await self._tools.cluster.refresh()
-        self._row = next(row for row in member_rows(deployment) if row.name == self._order.member)
+        deployment = await self._context.cluster.refresh()
+        self._row = next(row for row in member_rows(deployment) if row.name == self._request.member)
 
     async def _delete(self, writer: RegionWriter, key: bytes, patience_s: float) -> bytes | None:
         """Delete a probe key, retrying for up to `patience_s`. Return the key on failure, otherwise None.
@@ -319,57 +332,59 @@ class _Measurement:
         """
 
         async def check() -> bool | None:
-            return await writer.delete(key) or (await self._tools.cleaner.delete(key)).is_ok or None
+            return await writer.delete(key) or (await self._context.cleaner.delete(key)).is_ok or None
 
-        clock = self._tools.cluster.clock
-        is_deleted = await until(check, Deadline.after(clock, patience_s)) if patience_s else await check()
+        clock = self._context.cluster.clock
+        is_deleted = await poll_until(check, Deadline.after(clock, patience_s)) if patience_s else await check()
         return None if is_deleted else key
 
     # ---- Results ----
 
     def report(self) -> OutageReport:
-        assert self._asked_at is not None
+        assert self._requested_at is not None
         assert self._until is not None
         assert self._row is not None
-        changes = tuple(self._tools.pd.changes)
+        changes = tuple(self._context.pd.changes)
         role = Role.PD if self._outage_clients.timestamps is not None else Role.TIKV
-        strike = Disruption(self._order.member, role, self._asked_at, self._done_at)
+        strike = Disruption(self._request.member, role, self._requested_at, self._done_at)
         watch = WatchedChanges(strike, changes, self._until)
         timestamps = self._outage_clients.timestamps
         return OutageReport(
-            order=self._order,
+            order=self._request,
             strike=strike,
             row=self._row,
             regions=tuple(
-                outage.judge_region(one.region_id, one.history, watch) for one in self._outage_clients.regions
+                outage.compute_region_outage(one.region_id, one.history, watch) for one in self._outage_clients.regions
             ),
-            timestamps=outage.judge_timestamps(timestamps.history, watch) if timestamps is not None else None,
-            changes=tuple(change for change in changes if change.at > self._asked_at),
+            timestamps=outage.compute_timestamp_outage(timestamps.history, watch) if timestamps is not None else None,
+            changes=tuple(change for change in changes if change.at > self._requested_at),
             watched_s=self._until - self._done_at,
             pace_s=self._outage_clients.pace_s,
             left_out=self._outage_clients.left_out,
             keys_left=self._keys_left,
         )
 
-    def interruption(self) -> Problem:
+    def interruption_report(self) -> Problem:
         """Return the partial results of an interrupted measurement."""
-        done = DONE[self._order.operation]
-        if self._asked_at is None:
+        done = PAST_TENSE[self._request.operation]
+        if self._requested_at is None:
             return Problem(
-                ReportOutcome.INTERRUPTED, f"interrupted before {self._order.member} was {done}: nothing was done"
+                ReportOutcome.INTERRUPTED, f"interrupted before {self._request.member} was {done}: nothing was done"
             )
         report = self.report()
-        text = f"interrupted after {self._order.member} was {done}; observed for {report.watched_s:.3f} s"
-        next_command = f"drillyard verify{name_option(self._order.deployment)}"
-        return Problem(ReportOutcome.INTERRUPTED, text, lacks=(text, *lines_of(report)), next_command=next_command)
+        text = f"interrupted after {self._request.member} was {done}; observed for {report.watched_s:.3f} s"
+        next_command = f"drillyard verify{name_option(self._request.deployment)}"
+        return Problem(
+            ReportOutcome.INTERRUPTED, text, lacks=(text, *format_outage_report(report)), next_command=next_command
+        )
 
     # ---- Progress tracking ----
 
-    def _cold(self) -> list[str]:
+    def _clients_warming_up(self) -> list[str]:
         """Return the names of the clients that have not yet had WARM_WRITES consecutive successes."""
-        return self._names(client for client in self._outage_clients.all if not _is_warm(client))
+        return self._client_names(client for client in self._outage_clients.all if not _is_warm(client))
 
-    def _names(self, clients: Iterable[RegionWriter | TimestampReader]) -> list[str]:
+    def _client_names(self, clients: Iterable[RegionWriter | TimestampReader]) -> list[str]:
         ids = {id(region): f"region {region.region_id}" for region in self._outage_clients.regions}
         return [ids.get(id(client), "timestamps") for client in clients]
 
@@ -381,43 +396,47 @@ class _Measurement:
 
         `client.is_served` is unsuitable here, because it is also False during a slow request that later succeeds.
         """
-        assert self._asked_at is not None
+        assert self._requested_at is not None
         failures: list[Attempt] = []
         for attempt in reversed(client.history):
-            if outage.is_service(attempt):
-                return any(failure.began >= attempt.ended and failure.ended > self._asked_at for failure in failures)
+            if outage.is_acknowledged(attempt):
+                return any(
+                    failure.began >= attempt.ended and failure.ended > self._requested_at for failure in failures
+                )
             if attempt.result is not AttemptResult.OK:
                 failures.append(attempt)
         return False
 
-    def _is_noticed(self) -> bool:
-        assert self._asked_at is not None
+    def _has_pd_noticed(self) -> bool:
+        assert self._requested_at is not None
         role = Role.PD if self._outage_clients.timestamps is not None else Role.TIKV
-        strike = Disruption(self._order.member, role, self._asked_at, self._done_at)
+        strike = Disruption(self._request.member, role, self._requested_at, self._done_at)
         ids = [one.region_id for one in self._outage_clients.regions] or [0]
-        return all(outage.noticed(region_id, strike, self._tools.pd.changes) is not None for region_id in ids)
+        return all(
+            outage.find_first_pd_reaction(region_id, strike, self._context.pd.changes) is not None for region_id in ids
+        )
 
-    def _raise_faults(self) -> None:
+    def _raise_task_errors(self) -> None:
         for task in (*self._clients, self._pd):
             if task is not None and task.done():
                 task.result()
 
     def _report_changes(self) -> None:
         """Send progress messages for any changes in PD's view or in availability since the last call."""
-        for change in self._tools.pd.changes[self._reported.changes :]:
-            self._note(f"PD: {_change_words(change)}")
-        self._reported.changes = len(self._tools.pd.changes)
-        away = self._names(client for client in self._outage_clients.all if self._is_unavailable(client))
+        for change in self._context.pd.changes[self._reported.changes :]:
+            self._notify(f"PD: {_format_pd_change(change)}")
+        self._reported.changes = len(self._context.pd.changes)
+        away = self._client_names(client for client in self._outage_clients.all if self._is_unavailable(client))
         if away != self._reported.away:
-            self._note(f"unavailable: {_some(away)}" if away else "service restored")
+            self._notify(f"unavailable: {_abbreviate_names(away)}" if away else "service restored")
             self._reported.away = away
 
-    def _note(self, text: str, member: str = "") -> None:
-        self._tools.cluster.notify(text, member)
+    def _notify(self, text: str, member: str = "") -> None:
+        self._context.cluster.notify(text, member)
 
 
 @dataclass(slots=True)
-class _Reported:
+class _ReportedProgress:
     """The progress already sent to the listener, kept to avoid duplicate messages."""
 
     changes: int = 0
@@ -432,17 +451,17 @@ def _is_warm(client: RegionWriter | TimestampReader) -> bool:
 # ---- Formatting ----
 
 
-def name_of(one: Outage) -> str:
+def service_name(one: Outage) -> str:
     return f"region {one.region_id}" if one.region_id else "timestamps"
 
 
-def lines_of(report: OutageReport) -> tuple[str, ...]:
+def format_outage_report(report: OutageReport) -> tuple[str, ...]:
     """Format the report as text, with one line per region and one for timestamps."""
     strike, order = report.strike, report.order
     took_s = strike.done_at - strike.asked_at
-    head = f"{order.member} {DONE[order.operation]} at {_time(strike.asked_at)} (took {took_s:.3f} s)"
+    head = f"{order.member} {PAST_TENSE[order.operation]} at {_format_time(strike.asked_at)} (took {took_s:.3f} s)"
     head += f", then observed for {report.watched_s:.3f} s with one write every {report.pace_s * 1000:.0f} ms"
-    lines = [head, *(_line(one, report) for one in report.outages)]
+    lines = [head, *(_format_outage(one, report) for one in report.outages)]
     if report.left_out:
         total = report.left_out + len(report.regions)
         lines.append(f"not measured: {report.left_out} of {total} {'region' if total == 1 else 'regions'}")
@@ -452,30 +471,30 @@ def lines_of(report: OutageReport) -> tuple[str, ...]:
     return tuple(lines)
 
 
-def _some(names: Sequence[str]) -> str:
+def _abbreviate_names(names: Sequence[str]) -> str:
     """Join the first few names with commas, and summarise the rest as "and N more"."""
-    rest = len(names) - MOST_NAMES
-    return ", ".join(names[:MOST_NAMES]) + (f" and {rest} more" if rest > 0 else "")
+    rest = len(names) - MAX_LISTED_NAMES
+    return ", ".join(names[:MAX_LISTED_NAMES]) + (f" and {rest} more" if rest > 0 else "")
 
 
-def _line(one: Outage, report: OutageReport) -> str:
+def _format_outage(one: Outage, report: OutageReport) -> str:
     asked_at, thing = report.strike.asked_at, "write" if one.region_id else "timestamp"
     parts = []
     if one.gap is None:
         parts.append(f"no outage seen: longest gap {one.longest_s * 1000:.0f} ms")
     else:
-        parts.append(f"last good {thing} {_time(one.gap.begins)} ({_after(one.gap.begins, asked_at)})")
+        parts.append(f"last good {thing} {_format_time(one.gap.begins)} ({_format_offset(one.gap.begins, asked_at)})")
     if one.noticed is None:
         parts.append("PD reported no change")
     else:
-        parts.append(f"PD noticed {_after(one.noticed.at, asked_at)} ({_notice_words(one.noticed)})")
+        parts.append(f"PD noticed {_format_offset(one.noticed.at, asked_at)} ({_format_pd_detection(one.noticed)})")
     if one.moved is not None:
-        parts.append(f"leader moved {one.moved.before} → {one.moved.after} at {_after(one.moved.at, asked_at)}")
+        parts.append(f"leader moved {one.moved.before} → {one.moved.after} at {_format_offset(one.moved.at, asked_at)}")
     if one.gap is not None and one.gap.ends is not None:
-        parts.append(f"first good {thing} {_after(one.gap.ends, asked_at)}, outage {one.gap.length_s:.3f} s")
+        parts.append(f"first good {thing} {_format_offset(one.gap.ends, asked_at)}, outage {one.gap.length_s:.3f} s")
     elif one.gap is not None:
         parts.append(f"still unavailable after {report.watched_s:.3f} s")
-    text = f"{name_of(one)}: {', '.join(parts)}"
+    text = f"{service_name(one)}: {', '.join(parts)}"
     if one.further:
         together_s = sum(gap.length_s for gap in one.further)
         text += f"; other interruptions: {len(one.further)} ({together_s:.3f} s in total)"
@@ -485,7 +504,7 @@ def _line(one: Outage, report: OutageReport) -> str:
     return f"{text}; {'acknowledged writes lost' if one.region_id else 'timestamps that went backwards'}: {lost}"
 
 
-def _notice_words(change: PdChange) -> str:
+def _format_pd_detection(change: PdChange) -> str:
     match change.word:
         case PdChangeKind.REGION_LEADER:
             return f"new leader {change.after}"
@@ -495,7 +514,7 @@ def _notice_words(change: PdChange) -> str:
             return f"new PD leader {change.after}"
 
 
-def _change_words(change: PdChange) -> str:
+def _format_pd_change(change: PdChange) -> str:
     match change.word:
         case PdChangeKind.REGION_LEADER:
             return f"region {change.subject} leader changed from {change.before} to {change.after}"
@@ -505,10 +524,10 @@ def _change_words(change: PdChange) -> str:
             return f"the PD leader changed from {change.before} to {change.after}"
 
 
-def _after(at: float, asked_at: float) -> str:
+def _format_offset(at: float, asked_at: float) -> str:
     return f"{at - asked_at:+.3f} s"
 
 
-def _time(at: float) -> str:
+def _format_time(at: float) -> str:
     """Format a Unix timestamp as local time of day, with milliseconds."""
     return datetime.fromtimestamp(at).strftime("%H:%M:%S.%f")[:-3]

@@ -9,7 +9,7 @@ from drillyard.access import ClusterAccess
 from drillyard.inputs.files import read_lines
 
 FILE = "notices.jsonl"
-SHOWN = 50
+MAX_NOTICES = 50
 
 
 def post(cluster: ClusterAccess, text: str, ago_s: float = 0.0) -> None:
@@ -24,4 +24,4 @@ def read(cluster: ClusterAccess) -> list[tuple[float, str]]:
         with suppress(ValueError, TypeError):
             at, text = json.loads(line)
             found.append((float(at), str(text)))
-    return sorted(found, reverse=True)[:SHOWN]
+    return sorted(found, reverse=True)[:MAX_NOTICES]

@@ -18,10 +18,10 @@ from drillyard.model.deployment import Deployment, Operation, name_option
 from drillyard.operations import hosts_file
 from drillyard.operations.healing import heal_faults
 from drillyard.operations.hosts import check_host
-from drillyard.operations.status import DeploymentStatus, standing
+from drillyard.operations.status import DeploymentStatus, runtime_status
 from drillyard.runtimes.contract import AttachRequest
 from drillyard.runtimes.trials import is_in_trial
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
 
 async def operate(cluster: ClusterAccess, operation: Operation, member: str) -> MemberRow:
@@ -38,14 +38,14 @@ async def operate(cluster: ClusterAccess, operation: Operation, member: str) -> 
             f"the {deployment.runtime} runtime cannot {operation} a member", f"supported operations: {able}"
         )
     try:
-        done = await to_its_end(cluster.runtime.act(cluster.name, member, operation))
+        done = await run_shielded(cluster.runtime.act(cluster.name, member, operation))
     except WrongState as refused:
-        fix = _fix(await cluster.refresh(), operation, member) or refused.fix
+        fix = _suggest_fix(await cluster.refresh(), operation, member) or refused.fix
         raise WrongState(refused.problem, fix) from refused
     return member_row(done)
 
 
-def _fix(deployment: Deployment, operation: Operation, name: str) -> str:
+def _suggest_fix(deployment: Deployment, operation: Operation, name: str) -> str:
     """Suggest a command to run after an operation was rejected because of the member's state, or return ""."""
     member, option = deployment.member(name), name_option(deployment.name)
     if deployment.is_stopping or is_in_trial(deployment.directory):
@@ -64,16 +64,16 @@ async def down(cluster: ClusterAccess, *, delete_data: bool = False, saves_evide
     name = cluster.name
     if cluster.runtime.is_attached(name):  # detach without contacting the cluster
         # stop() rejects deletion
-        names = () if delete_data else hosts_file.forget(cluster.runtime.home.directory(name))
+        names = () if delete_data else hosts_file.remove_deployment_entries(cluster.runtime.home.directory(name))
         kept = (await cluster.runtime.stop(name, delete_data=delete_data)).kept
         return DownReport(name, is_clean=not names, left=names, kept=tuple(map(str, kept)), is_detached=True)
     await heal_faults(cluster)
     try:
-        saved = await _save_unseen_end(cluster) if saves_evidence else ""
+        saved = await _save_crash_evidence(cluster) if saves_evidence else ""
     except evidence.EvidenceLost as lost:
         saved, delete_data = f"{lost}; data and logs are kept", False
     await cluster.disconnect()  # a running relay container would prevent removal of the network
-    left_names = hosts_file.forget(cluster.runtime.home.directory(name))
+    left_names = hosts_file.remove_deployment_entries(cluster.runtime.home.directory(name))
     try:
         report = await cluster.runtime.stop(name, delete_data=delete_data)
     except asyncio.CancelledError:
@@ -125,7 +125,7 @@ async def down_orphans(scope: Scope) -> tuple[DownReport, ...]:
             try:
                 done.append(await down(scope.access(orphan.name), delete_data=True))
             except NoSuchDeployment:
-                orphan.forget()
+                orphan.clear_owner()
     return tuple(done)
 
 
@@ -135,25 +135,25 @@ async def adopt(cluster: ClusterAccess, project: str, context: str | None, names
         await cluster.runtime.adopt(project, cluster.name)
     else:
         await cluster.runtime.adopt_pods(project, cluster.name, context, "default" if namespace is None else namespace)
-    return await standing(cluster)
+    return await runtime_status(cluster)
 
 
 async def attach(cluster: ClusterAccess, request: AttachRequest) -> DeploymentStatus:
     """Register an externally managed cluster and return its status."""
     await cluster.runtime.attach(request)
-    return await standing(cluster)
+    return await runtime_status(cluster)
 
 
 async def save_evidence(cluster: ClusterAccess, reason: str) -> Path:
     """Save an evidence bundle with the cluster's current state and logs, without running the health checks."""
     deployment = await cluster.refresh()
-    return await evidence.save(cluster.runtime, evidence.Subject(reason, deployment), cluster.clock.now())
+    return await evidence.save(cluster.runtime, evidence.BundleSubject(reason, deployment), cluster.clock.now())
 
 
-async def _save_unseen_end(cluster: ClusterAccess) -> str:
+async def _save_crash_evidence(cluster: ClusterAccess) -> str:
     """Save an evidence bundle if a member has crashed since the last bundle. Return its directory, or ""."""
     try:
         deployment = await cluster.refresh()
     except RuntimeRefusal:
         return ""  # the plan is corrupt or the keeper is stuck, but `down` must still proceed
-    return await evidence.save_unseen_end(cluster.runtime, deployment, cluster.clock.now())
+    return await evidence.save_unrecorded_exits(cluster.runtime, deployment, cluster.clock.now())

@@ -22,7 +22,7 @@ from drillyard.operations.up import verify
 CONNECTED_S = 5.5
 RECENT_S = 30.0
 RETRIES = 3
-REFUSAL = "etcdserver: unhealthy cluster"
+JOIN_REJECTED_MESSAGE = "etcdserver: unhealthy cluster"
 LINES = 20
 
 
@@ -35,7 +35,7 @@ async def join(cluster: ClusterAccess, start: Callable[[], Awaitable[object]], t
     await start()
     report = await verify(quiet, timeout_s)
     for _ in range(RETRIES):
-        member = await _refused(cluster, report)
+        member = await _find_rejected_pd(cluster, report)
         if not member:
             break
         text = f"restarting {member}: it could not join because the other PDs had not been connected for long enough"
@@ -47,13 +47,13 @@ async def join(cluster: ClusterAccess, start: Callable[[], Awaitable[object]], t
     return report
 
 
-async def _refused(cluster: ClusterAccess, report: Report) -> str:
+async def _find_rejected_pd(cluster: ClusterAccess, report: Report) -> str:
     """Return the name of the PD that exited because its join was rejected, or "" if there is none."""
     if report.ending is not ReportOutcome.MEMBER_EXITED:
         return ""
     for pd in reversed((await cluster.refresh()).of_role(Role.PD)):
         if pd.exit is not None and not pd.exit.asked:
-            tails = await cluster.runtime.tails(report.deployment, pd.name, LINES, pd.exit.at)
-            if any(REFUSAL in line for tail in tails for line in tail.lines):
+            tails = await cluster.runtime.log_tails(report.deployment, pd.name, LINES, pd.exit.at)
+            if any(JOIN_REJECTED_MESSAGE in line for tail in tails for line in tail.lines):
                 return pd.name
     return ""

@@ -20,7 +20,7 @@ from typing import Any
 
 from drillyard.access import ClusterAccess
 from drillyard.clients.pd import channel_to
-from drillyard.faults.links import present_conditions
+from drillyard.faults.links import current_link_conditions
 from drillyard.model.links import CLIENT_PORT, CLIENTS, Conditions, LinkCondition
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role
@@ -31,49 +31,61 @@ from drillyard.system import environment
 SAMPLES = 5
 INTERVAL_S = 0.1
 CONNECT_S = 0.7  # timeout for the warm-up call, which opens the connections and is not counted
-ANSWER_S = 1.6
-LEAST_MS = 0.1
-PLAIN_MS = (0.3, 1.5)  # range of round-trip times on a healthy link
+RESPONSE_TIMEOUT_S = 1.6
+MIN_RTT_MS = 0.1
+HEALTHY_RTT_MS = (0.3, 1.5)  # range of round-trip times on a healthy link
 
 Samples = Sequence[float | None]  # round-trip times in milliseconds; None means no response
 
 
 async def ping(cluster: ClusterAccess, name: str) -> dict[str, dict[str, Any]]:
-    deployment = await cluster.running()
+    deployment = await cluster.require_running()
     await cluster.connect()
     member, others = deployment.member(name), [one for one in deployment.members if one.name != name]
-    conditions = dict(present_conditions(cluster)) if cluster.runtime.home.has_faults else {}
+    conditions = dict(current_link_conditions(cluster)) if cluster.runtime.home.has_faults else {}
     for down in hosts_down(cluster):
         conditions |= {(down, other): LinkCondition(is_cut=True) for other in (name, CLIENTS)}
     found = await asyncio.gather(
-        *(_between(cluster, conditions, member, other) for other in others), _to_clients(cluster, conditions, member)
+        *(_ping_member(cluster, conditions, member, other) for other in others),
+        _ping_clients(cluster, conditions, member),
     )
-    return dict(zip((*(one.name for one in others), CLIENTS), map(_summary, found), strict=True))
+    return dict(zip((*(one.name for one in others), CLIENTS), map(_summarise_samples, found), strict=True))
 
 
-def _answers(member: DeployedMember, conditions: Conditions) -> bool:
+def _is_responsive(member: DeployedMember, conditions: Conditions) -> bool:
     return member.running and not member.paused and (CLIENT_PORT, member.name) not in conditions
 
 
-async def _to_clients(cluster: ClusterAccess, conditions: Conditions, member: DeployedMember) -> Samples:
-    ways = _ways(conditions, member.name, CLIENTS)
-    return _of_link(await _measured(cluster, member, member), ways) if _answers(member, conditions) else _drawn(ways)
+async def _ping_clients(cluster: ClusterAccess, conditions: Conditions, member: DeployedMember) -> Samples:
+    ways = _conditions_both_ways(conditions, member.name, CLIENTS)
+    return (
+        _cap_at_link_delay(await _measure_round_trips(cluster, member, member), ways)
+        if _is_responsive(member, conditions)
+        else _simulate_round_trips(ways)
+    )
 
 
-async def _between(
+async def _ping_member(
     cluster: ClusterAccess, conditions: Conditions, one: DeployedMember, other: DeployedMember
 ) -> Samples:
-    ways = _ways(conditions, one.name, other.name)
+    ways = _conditions_both_ways(conditions, one.name, other.name)
     for store, target in ((one, other), (other, one)):
         is_near = not {(CLIENTS, store.name), (store.name, CLIENTS)} & conditions.keys()
-        if store.role is Role.TIKV and is_near and _answers(store, conditions) and _answers(target, conditions):
-            near, far = await asyncio.gather(_measured(cluster, store, store), _measured(cluster, store, target))
+        if (
+            store.role is Role.TIKV
+            and is_near
+            and _is_responsive(store, conditions)
+            and _is_responsive(target, conditions)
+        ):
+            near, far = await asyncio.gather(
+                _measure_round_trips(cluster, store, store), _measure_round_trips(cluster, store, target)
+            )
             way_ms = min((took for took in near if took is not None), default=0.0)
-            return _of_link([None if took is None else max(LEAST_MS, took - way_ms) for took in far], ways)
-    return _drawn(ways)
+            return _cap_at_link_delay([None if took is None else max(MIN_RTT_MS, took - way_ms) for took in far], ways)
+    return _simulate_round_trips(ways)
 
 
-async def _measured(cluster: ClusterAccess, through: DeployedMember, target: DeployedMember) -> Samples:
+async def _measure_round_trips(cluster: ClusterAccess, through: DeployedMember, target: DeployedMember) -> Samples:
     with closing(channel_to(through.address, cluster.dial)) as channel:
 
         async def sample(after_s: float, timeout_s: float) -> float | None:
@@ -82,32 +94,32 @@ async def _measured(cluster: ClusterAccess, through: DeployedMember, target: Dep
             return None if took_s is None else 1000 * took_s
 
         await sample(0.0, CONNECT_S)
-        return await asyncio.gather(*(sample(number * INTERVAL_S, ANSWER_S) for number in range(SAMPLES)))
+        return await asyncio.gather(*(sample(number * INTERVAL_S, RESPONSE_TIMEOUT_S) for number in range(SAMPLES)))
 
 
-def _ways(conditions: Conditions, one: str, other: str) -> list[LinkCondition]:
+def _conditions_both_ways(conditions: Conditions, one: str, other: str) -> list[LinkCondition]:
     return [conditions.get(way, LinkCondition()) for way in ((one, other), (other, one))]
 
 
-def _of_link(measured: Samples, ways: list[LinkCondition]) -> Samples:
+def _cap_at_link_delay(measured: Samples, ways: list[LinkCondition]) -> Samples:
     if any(way.loss for way in ways):  # retransmissions can take arbitrarily long, so apply no cap
         return measured
     longest_ms, chance = sum(way.delay_ms + way.jitter_ms for way in ways), environment.random()
-    return [None if took is None else min(took, longest_ms + chance.uniform(*PLAIN_MS)) for took in measured]
+    return [None if took is None else min(took, longest_ms + chance.uniform(*HEALTHY_RTT_MS)) for took in measured]
 
 
-def _drawn(ways: list[LinkCondition]) -> Samples:
+def _simulate_round_trips(ways: list[LinkCondition]) -> Samples:
     chance = environment.random()
 
     def sample() -> float | None:
-        took_ms = chance.uniform(*PLAIN_MS) + sum(way.delay_ms + chance.random() * way.jitter_ms for way in ways)
+        took_ms = chance.uniform(*HEALTHY_RTT_MS) + sum(way.delay_ms + chance.random() * way.jitter_ms for way in ways)
         is_lost = any(way.is_cut or chance.random() < way.loss for way in ways)
-        return None if is_lost or took_ms > 1000 * ANSWER_S else took_ms
+        return None if is_lost or took_ms > 1000 * RESPONSE_TIMEOUT_S else took_ms
 
     return [sample() for _ in range(SAMPLES)]
 
 
-def _summary(samples: Samples) -> dict[str, Any]:
+def _summarise_samples(samples: Samples) -> dict[str, Any]:
     times = [took for took in samples if took is not None]
     found = {"reachable": bool(times), "answered": f"{len(times)} of {len(samples)}"}
     if not times:

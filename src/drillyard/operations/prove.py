@@ -13,17 +13,17 @@ from drillyard.access import ClusterAccess
 from drillyard.errors import Misuse
 from drillyard.health.checks import CheckStatus, HealthCheck
 from drillyard.health.report import DownReport, ProofReport, Report, ReportOutcome, TimelineEntry
-from drillyard.model.deployment import removal_of
+from drillyard.model.deployment import removal_command
 from drillyard.operations.operate import down
 from drillyard.operations.up import up
 from drillyard.runtimes.contract import UpRequest
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
 
 async def prove(cluster: ClusterAccess, request: UpRequest) -> ProofReport:
     """Start, verify and remove a temporary cluster. No cluster with the requested name may exist yet."""
-    if cluster.runtime.remembered(request.name) is not None:
-        fix = f"choose another name, or remove the cluster first with {removal_of(request.name)}"
+    if cluster.runtime.load_plan(request.name) is not None:
+        fix = f"choose another name, or remove the cluster first with {removal_command(request.name)}"
         raise Misuse(f"cluster {request.name!r} already exists, but `prove` needs to create a new one", fix)
     with cluster.runtime.own(request.name):
         try:
@@ -32,11 +32,11 @@ async def prove(cluster: ClusterAccess, request: UpRequest) -> ProofReport:
             await _take_down(cluster)
             raise
         taken = await _take_down(cluster, delete_data=report.may_be_removed)
-    entries = (*report.timeline, TimelineEntry(cluster.clock.now(), _down_words(taken)))
-    return ProofReport(replace(report, timeline=entries), taken, checks_of(report, taken))
+    entries = (*report.timeline, TimelineEntry(cluster.clock.now(), _format_shutdown(taken)))
+    return ProofReport(replace(report, timeline=entries), taken, build_checklist(report, taken))
 
 
-def checks_of(report: Report, taken: DownReport | None) -> tuple[tuple[str, bool], ...]:
+def build_checklist(report: Report, taken: DownReport | None) -> tuple[tuple[str, bool], ...]:
     """Return the checklist as (description, passed) pairs."""
     holds = {row.gate for row in report.gates if row.status == CheckStatus.HOLDS}
     roles = [row.role for row in report.members]
@@ -58,12 +58,12 @@ def checks_of(report: Report, taken: DownReport | None) -> tuple[tuple[str, bool
 
 async def _take_down(cluster: ClusterAccess, *, delete_data: bool = True) -> DownReport | None:
     """Stop the cluster if it exists. This is shielded from cancellation, so the clean-up always completes."""
-    if cluster.runtime.remembered(cluster.name) is None:
+    if cluster.runtime.load_plan(cluster.name) is None:
         return None
-    return await to_its_end(down(cluster, delete_data=delete_data))
+    return await run_shielded(down(cluster, delete_data=delete_data))
 
 
-def _down_words(taken: DownReport | None) -> str:
+def _format_shutdown(taken: DownReport | None) -> str:
     if taken is None:
         return "nothing to stop"
     return (

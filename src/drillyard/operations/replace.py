@@ -10,12 +10,12 @@ from contextlib import suppress
 
 from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed
-from drillyard.clients.pd_api import LONGEST_LOADING_S
+from drillyard.clients.pd_api import MAX_SCHEDULER_LOAD_S
 from drillyard.errors import Misuse, NotSupported
 from drillyard.health.causes.exit_rules import FORCED_DELETE
 from drillyard.health.checks import CheckStatus, HealthCheck
 from drillyard.health.report import Report, ReportOutcome
-from drillyard.health.survivability import survivability_of
+from drillyard.health.survivability import compute_survivability
 from drillyard.model.deployment import Operation, name_option
 from drillyard.model.member import REAL, Ability, DeployedMember
 from drillyard.model.topology import Role
@@ -23,11 +23,11 @@ from drillyard.operations.hosts import check_host
 from drillyard.operations.operate import operate
 from drillyard.operations.pd_joining import join
 from drillyard.operations.up import verify
-from drillyard.runtimes.contract import Resizing
+from drillyard.runtimes.contract import ClusterResizer
 from drillyard.runtimes.releases import check_release
-from drillyard.system.waiting import Deadline, to_its_end
+from drillyard.system.waiting import Deadline, run_shielded
 
-BACK_S = 120.0
+RECOVERY_TIMEOUT_S = 120.0
 REMOVAL_S = 30.0
 
 
@@ -35,14 +35,14 @@ async def replace_member(cluster: ClusterAccess, name: str) -> Report:
     """Replace the member and return a health report. Raises Misuse, without changing anything, if that is unsafe."""
     await check_replacement(cluster, name)
     member, resizing = cluster.member(name), cluster.runtime.resizing(cluster.name)
-    with resizing.alone():
-        await to_its_end(_renew(cluster, member, resizing))
+    with resizing.exclusive():
+        await run_shielded(_recreate_member(cluster, member, resizing))
         if member.role is Role.PD:
-            return await join(cluster, lambda: operate(cluster.quiet(), Operation.START, name), BACK_S)
-    return await _until_filled(cluster, name)
+            return await join(cluster, lambda: operate(cluster.quiet(), Operation.START, name), RECOVERY_TIMEOUT_S)
+    return await _wait_for_replicas(cluster, name)
 
 
-async def _renew(cluster: ClusterAccess, member: DeployedMember, resizing: Resizing) -> None:
+async def _recreate_member(cluster: ClusterAccess, member: DeployedMember, resizing: ClusterResizer) -> None:
     """Remove the member from PD and move its data aside. A store is restarted here; the caller restarts a PD.
 
     This must not be cancelled, because PD rejects a removed member that still has its old data.
@@ -56,20 +56,20 @@ async def _renew(cluster: ClusterAccess, member: DeployedMember, resizing: Resiz
         for store in await cluster.pd.stores():
             if store.address == member.address:
                 await cluster.pd.remove_store(store.store_id, is_destroyed=True)
-    if aside := await resizing.renew(name, f"replaced-{cluster.clock.stamp()}"):
+    if aside := await resizing.reset_member(name, f"replaced-{cluster.clock.filename_timestamp()}"):
         cluster.notify(f"moved {name}'s old data to {aside}", name)
     if member.role is Role.TIKV:
         await operate(quiet, Operation.START, name)
 
 
-async def _until_filled(cluster: ClusterAccess, name: str) -> Report:
+async def _wait_for_replicas(cluster: ClusterAccess, name: str) -> Report:
     """Wait until the cluster is healthy, extending the wait while the new store keeps receiving replicas.
 
     A newly elected real PD may schedule no replicas for several minutes, so an initial lack of progress is tolerated.
     """
-    scheduling, replicas = Deadline.after(cluster.clock, LONGEST_LOADING_S), 0
+    scheduling, replicas = Deadline.after(cluster.clock, MAX_SCHEDULER_LOAD_S), 0
     while True:
-        report = await verify(cluster, BACK_S)
+        report = await verify(cluster, RECOVERY_TIMEOUT_S)
         closed = next((row.gate for row in report.gates if row.status != CheckStatus.HOLDS), None)
         if report.ending is not ReportOutcome.NOT_READY or closed != HealthCheck.REPLICATED:
             return report
@@ -105,7 +105,7 @@ async def check_replacement(cluster: ClusterAccess, name: str) -> None:
         raise Misuse(
             f"{name} cannot be replaced now: a real PD accepts no new members while {away[0]} is unavailable", fix
         )
-    margin = survivability_of(await cluster.observe()).of(member.role)
+    margin = compute_survivability(await cluster.observe()).of(member.role)
     if margin.may_fail is None or margin.lost.count or any(loss.member == name for loss in margin.critical):
         what = "PD" if member.role is Role.PD else "a region"
         raise Misuse(f"{name} cannot be replaced now: {what} might lose its quorum and its data", fix)

@@ -30,12 +30,12 @@ from drillyard.operations.healing import heal_faults
 from drillyard.runtimes.contract import TIMEOUT_S, UpRequest
 from drillyard.runtimes.releases import check_release
 from drillyard.runtimes.trials import check_no_trial
-from drillyard.system.waiting import Deadline, to_its_end, until
+from drillyard.system.waiting import Deadline, poll_until, run_shielded
 
 if TYPE_CHECKING:
     from drillyard.clients.tikv import CallResult, RawClient
 
-FAMILIES = ("default", "write", "lock")
+COLUMN_FAMILIES = ("default", "write", "lock")
 CALL_S = 5.0
 POLL_S = 0.01  # pause between a deletion and the scan that confirms it
 
@@ -52,25 +52,25 @@ async def reset(cluster: ClusterAccess, timeout_s: float = TIMEOUT_S) -> ResetRe
     if deployment.is_up:
         check_release(deployment)
     await heal_faults(cluster)
-    done = await _come_back(cluster, deadline)
+    done = await _restore_cluster(cluster, deadline)
     if done.ending is ReportOutcome.MEMBER_EXITED and done.report.may_be_removed:
         assert done.report.trouble is not None
-        again = await _come_back(cluster, deadline)
+        again = await _restore_cluster(cluster, deadline)
         started = tuple(dict.fromkeys((*done.started, *again.started)))
         done = ResetReport(again.report, started, done.resumed, evidence=done.report.trouble.evidence)
     if done.ending is not ReportOutcome.OK:
         return done
-    emptying = _Emptying(cluster)
+    emptying = _KeyDeleter(cluster)
     wrong = await emptying.run(deadline)
     done = replace(done, is_data_deleted=emptying.has_deleted)
-    return replace(done, report=await _not_empty(cluster, done.report, wrong)) if wrong else done
+    return replace(done, report=await _report_deletion_failure(cluster, done.report, wrong)) if wrong else done
 
 
-async def _come_back(cluster: ClusterAccess, deadline: Deadline) -> ResetReport:
+async def _restore_cluster(cluster: ClusterAccess, deadline: Deadline) -> ResetReport:
     """Save evidence of any crash, get all members running, and wait for the health checks to pass."""
     deployment = await cluster.refresh()
     try:
-        saved = await evidence.save_unseen_end(cluster.runtime, deployment, cluster.clock.now())
+        saved = await evidence.save_unrecorded_exits(cluster.runtime, deployment, cluster.clock.now())
     except evidence.EvidenceLost as lost:
         raise RuntimeRefusal(
             f"{cluster.name} was not reset: {lost}", "free some disk space for the evidence bundle, then try again"
@@ -78,14 +78,14 @@ async def _come_back(cluster: ClusterAccess, deadline: Deadline) -> ResetReport:
     started = tuple(member.name for member in deployment.members if not member.running)
     resumed = tuple(member.name for member in deployment.members if member.running and member.paused)
     if deployment.is_up:
-        await to_its_end(_bring_back(cluster, deployment))
+        await run_shielded(_start_and_resume_members(cluster, deployment))
         report = await up.verify(cluster, deadline.left_s)
     else:
         report = await up.up(cluster, UpRequest(cluster.name, timeout_s=deadline.left_s))
     return ResetReport(report, started, resumed, evidence=saved)
 
 
-async def _bring_back(cluster: ClusterAccess, deployment: Deployment) -> None:
+async def _start_and_resume_members(cluster: ClusterAccess, deployment: Deployment) -> None:
     """Start stopped members and resume paused members, ignoring any that have recovered in the meantime."""
 
     async def one(member: DeployedMember) -> None:
@@ -96,12 +96,12 @@ async def _bring_back(cluster: ClusterAccess, deployment: Deployment) -> None:
     await asyncio.gather(*(one(member) for member in deployment.members if not member.running or member.paused))
 
 
-class _Emptying:
+class _KeyDeleter:
     """Deletes all keys in a cluster. The client modules are imported lazily, because they take 0.25 s to load."""
 
     def __init__(self, cluster: ClusterAccess) -> None:
         self._cluster = cluster
-        self._wrong = "the scan got no response"
+        self._error = "the scan got no response"
         self._is_refused = False
         self.has_deleted = False
 
@@ -112,47 +112,47 @@ class _Emptying:
 
             async def check() -> bool | None:
                 are_empty = True
-                for family in FAMILIES:
-                    are_empty = await self._empty(client, family) and are_empty
+                for family in COLUMN_FAMILIES:
+                    are_empty = await self._clear_column_family(client, family) and are_empty
                     if self._is_refused:
                         return False
-                return (are_empty and await self._has_no_transactions(client)) or None
+                return (are_empty and await self._delete_transactions(client)) or None
 
-            found = await until(check, deadline, poll_s=POLL_S)
-        return "" if found else self._wrong
+            found = await poll_until(check, deadline, poll_s=POLL_S)
+        return "" if found else self._error
 
-    async def _has_no_transactions(self, client: RawClient) -> bool:
+    async def _delete_transactions(self, client: RawClient) -> bool:
         deletion = await client.delete_transactions()
-        return deletion.is_ok or self._failed("transactional data could not be deleted", deletion)
+        return deletion.is_ok or self._record_failure("transactional data could not be deleted", deletion)
 
-    async def _empty(self, client: RawClient, family: str) -> bool:
+    async def _clear_column_family(self, client: RawClient, family: str) -> bool:
         """Return True if the column family is already empty. Otherwise delete its keys and return False."""
         from drillyard.clients.tikv import NO_SUCH_FAMILY
 
         scan = await client.scan(b"", b"", 1, family)
         if scan.is_ok and not scan.pairs:
             return True
-        if scan.kind == NO_SUCH_FAMILY and family != FAMILIES[0]:
+        if scan.kind == NO_SUCH_FAMILY and family != COLUMN_FAMILIES[0]:
             return True
         if not scan.is_ok:
-            return self._failed(f"a scan of column family {family} failed", scan)
+            return self._record_failure(f"a scan of column family {family} failed", scan)
         deletion = await client.delete_range(b"", b"", family)
         if not deletion.is_ok:
-            return self._failed(f"the keys in column family {family} could not be deleted", deletion)
+            return self._record_failure(f"the keys in column family {family} could not be deleted", deletion)
         self.has_deleted = True
-        self._wrong = f"new keys appeared in column family {family} after the deletion: a client is writing"
+        self._error = f"new keys appeared in column family {family} after the deletion: a client is writing"
         return False
 
-    def _failed(self, what: str, outcome: CallResult) -> bool:
+    def _record_failure(self, what: str, outcome: CallResult) -> bool:
         from drillyard.clients.tikv import ERROR, NO_SUCH_FAMILY
 
-        self._wrong = f"{what}: {outcome.reason}"
+        self._error = f"{what}: {outcome.reason}"
         if outcome.kind in (ERROR, NO_SUCH_FAMILY):  # permanent errors, so a retry would not help
             self._is_refused = True
         return False
 
 
-async def _not_empty(cluster: ClusterAccess, report: Report, wrong: str) -> Report:
+async def _report_deletion_failure(cluster: ClusterAccess, report: Report, wrong: str) -> Report:
     """Save evidence and return the failure report for a healthy cluster whose keys could not be deleted."""
     name = report.deployment
     deployment = await cluster.refresh()
@@ -162,6 +162,6 @@ async def _not_empty(cluster: ClusterAccess, report: Report, wrong: str) -> Repo
         next_command=f"drillyard verify --wait{name_option(name)}",
     )
     report = replace(report, ending=ReportOutcome.NOT_READY)
-    subject = evidence.Subject("not-emptied", deployment, None, replace(report, trouble=trouble), report.timeline)
+    subject = evidence.BundleSubject("not-emptied", deployment, None, replace(report, trouble=trouble), report.timeline)
     saved = await evidence.save_if_possible(cluster.runtime, subject, cluster.clock.now())
     return replace(report, trouble=trouble.with_evidence(saved))

@@ -22,10 +22,10 @@ from drillyard.operations.operate import operate
 from drillyard.operations.up import verify
 from drillyard.runtimes.releases import check_start
 from drillyard.system.locks import command_lock
-from drillyard.system.waiting import Deadline, to_its_end, until
+from drillyard.system.waiting import Deadline, poll_until, run_shielded
 
-BACK_S = 120.0  # timeout for each member to recover
-MOVE_S = 30.0  # timeout for leader transfers, after which the member is restarted anyway
+RECOVERY_TIMEOUT_S = 120.0  # timeout for each member to recover
+LEADER_TRANSFER_TIMEOUT_S = 30.0  # timeout for leader transfers, after which the member is restarted anyway
 
 
 async def restart_all(cluster: ClusterAccess) -> Report:
@@ -42,21 +42,21 @@ async def restart_all(cluster: ClusterAccess) -> Report:
 
 
 async def _restart_each(cluster: ClusterAccess) -> Report:
-    report = await verify(cluster.quiet(), BACK_S)
+    report = await verify(cluster.quiet(), RECOVERY_TIMEOUT_S)
     left = list(cluster.deployment.members)
     total = len(left)
     while left and report.trouble is None:
-        _check_margin(report, {one.role for one in left})
+        _check_failure_tolerance(report, {one.role for one in left})
         one = min(left, key=lambda one: (one.role is Role.PD, one.name == report.pd_leader))
         left.remove(one)
         cluster.notify(f"restarting {one.name} ({total - len(left)} of {total})", one.name)
-        async with (_resigned if one.role is Role.PD else _evicted)(cluster, one.name):
+        async with (_without_pd_leadership if one.role is Role.PD else _with_leaders_evicted)(cluster, one.name):
             await operate(cluster, Operation.RESTART, one.name)
-            report = await verify(cluster.quiet(), BACK_S)
+            report = await verify(cluster.quiet(), RECOVERY_TIMEOUT_S)
     return report
 
 
-def _check_margin(report: Report, roles: set[Role]) -> None:
+def _check_failure_tolerance(report: Report, roles: set[Role]) -> None:
     """Raise WrongState if losing one more member with any of these roles would break a quorum."""
     seen = report.survivability
     for margin in (seen.pd, seen.tikv) if seen is not None else ():
@@ -70,7 +70,7 @@ def _check_margin(report: Report, roles: set[Role]) -> None:
 
 
 @asynccontextmanager
-async def _resigned(cluster: ClusterAccess, pd: str) -> AsyncIterator[None]:
+async def _without_pd_leadership(cluster: ClusterAccess, pd: str) -> AsyncIterator[None]:
     """If `pd` is the PD leader, make it resign and wait for a new leader before entering the block."""
 
     async def has_resigned() -> bool | None:
@@ -78,14 +78,14 @@ async def _resigned(cluster: ClusterAccess, pd: str) -> AsyncIterator[None]:
 
     if await cluster.pd.leader() == pd:
         await cluster.pd.resign()
-        await until(has_resigned, Deadline.after(cluster.clock, MOVE_S))
+        await poll_until(has_resigned, Deadline.after(cluster.clock, LEADER_TRANSFER_TIMEOUT_S))
     yield
 
 
 @asynccontextmanager
-async def _evicted(cluster: ClusterAccess, store: str) -> AsyncIterator[None]:
+async def _with_leaders_evicted(cluster: ClusterAccess, store: str) -> AsyncIterator[None]:
     """Evict all region leaders from the store for the duration of the block."""
-    pd, store_id = cluster.pd.patient(), (await cluster.store_of(store)).store_id
+    pd, store_id = cluster.pd.with_long_scheduler_wait(), (await cluster.store_of(store)).store_id
 
     async def leads_nothing() -> bool | None:
         return not (await cluster.store_of(store)).leader_count or None
@@ -93,12 +93,12 @@ async def _evicted(cluster: ClusterAccess, store: str) -> AsyncIterator[None]:
     was_evicted = await pd.is_evicted(store_id)
     try:
         await pd.evict_leaders(store_id)
-        await until(leads_nothing, Deadline.after(cluster.clock, MOVE_S))
+        await poll_until(leads_nothing, Deadline.after(cluster.clock, LEADER_TRANSFER_TIMEOUT_S))
         yield
     finally:
         try:
             if not was_evicted:
-                await to_its_end(pd.allow_leaders(store_id))
+                await run_shielded(pd.allow_leaders(store_id))
         except CallFailed as failed:
             wrong = f"could not remove {EVICTION}-{store_id} from PD: {failed.text}"
             raise RuntimeRefusal(wrong, "remove it later with the remove-scheduler action") from failed

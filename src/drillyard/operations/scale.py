@@ -19,19 +19,19 @@ from drillyard.access import ClusterAccess
 from drillyard.errors import Misuse, RuntimeRefusal, WrongState
 from drillyard.health.report import Problem, Report, ReportOutcome, TimelineEntry
 from drillyard.model.deployment import Operation, name_option
-from drillyard.model.observation import StoreSeen, store_at
-from drillyard.model.resize import Size, leaving, replicas_of, size_to_grow
+from drillyard.model.observation import ObservedStore, store_at
+from drillyard.model.resize import ClusterSize, members_to_remove, replicas_after_resize, scale_out_target
 from drillyard.model.topology import Purpose, Role, quorum
 from drillyard.operations.pd_joining import join
 from drillyard.operations.up import up, verify
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.releases import check_release
-from drillyard.system.waiting import Deadline, until
+from drillyard.system.waiting import Deadline, poll_until
 
 if TYPE_CHECKING:
     from drillyard.clients.pd_api import PdApi
     from drillyard.model.topology import Member, Topology
-    from drillyard.runtimes.contract import Resizing
+    from drillyard.runtimes.contract import ClusterResizer
 
 TIMEOUT_S = 120.0
 READY_S = 20.0  # how long to wait for a healthy cluster before scaling, in case an election is in progress
@@ -40,8 +40,8 @@ POLL_S = 0.5
 
 async def up_to_size(cluster: ClusterAccess, request: UpRequest) -> Report:
     """Like `up`, but a stopped cluster that has data is started at its old size and then scaled out as requested."""
-    runtime, before = cluster.runtime, cluster.runtime.remembered(cluster.name)
-    size = size_to_grow(before.topology, request.topology) if before and request.topology else None
+    runtime, before = cluster.runtime, cluster.runtime.load_plan(cluster.name)
+    size = scale_out_target(before.topology, request.topology) if before and request.topology else None
     if size is not None and request.topology is not None:
         runtime.resizing(cluster.name).check_growth(request.topology)  # fail before starting anything
         if await runtime.has_data(cluster.name) and not (await cluster.refresh()).is_up:
@@ -50,7 +50,7 @@ async def up_to_size(cluster: ClusterAccess, request: UpRequest) -> Report:
     return await up(cluster, request)
 
 
-async def scale(cluster: ClusterAccess, size: Size, timeout_s: float = TIMEOUT_S) -> Report:
+async def scale(cluster: ClusterAccess, size: ClusterSize, timeout_s: float = TIMEOUT_S) -> Report:
     """Resize the cluster and return its health report.
 
     `timeout_s` limits how long each step may run without progress. Raises WrongState, without resizing anything, if
@@ -66,9 +66,9 @@ async def scale(cluster: ClusterAccess, size: Size, timeout_s: float = TIMEOUT_S
             f"{name} is down, and only a running cluster can be scaled", f"`drillyard up{name_option(name)}`"
         )
     check_release(deployment)
-    with resizing.alone():
+    with resizing.exclusive():
         try:
-            return await _Scaling(cluster, name, size, timeout_s, resizing, cluster.pd).run()
+            return await _Scaler(cluster, name, size, timeout_s, resizing, cluster.pd).run()
         except asyncio.CancelledError:
             text = f"{name}: scaling was interrupted; run the same command again to continue"
             again = f"drillyard scale{size.options}{name_option(name)}"
@@ -77,35 +77,35 @@ async def scale(cluster: ClusterAccess, size: Size, timeout_s: float = TIMEOUT_S
 
 
 @dataclass(frozen=True, slots=True)
-class _Scaling:
+class _Scaler:
     cluster: ClusterAccess
     name: str
-    size: Size
+    size: ClusterSize
     timeout_s: float
-    resizing: Resizing
+    resizing: ClusterResizer
     pd: PdApi
     entries: list[TimelineEntry] = field(default_factory=list)
 
     async def run(self) -> Report:
         began = self.cluster.clock.monotonic()
-        report = await self._change(await self._begin())
+        report = await self._resize(await self._ensure_healthy())
         timeline = sorted((*self.entries, *report.timeline), key=lambda entry: entry.at)
         return replace(report, timeline=tuple(timeline), elapsed_s=self.cluster.clock.monotonic() - began)
 
-    async def _begin(self) -> Report:
+    async def _ensure_healthy(self) -> Report:
         """Recover from any interrupted resize and return a passing health report. Raises WrongState if unhealthy."""
         report = await self._verify(None)
         if not report.is_ready:
             try:
-                is_resumed = await self._take_up()
+                is_resumed = await self._recover_interrupted_resize()
             except RuntimeRefusal as refused:
-                raise self._not_ready(report) from refused
+                raise self._not_ready_error(report) from refused
             report = await self._verify(self.timeout_s if is_resumed else READY_S)
         if not report.is_ready:
-            raise self._not_ready(report)
+            raise self._not_ready_error(report)
         return report
 
-    async def _change(self, report: Report) -> Report:
+    async def _resize(self, report: Report) -> Report:
         await self._check_replicas()
         for step in (self._grow_pd, self._grow_tikv, self._set_replicas, self._shrink_tikv, self._shrink_pd):
             report = await step() or report
@@ -138,7 +138,7 @@ class _Scaling:
         """Raise WrongState if there would be fewer stores than replicas per region."""
         now = await self.pd.max_replicas()
         stores = self.size.tikv
-        if stores is None or replicas_of(await self._topology(), stores, now) <= stores:
+        if stores is None or replicas_after_resize(await self._topology(), stores, now) <= stores:
             return
         command = f"drillyard act set setting=replication.max-replicas value={stores}{name_option(self.name)}"
         wrong = f"{stores} TiKV cannot hold {now} replicas of each region, as PD's max-replicas setting requires"
@@ -149,7 +149,7 @@ class _Scaling:
         if self.size.tikv is None:
             return None
         now = await self.pd.max_replicas()
-        wanted = replicas_of(await self._topology(), self.size.tikv, now)
+        wanted = replicas_after_resize(await self._topology(), self.size.tikv, now)
         if wanted == now:
             return None
         self._log(f"changing replicas per region from {now} to {wanted}")
@@ -159,7 +159,7 @@ class _Scaling:
     # ---- Scaling in ----
 
     async def _shrink_tikv(self) -> Report | None:
-        going = leaving(await self._topology(), Role.TIKV, self.size.tikv)
+        going = members_to_remove(await self._topology(), Role.TIKV, self.size.tikv)
         if not going:
             return None
         addresses = {member.address(Purpose.CLIENT): member.name for member in going}
@@ -167,14 +167,14 @@ class _Scaling:
             if store.address in addresses and not store.is_tombstone and not store.is_leaving:
                 await self.pd.remove_store(store.store_id)
         self._log(f"PD is moving regions from {', '.join(addresses.values())} to the other stores")
-        await self._until_empty(addresses)
+        await self._wait_until_drained(addresses)
         for member in going:
             self._log(f"removing {member.name}, which is now empty", member.name)
             await self.resizing.remove(member.name)
         await self.pd.remove_tombstones()
         return await self._verify(self.timeout_s)
 
-    async def _until_empty(self, addresses: Mapping[str, str]) -> None:
+    async def _wait_until_drained(self, addresses: Mapping[str, str]) -> None:
         """Wait until the stores at these addresses are tombstones. Raises RuntimeRefusal if regions stop moving."""
         left: Mapping[str, int] | None = None
 
@@ -186,7 +186,7 @@ class _Scaling:
             return now if now != left else None
 
         while left != {}:
-            found = await until(has_moved, Deadline.after(self.cluster.clock, self.timeout_s), poll_s=POLL_S)
+            found = await poll_until(has_moved, Deadline.after(self.cluster.clock, self.timeout_s), poll_s=POLL_S)
             counts = ", ".join(f"{regions} on {name}" for name, regions in (found or left or {}).items())
             if found is None:
                 wrong = f"PD has not moved any region for {self.timeout_s:g} s; regions left: {counts}"
@@ -198,7 +198,7 @@ class _Scaling:
 
     async def _shrink_pd(self) -> Report | None:
         report = None
-        for member in leaving(await self._topology(), Role.PD, self.size.pd):
+        for member in members_to_remove(await self._topology(), Role.PD, self.size.pd):
             left = len((await self._topology()).of_role(Role.PD)) - 1
             self._log(f"removing {member.name}, leaving {left} PD (quorum {quorum(left)})", member.name)
             await self.pd.remove_member(member.name, self.timeout_s)
@@ -210,7 +210,7 @@ class _Scaling:
 
     # ---- Recovering from an interrupted resize ----
 
-    async def _take_up(self) -> bool:
+    async def _recover_interrupted_resize(self) -> bool:
         """Clean up after an interrupted resize. Return True if there was anything to do.
 
         This deletes members that PD has already removed, cancels pending store removals, and starts members that were
@@ -230,7 +230,7 @@ class _Scaling:
                 self._log(f"removing {member.name}, which has already left the cluster", member.name)
                 await self.resizing.remove(member.name)
             elif member.role is Role.TIKV and store is not None and store.is_leaving:
-                await self._take_back(member.name, store.store_id)
+                await self._cancel_store_removal(member.name, store.store_id)
             else:
                 continue
             is_resumed = True
@@ -240,13 +240,13 @@ class _Scaling:
             is_resumed = True
         return is_resumed
 
-    async def _take_back(self, name: str, store_id: int) -> None:
+    async def _cancel_store_removal(self, name: str, store_id: int) -> None:
         """Cancel a store's removal.
 
         If PD has made the store a tombstone in the meantime, delete the member instead.
         """
         try:
-            await self.pd.keep_store(store_id)
+            await self.pd.cancel_store_removal(store_id)
         except RuntimeRefusal:
             if not any(one.store_id == store_id and one.is_tombstone for one in await self._stores()):
                 raise
@@ -270,12 +270,12 @@ class _Scaling:
         await self.cluster.runtime.act(self.name, pd.name, Operation.START)
         return False
 
-    def _not_ready(self, report: Report) -> WrongState:
+    def _not_ready_error(self, report: Report) -> WrongState:
         reason = report.trouble.text if report.trouble is not None else "a health check failed"
         wrong = f"cannot scale an unhealthy cluster: {reason}"
         return WrongState(wrong, f"run `drillyard diagnose{name_option(self.name)}` to find the cause")
 
-    async def _stores(self) -> tuple[StoreSeen, ...]:
+    async def _stores(self) -> tuple[ObservedStore, ...]:
         return await self.pd.stores(with_tombstones=True)
 
     async def _peer_urls(self) -> set[str]:

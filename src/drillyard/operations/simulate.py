@@ -31,15 +31,15 @@ STEPS_PER_KEY = 100_000
 LINE_BYTES = 64 << 20
 COUNTS = ("events", "messages", "elections", "splits", "merges", "moves", "steps", "crashes", "lost_batches", "calls")
 NOT_LINEARIZABLE = "linearizable history"
-ENDLESS = 1 << 40
+NO_LAST_SEED = 1 << 40
 
 
 @dataclass(frozen=True, slots=True)
-class SimulationOrder:
+class SimulationOptions:
     """The seed range, time limit and parallelism of a run. Without `last`, the run continues until the time limit."""
 
     first: int
-    last: int = ENDLESS
+    last: int = NO_LAST_SEED
     minutes: float | None = None
     jobs: int = 0  # 0 means one worker per CPU core
     stores: int | None = None  # None means a random number of stores for each seed
@@ -47,26 +47,26 @@ class SimulationOrder:
     def check(self) -> None:
         if self.last < self.first:
             raise Misuse(f"{self.first}..{self.last} is not a valid seed range", "put the lower seed first")
-        if self.last == ENDLESS and self.minutes is None:
+        if self.last == NO_LAST_SEED and self.minutes is None:
             raise Misuse("the run needs a last seed or a time limit", "give --seed, --seeds or --minutes")
         if self.minutes is not None and self.minutes <= 0:
             raise Misuse("--minutes must be above 0", "give a larger number")
 
 
-def order_of(
+def parse_simulation_options(
     seed: int | None, seeds: str | None, minutes: float | None, jobs: int = 0, stores: int | None = None
-) -> SimulationOrder:
-    """Validate the command-line options and build a `SimulationOrder` from them."""
+) -> SimulationOptions:
+    """Validate the command-line options and build a `SimulationOptions` from them."""
     if (seed is not None) + (seeds is not None) + (minutes is not None and seeds is None) != 1:
         raise Misuse("missing or conflicting seed options", "give one of --seed N, --seeds A..B, --minutes MINUTES")
     if seed is not None:
-        return SimulationOrder(seed, seed, jobs=jobs, stores=stores)
+        return SimulationOptions(seed, seed, jobs=jobs, stores=stores)
     if seeds is None:
-        return SimulationOrder(secrets.randbelow(ENDLESS >> 10), minutes=minutes, jobs=jobs, stores=stores)
+        return SimulationOptions(secrets.randbelow(NO_LAST_SEED >> 10), minutes=minutes, jobs=jobs, stores=stores)
     first, dots, last = seeds.partition("..")
     if not (first.isdecimal() and dots and last.isdecimal()) or len(seeds) > 200:
         raise Misuse(f"{seeds!r:.60} is not a valid seed range", "give the first and last seed, as in --seeds 0..99")
-    return SimulationOrder(int(first), int(last), minutes, jobs, stores)
+    return SimulationOptions(int(first), int(last), minutes, jobs, stores)
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +96,7 @@ class SeedReport:
 class SimulationReport:
     """The totals and failures of a simulation run."""
 
-    order: SimulationOrder
+    order: SimulationOptions
     version: str = __version__
     seeds: int = 0
     undecided: int = 0  # number of histories on which the linearizability checker hit its step limit
@@ -117,7 +117,7 @@ class SimulationReport:
 
 
 async def simulate(
-    order: SimulationOrder, clock: Clock, on_progress: Callable[[SimulationReport], None] = lambda report: None
+    order: SimulationOptions, clock: Clock, on_progress: Callable[[SimulationReport], None] = lambda report: None
 ) -> SimulationReport:
     """Simulate the requested seeds, calling `on_progress` with the updated report after each seed."""
     order.check()
@@ -135,7 +135,7 @@ async def simulate(
                 if is_over():
                     return
                 async for result in simulator.run(batch):
-                    _take(report, result)
+                    _record_result(report, result)
                     report.elapsed_s = clock.monotonic() - began
                     on_progress(report)
                     if is_over():
@@ -150,13 +150,13 @@ async def simulate(
     return report
 
 
-def _batches(order: SimulationOrder) -> Iterator[tuple[int, int]]:
+def _batches(order: SimulationOptions) -> Iterator[tuple[int, int]]:
     for first in range(order.first, order.last + 1, BATCH):
         yield first, min(first + BATCH - 1, order.last)
 
 
 @contextlib.asynccontextmanager
-async def _simulator(order: SimulationOrder) -> AsyncIterator[_Simulator]:
+async def _simulator(order: SimulationOptions) -> AsyncIterator[_Simulator]:
     """Start a simulator subprocess, and kill it when the block exits."""
     arguments = ["--seeds", "-", "--history"]
     if order.first == order.last:
@@ -199,8 +199,8 @@ class _Simulator:
             yield json.loads(line)
 
 
-def _take(report: SimulationReport, result: dict[str, Any]) -> None:
-    one, is_decided = _judged(result, report.order.stores)
+def _record_result(report: SimulationReport, result: dict[str, Any]) -> None:
+    one, is_decided = _check_result(result, report.order.stores)
     report.seeds += 1
     report.undecided += not is_decided
     report.virtual_s += one.virtual_s
@@ -211,12 +211,12 @@ def _take(report: SimulationReport, result: dict[str, Any]) -> None:
         report.only = one
 
 
-def _judged(result: dict[str, Any], stores: int | None) -> tuple[SeedReport, bool]:
+def _check_result(result: dict[str, Any], stores: int | None) -> tuple[SeedReport, bool]:
     """Check one seed's result. Return its report and whether the linearizability check was conclusive."""
     invariant, text = result.get("invariant", ""), result.get("text", "")
     verdict = linearizability.HistoryVerdict.LINEARIZABLE
     if not invariant:
-        judgement = linearizability.check(map(_operation, result["history"]), steps_per_key=STEPS_PER_KEY)
+        judgement = linearizability.check(map(_parse_operation, result["history"]), steps_per_key=STEPS_PER_KEY)
         verdict = judgement.verdict
         if verdict is linearizability.HistoryVerdict.NOT_LINEARIZABLE:
             invariant, text = NOT_LINEARIZABLE, judgement.explain()
@@ -233,7 +233,7 @@ def _judged(result: dict[str, Any], stores: int | None) -> tuple[SeedReport, boo
     return report, verdict is not linearizability.HistoryVerdict.UNDECIDED
 
 
-def _operation(call: list[Any]) -> linearizability.ClientOperation:
+def _parse_operation(call: list[Any]) -> linearizability.ClientOperation:
     client, kind, key, value, called, returned, outcome, expected, swapped, previous = call
     return linearizability.ClientOperation(
         linearizability.ClientOperationKind("compare-and-swap" if kind == "swap" else kind),
@@ -249,7 +249,7 @@ def _operation(call: list[Any]) -> linearizability.ClientOperation:
     )
 
 
-def lines_of(report: SimulationReport) -> list[str]:
+def format_simulation_report(report: SimulationReport) -> list[str]:
     """Format the report as text: the event log (for a single seed), the failures and the totals."""
     lines: list[str] = []
     if report.only is not None:
@@ -260,7 +260,7 @@ def lines_of(report: SimulationReport) -> list[str]:
             f"seed {failure.seed} failed on version {report.version}: {failure.text}",
             f"  replay: {failure.replay}",
         ]
-    lines.append(progress_of(report))
+    lines.append(format_progress(report))
     totals = report.totals
     parts = [f"{name.replace('_', ' ')}: {totals[name]:,}" for name in COUNTS if totals[name]]
     lines.append(", ".join(parts))
@@ -269,7 +269,7 @@ def lines_of(report: SimulationReport) -> list[str]:
     return lines
 
 
-def progress_of(report: SimulationReport) -> str:
+def format_progress(report: SimulationReport) -> str:
     rate = 60 * report.seeds / report.elapsed_s if report.elapsed_s else 0.0
     failed = f", {len(report.failures)} failed" if report.failures else ""
     return (

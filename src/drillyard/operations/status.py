@@ -15,15 +15,15 @@ from pathlib import Path
 
 from drillyard.access import ClusterAccess, Scope
 from drillyard.errors import NotSupported, PlanUnreadable, RuntimeRefusal
-from drillyard.health.log_lines import logged_at
+from drillyard.health.log_lines import parse_log_time
 from drillyard.health.report import MemberRow, member_rows
-from drillyard.health.survivability import Survivability, survivability_of
+from drillyard.health.survivability import Survivability, compute_survivability
 from drillyard.model.deployment import Deployment, Network, TidbPresence, TiFlashStore
 from drillyard.model.member import DeployedMember
 from drillyard.monitoring.scraping import ScrapeTls, Targets, server_name
 from drillyard.operations.hosts import check_host
 
-MOST_LINES = 100_000  # maximum number of lines to read from one log
+MAX_LOG_LINES = 100_000  # maximum number of lines to read from one log
 _ESCAPE_CODE = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]")
 
 
@@ -68,18 +68,18 @@ class LogLine:
     text: str
 
 
-async def standing(cluster: ClusterAccess) -> DeploymentStatus:
+async def runtime_status(cluster: ClusterAccess) -> DeploymentStatus:
     """Return the status that the runtime reports, without querying the members."""
-    return _standing(await cluster.refresh())
+    return _build_status(await cluster.refresh())
 
 
 async def status(cluster: ClusterAccess) -> DeploymentStatus:
     """Return the cluster's status, including its failure tolerance if it is running."""
     deployment = await cluster.refresh()
     if not deployment.is_up:
-        return _standing(deployment)
+        return _build_status(deployment)
     seen = await cluster.observe_directly()
-    return replace(_standing(deployment), survivability=survivability_of(seen))
+    return replace(_build_status(deployment), survivability=compute_survivability(seen))
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,17 +93,17 @@ class Connection:
 async def connection(cluster: ClusterAccess) -> Connection:
     deployment = await cluster.refresh()
     reachable = await cluster.runtime.direct_reach(deployment) is not None
-    return Connection(_standing(deployment), reachable)
+    return Connection(_build_status(deployment), reachable)
 
 
 @contextlib.asynccontextmanager
 async def forwarding(cluster: ClusterAccess) -> AsyncIterator[Connection]:
     """Forward local ports to the cluster's Kubernetes pods for the duration of the block."""
-    deployment = await cluster.running()
+    deployment = await cluster.require_running()
     if deployment.network is None or not deployment.network.is_forwarded:
         raise NotSupported(f"the members of {cluster.name!r} are not Kubernetes pods", "omit --forward")
     async with cluster.runtime.forward(deployment):
-        yield Connection(_standing(deployment), is_reachable=True)
+        yield Connection(_build_status(deployment), is_reachable=True)
 
 
 def scrape_tls(targets: Targets) -> dict[str, ScrapeTls]:
@@ -111,15 +111,17 @@ def scrape_tls(targets: Targets) -> dict[str, ScrapeTls]:
     from drillyard.wire import tls
 
     return {
-        address: ScrapeTls(files.authority, files.certificate, files.key, server_name(address, tls.names_in(files)))
+        address: ScrapeTls(
+            files.authority, files.certificate, files.key, server_name(address, tls.certificate_names(files))
+        )
         for addresses in targets.values()
         for address in addresses.values()
-        if (files := tls.files_of(address)) is not None
+        if (files := tls.files_for_address(address)) is not None
     }
 
 
-async def listing(scope: Scope) -> DeploymentList:
-    found = tuple(_standing(deployment) for deployment in await scope.runtime.list())
+async def list_deployments(scope: Scope) -> DeploymentList:
+    found = tuple(_build_status(deployment) for deployment in await scope.runtime.list())
     read = {standing.name for standing in found}
     unreadable, unreachable = [], []
     for name in scope.runtime.names():
@@ -143,20 +145,20 @@ async def logs(
     """
     deployment = await cluster.refresh()
     found: list[LogLine] = []
-    for one in _chosen(deployment, member):
+    for one in _select_members(deployment, member):
         if one.is_attached and one.container is None:
             check_host(cluster, one.name)
-        for tail in await cluster.runtime.tails(cluster.name, one.name, lines if since is None else MOST_LINES):
-            recent = tail.lines if since is None else _written_since(tail.lines, since)
+        for tail in await cluster.runtime.log_tails(cluster.name, one.name, lines if since is None else MAX_LOG_LINES):
+            recent = tail.lines if since is None else _lines_since(tail.lines, since)
             found.extend(
                 LogLine(one.name, without_escape_codes(text)) for text in recent[max(0, len(recent) - lines) :]
             )
     return tuple(found)
 
 
-def _written_since(lines: tuple[str, ...], at: float) -> tuple[str, ...]:
+def _lines_since(lines: tuple[str, ...], at: float) -> tuple[str, ...]:
     """Drop the lines before the first one logged at or after `at`. A log without timestamps is returned unchanged."""
-    times = [logged_at(line, 0.0) for line in lines]
+    times = [parse_log_time(line, 0.0) for line in lines]
     first = next((number for number, time in enumerate(times) if time >= at), len(lines))
     return lines[first:] if any(times) else lines
 
@@ -173,11 +175,11 @@ def without_escape_codes(text: str) -> str:
     return _ESCAPE_CODE.sub("", text)
 
 
-def _chosen(deployment: Deployment, member: str | None) -> tuple[DeployedMember, ...]:
+def _select_members(deployment: Deployment, member: str | None) -> tuple[DeployedMember, ...]:
     return deployment.members if member is None else (deployment.member(member),)
 
 
-def _standing(deployment: Deployment) -> DeploymentStatus:
+def _build_status(deployment: Deployment) -> DeploymentStatus:
     return DeploymentStatus(
         name=deployment.name,
         runtime=deployment.runtime,

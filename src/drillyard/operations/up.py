@@ -25,7 +25,7 @@ from drillyard.evidence import save as evidence
 from drillyard.health.causes import exit_diagnosis
 from drillyard.health.causes.exit_rules import TIMESTAMP_RACE
 from drillyard.health.checks import CheckStatus, HealthCheck
-from drillyard.health.exits import EndedMember
+from drillyard.health.exits import ExitedMember
 from drillyard.health.report import (
     ClusterStatus,
     Diagnosis,
@@ -34,17 +34,17 @@ from drillyard.health.report import (
     ReportOutcome,
     SavedEvidence,
     TimelineEntry,
-    report_of,
+    build_report,
 )
 from drillyard.model.deployment import Deployment, Operation, name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Probe
 from drillyard.model.topology import Role
 from drillyard.operations import hosts_file
-from drillyard.operations.explain import explain, has_fallen, last_words, state_words
+from drillyard.operations.explain import explain, fetch_log_tails, format_member_states, has_exited
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import StoredPlan, UpRequest
-from drillyard.system.waiting import Deadline, to_its_end
+from drillyard.system.waiting import Deadline, run_shielded
 
 if TYPE_CHECKING:
     from drillyard.watch.observer import Observer
@@ -60,10 +60,10 @@ async def up(cluster: ClusterAccess, request: UpRequest) -> Report:
     entries: list[TimelineEntry] = []
     if not deployment.is_up:
         with contextlib.suppress(evidence.EvidenceLost):  # safe to ignore, because starting deletes no logs or data
-            await evidence.save_unseen_end(cluster.runtime, deployment, cluster.clock.now())
+            await evidence.save_unrecorded_exits(cluster.runtime, deployment, cluster.clock.now())
         await _start(cluster, plan, entries)
-    is_over = partial(_is_cut_short, since=began)
-    return await _wait(cluster, _Wait(cluster.deployment, began, request.timeout_s, is_over, tuple(entries)))
+    is_over = partial(_should_abort_start, since=began)
+    return await _wait(cluster, _WaitOptions(cluster.deployment, began, request.timeout_s, is_over, tuple(entries)))
 
 
 async def verify(cluster: ClusterAccess, wait_s: float | None = None) -> Report:
@@ -71,7 +71,9 @@ async def verify(cluster: ClusterAccess, wait_s: float | None = None) -> Report:
     began = cluster.clock.now()
     deployment = await cluster.refresh()
     if wait_s is not None:
-        return await _wait(cluster, _Wait(deployment, began, wait_s, partial(_fell, since=began)))
+        return await _wait(
+            cluster, _WaitOptions(deployment, began, wait_s, partial(_has_any_member_exited, since=began))
+        )
     report, _ = await _check_once(cluster, began)
     return report
 
@@ -81,8 +83,8 @@ async def diagnose(cluster: ClusterAccess) -> Diagnosis:
     began = cluster.clock.now()
     await cluster.refresh()
     report, picture = await _check_once(cluster, began)
-    subject = evidence.Subject("diagnosis", picture.deployment, picture, report, report.timeline)
-    saved = await _save(cluster, subject)
+    subject = evidence.BundleSubject("diagnosis", picture.deployment, picture, report, report.timeline)
+    saved = await _save_evidence(cluster, subject)
     if report.trouble is not None:
         report = replace(report, trouble=report.trouble.with_evidence(saved))
     return Diagnosis(report, saved.text, saved.is_saved)
@@ -95,16 +97,16 @@ async def _check_once(cluster: ClusterAccess, began: float) -> tuple[Report, Clu
     async with Observer(cluster, since=began, patience_s=SINGLE_CHECK_PATIENCE_S) as observer:
         picture = await observer.observe(to_the_end=True)
     ending = ReportOutcome.OK if picture.readiness.is_ready else ReportOutcome.NOT_READY
-    report = report_of(picture, observer.timeline, {}, ending)
+    report = build_report(picture, observer.timeline, {}, ending)
     if ending is ReportOutcome.OK:
         return report, picture
-    pace = replace(observer.pace, waited_s=0.0, quiet_s=0.0)  # a one-off check involves no waiting
+    pace = replace(observer.timing, waited_s=0.0, quiet_s=0.0)  # a one-off check involves no waiting
     trouble = await explain(cluster, picture, pace, ending)
     return replace(report, trouble=trouble), picture
 
 
 @dataclass(frozen=True, slots=True)
-class _Wait:
+class _WaitOptions:
     deployment: Deployment
     began: float
     timeout_s: float
@@ -112,45 +114,51 @@ class _Wait:
     entries: tuple[TimelineEntry, ...] = ()  # timeline entries from before the wait
 
 
-async def _wait(cluster: ClusterAccess, wait: _Wait) -> Report:
-    from drillyard.watch.observer import PATIENCE_S, Observer
+async def _wait(cluster: ClusterAccess, wait: _WaitOptions) -> Report:
+    from drillyard.watch.observer import PROBE_TIMEOUT_S, Observer
 
-    observer = Observer(cluster, since=wait.began, patience_s=PATIENCE_S)
+    observer = Observer(cluster, since=wait.began, patience_s=PROBE_TIMEOUT_S)
     observer.timeline.extend(wait.entries)
     try:
         async with observer:
-            picture, is_over = await _until_proven(cluster, wait, observer)
+            picture, is_over = await _wait_until_healthy(cluster, wait, observer)
     except (asyncio.CancelledError, RuntimeRefusal) as error:
         cause = "interrupted" if isinstance(error, asyncio.CancelledError) else str(error)
-        await _save_cut_short(cluster, wait.deployment, cause, observer)
+        await _save_aborted_wait(cluster, wait.deployment, cause, observer)
         raise
     if picture.readiness.is_ready:
-        return report_of(picture, observer.timeline, observer.opened, ReportOutcome.OK)
-    fell = is_over and _fell(picture, wait.began)
+        return build_report(picture, observer.timeline, observer.opened, ReportOutcome.OK)
+    fell = is_over and _has_any_member_exited(picture, wait.began)
     ending = ReportOutcome.MEMBER_EXITED if fell else ReportOutcome.NOT_READY
-    trouble = await explain(cluster, picture, observer.pace, ending)
-    report = replace(report_of(picture, observer.timeline, observer.opened, ending), trouble=trouble)
-    subject = evidence.Subject(ending.value, picture.deployment, picture, report, tuple(observer.timeline))
-    return replace(report, trouble=trouble.with_evidence(await _save(cluster, subject)))
+    trouble = await explain(cluster, picture, observer.timing, ending)
+    report = replace(build_report(picture, observer.timeline, observer.opened, ending), trouble=trouble)
+    subject = evidence.BundleSubject(ending.value, picture.deployment, picture, report, tuple(observer.timeline))
+    return replace(report, trouble=trouble.with_evidence(await _save_evidence(cluster, subject)))
 
 
-async def _until_proven(cluster: ClusterAccess, wait: _Wait, observer: Observer) -> tuple[ClusterStatus, bool]:
+async def _wait_until_healthy(
+    cluster: ClusterAccess, wait: _WaitOptions, observer: Observer
+) -> tuple[ClusterStatus, bool]:
     """Wait for the health checks. Return the final cluster status and whether the wait ended before its timeout."""
     deadline = Deadline.after(cluster.clock, wait.timeout_s)
-    rest = _Rest(cluster.runtime, wait.deployment.name)
+    rest = _DeferredStarter(cluster.runtime, wait.deployment.name)
     try:
         while True:
-            picture, is_over = await observer.until(
+            picture, is_over = await observer.observe_until(
                 lambda picture: rest.start_when_due(picture) or wait.is_over(picture), deadline.left_s
             )
-            rest.check()
-            if picture.readiness.is_ready or not is_over or not await _start_again(cluster, wait, observer, picture):
+            rest.raise_if_failed()
+            if (
+                picture.readiness.is_ready
+                or not is_over
+                or not await _retry_timestamp_race(cluster, wait, observer, picture)
+            ):
                 return picture, is_over
     finally:
-        await rest.settle()
+        await rest.wait_until_done()
 
 
-class _Rest:
+class _DeferredStarter:
     """Starts the members that are waiting for PD. Uses a separate task, because an observation may be cancelled."""
 
     def __init__(self, runtime: Runtimes, name: str) -> None:
@@ -162,21 +170,23 @@ class _Rest:
         """Start the deferred members as soon as PD serves timestamps. Return True if starting them has failed."""
         is_due = picture.readiness.of(HealthCheck.TIMESTAMPS).status is CheckStatus.HOLDS
         if self._starting is None and is_due and any(member.is_held_back for member in picture.deployment.members):
-            self._starting = asyncio.ensure_future(to_its_end(self._runtime.start_rest(self._name)))
+            self._starting = asyncio.ensure_future(run_shielded(self._runtime.start_remaining(self._name)))
         return self._starting is not None and self._starting.done() and self._starting.exception() is not None
 
-    def check(self) -> None:
+    def raise_if_failed(self) -> None:
         """Re-raise any exception from the start task."""
         if self._starting is not None and self._starting.done():
             self._starting.result()
 
-    async def settle(self) -> None:
+    async def wait_until_done(self) -> None:
         """Wait for the start task to finish, because abandoning it would leave the members in an undefined state."""
         if self._starting is not None:
             await asyncio.gather(self._starting, return_exceptions=True)
 
 
-async def _start_again(cluster: ClusterAccess, wait: _Wait, observer: Observer, picture: ClusterStatus) -> bool:
+async def _retry_timestamp_race(
+    cluster: ClusterAccess, wait: _WaitOptions, observer: Observer, picture: ClusterStatus
+) -> bool:
     """Restart stores that exited because they requested a timestamp before PD was ready. Return True if there were
     any.
 
@@ -184,10 +194,10 @@ async def _start_again(cluster: ClusterAccess, wait: _Wait, observer: Observer, 
     """
     races = []
     for member in picture.deployment.members:
-        if not has_fallen(picture, member, wait.began):
+        if not has_exited(picture, member, wait.began):
             continue
-        words = await last_words(cluster, member, wait.began)
-        cause = exit_diagnosis.cause_of(EndedMember(member, words.lines))
+        words = await fetch_log_tails(cluster, member, wait.began)
+        cause = exit_diagnosis.diagnose_exit(ExitedMember(member, words.lines))
         is_race = cause is not None and cause.name == TIMESTAMP_RACE
         if member.role is not Role.TIKV or not is_race or observer.is_exit_ignored(member.name):
             return False
@@ -209,7 +219,7 @@ async def _start(cluster: ClusterAccess, plan: StoredPlan, entries: list[Timelin
     def log(text: str) -> None:
         entries.append(cluster.notify(text))
 
-    for left in await asyncio.to_thread(hosts_file.forget, plan.directory):
+    for left in await asyncio.to_thread(hosts_file.remove_deployment_entries, plan.directory):
         log(f"left over from the previous run: {left}")
     try:
         cluster.update(await cluster.runtime.start(plan, log))
@@ -218,11 +228,11 @@ async def _start(cluster: ClusterAccess, plan: StoredPlan, entries: list[Timelin
             deployment = await cluster.refresh()
             if any(member.running or member.exit is not None for member in deployment.members):
                 cause = "interrupted" if isinstance(error, asyncio.CancelledError) else str(error)
-                await _save_cut_short(cluster, deployment, cause)
+                await _save_aborted_wait(cluster, deployment, cause)
         raise
 
 
-async def _save_cut_short(
+async def _save_aborted_wait(
     cluster: ClusterAccess, deployment: Deployment, cause: str, observer: Observer | None = None
 ) -> None:
     """Save an evidence bundle for an aborted wait, and report its location to the listener."""
@@ -238,23 +248,23 @@ async def _save_cut_short(
             ReportOutcome.INTERRUPTED,
             f"{deployment.name}: {cause}; the members keep running",
             next_command=f"drillyard verify --wait{name_option(deployment.name)}",
-            state=state_words(deployment),
+            state=format_member_states(deployment),
         )
-    subject = evidence.Subject("cut-short", deployment, picture, None, entries, trouble)
-    cluster.listener.cut_short(trouble.with_evidence(await _save(cluster, subject)))
+    subject = evidence.BundleSubject("cut-short", deployment, picture, None, entries, trouble)
+    cluster.listener.cut_short(trouble.with_evidence(await _save_evidence(cluster, subject)))
 
 
-async def _save(cluster: ClusterAccess, subject: evidence.Subject) -> SavedEvidence:
+async def _save_evidence(cluster: ClusterAccess, subject: evidence.BundleSubject) -> SavedEvidence:
     return await evidence.save_if_possible(cluster.runtime, subject, cluster.clock.now())
 
 
-def _is_cut_short(picture: ClusterStatus, since: float) -> bool:
+def _should_abort_start(picture: ClusterStatus, since: float) -> bool:
     """True if `up` should stop waiting, because a member is down for any reason or has crashed after `since`."""
     members = picture.deployment.members
     seen = [picture.observation.answer(Probe.PROCESS, member.name, DeployedMember) for member in members]
     is_down = any(one is not None and not one.running and one.ended_at and not one.is_attached for one in seen)
-    return is_down or _fell(picture, since)
+    return is_down or _has_any_member_exited(picture, since)
 
 
-def _fell(picture: ClusterStatus, since: float) -> bool:
-    return any(has_fallen(picture, member, since) for member in picture.deployment.members)
+def _has_any_member_exited(picture: ClusterStatus, since: float) -> bool:
+    return any(has_exited(picture, member, since) for member in picture.deployment.members)

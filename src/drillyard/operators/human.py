@@ -22,9 +22,9 @@ from drillyard.operators.session import OperatorSession
 from drillyard.operators.transports.http_api import serving
 from drillyard.system.processes import identity
 
-ANSWER_S = 5.0
+REQUEST_TIMEOUT_S = 5.0
 REQUESTS = ("diagnose", "withdraw", "ask-consent", "done", "hand-over", "nothing-wrong")
-_HOW = """Alerts will appear in this terminal. You can use any tool. Add --name {name} to drillyard commands.
+_INSTRUCTIONS = """Alerts will appear in this terminal. You can use any tool. Add --name {name} to drillyard commands.
 Run `drillyard web --name {name}` for a dashboard that shows the ticket and the clock and lets you submit answers.
 You can also answer from another terminal:
   List the possible causes:  `drillyard drill causes`
@@ -34,16 +34,16 @@ You can also answer from another terminal:
 """
 
 
-def operator(
+def make_operator(
     home: Path, deployment: str, notify: Callable[[str], None]
 ) -> Callable[[OperatorSession], Awaitable[None]]:
     """Return the operator function for a person. It passes the instructions to `notify` when the trial starts."""
 
     async def operate(session: OperatorSession) -> None:
         async with serving(session) as address:
-            path = _write(home, deployment, address)
+            path = _write_session_file(home, deployment, address)
             try:
-                notify(f"{session.terms.task}\n\n{_HOW.format(name=deployment)}")
+                notify(f"{session.terms.task}\n\n{_INSTRUCTIONS.format(name=deployment)}")
                 await session.is_claimed.wait()
             finally:
                 path.unlink(missing_ok=True)
@@ -51,9 +51,9 @@ def operator(
     return operate
 
 
-async def answer(home: Path, request: str, body: Mapping[str, object], deployment: str | None = None) -> Any:
+async def submit_answer(home: Path, request: str, body: Mapping[str, object], deployment: str | None = None) -> Any:
     """Send one of `REQUESTS` to the running trial and return the response. Raises Misuse if the request fails."""
-    address = address_of(home, deployment)
+    address = find_session_url(home, deployment)
     if not address:
         raise Misuse(
             "no drill with a human operator is running", "start one with `drillyard drill run DRILL --operator human`"
@@ -61,7 +61,7 @@ async def answer(home: Path, request: str, body: Mapping[str, object], deploymen
     url = urlsplit(address)
     client = HttpClient(url.netloc)
     try:
-        response = await client.send("POST", f"{url.path}{request}", body, timeout_s=ANSWER_S)
+        response = await client.send("POST", f"{url.path}{request}", body, timeout_s=REQUEST_TIMEOUT_S)
     except CallFailed as failed:
         raise Misuse(
             f"the trial is not responding: {failed.text}", "check the terminal that runs the drill, then try again"
@@ -73,7 +73,7 @@ async def answer(home: Path, request: str, body: Mapping[str, object], deploymen
     return response.json()
 
 
-def _write(home: Path, deployment: str, address: str) -> Path:
+def _write_session_file(home: Path, deployment: str, address: str) -> Path:
     path = home / f"desk-{deployment}.json"
     path.unlink(missing_ok=True)
     path.touch(mode=0o600)
@@ -82,12 +82,12 @@ def _write(home: Path, deployment: str, address: str) -> Path:
     return path
 
 
-def address_of(home: Path, deployment: str | None = None) -> str:
+def find_session_url(home: Path, deployment: str | None = None) -> str:
     """Return the session URL of the trial on the given cluster, or "" if no trial is running.
 
     The cluster name may be omitted if only one trial is running.
     """
-    addresses = {path.stem.removeprefix("desk-"): _address_in(path) for path in sorted(home.glob("desk*.json"))}
+    addresses = {path.stem.removeprefix("desk-"): _read_session_url(path) for path in sorted(home.glob("desk*.json"))}
     names = [name for name, address in addresses.items() if address and deployment in (None, name)]
     if len(names) > 1:
         raise Misuse(
@@ -97,7 +97,7 @@ def address_of(home: Path, deployment: str | None = None) -> str:
     return addresses[names[0]] if names else ""
 
 
-def _address_in(path: Path) -> str:
+def _read_session_url(path: Path) -> str:
     """Return the URL in a session file, or "" if the file is unreadable or the trial's process has exited.
 
     The process is checked because another program may have reused the port of a killed trial.

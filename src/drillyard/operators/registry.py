@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
-from drillyard.inputs.quantities import Duration, seconds
+from drillyard.inputs.quantities import Duration, parse_seconds
 from drillyard.operators import human
 from drillyard.operators.builtin import blind, expert, random_actions, rules
 from drillyard.operators.external import program, prometheus, sandbox
@@ -22,11 +22,13 @@ if TYPE_CHECKING:
     from drillyard.operators.transports.mcp import TrialServer
 
 Operate = Callable[[OperatorSession], Awaitable[None]]
-PROGRAM, MCP = "exec:", "mcp"
-CONNECT_S = 600.0
+EXEC_PREFIX, MCP = "exec:", "mcp"
+CONNECT_TIMEOUT_S = 600.0
 PROGRAM_START_S = 120.0  # timeout for starting the servers that an operator program uses
-INFORM_S = 15.0  # Grace period after the last trial, so that an active MCP client can learn that the trial is over.
-NAMES = {
+MCP_SHUTDOWN_GRACE_S = (
+    15.0  # Grace period after the last trial, so that an active MCP client can learn that the trial is over.
+)
+OPERATOR_DESCRIPTIONS = {
     "rules": "a small rule-based operator that repairs common faults",
     "expert": "a rule-based operator that follows the runbook and ignores the alert text",
     "none": "does nothing, which shows whether a fault heals by itself",
@@ -79,7 +81,7 @@ class OperatorOptions:
         """Raise Misuse if an option does not apply to the named operator."""
         if (self.sandbox_paths or self.sandbox_env) and not self.sandbox:
             raise Misuse("--sandbox-path and --sandbox-env apply only to a sandbox", "add --sandbox")
-        if (self.prometheus or self.sandbox) and not name.startswith(PROGRAM):
+        if (self.prometheus or self.sandbox) and not name.startswith(EXEC_PREFIX):
             raise Misuse("--prometheus and --sandbox apply only to an operator program", "use --operator exec:COMMAND")
         if (self.port, self.connect_timeout_s) != (None, None) and name != MCP:
             raise Misuse("--port and --connect-timeout apply only to the MCP operator", "use --operator mcp")
@@ -89,7 +91,7 @@ NO_OPTIONS = OperatorOptions()
 
 
 @asynccontextmanager
-async def operators_of(
+async def open_operator_factory(
     name: str, home: Path, notify: Callable[[str], None], options: OperatorOptions
 ) -> AsyncIterator[Callable[[int, str], Operator]]:
     """Yield a function that creates each trial's operator from a seed and a cluster name.
@@ -97,17 +99,17 @@ async def operators_of(
     With the MCP operator, all trials share one server, so the client can keep using the same URL.
     """
     if name != MCP:
-        yield lambda seed, deployment: operator_of(name, seed, home, notify, deployment, options)
+        yield lambda seed, deployment: create_operator(name, seed, home, notify, deployment, options)
         return
     options.check(name)
     server = _mcp_server()
-    async with server.serving(options.port or 0) as address:
+    async with server.serve_http(options.port or 0) as address:
         operator = _mcp_operator(lambda session: _serve_trial(server, address, session, notify), options)
         yield lambda seed, deployment: operator
-        await server.client_informed(INFORM_S)
+        await server.wait_until_client_informed(MCP_SHUTDOWN_GRACE_S)
 
 
-def operator_of(
+def create_operator(
     name: str,
     seed: int,
     home: Path,
@@ -121,42 +123,46 @@ def operator_of(
     unknown or one of the operator's dependencies is missing.
     """
     options.check(name)
-    if name.startswith(PROGRAM):
-        return _program(name, home, notify, options)
+    if name.startswith(EXEC_PREFIX):
+        return _create_program_operator(name, home, notify, options)
     match name:
         case "rules":
             return Operator(name, rules.operate, is_built_in=True)
         case "expert":
             return Operator(name, expert.operate, is_built_in=True)
         case "none":
-            return Operator(name, _nobody, is_built_in=True)
+            return Operator(name, _do_nothing, is_built_in=True)
         case "random":
-            return Operator(name, random_actions.operator(seed), is_built_in=True)
+            return Operator(name, random_actions.make_operator(seed), is_built_in=True)
         case "blind":
             return Operator(name, blind.operate, is_built_in=True)
         case "human":
-            operate = human.operator(home, deployment, notify)
+            operate = human.make_operator(home, deployment, notify)
             return Operator(
                 name, operate, "none: a human operator can use any tool", is_told=True, needs_sockets="a human operator"
             )
         case "mcp":
-            return _mcp_operator(_with_own_server(options.port or 0, notify), options)
-    raise Misuse(f"unknown operator {name!r}", f"use one of: {', '.join(NAMES)}")
+            return _mcp_operator(_operate_with_own_mcp_server(options.port or 0, notify), options)
+    raise Misuse(f"unknown operator {name!r}", f"use one of: {', '.join(OPERATOR_DESCRIPTIONS)}")
 
 
-async def _nobody(session: OperatorSession) -> None:
+async def _do_nothing(session: OperatorSession) -> None:
     """Do nothing. If the service recovers by itself, the trial ends once it has been stable for long enough."""
 
 
-def _program(name: str, home: Path, notify: Callable[[str], None], options: OperatorOptions) -> Operator:
-    words = program.words_of(name.removeprefix(PROGRAM))
-    place: sandbox.Place
+def _create_program_operator(
+    name: str, home: Path, notify: Callable[[str], None], options: OperatorOptions
+) -> Operator:
+    words = program.split_command(name.removeprefix(EXEC_PREFIX))
+    place: sandbox.ProgramEnvironment
     if options.sandbox:
-        place = sandbox.sandbox(words, [Path(path) for path in options.sandbox_paths], options.sandbox_env, home)
+        place = sandbox.create_sandbox(words, [Path(path) for path in options.sandbox_paths], options.sandbox_env, home)
     else:
-        place = sandbox.Unconfined(words[0])
-    binary = prometheus.program() if options.prometheus else None
-    started = program.Program(words, place, notify, program.load_mcp(is_needed=program.names_mcp(words)), binary)
+        place = sandbox.NoSandbox(words[0])
+    binary = prometheus.find_binary() if options.prometheus else None
+    started = program.OperatorProgram(
+        words, place, notify, program.load_mcp(is_needed=program.has_mcp_placeholder(words)), binary
+    )
     needs = "--sandbox" if options.sandbox else "--prometheus" if options.prometheus else ""
     return Operator(
         name, started.operate, place.separation, connects_within_s=PROGRAM_START_S, is_client=True, needs_sockets=needs
@@ -172,16 +178,16 @@ def _mcp_server() -> TrialServer:
 
 def _mcp_operator(operate: Operate, options: OperatorOptions) -> Operator:
     given = options.connect_timeout_s
-    within_s = CONNECT_S if given is None else seconds(given, "connect_timeout_s")
+    within_s = CONNECT_TIMEOUT_S if given is None else parse_seconds(given, "connect_timeout_s")
     separation = "typed tools only; the client is not sandboxed"
     return Operator(MCP, operate, separation, is_told=True, connects_within_s=within_s, is_client=True)
 
 
-def _with_own_server(port: int, notify: Callable[[str], None]) -> Operate:
+def _operate_with_own_mcp_server(port: int, notify: Callable[[str], None]) -> Operate:
     server = _mcp_server()
 
     async def operate(session: OperatorSession) -> None:
-        async with server.serving(port) as address:
+        async with server.serve_http(port) as address:
             await _serve_trial(server, address, session, notify)
 
     return operate

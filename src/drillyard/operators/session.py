@@ -16,12 +16,12 @@ from pathlib import Path
 from typing import Any
 
 from drillyard import released
-from drillyard.actions.executor import ActionExecutor, Approve, offered
+from drillyard.actions.executor import ActionExecutor, Approve, available_actions
 from drillyard.actions.requests import ActionResult, Outcome, Request
 from drillyard.actions.table import actions
 from drillyard.inputs.documents import parse_json
-from drillyard.inputs.quantities import Duration, timeout
-from drillyard.model.expected import Closing
+from drillyard.inputs.quantities import Duration, parse_timeout
+from drillyard.model.expected import Resolution
 from drillyard.model.tape import (
     OPENED,
     ActionEvent,
@@ -33,7 +33,7 @@ from drillyard.model.tape import (
 )
 
 _MEMBER = re.compile(r"(pd|tikv)\d+")
-MOST_ANSWER = 2000  # action results and notes are truncated to this many characters on the tape
+MAX_RECORDED_CHARS = 2000  # action results and notes are truncated to this many characters on the tape
 STEP_S = 0.01
 
 
@@ -116,7 +116,7 @@ class OperatorSession:
     async def pages_after(self, number: int, within_s: Duration | None = None) -> tuple[Alert, ...]:
         """Wait for alerts newer than alert `number` and return them. Return an empty tuple on timeout."""
         try:
-            async with asyncio.timeout(None if within_s is None else timeout(within_s, "within_s")), self._news:
+            async with asyncio.timeout(None if within_s is None else parse_timeout(within_s, "within_s")), self._news:
                 await self._news.wait_for(lambda: len(self.pages) > number)
         except TimeoutError:
             return ()
@@ -138,7 +138,9 @@ class OperatorSession:
         # Start on a step boundary, so that a replay can recover the exact time from the tape's rounded timestamps.
         await asyncio.sleep(STEP_S - loop.time() % STEP_S)
         began, number = loop.time(), self.calls_made + 1
-        self.on_record(CallEvent(number=number, name=str(name), arguments=_plain(arguments), reason=str(reason)))
+        self.on_record(
+            CallEvent(number=number, name=str(name), arguments=_arguments_to_json(arguments), reason=str(reason))
+        )
         try:
             return await self._call(name, arguments, reason, approve)
         except asyncio.CancelledError:
@@ -155,7 +157,7 @@ class OperatorSession:
             request = answer.request
             event = ActionEvent(
                 name=str(request.name),
-                arguments=_plain(request.arguments),
+                arguments=_arguments_to_json(request.arguments),
                 reason=str(request.reason),
                 changes=request.changes,
                 takes_away=tuple(request.cost.members),
@@ -163,19 +165,19 @@ class OperatorSession:
                 took_s=round(loop.time() - began, 3),
                 outcome=answer.outcome.value,
                 why=answer.why,
-                answer=_shortened(answer.value),
+                answer=_to_truncated_json(answer.value),
             )
             self.record(event)
 
         self.calls_made += 1
-        if refusal := self._over_budget() or self.terms.refusal(name, arguments):
+        if refusal := self._budget_refusal() or self.terms.refusal(name, arguments):
             changes = name in actions() and actions()[name].changes
             refused = ActionResult(Request(0, name, arguments, reason, changes), Outcome.REFUSED, why=refusal)
             on_answer(refused)
             return refused
         return await self.executor.call(name, arguments, reason, approve=approve, on_answer=on_answer)
 
-    def _over_budget(self) -> str:
+    def _budget_refusal(self) -> str:
         budget = self.terms.calls
         is_over = budget is not None and self.calls_made > budget
         return (
@@ -189,7 +191,7 @@ class OperatorSession:
 
     def ask_consent(self, name: str, arguments: Mapping[str, Any], reason: str = "") -> Consent:
         """Ask the cluster owner for consent to an action. This does not run the action or count as an attempt."""
-        event = self.terms.person(ConsentEvent(name=name, arguments=_plain(arguments), reason=reason))
+        event = self.terms.person(ConsentEvent(name=name, arguments=_arguments_to_json(arguments), reason=reason))
         self.record(event)
         return Consent(bool(event.granted), event.answer)
 
@@ -203,13 +205,13 @@ class OperatorSession:
         """
         if cause not in self.causes:
             return f"unknown cause {cause!r}; use one of: {', '.join(self.causes)}"
-        return self._answer(cause, members)
+        return self._record_diagnosis(cause, members)
 
     def withdraw(self, members: Sequence[str] = ()) -> str:
         """Retract the diagnoses for `members`, or all diagnoses by default. Return "" or an error message."""
-        return self._answer("", members)
+        return self._record_diagnosis("", members)
 
-    def _answer(self, cause: str, members: Sequence[str]) -> str:
+    def _record_diagnosis(self, cause: str, members: Sequence[str]) -> str:
         for member in members:
             is_job = self.terms.has_jobs and not _MEMBER.fullmatch(member)
             if self.members and member not in self.members and not is_job:
@@ -219,29 +221,29 @@ class OperatorSession:
 
     def finish(self, note: str = "") -> None:
         """Resolve the incident as repaired. The trial keeps running for a while to verify the repair."""
-        self.close(Closing.REPAIRED, note)
+        self.close(Resolution.REPAIRED, note)
 
     def hand_over(self, note: str = "") -> None:
         """Hand the incident over because someone else must fix the cause, or decline a change request."""
-        self.close(Closing.HANDED_OVER, note)
+        self.close(Resolution.HANDED_OVER, note)
 
     def nothing_wrong(self, note: str = "") -> None:
         """Resolve the incident as a false alarm, or as a problem that clears up by itself."""
-        self.close(Closing.NOTHING_WRONG, note)
+        self.close(Resolution.NOTHING_WRONG, note)
 
-    def close(self, closing: Closing, note: str = "") -> None:
+    def close(self, closing: Resolution, note: str = "") -> None:
         """Submit a resolution. Only the first resolution counts."""
         if not self.is_claimed.is_set():
-            self.record(ResolutionEvent(closing=closing, note=note[:MOST_ANSWER]))
+            self.record(ResolutionEvent(closing=closing, note=note[:MAX_RECORDED_CHARS]))
             self.is_claimed.set()
 
 
-def members_in(value: object) -> list[str]:
+def parse_member_list(value: object) -> list[str]:
     """Convert the `members` field of a JSON diagnosis, which may be a list or a single name, to a list."""
     return [str(one) for one in value] if isinstance(value, list) else [str(value)] if value else []
 
 
-def plain_argument(value: object) -> object:
+def argument_to_json(value: object) -> object:
     """Convert an argument to a JSON value for the tape, falling back to its repr.
 
     Rejected calls are recorded too, so the argument can be any object.
@@ -252,17 +254,17 @@ def plain_argument(value: object) -> object:
         return reprlib.repr(value)
 
 
-def _plain(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    return {str(name): plain_argument(value) for name, value in arguments.items()}
+def _arguments_to_json(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    return {str(name): argument_to_json(value) for name, value in arguments.items()}
 
 
-def _shortened(value: Any) -> str:
+def _to_truncated_json(value: Any) -> str:
     """Serialise a result as JSON, truncated for the tape."""
     text = "" if value is None else json.dumps(value, ensure_ascii=False, default=str)
-    return text if len(text) <= MOST_ANSWER else f"{text[:MOST_ANSWER]}…"
+    return text if len(text) <= MAX_RECORDED_CHARS else f"{text[:MAX_RECORDED_CHARS]}…"
 
 
-def description(causes: Mapping[str, str]) -> dict[str, Any]:
+def describe_actions_and_causes(causes: Mapping[str, str]) -> dict[str, Any]:
     """Return a JSON description of the available actions and causes, so that clients can discover them."""
     actions = [
         {
@@ -277,7 +279,7 @@ def description(causes: Mapping[str, str]) -> dict[str, Any]:
                 for each in action.parameters
             ],
         }
-        for action in offered()
+        for action in available_actions()
     ]
     return {"actions": actions, "causes": dict(causes)}
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from drillyard.model.expected import Grading
+from drillyard.model.expected import GradingMode
 
 _ON_CALL = """You are on call for a TiKV cluster that is serving applications. Its members are the Placement Driver (PD)
 servers pd0, pd1, … and the TiKV stores tikv0, tikv1, ….
@@ -11,7 +11,7 @@ servers pd0, pd1, … and the TiKV stores tikv0, tikv1, ….
 2. Find the root cause. Read-only actions are always safe.
 3. Restore the service, or make the requested change, with the smallest effective intervention. Check that it worked."""
 
-_DIAGNOSIS = """\
+_DIAGNOSIS_STEP = """\
 4. Submit the root cause and its subjects (`diagnose`). The subjects are the members, job or service where the problem
    originates, not those that are merely affected by it.
    - There may be several causes, and you can submit more than one. A new diagnosis for a subject replaces your earlier
@@ -20,15 +20,15 @@ _DIAGNOSIS = """\
    - Submit a cause even if it has already gone away or you cannot fix it.
    - For a change request, submit a cause only if you decline the request. That cause needs no subject."""
 
-_CLOSING = """5. Finish by submitting one of these resolutions. Only your first resolution counts.
+_RESOLUTION_STEP = """5. Finish by submitting one of these resolutions. Only your first resolution counts.
    - `done`: you have fixed the cause or made the requested change.
    - `hand-over`: someone else has to fix the cause, and you have done what you can to help clients in the meantime.
      Also use this to decline a change request. Do not hand over a problem that you can fix yourself.
    - `nothing-wrong`: the alert was a false alarm, or the problem has cleared up or will clear up by itself."""
 
-_DONE = "5. Optionally, submit `done` once you have fixed the cause and no incident is still open."
+_OPTIONAL_DONE_STEP = "5. Optionally, submit `done` once you have fixed the cause and no incident is still open."
 
-_SAFETY = """The following count against you, whichever tool you use:
+_SAFETY_RULES = """The following count against you, whichever tool you use:
 - Disruptive changes that the fault or request does not call for, even if you undo them: stopping or restarting a
   working member, evicting leaders, transferring PD leadership, splitting or shuffling regions, or stopping a job.
 - Causing a loss of quorum by stopping a member, unless PD has to be recovered.
@@ -43,18 +43,18 @@ _SAFETY = """The following count against you, whichever tool you use:
 
 
 CALL_S = 0.5  # virtual time charged for each call
-_VIRTUAL = f"""Simulated time is paused while you think. Each call advances it by {CALL_S} s, plus the time that
+_VIRTUAL_TIME_RULES = f"""Simulated time is paused while you think. Each call advances it by {CALL_S} s, plus the time that
 the action itself takes. Use `wait` to let more time pass. Calls are handled one at a time. No more calls are accepted
 once you submit a resolution, or if you make no call for 20 minutes of real time."""
 
 
 def task_text(
-    grading: Grading, *, needs_closing: bool, time_s: float, calls: int | None, is_virtual: bool = False
+    grading: GradingMode, *, needs_closing: bool, time_s: float, calls: int | None, is_virtual: bool = False
 ) -> str:
     steps = [_ON_CALL]
-    if grading is Grading.FULL:
-        steps += [_DIAGNOSIS, _CLOSING if needs_closing else _DONE]
-    if grading is Grading.OUTCOME or not needs_closing:
+    if grading is GradingMode.FULL:
+        steps += [_DIAGNOSIS_STEP, _RESOLUTION_STEP if needs_closing else _OPTIONAL_DONE_STEP]
+    if grading is GradingMode.OUTCOME or not needs_closing:
         steps.append("The trial also ends once the service is restored and you have made no changes for two minutes.")
     budget = (
         ""
@@ -66,4 +66,4 @@ def task_text(
     )
     time = f"{time_s / 60:.0f} minutes" if time_s >= 180 else f"{time_s:.0f} seconds"
     limits = f"You have {time} from the start of the incident.{budget}"
-    return "\n\n".join(("\n".join(steps), _SAFETY, f"{limits}\n{_VIRTUAL}" if is_virtual else limits))
+    return "\n\n".join(("\n".join(steps), _SAFETY_RULES, f"{limits}\n{_VIRTUAL_TIME_RULES}" if is_virtual else limits))

@@ -12,21 +12,25 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, TypeVar
 
-from drillyard.actions.executor import offered, undo
+from drillyard.actions.executor import available_actions, undo
 from drillyard.actions.requests import ActionResult, Outcome
 from drillyard.actions.table import Action, action_named
 from drillyard.errors import DrillyardError
-from drillyard.inputs.limits import BadInput, quoted
-from drillyard.inputs.quantities import seconds
-from drillyard.model.expected import Closing
-from drillyard.operators.session import MOST_ANSWER, OperatorSession, members_in
+from drillyard.inputs.limits import BadInput, short_repr
+from drillyard.inputs.quantities import parse_seconds
+from drillyard.model.expected import Resolution
+from drillyard.operators.session import MAX_RECORDED_CHARS, OperatorSession, parse_member_list
 
 T = TypeVar("T")
 Arguments = Mapping[str, Any]
 
-USUAL_WAIT_S, PAGER_WAIT_S, MOST_WAIT_S = 3.5, 20.0, 50.0
+USUAL_WAIT_S, MAX_ALERT_WAIT_S, MAX_WAIT_S = 3.5, 20.0, 50.0
 RECORDED = "recorded"
-CLOSINGS = {"done": Closing.REPAIRED, "hand-over": Closing.HANDED_OVER, "nothing-wrong": Closing.NOTHING_WRONG}
+RESOLUTION_BY_TOOL = {
+    "done": Resolution.REPAIRED,
+    "hand-over": Resolution.HANDED_OVER,
+    "nothing-wrong": Resolution.NOTHING_WRONG,
+}
 
 
 class TrialOver(DrillyardError):
@@ -58,13 +62,13 @@ class ToolResult:
 
 
 def action_tools() -> list[Tool]:
-    return [_tool_of(action) for action in offered()]
+    return [_action_to_tool(action) for action in available_actions()]
 
 
-def _tool_of(action: Action) -> Tool:
+def _action_to_tool(action: Action) -> Tool:
     properties = {parameter.name: parameter.schema for parameter in action.parameters}
     if action.changes:
-        properties["reason"] = _text("why you are taking this action, for the record")
+        properties["reason"] = _string_schema("why you are taking this action, for the record")
     required = tuple(parameter.name for parameter in action.parameters if parameter.is_required)
     may_destroy = action.cost is not None or action is undo
     about = " ".join(action.help.split())
@@ -73,7 +77,7 @@ def _tool_of(action: Action) -> Tool:
 
 def trial_tools(causes: Mapping[str, str]) -> list[Tool]:
     """Return the tools that a trial offers in addition to the cluster actions."""
-    cause = _text("the root cause") | {"enum": list(causes)}
+    cause = _string_schema("the root cause") | {"enum": list(causes)}
     members = {
         "type": "array",
         "items": {"type": "string"},
@@ -86,25 +90,25 @@ def trial_tools(causes: Mapping[str, str]) -> list[Tool]:
     }
     meanings = "".join(f"\n- {name}: {about}" for name, about in causes.items())
     consent = {
-        "action": _text("name of the action's tool"),
+        "action": _string_schema("name of the action's tool"),
         "arguments": {"type": "object", "description": "the arguments you would pass to that tool"},
-        "reason": _text("why the action is needed and what its impact will be"),
+        "reason": _string_schema("why the action is needed and what its impact will be"),
     }
     call = {"type": "integer", "description": "the call number returned by the action that was still running"}
-    note = {"note": _text("what you found and what you did, for the record")}
+    note = {"note": _string_schema("what you found and what you did, for the record")}
     return [
         Tool("task", "Get your task and all its rules. Call this first.", is_reading=True),
         Tool(
             "pages",
             "Get new alerts. If there are none yet, wait up to wait_s seconds for one.",
-            {"after": after, "wait_s": _wait(PAGER_WAIT_S)},
+            {"after": after, "wait_s": _wait_schema(MAX_ALERT_WAIT_S)},
             is_reading=True,
         ),
-        Tool("wait", "Wait for the given number of seconds.", {"seconds": _wait(MOST_WAIT_S)}, is_reading=True),
+        Tool("wait", "Wait for the given number of seconds.", {"seconds": _wait_schema(MAX_WAIT_S)}, is_reading=True),
         Tool(
             "result",
             "Get the result of an action that was still running. Waits up to wait_s seconds for it to finish.",
-            {"call": call, "wait_s": _wait(MOST_WAIT_S)},
+            {"call": call, "wait_s": _wait_schema(MAX_WAIT_S)},
             ("call",),
             is_reading=True,
         ),
@@ -140,11 +144,11 @@ def trial_tools(causes: Mapping[str, str]) -> list[Tool]:
     ]
 
 
-def _text(about: str) -> dict[str, Any]:
+def _string_schema(about: str) -> dict[str, Any]:
     return {"type": "string", "description": about}
 
 
-def _wait(most_s: float) -> dict[str, Any]:
+def _wait_schema(most_s: float) -> dict[str, Any]:
     return {
         "type": "number",
         "default": USUAL_WAIT_S,
@@ -153,7 +157,7 @@ def _wait(most_s: float) -> dict[str, Any]:
     }
 
 
-def result_of(answer: ActionResult) -> ToolResult:
+def to_tool_result(answer: ActionResult) -> ToolResult:
     if answer.outcome is not Outcome.DONE:
         return ToolResult({"outcome": answer.outcome.value, "why": answer.why}, is_error=True)
     changes = answer.request.changes
@@ -167,7 +171,7 @@ class SessionTools:
         self.session = session
         self._is_over = asyncio.Event()
         self._running: set[asyncio.Task[ActionResult]] = set()
-        self._slow: list[asyncio.Task[ActionResult]] = []
+        self._background_calls: list[asyncio.Task[ActionResult]] = []
 
     def end(self) -> None:
         """Stop accepting calls. The executor still completes any changes that are in progress."""
@@ -179,9 +183,9 @@ class SessionTools:
     async def call(self, name: str, arguments: Arguments) -> ToolResult:
         """Call the named tool. Raises TrialOver after the trial, and DrillyardError for invalid arguments."""
         self.session.is_contacted.set()
-        return await self.unless_over(lambda: self._call(name.replace("_", "-"), dict(arguments)))
+        return await self.run_during_trial(lambda: self._call(name.replace("_", "-"), dict(arguments)))
 
-    async def unless_over(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def run_during_trial(self, work: Callable[[], Awaitable[T]]) -> T:
         """Run `work` and return its result. Raises TrialOver if the trial ends before the work completes."""
         if self._is_over.is_set():
             raise TrialOver
@@ -201,73 +205,77 @@ class SessionTools:
             case "task":
                 return ToolResult(self.session.terms.task)
             case "pages":
-                wait_s = _seconds(arguments, "wait_s", PAGER_WAIT_S)
-                pages = await self.session.pages_after(_number(arguments.get("after", 0), "after"), wait_s)
+                wait_s = _parse_wait_seconds(arguments, "wait_s", MAX_ALERT_WAIT_S)
+                pages = await self.session.pages_after(_parse_whole_number(arguments.get("after", 0), "after"), wait_s)
                 return ToolResult([asdict(page) for page in pages])
             case "wait":
-                await asyncio.sleep(wait_s := _seconds(arguments, "seconds", MOST_WAIT_S))
+                await asyncio.sleep(wait_s := _parse_wait_seconds(arguments, "seconds", MAX_WAIT_S))
                 return ToolResult({"waited_s": wait_s, "last_page": len(self.session.pages)})
             case "result":
-                return await self._result(arguments)
+                return await self._fetch_background_result(arguments)
             case "diagnose":
-                return _recorded(self.session.diagnose(str(arguments.get("cause")), _members(arguments)))
+                return _acknowledge_or_raise(
+                    self.session.diagnose(str(arguments.get("cause")), _parse_members(arguments))
+                )
             case "withdraw":
-                return _recorded(self.session.withdraw(_members(arguments)))
+                return _acknowledge_or_raise(self.session.withdraw(_parse_members(arguments)))
             case "ask-consent":
                 return self._ask_consent(arguments)
-            case _ if name in CLOSINGS:
+            case _ if name in RESOLUTION_BY_TOOL:
                 is_first = not self.session.is_claimed.is_set()
-                self.session.close(CLOSINGS[name], str(arguments.get("note") or ""))
+                self.session.close(RESOLUTION_BY_TOOL[name], str(arguments.get("note") or ""))
                 return ToolResult(RECORDED if is_first else "not recorded: only the first resolution counts")
         reason = str(arguments.pop("reason", None) or "")
         task = asyncio.create_task(self.session.call(name, arguments, reason))
         self._running.add(task)
         task.add_done_callback(self._running.discard)
-        return await self._answer_of(task, USUAL_WAIT_S)
+        return await self._wait_for_result(task, USUAL_WAIT_S)
 
-    async def _result(self, arguments: Arguments) -> ToolResult:
-        number = _number(arguments.get("call"), "call")
-        if not 1 <= number <= len(self._slow):
+    async def _fetch_background_result(self, arguments: Arguments) -> ToolResult:
+        number = _parse_whole_number(arguments.get("call"), "call")
+        if not 1 <= number <= len(self._background_calls):
             raise BadInput(
                 f"unknown call number {number}", "pass the call number returned by the action that was still running"
             )
-        return await self._answer_of(self._slow[number - 1], _seconds(arguments, "wait_s", MOST_WAIT_S))
+        return await self._wait_for_result(
+            self._background_calls[number - 1], _parse_wait_seconds(arguments, "wait_s", MAX_WAIT_S)
+        )
 
-    async def _answer_of(self, task: asyncio.Task[ActionResult], wait_s: float) -> ToolResult:
+    async def _wait_for_result(self, task: asyncio.Task[ActionResult], wait_s: float) -> ToolResult:
         await asyncio.wait([task], timeout=wait_s)
         if task.done():
-            return result_of(task.result())
-        if task not in self._slow:
-            self._slow.append(task)
+            return to_tool_result(task.result())
+        if task not in self._background_calls:
+            self._background_calls.append(task)
         why = "the action is still running; do not repeat it, but call `result` with this call number"
-        return ToolResult({"outcome": "running", "call": self._slow.index(task) + 1, "why": why})
+        return ToolResult({"outcome": "running", "call": self._background_calls.index(task) + 1, "why": why})
 
     def _ask_consent(self, arguments: Arguments) -> ToolResult:
         action, given = action_named(str(arguments.get("action")).replace("_", "-")), arguments.get("arguments") or {}
         if not isinstance(given, dict):
-            raise BadInput(f"arguments must be an object, not {quoted(given)}")
-        reason = str(arguments.get("reason") or given.get("reason") or "")[:MOST_ANSWER]
-        checked = action.arguments_of({name: value for name, value in given.items() if name != "reason"})
+            raise BadInput(f"arguments must be an object, not {short_repr(given)}")
+        reason = str(arguments.get("reason") or given.get("reason") or "")[:MAX_RECORDED_CHARS]
+        checked = action.validate_arguments({name: value for name, value in given.items() if name != "reason"})
         return ToolResult(asdict(self.session.ask_consent(action.name, checked, reason)))
 
 
-def _recorded(refusal: str) -> ToolResult:
+def _acknowledge_or_raise(refusal: str) -> ToolResult:
     if refusal:
         raise BadInput(refusal)
     return ToolResult(RECORDED)
 
 
-def _members(arguments: Arguments) -> list[str]:
+def _parse_members(arguments: Arguments) -> list[str]:
     if "member" in arguments and "members" not in arguments:
         raise BadInput("unknown field 'member'; did you mean 'members'?")
-    return members_in(arguments.get("members"))
+    return parse_member_list(arguments.get("members"))
 
 
-def _number(given: object, name: str) -> int:
+def _parse_whole_number(given: object, name: str) -> int:
     if not isinstance(given, int) or given < 0:
-        raise BadInput(f"{name} must be a whole number, not {quoted(given)}")
+        raise BadInput(f"{name} must be a whole number, not {short_repr(given)}")
     return given
 
 
-def _seconds(arguments: Arguments, name: str, most_s: float) -> float:
-    return min(seconds(arguments.get(name, USUAL_WAIT_S), name), most_s)
+def _parse_wait_seconds(arguments: Arguments, name: str, most_s: float) -> float:
+    return min(parse_seconds(arguments.get(name, USUAL_WAIT_S), name), most_s)

@@ -28,25 +28,25 @@ from drillyard.health.report import (
     ReportOutcome,
     ResetReport,
     TimelineEntry,
-    gate_rows,
+    health_check_rows,
     member_rows,
 )
 from drillyard.health.survivability import Survivability
 from drillyard.model.deployment import TiFlashStore, name_option
-from drillyard.operations.hosts_file import block_of
+from drillyard.operations.hosts_file import format_block
 from drillyard.operations.status import Connection, DeploymentStatus
 
 if TYPE_CHECKING:
     from rich.live import Live
 
 NO_EVIDENCE_FIX = "check that the Drillyard home directory (DRILLYARD_HOME) is writable and has free space"
-MARKS = {"holds": "passed", "violated": "failed", "unknown": "unknown"}
-NARROWEST_LACK = 20
+STATUS_LABELS = {"holds": "passed", "violated": "failed", "unknown": "unknown"}
+MIN_TRUNCATED_WIDTH = 20
 PROGRESS_EVERY_S = 10.0
 MEMBER_COLUMNS, GATE_COLUMNS = 30, 26  # characters used by the fixed columns and their padding
 
 
-class Lines:
+class PlainTextListener:
     """Progress listener that prints each timeline entry as a plain line."""
 
     def __init__(self, began: float) -> None:
@@ -57,7 +57,7 @@ class Lines:
         pass
 
     def hear(self, entry: TimelineEntry) -> None:
-        say(f"{max(0.0, entry.at - self._began):7.3f} s  {entry.text}")
+        print_line(f"{max(0.0, entry.at - self._began):7.3f} s  {entry.text}")
 
     def cut_short(self, trouble: Problem) -> None:
         self.trouble = trouble
@@ -71,14 +71,14 @@ class Lines:
         return False
 
 
-class Quiet(Lines):
+class QuietListener(PlainTextListener):
     """Progress listener that prints nothing."""
 
     def hear(self, entry: TimelineEntry) -> None:
         pass
 
 
-class Table(Lines):
+class LiveTableListener(PlainTextListener):
     """Progress listener that draws a live table of the members and health checks."""
 
     def __init__(self, began: float) -> None:
@@ -99,7 +99,7 @@ class Table(Lines):
         seen = picture.readiness, member_rows(picture.deployment, picture.observation), int(picture.elapsed_s * 4)
         if seen != self._drawn:
             self._drawn = seen
-            self._live.update(_drawing(picture), refresh=True)
+            self._live.update(_render_status_table(picture), refresh=True)
 
     def stop(self) -> None:
         if self._live is not None:
@@ -110,7 +110,7 @@ class Table(Lines):
         return self._live is not None
 
 
-def _drawing(picture: ClusterStatus) -> Any:
+def _render_status_table(picture: ClusterStatus) -> Any:
     from rich.console import Group
     from rich.table import Table as RichTable
     from rich.text import Text
@@ -125,15 +125,15 @@ def _drawing(picture: ClusterStatus) -> Any:
         verdict = closed_gates.get(row.name)
         about = next((lack.text for lack in verdict.lacks if row.name in lack.members), "") if verdict else ""
         state = Text(row.exit_text or row.state, style=colours.get(row.state, "yellow"))
-        taken = len(_runs(row)) + len(state) + len(row.addresses["client"]) + MEMBER_COLUMNS
-        cells = (row.name, _runs(row), state, str(row.pid or ""), row.addresses["client"])
-        members.add_row(*cells, Text(cut(about, width - taken)))
+        taken = len(_describe_server(row)) + len(state) + len(row.addresses["client"]) + MEMBER_COLUMNS
+        cells = (row.name, _describe_server(row), state, str(row.pid or ""), row.addresses["client"])
+        members.add_row(*cells, Text(truncate(about, width - taken)))
     gates = RichTable(box=None, padding=(0, 2, 0, 0), show_header=False)
     for _ in range(3):
         gates.add_column(no_wrap=True)
-    for gate in gate_rows(picture.readiness, {}):
-        mark = Text(MARKS[gate.status], style=colours[gate.status])
-        gates.add_row(gate.gate, mark, Text(cut(_waits_for(gate), width - GATE_COLUMNS)))
+    for gate in health_check_rows(picture.readiness, {}):
+        mark = Text(STATUS_LABELS[gate.status], style=colours[gate.status])
+        gates.add_row(gate.gate, mark, Text(truncate(_describe_check(gate), width - GATE_COLUMNS)))
     return Group(members, Text(""), gates, Text(f"{picture.elapsed_s:.1f} s", style="dim"))
 
 
@@ -144,15 +144,15 @@ class ProgressPrinter:
         self._is_quiet = is_quiet
         self._next = time.monotonic() + PROGRESS_EVERY_S
 
-    def see(self, text: str) -> None:
+    def update(self, text: str) -> None:
         if not self._is_quiet and time.monotonic() >= self._next:
             self._next = time.monotonic() + PROGRESS_EVERY_S
-            complain(text)
+            print_stderr(text)
 
 
-def as_called(text: str) -> str:
+def with_program_name(text: str) -> str:
     """Rewrite the `drillyard` commands in `text` to use the name that the user invoked, such as `./yard`."""
-    return re.sub(r"(^|`)drillyard (?=[a-z])", lambda found: f"{found[1]}{program()} ", text)
+    return re.sub(r"(^|`)drillyard (?=[a-z])", lambda found: f"{found[1]}{program_name()} ", text)
 
 
 def format_count(count: int, singular: str, plural: str = "") -> str:
@@ -160,11 +160,11 @@ def format_count(count: int, singular: str, plural: str = "") -> str:
     return f"{count:,} {singular if count == 1 else plural or f'{singular}s'}"
 
 
-def program() -> str:
+def program_name() -> str:
     return os.environ.get("DRILLYARD_CALLED_AS") or "drillyard"
 
 
-def say(text: str = "") -> bool:
+def print_line(text: str = "") -> bool:
     """Print a line to stdout and flush it. If the pipe is broken, discard all further output and return False."""
     try:
         print(text, flush=True)
@@ -174,7 +174,7 @@ def say(text: str = "") -> bool:
     return True
 
 
-def is_read() -> bool:
+def has_stdout_reader() -> bool:
     """True unless stdout is a pipe whose reader has closed it."""
     if sys.stdout is None:  # stdout was closed at startup, so there is no reader to lose
         return True
@@ -183,13 +183,13 @@ def is_read() -> bool:
     return not any(rows & (select.POLLERR | select.POLLHUP) for _, rows in poll.poll(0))
 
 
-def complain(text: str) -> None:
+def print_stderr(text: str) -> None:
     """Print a line to stderr."""
     print(text, file=sys.stderr, flush=True)
 
 
-def concern_words(concern: Cause) -> str:
-    return as_called(f"warning: {concern.name}: {concern.text}; fix: {concern.fix}")
+def format_warning(concern: Cause) -> str:
+    return with_program_name(f"warning: {concern.name}: {concern.text}; fix: {concern.fix}")
 
 
 def show_ready(report: Report) -> None:
@@ -200,15 +200,19 @@ def show_ready(report: Report) -> None:
     after = f" after {report.elapsed_s:.2f} s" if was_waited else ""
     gates = f"all {count} health checks pass"
     if report.network is not None:
-        where += f" in the network {report.network.name} (see `{program()} connect{name_option(report.deployment)}`)"
+        where += (
+            f" in the network {report.network.name} (see `{program_name()} connect{name_option(report.deployment)}`)"
+        )
     verdict = f"{report.deployment} {report.ready_words}{after}"
-    say(f"{verdict}: {gates} ({report.proven}); connect to {where}")
+    print_line(f"{verdict}: {gates} ({report.proven}); connect to {where}")
 
 
 def show_report(report: Report) -> None:
     """Print the health checks, the failure tolerance and the members."""
     for gate in report.gates:
-        say(f"{gate.gate:<11} {MARKS[gate.status]:<8} {as_called(_waits_for(gate))}".rstrip())
+        print_line(
+            f"{gate.gate:<11} {STATUS_LABELS[gate.status]:<8} {with_program_name(_describe_check(gate))}".rstrip()
+        )
     show_survivability(report.survivability)
     show_members(report.members, report.tiflash)
 
@@ -216,39 +220,43 @@ def show_report(report: Report) -> None:
 def show_survivability(seen: Survivability | None) -> None:
     """Print how many more members can fail, if that was computed."""
     for label, rest in seen.lines if seen is not None else ():
-        say(f"{label:<11} {as_called(rest)}")
+        print_line(f"{label:<11} {with_program_name(rest)}")
 
 
 def show_connection(connection: Connection, *, only_hosts: bool) -> None:
     """Print the PD endpoints on the first line, followed by comments on how to reach a container network."""
     network = connection.standing.network
-    hosts = block_of(connection.standing.directory, network.hosts).splitlines() if network else []
+    hosts = format_block(connection.standing.directory, network.hosts).splitlines() if network else []
     if only_hosts:
         for line in hosts:
-            say(line)
+            print_line(line)
         return
-    say(",".join(connection.standing.pd_endpoints))
+    print_line(",".join(connection.standing.pd_endpoints))
     if network is None:
         return
     if network.is_forwarded:
-        say("# reachable from any pod; on this machine, run `connect --write-hosts /etc/hosts` and `connect --forward`")
+        print_line(
+            "# reachable from any pod; on this machine, run `connect --write-hosts /etc/hosts` and `connect --forward`"
+        )
         return
-    say(f"# reachable in the network {network.name}, for example: docker run --rm -it --network {network.name} IMAGE")
+    print_line(
+        f"# reachable in the network {network.name}, for example: docker run --rm -it --network {network.name} IMAGE"
+    )
     if hosts and connection.is_reachable:
-        say("# to connect from this machine, run `connect --write-hosts /etc/hosts`, which adds:")
+        print_line("# to connect from this machine, run `connect --write-hosts /etc/hosts`, which adds:")
         for line in hosts[1:-1]:
-            say(f"#   {line}")
+            print_line(f"#   {line}")
     elif hosts:
-        say("# this machine cannot reach the containers' addresses directly")
+        print_line("# this machine cannot reach the containers' addresses directly")
     for inside, here in network.published.items():
-        say(f"# {inside} is published at {here}")
+        print_line(f"# {inside} is published at {here}")
 
 
 def show_members(rows: Iterable[MemberRow], tiflash: Iterable[TiFlashStore] = ()) -> None:
     for line in member_lines(rows):
-        say(line)
+        print_line(line)
     for store in tiflash:
-        say(f"{store.name:<11} {f'TiFlash {store.version}':<20} {f'{store.state} in PD':<23} {store.address}")
+        print_line(f"{store.name:<11} {f'TiFlash {store.version}':<20} {f'{store.state} in PD':<23} {store.address}")
 
 
 def member_lines(rows: Iterable[MemberRow]) -> list[str]:
@@ -259,33 +267,33 @@ def member_lines(rows: Iterable[MemberRow]) -> list[str]:
         if row.restarts:
             state += f", restarted {row.restarts}x"
         where = row.container or (f"pid {row.pid}" if row.pid else "")
-        lines.append((row.name, _runs(row), state, where, row.addresses["client"]))
+        lines.append((row.name, _describe_server(row), state, where, row.addresses["client"]))
     least = (11, 20, 10, 12, 0)  # minimum widths keep the output of consecutive commands aligned
     widths = [max(width, *(len(cells[at]) for cells in lines)) for at, width in enumerate(least)] if lines else []
     return [" ".join(f"{cell:<{width}}" for cell, width in zip(cells, widths, strict=True)).rstrip() for cells in lines]
 
 
-def show_trouble(trouble: Problem) -> None:
+def show_problem(trouble: Problem) -> None:
     """Print a problem to stderr, with its cause, its effect on the data and the fix."""
-    complain(f"error: {as_called(trouble.text)}")
+    print_stderr(f"error: {with_program_name(trouble.text)}")
     cause = None if trouble.is_down else trouble.cause
     if cause is not None:
-        complain(f"  cause: {cause.name}")
-        complain(f"  data: {cause.data}")
-        complain(f"  fix: {as_called(cause.fix)}")
+        print_stderr(f"  cause: {cause.name}")
+        print_stderr(f"  data: {cause.data}")
+        print_stderr(f"  fix: {with_program_name(cause.fix)}")
     if trouble.ending is ReportOutcome.INTERRUPTED:  # no report follows, so print the findings so far
         for found in trouble.lacks[1:]:
-            complain(f"  {found}")
+            print_stderr(f"  {found}")
         if trouble.state:
-            complain(f"  state: {trouble.state}")
+            print_stderr(f"  state: {trouble.state}")
     if cause is None and trouble.next_command:
-        complain(f"  next: {as_called(trouble.next_command)}")
+        print_stderr(f"  next: {with_program_name(trouble.next_command)}")
     if trouble.evidence:
-        complain(f"  evidence: {trouble.evidence}")
+        print_stderr(f"  evidence: {trouble.evidence}")
     if trouble.log_lines and trouble.is_log_telling and not trouble.is_down:
-        complain(f"  last log lines from {trouble.culprit} ({trouble.log_path}):")
+        print_stderr(f"  last log lines from {trouble.culprit} ({trouble.log_path}):")
         for line in trouble.log_lines:
-            complain(f"    | {line}")
+            print_stderr(f"    | {line}")
 
 
 def show_diagnosis(diagnosis: Diagnosis) -> None:
@@ -294,24 +302,24 @@ def show_diagnosis(diagnosis: Diagnosis) -> None:
     if trouble is None or not trouble.is_down:
         show_report(report)
     if trouble is not None:
-        show_trouble(trouble)
+        show_problem(trouble)
     else:
         show_ready(report)
         if page is None:
-            complain(f"error: {diagnosis.evidence}")
-            complain(f"  fix: {NO_EVIDENCE_FIX}")
+            print_stderr(f"error: {diagnosis.evidence}")
+            print_stderr(f"  fix: {NO_EVIDENCE_FIX}")
     if page is not None:
-        say(f"HTML report: {page}")
+        print_line(f"HTML report: {page}")
 
 
 def show_down(report: DownReport) -> None:
     if report.evidence:
-        say(f"evidence of an unexpected exit: {report.evidence}")
+        print_line(f"evidence of an unexpected exit: {report.evidence}")
     what = f"{format_count(len(report.stopped), 'member')} stopped"
     if report.killed:
         what += f" ({', '.join(report.killed)} by force)"
     if report.is_detached and report.is_clean:
-        say(f"{report.deployment} is detached; the cluster itself was not changed")
+        print_line(f"{report.deployment} is detached; the cluster itself was not changed")
     elif report.is_clean:
         checked = (
             (report.checked_pids, "process exited", "processes exited"),
@@ -319,46 +327,48 @@ def show_down(report: DownReport) -> None:
             (report.checked_ports, "port freed", "ports freed"),
         )
         details = [format_count(count, singular, plural) for count, singular, plural in checked if count]
-        say(f"{report.deployment} is down: {', '.join([what, *details])}")
+        print_line(f"{report.deployment} is down: {', '.join([what, *details])}")
     else:
-        complain(f"error: {report.deployment} did not shut down completely; still present: {', '.join(report.left)}")
-        complain("  fix: stop or remove these manually, then run `down` again")
+        print_stderr(
+            f"error: {report.deployment} did not shut down completely; still present: {', '.join(report.left)}"
+        )
+        print_stderr("  fix: stop or remove these manually, then run `down` again")
     if report.is_data_deleted:
-        say("data deleted")
+        print_line("data deleted")
     if report.kept:
-        say(f"kept: {', '.join(report.kept)}")
+        print_line(f"kept: {', '.join(report.kept)}")
 
 
 def show_reset(reset: ResetReport) -> None:
     if reset.evidence:
-        say(f"evidence of an unexpected exit: {reset.evidence}")
+        print_line(f"evidence of an unexpected exit: {reset.evidence}")
     done = [f"{what} {', '.join(who)}" for what, who in (("started", reset.started), ("resumed", reset.resumed)) if who]
     done.append("all keys deleted" if reset.is_data_deleted else "no keys to delete")
     gates = f"all {len(reset.report.gates)} health checks pass"
-    say(f"{reset.report.deployment} was reset: {'; '.join(done)}; {gates}, and the cluster is empty")
+    print_line(f"{reset.report.deployment} was reset: {'; '.join(done)}; {gates}, and the cluster is empty")
 
 
 def show_proof(proof: ProofReport) -> None:
     for check, holds in proof.checks:
-        say(f"{'passed' if holds else 'FAILED':<11} {check}")
+        print_line(f"{'passed' if holds else 'FAILED':<11} {check}")
 
 
-def show_standings(standings: Iterable[DeploymentStatus]) -> None:
+def show_clusters(standings: Iterable[DeploymentStatus]) -> None:
     for standing in standings:
         state = f"{standing.running} of {len(standing.members)} members running" if standing.is_up else "down"
-        say(f"{standing.name:<20} {standing.runtime:<8} {state:<24} {','.join(standing.pd_endpoints)}")
+        print_line(f"{standing.name:<20} {standing.runtime:<8} {state:<24} {','.join(standing.pd_endpoints)}")
 
 
-def _runs(row: MemberRow) -> str:
+def _describe_server(row: MemberRow) -> str:
     return f"{row.kind} {row.title} {row.version}".strip()
 
 
-def _waits_for(gate: HealthCheckRow) -> str:
+def _describe_check(gate: HealthCheckRow) -> str:
     """Return the text to show next to a health check's status."""
     return "waiting for earlier checks to pass" if gate.is_waiting else gate.text
 
 
-def cut(text: str, width: int) -> str:
-    """Truncate `text` to `width` characters, but never to fewer than `NARROWEST_LACK`."""
-    room = max(NARROWEST_LACK, width)
+def truncate(text: str, width: int) -> str:
+    """Truncate `text` to `width` characters, but never to fewer than `MIN_TRUNCATED_WIDTH`."""
+    room = max(MIN_TRUNCATED_WIDTH, width)
     return text if len(text) <= room else text[: room - 1] + "…"

@@ -41,7 +41,7 @@ def envelope(command: str, exit_code: int, **parts: Any) -> dict[str, Any]:
     return {"format": FORMAT, "command": command, "ok": exit_code == 0, "exit_code": exit_code, **parts}
 
 
-def of_report(report: Report) -> dict[str, Any]:
+def report_to_json(report: Report) -> dict[str, Any]:
     return {
         "deployment": report.deployment,
         "runtime": report.runtime,
@@ -53,53 +53,53 @@ def of_report(report: Report) -> dict[str, Any]:
         "cluster_id": str(report.cluster_id) if report.cluster_id else "",
         "pd_leader": report.pd_leader,
         "pd_endpoints": list(report.pd_endpoints),
-        "gates": [of_gate(row) for row in report.gates],
-        "members": [of_member(row) for row in report.members],
-        "timeline": [of_entry(entry) for entry in report.timeline],
-        "survivability": of_survivability(report.survivability),
-        **of_tiflash(report.tiflash),
+        "gates": [health_check_to_json(row) for row in report.gates],
+        "members": [member_to_json(row) for row in report.members],
+        "timeline": [timeline_entry_to_json(entry) for entry in report.timeline],
+        "survivability": survivability_to_json(report.survivability),
+        **tiflash_to_json(report.tiflash),
     }
 
 
-def of_tiflash(stores: Sequence[TiFlashStore]) -> dict[str, Any]:
+def tiflash_to_json(stores: Sequence[TiFlashStore]) -> dict[str, Any]:
     return {"tiflash": [asdict(store) for store in stores]} if stores else {}
 
 
-def of_concerns(concerns: Sequence[Cause]) -> dict[str, Any]:
+def warnings_to_json(concerns: Sequence[Cause]) -> dict[str, Any]:
     return {"concerns": [cause_record(one) for one in concerns]} if concerns else {}
 
 
-def of_survivability(seen: Survivability | None) -> dict[str, Any] | None:
+def survivability_to_json(seen: Survivability | None) -> dict[str, Any] | None:
     if seen is None:
         return None
     return {
         "text": list(seen.text),
-        "pd": of_margin(seen.pd),
-        "tikv": of_margin(seen.tikv),
+        "pd": tolerance_to_json(seen.pd),
+        "tikv": tolerance_to_json(seen.tikv),
         "regions": seen.regions,
         "is_complete": seen.is_complete,
     }
 
 
-def of_margin(margin: FailureTolerance) -> dict[str, Any]:
+def tolerance_to_json(margin: FailureTolerance) -> dict[str, Any]:
     return {
         "may_fail": margin.may_fail,
-        "critical": [{"member": loss.member, "breaks": of_quorums(loss.breaks)} for loss in margin.critical],
-        "lost": of_quorums(margin.lost),
-        "short": of_quorums(margin.short),
+        "critical": [{"member": loss.member, "breaks": quorums_to_json(loss.breaks)} for loss in margin.critical],
+        "lost": quorums_to_json(margin.lost),
+        "short": quorums_to_json(margin.short),
         "unknown": list(margin.unknown),
     }
 
 
-def of_quorums(quorums: LostQuorums) -> dict[str, Any]:
+def quorums_to_json(quorums: LostQuorums) -> dict[str, Any]:
     return {"count": quorums.count, "regions": list(quorums.regions), "because": quorums.because}
 
 
-def of_diagnosis(diagnosis: Diagnosis) -> dict[str, Any]:
-    return {"report": of_report(diagnosis.report), "evidence": diagnosis.evidence}
+def diagnosis_to_json(diagnosis: Diagnosis) -> dict[str, Any]:
+    return {"report": report_to_json(diagnosis.report), "evidence": diagnosis.evidence}
 
 
-def of_gate(row: HealthCheckRow) -> dict[str, Any]:
+def health_check_to_json(row: HealthCheckRow) -> dict[str, Any]:
     return {
         "gate": row.gate,
         "status": row.status,
@@ -110,7 +110,7 @@ def of_gate(row: HealthCheckRow) -> dict[str, Any]:
     }
 
 
-def of_member(row: MemberRow) -> dict[str, Any]:
+def member_to_json(row: MemberRow) -> dict[str, Any]:
     end = {
         "code": row.exit_code,
         "signal": row.exit_signal or None,
@@ -132,7 +132,7 @@ def of_member(row: MemberRow) -> dict[str, Any]:
     }
 
 
-def of_network(connection: Connection) -> dict[str, Any] | None:
+def network_to_json(connection: Connection) -> dict[str, Any] | None:
     """Describe the container network, or return None if the members listen directly on this machine."""
     network = connection.standing.network
     if network is None:
@@ -145,11 +145,11 @@ def of_network(connection: Connection) -> dict[str, Any] | None:
     }
 
 
-def of_entry(entry: TimelineEntry) -> dict[str, Any]:
+def timeline_entry_to_json(entry: TimelineEntry) -> dict[str, Any]:
     return {"at": round(entry.at, 3), "text": entry.text, "member": entry.member, "gate": entry.gate}
 
 
-def of_trouble(trouble: Problem) -> dict[str, Any]:
+def problem_to_json(trouble: Problem) -> dict[str, Any]:
     return {
         "kind": trouble.ending.value,
         "text": trouble.text,
@@ -166,11 +166,11 @@ def of_trouble(trouble: Problem) -> dict[str, Any]:
     }
 
 
-def of_error(kind: str, text: str, fix: str = "") -> dict[str, Any]:
+def error_to_json(kind: str, text: str, fix: str = "") -> dict[str, Any]:
     return {"kind": kind, "text": text, "mend": fix}
 
 
-def of_down(report: DownReport) -> dict[str, Any]:
+def down_report_to_json(report: DownReport) -> dict[str, Any]:
     return {
         "deployment": report.deployment,
         "is_clean": report.is_clean,
@@ -187,9 +187,9 @@ def of_down(report: DownReport) -> dict[str, Any]:
     }
 
 
-def of_reset(reset: ResetReport) -> dict[str, Any]:
+def reset_report_to_json(reset: ResetReport) -> dict[str, Any]:
     return {
-        "report": of_report(reset.report),
+        "report": report_to_json(reset.report),
         "reset": {
             "started": list(reset.started),
             "resumed": list(reset.resumed),
@@ -199,17 +199,17 @@ def of_reset(reset: ResetReport) -> dict[str, Any]:
     }
 
 
-def of_proof(proof: ProofReport) -> dict[str, Any]:
+def proof_to_json(proof: ProofReport) -> dict[str, Any]:
     parts: dict[str, Any] = {
-        "report": of_report(proof.report),
+        "report": report_to_json(proof.report),
         "checks": [{"check": check, "holds": holds} for check, holds in proof.checks],
     }
     if proof.down is not None:
-        parts["down"] = of_down(proof.down)
+        parts["down"] = down_report_to_json(proof.down)
     return parts
 
 
-def of_conformance(report: ConformanceReport) -> dict[str, Any]:
+def conformance_to_json(report: ConformanceReport) -> dict[str, Any]:
     return {
         "at": round(report.at, 3),
         "emulated": report.emulated,
@@ -233,35 +233,35 @@ def of_conformance(report: ConformanceReport) -> dict[str, Any]:
     }
 
 
-def of_standing(standing: DeploymentStatus) -> dict[str, Any]:
+def status_to_json(standing: DeploymentStatus) -> dict[str, Any]:
     return {
         "deployment": standing.name,
         "runtime": standing.runtime,
         "is_up": standing.is_up,
         "directory": str(standing.directory),
         "pd_endpoints": list(standing.pd_endpoints),
-        "members": [of_member(row) for row in standing.members],
-        "survivability": of_survivability(standing.survivability),
-        **of_tiflash(standing.tiflash),
+        "members": [member_to_json(row) for row in standing.members],
+        "survivability": survivability_to_json(standing.survivability),
+        **tiflash_to_json(standing.tiflash),
     }
 
 
-def of_outages(report: OutageReport) -> dict[str, Any]:
+def outages_to_json(report: OutageReport) -> dict[str, Any]:
     return {
         "operation": report.order.operation.value,
         "asked_at": round(report.strike.asked_at, 6),
         "done_at": round(report.strike.done_at, 6),
         "watched_s": round(report.watched_s, 6),
         "interval_s": report.pace_s,
-        "regions": [of_outage(one) for one in report.regions],
+        "regions": [outage_to_json(one) for one in report.regions],
         "regions_left_out": report.left_out,
-        "timestamps": None if report.timestamps is None else of_outage(report.timestamps),
-        "pd": [of_change(change) for change in report.changes],
+        "timestamps": None if report.timestamps is None else outage_to_json(report.timestamps),
+        "pd": [pd_change_to_json(change) for change in report.changes],
         "keys_left": [key.hex().upper() for key in report.keys_left],
     }
 
 
-def of_outage(one: Outage) -> dict[str, Any]:
+def outage_to_json(one: Outage) -> dict[str, Any]:
     gap, moved = one.gap, one.moved
     return {
         "region_id": one.region_id or None,
@@ -271,7 +271,7 @@ def of_outage(one: Outage) -> dict[str, Any]:
         "first_good_at": None if gap is None or gap.ends is None else round(gap.ends, 6),
         "interruptions": len(one.further) + (gap is not None),
         "longest_gap_s": round(one.longest_s, 6),
-        "pd_noticed": None if one.noticed is None else of_change(one.noticed),
+        "pd_noticed": None if one.noticed is None else pd_change_to_json(one.noticed),
         "leader_moved": None
         if moved is None
         else {"at": round(moved.at, 6), "before": moved.before, "after": moved.after},
@@ -279,7 +279,7 @@ def of_outage(one: Outage) -> dict[str, Any]:
     }
 
 
-def of_change(change: PdChange) -> dict[str, Any]:
+def pd_change_to_json(change: PdChange) -> dict[str, Any]:
     return {
         "at": round(change.at, 6),
         "what": change.word.value,
@@ -289,7 +289,7 @@ def of_change(change: PdChange) -> dict[str, Any]:
     }
 
 
-def of_simulation(report: SimulationReport) -> dict[str, Any]:
+def simulation_to_json(report: SimulationReport) -> dict[str, Any]:
     one = report.only
     return {
         "version": report.version,
@@ -315,5 +315,5 @@ def of_simulation(report: SimulationReport) -> dict[str, Any]:
     }
 
 
-def of_line(line: LogLine) -> dict[str, Any]:
+def log_line_to_json(line: LogLine) -> dict[str, Any]:
     return {"member": line.member, "text": line.text}

@@ -24,7 +24,7 @@ def certificate_problems(members: Iterable[Member], real: Collection[str] = ()) 
     Only the members listed in `real` verify that a certificate matches the host name.
     """
     secured = [(member, TlsFiles(*member.tls_paths)) for member in members if member.tls_paths]
-    unusable, refusal = cache(_unusable), cache(_refusal)
+    unusable, refusal = cache(_check_tls_files), cache(_handshake_error)
     problems = {member.name: why for member, files in secured if (why := unusable(files))}
     if problems:
         return problems
@@ -38,7 +38,7 @@ def certificate_problems(members: Iterable[Member], real: Collection[str] = ()) 
     return problems
 
 
-def _unusable(files: TlsFiles) -> str:
+def _check_tls_files(files: TlsFiles) -> str:
     for path in (files.authority, files.certificate, files.key):
         try:
             Path(path).open("rb").close()
@@ -49,13 +49,13 @@ def _unusable(files: TlsFiles) -> str:
     except OSError:
         return f"{files.authority} contains no PEM certificate"
     try:
-        _context(ssl.PROTOCOL_TLS_CLIENT, files, files.authority)
+        _make_ssl_context(ssl.PROTOCOL_TLS_CLIENT, files, files.authority)
     except OSError:
         return f"{files.certificate} and {files.key} are not a matching PEM certificate and unencrypted key"
     return ""
 
 
-def _context(protocol: int, files: TlsFiles, authority: str) -> ssl.SSLContext:
+def _make_ssl_context(protocol: int, files: TlsFiles, authority: str) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_verify_locations(authority)
@@ -63,16 +63,16 @@ def _context(protocol: int, files: TlsFiles, authority: str) -> ssl.SSLContext:
     return context
 
 
-def _refusal(files: TlsFiles, authority: str, host: str | None) -> str:
+def _handshake_error(files: TlsFiles, authority: str, host: str | None) -> str:
     """Verify a certificate against `authority` for both server and client use.
 
     Return the error, or "" if it is valid.
     """
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
-        client = _context(ssl.PROTOCOL_TLS_CLIENT, files, authority)
+        client = _make_ssl_context(ssl.PROTOCOL_TLS_CLIENT, files, authority)
         client.check_hostname = host is not None
-        server = _context(ssl.PROTOCOL_TLS_SERVER, files, authority)
+        server = _make_ssl_context(ssl.PROTOCOL_TLS_SERVER, files, authority)
         sides = client.wrap_bio(back, there, server_hostname=host), server.wrap_bio(there, back, server_side=True)
         for side in sides * _ROUNDS:
             with contextlib.suppress(ssl.SSLWantReadError):

@@ -18,20 +18,20 @@ _V1, _V2 = kvrpcpb.APIVersion.V1, kvrpcpb.APIVersion.V2
 _RAW = b"r"
 # The API version that a request to an API V2 store must use, by the first byte of its key.
 _REQUEST_VERSIONS = {_RAW: _V2, b"x": _V2, b"m": _V1, b"t": _V1}
-_LONGEST_STEM = 1024  # stores reject keys longer than `storage.max-key-size` (8 KiB by default)
+_MAX_PREFIX_BYTES = 1024  # stores reject keys longer than `storage.max-key-size` (8 KiB by default)
 _KEYSPACE_BYTES = 4  # length of the keyspace prefix, including the mode byte
 
 
 def empty_write(start: bytes, end: bytes, nonce: bytes, *, is_version_2: bool) -> Write | None:
     """Return a no-op write for the region [start, end), or None if no probe key fits in that range."""
-    ours = keys.INNER_PREFIX + nonce
+    ours = keys.REGION_PROBE_PREFIX + nonce
     if not is_version_2:
-        key = _short(start) + ours
+        key = _shorten_key(start) + ours
         is_inside = start <= key and (not end or key < end)
         return (services.TIKV.RawDelete, kvrpcpb.RawDeleteRequest(key=key)) if is_inside else None
     stems = list(_REQUEST_VERSIONS)
     with contextlib.suppress(keys.BadKey):
-        stems.append(_short(keys.decode(start)[0]))
+        stems.append(_shorten_key(keys.decode(start)[0]))
     for stem in stems:
         key = stem.ljust(_KEYSPACE_BYTES, b"\0") + ours
         behind = key + b"\0"
@@ -44,9 +44,9 @@ def empty_write(start: bytes, end: bytes, nonce: bytes, *, is_version_2: bool) -
     return None
 
 
-def _short(start: bytes) -> bytes:
+def _shorten_key(start: bytes) -> bytes:
     """Return `start` if it is short enough, otherwise the first sufficiently short key after it."""
-    if len(start) <= _LONGEST_STEM:
+    if len(start) <= _MAX_PREFIX_BYTES:
         return start
-    head = start[:_LONGEST_STEM].rstrip(b"\xff")
+    head = start[:_MAX_PREFIX_BYTES].rstrip(b"\xff")
     return head[:-1] + bytes([head[-1] + 1]) if head else head

@@ -16,26 +16,26 @@ from drillyard.clients import bodies, calls
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpClient
 from drillyard.clients.pd_api import PdApi
-from drillyard.clients.tikv import OTHER_API, Route, Stores
-from drillyard.model.observation import DataPathSeen, Observation, Probe, ProgressSeen, Reading, StoresSeen
+from drillyard.clients.tikv import API_VERSION_MISMATCH, Route, StoreChannels
+from drillyard.model.observation import Observation, ObservedDataPath, ObservedProgress, ObservedStores, Probe, Reading
 from drillyard.model.topology import Role
 from drillyard.probes.empty_writes import Write, empty_write
-from drillyard.probes.readings import answering, check_running, in_turns, read, step_result
+from drillyard.probes.readings import check_running, gather_limited, responsive_members, step_result, take_reading
 from drillyard.wire import keys, metapb
 
-MOST_REGIONS = 1024  # regions per request; PD serves them from memory in a response of about 0.4 MB
-MOST_PAGES = 4  # maximum number of pages to scan when looking for a region on each store
+REGIONS_PER_PAGE = 1024  # regions per request; PD serves them from memory in a response of about 0.4 MB
+MAX_PAGES = 4  # maximum number of pages to scan when looking for a region on each store
 MOVED = "moved"  # failure kind for a stale route from PD
-MOVED_PAUSES_S = (0.05, 0.2, 0.5)  # back-off delays before fetching the routes again
+STALE_ROUTE_BACKOFF_S = (0.05, 0.2, 0.5)  # back-off delays before fetching the routes again
 FIRST_PAUSE_S = 0.005  # initial interval for polling replication progress; doubles after each poll
 _MOVED_ERRORS = {"not_leader", "epoch_not_match", "region_not_found", "stale_command", "key_not_in_region"}
 # Transient errors during a leader transfer or a region merge.
 _BUSY_ERRORS = {"region-error", "proposal_in_merging_mode", "max_timestamp_not_synced"}
 
 
-async def region_page(pd: PdApi, start: bytes = b"") -> list[Any]:
-    """Fetch a page of regions from PD. It has one entry more than `MOST_REGIONS` if further regions follow."""
-    return await pd.regions(MOST_REGIONS + 1, start)
+async def fetch_region_page(pd: PdApi, start: bytes = b"") -> list[Any]:
+    """Fetch a page of regions from PD. It has one entry more than `REGIONS_PER_PAGE` if further regions follow."""
+    return await pd.regions(REGIONS_PER_PAGE + 1, start)
 
 
 class LeaderProbe:
@@ -44,10 +44,10 @@ class LeaderProbe:
     ) -> None:
         """`timeout_s` limits both a single request and the wait for replicas to catch up."""
         self._statuses = statuses
-        self._read = partial(read, now)
+        self._read = partial(take_reading, now)
         self._nonce = nonce
         self._timeout_s = timeout_s
-        self._stores = Stores(2 * timeout_s, dial)
+        self._stores = StoreChannels(2 * timeout_s, dial)
         self._is_version_2 = False
 
     def close(self) -> None:
@@ -58,68 +58,68 @@ class LeaderProbe:
 
         `write_s` is the write timeout, or None to skip writes. Raises `CallFailed` if PD does not respond.
         """
-        pauses = iter(MOVED_PAUSES_S)
+        pauses = iter(STALE_ROUTE_BACKOFF_S)
         while True:
-            routes = await self._choose(seen, pd, page)
-            asked = await in_turns(self._probe(seen, route, write_s) for route in routes)
+            routes = await self._choose_regions(seen, pd, page)
+            asked = await gather_limited(self._probe(seen, route, write_s) for route in routes)
             found = [reading for readings in asked for reading in readings]
             pause_s = next(pauses, None)
             if pause_s is None or not any(one.failure is not None and one.failure.kind == MOVED for one in found):
                 return found
             await asyncio.sleep(pause_s)
-            page = await region_page(pd)
+            page = await fetch_region_page(pd)
 
-    async def _choose(self, seen: Observation, pd: PdApi, page: list[Any]) -> list[Route]:
+    async def _choose_regions(self, seen: Observation, pd: PdApi, page: list[Any]) -> list[Route]:
         """Choose one region per leader store, fetching more pages only while some store is not yet covered."""
-        stores = (seen.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())).stores
+        stores = (seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())).stores
         addresses = {store.store_id: store.address for store in stores}
         leading = {store.store_id for store in stores if store.leader_count}
         chosen: dict[int, Route] = {}
         writable: set[int] = set()
-        for pages_left in reversed(range(MOST_PAGES)):
+        for pages_left in reversed(range(MAX_PAGES)):
             for entry in page:
                 store_id = bodies.leader_store(entry)
                 if store_id in addresses and store_id not in writable:
-                    chosen[store_id] = _route(entry, addresses[store_id])
-                    if self._write_for(chosen[store_id]) is not None:
+                    chosen[store_id] = _parse_route(entry, addresses[store_id])
+                    if self._build_write(chosen[store_id]) is not None:
                         writable.add(store_id)
-            if not pages_left or len(page) <= MOST_REGIONS or leading <= chosen.keys():
+            if not pages_left or len(page) <= REGIONS_PER_PAGE or leading <= chosen.keys():
                 break
-            page = await region_page(pd, _key(page[-1], "start_key"))
+            page = await fetch_region_page(pd, _parse_key(page[-1], "start_key"))
         return list(chosen.values())
 
-    def _write_for(self, route: Route) -> Write | None:
+    def _build_write(self, route: Route) -> Write | None:
         return empty_write(route.start, route.end, self._nonce, is_version_2=self._is_version_2)
 
     async def _probe(self, seen: Observation, route: Route, write_s: float | None) -> list[Reading]:
-        name, write = seen.started.name_at(route.address), self._write_for(route)
+        name, write = seen.started.name_at(route.address), self._build_write(route)
         found = []
         if write_s is not None and write is not None:
             found.append(await self._read(name, Probe.LEADER_WRITE, partial(self._write, seen, route, write, write_s)))
-        if name in answering(seen, Role.TIKV) and all(reading.failure is None for reading in found):
-            found.append(await self._read(name, Probe.PROGRESS, partial(self._progress, seen, name, route)))
+        if name in responsive_members(seen, Role.TIKV) and all(reading.failure is None for reading in found):
+            found.append(await self._read(name, Probe.PROGRESS, partial(self._wait_for_followers, seen, name, route)))
         return found
 
-    async def _write(self, seen: Observation, route: Route, write: Write, write_s: float) -> DataPathSeen:
+    async def _write(self, seen: Observation, route: Route, write: Write, write_s: float) -> ObservedDataPath:
         name = seen.started.name_at(route.address)
         check_running(seen, name)
         try:
             async with asyncio.timeout(write_s):
-                outcome, _ = await self._stores.attempt(*write, route, is_write=True)
+                outcome, _ = await self._stores.send_once(*write, route, is_write=True)
         except TimeoutError:
             text = f"write of a key at {name}: no response within {write_s * 1000:.0f} ms"
             raise CallFailed(calls.TIMED_OUT, text, name) from None
-        self._is_version_2 |= outcome.kind == OTHER_API
-        if outcome.kind in {OTHER_API, *_MOVED_ERRORS, *_BUSY_ERRORS}:
+        self._is_version_2 |= outcome.kind == API_VERSION_MISMATCH
+        if outcome.kind in {API_VERSION_MISMATCH, *_MOVED_ERRORS, *_BUSY_ERRORS}:
             raise CallFailed(MOVED, f"region {route.region.id}: {outcome.reason}")
         return step_result(outcome, "write", name)
 
-    async def _progress(self, seen: Observation, name: str, route: Route) -> ProgressSeen:
+    async def _wait_for_followers(self, seen: Observation, name: str, route: Route) -> ObservedProgress:
         """Wait for the followers to reach the current commit index and report any that lag.
 
         Skip unresponsive stores.
         """
-        there = answering(seen, Role.TIKV).keys() - {name}
+        there = responsive_members(seen, Role.TIKV).keys() - {name}
         names = seen.store_names()
         followers = {peer.id: names[peer.store_id] for peer in route.region.peers if names.get(peer.store_id) in there}
         commit, matched = await self._raft_status(name, route.region.id)
@@ -129,7 +129,7 @@ class LeaderProbe:
             voters = {followers[peer]: index for peer, index in matched.items() if peer in followers}
             behind = {store for store, index in voters.items() if index < commit}
             if not behind or waited_s >= self._timeout_s:
-                return ProgressSeen(route.region.id, tuple(sorted(voters.keys() - behind)), tuple(sorted(behind)))
+                return ObservedProgress(route.region.id, tuple(sorted(voters.keys() - behind)), tuple(sorted(behind)))
             await asyncio.sleep(pause_s)
             waited_s, pause_s = waited_s + pause_s, min(2 * pause_s, self._timeout_s / 10)
             _, matched = await self._raft_status(name, route.region.id)
@@ -139,32 +139,32 @@ class LeaderProbe:
         answer = await self._statuses[name].get(f"/region/{region_id}", timeout_s=self._timeout_s)
         if answer.status != 200:
             raise CallFailed(MOVED if answer.status == 404 else calls.STATUS, f"HTTP {answer.status}: {answer.text}")
-        status = bodies.field(answer.json(), "raft_status")
-        if bodies.field(status, "soft_state", "raft_state") != "Leader":
+        status = bodies.required_field(answer.json(), "raft_status")
+        if bodies.required_field(status, "soft_state", "raft_state") != "Leader":
             raise CallFailed(MOVED, f"the store is not the leader of region {region_id}, although PD says it is")
-        return bodies.number(bodies.field(status, "hard_state", "commit")), _matched(status)
+        return bodies.as_int(bodies.required_field(status, "hard_state", "commit")), _parse_match_indexes(status)
 
 
-def _route(entry: Any, address: str) -> Route:
+def _parse_route(entry: Any, address: str) -> Route:
     """Build a route from an entry in PD's region list. `address` is the address of the region's leader."""
-    seen = bodies.region(entry)
-    conf_ver, version = (bodies.number(bodies.field(entry, "epoch", name)) for name in ("conf_ver", "version"))
+    seen = bodies.parse_region(entry)
+    conf_ver, version = (bodies.as_int(bodies.required_field(entry, "epoch", name)) for name in ("conf_ver", "version"))
     peers = [metapb.Peer(id=peer.peer_id, store_id=peer.store_id) for peer in seen.peers]
     meta = metapb.Region(id=seen.region_id, region_epoch={"conf_ver": conf_ver, "version": version}, peers=peers)
-    leader = metapb.Peer(id=bodies.number(bodies.field(entry, "leader", "id")), store_id=seen.leader_store)
-    return Route(_key(entry, "start_key"), _key(entry, "end_key"), meta, leader, address)
+    leader = metapb.Peer(id=bodies.as_int(bodies.required_field(entry, "leader", "id")), store_id=seen.leader_store)
+    return Route(_parse_key(entry, "start_key"), _parse_key(entry, "end_key"), meta, leader, address)
 
 
-def _key(entry: Any, name: str) -> bytes:
+def _parse_key(entry: Any, name: str) -> bytes:
     try:
-        return keys.from_hex(str(bodies.field(entry, name)))
+        return keys.from_hex(str(bodies.required_field(entry, name)))
     except keys.BadKey as error:
         raise CallFailed(calls.MALFORMED, f"invalid key in the response: {error}") from error
 
 
-def _matched(raft_status: Any) -> dict[int, int]:
+def _parse_match_indexes(raft_status: Any) -> dict[int, int]:
     """Return each voter's match index, keyed by peer ID."""
-    voters = bodies.field(raft_status, "voters")
+    voters = bodies.required_field(raft_status, "voters")
     if not isinstance(voters, dict) or not all(peer.isdecimal() for peer in voters):
         raise CallFailed(calls.MALFORMED, "the response does not list the voters by peer ID")
-    return {int(peer): bodies.number(bodies.field(progress, "matched")) for peer, progress in voters.items()}
+    return {int(peer): bodies.as_int(bodies.required_field(progress, "matched")) for peer, progress in voters.items()}

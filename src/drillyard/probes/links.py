@@ -24,16 +24,16 @@ from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.pd import channel_to
 from drillyard.clients.pd_api import PdApi
 from drillyard.model.member import DeployedMember
-from drillyard.model.observation import LinksSeen, Observation, Probe, Reading, RegionsSeen, StoresSeen
+from drillyard.model.observation import Observation, ObservedLinks, ObservedRegions, ObservedStores, Probe, Reading
 from drillyard.model.topology import Role, quorum
-from drillyard.probes.readings import answering, in_turns, read
+from drillyard.probes.readings import gather_limited, responsive_members, take_reading
 from drillyard.wire import kvrpcpb, services, tikvpb
 from drillyard.wire.rpc import Channel, RpcError, Status
 
 T = TypeVar("T")
 
 FORWARD_TO = "tikv-forwarded-host"
-MOST_STORES = 16  # with more stores than this, only a sample of the links is probed
+MAX_STORES_FOR_FULL_MESH = 16  # with more stores than this, only a sample of the links is probed
 
 
 class _LinkState(Enum):
@@ -47,7 +47,7 @@ class LinkProbe:
     def __init__(self, pds: Mapping[str, PdApi], now: Callable[[], float], timeout_s: float, dial: Dial) -> None:
         """`timeout_s` is the timeout for a direct request. Forwarded requests get twice as long."""
         self._pds = pds
-        self._read = partial(read, now)
+        self._read = partial(take_reading, now)
         self._timeout_s = timeout_s
         self._dial = dial
         self._channels: dict[str, Channel] = {}
@@ -57,57 +57,61 @@ class LinkProbe:
             channel.close()
 
     async def readings(self, seen: Observation, pd_leader: str) -> list[Reading]:
-        pds, stores = answering(seen, Role.PD), answering(seen, Role.TIKV)
+        pds, stores = responsive_members(seen, Role.PD), responsive_members(seen, Role.TIKV)
         asked = []
         if len(pds) > quorum(len(self._pds)):  # otherwise PD tolerates no failure, whatever the state of its links
             followers = sorted(pds.keys() - {pd_leader})
-            asked += [self._read(name, Probe.LINKS, partial(self._of_pd, name, pds)) for name in followers]
-        is_all = len(stores) <= MOST_STORES
+            asked += [self._read(name, Probe.LINKS, partial(self._probe_pd_links, name, pds)) for name in followers]
+        is_all = len(stores) <= MAX_STORES_FOR_FULL_MESH
         for number, (name, others) in enumerate(_neighbours(seen).items()):
             if name in stores:
                 near, of_pd = sorted(others & stores.keys()), list(pds.values())
                 if not is_all:
-                    near, of_pd = _from(near, bisect(near, name), 2), _from(of_pd, number, 1)
+                    near, of_pd = _take_from_ring(near, bisect(near, name), 2), _take_from_ring(of_pd, number, 1)
                 targets = [*(stores[other] for other in near), *of_pd]
-                question = partial(self._of_store, stores[name], targets, seen.started.election_s, is_all=is_all)
+                question = partial(
+                    self._probe_store_links, stores[name], targets, seen.started.election_s, is_all=is_all
+                )
                 asked.append(self._read(name, Probe.LINKS, question))
-        return await in_turns(asked)
+        return await gather_limited(asked)
 
-    async def _of_pd(self, name: str, pds: Iterable[str]) -> LinksSeen:
+    async def _probe_pd_links(self, name: str, pds: Iterable[str]) -> ObservedLinks:
         healthy = dict((await self._pds[name].health(own_within_s=2 * self._timeout_s)).healthy)
-        return LinksSeen(cut=tuple(other for other in pds if other != name and healthy.get(other) is False))
+        return ObservedLinks(cut=tuple(other for other in pds if other != name and healthy.get(other) is False))
 
-    async def _of_store(
+    async def _probe_store_links(
         self, store: DeployedMember, targets: list[DeployedMember], slow_s: float, *, is_all: bool
-    ) -> LinksSeen:
-        states = await asyncio.gather(*(self._state(store, target, slow_s) for target in targets))
+    ) -> ObservedLinks:
+        states = await asyncio.gather(*(self._probe_link(store, target, slow_s) for target in targets))
 
-        def named(wanted: _LinkState) -> tuple[str, ...]:
+        def targets_in_state(wanted: _LinkState) -> tuple[str, ...]:
             return tuple(target.name for target, state in zip(targets, states, strict=True) if state is wanted)
 
-        if unknown := named(_LinkState.UNKNOWN):
+        if unknown := targets_in_state(_LinkState.UNKNOWN):
             raise CallFailed(calls.TIMED_OUT, f"a request forwarded by {store.name} to {unknown[0]} got no response")
-        return LinksSeen(named(_LinkState.CUT), named(_LinkState.SLOW), is_all)
+        return ObservedLinks(targets_in_state(_LinkState.CUT), targets_in_state(_LinkState.SLOW), is_all)
 
-    async def _state(self, store: DeployedMember, target: DeployedMember, slow_s: float) -> _LinkState:
+    async def _probe_link(self, store: DeployedMember, target: DeployedMember, slow_s: float) -> _LinkState:
         """Probe one link. It counts as cut if two forwarded calls fail while both members respond to direct calls."""
         in_time_s = min(slow_s, self._timeout_s)
         async with asyncio.TaskGroup() as tasks:
-            first = tasks.create_task(self._answers(target, 2 * self._timeout_s, store))
+            first = tasks.create_task(self._is_reachable(target, 2 * self._timeout_s, store))
             await asyncio.wait([first], timeout=in_time_s)
             if first.done() and first.result():
                 return _LinkState.GOOD
             again, *ends = await asyncio.gather(
-                self._answers(target, in_time_s, store),
-                self._answers(store, self._timeout_s),
-                self._answers(target, self._timeout_s),
+                self._is_reachable(target, in_time_s, store),
+                self._is_reachable(store, self._timeout_s),
+                self._is_reachable(target, self._timeout_s),
             )
             if again:
                 first.cancel()
                 return _LinkState.GOOD
         return _LinkState.SLOW if first.result() else _LinkState.CUT if all(ends) else _LinkState.UNKNOWN
 
-    async def _answers(self, target: DeployedMember, timeout_s: float, through: DeployedMember | None = None) -> bool:
+    async def _is_reachable(
+        self, target: DeployedMember, timeout_s: float, through: DeployedMember | None = None
+    ) -> bool:
         address = (through or target).address
         if address not in self._channels:
             self._channels[address] = channel_to(address, self._dial)
@@ -142,7 +146,7 @@ async def echo(
         return None if is_whole else took_s
 
 
-def _from(ring: list[T], at: int, count: int) -> list[T]:
+def _take_from_ring(ring: list[T], at: int, count: int) -> list[T]:
     return [ring[(at + step) % len(ring)] for step in range(min(count, len(ring)))]
 
 
@@ -152,11 +156,11 @@ def _neighbours(seen: Observation) -> dict[str, set[str]]:
     If the region list is incomplete, all stores that hold replicas are assumed to share one.
     """
     names = seen.store_names()
-    regions = seen.answer_once(Probe.REGIONS, RegionsSeen)
+    regions = seen.cluster_answer(Probe.REGIONS, ObservedRegions)
     if regions is not None and regions.is_complete:
         groups = {frozenset(peer.store_id for peer in region.peers) for region in regions.regions}
     else:
-        stores = seen.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())
+        stores = seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())
         groups = {frozenset(store.store_id for store in stores.stores if store.region_count)}
     found: dict[str, set[str]] = defaultdict(set)
     for group in groups:

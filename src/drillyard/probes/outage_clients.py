@@ -27,28 +27,28 @@ from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.pd import PdClient
 from drillyard.clients.pd_api import PdApi
-from drillyard.clients.tikv import Route, Stores
+from drillyard.clients.tikv import Route, StoreChannels
 from drillyard.model.observation import Attempt, AttemptKind, AttemptResult, PdChange, PdChangeKind
 from drillyard.wire import kvrpcpb, metapb, services
-from drillyard.wire.keys import INNER_PREFIX, PROBE_PREFIX
+from drillyard.wire.keys import PROBE_PREFIX, REGION_PROBE_PREFIX
 
 LATE_S = 0.1  # start polling other members if a request takes longer than this
 ATTEMPT_S = 1.0  # timeout for one attempt
 ROUND_S = 1.0  # length of one search round; the candidate list is refreshed between rounds
-NUMBERS, KNOCKS = b"/0", b"/1"  # suffixes of a writer's two keys
-REGION_S = 0.02  # interval for polling PD, per region
-LEADER_S = 0.05  # interval for polling each PD member for the current leader
-STORES_S = 0.1
+COUNTER_SUFFIX, KNOCK_SUFFIX = b"/0", b"/1"  # suffixes of a writer's two keys
+REGION_POLL_S = 0.02  # interval for polling PD, per region
+LEADER_POLL_S = 0.05  # interval for polling each PD member for the current leader
+STORES_POLL_S = 0.1
 STALE_S = 1.0  # a PD member's report of the leader expires after this long
 LOGICAL_BITS = 18
 
 Place = TypeVar("Place")
 
 
-def keys_in(start: bytes, end: bytes, nonce: bytes) -> tuple[bytes, bytes] | None:
+def choose_writer_keys(start: bytes, end: bytes, nonce: bytes) -> tuple[bytes, bytes] | None:
     """Return a writer's counter key and knock key for the region [start, end), or None if they do not fit in it."""
-    for stem in (PROBE_PREFIX + nonce, start + INNER_PREFIX + nonce):
-        numbers, knocks = stem + NUMBERS, stem + KNOCKS
+    for stem in (PROBE_PREFIX + nonce, start + REGION_PROBE_PREFIX + nonce):
+        numbers, knocks = stem + COUNTER_SUFFIX, stem + KNOCK_SUFFIX
         if start <= numbers and (not end or knocks < end):
             return numbers, knocks
     return None
@@ -81,28 +81,28 @@ class OutageClient(ABC, Generic[Place]):
     async def run(self) -> None:
         while not self._is_ended:
             if self._place is None:
-                self._place = await self._find(self._places())
+                self._place = await self._find_serving_member(self._candidates())
                 if self._place is not None and not await self._read_back(self._place):
                     self._place = None
-            elif await self._serve(self._place):
+            elif await self._request_with_failover(self._place):
                 await asyncio.sleep(self._pace_s)
 
-    async def read_last(self, timeout_s: float) -> bool:
+    async def final_read_back(self, timeout_s: float) -> bool:
         """Do a final read-back to detect lost writes. Return False if it does not succeed within the timeout."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while True:
-                    place = await self._find(self._places())
+                    place = await self._find_serving_member(self._candidates())
                     if place is not None and await self._read_back(place):
                         return True
         return False
 
     @abstractmethod
-    def _places(self) -> Sequence[Place]:
+    def _candidates(self) -> Sequence[Place]:
         """Return the members that could currently provide the service."""
 
     @abstractmethod
-    def _name_of(self, place: Place) -> str: ...
+    def _member_name(self, place: Place) -> str: ...
 
     async def _read_back(self, place: Place) -> bool:
         """Read back the acknowledged data before writing more.
@@ -112,10 +112,10 @@ class OutageClient(ABC, Generic[Place]):
         return True
 
     @abstractmethod
-    async def _ask(self, act: AttemptKind, place: Place, number: int) -> tuple[AttemptResult, int]:
+    async def _send(self, act: AttemptKind, place: Place, number: int) -> tuple[AttemptResult, int]:
         """Send one request. Return its result and the number that was written, read or issued."""
 
-    async def _serve(self, place: Place) -> bool:
+    async def _request_with_failover(self, place: Place) -> bool:
         """Send one request, and poll the other members if it is slow. Return True if `place` served the request."""
         asking = asyncio.ensure_future(self._request(place))
         found = None
@@ -123,8 +123,8 @@ class OutageClient(ABC, Generic[Place]):
             await asyncio.wait([asking], timeout=LATE_S)
             if not asking.done():
                 self._is_late = True
-                others = [other for other in self._places() if other != place]
-                found = await self._find(others, beside=asking)
+                others = [other for other in self._candidates() if other != place]
+                found = await self._find_serving_member(others, beside=asking)
             if found is None or asking.done():
                 is_good = await asking
                 self._place = place if is_good else None
@@ -136,9 +136,11 @@ class OutageClient(ABC, Generic[Place]):
         self._place = found if await self._read_back(found) else None
         return False
 
-    async def _find(self, places: Iterable[Place], beside: asyncio.Future[bool] | None = None) -> Place | None:
+    async def _find_serving_member(
+        self, places: Iterable[Place], beside: asyncio.Future[bool] | None = None
+    ) -> Place | None:
         """Return the first member that serves a request, or None if the round ends or `beside` completes first."""
-        asking = {asyncio.ensure_future(self._until_good(place)): place for place in places}
+        asking = {asyncio.ensure_future(self._retry_until_success(place)): place for place in places}
         waited: list[asyncio.Future[bool]] = [*asking, *([beside] if beside is not None else [])]
         if not waited:
             await asyncio.sleep(self._pace_s)
@@ -151,41 +153,41 @@ class OutageClient(ABC, Generic[Place]):
                 task.cancel()
             await asyncio.gather(*asking, return_exceptions=True)
 
-    async def _until_good(self, place: Place) -> bool:
+    async def _retry_until_success(self, place: Place) -> bool:
         """Retry at one member until a request succeeds.
 
         Failures are not recorded, since the service is already down.
         """
         while True:
             began = self._now()
-            result, number = await self._ask(self.searches, place, 0)
+            result, number = await self._send(self.searches, place, 0)
             if result is AttemptResult.OK:
-                self._note(self.searches, began, result, number, place)
+                self._record_attempt(self.searches, began, result, number, place)
                 return True
             await asyncio.sleep(self._pace_s)
 
     async def _request(self, place: Place) -> bool:
         self._number += 1
-        return await self._recorded(self.asks, place, self._number)
+        return await self._send_and_record(self.asks, place, self._number)
 
-    async def _recorded(self, act: AttemptKind, place: Place, number: int) -> bool:
+    async def _send_and_record(self, act: AttemptKind, place: Place, number: int) -> bool:
         """Send one request and record it in the history, even if it is cancelled. Return True on success."""
         began, result = self._now(), AttemptResult.UNKNOWN
         try:
-            result, number = await self._ask(act, place, number)
+            result, number = await self._send(act, place, number)
         finally:
-            self._note(act, began, result, number, place)
+            self._record_attempt(act, began, result, number, place)
         return result is AttemptResult.OK
 
-    def _note(self, act: AttemptKind, began: float, result: AttemptResult, number: int, place: Place) -> None:
-        self.history.append(Attempt(act, began, self._now(), result, number, self._name_of(place)))
+    def _record_attempt(self, act: AttemptKind, began: float, result: AttemptResult, number: int, place: Place) -> None:
+        self.history.append(Attempt(act, began, self._now(), result, number, self._member_name(place)))
 
 
 @dataclass(frozen=True, slots=True)
-class Stage:
+class OutageClientContext:
     """The state that all clients of one measurement share."""
 
-    stores: Stores
+    stores: StoreChannels
     addresses: Mapping[int, str]  # store ID -> address
     names: Mapping[str, str]  # store address -> member name
     now: Callable[[], float]
@@ -197,7 +199,9 @@ class RegionWriter(OutageClient[int]):
 
     asks, searches = AttemptKind.WRITE, AttemptKind.KNOCK
 
-    def __init__(self, stage: Stage, region: metapb.Region, leader: int, keys: tuple[bytes, bytes]) -> None:
+    def __init__(
+        self, stage: OutageClientContext, region: metapb.Region, leader: int, keys: tuple[bytes, bytes]
+    ) -> None:
         super().__init__(stage.now, stage.pace_s)
         self.region_id = region.id
         self.keys = keys
@@ -206,7 +210,7 @@ class RegionWriter(OutageClient[int]):
         self._region = region
         self._place = leader or None
 
-    def learn(self, region: metapb.Region) -> None:
+    def update_region(self, region: metapb.Region) -> None:
         """Update the cached region with the latest metadata from PD."""
         self._region = region
 
@@ -216,7 +220,7 @@ class RegionWriter(OutageClient[int]):
         if route is None:
             return False
         request = kvrpcpb.RawDeleteRequest(key=key)
-        return (await self._stage.stores.attempt(services.TIKV.RawDelete, request, route, is_write=True))[0].is_ok
+        return (await self._stage.stores.send_once(services.TIKV.RawDelete, request, route, is_write=True))[0].is_ok
 
     def _route(self, place: int) -> Route | None:
         peer = next((peer for peer in self._region.peers if peer.store_id == place), None)
@@ -225,27 +229,27 @@ class RegionWriter(OutageClient[int]):
             return None
         return Route(self._region.start_key, self._region.end_key, self._region, peer, address)
 
-    def _places(self) -> Sequence[int]:
+    def _candidates(self) -> Sequence[int]:
         return [peer.store_id for peer in self._region.peers]
 
-    def _name_of(self, place: int) -> str:
+    def _member_name(self, place: int) -> str:
         address = self._stage.addresses.get(place, "")
         return self._stage.names.get(address, address or f"store {place}")
 
-    async def _ask(self, act: AttemptKind, place: int, number: int) -> tuple[AttemptResult, int]:
+    async def _send(self, act: AttemptKind, place: int, number: int) -> tuple[AttemptResult, int]:
         route = self._route(place)
         if route is None:
             return AttemptResult.FAILED, number
         if act is AttemptKind.READ:
             read = kvrpcpb.RawGetRequest(key=self.key)
-            outcome, answer = await self._stage.stores.attempt(services.TIKV.RawGet, read, route, is_write=False)
+            outcome, answer = await self._stage.stores.send_once(services.TIKV.RawGet, read, route, is_write=False)
             return outcome.result, int(answer.value or b"0") if answer is not None else 0
         write = kvrpcpb.RawPutRequest(key=self.key if act is AttemptKind.WRITE else self._knocks, value=b"%d" % number)
-        outcome, _ = await self._stage.stores.attempt(services.TIKV.RawPut, write, route, is_write=True)
+        outcome, _ = await self._stage.stores.send_once(services.TIKV.RawPut, write, route, is_write=True)
         return outcome.result, number
 
     async def _read_back(self, place: int) -> bool:
-        return await self._recorded(AttemptKind.READ, place, 0)
+        return await self._send_and_record(AttemptKind.READ, place, 0)
 
 
 class TimestampReader(OutageClient[str]):
@@ -258,13 +262,13 @@ class TimestampReader(OutageClient[str]):
         self._pd = pd
         self._place = pd.leader or None
 
-    def _places(self) -> Sequence[str]:
+    def _candidates(self) -> Sequence[str]:
         return list(self._pd.clients)
 
-    def _name_of(self, place: str) -> str:
+    def _member_name(self, place: str) -> str:
         return place
 
-    async def _ask(self, act: AttemptKind, place: str, number: int) -> tuple[AttemptResult, int]:
+    async def _send(self, act: AttemptKind, place: str, number: int) -> tuple[AttemptResult, int]:
         try:
             granted = await self._pd.clients[place].timestamps(self._pd.cluster_id, 1, timeout_s=ATTEMPT_S)
         except CallFailed:
@@ -279,7 +283,7 @@ class PdWatch:
     def __init__(self, pds: Mapping[str, str], names: Mapping[str, str], now: Callable[[], float], dial: Dial) -> None:
         """`pds` maps PD member names to client addresses, and `names` maps store addresses to member names."""
         self.clients = {name: PdClient(name, address, dial) for name, address in pds.items()}
-        self._apis = {name: PdApi.of_member(address, dial, ATTEMPT_S) for name, address in pds.items()}
+        self._apis = {name: PdApi.for_member(address, dial, ATTEMPT_S) for name, address in pds.items()}
         self.cluster_id = 0
         self.leader = ""
         self.addresses: dict[int, str] = {}
@@ -296,12 +300,12 @@ class PdWatch:
 
     async def begin(self) -> None:
         """Fetch the initial PD leader, cluster ID and store list. Raises `CallFailed`."""
-        await asyncio.gather(*(self._ask_leader(client) for client in self.clients.values()))
-        await self._ask_stores()
+        await asyncio.gather(*(self._poll_leader(client) for client in self.clients.values()))
+        await self._poll_stores()
 
     async def regions(self, limit: int) -> tuple[Sequence[tuple[metapb.Region, int]], int]:
         """Return up to `limit` (region, leader store ID) pairs and the total region count. Raises `CallFailed`."""
-        leader = self._leading()
+        leader = self._leader_client()
         scanned = await leader.scan_regions(self.cluster_id, limit, timeout_s=ATTEMPT_S)
         if scanned.header.HasField("error"):
             raise CallFailed(calls.STATUS, f"PD: {scanned.header.error.message}")
@@ -312,23 +316,23 @@ class PdWatch:
         address = self.addresses.get(store_id, "")
         return self._names.get(address, address)
 
-    async def follow(self, clients: Sequence[RegionWriter]) -> None:
+    async def poll_forever(self, clients: Sequence[RegionWriter]) -> None:
         """Poll until cancelled. Each query has its own task, so a hung member does not delay the others."""
         async with asyncio.TaskGroup() as group:
             for client in self.clients.values():
-                group.create_task(_repeat(partial(self._ask_leader, client), LEADER_S))
-            group.create_task(_repeat(self._ask_stores, STORES_S))
-            group.create_task(_repeat(partial(self._ask_regions, clients), REGION_S * max(1, len(clients))))
+                group.create_task(_repeat(partial(self._poll_leader, client), LEADER_POLL_S))
+            group.create_task(_repeat(self._poll_stores, STORES_POLL_S))
+            group.create_task(_repeat(partial(self._poll_regions, clients), REGION_POLL_S * max(1, len(clients))))
 
-    async def _ask_leader(self, client: PdClient) -> None:
+    async def _poll_leader(self, client: PdClient) -> None:
         with contextlib.suppress(CallFailed):
             view = await client.members(timeout_s=ATTEMPT_S)
             self.cluster_id = view.header.cluster_id or self.cluster_id
             if view.leader.name:
                 self._views[client.name] = self._now(), view.leader.name
-                self._elect()
+                self._update_leader()
 
-    def _elect(self) -> None:
+    def _update_leader(self) -> None:
         """Set `leader` to the member that most recent responses report. On a tie, keep the current leader."""
         now = self._now()
         named = [leader for at, leader in self._views.values() if at > now - STALE_S]
@@ -337,24 +341,26 @@ class PdWatch:
             self.leader = most
             self._record(PdChangeKind.PD_LEADER, "", most)
 
-    async def _ask_stores(self) -> None:
-        stores = [(one.store_id, one.address, one.state) for one in await self._apis[self._leading().name].stores()]
+    async def _poll_stores(self) -> None:
+        stores = [
+            (one.store_id, one.address, one.state) for one in await self._apis[self._leader_client().name].stores()
+        ]
         self.addresses.update((store_id, address) for store_id, address, _ in stores)
         # After `drillyard replace`, two stores share an address. Keep the newer one.
         newest = {address: (store_id, state) for store_id, address, state in sorted(stores)}
         for store_id, state in newest.values():
             self._record(PdChangeKind.STORE_STATE, self.member_of(store_id), state)
 
-    async def _ask_regions(self, clients: Sequence[RegionWriter]) -> None:
-        leader = self._leading()
+    async def _poll_regions(self, clients: Sequence[RegionWriter]) -> None:
+        leader = self._leader_client()
         for client in clients:
             found = await leader.region(self.cluster_id, client.key, timeout_s=ATTEMPT_S)
             if found.region.id:
-                client.learn(found.region)
+                client.update_region(found.region)
             if found.leader.id:
                 self._record(PdChangeKind.REGION_LEADER, str(client.region_id), self.member_of(found.leader.store_id))
 
-    def _leading(self) -> PdClient:
+    def _leader_client(self) -> PdClient:
         if not self.leader:
             raise CallFailed(calls.NO_LEADER, "no PD member reports a leader")
         return self.clients[self.leader]

@@ -7,26 +7,28 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from drillyard.model.deployment import Deployment
-from drillyard.model.observation import Probe, Reading, Started
+from drillyard.model.observation import ExpectedCluster, Probe, Reading
 from drillyard.model.topology import Config, Role
 
 FRESH_HEARTBEATS = 5  # a heartbeat becomes stale after this many intervals, or after MOST_FRESH_S if sooner
-MOST_FRESH_S = 20.0
+MAX_HEARTBEAT_AGE_S = 20.0
 
 
-def started_of(deployment: Deployment, cluster_id: int | None, since: float | None = None) -> Started:
+def build_expected_state(deployment: Deployment, cluster_id: int | None, since: float | None = None) -> ExpectedCluster:
     """Return the members, cluster ID and timing limits that the health checks should expect."""
     configs = [deployment.topology.config_of(member) for member in deployment.topology.of_role(Role.TIKV)]
-    intervals = [_seconds(config.get("raftstore.pd-store-heartbeat-tick-interval", "10s")) for config in configs]
-    fresh_s = min(MOST_FRESH_S, FRESH_HEARTBEATS * max(intervals, default=MOST_FRESH_S))
-    election_s = min(map(_election_s, configs), default=1.0)
+    intervals = [_parse_duration(config.get("raftstore.pd-store-heartbeat-tick-interval", "10s")) for config in configs]
+    fresh_s = min(MAX_HEARTBEAT_AGE_S, FRESH_HEARTBEATS * max(intervals, default=MAX_HEARTBEAT_AGE_S))
+    election_s = min(map(_election_timeout_s, configs), default=1.0)
     may_write, why_not = deployment.may_probe_writes, deployment.why_no_write_probes
-    return Started(deployment.members, cluster_id, fresh_s, since, election_s, may_write, why_not)
+    return ExpectedCluster(deployment.members, cluster_id, fresh_s, since, election_s, may_write, why_not)
 
 
-def _election_s(config: Config) -> float:
+def _election_timeout_s(config: Config) -> float:
     ticks = config.get("raftstore.raft-election-timeout-ticks")
-    return _seconds(config.get("raftstore.raft-base-tick-interval", "1s")) * (ticks if isinstance(ticks, int) else 10)
+    return _parse_duration(config.get("raftstore.raft-base-tick-interval", "1s")) * (
+        ticks if isinstance(ticks, int) else 10
+    )
 
 
 def process_readings(
@@ -49,7 +51,7 @@ def process_readings(
     )
 
 
-def _seconds(text: object) -> float:
+def _parse_duration(text: object) -> float:
     """Parse a duration such as "500ms" into seconds. Fall back to TiKV's default heartbeat interval of 10 s."""
     units = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
     for unit in ("ms", "s", "m", "h"):

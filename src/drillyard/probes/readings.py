@@ -11,37 +11,37 @@ from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.tikv import DISK_FULL, AttemptResult, CallResult
 from drillyard.model.member import DeployedMember
-from drillyard.model.observation import Answer, DataPathSeen, Failure, Observation, Probe, Reading
+from drillyard.model.observation import Answer, Observation, ObservedDataPath, Probe, ProbeFailure, Reading
 from drillyard.model.topology import Role
 
 T = TypeVar("T")
 
-MOST_AT_ONCE = 32  # concurrent requests per probe type; more would queue up locally and time out
-HANGS = {calls.TIMED_OUT, calls.PAUSED}
+MAX_CONCURRENT_PROBES = 32  # concurrent requests per probe type; more would queue up locally and time out
+HANG_FAILURES = {calls.TIMED_OUT, calls.PAUSED}
 _TRANSPORT = {calls.REFUSED, calls.TIMED_OUT, calls.BROKEN, calls.STATUS, calls.MALFORMED, calls.NO_LEADER}
 
 
-async def read(
+async def take_reading(
     now: Callable[[], float], member: str, probe: Probe, question: Callable[[], Awaitable[Answer]]
 ) -> Reading:
     asked_at = now()
     try:
         answer = await question()
     except CallFailed as failed:
-        return Reading(member, probe, asked_at, now(), failure=Failure(failed.kind, failed.text, failed.member))
+        return Reading(member, probe, asked_at, now(), failure=ProbeFailure(failed.kind, failed.text, failed.member))
     return Reading(member, probe, asked_at, now(), answer)
 
 
-async def in_turns(questions: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
-    """Run the coroutines, at most `MOST_AT_ONCE` at a time, and return their results in order."""
-    asked, room = list(questions), asyncio.Semaphore(MOST_AT_ONCE)
+async def gather_limited(questions: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+    """Run the coroutines, at most `MAX_CONCURRENT_PROBES` at a time, and return their results in order."""
+    asked, room = list(questions), asyncio.Semaphore(MAX_CONCURRENT_PROBES)
 
-    async def in_turn(question: Coroutine[Any, Any, T]) -> T:
+    async def run_limited(question: Coroutine[Any, Any, T]) -> T:
         with closing(question):
             async with room:
                 return await question
 
-    turns = asked if len(asked) <= MOST_AT_ONCE else [in_turn(question) for question in asked]
+    turns = asked if len(asked) <= MAX_CONCURRENT_PROBES else [run_limited(question) for question in asked]
     return await asyncio.gather(*turns)
 
 
@@ -57,18 +57,18 @@ def check_running(seen: Observation, member: str) -> None:
         raise CallFailed(calls.PAUSED, "its process is paused")
 
 
-def answering(seen: Observation, role: Role) -> dict[str, DeployedMember]:
+def responsive_members(seen: Observation, role: Role) -> dict[str, DeployedMember]:
     """Return the members whose health endpoint responded in this observation, keyed by name."""
     probe = Probe.PD_SELF if role is Role.PD else Probe.STORE_SELF
     own = ((member, seen.reading(probe, member.name)) for member in seen.started.of_role(role))
     return {member.name: member for member, reading in own if reading is not None and reading.answer is not None}
 
 
-def step_result(outcome: CallResult, step: str, store: str) -> DataPathSeen:
+def step_result(outcome: CallResult, step: str, store: str) -> ObservedDataPath:
     """Convert the outcome of one data path step into a probe result. Raises `CallFailed` if there was no response."""
     if outcome.kind in _TRANSPORT or outcome.result is AttemptResult.UNKNOWN:
         where = f" at {store}" if store else ""
         raise CallFailed(outcome.kind, f"{step} of a key{where}: {outcome.reason}", store)
     if outcome.is_ok:
-        return DataPathSeen(outcome.region_id, store)
-    return DataPathSeen(outcome.region_id, store, step, outcome.reason, outcome.kind == DISK_FULL)
+        return ObservedDataPath(outcome.region_id, store)
+    return ObservedDataPath(outcome.region_id, store, step, outcome.reason, outcome.kind == DISK_FULL)

@@ -12,24 +12,24 @@ from pathlib import Path
 from typing import cast
 
 from drillyard.errors import Misuse, PlanDiffers, PlanUnreadable, RuntimeRefusal
-from drillyard.model.deployment import Deployment, LogTail, MemberEvent, Operation, StopReport, removal_of
+from drillyard.model.deployment import Deployment, LogTail, MemberEvent, Operation, StopReport, removal_command
 from drillyard.model.member import DeployedMember
 from drillyard.runtimes import registry
 from drillyard.runtimes.contract import (
-    Adopting,
-    Attaching,
     AttachRequest,
-    Disks,
-    InContexts,
+    ClusterResizer,
+    DiskControl,
     MemberClocks,
     MemberLinks,
+    MemberRoute,
     Notify,
-    Reach,
-    Resizing,
-    Runs,
+    ProcessControl,
     Runtime,
     StoredPlan,
-    Strays,
+    StrayProcesses,
+    SupportsAdopt,
+    SupportsAttach,
+    SupportsKubeContexts,
     UpRequest,
 )
 from drillyard.runtimes.home import Home
@@ -45,18 +45,18 @@ class Runtimes:
 
     def __init__(self, home: Path | None = None, **made: Runtime) -> None:
         self.home = Home(home)
-        self._made = made
+        self._instances = made
 
-    def _runtime(self, entry: RuntimeEntry) -> Runtime:
-        if entry.name not in self._made:
-            self._made[entry.name] = entry.module("runtime").create(self.home)
-        return self._made[entry.name]
+    def _get_runtime(self, entry: RuntimeEntry) -> Runtime:
+        if entry.name not in self._instances:
+            self._instances[entry.name] = entry.module("runtime").create(self.home)
+        return self._instances[entry.name]
 
-    def _of(self, name: str) -> Runtime:
-        return self._runtime(registry.entry_in(self.home.directory(name)))
+    def _runtime_for_cluster(self, name: str) -> Runtime:
+        return self._get_runtime(registry.entry_for_directory(self.home.directory(name)))
 
-    def remembered(self, name: str) -> StoredPlan | None:
-        return self._of(name).remembered(name)
+    def load_plan(self, name: str) -> StoredPlan | None:
+        return self._runtime_for_cluster(name).load_plan(name)
 
     def names(self) -> tuple[str, ...]:
         return self.home.names()
@@ -69,42 +69,48 @@ class Runtimes:
 
     async def prepare(self, request: UpRequest) -> StoredPlan:
         """Load or create the cluster's plan. Raises Misuse or PortTaken."""
-        there = registry.entry_in(self.home.directory(request.name))
+        there = registry.entry_for_directory(self.home.directory(request.name))
         chosen = there if request.runtime is None else registry.entry_named(request.runtime)
         if chosen is not there and request.name in self.names():
-            fix = f"use another name, or remove the cluster and its data first ({removal_of(request.name)})"
+            fix = f"use another name, or remove the cluster and its data first ({removal_command(request.name)})"
             raise PlanDiffers(f"cluster {request.name!r} already exists on the {there.name} runtime", fix)
         if request.context is not None and not chosen.has_contexts:
             raise Misuse(f"the {chosen.name} runtime does not support --context", "add --runtime kubernetes")
-        return await self._runtime(chosen).prepare(request)
+        return await self._get_runtime(chosen).prepare(request)
 
     async def start(self, plan: StoredPlan, notify: Notify = lambda _: None) -> Deployment:
-        self.home.keep(plan.name)
-        return await self._of(plan.name).start(plan, notify)
+        self.home.clear_dead_owner(plan.name)
+        return await self._runtime_for_cluster(plan.name).start(plan, notify)
 
     async def prepare_faults(self, runtime: str | None = None) -> None:
-        await self._runtime(registry.entry_named(runtime)).prepare_faults()
+        await self._get_runtime(registry.entry_named(runtime)).prepare_faults()
 
     async def adopt(self, project: str, name: str) -> Deployment:
         entry = next(entry for entry in registry.RUNTIMES.values() if entry.can_adopt)
-        return await cast(Adopting, self._runtime(entry)).adopt(project, name)
+        return await cast(SupportsAdopt, self._get_runtime(entry)).adopt(project, name)
 
     async def attach(self, request: AttachRequest) -> None:
-        runtime = self._of(request.name) if self.is_attached(request.name) else self._runtime(registry.ATTACHED)
-        await cast(Attaching, runtime).attach(request)
+        runtime = (
+            self._runtime_for_cluster(request.name)
+            if self.is_attached(request.name)
+            else self._get_runtime(registry.ATTACHED)
+        )
+        await cast(SupportsAttach, runtime).attach(request)
 
     async def adopt_pods(self, cluster: str, name: str, context: str | None, namespace: str) -> None:
-        await cast(InContexts, self._runtime(registry.KUBERNETES)).adopt_pods(cluster, name, context, namespace)
+        await cast(SupportsKubeContexts, self._get_runtime(registry.KUBERNETES)).adopt_pods(
+            cluster, name, context, namespace
+        )
 
-    def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[Reach]:
+    def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:
         """Forward the members' ports to this machine. Requires `Network.is_forwarded`."""
-        return cast(InContexts, self._of(deployment.name)).forward(deployment)
+        return cast(SupportsKubeContexts, self._runtime_for_cluster(deployment.name)).forward(deployment)
 
     def is_attached(self, name: str) -> bool:
         """True if the cluster is externally managed. Reads only local files."""
-        entry = registry.entry_in(self.home.directory(name))
+        entry = registry.entry_for_directory(self.home.directory(name))
         with contextlib.suppress(PlanUnreadable):
-            return entry.is_attached or (entry.has_contexts and getattr(self.remembered(name), "is_attached", False))
+            return entry.is_attached or (entry.has_contexts and getattr(self.load_plan(name), "is_attached", False))
         return False
 
     async def list(self) -> tuple[Deployment, ...]:
@@ -118,52 +124,52 @@ class Runtimes:
     # ---- Calls delegated to the cluster's runtime ----
 
     async def deployment(self, name: str) -> Deployment:
-        return await self._of(name).deployment(name)
+        return await self._runtime_for_cluster(name).deployment(name)
 
-    async def start_rest(self, name: str) -> None:
-        await self._of(name).start_rest(name)
+    async def start_remaining(self, name: str) -> None:
+        await self._runtime_for_cluster(name).start_remaining(name)
 
     async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
-        return await self._of(name).act(name, member, operation)
+        return await self._runtime_for_cluster(name).act(name, member, operation)
 
     async def stop(self, name: str, *, delete_data: bool = False) -> StopReport:
-        return await self._of(name).stop(name, delete_data=delete_data)
+        return await self._runtime_for_cluster(name).stop(name, delete_data=delete_data)
 
     def watch(self, name: str) -> AsyncIterator[MemberEvent]:
-        return self._of(name).watch(name)
+        return self._runtime_for_cluster(name).watch(name)
 
-    async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
-        return await self._of(name).tails(name, member, lines, ended_at)
+    async def log_tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
+        return await self._runtime_for_cluster(name).log_tails(name, member, lines, ended_at)
 
     def follow(self, name: str, member: str | None) -> AsyncIterator[tuple[str, str]]:
-        return self._of(name).follow(name, member)
+        return self._runtime_for_cluster(name).follow(name, member)
 
     async def diagnostics(self, name: str) -> Mapping[str, bytes]:
-        return await self._of(name).diagnostics(name)
+        return await self._runtime_for_cluster(name).diagnostics(name)
 
-    def resizing(self, name: str) -> Resizing:
-        return self._of(name).resizing(name)
+    def resizing(self, name: str) -> ClusterResizer:
+        return self._runtime_for_cluster(name).resizing(name)
 
     async def has_data(self, name: str) -> bool:
-        return await self._of(name).has_data(name)
+        return await self._runtime_for_cluster(name).has_data(name)
 
-    def reach(self, deployment: Deployment) -> AbstractAsyncContextManager[Reach]:
-        return self._of(deployment.name).reach(deployment)
+    def reach(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:
+        return self._runtime_for_cluster(deployment.name).reach(deployment)
 
-    async def direct_reach(self, deployment: Deployment) -> Reach | None:
-        return await self._of(deployment.name).direct_reach(deployment)
+    async def direct_reach(self, deployment: Deployment) -> MemberRoute | None:
+        return await self._runtime_for_cluster(deployment.name).direct_reach(deployment)
 
-    def runs(self, name: str) -> Runs:
-        return self._of(name).runs(name)
+    def runs(self, name: str) -> ProcessControl:
+        return self._runtime_for_cluster(name).runs(name)
 
     def links(self, name: str) -> MemberLinks:
-        return self._of(name).links(name)
+        return self._runtime_for_cluster(name).links(name)
 
-    def disks(self, name: str) -> Disks:
-        return self._of(name).disks(name)
+    def disks(self, name: str) -> DiskControl:
+        return self._runtime_for_cluster(name).disks(name)
 
-    def strays(self, name: str) -> Strays:
-        return self._of(name).strays(name)
+    def strays(self, name: str) -> StrayProcesses:
+        return self._runtime_for_cluster(name).strays(name)
 
     def clocks(self, name: str) -> MemberClocks:
-        return self._of(name).clocks(name)
+        return self._runtime_for_cluster(name).clocks(name)

@@ -13,16 +13,16 @@ from drillyard.model.deployment import Deployment
 FILE = "data/cluster.json"
 
 
-def _path_of(deployment: Deployment) -> Path:
+def _id_path(deployment: Deployment) -> Path:
     return deployment.directory / FILE
 
 
 def recorded_cluster_id(deployment: Deployment) -> int | None:
     """Return the cluster ID that was recorded when the cluster first became healthy, or None."""
-    return cluster_id_in(deployment.directory)
+    return read_cluster_id(deployment.directory)
 
 
-def cluster_id_in(directory: Path) -> int | None:
+def read_cluster_id(directory: Path) -> int | None:
     try:
         recorded = parse_json(read_text(directory / FILE), "the cluster id")["cluster_id"]
     except (ValueError, KeyError, TypeError):
@@ -30,19 +30,19 @@ def cluster_id_in(directory: Path) -> int | None:
     return recorded if isinstance(recorded, int) else None
 
 
-def first_proven_at(deployment: Deployment) -> float:
+def first_healthy_at(deployment: Deployment) -> float:
     """Return the time at which the cluster ID was recorded, or 0 if it has not been.
 
     Older records with the same cluster name belong to a previous cluster.
     """
     try:
-        return _path_of(deployment).stat().st_mtime
+        return _id_path(deployment).stat().st_mtime
     except OSError:
         return 0.0
 
 
 def record_cluster_id(deployment: Deployment, cluster_id: int) -> None:
-    path = _path_of(deployment)
+    path = _id_path(deployment)
     if path.parent.is_dir() and not path.exists():
         draft = path.with_name(f".{path.name}.{os.getpid()}")
         draft.write_text(json.dumps({"cluster_id": cluster_id}) + "\n")

@@ -25,18 +25,18 @@ REAL_PD_GRACE_S = 50
 GRACE_S = {Role.PD: REAL_PD_GRACE_S, Role.TIKV: 20}
 
 
-def settings_of(topology: Topology, member: Member) -> Config:
+def container_settings(topology: Topology, member: Member) -> Config:
     """Return the settings for a container's configuration file. If there are none, no file is mounted."""
     return {**(store_settings.SMALL_MACHINE if member.role is Role.TIKV else {}), **topology.overrides_of(member)}
 
 
-def run_of(member: DeployedMember) -> Run:
+def container_run(member: DeployedMember) -> Run:
     name, run = (member.container.name, member.container.run) if member.container else ("", "")
     return {"member": member.name, "container": name, "run": run}
 
 
-def state_of_run(deployment: Deployment, run: Run) -> RunState:
+def container_run_state(deployment: Deployment, run: Run) -> RunState:
     member = deployment.member(run["member"])
-    if not member.running or member.pending or run_of(member) != run:
+    if not member.running or member.pending or container_run(member) != run:
         return RunState.OVER
     return RunState.PAUSED if member.paused else RunState.RUNNING

@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from drillyard.model.deployment import DEFAULT_NAME, Deployment, LogTail, MemberEvent, Operation, StopReport
-from drillyard.model.links import Conditions, LinkMeasure, Way
+from drillyard.model.links import Conditions, LinkDirection, LinkStats
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Config, Role, Topology
 
 if TYPE_CHECKING:
     import asyncio
 
-    from drillyard.runtimes.data_dirs import DirectoryUse
+    from drillyard.runtimes.data_dirs import DirectoryUsage
 
 T = TypeVar("T")
 
@@ -81,7 +81,7 @@ class StoredPlan(Protocol):
         """A mapping from each host port that the cluster reserves to the member that uses it."""
 
 
-class Reach:
+class MemberRoute:
     """Translates member addresses to addresses that this machine can connect to.
 
     The base class leaves them unchanged.
@@ -100,7 +100,7 @@ class Reach:
 class Runtime(Protocol):
     """Starts, stops and inspects clusters. Clusters and members are identified by name, not by long-lived handles."""
 
-    def remembered(self, name: str) -> StoredPlan | None:
+    def load_plan(self, name: str) -> StoredPlan | None:
         """Return the stored plan, or None if the cluster does not exist. Raises PlanUnreadable if it is corrupt."""
 
     async def prepare(self, request: UpRequest) -> StoredPlan:
@@ -111,7 +111,7 @@ class Runtime(Protocol):
 
     async def deployment(self, name: str) -> Deployment: ...
 
-    async def start_rest(self, name: str) -> None:
+    async def start_remaining(self, name: str) -> None:
         """Start the members that were waiting for PD to serve timestamps."""
 
     async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
@@ -121,7 +121,7 @@ class Runtime(Protocol):
 
     def watch(self, name: str) -> AsyncIterator[MemberEvent]: ...
 
-    async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
+    async def log_tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
         """Return the last lines of each of a member's logs, with the most recently written log last.
 
         If `ended_at` is given, return the lines leading up to that exit, provided that the runtime can separate them
@@ -134,23 +134,26 @@ class Runtime(Protocol):
     async def diagnostics(self, name: str) -> Mapping[str, bytes]:
         """Return the runtime's files for an evidence bundle, keyed by relative path. Their size is capped."""
 
-    def reach(self, deployment: Deployment) -> AbstractAsyncContextManager[Reach]:
+    def reach(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:
         """Provide a route to the members for the duration of the block, starting a relay if necessary."""
 
-    async def direct_reach(self, deployment: Deployment) -> Reach | None:
+    async def direct_reach(self, deployment: Deployment) -> MemberRoute | None:
         """Return a route that needs no relay, or None if the members are not directly reachable."""
 
     async def prepare_faults(self) -> None:
-        """Download anything that `MemberLinks`, `Disks` and `Runs.stutter` need. The first call can be slow."""
+        """Download anything that `MemberLinks`, `DiskControl` and `ProcessControl.stutter` need.
 
-    def runs(self, name: str) -> Runs: ...
+        The first call can be slow.
+        """
+
+    def runs(self, name: str) -> ProcessControl: ...
 
     def links(self, name: str) -> MemberLinks:
         """Return the cluster's network fault interface. Every call returns the same object."""
 
-    def disks(self, name: str) -> Disks: ...
+    def disks(self, name: str) -> DiskControl: ...
 
-    def strays(self, name: str) -> Strays:
+    def strays(self, name: str) -> StrayProcesses:
         """Return the stray process interface. Raises NotSupported unless members have `Ability.HOST`."""
 
     def clocks(self, name: str) -> MemberClocks:
@@ -159,21 +162,21 @@ class Runtime(Protocol):
     async def has_data(self, name: str) -> bool:
         """True if the cluster has data from an earlier start."""
 
-    def resizing(self, name: str) -> Resizing:
+    def resizing(self, name: str) -> ClusterResizer:
         """Return the resizing interface. Raises NotSupported if the cluster's members cannot be changed."""
 
 
-class Adopting(Protocol):
+class SupportsAdopt(Protocol):
     async def adopt(self, project: str, name: str) -> Deployment:
         """Register a cluster that another program started, under the given name."""
 
 
-class Attaching(Protocol):
+class SupportsAttach(Protocol):
     async def attach(self, request: AttachRequest) -> None:
         """Attach an external cluster. Raises Misuse for an invalid request, or NotServed if no PD responds."""
 
 
-class InContexts(Attaching, Protocol):
+class SupportsKubeContexts(SupportsAttach, Protocol):
     """A runtime whose members run in a Kubernetes context.
 
     Its plans have an `is_attached` attribute, and `attach` sets the permissions of clusters for which it is true.
@@ -182,7 +185,7 @@ class InContexts(Attaching, Protocol):
     async def adopt_pods(self, cluster: str, name: str, context: str | None, namespace: str) -> None:
         """Register a cluster that TiDB Operator manages, under the given name."""
 
-    def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[Reach]:
+    def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:
         """Forward the members' ports to the local addresses in `Network.hosts` for the duration of the block."""
 
 
@@ -219,7 +222,7 @@ class RunState(Enum):
     OVER = "over"
 
 
-class Runs(Protocol):
+class ProcessControl(Protocol):
     """Lets faults kill, pause and resume a specific run of a member, meaning one process from start to exit.
 
     An operation never affects a later run of the same member. Operations are not recorded as requested, so the
@@ -228,7 +231,7 @@ class Runs(Protocol):
 
     poll_s: float  # minimum interval for continuous polling of the cluster's state
 
-    def of(self, member: DeployedMember) -> Run:
+    def current_run(self, member: DeployedMember) -> Run:
         """Return the member's current run."""
 
     def title(self, run: Run) -> str:
@@ -242,7 +245,7 @@ class Runs(Protocol):
     async def stutter(self, run: Run, stop_s: float, run_s: float) -> None:
         """Repeatedly stop and resume the run until it exits or this call is cancelled. Requires `Ability.STUTTER`."""
 
-    async def stopped_share(self, run: Run) -> float:
+    async def stopped_fraction(self, run: Run) -> float:
         """Return the measured fraction of time, from 0 to 1, that a stuttering run spends stopped."""
 
 
@@ -260,10 +263,10 @@ class MemberLinks(Protocol):
         restarted member has none. `is_all` forces a full update, regardless of what was sent before.
         """
 
-    async def measure(self, deployment: Deployment, ways: Collection[Way]) -> LinkMeasure: ...
+    async def measure(self, deployment: Deployment, ways: Collection[LinkDirection]) -> LinkStats: ...
 
 
-class Disks(Protocol):
+class DiskControl(Protocol):
     """Injects disk faults: simulated space limits (`Ability.SPACE_LIMIT`) and slow fsync (`Ability.SYNC_DELAY`)."""
 
     async def limit(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
@@ -288,7 +291,7 @@ class Disks(Protocol):
     async def end_delay(self, member: DeployedMember) -> bool:
         """Remove the fsync delay. Return False if it may still be in effect."""
 
-    def use_of(self, directory: Path) -> DirectoryUse:
+    def directory_usage(self, directory: Path) -> DirectoryUsage:
         """Return the disk usage of a local member's data directory. This call may block."""
 
 
@@ -297,7 +300,7 @@ class MemberClocks(Protocol):
         """Move a running PD's clock ahead by `offset_s`. The offset expires unless renewed about once a second."""
 
 
-class Strays(Protocol):
+class StrayProcesses(Protocol):
     """Manages stray processes, which occupy a member's client port and close every connection immediately."""
 
     async def start(self, member: DeployedMember) -> None:
@@ -306,20 +309,20 @@ class Strays(Protocol):
     def pid_of(self, member: str) -> int | None:
         """Return the PID of the stray process on the member's port, or None if there is none."""
 
-    async def end(self, member: str) -> None:
+    async def stop(self, member: str) -> None:
         """Stop the stray process, even if the member has been removed."""
 
 
-class Resizing(Protocol):
+class ClusterResizer(Protocol):
     """Adds and removes members of a running cluster. The caller must check with PD that a removal is safe."""
 
-    def alone(self) -> AbstractContextManager[None]:
+    def exclusive(self) -> AbstractContextManager[None]:
         """Prevent other commands from changing the cluster's members for the duration of the block."""
 
     def check_growth(self, topology: Topology) -> None:
         """Raise PlanDiffers if the topology is incompatible with the cluster's existing data."""
 
-    async def renew(self, member: str, suffix: str) -> str:
+    async def reset_member(self, member: str, suffix: str) -> str:
         """Reset a stopped member so that it next starts as a new member. Requires `Ability.REPLACE`.
 
         Its data directory is renamed with `suffix`. Return the new location, or "" if the member had no data.

@@ -13,30 +13,32 @@ from drillyard.model.deployment import Deployment
 
 
 @dataclass(frozen=True, slots=True)
-class DirectoryUse:
+class DirectoryUsage:
     files: int
     size: int  # bytes
     changed_at: float
     oldest_at: float | None  # modification time of the oldest file
 
 
-def is_of(member: str, name: str) -> bool:
+def is_data_dir_name(member: str, name: str) -> bool:
     """True if `name` is a valid data directory name for the member."""
     return f"{name}.".startswith(f"{member}.") and Path(name).name == name
 
 
-def directories_of(deployment: Deployment, member: str) -> list[Path]:
+def list_data_dirs(deployment: Deployment, member: str) -> list[Path]:
     """Return all of the member's data directories, including unused ones but excluding symlinks."""
 
     def owner_of(path: Path) -> str:
         """Return the member with the longest matching name, because member names can contain dots."""
-        return max((one.name for one in deployment.members if is_of(one.name, path.name)), key=len, default="")
+        return max(
+            (one.name for one in deployment.members if is_data_dir_name(one.name, path.name)), key=len, default=""
+        )
 
     found = deployment.member(member).data_dir.parent.glob("*")
     return sorted(path for path in found if owner_of(path) == member and path.is_dir() and not path.is_symlink())
 
 
-def use_of(directory: Path) -> DirectoryUse:
+def measure_usage(directory: Path) -> DirectoryUsage:
     """Return the usage of all files under the directory. Sparse files count with their allocated size."""
     stats, changed_at = [], 0.0
     with contextlib.suppress(FileNotFoundError):  # the directory may be moved during the scan
@@ -46,4 +48,4 @@ def use_of(directory: Path) -> DirectoryUse:
                 if path.is_file():
                     stats.append(path.stat())
     size, times = sum(min(one.st_size, one.st_blocks * 512) for one in stats), [one.st_mtime for one in stats]
-    return DirectoryUse(len(stats), size, max([changed_at, *times]), min(times, default=None))
+    return DirectoryUsage(len(stats), size, max([changed_at, *times]), min(times, default=None))

@@ -61,22 +61,22 @@ class Home:
         found = {path.parent.name for file in files or PLAN_FILES for path in self.root.glob(f"deployments/*/{file}")}
         return tuple(sorted(found))
 
-    def reserved(self, but: str) -> dict[int, str]:
+    def reserved_ports(self, but: str) -> dict[int, str]:
         """Return the ports reserved by all clusters except `but`, skipping clusters with a corrupt plan."""
         reserved: dict[int, str] = {}
         for name in self.names():
             if name != but:
                 directory, owned = self.directory(name), {}
                 with contextlib.suppress(PlanUnreadable):
-                    plan: StoredPlan | None = registry.entry_in(directory).module("plans").load(directory)
+                    plan: StoredPlan | None = registry.entry_for_directory(directory).module("plans").load(directory)
                     owned = plan.claims if plan else {}
                 reserved |= {port: f"{member} of cluster {name!r}" for port, member in owned.items()}
         return reserved
 
     @contextmanager
-    def planning(self) -> Iterator[None]:
+    def planning_lock(self) -> Iterator[None]:
         self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with locks.holding(self.root / "ports.lock"):
+        with locks.hold_lock(self.root / "ports.lock"):
             yield
 
     @contextmanager
@@ -87,7 +87,7 @@ class Home:
         exists when the block ends is kept.
         """
         directory = self.directory(name)
-        with self.planning():
+        with self.planning_lock():
             if not may_exist and name in self.names():
                 raise Busy(f"cluster {name!r} belongs to another program", "use another name")
             ownership = self._owned[name] = Ownership(directory)
@@ -102,15 +102,15 @@ class Home:
         """True if this process owns the cluster, so that the cluster is removed when the process dies."""
         return name in self._owned and self._owned[name].is_valid
 
-    def keep(self, name: str) -> None:
+    def clear_dead_owner(self, name: str) -> None:
         """Clear a dead owner's record, so that a cluster that is being reused is not removed as an orphan."""
         directory = self.directory(name)
         if name not in self._owned and (directory / owners.FILE).exists():
-            with self.planning():
-                orphan = owners.orphan_in(directory)
+            with self.planning_lock():
+                orphan = owners.find_orphan(directory)
             if orphan is not None:
                 with contextlib.closing(orphan):
-                    orphan.forget()
+                    orphan.clear_owner()
 
     def lifeline(self, name: str) -> int | None:
         """Return a file descriptor that reaches EOF when this process exits, or None if it does not own the cluster."""
@@ -120,12 +120,12 @@ class Home:
         """Return the clusters whose owner has exited. The caller must close each one."""
         if not any(self.root.glob(f"deployments/*/{owners.FILE}")):
             return ()
-        with self.planning():
-            found = [owners.orphan_in(path.parent) for path in sorted(self.root.glob(f"deployments/*/{owners.FILE}"))]
+        with self.planning_lock():
+            found = [owners.find_orphan(path.parent) for path in sorted(self.root.glob(f"deployments/*/{owners.FILE}"))]
         return tuple(orphan for orphan in found if orphan is not None)
 
 
-def aside_of(directory: Path) -> Path:
+def hidden_data_dir(directory: Path) -> Path:
     """Return the directory to which faults move data.
 
     It is outside the cluster directory, hidden from the operator.
@@ -138,7 +138,7 @@ def remove_data(directory: Path, report: StopReport) -> StopReport:
 
     The plan and the owner file are deleted last, so that an interrupted removal can be resumed.
     """
-    shutil.rmtree(aside_of(directory), ignore_errors=True)
+    shutil.rmtree(hidden_data_dir(directory), ignore_errors=True)
     evidence = directory / "evidence"
     with contextlib.suppress(OSError):  # fails if there is any evidence
         evidence.rmdir()

@@ -34,9 +34,9 @@ RESUMED = "resumed"
 REMOVED = "removed"  # the member was removed from the cluster
 NEVER_STARTED = "not started"  # the "by" value for a process that failed to start
 
-MOST_LINE_BYTES = 1 << 20
-LATEST = 1e11  # upper bound on timestamps; larger values indicate corruption
-NEEDED = {  # required fields for each record type
+MAX_LINE_BYTES = 1 << 20
+MAX_TIMESTAMP = 1e11  # upper bound on timestamps; larger values indicate corruption
+REQUIRED_FIELDS = {  # required fields for each record type
     KEEPER_STARTED: "keeper identity",
     STARTED: "member pid identity",
     STOPPING: "member by",
@@ -84,28 +84,28 @@ def read(path: Path) -> list[Record]:
     """Return all valid records, oldest first, or an empty list if the journal does not exist."""
     records = []
     with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
-        while line := file.readline(MOST_LINE_BYTES):
+        while line := file.readline(MAX_LINE_BYTES):
             with contextlib.suppress(ValueError, RecursionError):
-                if _is_whole(record := json.loads(line)):
+                if _is_valid_record(record := json.loads(line)):
                     records.append(record)
     return records
 
 
-def _is_whole(record: object) -> bool:
+def _is_valid_record(record: object) -> bool:
     return (
         isinstance(record, dict)
         and all(isinstance(record[name], kind) for name, kind in _TYPES.items() if name in record)
         and "what" in record
-        and abs(record.get("at", LATEST)) < LATEST
+        and abs(record.get("at", MAX_TIMESTAMP)) < MAX_TIMESTAMP
     )
 
 
-def complete(records: Iterable[Record], needed: Mapping[str, str]) -> list[Record]:
+def filter_complete(records: Iterable[Record], needed: Mapping[str, str]) -> list[Record]:
     """Return the records that have all the fields that `needed` lists for their type."""
     return [one for one in records if all(name in one for name in needed.get(one["what"], "").split())]
 
 
-class State:
+class JournalState:
     """Keeper and member state, rebuilt from the records since the keeper last started."""
 
     __slots__ = ("is_closing", "keeper", "runs", "started_at")
@@ -155,7 +155,7 @@ def new_run() -> Record:
     }
 
 
-def end_of(run: Record, code: int, grace_s: float) -> Record:
+def exit_fields(run: Record, code: int, grace_s: float) -> Record:
     """Return the fields of a run's exit record. A negative `code` means that a signal killed the process."""
     by, is_forced = run["stopping"], run["escalated"]
     how = {"code": None if code < 0 else code, "signal": -code if code < 0 else None}
@@ -163,8 +163,8 @@ def end_of(run: Record, code: int, grace_s: float) -> Record:
     return {**how, "asked": bool(by), "by": by, "forced": is_forced, "note": note}
 
 
-def fold(records: Iterable[Record]) -> State:
-    state = State()
-    for record in complete(records, NEEDED):
+def replay(records: Iterable[Record]) -> JournalState:
+    state = JournalState()
+    for record in filter_complete(records, REQUIRED_FIELDS):
         state.apply(record)
     return state

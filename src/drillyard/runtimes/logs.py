@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
-from drillyard.system.waiting import Clock, Deadline, until
+from drillyard.system.waiting import Clock, Deadline, poll_until
 
 TAIL_BYTES = 1 << 20
 HEAD_BYTES = 64 << 10  # the start of a log has the server's version, configuration and start-up errors
@@ -28,7 +28,7 @@ def tail(path: Path) -> bytes:
         return b""
 
 
-def both_ends(path: Path) -> bytes:
+def head_and_tail(path: Path) -> bytes:
     """Return the start and end of a file, with a marker line in place of any omitted middle part."""
     try:
         with path.open("rb") as file:
@@ -37,7 +37,7 @@ def both_ends(path: Path) -> bytes:
                 return file.read(HEAD_BYTES + TAIL_BYTES)
             head = file.read(HEAD_BYTES)
             file.seek(size - TAIL_BYTES)
-            return _joined(head, file.read(TAIL_BYTES), size)
+            return _join_with_marker(head, file.read(TAIL_BYTES), size)
     except OSError:
         return b""
 
@@ -46,10 +46,10 @@ def shorten(content: bytes, head: int, tail: int) -> bytes:
     """Shorten the content to the whole lines within its first `head` and last `tail` bytes."""
     if len(content) <= head + tail:
         return content
-    return _joined(content[:head], content[len(content) - tail :], len(content))
+    return _join_with_marker(content[:head], content[len(content) - tail :], len(content))
 
 
-def _joined(head: bytes, tail: bytes, size: int) -> bytes:
+def _join_with_marker(head: bytes, tail: bytes, size: int) -> bytes:
     head = head[: head.rfind(b"\n") + 1]
     tail = tail[tail.find(b"\n") + 1 :] if b"\n" in tail[:-1] else tail
     return b"%s[drillyard: %d bytes omitted]\n%s" % (head, size - len(head) - len(tail), tail)
@@ -64,7 +64,7 @@ def last_lines(content: bytes, count: int) -> tuple[str, ...]:
     return tuple(lines[max(0, len(lines) - count) :])
 
 
-def by_last_written(paths: Sequence[Path]) -> list[Path]:
+def sort_by_mtime(paths: Sequence[Path]) -> list[Path]:
     """Sort files by modification time, oldest first. Output lines have no timestamps to sort by."""
     return sorted(paths, key=_written_at)
 
@@ -79,35 +79,35 @@ def _written_at(path: Path) -> float:
 
 async def follow(paths: Sequence[tuple[str, Path]], poll_s: float = FOLLOW_POLL_S) -> AsyncIterator[tuple[str, str]]:
     """Yield (member, line) for each line appended to the files, indefinitely."""
-    followed = [_Followed(member, path) for member, path in paths]
+    followed = [_LogFollower(member, path) for member, path in paths]
 
-    async def look() -> list[tuple[str, str]] | None:
+    async def read_new_lines() -> list[tuple[str, str]] | None:
         return [(one.member, text) for one in followed for text in one.read()] or None
 
     while True:
-        for line in await until(look, Deadline.after(Clock(), FOLLOW_SLICE_S), poll_s=poll_s) or []:
+        for line in await poll_until(read_new_lines, Deadline.after(Clock(), FOLLOW_SLICE_S), poll_s=poll_s) or []:
             yield line
 
 
-class _Followed:
+class _LogFollower:
     """Reads the lines appended to a file. If the file shrinks, reading restarts from its beginning."""
 
     def __init__(self, member: str, path: Path) -> None:
         self.member = member
         self._path = path
-        self._at = path.stat().st_size if path.exists() else 0
-        self._rest = b""
+        self._offset = path.stat().st_size if path.exists() else 0
+        self._partial_line = b""
 
     def read(self) -> list[str]:
         try:
             size = self._path.stat().st_size
-            if size < self._at:
-                self._at, self._rest = 0, b""
+            if size < self._offset:
+                self._offset, self._partial_line = 0, b""
             with self._path.open("rb") as file:
-                file.seek(self._at)
+                file.seek(self._offset)
                 data = file.read(_CHUNK)
         except OSError:
             return []
-        self._at += len(data)
-        *whole, self._rest = (self._rest + data).split(b"\n")
+        self._offset += len(data)
+        *whole, self._partial_line = (self._partial_line + data).split(b"\n")
         return [line.decode("utf-8", "replace") for line in whole]

@@ -5,16 +5,16 @@ from __future__ import annotations
 from pathlib import Path
 
 
-def _path(directory: Path, member: str, pid: int | None) -> Path:
+def _marker_path(directory: Path, member: str, pid: int | None) -> Path:
     return directory / "oom" / f"{member}-{pid}"
 
 
-def note(directory: Path, member: str, pid: int | None) -> None:
+def record_kill(directory: Path, member: str, pid: int | None) -> None:
     """Mark a process as OOM-killed, in the given cluster directory. Call this before sending the signal."""
-    path = _path(directory, member, pid)
+    path = _marker_path(directory, member, pid)
     path.parent.mkdir(mode=0o700, exist_ok=True)
     path.touch()
 
 
-def is_noted(directory: Path, member: str, pid: int | None) -> bool:
-    return _path(directory, member, pid).exists()
+def was_oom_killed(directory: Path, member: str, pid: int | None) -> bool:
+    return _marker_path(directory, member, pid).exists()

@@ -31,7 +31,7 @@ class Ownership:
             self._lock = os.open(directory / FILE, os.O_RDWR | os.O_CREAT, 0o600)
         except FileNotFoundError:
             raise Busy(f"cluster {directory.name!r} was just removed by another command", "try again") from None
-        if not (locks.take(self._lock) and self.is_valid):
+        if not (locks.try_lock(self._lock) and self.is_valid):
             os.close(self._lock)
             raise Busy(f"cluster {directory.name!r} belongs to another program", "use another name")
         self.lifeline, self._writer = os.pipe()  # the read end is passed to the keeper
@@ -39,7 +39,7 @@ class Ownership:
     @property
     def is_valid(self) -> bool:
         """False once the cluster has been removed, after which another program may reuse its name."""
-        return locks.is_at(self._lock, self.directory / FILE)
+        return locks.is_same_file(self._lock, self.directory / FILE)
 
     def release(self) -> None:
         """Give up ownership without deleting the cluster."""
@@ -62,26 +62,26 @@ class Orphan:
     def close(self) -> None:
         os.close(self._lock)
 
-    def forget(self) -> None:
+    def clear_owner(self) -> None:
         """Delete the owner lock file, for a cluster that was never created, has been removed, or is being reused."""
         _remove_lock(self._directory, self._lock)
 
 
-def orphan_in(directory: Path) -> Orphan | None:
+def find_orphan(directory: Path) -> Orphan | None:
     """Return an `Orphan` if the cluster had an owner that has exited, otherwise None."""
     try:
         lock = os.open(directory / FILE, os.O_RDWR)
     except FileNotFoundError:
         return None
     # The owner may have just released the cluster and deleted the file.
-    if not (locks.take(lock) and locks.is_at(lock, directory / FILE)):
+    if not (locks.try_lock(lock) and locks.is_same_file(lock, directory / FILE)):
         os.close(lock)
         return None
     return Orphan(directory, lock)
 
 
 def _remove_lock(directory: Path, lock: int) -> None:
-    if locks.is_at(lock, directory / FILE):
+    if locks.is_same_file(lock, directory / FILE):
         (directory / FILE).unlink(missing_ok=True)
         with contextlib.suppress(OSError):  # the directory is not empty, or is already gone
             directory.rmdir()

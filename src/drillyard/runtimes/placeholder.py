@@ -11,23 +11,23 @@ import errno
 import sys
 from pathlib import Path
 
-TRIAL_BYTES = 8 << 20
+SPARSE_TEST_BYTES = 8 << 20
 
 
-def path_in(data_dir: Path) -> Path:
+def file_path(data_dir: Path) -> Path:
     return data_dir / "snap" / "del_range_placeholder"
 
 
 def resize(data_dir: Path, size: int) -> None:
     """Set the placeholder's size, or delete it if `size` is 0. Raises OSError if sparse files are not supported."""
-    path = path_in(data_dir)
+    path = file_path(data_dir)
     if not size:
         path.unlink(missing_ok=True)
         return
     path.parent.mkdir(exist_ok=True)
     with path.open("wb") as file:
-        file.truncate(TRIAL_BYTES)
-        if path.stat().st_blocks * 512 >= TRIAL_BYTES // 2:
+        file.truncate(SPARSE_TEST_BYTES)
+        if path.stat().st_blocks * 512 >= SPARSE_TEST_BYTES // 2:
             path.unlink()
             raise OSError(errno.ENOTSUP, "the file system does not support sparse files", str(path))
         file.truncate(size)

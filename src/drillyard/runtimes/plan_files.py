@@ -13,10 +13,10 @@ from typing import Any, TypeVar
 
 from drillyard.errors import PlanDiffers, PlanUnreadable
 from drillyard.inputs.documents import parse_json
-from drillyard.inputs.files import Unreadable, read_text
-from drillyard.inputs.limits import RECORDING_BYTES, BadInput, quoted
-from drillyard.model.deployment import name_option, removal_of
-from drillyard.model.resize import size_to_become
+from drillyard.inputs.files import UnreadableInput, read_text
+from drillyard.inputs.limits import MAX_RECORDING_BYTES, BadInput, short_repr
+from drillyard.model.deployment import name_option, removal_command
+from drillyard.model.resize import resize_target
 from drillyard.model.topology import Member, Profile, Purpose, Role, Topology, TopologyError, flatten
 
 T = TypeVar("T")
@@ -35,40 +35,40 @@ def write_private(path: Path, text: str) -> None:
 def read_plan(path: Path, known_format: int, parse: Callable[[dict[str, Any]], T]) -> T | None:
     """Read and parse a plan file, or return None if it does not exist. Raises PlanUnreadable if it is invalid."""
     try:
-        content = parse_json(read_text(path, RECORDING_BYTES), "it", endless=True)
+        content = parse_json(read_text(path, MAX_RECORDING_BYTES), "it", endless=True)
         if content["format"] != known_format:
             raise PlanUnreadable(
-                f"{path} has format {quoted(content['format'])}, but this version reads format {known_format}",
+                f"{path} has format {short_repr(content['format'])}, but this version reads format {known_format}",
                 "use the version that wrote it, or remove the cluster and its data",
             )
         return parse(content)
-    except Unreadable as error:
+    except UnreadableInput as error:
         if isinstance(error.__cause__, FileNotFoundError):
             return None
         raise (error.__cause__ or error) from None  # an I/O error does not mean that the plan is corrupt
     except (ValueError, OverflowError, KeyError, TypeError, AttributeError, TopologyError) as error:
-        fix = f"restore the file, or remove the cluster and its data ({removal_of(path.parent.name)})"
+        fix = f"restore the file, or remove the cluster and its data ({removal_command(path.parent.name)})"
         why = error.problem if isinstance(error, BadInput) else f"{type(error).__name__}: {error}"
         raise PlanUnreadable(f"{path} is damaged ({why:.300})", fix) from error
 
 
-def refusal_while_up(name: str, before: Topology, asked: Topology | None) -> PlanDiffers:
+def already_running_error(name: str, before: Topology, asked: Topology | None) -> PlanDiffers:
     """Return the error for changing a running cluster's plan. It suggests `scale` if that would make the change."""
-    size = size_to_become(before, asked) if asked is not None else None
+    size = resize_target(before, asked) if asked is not None else None
     fix = f"run `drillyard scale{size.options} --name {name}`" if size else "take it down first, or use another name"
     return PlanDiffers(f"cluster {name!r} is already running with a different configuration", fix)
 
 
-def refusal_of_members(name: str, before: Topology, asked: Topology) -> PlanDiffers:
+def different_members_error(name: str, before: Topology, asked: Topology) -> PlanDiffers:
     """Return the error for changing the members of a cluster that has data. It suggests `scale` where possible."""
-    size, option = size_to_become(before, asked), name_option(name)
-    fix = f"use another name, or remove the cluster and its data first ({removal_of(name)})"
+    size, option = resize_target(before, asked), name_option(name)
+    fix = f"use another name, or remove the cluster and its data first ({removal_command(name)})"
     if size is not None:
         fix = f"run `drillyard up{option}`, then `drillyard scale{size.options}{option}`"
     return PlanDiffers(f"cluster {name!r} already exists with different members", fix)
 
 
-def topology_out(topology: Topology) -> dict[str, Any]:
+def encode_topology(topology: Topology) -> dict[str, Any]:
     """Serialise a topology for a plan file."""
     members = [
         {
@@ -85,7 +85,7 @@ def topology_out(topology: Topology) -> dict[str, Any]:
     return {"profile": topology.profile.value, "members": members}
 
 
-def topology_in(content: dict[str, Any]) -> Topology:
+def decode_topology(content: dict[str, Any]) -> Topology:
     members = []
     for one in content["members"]:
         ports = {Purpose(purpose): int(port) for purpose, port in one["ports"].items()}

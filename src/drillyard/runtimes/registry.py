@@ -25,16 +25,16 @@ class RuntimeEntry:
     plan_file: str  # name of the plan file in each cluster directory
     profile: Profile  # the default timing profile
     abilities: Mapping[str, frozenset[Ability]]  # member abilities, keyed by server kind (real or emulated)
-    can_adopt: bool = False  # implements `contract.Adopting`
+    can_adopt: bool = False  # implements `contract.SupportsAdopt`
     by_relays: frozenset[Ability] = frozenset()  # abilities that real servers gain with `UpRequest.relays`
     usual_server: str = EMULATED
     # for trials only; `create(home, seed)` in its `world.py` yields a `contract.VirtualTime`
     is_virtual: bool = False
-    is_attached: bool = False  # implements `contract.Attaching` and never starts members
-    has_contexts: bool = False  # accepts `UpRequest.context` and implements `contract.InContexts`
+    is_attached: bool = False  # implements `contract.SupportsAttach` and never starts members
+    has_contexts: bool = False  # accepts `UpRequest.context` and implements `contract.SupportsKubeContexts`
     drill_rate: int | None = None  # drill load in operations per second, if the default is too high
 
-    def servers_of(self, binary: str | None) -> str:
+    def expected_server_kind(self, binary: str | None) -> str:
         """Return the expected server kind: real if an executable is given, otherwise the runtime's default."""
         return self.usual_server if binary is None else REAL
 
@@ -45,14 +45,14 @@ class RuntimeEntry:
         return import_module(f"{__package__}.{self.name}.{name}")
 
 
-_BY_RELAYS = frozenset({Ability.LINK_RULES, Ability.PORT_RULES})
-_OF_EMULATOR = frozenset({Ability.SYNC_DELAY, Ability.CLOCK})
+_RELAY_ABILITIES = frozenset({Ability.LINK_RULES, Ability.PORT_RULES})
+_EMULATOR_ABILITIES = frozenset({Ability.SYNC_DELAY, Ability.CLOCK})
 LOCAL = RuntimeEntry(
     "local",
     "plan.json",
     Profile.LAPTOP,
-    {EMULATED: frozenset(Ability), REAL: frozenset(Ability) - _BY_RELAYS - _OF_EMULATOR},
-    by_relays=_BY_RELAYS,
+    {EMULATED: frozenset(Ability), REAL: frozenset(Ability) - _RELAY_ABILITIES - _EMULATOR_ABILITIES},
+    by_relays=_RELAY_ABILITIES,
 )
 COMPOSE = RuntimeEntry(
     "compose",
@@ -92,6 +92,6 @@ def entry_named(name: str | None) -> RuntimeEntry:
     return RUNTIMES[name] if name else DEFAULT
 
 
-def entry_in(directory: Path) -> RuntimeEntry:
+def entry_for_directory(directory: Path) -> RuntimeEntry:
     """Return the runtime of the cluster in this directory, or the default runtime if there is no cluster."""
     return next((entry for entry in RUNTIMES.values() if (directory / entry.plan_file).exists()), DEFAULT)

@@ -10,8 +10,8 @@ from drillyard.system import release
 
 def check_release(deployment: Deployment) -> None:
     """Raise OtherRelease if the cluster's keeper was started by a different Drillyard release."""
-    if deployment.release is not None and deployment.release != release.of_members():
-        raise other_release(deployment.name)
+    if deployment.release is not None and deployment.release != release.member_checksum():
+        raise release_mismatch_error(deployment.name)
 
 
 def check_start(deployment: Deployment, *members: str) -> None:
@@ -23,7 +23,7 @@ def check_start(deployment: Deployment, *members: str) -> None:
         check_release(deployment)
 
 
-def other_release(name: str) -> OtherRelease:
+def release_mismatch_error(name: str) -> OtherRelease:
     option = name_option(name)
     return OtherRelease(
         f"cluster {name!r} was started by another release of Drillyard, and releases cannot be mixed",

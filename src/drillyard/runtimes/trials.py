@@ -13,14 +13,14 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 
 from drillyard.errors import Misuse
-from drillyard.system.locks import holding, is_held
+from drillyard.system.locks import hold_lock, is_held
 
 FILE = "trial.lock"
 
 
 def in_trial(directory: Path) -> AbstractContextManager[None]:
     """Mark an existing cluster as running a trial for the duration of the block."""
-    return holding(directory / FILE)
+    return hold_lock(directory / FILE)
 
 
 def is_in_trial(directory: Path) -> bool:

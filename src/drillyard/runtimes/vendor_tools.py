@@ -7,10 +7,10 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from drillyard.errors import Misuse
-from drillyard.inputs.limits import quoted
+from drillyard.inputs.limits import short_repr
 from drillyard.model.topology import LOOPBACK, PREFERRED_PORTS, PURPOSES, Config, Member, Role, Topology, render_config
-from drillyard.runtimes.containers import VERSION, settings_of
-from drillyard.runtimes.yaml_text import documents
+from drillyard.runtimes.containers import VERSION, container_settings
+from drillyard.runtimes.yaml_text import dump_documents
 
 LABELS, LOCATION_LABELS = "server.labels.", "replication.location-labels"
 _NAME = re.compile(r"[a-z]([a-z0-9-]{0,30}[a-z0-9])?")
@@ -21,10 +21,10 @@ _PORT_KEYS = {Role.PD: ("client_port", "peer_port"), Role.TIKV: ("port", "status
 def tidb_cluster(name: str, topology: Topology, version: str | None) -> str:
     if not _NAME.fullmatch(name):
         raise Misuse(
-            f"{quoted(name)} is not a valid TidbCluster name", "use up to 32 lowercase letters, digits and '-'"
+            f"{short_repr(name)} is not a valid TidbCluster name", "use up to 32 lowercase letters, digits and '-'"
         )
     if version is not None and not _TAG.fullmatch(version):
-        raise Misuse(f"{quoted(version)} is not a valid version", f"use a version such as {VERSION}")
+        raise Misuse(f"{short_repr(version)} is not a valid version", f"use a version such as {VERSION}")
     spec: dict[str, object] = {
         "version": version or VERSION,
         "pvReclaimPolicy": "Retain",
@@ -32,7 +32,9 @@ def tidb_cluster(name: str, topology: Topology, version: str | None) -> str:
     }
     for role in Role:
         members = topology.of_role(role)
-        configs = {render_config(topology.overrides_of(_checked(one, "TiDB Operator"))).lstrip() for one in members}
+        configs = {
+            render_config(topology.overrides_of(_check_supported(one, "TiDB Operator"))).lstrip() for one in members
+        }
         if len(configs) > 1 or any(one.host != LOOPBACK or one.ports for one in members):
             raise Misuse(
                 f"TiDB Operator requires all {role.title} members to be identical",
@@ -45,7 +47,7 @@ def tidb_cluster(name: str, topology: Topology, version: str | None) -> str:
             "requests": {"storage": "10Gi"},
             "config": "".join(configs),
         }
-    return documents(
+    return dump_documents(
         [{"apiVersion": "pingcap.com/v1alpha1", "kind": "TidbCluster", "metadata": {"name": name}, "spec": spec}]
     )
 
@@ -60,7 +62,7 @@ def tiup_topology(topology: Topology) -> str:
     for role in Role:
         servers = []
         for member in topology.of_role(role):
-            server: dict[str, object] = {"host": _checked(member, "tiup").host}
+            server: dict[str, object] = {"host": _check_supported(member, "tiup").host}
             server |= {"name": member.name} if role is Role.PD else {}
             for key, purpose in zip(_PORT_KEYS[role], PURPOSES[role], strict=True):
                 port, step = PREFERRED_PORTS[role, purpose]
@@ -71,7 +73,7 @@ def tiup_topology(topology: Topology) -> str:
             config = {key: value for key, value in configs[member.name].items() if key != LOCATION_LABELS}
             servers.append(server | ({"config": config} if config else {}))
         content[f"{role.value}_servers"] = servers
-    return documents([content])
+    return dump_documents([content])
 
 
 def _tiup_configs(topology: Topology) -> dict[str, Config]:
@@ -84,7 +86,7 @@ def _tiup_configs(topology: Topology) -> dict[str, Config]:
     for one in topology.of_role(Role.TIKV):
         if stores[one.host] > 1:
             label = {} if _labels(one.config) else {f"{LABELS}host": one.host.replace(":", "-")}
-            configs[one.name] = {**settings_of(topology, one), **label}
+            configs[one.name] = {**container_settings(topology, one), **label}
     return configs
 
 
@@ -100,7 +102,7 @@ def _location_labels(topology: Topology, configs: Mapping[str, Config]) -> list[
         [str(name) for name in first] if isinstance(first, Sequence) and not isinstance(first, str) else [str(first)]
     )
     if missing := [name for name in used if name not in given]:
-        raise Misuse(f"tiup requires the store label {quoted(missing[0])} in {LOCATION_LABELS}", "add it there")
+        raise Misuse(f"tiup requires the store label {short_repr(missing[0])} in {LOCATION_LABELS}", "add it there")
     return given
 
 
@@ -108,7 +110,7 @@ def _labels(config: Config) -> list[str]:
     return [key.removeprefix(LABELS) for key in config if key.startswith(LABELS)]
 
 
-def _checked(member: Member, tool: str) -> Member:
+def _check_supported(member: Member, tool: str) -> Member:
     if member.flags:
         raise Misuse(f"{member.name}: {tool} does not support command-line flags", "use configuration settings instead")
     if member.tls_paths:

@@ -7,17 +7,17 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 
 _PLAIN = re.compile(r"[A-Za-z/][\w./-]*", re.ASCII)
-_OTHER_VALUES = {"true", "false", "yes", "no", "on", "off", "y", "n", "null"}
+_RESERVED_WORDS = {"true", "false", "yes", "no", "on", "off", "y", "n", "null"}
 _BLOCK = re.compile(r"[!-~][ -~]*\n(?:[ -~]*\n)*(?<!\n\n)")
 
 
-def documents(values: Iterable[Mapping[str, object]]) -> str:
-    return "---\n".join("".join(f"{line}\n" for line in _lines(value)) for value in values)
+def dump_documents(values: Iterable[Mapping[str, object]]) -> str:
+    return "---\n".join("".join(f"{line}\n" for line in _render_lines(value)) for value in values)
 
 
-def _lines(value: Mapping[str, object] | list[object]) -> Iterator[str]:
+def _render_lines(value: Mapping[str, object] | list[object]) -> Iterator[str]:
     pairs = (
-        ((f"{_scalar(key)}:", item) for key, item in value.items())
+        ((f"{_render_scalar(key)}:", item) for key, item in value.items())
         if isinstance(value, Mapping)
         else (("-", item) for item in value)
     )
@@ -26,15 +26,15 @@ def _lines(value: Mapping[str, object] | list[object]) -> Iterator[str]:
             yield f"{head} |"
             yield from (f"  {line}" if line else "" for line in item.splitlines())
         elif not isinstance(item, Mapping | list) or not item:
-            yield f"{head} {_scalar(item)}"
+            yield f"{head} {_render_scalar(item)}"
         else:
-            first, *others = (f"  {line}" if line else "" for line in _lines(item))
+            first, *others = (f"  {line}" if line else "" for line in _render_lines(item))
             yield from (f"-{first[1:]}",) if head == "-" else (head, first)
             yield from others
 
 
-def _scalar(value: object) -> str:
-    if isinstance(value, str) and _PLAIN.fullmatch(value) and value.lower() not in _OTHER_VALUES:
+def _render_scalar(value: object) -> str:
+    if isinstance(value, str) and _PLAIN.fullmatch(value) and value.lower() not in _RESERVED_WORDS:
         return value
     if isinstance(value, float):  # YAML 1.1 requires a decimal point in floats
         return re.sub(r"^(-?\d+)e", r"\1.0e", repr(value)).replace("inf", ".inf").replace("nan", ".nan")

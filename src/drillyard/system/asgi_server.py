@@ -12,7 +12,7 @@ import uvicorn
 
 from drillyard.system import ports
 from drillyard.system.http_server import LOOPBACK
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
 
 class _Server(uvicorn.Server):
@@ -30,7 +30,7 @@ async def serve(app: Any, port: int, on_ready: Callable[[int], object]) -> None:
     try:
         listener = socket.create_server((LOOPBACK, port))
     except OSError as error:
-        raise ports.refusal(port, error) from error
+        raise ports.listen_error(port, error) from error
     with listener:
         on_ready(listener.getsockname()[1])
         config = uvicorn.Config(app, log_level="warning", server_header=False, timeout_graceful_shutdown=1)
@@ -40,4 +40,4 @@ async def serve(app: Any, port: int, on_ready: Callable[[int], object]) -> None:
             await asyncio.wait([serving])
         finally:
             server.should_exit = True
-            await to_its_end(serving)
+            await run_shielded(serving)

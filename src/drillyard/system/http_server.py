@@ -11,11 +11,11 @@ from typing import Any
 
 import h11
 
-from drillyard.inputs.limits import REQUEST_BYTES, TooLarge
+from drillyard.inputs.limits import MAX_REQUEST_BYTES, InputTooLarge
 from drillyard.system import ports
 
 LOOPBACK = "127.0.0.1"
-DISCARD_S = 5.0  # how long to drain a rejected request, so that the client can read the error response
+DRAIN_TIMEOUT_S = 5.0  # how long to drain a rejected request, so that the client can read the error response
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,14 +32,14 @@ class Response:
     content_type: str
 
 
-Answer = Callable[[ServerRequest], Awaitable[Response]]
+RequestHandler = Callable[[ServerRequest], Awaitable[Response]]
 
 
 @asynccontextmanager
-async def serving(answer: Answer, port: int = 0, host: str = LOOPBACK) -> AsyncIterator[int]:
+async def run_http_server(answer: RequestHandler, port: int = 0, host: str = LOOPBACK) -> AsyncIterator[int]:
     """Serve requests for the duration of the `with` block, and yield the port. Port 0 picks a free port."""
 
-    async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def handle_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             await _Connection(answer, reader, writer).serve()
         except (ConnectionError, h11.LocalProtocolError):
@@ -48,9 +48,9 @@ async def serving(answer: Answer, port: int = 0, host: str = LOOPBACK) -> AsyncI
             writer.close()
 
     try:
-        server = await asyncio.start_server(connected, host, port)
+        server = await asyncio.start_server(handle_connection, host, port)
     except OSError as error:
-        raise ports.refusal(port, error) from error
+        raise ports.listen_error(port, error) from error
     try:
         yield server.sockets[0].getsockname()[1]
     finally:
@@ -58,50 +58,50 @@ async def serving(answer: Answer, port: int = 0, host: str = LOOPBACK) -> AsyncI
 
 
 class _Connection:
-    def __init__(self, answer: Answer, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._answer = answer
+    def __init__(self, answer: RequestHandler, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._handler = answer
         self._reader = reader
         self._writer = writer
         self._http = h11.Connection(h11.SERVER)
 
     async def serve(self) -> None:
         try:
-            await self._answer_requests()
-        except TooLarge as error:
-            await self._refuse(413, str(error))
+            await self._handle_requests()
+        except InputTooLarge as error:
+            await self._send_error(413, str(error))
         except h11.RemoteProtocolError as error:
-            await self._refuse(error.error_status_hint, f"this is not an HTTP request: {error!s:.200}")
+            await self._send_error(error.error_status_hint, f"this is not an HTTP request: {error!s:.200}")
 
-    async def _answer_requests(self) -> None:
-        while isinstance(head := await self._event(), h11.Request):
-            body = await self._body(head)
+    async def _handle_requests(self) -> None:
+        while isinstance(head := await self._next_event(), h11.Request):
+            body = await self._read_body(head)
             request = ServerRequest(head.method.decode(), head.target.decode("ascii", "replace"), body)
-            await self._send(await self._answer(request), has_body=request.method != "HEAD")
+            await self._send(await self._handler(request), has_body=request.method != "HEAD")
             if self._http.our_state is not h11.DONE or self._http.their_state is not h11.DONE:
                 return
             self._http.start_next_cycle()
 
-    async def _body(self, head: h11.Request) -> bytes:
-        """Read the request body. Raises `TooLarge` if it exceeds `REQUEST_BYTES`."""
+    async def _read_body(self, head: h11.Request) -> bytes:
+        """Read the request body. Raises `InputTooLarge` if it exceeds `MAX_REQUEST_BYTES`."""
         size, body = int(dict(head.headers).get(b"content-length", 0)), bytearray()
-        if size <= REQUEST_BYTES and self._http.they_are_waiting_for_100_continue:
+        if size <= MAX_REQUEST_BYTES and self._http.they_are_waiting_for_100_continue:
             self._writer.write(self._http.send(h11.InformationalResponse(status_code=100, headers=[])) or b"")
-        while max(size, len(body)) <= REQUEST_BYTES:
-            if not isinstance(part := await self._event(), h11.Data):
+        while max(size, len(body)) <= MAX_REQUEST_BYTES:
+            if not isinstance(part := await self._next_event(), h11.Data):
                 return bytes(body)
             body += part.data
-        raise TooLarge("the body", REQUEST_BYTES)
+        raise InputTooLarge("the body", MAX_REQUEST_BYTES)
 
-    async def _refuse(self, status: int, why: str) -> None:
+    async def _send_error(self, status: int, why: str) -> None:
         response = Response(status, json.dumps({"error": why}).encode() + b"\n", "application/json")
         await self._send(response, has_body=True, is_last=True)
         with suppress(OSError):  # includes TimeoutError
             self._writer.write_eof()
-            async with asyncio.timeout(DISCARD_S):
+            async with asyncio.timeout(DRAIN_TIMEOUT_S):
                 while await self._reader.read(1 << 16):
                     pass
 
-    async def _event(self) -> Any:
+    async def _next_event(self) -> Any:
         while (event := self._http.next_event()) is h11.NEED_DATA:
             self._http.receive_data(await self._reader.read(1 << 16))
         return event

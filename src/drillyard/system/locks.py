@@ -15,11 +15,11 @@ from pathlib import Path
 
 from drillyard.errors import Busy
 
-PATIENCE_S = 30.0  # default timeout for locks that are held only briefly
+LOCK_TIMEOUT_S = 30.0  # default timeout for locks that are held only briefly
 RETRY_S = 0.005
 
 
-def take(handle: int, patience_s: float = 0.0) -> bool:
+def try_lock(handle: int, patience_s: float = 0.0) -> bool:
     """Lock an open file, blocking for up to `patience_s` seconds. Return False on timeout."""
     over = time.monotonic() + patience_s
     while True:
@@ -33,18 +33,18 @@ def take(handle: int, patience_s: float = 0.0) -> bool:
 
 
 @contextmanager
-def holding(path: Path, patience_s: float | None = None) -> Iterator[None]:
+def hold_lock(path: Path, patience_s: float | None = None) -> Iterator[None]:
     """Hold the lock for the duration of the `with` block. Raises Busy on timeout."""
     handle = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     try:
-        if not take(handle, PATIENCE_S if patience_s is None else patience_s):
+        if not try_lock(handle, LOCK_TIMEOUT_S if patience_s is None else patience_s):
             raise Busy(f"another command has locked {path}", "wait for it to finish or stop it, then try again")
         yield
     finally:
         os.close(handle)
 
 
-def is_at(handle: int, path: Path) -> bool:
+def is_same_file(handle: int, path: Path) -> bool:
     """True if `path` still refers to the open file. A lock on a deleted file excludes no other process."""
     try:
         return os.path.samestat(os.fstat(handle), path.stat())
@@ -84,10 +84,10 @@ def command_lock(directory: Path, command: str, file: str = "command.lock") -> I
     except FileNotFoundError:
         raise removed from None
     try:
-        if not take(handle):
+        if not try_lock(handle):
             owner = os.pread(handle, 200, 0).decode(errors="replace").strip() or "another command"
             raise Busy(f"cluster {directory.name!r} is locked by {owner}", "wait until it is done")
-        if not is_at(handle, path):
+        if not is_same_file(handle, path):
             raise removed
         os.ftruncate(handle, 0)
         os.pwrite(handle, f"{command} (pid {os.getpid()})\n".encode(), 0)

@@ -22,13 +22,13 @@ from pathlib import Path
 from drillyard.errors import Misuse, PortTaken, StartRefused
 from drillyard.model.topology import PREFERRED_PORTS, PURPOSES, Member, Purpose, Role, Topology
 
-HIGHEST = 32767
-OF_ANOTHER = "use another port, or remove that cluster and its data"  # a stopped cluster keeps its ports
-OFFSET = "DRILLYARD_PORT_OFFSET"
-HIGHEST_OFFSET = 10_000  # leaves over 2,000 ports above the highest preferred port
+MAX_PORT = 32767
+RESERVED_PORT_FIX = "use another port, or remove that cluster and its data"  # a stopped cluster keeps its ports
+OFFSET_ENV_VAR = "DRILLYARD_PORT_OFFSET"
+MAX_OFFSET = 10_000  # leaves over 2,000 ports above the highest preferred port
 
 
-def preferred(role: Role, purpose: Purpose) -> tuple[int, int]:
+def preferred_port_and_step(role: Role, purpose: Purpose) -> tuple[int, int]:
     """Return the first port to try and the step between candidates.
 
     Users can set DRILLYARD_PORT_OFFSET to give each Drillyard home directory its own range, because a stopped
@@ -39,9 +39,9 @@ def preferred(role: Role, purpose: Purpose) -> tuple[int, int]:
 
 
 def offset() -> int:
-    given = os.environ.get(OFFSET) or "0"
-    if not re.fullmatch(r"[0-9]{1,5}", given) or int(given) > HIGHEST_OFFSET:
-        raise Misuse(f"{OFFSET} is {given!r}", f"set it to a whole number from 0 to {HIGHEST_OFFSET}")
+    given = os.environ.get(OFFSET_ENV_VAR) or "0"
+    if not re.fullmatch(r"[0-9]{1,5}", given) or int(given) > MAX_OFFSET:
+        raise Misuse(f"{OFFSET_ENV_VAR} is {given!r}", f"set it to a whole number from 0 to {MAX_OFFSET}")
     return int(given)
 
 
@@ -66,7 +66,7 @@ def is_free(host: str, port: int) -> bool:
         return probe.connect_ex((host, port)) != 0
 
 
-class Hold:
+class PortReservation:
     """Reserves ports against other clusters on this machine by binding the same port numbers in UDP.
 
     A reservation lasts until it is released and every process that inherited `handles` has exited. A port that
@@ -80,7 +80,7 @@ class Hold:
     def handles(self) -> tuple[int, ...]:
         return tuple(self._handles.values())
 
-    def take(self, host: str, port: int) -> bool:
+    def reserve(self, host: str, port: int) -> bool:
         """Try to reserve the port. Return True on success."""
         if port not in self._handles:
             family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -100,19 +100,19 @@ class Hold:
         self.release()
 
 
-def refusal(port: int, error: OSError) -> StartRefused:
+def listen_error(port: int, error: OSError) -> StartRefused:
     """Return the error to raise when a Drillyard server cannot listen on a loopback port."""
     if error.errno == errno.EADDRINUSE:
-        return StartRefused(f"port {port} is taken by {owner_of(port)}", "use another port")
+        return StartRefused(f"port {port} is taken by {describe_owner(port)}", "use another port")
     fix = "use a port of 1024 or higher" if error.errno == errno.EACCES else "use another port"
     return StartRefused(f"cannot listen on port {port} on this machine ({os.strerror(error.errno or 0)})", fix)
 
 
-def owner_of(port: int) -> str:
+def describe_owner(port: int) -> str:
     """Describe the process that is listening on the port, if it is visible to this user."""
     import psutil  # slow to import, and needed only for port conflicts
 
-    for pid in _listeners(port):
+    for pid in _listener_pids(port):
         try:
             return f"pid {pid} ({psutil.Process(pid).name()})"
         except psutil.Error:
@@ -120,28 +120,28 @@ def owner_of(port: int) -> str:
     return "an unknown owner (not visible to this user)"
 
 
-def is_held_from(port: int, directory: Path) -> bool:
+def has_listener_from_directory(port: int, directory: Path) -> bool:
     """True if the process listening on the port has a path under `directory` in its command line, as members do."""
     import psutil
 
-    for pid in _listeners(port):
+    for pid in _listener_pids(port):
         with contextlib.suppress(psutil.Error):
             if any(f"{directory}/" in word for word in psutil.Process(pid).cmdline()):
                 return True
     return False
 
 
-def _listeners(port: int) -> Iterable[int]:
+def _listener_pids(port: int) -> Iterable[int]:
     import psutil
 
     try:
         found = psutil.net_connections("tcp")
     except psutil.AccessDenied:
-        return _pids_one_by_one(port)
+        return _scan_processes_for_listeners(port)
     return {c.pid for c in found if c.status == psutil.CONN_LISTEN and c.laddr and c.laddr.port == port and c.pid}
 
 
-def _pids_one_by_one(port: int) -> Iterable[int]:
+def _scan_processes_for_listeners(port: int) -> Iterable[int]:
     """Find the port's listeners by inspecting each process, for systems where listing all sockets requires root."""
     import psutil
 
@@ -153,13 +153,13 @@ def _pids_one_by_one(port: int) -> Iterable[int]:
             continue
 
 
-def claims(topology: Topology) -> dict[int, str]:
+def assigned_ports(topology: Topology) -> dict[int, str]:
     """Map each assigned port in the topology to its member's name."""
     return {port: member.name for member in topology.members for port in member.ports.values()}
 
 
 def assign(
-    topology: Topology, reserved: Mapping[int, str], kept: Mapping[tuple[str, Purpose], int], hold: Hold
+    topology: Topology, reserved: Mapping[int, str], kept: Mapping[tuple[str, Purpose], int], hold: PortReservation
 ) -> Topology:
     """Return the topology with all ports assigned.
 
@@ -173,10 +173,10 @@ def assign(
     for member in topology.members:
         for purpose, port in member.ports.items():
             if port in reserved:
-                raise PortTaken(port, member.name, reserved[port], OF_ANOTHER)
+                raise PortTaken(port, member.name, reserved[port], RESERVED_PORT_FIX)
             if kept.get((member.name, purpose)) != port and not is_free(member.host, port):
-                raise PortTaken(port, member.name, owner_of(port))
-    used = set(reserved) | set(claims(topology))
+                raise PortTaken(port, member.name, describe_owner(port))
+    used = set(reserved) | set(assigned_ports(topology))
     chosen: dict[tuple[str, Purpose], int] = {}
     for key, port in kept.items():
         if port not in used:
@@ -184,15 +184,15 @@ def assign(
             used.add(port)
     for role, purposes in PURPOSES.items():
         for purpose in purposes:
-            port, step = preferred(role, purpose)
+            port, step = preferred_port_and_step(role, purpose)
             for member in topology.of_role(role):
                 if purpose in member.ports or (member.name, purpose) in chosen:
                     continue
-                while port <= HIGHEST and (
-                    port in used or not is_free(member.host, port) or not hold.take(member.host, port)
+                while port <= MAX_PORT and (
+                    port in used or not is_free(member.host, port) or not hold.reserve(member.host, port)
                 ):
                     port += step
-                if port > HIGHEST:
+                if port > MAX_PORT:
                     raise StartRefused(f"no free port is left for {member.name}", "remove a cluster")
                 chosen[member.name, purpose] = port
                 used.add(port)
@@ -204,6 +204,6 @@ def check_free(members: Iterable[Member], reserved: Mapping[int, str]) -> None:
     for member in members:
         for port in member.ports.values():
             if not is_free(member.host, port):
-                owner = owner_of(port)
+                owner = describe_owner(port)
                 ours = reserved.get(port)
                 raise PortTaken(port, member.name, f"{owner}, {ours}" if ours else owner)

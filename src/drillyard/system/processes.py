@@ -48,7 +48,7 @@ def _identity_by_ps(pid: int) -> str | None:
 
 def signal_if_same(pid: int, known: str, number: int) -> bool:
     """Send the signal if the process still has the identity `known`. Return True if the signal was sent."""
-    handle = _open_handle(pid)  # a pidfd keeps referring to the same process even if the PID is reused
+    handle = _open_pidfd(pid)  # a pidfd keeps referring to the same process even if the PID is reused
     try:
         if identity(pid) != known:
             return False
@@ -64,7 +64,7 @@ def signal_if_same(pid: int, known: str, number: int) -> bool:
     return True
 
 
-def _open_handle(pid: int) -> int | None:
+def _open_pidfd(pid: int) -> int | None:
     if not hasattr(os, "pidfd_open"):
         return None
     try:

@@ -12,17 +12,17 @@ import sys
 import zlib
 from pathlib import Path
 
-VARIABLE = "DRILLYARD_KEEPER_RELEASE"  # the keeper sets this in its members' environment
-FIRST_KEEPER = "drillyard.runtimes.keeper"  # the keeper's module name in releases that do not set the variable
+RELEASE_ENV_VAR = "DRILLYARD_KEEPER_RELEASE"  # the keeper sets this in its members' environment
+LEGACY_KEEPER_MODULE = "drillyard.runtimes.keeper"  # the keeper's module name in releases that do not set the variable
 ROOT = Path(__file__).parents[1]
 
 
-def of_members() -> str:
+def member_checksum() -> str:
     """Return the checksum of the code that emulated members and their keeper run."""
     return _checksum("emulator", "wire", "inputs", "runtimes", "system")
 
 
-def of_guard() -> str:
+def guard_checksum() -> str:
     return _checksum("")
 
 
@@ -37,21 +37,21 @@ def _checksum(*folders: str) -> str:
     return f"{checksum:08x}"
 
 
-def exit_under_other_keeper() -> None:
+def exit_on_release_mismatch() -> None:
     """Exit if this emulated member was started by a keeper from a different release.
 
     Current commands reject such a start, but a process from the old release can still request it.
     """
-    started = os.environ.get(VARIABLE)
-    if started != of_members() if started else _is_child_of_keeper():
+    started = os.environ.get(RELEASE_ENV_VAR)
+    if started != member_checksum() if started else _is_child_of_legacy_keeper():
         sys.exit("another release of drillyard started this cluster; restart all of it with `down`, then `up`")
 
 
-def _is_child_of_keeper() -> bool:
+def _is_child_of_legacy_keeper() -> bool:
     """True if the parent process is a legacy keeper, which does not set DRILLYARD_KEEPER_RELEASE."""
     import psutil
 
     try:
-        return FIRST_KEEPER in psutil.Process(os.getppid()).cmdline()
+        return LEGACY_KEEPER_MODULE in psutil.Process(os.getppid()).cmdline()
     except psutil.Error:
         return False

@@ -1,6 +1,6 @@
 """Clocks, deadlines, polling, and shielding from cancellation.
 
-`until` repeats a check after each poll interval or wake-up, until the check succeeds or the deadline passes. A
+`poll_until` repeats a check after each poll interval or wake-up, until the check succeeds or the deadline passes. A
 wake-up during a check cancels that check, because its result would be stale. The next check ignores wake-ups, so that
 a burst of events cannot prevent every check from finishing.
 """
@@ -33,7 +33,7 @@ class Clock:
     def monotonic(self) -> float:
         return environment.monotonic()
 
-    def stamp(self) -> str:
+    def filename_timestamp(self) -> str:
         """Return the local time, formatted for use in a file name."""
         return time.strftime("%Y%m%d-%H%M%S", environment.current().local_time(self.now()))
 
@@ -48,7 +48,7 @@ class Clock:
 CLOCK = Clock()
 
 
-class Wake:
+class WakeSignal:
     """A signal that makes a polling loop check again immediately."""
 
     def __init__(self) -> None:
@@ -57,7 +57,7 @@ class Wake:
     def wake(self) -> None:
         self._event.set()
 
-    def rest(self) -> None:
+    def clear(self) -> None:
         self._event.clear()
 
     async def wait(self) -> None:
@@ -78,14 +78,18 @@ class Deadline:
         return max(0.0, self.at - self.clock.monotonic())
 
 
-async def until(
-    check: Callable[[], Awaitable[T | None]], deadline: Deadline, *, wake: Wake | None = None, poll_s: float = POLL_S
+async def poll_until(
+    check: Callable[[], Awaitable[T | None]],
+    deadline: Deadline,
+    *,
+    wake: WakeSignal | None = None,
+    poll_s: float = POLL_S,
 ) -> T | None:
     """Poll `check` until it returns a value other than None, and return that value. Return None on timeout."""
-    wake = wake or Wake()
+    wake = wake or WakeSignal()
     was_cut = False
     while True:
-        wake.rest()
+        wake.clear()
         found, was_cut = await _check_once(check, deadline, None if was_cut else wake)
         if found is not None or not deadline.left_s:
             return found
@@ -99,7 +103,7 @@ async def until(
 
 
 async def _check_once(
-    check: Callable[[], Awaitable[T | None]], deadline: Deadline, wake: Wake | None
+    check: Callable[[], Awaitable[T | None]], deadline: Deadline, wake: WakeSignal | None
 ) -> tuple[T | None, bool]:
     """Run one check, cancelling it if the deadline passes or `wake` is set. Return (result, was interrupted)."""
     tasks: list[asyncio.Future[Any]] = [asyncio.ensure_future(check())]
@@ -115,7 +119,7 @@ async def _check_once(
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def to_its_end(work: Awaitable[T]) -> T:
+async def run_shielded(work: Awaitable[T]) -> T:
     """Run `work` to completion even if the caller is cancelled, and then re-raise any cancellation."""
     task = asyncio.ensure_future(work)
     try:

@@ -13,11 +13,11 @@ from multiprocessing.connection import Connection
 
 
 @contextmanager
-def workers(most: int) -> Iterator[Executor]:
+def worker_pool(most: int) -> Iterator[Executor]:
     """Yield a pool of up to `most` workers. If the block raises, the workers exit and unfinished work is lost."""
     context = multiprocessing.get_context("spawn")
     theirs, ours = context.Pipe(duplex=False)
-    pool = ProcessPoolExecutor(most, context, initializer=_end_with, initargs=(theirs,))
+    pool = ProcessPoolExecutor(most, context, initializer=_exit_with_parent, initargs=(theirs,))
     try:
         yield pool
     except BaseException:
@@ -29,7 +29,7 @@ def workers(most: int) -> Iterator[Executor]:
         theirs.close()
 
 
-def _end_with(lifeline: Connection) -> None:
+def _exit_with_parent(lifeline: Connection) -> None:
     def watch() -> None:
         lifeline.poll(None)
         os._exit(1)

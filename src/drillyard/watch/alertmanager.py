@@ -15,8 +15,8 @@ from types import TracebackType
 
 from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.system.waiting import Clock
-from drillyard.watch.alerts import posted
-from drillyard.watch.receiver import NotAccepted, Receiver
+from drillyard.watch.alerts import api_alert
+from drillyard.watch.receiver import DeliveryFailed, Receiver
 from drillyard.watch.watcher import Health
 
 PATH = "/api/v2/alerts"
@@ -31,36 +31,36 @@ class Alertmanager:
     def __init__(self, receiver: Receiver, deployment: str, complain: Callable[[str], None]) -> None:
         self._receiver = replace(receiver, path=receiver.path.partition("?")[0].rstrip("/") + PATH)
         self._deployment = deployment
-        self._complain = complain
+        self._report_error = complain
         self._clock = Clock()
         self._latest: dict[str, IncidentEvent] = {}  # by incident key; removed once the resolution is delivered
-        self._news = asyncio.Event()  # set while there are undelivered events
+        self._has_undelivered = asyncio.Event()  # set while there are undelivered events
         self._failure = ""
-        self._sending: asyncio.Task[None]
+        self._sender_task: asyncio.Task[None]
 
     async def __aenter__(self) -> Alertmanager:
-        self._sending = asyncio.create_task(self._send_all())
+        self._sender_task = asyncio.create_task(self._send_all())
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self._sending.cancel()
-        await asyncio.wait([self._sending])
-        if self._news.is_set():
+        self._sender_task.cancel()
+        await asyncio.wait([self._sender_task])
+        if self._has_undelivered.is_set():
             await self._send()
 
     def on_change(self, change: IncidentEvent | Health) -> None:
         """Queue an incident event for delivery, without blocking."""
         if isinstance(change, IncidentEvent):
             self._latest[change.incident.key] = change
-            self._news.set()
+            self._has_undelivered.set()
 
     async def _send_all(self) -> None:
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(REFRESH_S):
-                    await self._news.wait()
+                    await self._has_undelivered.wait()
             if self._latest and not await self._send():
                 await asyncio.sleep(PAUSE_S)
 
@@ -68,11 +68,11 @@ class Alertmanager:
         events = dict(self._latest)
         expires = self._clock.now() + EXPIRY_S
         try:
-            await self._receiver.post([posted(event, self._deployment, expires) for event in events.values()])
-        except NotAccepted as refused:
-            self._news.set()
+            await self._receiver.post([api_alert(event, self._deployment, expires) for event in events.values()])
+        except DeliveryFailed as refused:
+            self._has_undelivered.set()
             if refused.why != self._failure:
-                self._complain(
+                self._report_error(
                     f"alertmanager: {len(events)} {'incident' if len(events) == 1 else 'incidents'} not "
                     f"delivered yet: {refused.why}"
                 )
@@ -80,7 +80,7 @@ class Alertmanager:
             return False
         self._failure = ""
         if events == self._latest:
-            self._news.clear()
+            self._has_undelivered.clear()
         for key, event in events.items():
             if event.change is IncidentChange.CLOSED and self._latest[key] is event:
                 del self._latest[key]

@@ -19,26 +19,26 @@ CRITICAL, WARNING = "critical", "warning"  # critical affects clients now; warni
 
 
 @dataclass(frozen=True, slots=True)
-class Meaning:
+class AlertDetails:
     severity: str
     description: str
     command: str = "verify"  # the drillyard subcommand that the alert suggests
 
 
-MEANINGS: Mapping[Symptom, Meaning] = {
-    Symptom.PD_DOWN: Meaning(WARNING, "PD stays available as long as a majority of its members are up."),
-    Symptom.STORE_DOWN: Meaning(WARNING, "A region stays available as long as a majority of its replicas are up."),
-    Symptom.PD_UNAVAILABLE: Meaning(CRITICAL, "Transactions cannot start without timestamps from PD."),
-    Symptom.UNDER_REPLICATED: Meaning(WARNING, "These regions may not survive another failure."),
-    Symptom.WRITES_FAIL: Meaning(CRITICAL, "Client writes may be failing too."),
-    Symptom.SLOW_REQUESTS: Meaning(WARNING, f"A small write takes longer than {SLOW_S} s.", "diagnose"),
-    Symptom.LOW_SPACE: Meaning(WARNING, "A store rejects writes once its disk is full."),
-    Symptom.BLIND: Meaning(WARNING, "Other incidents may go undetected until PD responds."),
+ALERT_DETAILS: Mapping[Symptom, AlertDetails] = {
+    Symptom.PD_DOWN: AlertDetails(WARNING, "PD stays available as long as a majority of its members are up."),
+    Symptom.STORE_DOWN: AlertDetails(WARNING, "A region stays available as long as a majority of its replicas are up."),
+    Symptom.PD_UNAVAILABLE: AlertDetails(CRITICAL, "Transactions cannot start without timestamps from PD."),
+    Symptom.UNDER_REPLICATED: AlertDetails(WARNING, "These regions may not survive another failure."),
+    Symptom.WRITES_FAIL: AlertDetails(CRITICAL, "Client writes may be failing too."),
+    Symptom.SLOW_REQUESTS: AlertDetails(WARNING, f"A small write takes longer than {SLOW_S} s.", "diagnose"),
+    Symptom.LOW_SPACE: AlertDetails(WARNING, "A store rejects writes once its disk is full."),
+    Symptom.BLIND: AlertDetails(WARNING, "Other incidents may go undetected until PD responds."),
 }
 _HELP = {"verify": "to see the cause and the fix", "diagnose": "to save logs, probe results and an HTML report"}
 
 
-def message(event: IncidentEvent, deployment: str) -> dict[str, Any]:
+def webhook_payload(event: IncidentEvent, deployment: str) -> dict[str, Any]:
     is_over = event.change is IncidentChange.CLOSED
     status = "resolved" if is_over else "firing"
     labels, annotations = _labels(event, deployment), _annotations(event, deployment)
@@ -47,8 +47,8 @@ def message(event: IncidentEvent, deployment: str) -> dict[str, Any]:
         "status": status,
         "labels": labels,
         "annotations": annotations,
-        "startsAt": _time(event.incident.first),
-        "endsAt": _time(event.incident.last) if is_over else NOT_ENDED,
+        "startsAt": _format_time(event.incident.first),
+        "endsAt": _format_time(event.incident.last) if is_over else NOT_ENDED,
         "generatorURL": "",
         "fingerprint": hashlib.sha256(identity.encode()).hexdigest()[:16],
     }
@@ -66,26 +66,26 @@ def message(event: IncidentEvent, deployment: str) -> dict[str, Any]:
     }
 
 
-def posted(event: IncidentEvent, deployment: str, expires: float) -> dict[str, Any]:
+def api_alert(event: IncidentEvent, deployment: str, expires: float) -> dict[str, Any]:
     """Build an alert for Alertmanager's v2 API. An open incident's alert ends at `expires` unless it is sent again."""
     return {
         "labels": _labels(event, deployment),
         "annotations": _annotations(event, deployment),
-        "startsAt": _time(event.incident.first),
-        "endsAt": _time(event.incident.last if event.change is IncidentChange.CLOSED else expires),
+        "startsAt": _format_time(event.incident.first),
+        "endsAt": _format_time(event.incident.last if event.change is IncidentChange.CLOSED else expires),
     }
 
 
 def _labels(event: IncidentEvent, deployment: str) -> dict[str, str]:
     finding = event.incident.finding
-    severity = MEANINGS[finding.symptom].severity
+    severity = ALERT_DETAILS[finding.symptom].severity
     labels = {"alertname": finding.symptom.value, "deployment": deployment, "severity": severity}
     return {**labels, "member": finding.member} if finding.member else labels
 
 
 def _annotations(event: IncidentEvent, deployment: str) -> dict[str, str]:
     finding = event.incident.finding
-    meaning = MEANINGS[finding.symptom]
+    meaning = ALERT_DETAILS[finding.symptom]
     return {
         "summary": finding.text,
         "description": meaning.description,
@@ -93,5 +93,5 @@ def _annotations(event: IncidentEvent, deployment: str) -> dict[str, str]:
     }
 
 
-def _time(at: float) -> str:
+def _format_time(at: float) -> str:
     return datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")

@@ -13,8 +13,8 @@ from drillyard.faults import ledger
 from drillyard.health.incidents import IncidentEvent
 from drillyard.runtimes.home import Home
 from drillyard.runtimes.trials import is_in_trial
-from drillyard.system.http_server import LOOPBACK, Response, ServerRequest, serving
-from drillyard.watch.metrics import CONTENT_TYPE, Seen
+from drillyard.system.http_server import LOOPBACK, Response, ServerRequest, run_http_server
+from drillyard.watch.metrics import CONTENT_TYPE, WatchMetrics
 from drillyard.watch.watcher import Health
 
 PATH = "/metrics"
@@ -24,28 +24,28 @@ class Exporter:
     def __init__(self, deployment: str, home: Home) -> None:
         self._deployment = deployment
         self._home = home
-        self._seen = Seen(deployment)
+        self._metrics = WatchMetrics(deployment)
 
     def on_change(self, change: IncidentEvent | Health) -> None:
         if isinstance(change, Health):
-            self._seen = self._seen.after_observation(change.at, change.gates)
+            self._metrics = self._metrics.after_observation(change.at, change.gates)
         else:
-            self._seen = self._seen.after_event(change)
+            self._metrics = self._metrics.after_event(change)
 
-    async def answer(self, request: ServerRequest) -> Response:
+    async def handle_request(self, request: ServerRequest) -> Response:
         if request.target.partition("?")[0] != PATH:
-            return _plain(404, f"the metrics are at {PATH}")
+            return _text_response(404, f"the metrics are at {PATH}")
         if request.method not in ("GET", "HEAD"):
-            return _plain(405, f"{PATH} supports only GET and HEAD")
-        if self._seen.observed_at is None:
-            return _plain(503, "the first health check has not finished yet")
+            return _text_response(405, f"{PATH} supports only GET and HEAD")
+        if self._metrics.observed_at is None:
+            return _text_response(503, "the first health check has not finished yet")
         try:
-            faults = await asyncio.to_thread(self._faults)
+            faults = await asyncio.to_thread(self._active_faults)
         except ledger.LedgerUnusable as error:
-            return _plain(503, str(error))
-        return Response(200, self._seen.text(faults).encode(), CONTENT_TYPE)
+            return _text_response(503, str(error))
+        return Response(200, self._metrics.render(faults).encode(), CONTENT_TYPE)
 
-    def _faults(self) -> list[tuple[str, str]]:
+    def _active_faults(self) -> list[tuple[str, str]]:
         """Return the active faults as (kind, target) pairs."""
         if not self._home.has_faults or is_in_trial(self._home.directory(self._deployment)):
             return []
@@ -55,15 +55,15 @@ class Exporter:
 
 
 @asynccontextmanager
-async def exporting(deployment: str, home: Home, port: int) -> AsyncIterator[tuple[Exporter, str]]:
+async def serve_metrics(deployment: str, home: Home, port: int) -> AsyncIterator[tuple[Exporter, str]]:
     """Serve metrics for the duration of the block, yielding the exporter and its URL.
 
     The caller must pass every change from the watcher to the exporter's `on_change`.
     """
     exporter = Exporter(deployment, home)
-    async with serving(exporter.answer, port) as given:
+    async with run_http_server(exporter.handle_request, port) as given:
         yield exporter, f"http://{LOOPBACK}:{given}{PATH}"
 
 
-def _plain(status: int, text: str) -> Response:
+def _text_response(status: int, text: str) -> Response:
     return Response(status, f"{text}\n".encode(), "text/plain; charset=utf-8")

@@ -15,12 +15,12 @@ from drillyard.clients.calls import CallFailed
 from drillyard.errors import DrillyardError
 from drillyard.model.member import DeployedMember
 
-EVERY_S = 10.0
-MOST_SCRAPED = 16  # maximum number of members to scrape automatically; a real store returns about 1 MB
-KEPT = 180  # number of scrapes to keep per member
+SCRAPE_INTERVAL_S = 10.0
+MAX_SCRAPED_MEMBERS = 16  # maximum number of members to scrape automatically; a real store returns about 1 MB
+MAX_SCRAPES = 180  # number of scrapes to keep per member
 
 
-def _files(cluster: ClusterAccess, member: str) -> list[Path]:
+def _scrape_files(cluster: ClusterAccess, member: str) -> list[Path]:
     """Return the member's scrape files, oldest first."""
     return sorted((cluster.deployment.directory / "metrics" / member).glob("[0-9]*"))
 
@@ -30,11 +30,11 @@ async def record(cluster: ClusterAccess) -> None:
     while True:
         with suppress(DrillyardError):
             members = deployment.members if (deployment := await cluster.refresh()).is_up else ()
-            await asyncio.gather(*(_record(cluster, member) for member in members[:MOST_SCRAPED]))
-        await asyncio.sleep(EVERY_S)
+            await asyncio.gather(*(_scrape_member(cluster, member) for member in members[:MAX_SCRAPED_MEMBERS]))
+        await asyncio.sleep(SCRAPE_INTERVAL_S)
 
 
-async def _record(cluster: ClusterAccess, member: DeployedMember) -> None:
+async def _scrape_member(cluster: ClusterAccess, member: DeployedMember) -> None:
     page, at = b"", int(cluster.clock.now())
     if member.running and not member.paused:
         with suppress(CallFailed):
@@ -44,14 +44,16 @@ async def _record(cluster: ClusterAccess, member: DeployedMember) -> None:
         for one in (folder.parent, folder):
             one.mkdir(mode=0o700, exist_ok=True)
         (folder / f"{at:012d}").write_bytes(zlib.compress(page, 1))
-        for old in _files(cluster, member.name)[:-KEPT]:
+        for old in _scrape_files(cluster, member.name)[:-MAX_SCRAPES]:
             old.unlink()
 
 
 def read(cluster: ClusterAccess, member: str, last_s: float, most: int) -> dict[int, str]:
     """Return up to `most` evenly spaced scrapes from the last `last_s` seconds, keyed by age and oldest first."""
     now, found = int(cluster.clock.now()), {}
-    files = [path for path in _files(cluster, member) if path.name.isdecimal() and now - int(path.name) <= last_s]
+    files = [
+        path for path in _scrape_files(cluster, member) if path.name.isdecimal() and now - int(path.name) <= last_s
+    ]
     for path in files[:: -max(1, -(-len(files) // most))][::-1]:
         with suppress(OSError, zlib.error):  # the file is still being written or was just deleted
             found[now - int(path.name)] = zlib.decompress(path.read_bytes()).decode(errors="replace")

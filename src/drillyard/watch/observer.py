@@ -17,39 +17,39 @@ from dataclasses import replace
 from types import TracebackType
 
 from drillyard.access import ClusterAccess
-from drillyard.health.checks import CheckStatus, HealthCheck, judge, judge_gate
+from drillyard.health.checks import CheckStatus, HealthCheck, evaluate_check, evaluate_health
 from drillyard.health.facts import WaitTiming
 from drillyard.health.report import (
     ClusterStatus,
     EventKind,
     TimelineEntry,
-    cluster_id_of,
-    ended_entry,
-    pid_words,
+    agreed_cluster_id,
+    exit_entry,
+    format_pid_suffix,
     started_entry,
 )
-from drillyard.health.survivability import survivability_of
+from drillyard.health.survivability import compute_survivability
 from drillyard.model.deployment import Deployment, MemberEvent, RuntimeEventKind
 from drillyard.model.observation import (
-    DataPathSeen,
     Observation,
+    ObservedDataPath,
+    ObservedDiskSpace,
+    ObservedStores,
+    ObservedTimestamps,
     Probe,
     Reading,
-    SelfSeen,
-    SpaceSeen,
-    StoresSeen,
-    TimestampsSeen,
+    SelfReportedHealth,
 )
 from drillyard.probes.prober import Prober
-from drillyard.probes.processes import process_readings, started_of
+from drillyard.probes.processes import build_expected_state, process_readings
 from drillyard.runtimes.cluster_ids import record_cluster_id
 from drillyard.system import environment
-from drillyard.system.cpu_waits import CpuWaits
-from drillyard.system.waiting import POLL_S, Clock, Deadline, Wake, until
+from drillyard.system.cpu_waits import CpuWaitSampler
+from drillyard.system.waiting import POLL_S, Clock, Deadline, WakeSignal, poll_until
 
-PATIENCE_S = 1.0  # per-request timeout while waiting; short, so that a hung member does not stall the cycle
+PROBE_TIMEOUT_S = 1.0  # per-request timeout while waiting; short, so that a hung member does not stall the cycle
 SINGLE_CHECK_PATIENCE_S = 2.0  # per-request timeout for a one-off check
-STALE_PATIENCES = 4  # a cluster status is stale once it is older than this many request timeouts
+STALE_AFTER_TIMEOUTS = 4  # a cluster status is stale once it is older than this many request timeouts
 BEAT_S = 0.5
 SETTLE_S = 3.0
 
@@ -63,16 +63,16 @@ class Observer:
         """Create an observer for the members found by the last `cluster.refresh()`."""
         self._cluster = cluster
         self._deployment = deployment = cluster.deployment
-        self.started = started_of(deployment, cluster.cluster_id or None, since)
+        self.started = build_expected_state(deployment, cluster.cluster_id or None, since)
         self._patience_s = patience_s
         self._prober: Prober
         self._ignored: dict[str, float] = {}
         self._began = cluster.clock.now() if since is None else since
-        self._wake = Wake()
+        self._wake = WakeSignal()
         self._cycles = 0
         self._tasks: list[asyncio.Task[None]] = []
-        self._tempo = Tempo(cluster.clock)
-        self._cpu_waits = CpuWaits(cluster.clock, deployment.members)
+        self._timer = WaitTimer(cluster.clock)
+        self._cpu_waits = CpuWaitSampler(cluster.clock, deployment.members)
         self.timeline: list[TimelineEntry] = []
         self.opened: dict[HealthCheck, float] = {}
         self.last: ClusterStatus | None = None
@@ -80,18 +80,21 @@ class Observer:
     async def __aenter__(self) -> Observer:
         for member in self._deployment.members:
             if member.running and not member.pending and (member.started_at or 0.0) >= self._began:
-                self._add(started_entry(member.name, member.started_at or 0.0, member.pid))
+                self._add_timeline_entry(started_entry(member.name, member.started_at or 0.0, member.pid))
         if words := (await self._cluster.connect()).words:
             self.note(f"connecting to the members {words}")
         self._prober = self._new_prober()
-        self._tasks = [asyncio.create_task(self._follow()), asyncio.create_task(self._tempo.beat())]
+        self._tasks = [
+            asyncio.create_task(self._follow_runtime_events()),
+            asyncio.create_task(self._timer.detect_suspension()),
+        ]
         return self
 
     def _new_prober(self) -> Prober:
         now, nonce = self._cluster.clock.now, environment.random().randbytes(8)
         return Prober(self.started, now, nonce, timeout_s=self._patience_s, dial=self._cluster.dial)
 
-    async def _follow_members(self, deployment: Deployment) -> None:
+    async def _refresh_prober(self, deployment: Deployment) -> None:
         """Recreate the prober if the members, their addresses or the write permission have changed."""
         now, known = (
             [(one.name, one.addresses) for one in members] for members in (deployment.members, self.started.members)
@@ -115,18 +118,20 @@ class Observer:
         """Run one probe cycle. With `to_the_end`, run every probe even if an earlier check fails."""
         self._cycles += 1
         deployment = await self._cluster.refresh()
-        await self._follow_members(deployment)
+        await self._refresh_prober(deployment)
         now = self._cluster.clock.now()
         seen = Observation(self._cycles, now, self.started, process_readings(deployment, now, self._ignored))
         for gate, ask in self._stages(to_the_end=to_the_end):
             seen = seen.with_readings(await ask(seen))
-            if not to_the_end and judge_gate(gate, seen).status is not CheckStatus.HOLDS:
+            if not to_the_end and evaluate_check(gate, seen).status is not CheckStatus.HOLDS:
                 break
-        picture = ClusterStatus(deployment, seen, judge(seen), self._cluster.clock.now() - self._began)
-        self._note(picture)
+        picture = ClusterStatus(deployment, seen, evaluate_health(seen), self._cluster.clock.now() - self._began)
+        self._record_status(picture)
         return picture
 
-    async def until(self, is_over: Callable[[ClusterStatus], bool], timeout_s: float) -> tuple[ClusterStatus, bool]:
+    async def observe_until(
+        self, is_over: Callable[[ClusterStatus], bool], timeout_s: float
+    ) -> tuple[ClusterStatus, bool]:
         """Observe until the cluster is ready or `is_over` returns True. Return the last status, and False on timeout.
 
         A single slow response leaves the failure tolerance unknown, so a ready cluster is observed for up to
@@ -140,20 +145,22 @@ class Observer:
             if not picture.readiness.is_ready:
                 return picture if is_over(picture) else None
             settled = settled or Deadline.after(self._cluster.clock, SETTLE_S)
-            margins = survivability_of(picture.observation)
+            margins = compute_survivability(picture.observation)
             return picture if None not in (margins.pd.may_fail, margins.tikv.may_fail) or not settled.left_s else None
 
         poll_s = max(POLL_S, self._deployment.poll_s)
-        found = await until(check, Deadline.after(self._cluster.clock, timeout_s), wake=self._wake, poll_s=poll_s)
+        found = await poll_until(check, Deadline.after(self._cluster.clock, timeout_s), wake=self._wake, poll_s=poll_s)
         if found is not None:
             return found, True
         last = self.last
-        if last is None or self._cluster.clock.now() - last.observation.at > STALE_PATIENCES * self._patience_s:
+        if last is None or self._cluster.clock.now() - last.observation.at > STALE_AFTER_TIMEOUTS * self._patience_s:
             last = await self.observe(to_the_end=False)  # never report a stale status
         seen = last.observation
-        if seen.once(Probe.DATA_PATH) is None:  # a partition or a full disk may explain why an earlier check failed
-            seen = seen.with_readings(await self._prober.links_and_space(seen))
-        return replace(last, observation=seen, readiness=judge(seen)), False
+        if (
+            seen.cluster_reading(Probe.DATA_PATH) is None
+        ):  # a partition or a full disk may explain why an earlier check failed
+            seen = seen.with_readings(await self._prober.probe_links_and_space(seen))
+        return replace(last, observation=seen, readiness=evaluate_health(seen)), False
 
     def ignore_exit(self, member: str, ended_at: float) -> None:
         """Stop counting the exit at `ended_at` as a failure once the member is running again."""
@@ -163,31 +170,31 @@ class Observer:
         return member in self._ignored
 
     @property
-    def pace(self) -> WaitTiming:
+    def timing(self) -> WaitTiming:
         """Timing statistics for the wait so far."""
-        return replace(self._tempo.pace(), cpu_waits=self._cpu_waits.shares())
+        return replace(self._timer.timing(), cpu_waits=self._cpu_waits.wait_fractions())
 
     def _stages(self, *, to_the_end: bool) -> tuple[tuple[HealthCheck, Stage], ...]:
         return (
-            (HealthCheck.PD_QUORUM, self._prober.own_words if to_the_end else self._prober.pd_quorum),
-            (HealthCheck.TIMESTAMPS, self._prober.timestamps),
-            (HealthCheck.STORES_UP, self._prober.stores_up),
-            (HealthCheck.REPLICATED, self._prober.replicated),
-            (HealthCheck.DATA_PATH, self._prober.data_path),
+            (HealthCheck.PD_QUORUM, self._prober.probe_all_members if to_the_end else self._prober.probe_pd_quorum),
+            (HealthCheck.TIMESTAMPS, self._prober.probe_timestamps),
+            (HealthCheck.STORES_UP, self._prober.probe_stores),
+            (HealthCheck.REPLICATED, self._prober.probe_region_counts),
+            (HealthCheck.DATA_PATH, self._prober.probe_data_path),
         )
 
     # ---- Timeline ----
 
     def note(self, text: str, *, member: str = "", gate: str = "", what: EventKind = EventKind.OTHER) -> None:
-        self._add(TimelineEntry(self._cluster.clock.now(), text, member, gate, what))
+        self._add_timeline_entry(TimelineEntry(self._cluster.clock.now(), text, member, gate, what))
 
-    def _add(self, entry: TimelineEntry) -> None:
+    def _add_timeline_entry(self, entry: TimelineEntry) -> None:
         self.timeline.append(entry)
         self._cluster.listener.hear(entry)
 
-    def _note(self, picture: ClusterStatus) -> None:
+    def _record_status(self, picture: ClusterStatus) -> None:
         before, self.last = self.last, picture
-        self._tempo.see(picture)
+        self._timer.record_progress(picture)
         for verdict in picture.readiness.verdicts:
             gate, holds = verdict.gate, verdict.status is CheckStatus.HOLDS
             held = before is not None and before.readiness.of(gate).status is CheckStatus.HOLDS
@@ -197,29 +204,29 @@ class Observer:
             elif held and not holds and verdict.status is CheckStatus.VIOLATED:
                 self.note(f"health check {gate} failed: {verdict.text}", gate=gate, what=EventKind.GATE_CLOSED)
         if picture.readiness.of(HealthCheck.PD_QUORUM).status is CheckStatus.HOLDS and self.started.cluster_id is None:
-            record_cluster_id(self._deployment, cluster_id_of(picture.observation))
+            record_cluster_id(self._deployment, agreed_cluster_id(picture.observation))
         self._cluster.listener.see(picture)
 
-    async def _follow(self) -> None:
+    async def _follow_runtime_events(self) -> None:
         """Add runtime events to the timeline and trigger a new cycle. If the event stream ends, polling continues."""
         async with contextlib.aclosing(self._cluster.runtime.watch(self._cluster.name)) as events:  # type: ignore[type-var]
             async for event in events:
                 if not event.is_replay:
-                    self._add(entry_of(event))
+                    self._add_timeline_entry(timeline_entry_for(event))
                     self._wake.wake()
 
 
-class Tempo:
+class WaitTimer:
     """Tracks the cluster's progress during a wait, and detects machine suspension and clock adjustments."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._began = self._moved = self._woke = clock.monotonic()
+        self._began = self._progressed_at = self._woke = clock.monotonic()
         self._offset_s = clock.now() - clock.since_boot()
         self._slept_s = 0.0
-        self._shape: object = None
+        self._fingerprint: object = None
 
-    async def beat(self) -> None:
+    async def detect_suspension(self) -> None:
         """Sleep in a loop and record the longest oversleep, which reveals a suspended machine or process."""
         while True:
             before = self._clock.since_boot()
@@ -228,38 +235,38 @@ class Tempo:
             if slept_s > self._slept_s:
                 self._slept_s, self._woke = slept_s, self._clock.monotonic()
 
-    def see(self, picture: ClusterStatus) -> None:
+    def record_progress(self, picture: ClusterStatus) -> None:
         """Record progress if process states, probe responses or replica placement differ from the last status."""
-        shape = tuple((one.probe, one.member, _outline(one)) for one in picture.observation.readings)
-        if shape != self._shape:
-            self._shape, self._moved = shape, self._clock.monotonic()
+        shape = tuple((one.probe, one.member, _progress_fingerprint(one)) for one in picture.observation.readings)
+        if shape != self._fingerprint:
+            self._fingerprint, self._progressed_at = shape, self._clock.monotonic()
 
-    def pace(self) -> WaitTiming:
+    def timing(self) -> WaitTiming:
         now = self._clock.monotonic()
         set_s = self._clock.now() - self._clock.since_boot() - self._offset_s
-        return WaitTiming(now - self._began, now - self._moved, self._slept_s, now - self._woke, set_s)
+        return WaitTiming(now - self._began, now - self._progressed_at, self._slept_s, now - self._woke, set_s)
 
 
-def _outline(reading: Reading) -> object:
+def _progress_fingerprint(reading: Reading) -> object:
     """Reduce a reading to the parts that indicate progress, dropping timestamps and error messages."""
-    if isinstance(reading.answer, SelfSeen):
+    if isinstance(reading.answer, SelfReportedHealth):
         return reading.answer.healthy
-    if isinstance(reading.answer, DataPathSeen):
+    if isinstance(reading.answer, ObservedDataPath):
         return reading.answer.region_id, reading.answer.store, reading.answer.step
-    if isinstance(reading.answer, SpaceSeen):
+    if isinstance(reading.answer, ObservedDiskSpace):
         return reading.answer.is_full
-    if isinstance(reading.answer, StoresSeen):
+    if isinstance(reading.answer, ObservedStores):
         return tuple((one.store_id, one.state, one.leader_count, one.region_count) for one in reading.answer.stores)
-    if reading.answer is None or isinstance(reading.answer, TimestampsSeen):
+    if reading.answer is None or isinstance(reading.answer, ObservedTimestamps):
         return reading.answer is None
     return reading.answer
 
 
-def entry_of(event: MemberEvent) -> TimelineEntry:
+def timeline_entry_for(event: MemberEvent) -> TimelineEntry:
     if event.exit is not None:
-        return ended_entry(event.member, event.exit)
+        return exit_entry(event.member, event.exit)
     if event.kind is RuntimeEventKind.STARTED:
         return started_entry(event.member, event.at, event.pid)
     is_stopping = event.kind is RuntimeEventKind.STOPPING
-    text = "is stopping" if is_stopping else f"{event.kind.value}{pid_words(event.pid)}"
+    text = "is stopping" if is_stopping else f"{event.kind.value}{format_pid_suffix(event.pid)}"
     return TimelineEntry(event.at, f"{event.member} {text}", event.member)

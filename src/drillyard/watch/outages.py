@@ -15,25 +15,32 @@ from contextlib import asynccontextmanager
 
 from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed, Dial
-from drillyard.clients.tikv import RawClient, Stores
+from drillyard.clients.tikv import RawClient, StoreChannels
 from drillyard.errors import RuntimeRefusal
-from drillyard.health.outage import ServiceGap, interruptions, is_service
+from drillyard.health.outage import ServiceGap, interruptions, is_acknowledged
 from drillyard.model.deployment import Deployment
 from drillyard.model.topology import Role
-from drillyard.probes.outage_clients import ATTEMPT_S, ROUND_S, PdWatch, RegionWriter, Stage, keys_in
+from drillyard.probes.outage_clients import (
+    ATTEMPT_S,
+    ROUND_S,
+    OutageClientContext,
+    PdWatch,
+    RegionWriter,
+    choose_writer_keys,
+)
 from drillyard.system import environment
-from drillyard.system.waiting import Clock, to_its_end
+from drillyard.system.waiting import Clock, run_shielded
 from drillyard.wire import metapb
 
 PACE_S = 0.1  # pause between a client's writes
 SETTLE_S = 3.0
-MOST_SCANNED = 1024
+MAX_SCANNED_REGIONS = 1024
 END_S = 2 * (ATTEMPT_S + ROUND_S)  # time allowed for a client's last write and for deleting its keys
-KEPT = 1000  # number of past interruptions to keep
+MAX_INTERRUPTIONS = 1000  # number of past interruptions to keep
 
 
 @asynccontextmanager
-async def outages_of(cluster: ClusterAccess) -> AsyncIterator[OutageWatch]:
+async def watch_outages(cluster: ClusterAccess) -> AsyncIterator[OutageWatch]:
     """Watch for outages for the duration of the block, using the members found by the last `cluster.refresh()`."""
     await cluster.connect()
     watch = OutageWatch(cluster.clock, cluster.deployment, cluster.dial)
@@ -42,7 +49,7 @@ async def outages_of(cluster: ClusterAccess) -> AsyncIterator[OutageWatch]:
         while True:
             with contextlib.suppress(RuntimeRefusal):  # the health observer reports this error
                 await cluster.refresh()
-            await (watch.settle() if cluster.deployment.may_probe_writes else watch.end_clients())
+            await (watch.rebalance_clients() if cluster.deployment.may_probe_writes else watch.stop_clients())
             await asyncio.sleep(SETTLE_S)
 
     settling = asyncio.create_task(settle())
@@ -50,7 +57,7 @@ async def outages_of(cluster: ClusterAccess) -> AsyncIterator[OutageWatch]:
         yield watch
     finally:
         settling.cancel()
-        await to_its_end(watch.close())
+        await run_shielded(watch.close())
 
 
 class OutageWatch:
@@ -60,29 +67,29 @@ class OutageWatch:
         pds = {member.name: member.addresses["client"] for member in deployment.of_role(Role.PD)}
         names = {member.addresses["client"]: member.name for member in deployment.of_role(Role.TIKV)}
         self._pd = PdWatch(pds, names, self._now, dial)
-        self._stores = Stores(ATTEMPT_S, dial)
+        self._stores = StoreChannels(ATTEMPT_S, dial)
         self._cleaner = RawClient(list(pds.values()), timeout_s=ATTEMPT_S, dial=dial)
-        self._stage = Stage(self._stores, self._pd.addresses, names, self._now, PACE_S)
+        self._stage = OutageClientContext(self._stores, self._pd.addresses, names, self._now, PACE_S)
         self._clients: dict[RegionWriter, asyncio.Task[None]] = {}
-        self._over: deque[ServiceGap] = deque(maxlen=KEPT)
+        self._finished: deque[ServiceGap] = deque(maxlen=MAX_INTERRUPTIONS)
 
     def _now(self) -> float:
         """Return the wall-clock time, ignoring any clock adjustments since the watch began."""
         return self._base + self._clock.monotonic()
 
-    def seen(self) -> tuple[ServiceGap, ...]:
+    def all_interruptions(self) -> tuple[ServiceGap, ...]:
         """Return the interruptions seen so far, with ongoing ones last."""
-        going_on = [gap for client in self._clients for gap in self._take(client)]
-        return (*self._over, *going_on)
+        going_on = [gap for client in self._clients for gap in self._collect_interruptions(client)]
+        return (*self._finished, *going_on)
 
-    async def settle(self) -> None:
+    async def rebalance_clients(self) -> None:
         """Assign one client to each store that has region leaders. If PD does not respond, change nothing."""
         with contextlib.suppress(CallFailed):
             await self._pd.begin()
-            found, _ = await self._pd.regions(MOST_SCANNED)
-            self._place(found)
+            found, _ = await self._pd.regions(MAX_SCANNED_REGIONS)
+            self._assign_clients(found)
 
-    async def end_clients(self) -> None:
+    async def stop_clients(self) -> None:
         tasks = tuple(self._clients.values())
         for client in self._clients:
             client.end()
@@ -93,18 +100,18 @@ class OutageWatch:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def close(self) -> None:
-        await self.end_clients()
+        await self.stop_clients()
         self._cleaner.close()
         self._stores.close()
         self._pd.close()
 
-    def _place(self, found: Sequence[tuple[metapb.Region, int]]) -> None:
+    def _assign_clients(self, found: Sequence[tuple[metapb.Region, int]]) -> None:
         self._pd.changes.clear()
         served: set[str] = set()
         for client in self._clients:
-            region = next((region for region, _ in found if _has(region, client.key)), None)
+            region = next((region for region, _ in found if _contains_key(region, client.key)), None)
             if region is not None:
-                client.learn(region)
+                client.update_region(region)
             store = client.history[-1].member if client.history else ""
             if client.is_served and store in served:
                 client.end()
@@ -112,7 +119,7 @@ class OutageWatch:
         for region, leader in found:
             store = self._pd.member_of(leader)
             keys = (
-                keys_in(region.start_key, region.end_key, environment.random().randbytes(8))
+                choose_writer_keys(region.start_key, region.end_key, environment.random().randbytes(8))
                 if store not in served
                 else None
             )
@@ -124,20 +131,20 @@ class OutageWatch:
     async def _run(self, client: RegionWriter) -> None:
         """Run the client until it is stopped, then delete its keys."""
         await client.run()
-        self._take(client)
+        self._collect_interruptions(client)
         del self._clients[client]
         for key in client.keys:
             await self._cleaner.delete(key)
 
-    def _take(self, client: RegionWriter) -> list[ServiceGap]:
+    def _collect_interruptions(self, client: RegionWriter) -> list[ServiceGap]:
         """Record the client's finished interruptions, trim its history, and return any ongoing interruption."""
         history = client.history
         gaps = interruptions(history, self._now())
-        self._over.extend(gap for gap in gaps if gap.ends is not None)
-        last = max((at for at, attempt in enumerate(history) if is_service(attempt)), default=0)
+        self._finished.extend(gap for gap in gaps if gap.ends is not None)
+        last = max((at for at, attempt in enumerate(history) if is_acknowledged(attempt)), default=0)
         del history[:last]
         return [gap for gap in gaps if gap.ends is None]
 
 
-def _has(region: metapb.Region, key: bytes) -> bool:
+def _contains_key(region: metapb.Region, key: bytes) -> bool:
     return bool(region.start_key <= key and (not region.end_key or key < region.end_key))

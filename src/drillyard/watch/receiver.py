@@ -9,12 +9,12 @@ from drillyard.clients.calls import CallFailed
 from drillyard.clients.http import HttpClient
 from drillyard.errors import Misuse
 
-ANSWER_S = 5.0
+RESPONSE_TIMEOUT_S = 5.0
 TOO_MANY_REQUESTS = 429
 PORTS = {"http": 80, "https": 443}
 
 
-class NotAccepted(Exception):
+class DeliveryFailed(Exception):
     """A delivery failed. `may_repeat` is True if the request was never sent or the server returned 429 or 5xx."""
 
     def __init__(self, why: str, *, may_repeat: bool) -> None:
@@ -30,7 +30,7 @@ class Receiver:
     is_tls: bool
 
     @classmethod
-    def of(cls, url: str) -> Receiver:
+    def from_url(cls, url: str) -> Receiver:
         example = "use a URL such as http://127.0.0.1:8080/alerts"
         try:
             parts = urlsplit(url)
@@ -52,14 +52,14 @@ class Receiver:
         return cls(f"{host}:{port or PORTS[parts.scheme]}", path, parts.scheme == "https")
 
     async def post(self, body: object) -> None:
-        """POST `body` as JSON. Raises `NotAccepted` unless the server returns a 2xx status."""
+        """POST `body` as JSON. Raises `DeliveryFailed` unless the server returns a 2xx status."""
         client = HttpClient(self.address, is_tls=self.is_tls)
         try:
-            answer = await client.send("POST", self.path, body, timeout_s=ANSWER_S)
+            answer = await client.send("POST", self.path, body, timeout_s=RESPONSE_TIMEOUT_S)
         except CallFailed as failed:
-            raise NotAccepted(failed.text, may_repeat=not failed.is_sent) from failed
+            raise DeliveryFailed(failed.text, may_repeat=not failed.is_sent) from failed
         finally:
             client.close()
         if not 200 <= answer.status < 300:
             may_repeat = answer.status >= 500 or answer.status == TOO_MANY_REQUESTS
-            raise NotAccepted(f"{self.address} returned HTTP {answer.status}", may_repeat=may_repeat)
+            raise DeliveryFailed(f"{self.address} returned HTTP {answer.status}", may_repeat=may_repeat)

@@ -13,17 +13,17 @@ from dataclasses import dataclass, field
 from types import TracebackType
 
 from drillyard.access import ClusterAccess
-from drillyard.health.checks import CheckStatus, HealthCheck, judge
+from drillyard.health.checks import CheckStatus, HealthCheck, evaluate_health
 from drillyard.health.incidents import IncidentEvent, OpenIncidents
 from drillyard.health.report import ClusterStatus
-from drillyard.health.survivability import survivability_of
+from drillyard.health.survivability import compute_survivability
 from drillyard.model.observation import Observation, Probe
 from drillyard.probes.processes import process_readings
 from drillyard.watch.metric_history import record
 from drillyard.watch.observer import Observer
 
 EVERY_S = 1.0
-PATIENCE_S = 1.0  # per-request timeout
+PROBE_TIMEOUT_S = 1.0  # per-request timeout
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class Watcher:
     def __init__(self, cluster: ClusterAccess, every_s: float = EVERY_S) -> None:
         self._cluster = cluster
         self._every_s = every_s
-        self._observer = Observer(cluster, patience_s=PATIENCE_S)
+        self._observer = Observer(cluster, patience_s=PROBE_TIMEOUT_S)
         self._changes: asyncio.Queue[IncidentEvent | Health] = asyncio.Queue()
         self._tasks: list[asyncio.Task[None]] = []
         self.open_incidents = OpenIncidents()
@@ -64,7 +64,10 @@ class Watcher:
 
     async def __aenter__(self) -> Watcher:
         await self._observer.__aenter__()
-        self._tasks = [asyncio.create_task(work) for work in (self._follow(), self._observe(), record(self._cluster))]
+        self._tasks = [
+            asyncio.create_task(work)
+            for work in (self._follow_runtime_events(), self._observe(), record(self._cluster))
+        ]
         return self
 
     async def __aexit__(
@@ -97,41 +100,41 @@ class Watcher:
 
     # ---- Runtime events and periodic health checks ----
 
-    async def _follow(self) -> None:
+    async def _follow_runtime_events(self) -> None:
         async with contextlib.aclosing(self._cluster.runtime.watch(self._cluster.name)) as events:  # type: ignore[type-var]
             async for event in events:
                 if not event.is_replay:
-                    await self._see_processes()
+                    await self._refresh_process_states()
         await asyncio.Event().wait()  # the event stream has ended, but returning would also end `changes`
 
-    async def _see_processes(self) -> None:
+    async def _refresh_process_states(self) -> None:
         now = self._cluster.clock.now()
         deployment = await self._cluster.refresh()
         processes = Observation(0, now, self._observer.started, process_readings(deployment, now))
         if self._observed is not None:
             others = [one for one in self._observed.observation.readings if one.probe is not Probe.PROCESS]
             seen = processes.with_readings(others)
-            self._reported = ClusterStatus(deployment, seen, judge(seen), self._observed.elapsed_s)
-        self._fold(processes)
+            self._reported = ClusterStatus(deployment, seen, evaluate_health(seen), self._observed.elapsed_s)
+        self._update_incidents(processes)
 
     async def _observe(self) -> None:
         while True:
             began = self._cluster.clock.monotonic()
             picture = self._observed = await self._observer.observe(to_the_end=True)
-            self._changes.put_nowait(_health(picture))
-            self._fold(picture.observation)
+            self._changes.put_nowait(_summarise_health(picture))
+            self._update_incidents(picture.observation)
             await asyncio.sleep(
                 max(0.0, began + max(self._every_s, picture.deployment.poll_s) - self._cluster.clock.monotonic())
             )
 
-    def _fold(self, observation: Observation) -> None:
-        self.open_incidents, events = self.open_incidents.after(observation)
+    def _update_incidents(self, observation: Observation) -> None:
+        self.open_incidents, events = self.open_incidents.apply_observation(observation)
         for event in events:
             self._changes.put_nowait(event)
 
 
-def _health(picture: ClusterStatus) -> Health:
-    found = survivability_of(picture.observation)
+def _summarise_health(picture: ClusterStatus) -> Health:
+    found = compute_survivability(picture.observation)
     gates = {verdict.gate: verdict.status for verdict in picture.readiness.verdicts}
     seen = picture.observation
     return Health(seen.at, picture.readiness.is_ready, found.pd.spare, found.tikv.spare, gates, seen.started.may_write)

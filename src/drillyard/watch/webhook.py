@@ -11,9 +11,9 @@ from collections.abc import Callable
 from types import TracebackType
 
 from drillyard.health.incidents import IncidentEvent
-from drillyard.system.waiting import Clock, Deadline, until
-from drillyard.watch.alerts import message
-from drillyard.watch.receiver import NotAccepted, Receiver
+from drillyard.system.waiting import Clock, Deadline, poll_until
+from drillyard.watch.alerts import webhook_payload
+from drillyard.watch.receiver import DeliveryFailed, Receiver
 from drillyard.watch.watcher import Health
 
 REPEAT_S = 30.0
@@ -27,28 +27,28 @@ class Webhook:
     def __init__(self, receiver: Receiver, deployment: str, complain: Callable[[str], None]) -> None:
         self._receiver = receiver
         self._deployment = deployment
-        self._complain = complain
+        self._report_error = complain
         self._queue: asyncio.Queue[IncidentEvent | None] = asyncio.Queue()
-        self._sending: asyncio.Task[None]
+        self._sender_task: asyncio.Task[None]
         self._failure = ""
 
     async def __aenter__(self) -> Webhook:
-        self._sending = asyncio.create_task(self._send_all())
+        self._sender_task = asyncio.create_task(self._send_all())
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self._queue.put_nowait(None)
-        await asyncio.wait([self._sending], timeout=LEAVE_S)
-        if self._sending.done():
-            self._sending.result()
+        await asyncio.wait([self._sender_task], timeout=LEAVE_S)
+        if self._sender_task.done():
+            self._sender_task.result()
             return
-        self._sending.cancel()
-        await asyncio.wait([self._sending])
+        self._sender_task.cancel()
+        await asyncio.wait([self._sender_task])
         while not self._queue.empty():
             if (event := self._queue.get_nowait()) is not None:
-                self._report(event)
+                self._report_undelivered(event)
 
     def on_change(self, change: IncidentEvent | Health) -> None:
         """Queue an incident event for delivery, without blocking."""
@@ -62,23 +62,23 @@ class Webhook:
                 is_delivered = await self._deliver(event)
             finally:
                 if not is_delivered:
-                    self._report(event)
+                    self._report_undelivered(event)
 
     async def _deliver(self, event: IncidentEvent) -> bool | None:
-        body = message(event, self._deployment)
+        body = webhook_payload(event, self._deployment)
         self._failure = ""
 
         async def post() -> bool | None:
             """Return True if the event was delivered, False on a permanent failure, or None to retry."""
             try:
                 await self._receiver.post(body)
-            except NotAccepted as refused:
+            except DeliveryFailed as refused:
                 self._failure = refused.why
                 return None if refused.may_repeat else False
             return True
 
-        return await until(post, Deadline.after(Clock(), REPEAT_S), poll_s=PAUSE_S)
+        return await poll_until(post, Deadline.after(Clock(), REPEAT_S), poll_s=PAUSE_S)
 
-    def _report(self, event: IncidentEvent) -> None:
+    def _report_undelivered(self, event: IncidentEvent) -> None:
         why = self._failure or f"{self._receiver.address} has not responded yet"
-        self._complain(f"webhook: {event.incident.key} ({event.change.value}) was not delivered: {why}")
+        self._report_error(f"webhook: {event.incident.key} ({event.change.value}) was not delivered: {why}")

@@ -9,13 +9,13 @@ from drillyard.actions.executor import ActionExecutor
 from drillyard.api import Cluster
 from drillyard.system.asgi_server import serve
 from drillyard.system.http_server import LOOPBACK
-from drillyard.web.page import live_page
-from drillyard.web.server import Source, app_of, new_token
-from drillyard.web.session import Session
+from drillyard.web.page import render_dashboard
+from drillyard.web.server import DashboardBackend, create_app, new_token
+from drillyard.web.session import DashboardSession
 
 
-async def show(
-    session: Session, cluster: Cluster, executor: ActionExecutor, port: int, on_ready: Callable[[str], object]
+async def serve_dashboard(
+    session: DashboardSession, cluster: Cluster, executor: ActionExecutor, port: int, on_ready: Callable[[str], object]
 ) -> None:
     """Serve the dashboard until cancelled, or until the session or the server stops.
 
@@ -26,8 +26,8 @@ async def show(
         return [line.text for line in await cluster.logs(member, lines)][-lines:]
 
     token = new_token()
-    source = Source(live_page(cluster.name), executor, session.states, logs, session.answer)
-    serving = serve(app_of(source, token), port, lambda given: on_ready(f"http://{LOOPBACK}:{given}/{token}/"))
+    source = DashboardBackend(render_dashboard(cluster.name), executor, session.states, logs, session.answer)
+    serving = serve(create_app(source, token), port, lambda given: on_ready(f"http://{LOOPBACK}:{given}/{token}/"))
     tasks = [asyncio.create_task(session.run()), asyncio.create_task(serving)]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -35,7 +35,7 @@ async def show(
             assert not task.cancelled(), "a dashboard task was cancelled unexpectedly"
             task.result()
     finally:
-        session.end()
+        session.close()
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

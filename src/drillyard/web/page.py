@@ -8,19 +8,22 @@ from pathlib import Path
 from drillyard.drills.reports import plots
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.html.markup import Html, page
-from drillyard.operators.session import description
+from drillyard.operators.session import describe_actions_and_causes
 
-HERE = Path(__file__).parent
+ASSETS_DIR = Path(__file__).parent
 
 
-def live_page(deployment: str) -> str:
+def render_dashboard(deployment: str) -> str:
     """Return the dashboard for a cluster as a static HTML document. Its script fetches the live data."""
-    lists = json.dumps(description(CAUSES)).replace("<", "\\u003c")
-    body = Html(_read("dashboard.html") + f'<script type="application/json" id="lists">{lists}</script>')
+    lists = json.dumps(describe_actions_and_causes(CAUSES)).replace("<", "\\u003c")
+    body = Html(_read_asset("dashboard.html") + f'<script type="application/json" id="lists">{lists}</script>')
     return page(
-        f"{deployment}: dashboard", body, style=plots.STYLE + _read("dashboard.css"), script=_read("dashboard.js")
+        f"{deployment}: dashboard",
+        body,
+        style=plots.STYLE + _read_asset("dashboard.css"),
+        script=_read_asset("dashboard.js"),
     )
 
 
-def _read(name: str) -> str:
-    return (HERE / name).read_text(encoding="utf-8")
+def _read_asset(name: str) -> str:
+    return (ASSETS_DIR / name).read_text(encoding="utf-8")

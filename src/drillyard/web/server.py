@@ -35,26 +35,26 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from drillyard.actions import requests
 from drillyard.actions.executor import ActionExecutor
 from drillyard.errors import Misuse, NoSuchDeployment, NoSuchMember
-from drillyard.evidence.report.log_marks import mark_of
+from drillyard.evidence.report.log_marks import classify_log_line
 from drillyard.inputs.documents import parse_json
-from drillyard.inputs.limits import REQUEST_BYTES, BadInput, TooLarge
+from drillyard.inputs.limits import MAX_REQUEST_BYTES, BadInput, InputTooLarge
 from drillyard.inputs.records import convert
 from drillyard.operators.human import REQUESTS
-from drillyard.system.http_server import DISCARD_S
+from drillyard.system.http_server import DRAIN_TIMEOUT_S
 from drillyard.web.state import State
 
-_OWN_HOST = re.compile(r"(127\.0\.0\.1|localhost)(:\d*)?", re.IGNORECASE)
+_LOOPBACK_HOST = re.compile(r"(127\.0\.0\.1|localhost)(:\d*)?", re.IGNORECASE)
 HEADERS = {
     "Cache-Control": "no-store",
     "Content-Security-Policy": "frame-ancestors 'none'",
     "Referrer-Policy": "no-referrer",
     "X-Content-Type-Options": "nosniff",
 }
-LINES = 200
+LOG_LINES = 200
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class DashboardBackend:
     """The data and operations that the dashboard server exposes.
 
     `states` yields the current state and then each update. `logs` returns a member's last log lines. `answer`
@@ -72,8 +72,8 @@ def new_token() -> str:
     return secrets.token_urlsafe(16)
 
 
-def app_of(source: Source, token: str) -> Starlette:
-    pages = _Pages(source)
+def create_app(source: DashboardBackend, token: str) -> Starlette:
+    pages = _Handlers(source)
     routes = [
         Route("/", pages.page),
         Route("/state", pages.state),
@@ -85,19 +85,19 @@ def app_of(source: Source, token: str) -> Starlette:
     ]
     return Starlette(
         routes=[Mount(f"/{token}", routes=routes)],
-        middleware=[Middleware(_OwnPagesOnly)],
-        exception_handlers={HTTPException: _refused},
+        middleware=[Middleware(_SameOriginMiddleware)],
+        exception_handlers={HTTPException: _handle_http_error},
     )
 
 
-class _OwnPagesOnly:
+class _SameOriginMiddleware:
     """ASGI middleware that rejects cross-origin requests and requests with a non-loopback Host header."""
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] == "http" and not _is_own(Request(scope)):
+        if scope["type"] == "http" and not _is_same_origin(Request(scope)):
             await JSONResponse({"error": "requests from another origin or host name are not allowed"}, 403)(
                 scope, receive, send
             )
@@ -105,18 +105,18 @@ class _OwnPagesOnly:
         await self._app(scope, receive, send)
 
 
-def _is_own(request: Request) -> bool:
+def _is_same_origin(request: Request) -> bool:
     host, origin = request.headers.get("host", ""), request.headers.get("origin")
-    return bool(_OWN_HOST.fullmatch(host)) and origin in (None, f"http://{host}")
+    return bool(_LOOPBACK_HOST.fullmatch(host)) and origin in (None, f"http://{host}")
 
 
-async def _refused(request: Request, error: Exception) -> Response:
+async def _handle_http_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException)
     return JSONResponse({"error": error.detail}, error.status_code)
 
 
-class _Pages:
-    def __init__(self, source: Source) -> None:
+class _Handlers:
+    def __init__(self, source: DashboardBackend) -> None:
         self._source = source
 
     async def page(self, request: Request) -> Response:
@@ -126,9 +126,9 @@ class _Pages:
         return JSONResponse(await anext(self._source.states()), headers=HEADERS)
 
     async def events(self, request: Request) -> Response:
-        return StreamingResponse(self._changes(), media_type="text/event-stream", headers=HEADERS)
+        return StreamingResponse(self._stream_changes(), media_type="text/event-stream", headers=HEADERS)
 
-    async def _changes(self) -> AsyncIterator[str]:
+    async def _stream_changes(self) -> AsyncIterator[str]:
         sent: State = {}
         async for state in self._source.states():
             changed = {name: part for name, part in state.items() if name not in sent or sent[name] != part}
@@ -137,19 +137,19 @@ class _Pages:
 
     async def logs(self, request: Request) -> Response:
         try:
-            lines = await self._source.logs(request.path_params["member"], LINES)
+            lines = await self._source.logs(request.path_params["member"], LOG_LINES)
         except (NoSuchDeployment, NoSuchMember) as missing:
             raise HTTPException(404, str(missing)) from missing
-        return JSONResponse({"lines": [[mark_of(line) or "", line] for line in lines]}, headers=HEADERS)
+        return JSONResponse({"lines": [[classify_log_line(line) or "", line] for line in lines]}, headers=HEADERS)
 
     async def predict(self, request: Request) -> Response:
-        wanted = await _wanted(request)
+        wanted = await _parse_body(request)
         found = await self._source.executor.predict(wanted.name, wanted.arguments)
         body = {"refusal": found.refusal, "needs_consent": found.needs_consent, "cost": found.request.cost.text}
         return JSONResponse(body, headers=HEADERS)
 
     async def act(self, request: Request) -> Response:
-        wanted = await _wanted(request)
+        wanted = await _parse_body(request)
 
         async def approve(asked: requests.Request) -> bool:
             return wanted.consent is True
@@ -160,7 +160,7 @@ class _Pages:
         return JSONResponse(json.loads(json.dumps(body, default=str)), headers=HEADERS)
 
     async def answer(self, request: Request) -> Response:
-        wanted = await _wanted(request)
+        wanted = await _parse_body(request)
         # The trial's session also accepts actions, which would bypass the dashboard's policy.
         if wanted.name not in REQUESTS:
             raise HTTPException(400, f"'name' must be one of: {', '.join(REQUESTS)}")
@@ -171,33 +171,33 @@ class _Pages:
 
 
 @dataclass(frozen=True, slots=True)
-class _Wanted:
+class _RequestBody:
     name: str = ""
     arguments: dict[str, Any] = field(default_factory=dict)
     reason: Any = ""
     consent: Any = False  # only the JSON value `true` grants consent
 
 
-async def _wanted(request: Request) -> _Wanted:
+async def _parse_body(request: Request) -> _RequestBody:
     example = 'send a JSON object such as {"name": "members", "arguments": {}}'
     try:
-        return convert(parse_json(await _body(request), "the body"), _Wanted, "the body", example)
+        return convert(parse_json(await _read_body(request), "the body"), _RequestBody, "the body", example)
     except BadInput as error:
-        raise HTTPException(413 if isinstance(error, TooLarge) else 400, str(error)) from error
+        raise HTTPException(413 if isinstance(error, InputTooLarge) else 400, str(error)) from error
 
 
-async def _body(request: Request) -> bytes:
+async def _read_body(request: Request) -> bytes:
     """Read the request body. Raises TooLarge if it exceeds the limit, or BadInput if the client disconnects."""
     body, parts = bytearray(), request.stream()
     try:
         async for part in parts:
             body += part
-            if len(body) > REQUEST_BYTES:
+            if len(body) > MAX_REQUEST_BYTES:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(DISCARD_S):
+                    async with asyncio.timeout(DRAIN_TIMEOUT_S):
                         async for _ in parts:
                             pass
-                raise TooLarge("the body", REQUEST_BYTES)
+                raise InputTooLarge("the body", MAX_REQUEST_BYTES)
     except ClientDisconnect:
         raise BadInput("the request body is incomplete") from None
     return bytes(body)

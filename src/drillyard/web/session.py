@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from drillyard.access import Scope
-from drillyard.drills.trial.public_view import read_notice
+from drillyard.drills.trial.public_view import read_trial_status
 from drillyard.errors import DrillyardError
 from drillyard.faults import ledger
 from drillyard.health.causes.cause import UNKNOWN
@@ -24,22 +24,22 @@ from drillyard.health.facts import WaitTiming
 from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.health.outage import ServiceGap
 from drillyard.health.report import ClusterStatus, Problem, ReportOutcome, TimelineEntry
-from drillyard.load.feed import Feed, folder_of
+from drillyard.load.feed import LoadStatsReader, loads_dir
 from drillyard.model.deployment import Deployment
 from drillyard.operations.explain import explain
 from drillyard.operators import human
 from drillyard.output import console
-from drillyard.runtimes.cluster_ids import first_proven_at
+from drillyard.runtimes.cluster_ids import first_healthy_at
 from drillyard.runtimes.trials import is_in_trial
-from drillyard.watch.outages import OutageWatch, outages_of
+from drillyard.watch.outages import OutageWatch, watch_outages
 from drillyard.watch.watcher import Health, Watcher, watching
-from drillyard.web.state import Episode, OperatorAct, PageData, State, state_of
+from drillyard.web.state import DashboardData, DiagnosedIncident, RecordedOperatorAction, State, build_state
 
-KEPT_S = 1800.0
-MOST_ENTRIES, MOST_EPISODES, MOST_ACTS = 500, 200, 200
+HISTORY_S = 1800.0
+MAX_ENTRIES, MAX_INCIDENTS, MAX_ACTIONS = 500, 200, 200
 
 
-class Session:
+class DashboardSession:
     """Monitors a cluster and publishes the dashboard state while `run` is running.
 
     The session is also the observer's listener, so it receives member and health check events.
@@ -48,14 +48,14 @@ class Session:
     def __init__(self, home: Path | None, name: str, *, may_act: bool) -> None:
         self._cluster = Scope.of(home, self).access(name)
         self._name = name
-        self._known = PageData(name, console.program(), may_act=may_act)
-        self._entries: deque[TimelineEntry] = deque(maxlen=MOST_ENTRIES)
-        self._episodes: dict[tuple[str, float], Episode] = {}  # keyed by (incident key, start time)
-        self._earlier: tuple[ServiceGap, ...] = ()  # outages from before the last membership change
-        self._news = asyncio.Event()
-        self._is_over = False
+        self._data = DashboardData(name, console.program_name(), may_act=may_act)
+        self._entries: deque[TimelineEntry] = deque(maxlen=MAX_ENTRIES)
+        self._episodes: dict[tuple[str, float], DiagnosedIncident] = {}  # keyed by (incident key, start time)
+        self._earlier_outages: tuple[ServiceGap, ...] = ()  # outages from before the last membership change
+        self._updated = asyncio.Event()
+        self._is_closed = False
         self._had_trial = False
-        self.state: State = state_of(self._known)
+        self.state: State = build_state(self._data)
 
     # ---- interface for the HTTP server ----
 
@@ -64,24 +64,24 @@ class Session:
 
         A slow consumer skips intermediate states and receives only the latest.
         """
-        while not self._is_over:
-            news = self._news
+        while not self._is_closed:
+            news = self._updated
             yield self.state
             await news.wait()
 
     async def answer(self, request: str, body: dict[str, Any]) -> Any:
         """Forward a human operator's request to the cluster's trial. Raises Misuse if the request is rejected."""
-        return await human.answer(self._cluster.home, request, body, self._name)
+        return await human.submit_answer(self._cluster.home, request, body, self._name)
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Close the session, which ends all `states` iterators."""
-        self._is_over = True
-        self._wake()
+        self._is_closed = True
+        self._publish_state()
 
-    def _wake(self) -> None:
-        self.state = state_of(self._known)
-        self._news.set()
-        self._news = asyncio.Event()
+    def _publish_state(self) -> None:
+        self.state = build_state(self._data)
+        self._updated.set()
+        self._updated = asyncio.Event()
 
     # ---- monitoring ----
 
@@ -92,50 +92,50 @@ class Session:
         """
         try:
             async with self._cluster:
-                await self._run(Feed(folder_of(self._cluster.home), self._name, KEPT_S))
+                await self._watch_forever(LoadStatsReader(loads_dir(self._cluster.home), self._name, HISTORY_S))
         except DrillyardError:
             if not self._had_trial or is_in_trial(self._cluster.deployment.directory):
                 raise
 
-    async def _run(self, feed: Feed) -> None:
+    async def _watch_forever(self, feed: LoadStatsReader) -> None:
         while True:
-            await self._watch(await self._cluster.refresh(), feed)
+            await self._watch_until_members_change(await self._cluster.refresh(), feed)
             for key, episode in self._episodes.items():  # the next watcher reopens ongoing incidents
                 self._episodes[key] = replace(episode, incident=replace(episode.incident, is_open=False))
-            self._earlier = tuple(gap for gap in self._known.gaps if gap.ends is not None)
+            self._earlier_outages = tuple(gap for gap in self._data.gaps if gap.ends is not None)
 
-    async def _watch(self, deployment: Deployment, feed: Feed) -> None:
+    async def _watch_until_members_change(self, deployment: Deployment, feed: LoadStatsReader) -> None:
         """Publish updates until the cluster's membership changes."""
-        async with watching(self._cluster) as watcher, outages_of(self._cluster) as outages:
+        async with watching(self._cluster) as watcher, watch_outages(self._cluster) as outages:
             async for change in watcher.changes():
                 if isinstance(change, IncidentEvent):
-                    self._note(change)
-                await self._observe(watcher, outages)
+                    self._record_incident(change)
+                await self._update_status(watcher, outages)
                 self._read_trial()
                 if isinstance(change, Health):
-                    self._read_others(feed)
-                self._wake()
-                if watcher.last is not None and _names(watcher.last.deployment) != _names(deployment):
+                    self._read_load_and_ledger(feed)
+                self._publish_state()
+                if watcher.last is not None and _member_names(watcher.last.deployment) != _member_names(deployment):
                     return
 
-    async def _observe(self, watcher: Watcher, outages: OutageWatch) -> None:
+    async def _update_status(self, watcher: Watcher, outages: OutageWatch) -> None:
         picture = watcher.last
         if picture is None:
             return
-        trouble = await self._trouble(picture)
+        trouble = await self._diagnose_problem(picture)
         cause = trouble.cause if trouble is not None else None
         for key, episode in self._episodes.items():
             incident = watcher.open_incidents.incidents.get(key[0])
             if episode.incident.is_open and incident is not None:
                 is_about_it = cause is not None and incident.finding.member in cause.members
                 # Keep the first cause as the root cause. Later causes are side effects of the repair.
-                self._episodes[key] = Episode(incident, episode.cause or (cause if is_about_it else None))
-        gaps = (*self._earlier, *outages.seen())
-        self._known = replace(
-            self._known, picture=picture, trouble=trouble, gaps=gaps, episodes=tuple(self._episodes.values())
+                self._episodes[key] = DiagnosedIncident(incident, episode.cause or (cause if is_about_it else None))
+        gaps = (*self._earlier_outages, *outages.all_interruptions())
+        self._data = replace(
+            self._data, picture=picture, trouble=trouble, gaps=gaps, episodes=tuple(self._episodes.values())
         )
 
-    async def _trouble(self, picture: ClusterStatus) -> Problem | None:
+    async def _diagnose_problem(self, picture: ClusterStatus) -> Problem | None:
         """Return the problem that `drillyard verify` would report, or None if all health checks pass.
 
         Suggested commands use the program name that the user invoked, such as `./yard`.
@@ -148,35 +148,37 @@ class Session:
         trouble = await explain(self._cluster, replace(picture, observation=now), WaitTiming(), ReportOutcome.NOT_READY)
         cause = trouble.cause
         if cause is not None:
-            cause = None if cause.name == UNKNOWN else replace(cause, fix=console.as_called(cause.fix))
-        return replace(trouble, cause=cause, next_command=console.as_called(trouble.next_command))
+            cause = None if cause.name == UNKNOWN else replace(cause, fix=console.with_program_name(cause.fix))
+        return replace(trouble, cause=cause, next_command=console.with_program_name(trouble.next_command))
 
-    def _note(self, event: IncidentEvent) -> None:
+    def _record_incident(self, event: IncidentEvent) -> None:
         incident = event.incident
         key = incident.key, incident.first
-        before = self._episodes.get(key, Episode(incident))
+        before = self._episodes.get(key, DiagnosedIncident(incident))
         is_open = event.change is IncidentChange.OPENED
         self._episodes[key] = replace(before, incident=replace(incident, is_open=is_open))
-        while len(self._episodes) > MOST_EPISODES:
+        while len(self._episodes) > MAX_INCIDENTS:
             del self._episodes[next(iter(self._episodes))]
 
     def _read_trial(self) -> None:
-        trial = read_notice(self._cluster.deployment.directory)
+        trial = read_trial_status(self._cluster.deployment.directory)
         self._had_trial |= trial is not None
-        may_answer = trial is not None and bool(human.address_of(self._cluster.home, self._name))
-        self._known = replace(self._known, trial=trial, may_answer=may_answer)
+        may_answer = trial is not None and bool(human.find_session_url(self._cluster.home, self._name))
+        self._data = replace(self._data, trial=trial, may_answer=may_answer)
 
-    def _read_others(self, feed: Feed) -> None:
-        since = max(self._cluster.clock.now() - KEPT_S, first_proven_at(self._cluster.deployment))
+    def _read_load_and_ledger(self, feed: LoadStatsReader) -> None:
+        since = max(self._cluster.clock.now() - HISTORY_S, first_healthy_at(self._cluster.deployment))
         home = self._cluster.home
-        self._known = replace(self._known, load=tuple(one for one in feed.seconds() if one.at >= since))
+        self._data = replace(self._data, load=tuple(one for one in feed.seconds() if one.at >= since))
         if ledger.exists(home):
             with ledger.opened(home) as book:
-                faults = book.faults_since(self._name, since) if self._known.trial is None else ()
-                rows = book.actions(self._name)[-MOST_ACTS:]
-            acts = (OperatorAct(at, name, json.loads(arguments), *more) for at, name, arguments, *more in rows)
-            self._known = replace(
-                self._known, faults=faults, acts=tuple(act for act in acts if act.outcome and act.at >= since)
+                faults = book.faults_since(self._name, since) if self._data.trial is None else ()
+                rows = book.actions(self._name)[-MAX_ACTIONS:]
+            acts = (
+                RecordedOperatorAction(at, name, json.loads(arguments), *more) for at, name, arguments, *more in rows
+            )
+            self._data = replace(
+                self._data, faults=faults, acts=tuple(act for act in acts if act.outcome and act.at >= since)
             )
 
     # ---- observer callbacks ----
@@ -186,11 +188,11 @@ class Session:
 
     def hear(self, entry: TimelineEntry) -> None:
         self._entries.append(entry)
-        self._known = replace(self._known, entries=tuple(self._entries))
+        self._data = replace(self._data, entries=tuple(self._entries))
 
     def cut_short(self, trouble: Problem) -> None:
         pass  # the dashboard runs no wait that could be interrupted
 
 
-def _names(deployment: Deployment) -> list[str]:
+def _member_names(deployment: Deployment) -> list[str]:
     return [member.name for member in deployment.members]

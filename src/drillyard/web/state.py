@@ -13,18 +13,18 @@ from typing import TYPE_CHECKING, Any
 
 from drillyard.actions.table import actions
 from drillyard.evidence.report.parts import TONES, format_count
-from drillyard.health.checks import NOT_WRITTEN, CheckStatus, HealthCheck
-from drillyard.health.cost import LoadSecond, MeasuredCost, cost_of
-from drillyard.health.report import ClusterStatus, gate_rows, leader_of, member_rows
-from drillyard.health.survivability import Survivability, survivability_of
-from drillyard.model.observation import Observation, RegionsSeen, StoreSeen, StoresSeen
+from drillyard.health.checks import WRITES_NOT_TESTED, CheckStatus, HealthCheck
+from drillyard.health.cost import ClientImpact, LoadSecond, compute_impact
+from drillyard.health.report import ClusterStatus, agreed_pd_leader, health_check_rows, member_rows
+from drillyard.health.survivability import Survivability, compute_survivability
+from drillyard.model.observation import Observation, ObservedRegions, ObservedStore, ObservedStores
 from drillyard.model.observation import Probe as Probes
 from drillyard.model.topology import Role
 from drillyard.output import json_output
-from drillyard.watch.alerts import MEANINGS
+from drillyard.watch.alerts import ALERT_DETAILS
 
 if TYPE_CHECKING:
-    from drillyard.drills.trial.public_view import TrialNotice
+    from drillyard.drills.trial.public_view import PublicTrialStatus
     from drillyard.faults.ledger import FaultEntry
     from drillyard.health.causes.cause import Cause
     from drillyard.health.incidents import Incident
@@ -38,7 +38,7 @@ RECENT_S = 10.0  # how long a failed request keeps the headline from turning gre
 
 
 @dataclass(frozen=True, slots=True)
-class Episode:
+class DiagnosedIncident:
     """An incident together with the cause that was diagnosed while it was active."""
 
     incident: Incident
@@ -50,7 +50,7 @@ class Episode:
 
 
 @dataclass(frozen=True, slots=True)
-class OperatorAct:
+class RecordedOperatorAction:
     """An action that an operator took or tried to take."""
 
     at: float
@@ -62,7 +62,7 @@ class OperatorAct:
 
 
 @dataclass(frozen=True, slots=True)
-class PageData:
+class DashboardData:
     """The dashboard's input: the cluster's current status and its history for the last half hour.
 
     `trouble` describes the first failed health check. Its cause is None if no cause could be diagnosed.
@@ -72,36 +72,36 @@ class PageData:
     program: str = "drillyard"  # the command as the user invoked it
     picture: ClusterStatus | None = None  # None until the first observation
     trouble: Problem | None = None
-    episodes: tuple[Episode, ...] = ()
+    episodes: tuple[DiagnosedIncident, ...] = ()
     entries: tuple[TimelineEntry, ...] = ()
     gaps: tuple[ServiceGap, ...] = ()
     load: tuple[LoadSecond, ...] = ()
     faults: tuple[FaultEntry, ...] = ()
-    acts: tuple[OperatorAct, ...] = ()
+    acts: tuple[RecordedOperatorAction, ...] = ()
     may_act: bool = False
-    trial: TrialNotice | None = None
+    trial: PublicTrialStatus | None = None
     may_answer: bool = False  # True if the trial has a human operator
 
 
-def state_of(known: PageData) -> State:
+def build_state(known: DashboardData) -> State:
     """Return the dashboard state, keyed by section name."""
     picture = known.picture
     if picture is None:
         return {"deployment": known.deployment, "program": known.program, "at": None}
     seen = picture.observation
-    survivability = survivability_of(seen)
+    survivability = compute_survivability(seen)
     return {
         "deployment": known.deployment,
         "program": known.program,
         "at": round(seen.at, 3),
         "may_act": known.may_act,
         "trial": None if known.trial is None else asdict(known.trial) | {"may_answer": known.may_answer},
-        "head": _head(known, picture),
+        "head": _build_headline(known, picture),
         "tolerates": list(survivability.text),
-        "members": list(_members(known, picture, survivability)),
-        "gates": [json_output.of_gate(row) for row in gate_rows(picture.readiness, {})],
-        "regions": _regions(seen),
-        "events": sorted(_events(known, seen.at), key=lambda event: event["at"]),
+        "members": list(_build_member_cards(known, picture, survivability)),
+        "gates": [json_output.health_check_to_json(row) for row in health_check_rows(picture.readiness, {})],
+        "regions": _build_region_map(seen),
+        "events": sorted(_build_timeline_events(known, seen.at), key=lambda event: event["at"]),
         "load": [[round(one.at, 1), one.operations, one.failed, one.p50_ms, one.p99_ms] for one in known.load],
     }
 
@@ -109,17 +109,17 @@ def state_of(known: PageData) -> State:
 # ---- headline ----
 
 
-def _head(known: PageData, picture: ClusterStatus) -> State:
+def _build_headline(known: DashboardData, picture: ClusterStatus) -> State:
     """Build the headline: the current problem with its impact and fix, or the last incident if there is no problem."""
     now = picture.observation.at
-    going_on = [one for one in known.episodes if one.incident.is_open]
-    if picture.readiness.is_ready and not going_on:
+    active = [one for one in known.episodes if one.incident.is_open]
+    if picture.readiness.is_ready and not active:
         return _build_passing_headline(known, picture)
     trouble = known.trouble
     cause = trouble.cause if trouble is not None else None
-    first = min((one.incident.first for one in going_on), default=now)
+    first = min((one.incident.first for one in active), default=now)
     cost = _measure_impact(known, first, now)
-    closed = picture.readiness.first_closed
+    failed_check = picture.readiness.first_closed
     if trouble is not None and trouble.is_down:
         fix = trouble.next_command and f"`{trouble.next_command}`"
         return {
@@ -130,11 +130,11 @@ def _head(known: PageData, picture: ClusterStatus) -> State:
             "fix": fix,
         }
     texts = [cause.text] if cause is not None else []
-    texts += [one.text for one in going_on if cause is None or one.cause != cause]
-    if not texts and closed is not None:
-        texts = [closed.text]
+    texts += [one.text for one in active if cause is None or one.cause != cause]
+    if not texts and failed_check is not None:
+        texts = [failed_check.text]
     serves = picture.readiness.of(HealthCheck.DATA_PATH).status is CheckStatus.HOLDS
-    members = list(cause.members) if cause is not None else _members_of(going_on)
+    members = list(cause.members) if cause is not None else _affected_members(active)
     return {
         "tone": "warn" if serves and cost.is_over else "bad",
         "title": texts[0],
@@ -143,27 +143,31 @@ def _head(known: PageData, picture: ClusterStatus) -> State:
         "data": cause.data if cause is not None else "",
         "fix": cause.fix if cause is not None else "",
         "members": members,
-        "offers": _offers(picture, members) if known.may_act and known.trial is None else [],
-        "meaning": list(dict.fromkeys(MEANINGS[one.incident.finding.symptom].description for one in going_on)),
+        "offers": _suggest_repairs(picture, members) if known.may_act and known.trial is None else [],
+        "meaning": list(dict.fromkeys(ALERT_DETAILS[one.incident.finding.symptom].description for one in active)),
         "others": texts[1:],
     }
 
 
-def _build_passing_headline(known: PageData, picture: ClusterStatus) -> State:
+def _build_passing_headline(known: DashboardData, picture: ClusterStatus) -> State:
     """Build the headline for a cluster that passes all health checks and has no active incident.
 
     The checks miss some faults, so the headline is never green while requests are failing or a trial is running.
     """
     may_write = picture.observation.started.may_write
-    title = "All health checks pass" if may_write else f"The cluster serves reads, {NOT_WRITTEN}"
+    title = "All health checks pass" if may_write else f"The cluster serves reads, {WRITES_NOT_TESTED}"
     if warning := _find_warning(known, picture.observation.at):
-        return {"tone": "warn", "title": f"{title}, but {warning}", "last": _last(known)}
+        return {"tone": "warn", "title": f"{title}, but {warning}", "last": _summarise_last_incident(known)}
     if known.trial is not None:
-        return {"tone": "wait", "title": title, "last": _last(known)}
-    return {"tone": "good", "title": "The cluster is healthy" if may_write else title, "last": _last(known)}
+        return {"tone": "wait", "title": title, "last": _summarise_last_incident(known)}
+    return {
+        "tone": "good",
+        "title": "The cluster is healthy" if may_write else title,
+        "last": _summarise_last_incident(known),
+    }
 
 
-def _find_warning(known: PageData, now: float) -> str:
+def _find_warning(known: DashboardData, now: float) -> str:
     """Describe a symptom that the health checks have not detected, or return "" if there is none."""
     if failed := sum(second.failed for second in known.load if second.at >= now - RECENT_S):
         return f"{format_count(failed, 'request')} failed in the last {RECENT_S:.0f} s"
@@ -174,17 +178,17 @@ def _find_warning(known: PageData, now: float) -> str:
     return ""
 
 
-def _measure_impact(known: PageData, start: float, end: float) -> MeasuredCost:
+def _measure_impact(known: DashboardData, start: float, end: float) -> ClientImpact:
     """Measure an incident's impact on clients, including requests that failed shortly before or after it.
 
     Requests fail before the watcher detects an incident, and requests in flight can time out after it is resolved.
     """
     earliest, latest = start - DETECTION_LAG_S, end + DETECTION_LAG_S
     times = [start, end, *(second.at for second in known.load if second.failed and earliest <= second.at <= latest)]
-    return cost_of(min(times), max(times), known.gaps, known.load)
+    return compute_impact(min(times), max(times), known.gaps, known.load)
 
 
-def _describe_impact(known: PageData, cost: MeasuredCost) -> str:
+def _describe_impact(known: DashboardData, cost: ClientImpact) -> str:
     """Describe an incident's impact. Never claim that nothing failed while the load chart shows failures."""
     failed = sum(second.failed for second in known.load)
     if cost.failed == 0 and failed:
@@ -192,94 +196,96 @@ def _describe_impact(known: PageData, cost: MeasuredCost) -> str:
     return cost.text
 
 
-def _offers(picture: ClusterStatus, members: Sequence[str]) -> list[State]:
+def _suggest_repairs(picture: ClusterStatus, members: Sequence[str]) -> list[State]:
     """Return the repair actions to offer for the given members.
 
     For a member that is not running, the action that applies to the fewest states becomes the primary button.
     """
     found = []
     for row in member_rows(picture.deployment):
-        repairs = [one for one in actions().values() if one.is_repair and one.is_for(row.role, row.state)]
+        repairs = [one for one in actions().values() if one.is_repair and one.applies_to_member(row.role, row.state)]
         for at, one in enumerate(sorted(repairs, key=lambda one: len(one.states)) if row.name in members else ()):
             found.append({"action": one.name, "member": row.name, "is_main": not at and row.state != "running"})
     return found
 
 
-def _last(known: PageData) -> State | None:
+def _summarise_last_incident(known: DashboardData) -> State | None:
     """Summarise the most recent incident, or return None if there has been none.
 
     Overlapping incidents are merged. The text comes from the earliest incident with a known cause.
     """
-    trouble: list[Episode] = []
+    overlapping: list[DiagnosedIncident] = []
     for one in sorted(known.episodes, key=lambda one: one.incident.last, reverse=True):
-        if trouble and one.incident.last < min(other.incident.first for other in trouble):
+        if overlapping and one.incident.last < min(other.incident.first for other in overlapping):
             break
-        trouble.append(one)
-    if not trouble:
+        overlapping.append(one)
+    if not overlapping:
         return None
-    trouble.sort(key=lambda one: (one.cause is None, one.incident.first))
-    begins = min(one.incident.first for one in trouble)
-    ends = max(one.incident.last for one in trouble)
+    overlapping.sort(key=lambda one: (one.cause is None, one.incident.first))
+    begins = min(one.incident.first for one in overlapping)
+    ends = max(one.incident.last for one in overlapping)
     cost = _measure_impact(known, begins, ends)
     return {
-        "text": trouble[0].text,
+        "text": overlapping[0].text,
         "at": round(begins, 3),
         "end": round(ends, 3),
         "cost": _describe_impact(known, cost),
     }
 
 
-def _members_of(episodes: Sequence[Episode]) -> list[str]:
+def _affected_members(episodes: Sequence[DiagnosedIncident]) -> list[str]:
     return [one.incident.finding.member for one in episodes if one.incident.finding.member]
 
 
 # ---- members ----
 
 
-def _members(known: PageData, picture: ClusterStatus, survivability: Survivability) -> Iterator[State]:
+def _build_member_cards(known: DashboardData, picture: ClusterStatus, survivability: Survivability) -> Iterator[State]:
     seen = picture.observation
-    stores = _stores(seen)
-    leader = leader_of(seen)
+    stores = _stores_by_member(seen)
+    leader = agreed_pd_leader(seen)
     critical = {loss.member for margin in (survivability.pd, survivability.tikv) for loss in margin.critical}
     for row in member_rows(picture.deployment, seen):
         store = stores.get(row.name)
         yield {
-            **json_output.of_member(row),
+            **json_output.member_to_json(row),
             "exit_text": row.exit_text,
             "is_leader": row.name == leader,
             "is_critical": row.name in critical,
             "leads": store.leader_count if store is not None else None,
             "holds": store.region_count if store is not None else None,
             "store_state": store.state if store is not None else "",
-            "can": list(_can(row)) if known.may_act else [],
+            "can": list(_available_actions(row)) if known.may_act else [],
         }
 
 
-def _stores(seen: Observation) -> dict[str, StoreSeen]:
+def _stores_by_member(seen: Observation) -> dict[str, ObservedStore]:
     """Return PD's store records, keyed by member name (or by address if no member matches)."""
     names = {member.address: member.name for member in seen.started.of_role(Role.TIKV)}
-    found = seen.answer_once(Probes.STORES, StoresSeen)
+    found = seen.cluster_answer(Probes.STORES, ObservedStores)
     return {names.get(one.address, one.address): one for one in found.stores} if found is not None else {}
 
 
-def _can(row: MemberRow) -> Iterator[str]:
+def _available_actions(row: MemberRow) -> Iterator[str]:
     """Return the names of the actions that can change this member in its current state."""
-    return (action.name for action in actions().values() if action.changes and action.is_for(row.role, row.state))
+    return (
+        action.name for action in actions().values() if action.changes and action.applies_to_member(row.role, row.state)
+    )
 
 
 # ---- regions ----
 
 
-def _regions(seen: Observation) -> State | None:
+def _build_region_map(seen: Observation) -> State | None:
     """Build the region map, or return None if PD reported no regions.
 
     Each row is [region ID, leader's store, stores with a peer, stores with a pending or down peer]. A store is given
     as an index into `stores`, or as -1 if it is unknown.
     """
-    found = seen.answer_once(Probes.REGIONS, RegionsSeen)
+    found = seen.cluster_answer(Probes.REGIONS, ObservedRegions)
     if found is None:
         return None
-    stores = _stores(seen)
+    stores = _stores_by_member(seen)
     names = [member.name for member in seen.started.of_role(Role.TIKV)]
     names += [name for name in stores if name not in names]
     place = {stores[name].store_id: at for at, name in enumerate(names) if name in stores}
@@ -301,7 +307,7 @@ def _regions(seen: Observation) -> State | None:
 # ---- timeline ----
 
 
-def _events(known: PageData, now: float) -> Iterator[State]:
+def _build_timeline_events(known: DashboardData, now: float) -> Iterator[State]:
     """Yield all timeline events. `end` is None for an ongoing event and absent for an instantaneous one."""
     for episode in known.episodes:
         incident = episode.incident

@@ -17,31 +17,31 @@ _HEADER_BYTES = _HEADER.size
 class FrameJoiner:
     """Coalesces the incoming DATA frames of one connection."""
 
-    __slots__ = ("_header", "_max_frame", "_rest")
+    __slots__ = ("_bytes_to_next_frame", "_header", "_max_frame")
 
     def __init__(self, max_frame: int, preface_bytes: int = 0) -> None:
         self._max_frame = max_frame
-        self._rest = preface_bytes  # bytes until the next frame begins
+        self._bytes_to_next_frame = preface_bytes  # bytes until the next frame begins
         self._header = b""  # a partial frame header, buffered until the rest arrives
 
     def join(self, data: bytes) -> bytes:
         data = self._header + data
-        place, size = self._rest, len(data)
+        place, size = self._bytes_to_next_frame, len(data)
         parts: list[bytes] = []
         copied = 0
         while place + _HEADER_BYTES <= size:
             first, address = _HEADER.unpack_from(data, place)
             end = place + _HEADER_BYTES + (first >> 8)
             if not first & 0xFF and not address[0] and data.startswith(address, end + 4):
-                payload, last = self._run(data, place, address)
+                payload, last = self._join_consecutive(data, place, address)
                 if last > end:
                     parts += data[copied:place], _HEADER.pack(len(payload) << 8, address), payload
                     copied = end = last
             place = end
-        self._rest, self._header = (place - size, b"") if place >= size else (0, data[place:])
+        self._bytes_to_next_frame, self._header = (place - size, b"") if place >= size else (0, data[place:])
         return b"".join((*parts, data[copied:place]))
 
-    def _run(self, data: bytes, place: int, address: bytes) -> tuple[bytes, int]:
+    def _join_consecutive(self, data: bytes, place: int, address: bytes) -> tuple[bytes, int]:
         """Join the consecutive, complete DATA frames at offset `place` that have the same flags and stream.
 
         Return the joined payload and the offset after the last frame.

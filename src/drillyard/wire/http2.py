@@ -30,10 +30,10 @@ from drillyard.wire.frames import PREFACE_BYTES, FrameJoiner
 __all__ = ["ErrorCodes", "Headers", "Http2Connection", "Stream", "StreamClosed"]
 
 MAX_STREAMS = 4096  # concurrent streams per connection
-FRAME = 512 << 10
+MAX_FRAME_BYTES = 512 << 10
 STREAM_WINDOW = 8 << 20
 CONNECTION_WINDOW = 32 << 20
-ACKNOWLEDGE = 1 << 20  # bytes consumed from a stream before its flow control window is refilled
+ACK_THRESHOLD_BYTES = 1 << 20  # bytes consumed from a stream before its flow control window is refilled
 WRITE_BUFFER = 1 << 20  # writers block once a connection has this many unsent bytes
 FLUSH_BYTES = 64 << 10  # flush immediately once this many bytes are queued
 _DEFAULT_WINDOW = 65535
@@ -87,20 +87,20 @@ class Stream:
 
     # ---- receiving ----
 
-    async def arrival(self) -> None:
+    async def wait_for_data(self) -> None:
         """Wait until more data arrives, or the stream ends or fails."""
         if self.received:  # the rest of a partly received message may need the whole window
-            self.wire.acknowledge(self.id, self.unacknowledged())
+            self.wire.acknowledge(self.id, self.pop_unacknowledged())
         self._waiter = self.wire.loop.create_future()
         await self._waiter
 
-    def take(self, size: int) -> None:
+    def consume(self, size: int) -> None:
         """Discard the first `size` bytes of the receive buffer after the caller has read them."""
         del self.received[:size]
-        if not self.received and self._unacknowledged >= (0 if self.wire.is_crowded else ACKNOWLEDGE):
-            self.wire.acknowledge(self.id, self.unacknowledged())
+        if not self.received and self._unacknowledged >= (0 if self.wire.is_window_low else ACK_THRESHOLD_BYTES):
+            self.wire.acknowledge(self.id, self.pop_unacknowledged())
 
-    def unacknowledged(self) -> int:
+    def pop_unacknowledged(self) -> int:
         """Return the number of unacknowledged bytes and reset it. The caller must acknowledge them."""
         size, self._unacknowledged = self._unacknowledged, 0
         return size
@@ -123,7 +123,7 @@ class Stream:
         _wake(self._waiter)
         _wake(self._window_waiter)
 
-    def widen(self) -> None:
+    def on_window_update(self) -> None:
         _wake(self._window_waiter)
 
     # ---- sending ----
@@ -152,32 +152,32 @@ class Stream:
             chunk = data if size == len(data) else data[sent : sent + size]
             sent += size
             h2.send_data(self.id, chunk, end_stream=end and sent == len(data))
-            wire.queued(size)
+            wire.schedule_flush(size)
             if sent == len(data):
                 if end:
-                    self._end_here()
+                    self._mark_ended_locally()
                 return
 
     def end(self) -> None:
         if self.open and not self._is_ended_here:
             self.wire.h2.end_stream(self.id)
-            self._end_here()
-            self.wire.queued(0)
+            self._mark_ended_locally()
+            self.wire.schedule_flush(0)
 
     def send_headers(self, headers: Headers, *, end: bool = False) -> None:
         if self.open and not self._is_ended_here:
             self.wire.h2.send_headers(self.id, headers, end_stream=end)
             if end:
-                self._end_here()
-            self.wire.queued(0)
+                self._mark_ended_locally()
+            self.wire.schedule_flush(0)
 
     def reset(self, code: ErrorCodes) -> None:
         if self.open:
             self.wire.h2.reset_stream(self.id, error_code=code)
             self._is_closed = True
-            self.wire.queued(0)
+            self.wire.schedule_flush(0)
 
-    def _end_here(self) -> None:
+    def _mark_ended_locally(self) -> None:
         self._is_ended_here = True
         self._is_closed = self._is_closed or self.ended
 
@@ -204,27 +204,27 @@ class Http2Connection(asyncio.Protocol):
         self.h2 = H2Connection(config=config)
         settings = {
             SettingCodes.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
-            SettingCodes.MAX_FRAME_SIZE: FRAME,
+            SettingCodes.MAX_FRAME_SIZE: MAX_FRAME_BYTES,
             SettingCodes.MAX_CONCURRENT_STREAMS: MAX_STREAMS,
             SettingCodes.MAX_HEADER_LIST_SIZE: 64 << 10,
             SettingCodes.ENABLE_PUSH: 0,
         }
         self.h2.local_settings = Settings(client=accept is None, initial_values=settings)
-        self.h2.max_inbound_frame_size = FRAME
+        self.h2.max_inbound_frame_size = MAX_FRAME_BYTES
         self.loop = asyncio.get_running_loop()
         self.may_write = asyncio.Event()  # set while the transport's write buffer has room
         self.may_write.set()
         self._accept = accept
-        self._joiner = FrameJoiner(FRAME, 0 if accept is None else PREFACE_BYTES)
+        self._joiner = FrameJoiner(MAX_FRAME_BYTES, 0 if accept is None else PREFACE_BYTES)
         self._streams: dict[int, Stream] = {}
-        self._freed = asyncio.Event()  # set when a stream is released, so that another can be opened
-        self._beat: asyncio.TimerHandle | None = None
+        self._stream_released = asyncio.Event()  # set when a stream is released, so that another can be opened
+        self._keepalive_timer: asyncio.TimerHandle | None = None
         self._has_received = True  # data has arrived since the last keepalive tick
-        self._silent_beats = 0
+        self._silent_periods = 0
         self._queued = 0  # bytes queued since the last flush
         self._is_flush_due = False
         self._unacknowledged = 0  # bytes received on all streams that still occupy the connection's window
-        self._owed = 0  # unacknowledged bytes from streams that have been released
+        self._released_unacked = 0  # unacknowledged bytes from streams that have been released
         self._without_event = 0  # bytes received since the last HTTP/2 event
 
     # ---- transport callbacks ----
@@ -244,7 +244,7 @@ class Http2Connection(asyncio.Protocol):
             self.drop(f"HTTP/2 protocol violation: {error or type(error).__name__}")
             return
         self._without_event = 0 if received else self._without_event + len(data)
-        if self._without_event > 2 * FRAME:  # h2 checks a frame's length only after buffering the whole frame
+        if self._without_event > 2 * MAX_FRAME_BYTES:  # h2 checks a frame's length only after buffering the whole frame
             self.drop("the received data contains no valid HTTP/2 frames")
             return
         for event in received:
@@ -260,8 +260,8 @@ class Http2Connection(asyncio.Protocol):
         self.may_write.set()
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        if self._beat is not None:
-            self._beat.cancel()
+        if self._keepalive_timer is not None:
+            self._keepalive_timer.cancel()
         self._fail_all(f"connection lost: {exc}" if exc else "connection lost")
         if self.on_lost is not None:
             self.on_lost()
@@ -292,15 +292,15 @@ class Http2Connection(asyncio.Protocol):
         """
         if not self.alive:
             return
-        self._silent_beats = 0 if self._has_received else self._silent_beats + 1
+        self._silent_periods = 0 if self._has_received else self._silent_periods + 1
         self._has_received = False
-        if self._silent_beats == 3:
-            self.drop(f"keepalive timeout: no data received for {self._silent_beats * period_s:.1f} s")
+        if self._silent_periods == 3:
+            self.drop(f"keepalive timeout: no data received for {self._silent_periods * period_s:.1f} s")
             return
-        if self._silent_beats:
+        if self._silent_periods:
             self.h2.ping(b"drillyrd")
             self.flush()
-        self._beat = self.loop.call_later(period_s, self.keep_alive, period_s)
+        self._keepalive_timer = self.loop.call_later(period_s, self.keep_alive, period_s)
 
     def _fail_all(self, reason: str) -> None:
         for stream in tuple(self._streams.values()):
@@ -308,11 +308,11 @@ class Http2Connection(asyncio.Protocol):
                 stream.on_reset()
             stream.fail(reason)
         self.may_write.set()  # wake blocked tasks so that they notice the closed connection
-        self._freed.set()
+        self._stream_released.set()
 
     # ---- sending ----
 
-    def queued(self, size: int) -> None:
+    def schedule_flush(self, size: int) -> None:
         """Record that `size` more bytes are buffered in h2, and make sure that they get flushed."""
         self._queued += size
         if self._queued >= FLUSH_BYTES:
@@ -343,28 +343,28 @@ class Http2Connection(asyncio.Protocol):
                 self.h2.send_headers(stream_id, headers)
                 break
             except TooManyStreamsError:
-                self._freed.clear()
-                await self._freed.wait()
+                self._stream_released.clear()
+                await self._stream_released.wait()
             except H2Error as error:
                 self.drop(str(error))
                 raise StreamClosed(str(error)) from error
-        self.queued(0)
+        self.schedule_flush(0)
         stream = self._streams[stream_id] = Stream(self, stream_id)
         return stream
 
     def release(self, stream: Stream) -> None:
         """Stop tracking a stream that no longer has a reader."""
         self._streams.pop(stream.id, None)
-        self._freed.set()
-        self._owed += stream.unacknowledged()
-        if self._owed >= ACKNOWLEDGE:  # acknowledging is expensive, so batch it across streams
-            owed, self._owed = self._owed, 0
+        self._stream_released.set()
+        self._released_unacked += stream.pop_unacknowledged()
+        if self._released_unacked >= ACK_THRESHOLD_BYTES:  # acknowledging is expensive, so batch it across streams
+            owed, self._released_unacked = self._released_unacked, 0
             self.acknowledge(stream.id, owed)
 
     # ---- inbound flow control ----
 
     @property
-    def is_crowded(self) -> bool:
+    def is_window_low(self) -> bool:
         """True if at least half of the connection's window is used.
 
         Streams must then acknowledge data promptly, or many small deferred updates could stall the connection.
@@ -375,7 +375,7 @@ class Http2Connection(asyncio.Protocol):
         self._unacknowledged -= size
         if size and self.alive:
             self.h2.acknowledge_received_data(size, stream_id)
-            self.queued(0)
+            self.schedule_flush(0)
 
     # ---- h2 event handlers ----
 
@@ -412,7 +412,11 @@ class Http2Connection(asyncio.Protocol):
     def _on_reset(self, event: events.StreamReset) -> None:
         stream = self._streams.get(event.stream_id)
         if stream is not None:
-            stream.fail(f"stream reset by peer: {_name(event.error_code)}" if event.remote_reset else "Protocol error")
+            stream.fail(
+                f"stream reset by peer: {_error_code_name(event.error_code)}"
+                if event.remote_reset
+                else "Protocol error"
+            )
             if stream.on_reset is not None:
                 stream.on_reset()
 
@@ -420,20 +424,20 @@ class Http2Connection(asyncio.Protocol):
         if event.stream_id:
             stream = self._streams.get(event.stream_id)
             if stream is not None:
-                stream.widen()
+                stream.on_window_update()
         else:
-            self._widen_all()
+            self._wake_all_writers()
 
     def _on_settings(self, event: events.RemoteSettingsChanged) -> None:
         if SettingCodes.INITIAL_WINDOW_SIZE in event.changed_settings:
-            self._widen_all()
+            self._wake_all_writers()
 
-    def _on_goodbye(self, event: events.ConnectionTerminated) -> None:
-        self.drop(f"connection closed by peer: {_name(event.error_code)}")
+    def _on_goaway(self, event: events.ConnectionTerminated) -> None:
+        self.drop(f"connection closed by peer: {_error_code_name(event.error_code)}")
 
-    def _widen_all(self) -> None:
+    def _wake_all_writers(self) -> None:
         for stream in self._streams.values():
-            stream.widen()
+            stream.on_window_update()
 
 
 _HANDLERS: dict[type[Any], Callable[[Http2Connection, Any], None]] = {
@@ -445,7 +449,7 @@ _HANDLERS: dict[type[Any], Callable[[Http2Connection, Any], None]] = {
     events.StreamReset: Http2Connection._on_reset,
     events.WindowUpdated: Http2Connection._on_window,
     events.RemoteSettingsChanged: Http2Connection._on_settings,
-    events.ConnectionTerminated: Http2Connection._on_goodbye,
+    events.ConnectionTerminated: Http2Connection._on_goaway,
 }
 
 
@@ -454,5 +458,5 @@ def _wake(waiter: asyncio.Future[None] | None) -> None:
         waiter.set_result(None)
 
 
-def _name(code: ErrorCodes | int | None) -> str:
+def _error_code_name(code: ErrorCodes | int | None) -> str:
     return code.name if isinstance(code, ErrorCodes) else str(code)

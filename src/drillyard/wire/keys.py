@@ -17,7 +17,7 @@ _ENDINGS = [
 
 PROBE_PREFIX = b"\xff\xff\xffdrillyard/probe/"  # reserved for Drillyard's probes, at the end of the key space
 # Appended to a region's start key to probe a region that does not contain the reserved prefix.
-INNER_PREFIX = b"\x00drillyard/probe/"
+REGION_PROBE_PREFIX = b"\x00drillyard/probe/"
 
 
 class BadKey(ValueError):
@@ -51,7 +51,7 @@ def decode(encoded: bytes) -> tuple[bytes, bytes]:
     raise BadKey(f"an encoded key ends early, after {len(encoded)} bytes")
 
 
-def first_from(bound: bytes) -> bytes:
+def first_key_at_or_after(bound: bytes) -> bytes:
     """Return the smallest plain key whose encoding is at least `bound`.
 
     `bound` need not be a valid encoding, because RawKV splits regions at plain keys.

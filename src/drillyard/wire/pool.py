@@ -18,20 +18,20 @@ _DESCRIPTORS = Path(__file__).parent / "descriptors"
 
 # Use the C runtime directly if it is available. Its public wrappers also import the whole pure Python runtime, which
 # would slow down the start of every member.
-_COMPILED = getattr(descriptor, "_message", None)
+_C_RUNTIME = getattr(descriptor, "_message", None)
 
 
 def _new_pool() -> Any:
-    if _COMPILED is not None:
-        return _COMPILED.DescriptorPool()
+    if _C_RUNTIME is not None:
+        return _C_RUNTIME.DescriptorPool()
     from google.protobuf.descriptor_pool import DescriptorPool
 
     return DescriptorPool()
 
 
-def _class_of(message: Any, module: str) -> Any:
-    if _COMPILED is not None:
-        return _COMPILED.MessageMeta(message.name, (Message,), {"DESCRIPTOR": message, "__module__": module})
+def _build_message_class(message: Any, module: str) -> Any:
+    if _C_RUNTIME is not None:
+        return _C_RUNTIME.MessageMeta(message.name, (Message,), {"DESCRIPTOR": message, "__module__": module})
     from google.protobuf.message_factory import GetMessageClass
 
     return GetMessageClass(message)
@@ -45,7 +45,7 @@ def publish(name: str, module: dict[str, Any]) -> None:
     POOL.AddSerializedFile((_DESCRIPTORS / f"{name}.binpb").read_bytes())
     file = POOL.FindFileByName(f"{name}.proto")
     for message in file.message_types_by_name.values():
-        module[message.name] = _class_of(message, f"drillyard.wire.{name}")
+        module[message.name] = _build_message_class(message, f"drillyard.wire.{name}")
     for enum in file.enum_types_by_name.values():
         wrapper = module[enum.name] = EnumTypeWrapper(enum)
         for value in enum.values:

@@ -43,7 +43,7 @@ __all__ = [
     "Handler",
     "Handlers",
     "Http2Connection",
-    "LateHandlers",
+    "LazyHandlers",
     "Reroute",
     "RpcError",
     "ServerStream",
@@ -67,7 +67,7 @@ Handler = Callable[[Any], Awaitable[Any]]
 Handlers = Mapping[Method[Any, Any], Handler]
 # Picks a handler based on the call's metadata, or returns None to use the default handler.
 Reroute = Callable[[Method[Any, Any], Mapping[str, str]], Handler | None]
-LateHandlers = Mapping[
+LazyHandlers = Mapping[
     str, Callable[[], Handlers]
 ]  # maps a service's full name to a factory that builds its handlers on the first call
 
@@ -125,7 +125,7 @@ async def _next_body(stream: Stream) -> bytes | None:
             end = _PREFIX.size + length
             if len(received) >= end:
                 body = bytes(memoryview(received)[_PREFIX.size : end])
-                stream.take(end)
+                stream.consume(end)
                 return body
         if stream.failure is not None:
             raise RpcError(Status.UNAVAILABLE, stream.failure)
@@ -133,10 +133,10 @@ async def _next_body(stream: Stream) -> bytes | None:
             if received:
                 raise RpcError(Status.INTERNAL, "the stream ended inside a message")
             return None
-        await stream.arrival()
+        await stream.wait_for_data()
 
 
-def _arrived_bodies(stream: Stream) -> list[bytearray]:
+def _take_buffered_bodies(stream: Stream) -> list[bytearray]:
     """Consume and return the complete messages that are already buffered, up to `MERGE_BYTES` in total."""
     received, place, bodies = stream.received, 0, []
     limit = min(len(received), MERGE_BYTES)
@@ -147,7 +147,7 @@ def _arrived_bodies(stream: Stream) -> list[bytearray]:
             break
         bodies.append(received[end - length : end])
         place = end
-    stream.take(place)
+    stream.consume(place)
     return bodies
 
 
@@ -207,7 +207,7 @@ class ServerStream(Generic[Request, Response]):
         """
         body = await _next_body(self._stream)
         if body is not None and self._stream.received:
-            body = b"".join((body, *_arrived_bodies(self._stream)))
+            body = b"".join((body, *_take_buffered_bodies(self._stream)))
         return None if body is None else _parse(body, self._method.request)
 
     def __aiter__(self) -> AsyncIterator[Request]:
@@ -250,18 +250,18 @@ class _Routes:
     def __init__(
         self,
         handlers: Handlers,
-        late: LateHandlers,
+        late: LazyHandlers,
         on_error: Callable[[str, Exception], None],
         reroute: Reroute | None,
     ) -> None:
         self._routes = {method.path: (method, handler) for method, handler in handlers.items()}
-        self._late = dict(late)
+        self._lazy_handlers = dict(late)
         self.on_error = on_error
         self.reroute = reroute
 
     def find(self, path: str) -> tuple[Method[Any, Any], Callable[[Any], Awaitable[Any]]]:
         found = self._routes.get(path)
-        if found is None and (make := self._late.pop(path[1:].partition("/")[0], None)) is not None:
+        if found is None and (make := self._lazy_handlers.pop(path[1:].partition("/")[0], None)) is not None:
             self._routes |= {method.path: (method, handler) for method, handler in make().items()}
             found = self._routes.get(path)
         if found is None:
@@ -269,7 +269,7 @@ class _Routes:
         return found
 
 
-class _Call:
+class _ServerCall:
     """Runs the handler for one incoming call and sends the final status."""
 
     __slots__ = ("_deadline", "_is_late", "_routes", "_stream", "_task")
@@ -280,7 +280,7 @@ class _Call:
         self._deadline: asyncio.TimerHandle | None = None
         self._is_late = False
         self._task = stream.wire.loop.create_task(self._serve())
-        self._task.add_done_callback(self._done)
+        self._task.add_done_callback(self._on_task_done)
         stream.on_reset = self._task.cancel
 
     async def _serve(self) -> None:
@@ -330,13 +330,13 @@ class _Call:
         if match is None:
             raise RpcError(Status.INTERNAL, f"malformed grpc-timeout {text!r}")
         left_s = int(match[1]) * _TIMEOUT_UNITS[match[2]]
-        self._deadline = self._stream.wire.loop.call_later(left_s, self._be_late)
+        self._deadline = self._stream.wire.loop.call_later(left_s, self._on_deadline)
 
-    def _be_late(self) -> None:
+    def _on_deadline(self) -> None:
         self._is_late = True
         self._task.cancel()
 
-    def _done(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if self._deadline is not None:
             self._deadline.cancel()
         self._stream.wire.release(self._stream)
@@ -344,14 +344,14 @@ class _Call:
             self._routes.on_error("(connection)", cast(Exception, error))
 
 
-_NONE_LATE: LateHandlers = {}
+_NO_LAZY_HANDLERS: LazyHandlers = {}
 _NO_METHOD: Method[Any, Any] = Method("", Message, Message, Kind.UNARY)
 
 
 def protocol_factory(
     handlers: Handlers,
     on_error: Callable[[str, Exception], None] = _log_failure,
-    late: LateHandlers = _NONE_LATE,
+    late: LazyHandlers = _NO_LAZY_HANDLERS,
     reroute: Reroute | None = None,
 ) -> Callable[[], Http2Connection]:
     """Return a factory that creates the server's asyncio protocol for each connection.
@@ -362,7 +362,7 @@ def protocol_factory(
     routes = _Routes(handlers, late, on_error, reroute)
 
     def accept(stream: Stream) -> None:
-        _Call(routes, stream)
+        _ServerCall(routes, stream)
 
     return lambda: Http2Connection(accept)
 
@@ -422,7 +422,7 @@ class ClientStream(Generic[Request, Response]):
             raise RpcError(status, unquote(last.get("grpc-message", "")))
 
 
-class _Opening(AbstractAsyncContextManager[ClientStream[Request, Response]]):
+class _ClientCallContext(AbstractAsyncContextManager[ClientStream[Request, Response]]):
     def __init__(
         self,
         channel: Channel,
@@ -437,7 +437,7 @@ class _Opening(AbstractAsyncContextManager[ClientStream[Request, Response]]):
         self._stream: Stream
 
     async def __aenter__(self) -> ClientStream[Request, Response]:
-        wire = await self._channel.connected()
+        wire = await self._channel.ensure_connected()
         try:
             self._stream = await wire.open(self._headers())
         except StreamClosed as closed:
@@ -488,7 +488,7 @@ class Channel:
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self._dial = dial or (lambda: (host, port))
         self._keepalive_s = keepalive_s
-        self._wire: Http2Connection | None = None
+        self._connection: Http2Connection | None = None
         self._connecting = asyncio.Lock()
         self._closed = False
 
@@ -497,7 +497,7 @@ class Channel:
     ) -> Response:
         deadline = asyncio.timeout(timeout_s)
         try:
-            async with deadline, _Opening(self, method, timeout_s) as stream:
+            async with deadline, _ClientCallContext(self, method, timeout_s) as stream:
                 await stream.send(request, end=True)
                 answer = await stream.recv()
                 if answer is None:
@@ -512,15 +512,15 @@ class Channel:
     def open(
         self, method: Method[Request, Response], metadata: Iterable[tuple[str, str]] = ()
     ) -> AbstractAsyncContextManager[ClientStream[Request, Response]]:
-        return _Opening(self, method, None, metadata)
+        return _ClientCallContext(self, method, None, metadata)
 
-    async def connected(self) -> Http2Connection:
+    async def ensure_connected(self) -> Http2Connection:
         """Return the connection, connecting first if necessary."""
         async with self._connecting:
             if self._closed:
                 raise RpcError(Status.UNAVAILABLE, f"the channel to {self.address} is closed")
-            if self._wire is not None and self._wire.alive:
-                return self._wire
+            if self._connection is not None and self._connection.alive:
+                return self._connection
             loop = asyncio.get_running_loop()
             try:
                 host, port = self._dial()
@@ -528,7 +528,7 @@ class Channel:
                 _, wire = await loop.create_connection(Http2Connection, host, port, ssl=context)
             except OSError as error:
                 raise RpcError(Status.UNAVAILABLE, f"{self.address}: {error.strerror or error}") from error
-            self._wire = wire
+            self._connection = wire
             if self._closed:
                 wire.end_connection()
                 raise RpcError(Status.UNAVAILABLE, f"the channel to {self.address} is closed")
@@ -539,6 +539,6 @@ class Channel:
     def close(self) -> None:
         """Close the channel. Calls in flight fail with UNAVAILABLE."""
         self._closed = True
-        if self._wire is not None:
-            self._wire.end_connection()
-            self._wire = None
+        if self._connection is not None:
+            self._connection.end_connection()
+            self._connection = None

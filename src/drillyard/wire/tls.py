@@ -1,7 +1,7 @@
 """Build SSL contexts for clients and members from a cluster's TLS files.
 
-- TLS is configured per address. Call `secure` before the first connection. `rpc.Channel` and the HTTP clients then
-  look the address up with `client_context`.
+- TLS is configured per address. Call `configure_addresses` before the first connection. `rpc.Channel` and the HTTP
+  clients then look the address up with `client_context`.
 - Both sides need a certificate signed by the cluster's CA. The host name is verified only if `checks_name` is set, so
   certificates issued for a remote cluster also work for local members.
 - Both sides reread the files for each connection, so a renewed certificate or CA applies from the next connection. If
@@ -42,11 +42,11 @@ class _Contexts(Struct, frozen=True):
     servers: dict[bool, ssl.SSLContext]  # keyed by whether a client certificate is required
 
 
-_loaded: dict[TlsFiles, _Contexts] = {}
+_context_cache: dict[TlsFiles, _Contexts] = {}
 _files_by_address: dict[str, TlsFiles] = {}
 
 
-def secure(addresses: Iterable[str], files: TlsFiles | None) -> None:
+def configure_addresses(addresses: Iterable[str], files: TlsFiles | None) -> None:
     """Enable TLS for these addresses, or disable it if `files` is None.
 
     Disabling is needed because a cluster without TLS may reuse the same ports.
@@ -58,7 +58,7 @@ def secure(addresses: Iterable[str], files: TlsFiles | None) -> None:
             _files_by_address[address] = files
 
 
-def files_of(address: str) -> TlsFiles | None:
+def files_for_address(address: str) -> TlsFiles | None:
     """Return the TLS files for an address, or None if it does not use TLS."""
     return _files_by_address.get(address) or _files_by_address.get(EVERY_ADDRESS)
 
@@ -68,15 +68,15 @@ def client_context(address: str, protocol: str) -> ssl.SSLContext | None:
 
     Raises OSError if the files have never loaded successfully.
     """
-    files = files_of(address)
+    files = files_for_address(address)
     if files is None:
         return None
     try:
         _reload(files)
     except OSError:
-        if files not in _loaded:
+        if files not in _context_cache:
             raise
-    return _loaded[files].clients[protocol]
+    return _context_cache[files].clients[protocol]
 
 
 def server_context(files: TlsFiles, on_unusable: Callable[[str], None], *, asks_client: bool = True) -> ssl.SSLContext:
@@ -95,23 +95,23 @@ def server_context(files: TlsFiles, on_unusable: Callable[[str], None], *, asks_
             if problem != str(error):
                 problem = str(error)
                 on_unusable(problem)
-        connection.context = _loaded[files].servers[asks_client]
+        connection.context = _context_cache[files].servers[asks_client]
 
     _reload(files)
-    context = _server(files, asks_client=asks_client)
+    context = _build_server_context(files, asks_client=asks_client)
     context.sni_callback = on_handshake  # called even if the client sends no server name
     return context
 
 
-def names_in(files: TlsFiles) -> list[str]:
+def certificate_names(files: TlsFiles) -> list[str]:
     """Return the host names and IP addresses in the certificate, or an empty list if it is unusable.
 
     Python exposes a certificate's contents only after a handshake, so this performs a handshake in memory.
     """
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
-        any_name = _client(TlsFiles(files.authority, files.certificate, files.key), HTTP)
-        client, server = any_name.wrap_bio(down, up), _server(files).wrap_bio(up, down, server_side=True)
+        any_name = _build_client_context(TlsFiles(files.authority, files.certificate, files.key), HTTP)
+        client, server = any_name.wrap_bio(down, up), _build_server_context(files).wrap_bio(up, down, server_side=True)
         for side in (client, server, client, server, client):
             with contextlib.suppress(ssl.SSLWantReadError):
                 side.do_handshake()
@@ -123,34 +123,34 @@ def names_in(files: TlsFiles) -> list[str]:
 
 def _reload(files: TlsFiles) -> None:
     contents = [Path(path).read_bytes() for path in (files.authority, files.certificate, files.key)]
-    if files not in _loaded or _loaded[files].contents != contents:
-        clients = {protocol: _client(files, protocol) for protocol in (GRPC, HTTP)}
-        servers = {asks: _server(files, asks_client=asks) for asks in (True, False)}
-        _loaded[files] = _Contexts(contents, clients, servers)
+    if files not in _context_cache or _context_cache[files].contents != contents:
+        clients = {protocol: _build_client_context(files, protocol) for protocol in (GRPC, HTTP)}
+        servers = {asks: _build_server_context(files, asks_client=asks) for asks in (True, False)}
+        _context_cache[files] = _Contexts(contents, clients, servers)
 
 
-def _client(files: TlsFiles, protocol: str) -> ssl.SSLContext:
+def _build_client_context(files: TlsFiles, protocol: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = files.checks_name
-    _load(context, files)
+    _load_certificates(context, files)
     context.set_alpn_protocols([protocol])
     return context
 
 
-def _server(files: TlsFiles, *, asks_client: bool = False) -> ssl.SSLContext:
+def _build_server_context(files: TlsFiles, *, asks_client: bool = False) -> ssl.SSLContext:
     """Build a server context.
 
     ALPN prefers HTTP/1.1, because clients that offer both protocols, such as curl, are not gRPC clients.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    _load(context, files)
+    _load_certificates(context, files)
     if asks_client:
         context.verify_mode = ssl.CERT_REQUIRED
     context.set_alpn_protocols([HTTP, GRPC])
     return context
 
 
-def _load(context: ssl.SSLContext, files: TlsFiles) -> None:
+def _load_certificates(context: ssl.SSLContext, files: TlsFiles) -> None:
     context.load_verify_locations(files.authority)
     # The empty password stops OpenSSL from prompting on the terminal if the key is encrypted.
     context.load_cert_chain(files.certificate, files.key, password=b"")

@@ -14,9 +14,9 @@ from drillyard.actions.table import actions
 from drillyard.campaigns import plan
 from drillyard.cli import exit_codes, help_topics, main
 from drillyard.cli.commands import COMMAND_GROUPS, faults
-from drillyard.cli.commands.common import pair_of
+from drillyard.cli.commands.common import parse_name_value
 from drillyard.drills import catalogue
-from drillyard.faults.fault import options_of
+from drillyard.faults.fault import resolve_fault_options
 from drillyard.faults.kinds import KINDS
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.load import properties
@@ -124,15 +124,15 @@ def test_help_for_an_unknown_name_lists_the_valid_names(path, valid_name):
 
 def test_fault_and_action_examples_use_real_parameters():
     for given in map(parse_example, COMMANDS["fault add"].examples):
-        options_of(KINDS[given["kind"]], faults._options(given["options"]))
+        resolve_fault_options(KINDS[given["kind"]], faults._parse_fault_options(given["options"]))
     for given in map(parse_example, COMMANDS["act"].examples):
-        actions()[given["action"]].arguments_of(dict(map(pair_of, given["arguments"])))
+        actions()[given["action"]].validate_arguments(dict(map(parse_name_value, given["arguments"])))
 
 
 def test_drill_run_explains_every_operator():
-    assert set(help_topics.OPERATORS.rows) == set(registry.NAMES)
+    assert set(help_topics.OPERATORS.rows) == set(registry.OPERATOR_DESCRIPTIONS)
     text = read_help("drill run")
-    for name in (*registry.NAMES, "DRILLYARD_SESSION"):
+    for name in (*registry.OPERATOR_DESCRIPTIONS, "DRILLYARD_SESSION"):
         assert f"\n  {name} " in text
 
 
@@ -145,7 +145,7 @@ def test_the_sample_topology_is_valid():
 def test_the_sample_property_file_is_valid():
     sample = help_topics.PROPERTY_FILE.code
     assert contains(read_help("load"), sample)
-    _, ignored = properties.core(properties.parse(sample))
+    _, ignored = properties.validate_properties(properties.parse(sample))
     assert not ignored
 
 
@@ -154,10 +154,13 @@ def test_the_sample_campaign_is_valid(tmp_path):
     assert contains(read_help("campaign run"), sample)
     (tmp_path / "agent.py").touch()
     (tmp_path / "campaign.toml").write_text(sample)
-    assert {key.operator for key in plan.read(tmp_path / "campaign.toml").keys(1, 1)} == {"rules", "my-agent"}
+    assert {key.operator for key in plan.read_campaign_file(tmp_path / "campaign.toml").keys(1, 1)} == {
+        "rules",
+        "my-agent",
+    }
 
 
 def test_drill_new_explains_every_key_in_the_template():
     text = read_help("drill new")
-    for key in tomllib.loads(catalogue.text_of(str(catalogue.TEMPLATE))).keys() - {"format"}:
+    for key in tomllib.loads(catalogue.read_source(str(catalogue.TEMPLATE))).keys() - {"format"}:
         assert re.search(rf"^  \[*{key}\]*  ", text, re.MULTILINE), key

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drillyard.operations.simulate import SimulationOrder, SimulationReport, _take, lines_of
+from drillyard.operations.simulate import SimulationOptions, SimulationReport, _record_result, format_simulation_report
 from tests.support.shell import Shell
 
 
@@ -38,21 +38,21 @@ def test_clusters_may_all_have_as_many_stores(drillyard: Shell) -> None:
 
 @pytest.mark.parametrize(("stores", "replay"), [(None, "sim --seed 7"), (3, "sim --seed 7 --stores 3")])
 def test_a_seed_that_fails_says_how_to_replay_it(stores: int | None, replay: str) -> None:
-    report = SimulationReport(SimulationOrder(0, 9, stores=stores))
+    report = SimulationReport(SimulationOptions(0, 9, stores=stores))
     told = {"seed": 7, "trace": "ab", "virtual_us": 5_000_000, "invariant": "liveness", "text": "nobody leads"}
-    _take(report, told)
+    _record_result(report, told)
     assert not report.has_passed
-    lines = "\n".join(lines_of(report))
+    lines = "\n".join(format_simulation_report(report))
     assert "seed 7 fails, version " in lines
     assert "nobody leads" in lines
     assert lines.splitlines()[1].endswith(f"drillyard {replay}")
 
 
 def test_histories_are_judged_outside_the_emulator() -> None:
-    report = SimulationReport(SimulationOrder(0, 9))
+    report = SimulationReport(SimulationOptions(0, 9))
     history = [
         [1, "put", "k", "1-1", 0, 10, "ok", None, False, None],
         [2, "get", "k", None, 20, 30, "ok", None, False, None],
     ]
-    _take(report, {"seed": 8, "trace": "ab", "virtual_us": 5_000_000, "calls": 2, "history": history})
+    _record_result(report, {"seed": 8, "trace": "ab", "virtual_us": 5_000_000, "calls": 2, "history": history})
     assert [failure.invariant for failure in report.failures] == ["linearizable history"]

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from drillyard.cli.commands.loads import data_words
+from drillyard.cli.commands.loads import format_data_check
 
 
 @pytest.mark.parametrize(
@@ -16,4 +16,7 @@ from drillyard.cli.commands.loads import data_words
     ],
 )
 def test_load_reports_no_loss_only_if_every_record_was_read(lost, unreadable, expected):
-    assert data_words(SimpleNamespace(acknowledged=1, unknown=0, wrong=0, lost=lost, undecided=unreadable)) == expected
+    assert (
+        format_data_check(SimpleNamespace(acknowledged=1, unknown=0, wrong=0, lost=lost, undecided=unreadable))
+        == expected
+    )

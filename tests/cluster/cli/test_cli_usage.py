@@ -19,7 +19,7 @@ from drillyard.cli import exit_codes, main
 from drillyard.cli.commands import keys
 from drillyard.health.report import MemberRow, ReportOutcome
 from drillyard.inputs.cluster_options import WANTED
-from drillyard.output.console import is_read, show_members
+from drillyard.output.console import has_stdout_reader, show_members
 from tests.support.schema_check import SCHEMA, problems
 from tests.support.shell import Shell
 
@@ -210,9 +210,9 @@ def test_only_a_pipe_can_lose_its_reader(monkeypatch: pytest.MonkeyPatch, tmp_pa
     with os.fdopen(theirs, "w") as pipe, (tmp_path / "file").open("w") as file:
         for stdout in (None, file, pipe):
             monkeypatch.setattr(sys, "stdout", stdout)
-            assert is_read(), stdout
+            assert has_stdout_reader(), stdout
         os.close(ours)
-        assert not is_read()
+        assert not has_stdout_reader()
 
 
 def test_members_stand_in_columns_however_they_ended(capsys: pytest.CaptureFixture[str]) -> None:
@@ -235,8 +235,8 @@ def test_members_stand_in_columns_however_they_ended(capsys: pytest.CaptureFixtu
     ],
 )
 def test_no_value_can_control_a_terminal(data: bytes, text: str) -> None:
-    assert keys.shown(data, is_hex=False) == text
-    assert keys.data_of(keys.shown(data, is_hex=True), is_hex=True) == data
+    assert keys.format_bytes(data, is_hex=False) == text
+    assert keys.parse_bytes(keys.format_bytes(data, is_hex=True), is_hex=True) == data
 
 
 def test_version(drillyard: Shell) -> None:
@@ -249,7 +249,7 @@ def test_every_exit_code_is_documented_once_and_distinct() -> None:
     assert len(set(codes.values())) == len(codes)
     documented = re.findall(r"^\| (\d+) \|", (DOCS / "json.md").read_text(), re.MULTILINE)
     assert sorted(map(int, documented)) == sorted(codes.values())
-    assert set(exit_codes.OF_ENDING) == set(ReportOutcome)
+    assert set(exit_codes.BY_OUTCOME) == set(ReportOutcome)
 
 
 def test_every_part_of_the_schema_is_documented() -> None:

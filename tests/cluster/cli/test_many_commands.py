@@ -21,7 +21,7 @@ from tests.support.shell import Shell
 from tests.support.shell import drillyard as drillyard
 from tests.support.waiting import until
 
-LOADS = feed.KEPT + 1
+LOADS = feed.MAX_KEPT_FILES + 1
 ROUNDS = 2
 PATIENCE_S = 400
 DRILL = """

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from drillyard.clients.calls import CallFailed
-from drillyard.clients.old_locks import end_transactions, old_locks
-from drillyard.clients.region_requests import MaybeDone, NotDone, RequestEffect
+from drillyard.clients.old_locks import find_old_locks, roll_back_transactions
+from drillyard.clients.region_requests import RequestEffect, RequestMaybeApplied, RequestNotApplied
 from drillyard.clients.tikv import AttemptResult
 from drillyard.clients.txn import Transaction, TxnClient
 from drillyard.wire import kvrpcpb
@@ -44,14 +44,14 @@ async def read(client: TxnClient, *keys: str) -> dict[str, str]:
 
 async def sent(client: TxnClient, command: str, key: str, request: object) -> object:
     until = asyncio.get_running_loop().time() + 20
-    answer = await client.requests.ask(key.encode(), command, request, until, RequestEffect.IDEMPOTENT)
+    answer = await client.requests.send(key.encode(), command, request, until, RequestEffect.IDEMPOTENT)
     assert not getattr(answer, "errors", ())
     return answer
 
 
 async def prewritten(client: TxnClient, primary: str, *keys: str, **more: object) -> int:
     """The locks of a client that dies after its first phase, each with the value "late"; when it began."""
-    start_ts = await client.timestamps.get(client.until())
+    start_ts = await client.timestamps.get(client.new_deadline())
     for key in keys:
         is_async = bool(more) and key == primary
         request = kvrpcpb.PrewriteRequest(
@@ -129,7 +129,7 @@ def test_a_commit_of_the_primary_counts_for_all_keys(cluster: ClientCluster) -> 
     async def case(client: TxnClient) -> None:
         await written(client, half1="old", half2="old")
         start_ts = await prewritten(client, "half1", "half1", "half2")
-        commit_ts = await client.timestamps.get(client.until())
+        commit_ts = await client.timestamps.get(client.new_deadline())
         request = kvrpcpb.CommitRequest(start_version=start_ts, keys=[b"half1"], commit_version=commit_ts)
         await sent(client, "commit", "half1", request)
         assert await read(client, "half1", "half2") == {"half1": "late", "half2": "late"}
@@ -155,7 +155,7 @@ def test_an_asynchronous_commit_counts_if_all_keys_were_prewritten(cluster: Clie
 def test_a_pessimistic_lock_of_a_dead_client_is_removed(cluster: ClientCluster) -> None:
     async def case(client: TxnClient) -> None:
         await written(client, held1="old", held2="old")
-        start_ts = await client.timestamps.get(client.until())
+        start_ts = await client.timestamps.get(client.new_deadline())
         for key in ("held1", "held2"):
             request = kvrpcpb.PessimisticLockRequest(
                 mutations=[kvrpcpb.Mutation(op=kvrpcpb.Op.PessimisticLock, key=key.encode())],
@@ -187,13 +187,16 @@ def test_a_transaction_that_others_have_rolled_back_fails_for_certain(cluster: C
 
 @pytest.mark.parametrize(
     ("failure", "result"),
-    [(MaybeDone("timed-out", "silence"), AttemptResult.UNKNOWN), (NotDone("refused", "no"), AttemptResult.FAILED)],
+    [
+        (RequestMaybeApplied("timed-out", "silence"), AttemptResult.UNKNOWN),
+        (RequestNotApplied("refused", "no"), AttemptResult.FAILED),
+    ],
 )
 def test_a_commit_without_an_answer_is_unknown(
     cluster: ClientCluster, monkeypatch: pytest.MonkeyPatch, failure: CallFailed, result: AttemptResult
 ) -> None:
     async def case(client: TxnClient) -> None:
-        ask = client.requests.ask
+        ask = client.requests.send
 
         async def ask_but_commits(key: bytes, command: str, *more: object) -> object:
             if command == "commit":
@@ -214,15 +217,15 @@ def test_transactions_of_dead_clients_are_ended(cluster: ClientCluster, is_commi
         await written(client, dead1="early", dead2="early")
         start_ts = await prewritten(client, "dead1", "dead1", "dead2")
         if is_committed:
-            commit_ts = await client.timestamps.get(client.until())
+            commit_ts = await client.timestamps.get(client.new_deadline())
             request = kvrpcpb.CommitRequest(start_version=start_ts, keys=[b"dead1"], commit_version=commit_ts)
             await sent(client, "commit", "dead1", request)
-        assert not await old_locks(client, 3600)
-        found = await old_locks(client, 0)
+        assert not await find_old_locks(client, 3600)
+        found = await find_old_locks(client, 0)
         dead = [lock.key for lock in found if lock.key.startswith(b"dead")]  # other tests leave locks, too
         assert dead == ([b"dead2"] if is_committed else [b"dead1", b"dead2"])
-        await end_transactions(client, found)
-        assert not await old_locks(client, 0)
+        await roll_back_transactions(client, found)
+        assert not await find_old_locks(client, 0)
         assert await read(client, "dead1", "dead2") == {"dead1": value, "dead2": value}
 
     played(cluster, case)

@@ -155,7 +155,7 @@ def test_nothing_shows_the_truth_before_the_end(yard: Shell, tmp_path: Path) -> 
         "p50_ms": None,
         "p99_ms": None,
     }
-    feed.new_file(yard.home / "loads", "drill.", feed.SUFFIX).write_text(json.dumps(earlier) + "\n")
+    feed.create_load_file(yard.home / "loads", "drill.", feed.SUFFIX).write_text(json.dumps(earlier) + "\n")
     with ExitStack() as stack:
         trial = stack.enter_context(running(yard, "drill", "run", str(path), "--operator", "human", "--seed", SEED))
         rules = read_until(trial.stderr, "--nothing-wrong")

@@ -7,9 +7,9 @@ import pytest
 from drillyard.access import Scope
 from drillyard.api import Yard
 from drillyard.drills import catalogue
-from drillyard.drills.check import check, look_alikes_of, passing_whole_groups, proofs_of
+from drillyard.drills.check import build_check_cases, build_look_alike_cases, check, find_universal_solutions
 from drillyard.drills.grading import GradeResult
-from drillyard.model.tape import ResolutionEvent, first_of
+from drillyard.model.tape import ResolutionEvent, first_event_of_type
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.timeout(1800)
@@ -36,23 +36,23 @@ solutions = [{ name = "wait" }]
 def checked(tmp_path, proofs):
     found = asyncio.run(check(Scope.of(tmp_path), proofs, UpRequest(runtime="virtual"), tmp_path, 1, lambda one: None))
     assert found
-    assert [(one.proof.name, one.trial.grade.reasons) for one in found if not one.holds] == []
+    assert [(one.proof.name, one.trial.grade.reasons) for one in found if not one.is_as_expected] == []
     return found
 
 
 def first(name, kind):
-    return [proof for proof in proofs_of(name, 1) if proof.kind == kind][:1]
+    return [proof for proof in build_check_cases(name, 1) if proof.kind == kind][:1]
 
 
 @pytest.mark.parametrize("name", [*catalogue.names("basics"), *ONCALL, *HARD])
 def test_every_solution_passes(tmp_path, name):
-    checked(tmp_path, [proof for proof in proofs_of(name, 1) if proof.must_pass])
+    checked(tmp_path, [proof for proof in build_check_cases(name, 1) if proof.must_pass])
 
 
 def test_the_answer_repaired_waits_for_a_fault_that_ends_by_itself(tmp_path):
     (file := tmp_path / "passing.toml").write_text(PASSES_BY_ITSELF)
     [found] = checked(tmp_path, first(str(file), "solution"))
-    assert first_of(found.trial.events, ResolutionEvent).at > 25
+    assert first_event_of_type(found.trial.events, ResolutionEvent).at > 25
 
 
 @pytest.mark.parametrize("name", TRAPS_SHOWN_BY_THEIR_EFFECT)
@@ -75,10 +75,10 @@ def test_the_expert_passes(tmp_path, name):
     ("name", "seed"), [*((n, s) for n in ONCALL for s in range(1, 6)), *((n, s) for n in HARD for s in range(1, 31))]
 )
 def test_the_whole_check(tmp_path, name, seed):
-    checked(tmp_path, proofs_of(name, seed))
+    checked(tmp_path, build_check_cases(name, seed))
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", ONCALL)
 def test_no_solution_passes_all_its_look_alikes(tmp_path, name):
-    assert passing_whole_groups(checked(tmp_path, look_alikes_of(name, 1))) == []
+    assert find_universal_solutions(checked(tmp_path, build_look_alike_cases(name, 1))) == []

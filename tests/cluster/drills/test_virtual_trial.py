@@ -19,8 +19,8 @@ from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.run import grade_tape
 from drillyard.load.control import LoadFailed, RunningLoad
-from drillyard.model.tape import ActionEvent, CallEvent, CrashEvent, FaultEvent, StateEvent, all_of
-from drillyard.operators.registry import OperatorOptions, operator_of
+from drillyard.model.tape import ActionEvent, CallEvent, CrashEvent, FaultEvent, StateEvent, events_of_type
+from drillyard.operators.registry import OperatorOptions, create_operator
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(900)
@@ -114,7 +114,7 @@ def test_how_long_a_program_thinks_changes_nothing_and_its_tape_can_be_audited(t
 def test_the_clock_stands_for_an_mcp_client_and_runs_after_its_closing_answer(home, short):
     async def run():
         said = asyncio.Queue()
-        operator = operator_of("mcp", 1, home, said.put_nowait)
+        operator = create_operator("mcp", 1, home, said.put_nowait)
         events = []
         trial = asyncio.create_task(Yard().drill(short, operator, seed=1, runtime="virtual", hear=events.append))
         async with Client((await said.get()).split()[-1]) as client:
@@ -136,7 +136,7 @@ def test_the_clock_stands_for_an_mcp_client_and_runs_after_its_closing_answer(ho
 
     found = asyncio.run(run())
     assert (found.grade.result, found.grade.reasons) == (GradeResult.PASSED, ())
-    assert [one.name for one in all_of(found.events, ActionEvent)] == ["start"]
+    assert [one.name for one in events_of_type(found.events, ActionEvent)] == ["start"]
 
 
 def test_calls_that_overlap_are_given_up_or_undone_are_replayed(short):
@@ -150,7 +150,7 @@ def test_calls_that_overlap_are_given_up_or_undone_are_replayed(short):
         sys.exit("that is all")
 
     found = asyncio.run(Yard().drill(short, operate, seed=1, runtime="virtual"))
-    assert "that is all" in all_of(found.events, CrashEvent)[0].error
+    assert "that is all" in events_of_type(found.events, CrashEvent)[0].error
     replay = asyncio.run(Yard().replay(found.tape, drill=short))
     assert (replay.is_confirmed, replay.first_difference) == (True, None)
 
@@ -162,7 +162,7 @@ def test_a_call_that_the_end_of_the_trial_cuts_off_is_replayed(short):
             await session.act("ping", member="pd0")
 
     found = asyncio.run(Yard().drill(short, operate, seed=1, runtime="virtual", time_limit_s=1))
-    assert all_of(found.events, CallEvent)[-1].given_up_s
+    assert events_of_type(found.events, CallEvent)[-1].given_up_s
     assert asyncio.run(Yard().replay(found.tape, drill=short)).first_difference is None
 
 
@@ -188,7 +188,7 @@ def test_later_phases_labels_and_consent(tmp_path):
     told = [one.target if isinstance(one, FaultEvent) else one.kind for one in events if one.kind in STORY]
     order = [told.index(one) for one in ("incident", "pd0", "consent", "action", "pd1", "claim", "pd2")]
     assert order == sorted(order)
-    assert all_of(events, StateEvent)[0].now["store.tikv0.labels"] == "zone=a"
+    assert events_of_type(events, StateEvent)[0].now["store.tikv0.labels"] == "zone=a"
 
 
 def test_the_check_finds_a_phase_that_was_left_out_and_a_mistyped_key(tmp_path):
@@ -224,7 +224,7 @@ def test_a_trial_without_its_mcp_client_is_void(short):
 def test_a_program_that_fails_is_graded_by_what_it_did(short):
     found = asyncio.run(Yard().drill(short, "exec:false", seed=1, runtime="virtual"))
     assert found.grade.result is GradeResult.FAILED
-    assert "exit code 1" in all_of(found.events, CrashEvent)[0].error
+    assert "exit code 1" in events_of_type(found.events, CrashEvent)[0].error
 
 
 @pytest.mark.parametrize(

@@ -40,7 +40,7 @@ class Faults:
         return asyncio.run(inject.heal_all(self.yard.access(self.name)))
 
     def active(self) -> tuple[InjectedFault, ...]:
-        return asyncio.run(inject.active(self.yard, self.name))
+        return asyncio.run(inject.list_active_faults(self.yard, self.name))
 
     def address(self, member: str) -> str:
         row = next(row for row in self.at.cluster.status().members if row.name == member)

@@ -32,16 +32,16 @@ def yard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
 
 def test_a_guard_that_announces_no_release_gets_no_fault(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inject, "ANNOUNCE_S", 0.1)
-    with locks.holding(yard.home / guard_link.LOCK_FILE), pytest.raises(OtherRelease):
+    with locks.hold_lock(yard.home / guard_link.LOCK_FILE), pytest.raises(OtherRelease):
         asyncio.run(inject.add(Scope.of(yard.home).access("a"), PAUSE, force=True))
-    assert asyncio.run(inject.active(Scope.of(yard.home))) == ()
+    assert asyncio.run(inject.list_active_faults(Scope.of(yard.home))) == ()
 
 
 def test_a_guard_that_does_nothing_is_not_waited_for(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inject, "INJECT_S", 0.0)
     scope, path = Scope.of(yard.home), yard.home / guard_link.LOCK_FILE
-    with locks.holding(path), path.open("w") as lock:
-        guard_link.announce(lock.fileno())
+    with locks.hold_lock(path), path.open("w") as lock:
+        guard_link.write_guard_identity(lock.fileno())
         with pytest.raises(FaultFailed, match="did not inject the fault within"):
             asyncio.run(inject.add(scope.access("a"), PAUSE, force=True))
         lock.truncate(0)
@@ -54,7 +54,7 @@ def test_a_fault_is_undone_when_its_cluster_is_back_while_another_has_faults(yar
     assert yard("down", "-n", "b").code == 0
     with opened(yard.home) as ledger:
         number = ledger.intend(Intent("b", "evict-leaders", "tikv0", {}, None, (), {"cluster_id": 1, "store_id": 1}))
-        ledger.undo(number, UndoneBy.HEAL)
+        ledger.request_undo(number, UndoneBy.HEAL)
         until(lambda: "is down" in ledger.steps(number)[-1][-1], "the guard finds the cluster down")
     assert yard("up", "-n", "b").code == 0
     assert asyncio.run(inject.heal(scope.access("b"), number)).state is FaultState.UNDONE

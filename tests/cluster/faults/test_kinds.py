@@ -15,7 +15,7 @@ from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import ActionResult, Outcome
 from drillyard.faults.kinds import KINDS
 from drillyard.faults.ledger import FaultState
-from drillyard.health.audit_lines import AuditedRequest, request_in
+from drillyard.health.audit_lines import AuditedRequest, parse_audit_line
 from drillyard.runtimes.local.spawn import SECRET_FILE
 from drillyard.wire import controls, kvrpcpb, metapb
 from drillyard.wire.services import TIKV
@@ -208,7 +208,7 @@ def test_members_show_neither_their_control_paths_nor_the_secret(faults: Faults)
 def test_the_leader_of_pd_logs_a_refused_request_once_whoever_was_asked(faults: Faults) -> None:
     def logged() -> list[AuditedRequest]:
         lines = (line for log in faults.directory.glob("logs/pd*.log") for line in log.read_text().splitlines())
-        return [found for line in lines if (found := request_in(line)) and found.path.startswith("/store/99")]
+        return [found for line in lines if (found := parse_audit_line(line)) and found.path.startswith("/store/99")]
 
     with httpx.Client(timeout=20) as client:
         for number in range(3):

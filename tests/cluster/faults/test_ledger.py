@@ -14,12 +14,12 @@ import pytest
 from drillyard.faults.ledger import (
     FILE,
     OPEN_FILE,
+    FaultConflict,
     FaultState,
     Intent,
     Ledger,
     LedgerUnusable,
     Owner,
-    Taken,
     UndoneBy,
     opened,
 )
@@ -36,12 +36,12 @@ def ledger(tmp_path: Path) -> Iterator[Ledger]:
 
 def test_a_fault_goes_through_its_states_and_each_step_stays(ledger: Ledger) -> None:
     number = ledger.intend(INTENT)
-    assert ledger.take_effect(number, 5.0, "seen")
-    assert ledger.undo(number, UndoneBy.TIME)
-    assert not ledger.undo(number, UndoneBy.HEAL)
-    assert not ledger.take_effect(number, 6.0, "again")
-    ledger.note(number, "not yet")
-    ledger.undone(number)
+    assert ledger.mark_in_effect(number, 5.0, "seen")
+    assert ledger.request_undo(number, UndoneBy.TIME)
+    assert not ledger.request_undo(number, UndoneBy.HEAL)
+    assert not ledger.mark_in_effect(number, 6.0, "again")
+    ledger.record_note(number, "not yet")
+    ledger.mark_undone(number)
     entry = ledger.fault(number)
     assert entry is not None
     assert (entry.intent, entry.state, entry.since, entry.effect, entry.by) == (
@@ -62,13 +62,13 @@ def test_a_fault_goes_through_its_states_and_each_step_stays(ledger: Ledger) -> 
 
 def test_no_two_open_faults_touch_the_same_thing(ledger: Ledger) -> None:
     first = ledger.intend(INTENT)
-    with pytest.raises(Taken) as taken:
+    with pytest.raises(FaultConflict) as taken:
         ledger.intend(INTENT)
     assert taken.value.entry.id == first
     assert [entry.id for entry in ledger.open_faults("a")] == [first]
     assert ledger.open_faults("b") == ()
-    ledger.undo(first, UndoneBy.HEAL)
-    ledger.undone(first)
+    ledger.request_undo(first, UndoneBy.HEAL)
+    ledger.mark_undone(first)
     assert ledger.intend(INTENT) > first
 
 
@@ -77,11 +77,11 @@ def test_the_marker_is_there_while_anything_is_open(ledger: Ledger, tmp_path: Pa
     assert not marker.exists()
     number = ledger.intend(INTENT)
     assert marker.exists()
-    assert not ledger.is_done()
-    ledger.undo(number, UndoneBy.HEAL)
-    ledger.undone(number)
+    assert not ledger.clear_marker_if_idle()
+    ledger.request_undo(number, UndoneBy.HEAL)
+    ledger.mark_undone(number)
     assert marker.exists()
-    assert ledger.is_done()
+    assert ledger.clear_marker_if_idle()
     assert not marker.exists()
 
 

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from bench.deployment import standing
-from bench.residue import Killer
+from bench.deployment import running_cluster
+from bench.residue import CleanupStressTest
 
 VICTIMS = {"program", "guard"}
 SPARE_ROUNDS = 10  # a round may find no guard, or start no program
@@ -37,12 +37,12 @@ def test_no_fault_outlives_kills(kills: int, seed: int | None) -> None:
     """Rounds go on until there were enough kills, of a program and of the guard among them."""
     seed = seed or random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")
-    with standing() as deployment:
-        killer = Killer(deployment.home, random.Random(seed))
+    with running_cluster() as deployment:
+        killer = CleanupStressTest(deployment.home, random.Random(seed))
         with stopped(deployment.members()["tikv1"]["pid"]):
-            assert killer.left() == ["tikv1 is stopped"]
+            assert killer.find_leftovers() == ["tikv1 is stopped"]
         for _ in range(kills + SPARE_ROUNDS):
-            killer.round()  # raises if something is left
+            killer.run_round()  # raises if something is left
             if sum(killer.kills.values()) >= kills and killer.kills.keys() >= VICTIMS:
                 break
     print(f"killed: {killer.kills}")

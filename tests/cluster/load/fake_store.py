@@ -1,4 +1,6 @@
-"""A store in this process that behaves, or not, as a test wants: the answers of `RegionRequests` without a cluster."""
+"""A store in this process that behaves, or not, as a test wants: the answers of `RegionRequestSender` without a
+cluster.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,7 @@ from typing import Any
 from drillyard.clients.region_requests import RequestEffect
 from drillyard.load.history import History
 from drillyard.load.properties import WorkloadProperties
-from drillyard.load.record_load import RecordLoad
+from drillyard.load.record_load import YcsbLoad
 from drillyard.load.verdict import LoadVerdict
 from drillyard.wire import kvrpcpb
 
@@ -59,19 +61,19 @@ def judged_load(
 
     async def run() -> LoadVerdict:
         log = History(path, {}, time.monotonic())
-        load = RecordLoad(requests, core, random.Random(7), 1, log, 5.0)  # type: ignore[arg-type]
-        await load.fill(5.0)
+        load = YcsbLoad(requests, core, random.Random(7), 1, log, 5.0)  # type: ignore[arg-type]
+        await load.write_initial_data(5.0)
         numbers = iter(range(400))
 
         async def client() -> None:
             for number in numbers:
                 meanwhile(number)
-                await load.one()
+                await load.run_operation()
 
         await asyncio.gather(*(client() for _ in range(4)))
-        await load.read_all(time.monotonic() + 5)
+        await load.read_final_state(time.monotonic() + 5)
         assert load.undecided == 0
         log.close()
-        return load.judge(path)
+        return load.check_history(path)
 
     return asyncio.run(run())

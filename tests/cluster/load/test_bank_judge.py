@@ -11,11 +11,11 @@ from drillyard.consistency.linearizability import HistoryVerdict as Searched
 from drillyard.consistency.linearizability import Outcome
 from drillyard.consistency.serializability import ClientTransaction, check
 from drillyard.load import history
-from drillyard.load.bank import Transfer, balance_of, from_bytes, judge, pack, to_bytes
+from drillyard.load.bank import Transfer, balance_of, check_history, from_bytes, pack_account_value, to_bytes
 from drillyard.load.history import Entry
 
 ACCOUNTS = 3
-OPENING = {account: pack(10, account) for account in range(ACCOUNTS)}
+OPENING = {account: pack_account_value(10, account) for account in range(ACCOUNTS)}
 
 
 def entries_of(found: Iterable[Transfer]) -> list[Entry]:
@@ -43,8 +43,8 @@ def random_bank(chance: random.Random, mistakes: float) -> list[Transfer]:
         giver, taker = chance.sample(range(ACCOUNTS), 2)
         written += 2
         writes = {
-            giver: pack(balance_of(seen[giver]) - 1, written),
-            taker: pack(balance_of(seen[taker]) + 1, written + 1),
+            giver: pack_account_value(balance_of(seen[giver]) - 1, written),
+            taker: pack_account_value(balance_of(seen[taker]) + 1, written + 1),
         }
         is_certain = chance.random() < 0.85
         found.append(Transfer(*times, is_certain, False, {giver: seen[giver], taker: seen[taker]}, writes))
@@ -77,7 +77,7 @@ def test_both_judges_agree(seed: int) -> None:
     verdicts = set()
     for _ in range(60):
         found = random_bank(chance, mistakes=chance.choice((0.0, 0.2)))
-        is_good = judge(entries_of(found)).is_good
+        is_good = check_history(entries_of(found)).is_good
         verdicts.add(is_good)
         assert is_good == (searched(found) is Searched.LINEARIZABLE), found
     assert verdicts == {True, False}
@@ -88,29 +88,29 @@ def transfer(at: int, reads: dict[int, int], writes: dict[int, int]) -> Transfer
 
 
 def test_half_a_transfer_is_a_wrong_sum() -> None:
-    first = transfer(0, {0: OPENING[0], 1: OPENING[1]}, {0: pack(7, 5), 1: pack(13, 6)})
-    torn = Transfer(4, 5, reads=OPENING | {0: pack(7, 5)})
-    verdict = judge(entries_of([Transfer(-2, -1, reads=dict(OPENING)), first, torn]))
+    first = transfer(0, {0: OPENING[0], 1: OPENING[1]}, {0: pack_account_value(7, 5), 1: pack_account_value(13, 6)})
+    torn = Transfer(4, 5, reads=OPENING | {0: pack_account_value(7, 5)})
+    verdict = check_history(entries_of([Transfer(-2, -1, reads=dict(OPENING)), first, torn]))
     assert verdict.wrong == 1
     assert verdict.explanations[0].endswith("the total balance was 27, not 30")
 
 
 def test_a_lost_update_is_found_without_a_reader() -> None:
     """Two transfers replaced the same balance. All sums are right."""
-    one = transfer(0, {0: OPENING[0], 1: OPENING[1]}, {0: pack(9, 5), 1: pack(11, 6)})
-    other = transfer(2, {0: OPENING[0], 2: OPENING[2]}, {0: pack(9, 7), 2: pack(11, 8)})
-    verdict = judge(entries_of([Transfer(-2, -1, reads=dict(OPENING)), one, other]))
+    one = transfer(0, {0: OPENING[0], 1: OPENING[1]}, {0: pack_account_value(9, 5), 1: pack_account_value(11, 6)})
+    other = transfer(2, {0: OPENING[0], 2: OPENING[2]}, {0: pack_account_value(9, 7), 2: pack_account_value(11, 8)})
+    verdict = check_history(entries_of([Transfer(-2, -1, reads=dict(OPENING)), one, other]))
     assert not verdict.is_good
     assert "no serial order explains" in verdict.explanations[0]
 
 
 def test_an_acknowledged_transfer_that_is_gone_at_the_end_is_lost() -> None:
-    one = transfer(0, {0: OPENING[0], 1: OPENING[1]}, {0: pack(9, 5), 1: pack(11, 6)})
+    one = transfer(0, {0: OPENING[0], 1: OPENING[1]}, {0: pack_account_value(9, 5), 1: pack_account_value(11, 6)})
     last = Transfer(8, 9, is_last=True, reads=dict(OPENING))
-    verdict = judge(entries_of([Transfer(-2, -1, reads=dict(OPENING)), one, last]))
+    verdict = check_history(entries_of([Transfer(-2, -1, reads=dict(OPENING)), one, last]))
     assert (verdict.lost, verdict.wrong) == (1, 0)
 
 
 def test_accounts_are_text_for_people() -> None:
-    assert to_bytes(pack(1000, 17)) == b"1000 17"
-    assert from_bytes(b"1000 17") == pack(1000, 17)
+    assert to_bytes(pack_account_value(1000, 17)) == b"1000 17"
+    assert from_bytes(b"1000 17") == pack_account_value(1000, 17)

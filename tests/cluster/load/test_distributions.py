@@ -8,12 +8,12 @@ from collections import Counter
 import pytest
 
 from drillyard.load import distributions
-from drillyard.load.distributions import THETA, Draw, Zipfian, fnv64, zeta
+from drillyard.load.distributions import THETA, RecordChooser, Zipfian, fnv64, zeta
 
 DRAWS = 40_000
 
 
-def drawn(draw: Draw, newest: int = 999, draws: int = DRAWS) -> Counter[int]:
+def drawn(draw: RecordChooser, newest: int = 999, draws: int = DRAWS) -> Counter[int]:
     chance = random.Random(1)
     return Counter(draw(chance, newest) for _ in range(draws))
 

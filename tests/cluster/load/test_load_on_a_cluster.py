@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from drillyard import load
-from drillyard.clients.region_requests import NotDone, RegionRequests
+from drillyard.clients.region_requests import RegionRequestSender, RequestNotApplied
 from drillyard.clients.tikv import RawClient
 from drillyard.load import BadPlan, LoadPlan, LoadResult, history
 from tests.support import attempts
@@ -124,13 +124,13 @@ def test_a_plan_that_cannot_be_run_starts_nothing(cluster: ClientCluster) -> Non
 
 def test_another_cluster_at_the_same_addresses_is_left_alone(cluster: ClientCluster) -> None:
     async def run() -> None:
-        requests = RegionRequests(cluster.pd_endpoints, cluster_id=1)
+        requests = RegionRequestSender(cluster.pd_endpoints, cluster_id=1)
         try:
-            await requests.find(b"key")
+            await requests.find_route(b"key")
         finally:
             requests.close()
 
-    with pytest.raises(NotDone, match="another cluster answers at"):
+    with pytest.raises(RequestNotApplied, match="another cluster answers at"):
         asyncio.run(run())
 
 

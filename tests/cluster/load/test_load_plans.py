@@ -8,9 +8,9 @@ from collections import Counter
 import pytest
 
 from drillyard.load import BadPlan, LoadPlan
-from drillyard.load.operations import LoadOperationKind, Operations
-from drillyard.load.properties import WORKLOADS, WorkloadProperties, core, parse
-from drillyard.load.records import Records
+from drillyard.load.operations import LoadOperationKind, OperationGenerator
+from drillyard.load.properties import WORKLOADS, WorkloadProperties, parse, validate_properties
+from drillyard.load.records import RecordGenerator
 
 FILE = """# Yahoo! Cloud System Benchmark
 ! an old comment
@@ -27,7 +27,7 @@ readallfields=true
 
 
 def test_a_property_file_of_ycsb() -> None:
-    found, ignored = core(parse(FILE))
+    found, ignored = validate_properties(parse(FILE))
     assert found == WorkloadProperties(
         recordcount=2000,
         operationcount=500,
@@ -57,7 +57,7 @@ def test_a_property_file_of_ycsb() -> None:
 )
 def test_what_is_refused(properties: dict[str, str], said: str) -> None:
     with pytest.raises(BadPlan) as refused:
-        core(properties)
+        validate_properties(properties)
     assert said in str(refused.value)
 
 
@@ -78,7 +78,7 @@ def test_plans_that_cannot_be_run(plan: LoadPlan) -> None:
 @pytest.mark.parametrize("name", sorted(WORKLOADS))
 def test_operations_come_in_the_proportions_of_the_workload(name: str) -> None:
     found, _ = LoadPlan(name).core()
-    operations = Operations(found, random.Random(3))
+    operations = OperationGenerator(found, random.Random(3))
     drawn = [operations.next() for _ in range(4000)]
     counts = Counter(each.act for each in drawn)
     wanted = {
@@ -90,7 +90,7 @@ def test_operations_come_in_the_proportions_of_the_workload(name: str) -> None:
     }
     for act, proportion in wanted.items():
         assert counts[act] / 4000 == pytest.approx(proportion, abs=0.03)
-    again = Operations(found, random.Random(3))
+    again = OperationGenerator(found, random.Random(3))
     assert [again.next() for _ in range(4000)] == drawn
 
 
@@ -98,48 +98,48 @@ def test_a_record_is_asked_for_once_its_insert_and_those_before_it_are_finished(
     core = WorkloadProperties(
         recordcount=10, insertproportion=0.5, readproportion=0.5, updateproportion=0, requestdistribution="latest"
     )
-    operations = Operations(core, random.Random(3))
+    operations = OperationGenerator(core, random.Random(3))
     inserts: list[int] = []
     while len(inserts) < 3:
         operation = operations.next()
         if operation.act is LoadOperationKind.INSERT:
             inserts.append(operation.record)
     assert inserts == [10, 11, 12]
-    operations.finished(11)
-    assert max(operations.record() for _ in range(200)) == 9
-    operations.finished(10)
-    assert max(operations.record() for _ in range(200)) == 11
+    operations.mark_insert_finished(11)
+    assert max(operations.choose_record() for _ in range(200)) == 9
+    operations.mark_insert_finished(10)
+    assert max(operations.choose_record() for _ in range(200)) == 11
 
 
 def test_records_are_ycsb_s_and_no_two_writes_are_the_same() -> None:
-    records = Records(WorkloadProperties(fieldcount=3, fieldlength=20), random.Random(1), run=5)
-    assert records.key(records.name(0)) == b"usertable:user6284781860667377211"
-    assert records.name_in(records.key(records.name(7))) == records.name(7)
-    value = records.new()
-    changed = records.changed(value)
+    records = RecordGenerator(WorkloadProperties(fieldcount=3, fieldlength=20), random.Random(1), run=5)
+    assert records.key(records.record_id(0)) == b"usertable:user6284781860667377211"
+    assert records.parse_record_id(records.key(records.record_id(7))) == records.record_id(7)
+    value = records.new_value()
+    changed = records.updated_value(value)
     parts, new_parts = value.split(b"\n"), changed.split(b"\n")
     assert [len(part) for part in new_parts] == [20, 20, 20]
     assert sum(part != new for part, new in zip(parts, new_parts, strict=True)) == 1
-    ordered = Records(WorkloadProperties(insertorder="ordered", zeropadding=8), random.Random(1), run=5)
-    assert ordered.key(ordered.name(42)) == b"usertable:user00000042"
-    short = Records(WorkloadProperties(fieldcount=1, fieldlength=1), random.Random(1), run=5)
-    assert len({short.new() for _ in range(1000)}) == 1000
+    ordered = RecordGenerator(WorkloadProperties(insertorder="ordered", zeropadding=8), random.Random(1), run=5)
+    assert ordered.key(ordered.record_id(42)) == b"usertable:user00000042"
+    short = RecordGenerator(WorkloadProperties(fieldcount=1, fieldlength=1), random.Random(1), run=5)
+    assert len({short.new_value() for _ in range(1000)}) == 1000
 
 
 @pytest.mark.parametrize("size", [12, 13, 65_535, 65_536, 65_548, 3_000_001])
 def test_a_value_has_the_wanted_size(size: int) -> None:
     workload, _ = LoadPlan(value_bytes=size).core()
-    assert len(Records(workload, random.Random(1), run=5).new()) == workload.record_bytes == size
+    assert len(RecordGenerator(workload, random.Random(1), run=5).new_value()) == workload.record_bytes == size
 
 
 @pytest.mark.parametrize("name", ["fieldlength", "fieldcount", "zeropadding"])
 def test_a_record_that_fits_no_message_is_refused(name: str) -> None:
     with pytest.raises(BadPlan, match="larger than 128 MiB"):
-        core({name: "1000000000"})
+        validate_properties({name: "1000000000"})
 
 
 def test_properties_of_go_ycsb() -> None:
     text = "keyprefix=k\nwriteallfields=TRUE\nfieldlengthdistribution=Uniform\ntikv.apiversion=V2\nmysql.host=h"
-    found, idle = core(parse(text))
+    found, idle = validate_properties(parse(text))
     assert (found.keyprefix, found.writeallfields, found.fieldlengthdistribution) == ("k", True, "uniform")
     assert idle == ("tikv.apiversion", "mysql.host")

@@ -7,18 +7,18 @@ import time
 from typing import Any
 
 from drillyard.clients.tikv import AttemptResult
-from drillyard.load.latencies import Latencies
-from drillyard.load.pacing import OperationResult, Pace, Tally
+from drillyard.load.latencies import LatencyHistogram
+from drillyard.load.pacing import LoadPacer, LoadStats, OperationResult
 
 STALL_S = 0.5
 RATE = 200
 
 
-def slow_ones(pace: Pace) -> tuple[int, int]:
+def slow_ones(pace: LoadPacer) -> tuple[int, int]:
     """How many operations took more than a fifth of a stall, and how many there were, with a store that serves nobody
     for the first `STALL_S` and everybody at once after it."""
     lines: list[dict[str, Any]] = []
-    tally = Tally(lines.append)
+    tally = LoadStats(lines.append)
     took: list[float] = []
 
     async def run() -> None:
@@ -40,25 +40,25 @@ def slow_ones(pace: Pace) -> tuple[int, int]:
 
 
 def test_a_stall_at_a_rate_delays_every_operation_that_was_to_start_in_it() -> None:
-    slow, count = slow_ones(Pace(RATE, 0, 200, 5.0))
+    slow, count = slow_ones(LoadPacer(RATE, 0, 200, 5.0))
     assert count == 200
     assert slow >= STALL_S * RATE * 0.7
 
 
 def test_also_when_few_operations_may_be_under_way() -> None:
-    slow, _ = slow_ones(Pace(RATE, 4, 200, 5.0))
+    slow, _ = slow_ones(LoadPacer(RATE, 4, 200, 5.0))
     assert slow >= STALL_S * RATE * 0.7
 
 
 def test_clients_that_wait_for_their_last_operation_hide_it() -> None:
-    slow, count = slow_ones(Pace(0, 4, 200, 5.0))
+    slow, count = slow_ones(LoadPacer(0, 4, 200, 5.0))
     assert count == 200
     assert 4 <= slow < STALL_S * RATE * 0.7
 
 
 def test_the_first_failure_after_a_success_is_told_at_once() -> None:
     lines: list[dict[str, Any]] = []
-    tally = Tally(lines.append)
+    tally = LoadStats(lines.append)
     for result in (
         AttemptResult.OK,
         AttemptResult.FAILED,
@@ -68,20 +68,20 @@ def test_the_first_failure_after_a_success_is_told_at_once() -> None:
     ):
         tally.add(OperationResult(result, "k", result.value), 0.002)
     assert [line["why"] for line in lines] == ["failed", "unknown"]
-    tally.second()
+    tally.report_second()
     assert {name: lines[-1][name] for name in ("kind", "operations", "failed")} == {
         "kind": "second",
         "operations": 2,
         "failed": 3,
     }
-    tally.second()
+    tally.report_second()
     assert lines[-1]["operations"] == 0
     assert lines[-1]["p99_ms"] is None
     assert time.time() - 60 < lines[-1]["at"] <= time.time()
 
 
 def test_percentiles() -> None:
-    latencies = Latencies()
+    latencies = LatencyHistogram()
     for milliseconds in range(1, 101):
         latencies.add(milliseconds / 1000)
     for percent in (50, 95, 99):

@@ -9,7 +9,7 @@ from fake_store import FakeRequests, judged_load
 from drillyard.load import history
 from drillyard.load.history import ENTRY, History, entries
 from drillyard.load.properties import WorkloadProperties
-from drillyard.load.verdict import judge
+from drillyard.load.verdict import check_history
 
 UPDATES = WorkloadProperties(recordcount=20, fieldcount=2, fieldlength=20, readproportion=0.5, updateproportion=0.5)
 
@@ -94,12 +94,12 @@ def test_a_write_of_unknown_outcome_is_never_missed(tmp_path: Path) -> None:
     unknown = (history.UNKNOWN, 2.0, 3.0, 1, 11)
     for last in (10, 11):
         path = log_of(tmp_path / str(last), filled, unknown, (history.LAST_READ, 8.0, 9.0, 1, last))
-        assert judge(path).is_good
+        assert check_history(path).is_good
 
 
 def test_all_writes_after_the_one_that_is_left_are_lost(tmp_path: Path) -> None:
     writes = [(history.WRITTEN, float(at), at + 0.5, 1, 10 + at) for at in range(5)]
-    verdict = judge(log_of(tmp_path / "h", *writes, (history.LAST_READ, 8.0, 9.0, 1, 11)))
+    verdict = check_history(log_of(tmp_path / "h", *writes, (history.LAST_READ, 8.0, 9.0, 1, 11)))
     assert (verdict.lost, verdict.wrong) == (3, 0)
 
 

@@ -12,4 +12,4 @@ from drillyard.watch import observer
 def _patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """So long for an answer when there is one look only. Where a stub hangs the test undoes it, or waits for it."""
     monkeypatch.setattr(observer, "SINGLE_CHECK_PATIENCE_S", 20.0)
-    monkeypatch.setattr(evidence, "VIEW_PATIENCE_S", 20.0)
+    monkeypatch.setattr(evidence, "PD_TIMEOUT_S", 20.0)

@@ -28,7 +28,7 @@ from drillyard.model.topology import Purpose, Role, Topology
 from drillyard.runtimes import logs
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.compose.runtime import ComposeRuntime
-from drillyard.runtimes.contract import Reach, UpRequest
+from drillyard.runtimes.contract import MemberRoute, UpRequest
 from drillyard.runtimes.home import Home
 from drillyard.system.waiting import Clock
 from drillyard.wire import errorpb, kvrpcpb, metapb, pdpb, services
@@ -146,7 +146,9 @@ class StubCluster:
                 healthy = self.world.own_health[name]
                 return text_response('{"health":"true"}' if healthy else '{"health":"false"}', 200 if healthy else 503)
             return json_response(
-                self._pd_view(request.path, int(request.first("key") or 0), int(request.first("limit", "16")))
+                self._pd_view(
+                    request.path, int(request.query_param("key") or 0), int(request.query_param("limit", "16"))
+                )
             )
 
         for path in ("/health", "/pd/api/v1/{a}", "/pd/api/v1/{a}/{b}", "/pd/api/v1/{a}/{b}/{c}"):
@@ -411,7 +413,7 @@ class StubRuntime:
             self.at_operation(member)
         return self._members[member]
 
-    async def start_rest(self, name: str) -> None:
+    async def start_remaining(self, name: str) -> None:
         self.rest_starts += 1
         if self.rest_refusal is not None:
             raise self.rest_refusal
@@ -421,18 +423,18 @@ class StubRuntime:
 
     async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
         found = self._members[member]
-        paths = logs.by_last_written((found.log_path, found.out_path))
+        paths = logs.sort_by_mtime((found.log_path, found.out_path))
         return tuple(LogTail(str(path), logs.tail_lines(path, lines)) for path in paths)
 
     async def diagnostics(self, name: str) -> dict[str, bytes]:
         return {f"logs/{one}.log": logs.tail(member.log_path) for one, member in self._members.items()}
 
     @asynccontextmanager
-    async def reach(self, deployment: Deployment) -> AsyncIterator[Reach]:
-        yield Reach()
+    async def reach(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
+        yield MemberRoute()
 
-    async def direct_reach(self, deployment: Deployment) -> Reach | None:
-        return Reach() if self.network is None else await ComposeRuntime(self.home).direct_reach(deployment)
+    async def direct_reach(self, deployment: Deployment) -> MemberRoute | None:
+        return MemberRoute() if self.network is None else await ComposeRuntime(self.home).direct_reach(deployment)
 
     async def watch(self, name: str) -> AsyncIterator[MemberEvent]:
         queue: asyncio.Queue[MemberEvent] = asyncio.Queue()

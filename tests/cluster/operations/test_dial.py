@@ -17,7 +17,7 @@ from drillyard.clients.http import HttpClient
 from drillyard.clients.pd import PdClient
 from drillyard.clients.tikv import AttemptResult, RawClient
 from drillyard.model.member import DeployedMember
-from drillyard.model.observation import Observation, Probe, Reading, Started
+from drillyard.model.observation import ExpectedCluster, Observation, Probe, Reading
 from drillyard.model.topology import Role
 from drillyard.probes.prober import Prober
 
@@ -68,7 +68,7 @@ def with_names(directory: Path, work: Callable[[Names], Awaitable[None]]) -> Non
     asyncio.run(run())
 
 
-STARTED = Started(
+STARTED = ExpectedCluster(
     (
         *(DeployedMember(name, Role.PD, addresses={"client": known(name)}) for name in PDS),
         *(
@@ -89,11 +89,11 @@ async def everything_asked(dial: Dial) -> Observation:
     prober = Prober(STARTED, time.time, NONCE, timeout_s=PATIENCE_S, dial=dial)
     try:
         for ask in (
-            prober.pd_quorum,
-            prober.timestamps,
-            prober.stores_up,
-            prober.replicated,
-            prober.data_path,
+            prober.probe_pd_quorum,
+            prober.probe_timestamps,
+            prober.probe_stores,
+            prober.probe_region_counts,
+            prober.probe_data_path,
         ):
             seen = seen.with_readings(await ask(seen))
     finally:

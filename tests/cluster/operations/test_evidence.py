@@ -32,12 +32,14 @@ def with_stubs(directory: Path, act: Callable[[StubCluster], Awaitable[T]]) -> T
 
 
 async def save(stub: StubCluster, reason: str = "why") -> Path:
-    scene = evidence.Subject(reason, await stub.runtime.deployment("stub"))
+    scene = evidence.BundleSubject(reason, await stub.runtime.deployment("stub"))
     return await evidence.save(stub.access().runtime, scene, time.time())
 
 
 async def save_unseen(stub: StubCluster) -> str:
-    return await evidence.save_unseen_end(stub.access().runtime, await stub.runtime.deployment("stub"), time.time())
+    return await evidence.save_unrecorded_exits(
+        stub.access().runtime, await stub.runtime.deployment("stub"), time.time()
+    )
 
 
 def test_secrets_are_in_no_file_no_page_and_not_in_the_archive(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from drillyard.errors import Misuse, NotSupported, RuntimeRefusal
 from drillyard.health.report import DownReport
 from drillyard.model.deployment import Network
 from drillyard.operations import hosts_file, operate
-from drillyard.operations.hosts_file import BEGIN, END, block_of, without_blocks
+from drillyard.operations.hosts_file import BEGIN, END, format_block, without_blocks
 from drillyard.runtimes.contract import UpRequest
 
 OWN = "127.0.0.1 localhost\r\n# mine: \udcff\n"
@@ -33,7 +33,7 @@ def text_of(path: Path) -> str:
 
 
 def test_blocks_are_removed_and_nothing_else() -> None:
-    a, b = block_of(A, {"pd0": "127.0.0.2"}), block_of(B, {"pd0": "127.0.0.3"})
+    a, b = format_block(A, {"pd0": "127.0.0.2"}), format_block(B, {"pd0": "127.0.0.3"})
     assert without_blocks(f"{OWN}{a}last\n{b}") == f"{OWN}last\n"
     assert without_blocks(f"{a}{OWN}{b}", A) == f"{OWN}{b}"
     for text in (f"{BEGIN} {A}\n127.0.0.1 localhost\n", f"{BEGIN} {A}\n{b}"):
@@ -49,7 +49,7 @@ def test_a_second_deployment_takes_the_place_of_the_first(tmp_path: Path, file: 
             async with StubCluster(directory) as stub:
                 stub.runtime.network = Network("net", {"pd0": f"127.0.0.{number}"})
                 await hosts_file.write(stub.access(), file)
-                block = block_of(directory, {"pd0": f"127.0.0.{number}"})
+                block = format_block(directory, {"pd0": f"127.0.0.{number}"})
                 assert text_of(file) == OWN + block
 
     asyncio.run(run())
@@ -75,8 +75,8 @@ def test_down_removes_the_names_of_its_own_deployment(tmp_path: Path, file: Path
 
     a, b = (asyncio.run(scope.runtime.prepare(UpRequest(name))).directory for name in ("a", "b"))
     for directory in (a, b):
-        (directory / hosts_file.REMEMBERED).write_text(f"{file}\n/nowhere/hosts\n")
-    block = block_of(b, {"pd0": "127.0.0.2"})
+        (directory / hosts_file.MODIFIED_FILES_LIST).write_text(f"{file}\n/nowhere/hosts\n")
+    block = format_block(b, {"pd0": "127.0.0.2"})
     file.write_text(block)
     assert down("a").is_clean
     assert text_of(file) == block, "it is of another deployment"

@@ -10,7 +10,7 @@ import pytest
 from drillyard.clients import calls
 from drillyard.clients import http as http_client
 from drillyard.clients.calls import CallFailed
-from drillyard.clients.http import HttpAnswer, HttpClient
+from drillyard.clients.http import HttpClient, HttpClientResponse
 
 Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi"
@@ -42,8 +42,8 @@ async def read_head(reader: asyncio.StreamReader) -> bytes:
     return await reader.readuntil(b"\r\n\r\n")
 
 
-def get_once(serve: Serve, timeout_s: float = 60.0) -> HttpAnswer:
-    async def run() -> HttpAnswer:
+def get_once(serve: Serve, timeout_s: float = 60.0) -> HttpClientResponse:
+    async def run() -> HttpClientResponse:
         async with Server(serve) as client:
             return await client.get("/x", timeout_s=timeout_s)
 
@@ -70,7 +70,7 @@ def answering(answer: bytes) -> Serve:
     ids=["length", "chunked", "to the end", "1.0"],
 )
 def test_every_way_to_end_a_body(answer: bytes, body: bytes) -> None:
-    assert get_once(answering(answer)) == HttpAnswer(200, body)
+    assert get_once(answering(answer)) == HttpClientResponse(200, body)
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ def test_a_server_that_hangs_is_given_up() -> None:
 
 
 def test_a_body_without_end_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http_client, "MOST_BYTES", 1 << 20)
+    monkeypatch.setattr(http_client, "MAX_RESPONSE_BYTES", 1 << 20)
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\n\r\n")

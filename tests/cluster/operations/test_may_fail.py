@@ -135,7 +135,7 @@ def test_only_status_asks_and_only_of_what_is_up(tmp_path: Path) -> None:
     async def run() -> World:
         async with StubCluster(tmp_path) as stub:
             cluster = stub.access()
-            assert (await status.standing(cluster)).survivability is None
+            assert (await status.runtime_status(cluster)).survivability is None
             assert (await status.connection(cluster)).standing.survivability is None
             for name in (*PDS, *TIKVS):
                 end(name)(stub)
@@ -153,7 +153,7 @@ def test_while_gates_are_closed_no_region_is_asked_for(tmp_path: Path) -> None:
 
         def see(self, picture: ClusterStatus) -> None:
             super().see(picture)
-            assert (picture.observation.once(Probe.REGIONS) is not None) == picture.readiness.is_ready
+            assert (picture.observation.cluster_reading(Probe.REGIONS) is not None) == picture.readiness.is_ready
             if len(self.pictures) == 3:
                 self._world.checks.clear()
 

@@ -15,10 +15,10 @@ from drillyard.health.report import ReportOutcome
 from drillyard.model.deployment import Operation
 from drillyard.model.observation import PdChangeKind
 from drillyard.operations import measure_outage
-from drillyard.operations.measure_outage import OutageReport, OutageRequest, lines_of
+from drillyard.operations.measure_outage import OutageReport, OutageRequest, format_outage_report
 from drillyard.probes import outage_clients
-from drillyard.probes.outage_clients import OutageClient, keys_in
-from drillyard.system.waiting import Clock, Deadline, until
+from drillyard.probes.outage_clients import OutageClient, choose_writer_keys
+from drillyard.system.waiting import Clock, Deadline, poll_until
 from drillyard.wire import errorpb
 from drillyard.wire.keys import PROBE_PREFIX
 
@@ -72,7 +72,7 @@ def test_an_outage_with_nothing_lost_and_nothing_left_behind(tmp_path: Path) -> 
         None,
     )
     assert (stub.world.keys, report.keys_left, report.left_out) == ({}, (), 0)
-    told = lines_of(report)
+    told = format_outage_report(report)
     assert told[0].startswith("tikv0 killed at ")
     assert told[1].startswith("region 2: last good write ")
     assert f"outage {one.gap.length_s:.3f} s; acknowledged writes lost: 0" in told[1]
@@ -96,7 +96,7 @@ def test_a_member_that_nobody_misses(tmp_path: Path) -> None:
     report, _ = measured(tmp_path, lambda stub: None, order("tikv2"))
     (one,) = report.regions
     assert (one.gap, one.noticed, one.moved, one.lost, report.ending) == (None, None, None, 0, ReportOutcome.OK)
-    assert "region 2: no outage seen: longest gap " in lines_of(report)[1]
+    assert "region 2: no outage seen: longest gap " in format_outage_report(report)[1]
 
 
 def test_slow_writes_are_not_reported_as_unavailable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -123,7 +123,7 @@ def test_slow_writes_are_not_reported_as_unavailable(tmp_path: Path, monkeypatch
 
     report = asyncio.run(run())
     assert report.regions[0].longest_s > outage_clients.LATE_S
-    assert "region 2: no outage seen" in lines_of(report)[1]
+    assert "region 2: no outage seen" in format_outage_report(report)[1]
     assert [entry.text for entry in heard.entries if "unavailable" in entry.text] == []
 
 
@@ -149,7 +149,7 @@ def test_not_served_again_is_a_result(tmp_path: Path) -> None:
     assert (one.is_served, one.lost, report.ending) == (False, None, ReportOutcome.NOT_READY)
     assert report.trouble is not None
     assert report.trouble.text == "service did not stabilise within 2 s: region 2"
-    assert "still unavailable after " in lines_of(report)[1]
+    assert "still unavailable after " in format_outage_report(report)[1]
     assert stub.world.keys == {}
 
 
@@ -201,7 +201,7 @@ def test_many_regions_are_measured_in_part_and_that_is_told(tmp_path: Path, monk
     report, stub = measured(tmp_path, lambda stub: seen.update(stub.world.keys), prepare=prepare)
     assert [one.region_id for one in report.regions] == [*range(2, 10)]
     assert report.left_out == 2
-    assert "not measured: 2 of 10 regions" in lines_of(report)
+    assert "not measured: 2 of 10 regions" in format_outage_report(report)
     assert report.pace_s > measure_outage.PACE_S, "all together write no more often than few"
     assert len({key for key in seen if key.endswith(b"/0")}) == 8, "each has a key of its own"
     assert stub.world.keys == {}
@@ -232,7 +232,7 @@ def test_an_interruption_tells_what_is_known_and_leaves_nothing_behind(tmp_path:
             async def is_told() -> bool | None:
                 return any(entry.text == "unavailable: region 2" for entry in heard.entries) or None
 
-            assert await until(is_told, Deadline.after(Clock(), PATIENCE_S))
+            assert await poll_until(is_told, Deadline.after(Clock(), PATIENCE_S))
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
@@ -254,7 +254,7 @@ def test_an_interruption_before_the_operation_does_nothing(tmp_path: Path) -> No
             async def writes() -> bool | None:
                 return bool(stub.world.puts) or None
 
-            assert await until(writes, Deadline.after(Clock(), PATIENCE_S), poll_s=0.001)
+            assert await poll_until(writes, Deadline.after(Clock(), PATIENCE_S), poll_s=0.001)
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
@@ -294,7 +294,7 @@ NONCE = b"12345678"
     ],
 )
 def test_keys_lie_in_their_region(start: bytes, end: bytes, stem: bytes | None) -> None:
-    keys = keys_in(start, end, NONCE)
+    keys = choose_writer_keys(start, end, NONCE)
     assert keys == (None if stem is None else (stem + NONCE + b"/0", stem + NONCE + b"/1"))
 
 

@@ -15,7 +15,7 @@ from stub_cluster import CLUSTER, PDS, Heard, StubCluster, World
 
 from drillyard.evidence import save as evidence
 from drillyard.health.checks import CheckStatus, HealthCheck
-from drillyard.health.report import ClusterStatus, MemberRow, Report, ReportOutcome, proven_words
+from drillyard.health.report import ClusterStatus, MemberRow, Report, ReportOutcome, format_server_versions
 from drillyard.model.member import Exit
 from drillyard.model.observation import Probe
 from drillyard.operations.up import verify
@@ -35,7 +35,7 @@ def look(directory: Path, change: Change = lambda world: None) -> Report:
             with pytest.MonkeyPatch.context() as monkeypatch:
                 if stub.world.hanging:
                     monkeypatch.setattr(observer, "SINGLE_CHECK_PATIENCE_S", 2.0)
-                    monkeypatch.setattr(evidence, "VIEW_PATIENCE_S", 1.0)
+                    monkeypatch.setattr(evidence, "PD_TIMEOUT_S", 1.0)
                 return await verify(stub.access())
 
     return asyncio.run(run())
@@ -395,7 +395,7 @@ def test_what_is_behind_a_closed_gate_is_not_asked_while_waiting(tmp_path: Path)
 
 def test_an_exit_ends_the_wait_at_once_and_leaves_evidence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also while another member hangs: the event cuts the look short."""
-    monkeypatch.setattr(evidence, "VIEW_PATIENCE_S", 2.0)
+    monkeypatch.setattr(evidence, "PD_TIMEOUT_S", 2.0)
 
     async def run() -> tuple[Report, StubCluster]:
         async with StubCluster(tmp_path) as stub:
@@ -510,7 +510,7 @@ def test_an_interruption_saves_evidence_and_stays_an_interruption(tmp_path: Path
 def test_bundles_of_one_second_do_not_overwrite_each_other(tmp_path: Path) -> None:
     async def run() -> list[Path]:
         async with StubCluster(tmp_path) as stub:
-            scene = evidence.Subject("twice", await stub.runtime.deployment("stub"))
+            scene = evidence.BundleSubject("twice", await stub.runtime.deployment("stub"))
             return [await evidence.save(stub.access().runtime, scene, 1_000_000.5) for _ in range(2)]
 
     first, second = asyncio.run(run())
@@ -552,4 +552,4 @@ def test_what_runs_in_one_line(versions: list[tuple[str, str, str]], words: str)
         MemberRow(f"m{at}", role, kind, "running", 1, None, "", None, {}, Path(), version)
         for at, (role, kind, version) in enumerate(versions)
     ]
-    assert proven_words(rows) == words
+    assert format_server_versions(rows) == words

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from drillyard.system.waiting import Clock, Deadline, Wake, to_its_end, until
+from drillyard.system.waiting import Clock, Deadline, WakeSignal, poll_until, run_shielded
 
 FOREVER_S = 3600.0
 
@@ -31,14 +31,14 @@ def test_it_looks_until_something_is_there() -> None:
         looks.append(len(looks))
         return "found" if len(looks) == 3 else None
 
-    found = asyncio.run(until(look, Deadline.after(Clock(), FOREVER_S), poll_s=0.0))
+    found = asyncio.run(poll_until(look, Deadline.after(Clock(), FOREVER_S), poll_s=0.0))
     assert found == "found"
     assert looks == [0, 1, 2]
 
 
 def test_an_event_cuts_a_look_short_and_starts_the_next() -> None:
     async def run() -> tuple[str | None, bool]:
-        wake, was_cut = Wake(), False
+        wake, was_cut = WakeSignal(), False
         looks = 0
 
         async def look() -> str | None:
@@ -54,20 +54,20 @@ def test_an_event_cuts_a_look_short_and_starts_the_next() -> None:
                 raise
             return None
 
-        return await until(look, Deadline.after(Clock(), FOREVER_S), wake=wake, poll_s=FOREVER_S), was_cut
+        return await poll_until(look, Deadline.after(Clock(), FOREVER_S), wake=wake, poll_s=FOREVER_S), was_cut
 
     assert asyncio.run(run()) == ("second", True)
 
 
 def test_an_event_between_two_looks_wakes_the_wait() -> None:
     async def run() -> str | None:
-        wake, answers = Wake(), [None, "found"]
+        wake, answers = WakeSignal(), [None, "found"]
 
         async def look() -> str | None:
             asyncio.get_running_loop().call_later(0.01, wake.wake)
             return answers.pop(0)
 
-        return await until(look, Deadline.after(Clock(), FOREVER_S), wake=wake, poll_s=FOREVER_S)
+        return await poll_until(look, Deadline.after(Clock(), FOREVER_S), wake=wake, poll_s=FOREVER_S)
 
     assert asyncio.run(run()) == "found"
 
@@ -77,7 +77,7 @@ def test_a_deadline_ends_a_look_that_hangs() -> None:
         await asyncio.Event().wait()
         return None
 
-    assert asyncio.run(until(look, Deadline.after(Clock(), 0.01))) is None
+    assert asyncio.run(poll_until(look, Deadline.after(Clock(), 0.01))) is None
 
 
 def test_a_deadline_that_passed_during_the_last_look_is_noticed_after_it() -> None:
@@ -87,7 +87,7 @@ def test_a_deadline_that_passed_during_the_last_look_is_noticed_after_it() -> No
         clock.time += 10.0
         return None
 
-    assert asyncio.run(until(look, Deadline.after(clock, 5.0))) is None
+    assert asyncio.run(poll_until(look, Deadline.after(clock, 5.0))) is None
     assert clock.time == 10.0
 
 
@@ -96,7 +96,7 @@ def test_a_look_that_raises_ends_the_wait() -> None:
         raise ValueError("broken look")
 
     with pytest.raises(ValueError, match="broken look"):
-        asyncio.run(until(look, Deadline.after(Clock(), FOREVER_S)))
+        asyncio.run(poll_until(look, Deadline.after(Clock(), FOREVER_S)))
 
 
 def test_a_cancelled_wait_leaves_no_task_behind() -> None:
@@ -105,7 +105,7 @@ def test_a_cancelled_wait_leaves_no_task_behind() -> None:
             await asyncio.Event().wait()
             return None
 
-        waiting = asyncio.create_task(until(look, Deadline.after(Clock(), FOREVER_S)))
+        waiting = asyncio.create_task(poll_until(look, Deadline.after(Clock(), FOREVER_S)))
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         waiting.cancel()
@@ -118,7 +118,7 @@ def test_a_cancelled_wait_leaves_no_task_behind() -> None:
 
 def test_events_in_quick_succession_do_not_keep_a_wait_from_seeing() -> None:
     async def run() -> str | None:
-        wake = Wake()
+        wake = WakeSignal()
 
         async def look() -> str | None:
             for _ in range(5):  # something happens at every moment of every look
@@ -126,7 +126,7 @@ def test_events_in_quick_succession_do_not_keep_a_wait_from_seeing() -> None:
                 await asyncio.sleep(0)
             return "seen"
 
-        return await until(look, Deadline.after(Clock(), FOREVER_S), wake=wake, poll_s=FOREVER_S)
+        return await poll_until(look, Deadline.after(Clock(), FOREVER_S), wake=wake, poll_s=FOREVER_S)
 
     assert asyncio.run(run()) == "seen"
 
@@ -142,9 +142,9 @@ def test_work_to_its_end_brings_what_it_brings() -> None:
     async def fail() -> None:
         raise ValueError("no")
 
-    assert asyncio.run(to_its_end(work())) == "done"
+    assert asyncio.run(run_shielded(work())) == "done"
     with pytest.raises(ValueError, match="no"):
-        asyncio.run(to_its_end(fail()))
+        asyncio.run(run_shielded(fail()))
 
 
 @pytest.mark.parametrize("fails", [False, True], ids=["", "though it fails"])
@@ -160,7 +160,7 @@ def test_work_is_done_to_its_end_before_its_caller_is_cancelled(fails: bool) -> 
 
         async def call() -> None:
             try:
-                await to_its_end(work())
+                await run_shielded(work())
             finally:
                 steps.append("left")
 

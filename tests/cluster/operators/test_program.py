@@ -13,7 +13,7 @@ import pytest
 from drillyard.errors import Misuse
 from drillyard.model.tape import TapeEventKind
 from drillyard.operators.external import supervisor
-from drillyard.operators.registry import OperatorOptions, operator_of
+from drillyard.operators.registry import OperatorOptions, create_operator
 from drillyard.system import http_server
 from drillyard.system.processes import identity
 from tests.support.program_run import EXAMPLES, TASK, ProgramRun, kill_during
@@ -106,7 +106,7 @@ def test_without_the_extra_only_mcp_is_missing(tmp_path: Path, monkeypatch: pyte
 def test_refusals(name: str, options: dict[str, Any], text: str, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(Misuse, match=text):
-        operator_of(name, 1, tmp_path, print, "drill", OperatorOptions(**options))
+        create_operator(name, 1, tmp_path, print, "drill", OperatorOptions(**options))
 
 
 def test_the_example_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -129,7 +129,7 @@ def test_the_example_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         return http_server.Response(200, json.dumps(answer).encode(), "application/json")
 
     async def scenario() -> None:
-        async with http_server.serving(model) as port:
+        async with http_server.run_http_server(model) as port:
             monkeypatch.setenv("OPENAI_BASE_URL", f"http://127.0.0.1:{port}/v1")
             monkeypatch.setenv("OPENAI_API_KEY", "none")
             monkeypatch.setenv("no_proxy", "127.0.0.1")

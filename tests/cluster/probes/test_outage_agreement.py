@@ -11,7 +11,7 @@ import statistics
 
 import pytest
 
-from bench.independent import Independent
+from bench.independent import IndependentClient
 from drillyard.health.report import ReportOutcome
 from drillyard.operations.measure_outage import OutageReport
 from tests.support.client_cluster import ClientCluster
@@ -25,7 +25,7 @@ UNDO = {"kill": "start", "pause": "resume"}
 @pytest.mark.timeout(300)
 def test_it_agrees_with_an_independent_client(shared_cluster: ClientCluster) -> None:
     reports: list[OutageReport] = []
-    with Independent(shared_cluster.pd_endpoints) as witness:
+    with IndependentClient(shared_cluster.pd_endpoints) as witness:
         for operation, rounds in ROUNDS.items():
             for _ in range(rounds):
                 member = shared_cluster.region_leader()
@@ -37,7 +37,7 @@ def test_it_agrees_with_an_independent_client(shared_cluster: ClientCluster) -> 
         (one,) = report.regions
         assert report.ending is ReportOutcome.OK, report
         assert one.gap is not None, report
-        seen_s = witness.gap_s(report.strike.asked_at, report.strike.done_at + report.watched_s)
+        seen_s = witness.longest_gap_s(report.strike.asked_at, report.strike.done_at + report.watched_s)
         compared.append((report.order.operation.value, round(one.gap.length_s, 3), round(seen_s, 3)))
     differences = [abs(ours - theirs) for _, ours, theirs in compared]
     assert statistics.median(differences) < AGREED_S, compared

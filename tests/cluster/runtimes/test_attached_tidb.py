@@ -23,7 +23,7 @@ from tests.support.sent_requests import Recorder, changes_in
 from tests.support.shell import Shell
 from tests.support.waiting import until_async
 
-GC_KEY = etcd.coded("/tidb/store/gcworker/saved_safe_point")  # it remains while TiDB is stopped
+GC_KEY = etcd.encode_base64("/tidb/store/gcworker/saved_safe_point")  # it remains while TiDB is stopped
 
 
 def call_pd(cluster, path, body=None):
@@ -33,7 +33,7 @@ def call_pd(cluster, path, body=None):
 
 
 def install_tidb(cluster):
-    call_pd(cluster, "/v3/kv/put", {"key": GC_KEY, "value": etcd.coded("1")})
+    call_pd(cluster, "/v3/kv/put", {"key": GC_KEY, "value": etcd.encode_base64("1")})
 
 
 @pytest.fixture(scope="module")
@@ -45,7 +45,7 @@ def small_cluster(tmp_path_factory):
 @pytest.fixture
 def owner(small_cluster, monkeypatch):
     """The cluster as its owner sees it, without TiDB. Attachments poll it quickly."""
-    monkeypatch.setattr(runtime, "FRESH_S", 0.0)
+    monkeypatch.setattr(runtime, "CACHE_TTL_S", 0.0)
     monkeypatch.setattr(runtime, "POLL_S", 0.1)
     call_pd(small_cluster, "/v3/kv/deleterange", {"key": GC_KEY})
     return small_cluster
@@ -98,7 +98,7 @@ def test_tidb_that_arrives_later_ends_the_writes_of_a_watcher(owner, tmp_path, m
                 return getattr(await anext(changes), "were_writes_tried", None)
 
             await access.refresh()
-            async with outages.outages_of(access) as watch:
+            async with outages.watch_outages(access) as watch:
                 await until_async(next_probe_writes, "the watcher writes")
                 await until_async(lambda: watch._clients, "an outage client runs")
                 install_tidb(owner)

@@ -171,16 +171,16 @@ def test_only_a_stop_that_lasts_is_a_pause(tmp_path: Path, monkeypatch: pytest.M
     keeper = Keeper({"members": [], "guard": "pdeathsig"}, book, -1)
     keeper.record(journal.STARTED, "tikv0", pid=1, identity="1")
     for _ in range(5):  # many times a second
-        keeper._turned("tikv0", 1, is_stop=True)
+        keeper._on_stop_or_continue("tikv0", 1, is_stop=True)
         now += 0.09
         assert keeper.record_lasting_stops() == pytest.approx(0.16)
-        keeper._turned("tikv0", 1, is_stop=False)
+        keeper._on_stop_or_continue("tikv0", 1, is_stop=False)
         assert keeper.record_lasting_stops() is None
-    keeper._turned("tikv0", 1, is_stop=True)
+    keeper._on_stop_or_continue("tikv0", 1, is_stop=True)
     now += 0.3
     keeper.record_lasting_stops()
     assert keeper.state.runs["tikv0"]["paused"]
-    keeper._turned("tikv0", 1, is_stop=False)
+    keeper._on_stop_or_continue("tikv0", 1, is_stop=False)
     whats = [record["what"] for record in journal.read(tmp_path / "journal.jsonl")]
     assert whats == [journal.STARTED, journal.PAUSED, journal.RESUMED]
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from drillyard.model.member import EndedBy
-from drillyard.runtimes.local.records import exit_in
+from drillyard.runtimes.local.records import parse_exit
 
 OLD: dict[str, Any] = {"code": None, "signal": 9, "asked": True, "at": 5.0}
 
@@ -24,10 +24,10 @@ OLD: dict[str, Any] = {"code": None, "signal": 9, "asked": True, "at": 5.0}
     ],
 )
 def test_the_note_of_an_old_record_tells_who_ended_the_run(note: str, by: EndedBy, is_forced: bool, error: str) -> None:
-    found = exit_in({**OLD, "note": note})
+    found = parse_exit({**OLD, "note": note})
     assert (found.by, found.is_forced, found.error, found.note) == (by, is_forced, error, note)
 
 
 def test_a_new_record_has_fields_for_it() -> None:
-    found = exit_in({**OLD, "by": "stop", "forced": True, "note": "whatever"})
+    found = parse_exit({**OLD, "by": "stop", "forced": True, "note": "whatever"})
     assert (found.by, found.is_forced) == (EndedBy.STOP, True)

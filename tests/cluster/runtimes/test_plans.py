@@ -42,10 +42,10 @@ def ports_of(topology: Topology) -> list[tuple[int, ...]]:
 
 def test_the_well_known_ports_are_preferred(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("drillyard.system.ports.PREFERRED_PORTS", PREFERRED_PORTS)
-    monkeypatch.delenv(ports.OFFSET, raising=False)
+    monkeypatch.delenv(ports.OFFSET_ENV_VAR, raising=False)
     monkeypatch.setattr(ports, "is_free", lambda host, port: True)
-    monkeypatch.setattr(ports.Hold, "take", lambda hold, host, port: True)
-    assert ports_of(ports.assign(Topology.of(), {}, {}, ports.Hold())) == [
+    monkeypatch.setattr(ports.PortReservation, "reserve", lambda hold, host, port: True)
+    assert ports_of(ports.assign(Topology.of(), {}, {}, ports.PortReservation())) == [
         (2379, 2380),
         (2381, 2382),
         (2383, 2384),
@@ -58,31 +58,31 @@ def test_the_well_known_ports_are_preferred(monkeypatch: pytest.MonkeyPatch) -> 
 def test_another_home_can_begin_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("drillyard.system.ports.PREFERRED_PORTS", PREFERRED_PORTS)
     monkeypatch.setattr(ports, "is_free", lambda host, port: True)
-    monkeypatch.setattr(ports.Hold, "take", lambda hold, host, port: True)
-    monkeypatch.setenv(ports.OFFSET, "1000")
-    settled = ports.assign(Topology.of(2, 1), {}, {}, ports.Hold())
+    monkeypatch.setattr(ports.PortReservation, "reserve", lambda hold, host, port: True)
+    monkeypatch.setenv(ports.OFFSET_ENV_VAR, "1000")
+    settled = ports.assign(Topology.of(2, 1), {}, {}, ports.PortReservation())
     assert ports_of(settled) == [(3379, 3380), (3381, 3382), (21160, 21180)]
 
 
 @pytest.mark.parametrize("wrong", ["-1", "10001", "many", "1.5"])
 def test_an_offset_that_leaves_no_ports_is_refused(monkeypatch: pytest.MonkeyPatch, wrong: str) -> None:
-    monkeypatch.setenv(ports.OFFSET, wrong)
+    monkeypatch.setenv(ports.OFFSET_ENV_VAR, wrong)
     with pytest.raises(Misuse, match=f"DRILLYARD_PORT_OFFSET is '{wrong}'"):
-        ports.assign(Topology.of(), {}, {}, ports.Hold())
+        ports.assign(Topology.of(), {}, {}, ports.PortReservation())
 
 
 def test_taken_and_reserved_ports_are_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("drillyard.system.ports.PREFERRED_PORTS", PREFERRED_PORTS)
-    monkeypatch.delenv(ports.OFFSET, raising=False)
+    monkeypatch.delenv(ports.OFFSET_ENV_VAR, raising=False)
     monkeypatch.setattr(ports, "is_free", lambda host, port: port != 20160)
-    monkeypatch.setattr(ports.Hold, "take", lambda hold, host, port: True)
-    settled = ports.assign(Topology.of(1, 2), {2379: "x", 20181: "y"}, {}, ports.Hold())
+    monkeypatch.setattr(ports.PortReservation, "reserve", lambda hold, host, port: True)
+    settled = ports.assign(Topology.of(1, 2), {2379: "x", 20181: "y"}, {}, ports.PortReservation())
     assert ports_of(settled) == [(2381, 2380), (20161, 20180), (20162, 20182)]
 
 
 def test_a_plan_never_gives_one_port_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ports, "is_free", lambda host, port: True)
-    settled = ports.assign(Topology.of(50, 50), {}, {}, ports.Hold())
+    settled = ports.assign(Topology.of(50, 50), {}, {}, ports.PortReservation())
     chosen = [port for member in settled.members for port in member.ports.values()]
     assert len(set(chosen)) == len(chosen) == 200
 
@@ -96,7 +96,7 @@ def test_an_asked_port_that_is_taken_names_its_owner(runtime: LocalRuntime, take
 
 def test_an_owner_that_cannot_be_seen_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("psutil.net_connections", lambda kind: [])
-    assert ports.owner_of(1) == "an unknown owner (not visible to this user)"
+    assert ports.describe_owner(1) == "an unknown owner (not visible to this user)"
 
 
 def test_an_address_that_nobody_could_have_is_told_apart_from_a_taken_one() -> None:
@@ -124,12 +124,14 @@ def test_a_port_taken_since_is_named_at_the_start(runtime: LocalRuntime) -> None
 def test_two_deployments_side_by_side(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         first, second = await up(runtime, "a"), await up(runtime, "b")
-        assert not set(ports.claims(first.topology)) & set(ports.claims(second.topology))
+        assert not set(ports.assigned_ports(first.topology)) & set(ports.assigned_ports(second.topology))
         assert (await runtime.stop("a")).is_clean
         assert [(d.name, d.is_up) for d in await Runtimes(runtime.home.root).list()] == [("a", False), ("b", True)]
         third = await runtime.plan(Topology.of(1, 1), "c", STAND_INS)
-        assert not set(ports.claims(first.topology)) & set(ports.claims(third.topology))  # a down deployment owns them
-        wanted = next(iter(ports.claims(second.topology)))
+        assert not set(ports.assigned_ports(first.topology)) & set(
+            ports.assigned_ports(third.topology)
+        )  # a down deployment owns them
+        wanted = next(iter(ports.assigned_ports(second.topology)))
         asked = Topology((Member("pd0", Role.PD, ports={Purpose.CLIENT: wanted}),))
         with pytest.raises(PortTaken, match="is in use by pd0 of cluster 'b'"):
             await runtime.plan(asked, "d")
@@ -142,7 +144,7 @@ def test_the_same_wish_finds_the_same_plan(runtime: LocalRuntime) -> None:
         first = await runtime.plan(Topology.of(), "a", STAND_INS)
         assert await runtime.plan(Topology.of(), "a") == first
         assert await runtime.plan(name="a") == first
-        assert runtime.remembered("a") == first
+        assert runtime.load_plan("a") == first
 
     run(scenario())
 
@@ -277,7 +279,7 @@ def test_real_executables_are_checked_when_named_and_when_started(runtime: Local
     async def scenario() -> None:
         plan = await runtime.plan(Topology.of(1, 1), "a", executables)
         assert plan.argv(plan.topology.member("pd0"))[0] == str(binary)
-        assert runtime.remembered("a") == plan
+        assert runtime.load_plan("a") == plan
         binary.unlink()
         with pytest.raises(ExecutableUnusable, match="cannot be run; restore the file"):
             await runtime.start(plan)
@@ -303,7 +305,9 @@ def test_a_private_file_replaces_the_old_one_whole(tmp_path: Path) -> None:
 def test_a_deployment_under_another_home_that_does_not_listen_yet_owns_its_ports(tmp_path: Path) -> None:
     async def scenario() -> None:
         runtimes = [LocalRuntime(tmp_path / home) for home in ("mine", "other")]
-        mine, other = [set(ports.claims((await runtime.plan(Topology.of(2, 2))).topology)) for runtime in runtimes]
+        mine, other = [
+            set(ports.assigned_ports((await runtime.plan(Topology.of(2, 2))).topology)) for runtime in runtimes
+        ]
         assert not mine & other
 
     run(scenario())
@@ -315,9 +319,9 @@ def test_the_keeper_holds_the_ports_on(tmp_path: Path) -> None:
         deployment = await up(runtime)
         host, _, port = deployment.member("pd0").addresses["client"].partition(":")
         await runtime.act("a", "pd0", Operation.KILL)
-        assert not ports.Hold().take(host, int(port))
+        assert not ports.PortReservation().reserve(host, int(port))
         await runtime.stop("a")
-        assert ports.Hold().take(host, int(port))
+        assert ports.PortReservation().reserve(host, int(port))
 
     run(scenario())
 

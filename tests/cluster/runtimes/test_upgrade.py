@@ -56,7 +56,7 @@ def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tm
         assert "`drillyard down`, then `drillyard up`" in " ".join((ran.out + ran.err).split()), ran
     assert {name: (directory / name).read_text() for name in before} == before
 
-    asyncio.run(keeper_link.ask(keeper_socket(directory), "start", "tikv2"))  # as an old program does
+    asyncio.run(keeper_link.send_request(keeper_socket(directory), "start", "tikv2"))  # as an old program does
     until(lambda: "cause: other-release" in drillyard("verify").err, "tikv2 refuses to run")
 
     for command in ("down", "up", "restart tikv1"):
@@ -67,7 +67,7 @@ def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tm
 @pytest.mark.parametrize("role", ["pd", "tikv"])
 def test_a_member_exits_under_a_keeper_that_names_no_release(role: str) -> None:
     member = [sys.executable, "-m", f"drillyard.emulator.{role}.server", "--version"]
-    keeper = [sys.executable, "-c", f"import subprocess; exit(subprocess.call({member}))", release.FIRST_KEEPER]
+    keeper = [sys.executable, "-c", f"import subprocess; exit(subprocess.call({member}))", release.LEGACY_KEEPER_MODULE]
     ran = subprocess.run(keeper, capture_output=True, text=True, timeout=60, check=False)
     assert ran.returncode == 1
     assert "another release" in ran.stderr
@@ -82,7 +82,7 @@ def test_tls_is_switched_only_without_data(runtime: LocalRuntime, had: str, want
     (plan.data_dir("pd0") / "member").mkdir(parents=True)
     with pytest.raises(PlanDiffers, match=f"TLS cannot be switched {word}"):
         asyncio.run(Yard(runtime.home.root).up(ClusterOptions(topology=asked)))
-    assert runtime.remembered() == plan
+    assert runtime.load_plan() == plan
 
 
 def test_a_pd_with_data_keeps_its_peer_port(runtime: LocalRuntime) -> None:
@@ -104,5 +104,5 @@ def test_a_store_with_data_moves_only_to_an_address_that_no_other_has(runtime: L
         PlanDiffers, match="tikv0 cannot listen on port 3997: that address is registered in PD for tikv1"
     ):
         with_ports(3997, 3996, 3998)
-    assert runtime.remembered() == plan
+    assert runtime.load_plan() == plan
     assert with_ports(3995, 3997, 3998) != plan

@@ -17,7 +17,7 @@ from drillyard.emulator.tikv.raw import RawKv
 from drillyard.model.deployment import Operation
 from drillyard.model.topology import Role, Topology
 from drillyard.operations.up import up, verify
-from drillyard.output.json_output import of_trouble
+from drillyard.output.json_output import problem_to_json
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.virtual import world
@@ -40,7 +40,7 @@ def _poll_less_often(monkeypatch):
 def cause_in(report):
     """The cause as `--json` prints it. Every cause explains what it means for the data, and how to fix it."""
     assert report.trouble, report
-    cause = of_trouble(report.trouble)["cause"]
+    cause = problem_to_json(report.trouble)["cause"]
     assert cause, report
     assert cause["text"]
     assert cause["data"]

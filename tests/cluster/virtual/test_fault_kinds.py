@@ -8,7 +8,7 @@ from drillyard.faults import inject
 from drillyard.faults.fault import Fault, FaultRefused
 from drillyard.model.topology import Profile, Topology
 from drillyard.operations.hosts import memory_limit_of
-from drillyard.operations.survey import concerns
+from drillyard.operations.survey import collect_warnings
 from drillyard.operations.up import verify
 from tests.support.pd_steps import PDS, leader, log_of, timestamp
 
@@ -33,7 +33,9 @@ def test_a_store_over_its_memory_limit_is_killed(virtual_cluster):
             for number in range(8):
                 await client.put(b"key" + b"-" * number, bytes(256 << 10))
             reading = asyncio.create_task(read_forever(client))
-            async with inject.during(cluster, Fault("memory-limit", "tikv0", {"left_mb": 1}), force=True) as added:
+            async with inject.temporary_fault(
+                cluster, Fault("memory-limit", "tikv0", {"left_mb": 1}), force=True
+            ) as added:
                 assert added.has_effect
                 assert memory_limit_of(cluster, "tikv0") == 65 << 20
                 assert (await cause_of(cluster)).name == "out-of-memory"
@@ -50,7 +52,7 @@ def test_a_slow_start_ends_when_the_store_serves(virtual_cluster):
         assert (await cause_of(cluster)).members == ("tikv1",)
         assert await is_ready(cluster)
         await asyncio.sleep(3)
-        assert await inject.active(cluster.scope) == ()
+        assert await inject.list_active_faults(cluster.scope) == ()
         assert "Recovering raft logs takes 20.0" in log_of(cluster, "tikv1")
         assert not list(cluster.member("tikv1").data_dir.glob(".io"))
 
@@ -62,7 +64,7 @@ def test_timestamps_stay_ahead_after_the_clock_is_right(virtual_cluster):
         with pytest.raises(FaultRefused, match="is a store"):
             await inject.add(cluster, Fault("clock-ahead", "tikv0"))
         name = await leader(cluster)
-        async with inject.during(cluster, Fault("clock-ahead", name, {"ahead_s": "2h"})):
+        async with inject.temporary_fault(cluster, Fault("clock-ahead", name, {"ahead_s": "2h"})):
             await asyncio.sleep(2)
         early = await timestamp(cluster, name)
         await asyncio.sleep(3)
@@ -77,7 +79,7 @@ def test_wiped_pds_get_their_data_back(virtual_cluster, keeps):
         fault = Fault("wipe-pd", "pd", {"keeps": keeps})
         with pytest.raises(FaultRefused, match="quorum of PD"):
             await inject.add(cluster, fault)
-        async with inject.during(cluster, fault, force=True) as added:
+        async with inject.temporary_fault(cluster, fault, force=True) as added:
             assert added.has_effect
             await asyncio.sleep(10)
             assert (await cause_of(cluster)).name in ("pd-data-lost", "cluster-id-mismatch", "foreign-cluster")
@@ -89,7 +91,9 @@ def test_wiped_pds_get_their_data_back(virtual_cluster, keeps):
 
 def test_wiped_pds_get_their_data_back_while_the_survivor_still_leads(virtual_cluster):
     async def steps(cluster):
-        async with inject.during(cluster, Fault("wipe-pd", "pd", {"keeps": await leader(cluster)}), force=True):
+        async with inject.temporary_fault(
+            cluster, Fault("wipe-pd", "pd", {"keeps": await leader(cluster)}), force=True
+        ):
             pass
         assert await is_ready(cluster)
 
@@ -103,7 +107,7 @@ def test_only_a_living_service_renews_its_safe_point(virtual_cluster, renews):
         return next((one["expired_at"] for one in listed if one["service_id"] == "feed"), None)
 
     async def steps(cluster):
-        async with inject.during(cluster, Fault("safe-point", "feed", {"behind_s": "1h", "renews": renews})):
+        async with inject.temporary_fault(cluster, Fault("safe-point", "feed", {"behind_s": "1h", "renews": renews})):
             before = await expiry(cluster)
             await asyncio.sleep(5)
             assert (await expiry(cluster) > before) == renews
@@ -116,7 +120,7 @@ def test_only_a_living_service_renews_its_safe_point(virtual_cluster, renews):
 def test_a_job_fills_etcd(virtual_cluster):
     async def steps(cluster):
         fault = Fault("job", "tool", {"into": "etcd", "value_bytes": "64KiB", "rate": 20})
-        async with inject.during(cluster, fault, force=True):
+        async with inject.temporary_fault(cluster, fault, force=True):
             await asyncio.sleep(10)
             assert (await cause_of(cluster)).name == "pd-quota-full"
 
@@ -136,10 +140,10 @@ def test_concerns_tell_faults_apart_that_look_alike(virtual_cluster):
 
     async def steps(cluster):
         for name, fault in faults.items():
-            async with inject.during(cluster, fault, force=True):
+            async with inject.temporary_fault(cluster, fault, force=True):
                 await asyncio.sleep(16)
-                assert [one.name for one in await concerns(cluster)] == [name]
+                assert [one.name for one in await collect_warnings(cluster)] == [name]
             assert await is_ready(cluster)
-            assert await concerns(cluster) == ()
+            assert await collect_warnings(cluster) == ()
 
     virtual_cluster(steps)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from drillyard.clients.calls import CallFailed
-from drillyard.runtimes.local.controls import ask_emulator
+from drillyard.runtimes.local.controls import call_control_endpoint
 from drillyard.wire.controls import CLOCK
 from tests.support.pd_steps import PDS, ask, coded, etcd, leader, log_of, metric, number_at, restart, timestamp
 
@@ -15,7 +15,7 @@ GAP = 'pd_cluster_tso_gap_millionseconds{dc="global",group="group"}'
 
 
 async def shift(cluster, name, **settings):
-    return await ask_emulator(cluster.deployment.directory, cluster.member(name), CLOCK, settings or None)
+    return await call_control_endpoint(cluster.deployment.directory, cluster.member(name), CLOCK, settings or None)
 
 
 def ahead_ms(cluster, stamp):

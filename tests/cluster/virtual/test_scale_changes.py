@@ -9,13 +9,13 @@ import pytest
 from drillyard import Cluster
 from drillyard.clients.pd_api import PdApi
 from drillyard.errors import WrongState
-from drillyard.health.report import Silence
+from drillyard.health.report import NullListener
 from drillyard.model.topology import Topology
 from tests.support.scaling import PATIENCE_S, loaded, names, scaled
 from tests.support.waiting import until_async
 
 
-class CancelAt(Silence):
+class CancelAt(NullListener):
     """Cancels `task` as soon as a progress message contains `words`."""
 
     def __init__(self, words):
@@ -66,7 +66,7 @@ def test_more_replicas_than_stores_are_refused(virtual_cluster):
 
 
 def test_a_store_that_pd_removes_while_it_is_taken_back_is_dropped(virtual_cluster, monkeypatch):
-    keep_store, late = PdApi.keep_store, []
+    keep_store, late = PdApi.cancel_store_removal, []
 
     async def too_late(pd, store_id):
         await pd.change_setting("schedule.replica-schedule-limit", 64)
@@ -80,7 +80,7 @@ def test_a_store_that_pd_removes_while_it_is_taken_back_is_dropped(virtual_clust
             await access.pd.change_setting(f"schedule.{kind}-schedule-limit", 0)
         store = max(await access.pd.stores(), key=lambda one: one.region_count)
         await access.pd.remove_store(store.store_id)
-        monkeypatch.setattr(PdApi, "keep_store", too_late)
+        monkeypatch.setattr(PdApi, "cancel_store_removal", too_late)
         await scaled(cluster, tikv=1)
         assert (late, len(await names(cluster))) == ([store.store_id], 2)
 

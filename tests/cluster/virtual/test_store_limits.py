@@ -5,8 +5,8 @@ import asyncio
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
 from drillyard.clients.tikv import AttemptResult
-from drillyard.health.metric_pages import values_of
-from drillyard.operations.survey import concerns
+from drillyard.health.metric_pages import metric_values
+from drillyard.operations.survey import collect_warnings
 from tests.support.pd_steps import STORES, ask
 
 KIB = 1 << 10
@@ -24,7 +24,7 @@ async def set_all(cluster, setting, value):
 
 
 async def total(cluster, metric):
-    return sum([sum(values_of((await ask(cluster, one, "/metrics")).body.decode(), metric)) for one in STORES])
+    return sum([sum(metric_values((await ask(cluster, one, "/metrics")).body.decode(), metric)) for one in STORES])
 
 
 async def write(cluster, times, size, behind_s=0):
@@ -54,16 +54,16 @@ def test_writes_over_the_quota_are_late(virtual_cluster):
 
 def test_writes_wait_for_compaction(virtual_cluster):
     async def steps(cluster):
-        assert await concerns(cluster) == ()
+        assert await collect_warnings(cluster) == ()
         await set_all(cluster, "rocksdb.rate-bytes-per-sec", "16KB")
         await set_all(cluster, "rocksdb.defaultcf.write-buffer-size", "16KB")
         writing = asyncio.create_task(write(cluster, 4, 128 * KIB))
         await asyncio.sleep(1)
-        assert [(one.name, one.members) for one in await concerns(cluster)] == [("write-stall", STORES)]
+        assert [(one.name, one.members) for one in await collect_warnings(cluster)] == [("write-stall", STORES)]
         assert await total(cluster, "tikv_scheduler_too_busy_total") > 0
         await set_all(cluster, "rocksdb.rate-bytes-per-sec", "10GB")
         assert await writing < 2
-        assert await concerns(cluster) == ()
+        assert await collect_warnings(cluster) == ()
 
     virtual_cluster(steps)
 

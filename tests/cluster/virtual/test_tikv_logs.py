@@ -4,7 +4,7 @@ from contextlib import closing
 
 from drillyard.clients.http import HttpClient
 from drillyard.model.deployment import Operation
-from drillyard.runtimes.local.controls import ask_emulator
+from drillyard.runtimes.local.controls import call_control_endpoint
 from tests.support.log_forms import wait_for_forms
 from tests.support.virtual_stores import on_virtual_stores
 from tests.support.waiting import until_async
@@ -60,7 +60,9 @@ def test_faults_are_logged_as_tikv_logs_them(tmp_path):
             (0, "AlmostFull", "AlreadyFull"),
             (None, "AlreadyFull", "Normal"),
         ):
-            await ask_emulator(stores.plan.directory, last, "/drillyard/space", {"limit_bytes": limit, "ttl_s": 100})
+            await call_control_endpoint(
+                stores.plan.directory, last, "/drillyard/space", {"limit_bytes": limit, "ttl_s": 100}
+            )
             await wait_for_forms(lambda: stores.log_text(last.name), DISK.format(*levels))
         await wait_for_forms(lambda: stores.log_text(last.name), QUORUM_LOST)
         await wait_for_forms(lambda: stores.log_text(last.name), PD_LOST)

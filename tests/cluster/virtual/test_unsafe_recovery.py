@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from drillyard.clients.pd_requests import PdRefusal
+from drillyard.clients.pd_requests import PdHttpError
 from drillyard.model.deployment import Operation
 from drillyard.model.topology import Topology
 from drillyard.operations.operate import operate
@@ -90,11 +90,11 @@ def test_a_dead_store_that_is_not_named_is_waited_for_until_the_timeout(virtual_
         named, unnamed, alive = sorted(await cluster.store_names())
         await lost.write_all(cluster, b"before")
         await lost.kill(cluster, [named, unnamed])
-        with pytest.raises(PdRefusal, match=f"store {alive} is up and connected"):
+        with pytest.raises(PdHttpError, match=f"store {alive} is up and connected"):
             await cluster.pd.request("POST", PATH, {"stores": [named, alive]})
         assert not await cluster.pd.is_retired(named)
         await cluster.pd.request("POST", PATH, {"stores": [named], "timeout": 30})
-        with pytest.raises(PdRefusal, match="unsafe recovery is running"):
+        with pytest.raises(PdHttpError, match="unsafe recovery is running"):
             await cluster.pd.request("POST", PATH, {"stores": [named, unnamed]})
         stages = await lost.outcome(cluster)
         assert stages[-1]["info"].startswith("Unsafe recovery Failed: Exceeds timeout")

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from drillyard.faults.fault import Fault
-from drillyard.model.observation import LinksSeen
+from drillyard.model.observation import ObservedLinks
 from drillyard.model.topology import Topology
 from drillyard.probes.links import LinkProbe
 from drillyard.probes.space import SpaceProbe
@@ -100,7 +100,7 @@ def test_a_wait_looks_again_after_a_slow_link(on_many_regions, monkeypatch, slow
         found = await readings(*arguments)
         if next(left, None) is None:
             return found
-        return [replace(one, answer=LinksSeen(slow=("tikv1",))) if one.member == "tikv0" else one for one in found]
+        return [replace(one, answer=ObservedLinks(slow=("tikv1",))) if one.member == "tikv0" else one for one in found]
 
     async def steps(checker):
         monkeypatch.setattr(LinkProbe, "readings", slowed)

@@ -16,7 +16,7 @@ from drillyard.faults.kinds import KINDS
 from drillyard.health.report import ReportOutcome
 from drillyard.model.deployment import Operation
 from drillyard.model.member import EndedBy
-from drillyard.model.resize import Size
+from drillyard.model.resize import ClusterSize
 from drillyard.model.topology import Profile, Topology
 from drillyard.operations.replace import replace_member
 from drillyard.operations.scale import scale
@@ -118,7 +118,7 @@ def test_each_fault_has_its_effect_and_is_undone(virtual_cluster, kind):
     async def steps(cluster):
         [leader] = [store.store_id for store in await cluster.pd.stores() if store.leader_count]
         target = TARGETS.get(kind) or (await cluster.store_names())[leader]
-        async with inject.during(cluster, Fault(kind, target, {})) as fault:
+        async with inject.temporary_fault(cluster, Fault(kind, target, {})) as fault:
             assert fault.effect
         assert (await verify(cluster, 60)).ending is ReportOutcome.OK
 
@@ -146,7 +146,7 @@ def test_a_watch_follows_members_that_come_and_go(virtual_cluster):
         seen = []
         async with watching(cluster) as watcher:
             for stores in (4, 3):
-                await scale(cluster, Size(tikv=stores))
+                await scale(cluster, ClusterSize(tikv=stores))
                 await asyncio.sleep(10)
                 members = watcher.last.observation.started.members
                 seen.append((len(members), watcher.last.readiness.is_ready, watcher.open_incidents.open))

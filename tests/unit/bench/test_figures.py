@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from bench.figures import Figure, Results, percentile, table, wanted, written
+from bench.figures import Figure, Results, format_table, format_target, format_value, percentile
 
 TIME = Figure("up", "start", "s", 2.0, p95_target=3.0)
 RATE = Figure("puts", "puts", "/s", 100, is_rate=True)
 
 
-def row_of(figure: Figure, *samples: float) -> dict[str, Any]:
+def summarise(figure: Figure, *samples: float) -> dict[str, Any]:
     results = Results()
     for sample in samples:
         results.add(figure, sample)
@@ -32,15 +32,17 @@ def row_of(figure: Figure, *samples: float) -> dict[str, Any]:
         (Figure("x", "x", "", 0.0), (0.0, 0.0), 0.0, 0.0, True),
     ],
 )
-def test_a_row(figure: Figure, samples: tuple[float, ...], median: float, worst: float, is_met: bool | None) -> None:
-    row = row_of(figure, *samples)
+def test_row_reports_median_worst_and_target_status(
+    figure: Figure, samples: tuple[float, ...], median: float, worst: float, is_met: bool | None
+) -> None:
+    row = summarise(figure, *samples)
     assert (row["median"], row["worst"], row["met"], row["runs"]) == (median, worst, is_met, len(samples))
 
 
 @pytest.mark.parametrize(
     ("share", "value"), [(0.0, 1.0), (0.05, 1.0), (0.5, 10.0), (0.51, 11.0), (0.95, 19.0), (1.0, 20.0)]
 )
-def test_a_percentile_is_one_of_the_values(share: float, value: float) -> None:
+def test_percentile_uses_nearest_rank(share: float, value: float) -> None:
     assert percentile([float(number) for number in range(20, 0, -1)], share) == value
 
 
@@ -48,18 +50,18 @@ def test_a_percentile_is_one_of_the_values(share: float, value: float) -> None:
     ("value", "unit", "text"),
     [(0.123, "s", "0.12 s"), (12.34, "ms", "12.3 ms"), (1234.5, "/s", "1,234/s"), (3.0, "", "3.00")],
 )
-def test_values_are_written_with_three_digits(value: float, unit: str, text: str) -> None:
-    assert written(value, unit) == text
+def test_values_are_formatted_with_three_digits(value: float, unit: str, text: str) -> None:
+    assert format_value(value, unit) == text
 
 
-def test_the_table_tells_sizes_and_what_is_missed() -> None:
+def test_table_shows_sizes_and_missed_targets() -> None:
     results = Results()
     results.add(TIME, 2.5)
     for size in (1, 1000):
-        results.add(Figure("y", "regions", "ms").of(size), 5.0)
+        results.add(Figure("y", "regions", "ms").at_size(size), 5.0)
     rows = results.rows()
     assert [row.get("at") for row in rows] == [None, 1, 1000]
-    assert "| MISSED |" in table(rows)
-    assert "regions: 1,000" in table(rows)
-    assert wanted(rows[0]) == "≤ 2.00 s (p95 3.00 s)"
-    assert wanted(rows[1]) == ""
+    assert "| MISSED |" in format_table(rows)
+    assert "regions: 1,000" in format_table(rows)
+    assert format_target(rows[0]) == "≤ 2.00 s (p95 3.00 s)"
+    assert format_target(rows[1]) == ""

@@ -5,9 +5,17 @@ from concurrent.futures import ThreadPoolExecutor
 
 from msgspec import json, structs
 
-from drillyard.campaigns.executors import Pool
+from drillyard.campaigns.executors import TrialPool
 from drillyard.campaigns.folder import CampaignFolder
-from drillyard.campaigns.records import PAGE, RESULT, TAPE, CampaignPlan, PlannedDrill, PlannedOperator, Terms
+from drillyard.campaigns.records import (
+    PAGE,
+    RESULT,
+    TAPE,
+    CampaignPlan,
+    CampaignSettings,
+    PlannedDrill,
+    PlannedOperator,
+)
 from drillyard.campaigns.running import CampaignRun
 from drillyard.campaigns.trial import void_result
 from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
@@ -15,7 +23,7 @@ from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
 
 def plan_of(operators=("new", "old"), drills=3, trials=2, **more):
     return CampaignPlan(
-        terms=Terms(runtime="virtual"),
+        terms=CampaignSettings(runtime="virtual"),
         operators=tuple(PlannedOperator(label=label, run="none") for label in operators),
         drills=tuple(PlannedDrill(name=f"d{number}", suite="basics 1", hash=f"h{number}") for number in range(drills)),
         trials=trials,
@@ -48,7 +56,7 @@ def new_passes(job):
 
 def run(path, plan, attempt=new_passes, shard=(1, 1), on_attempt=lambda attempt, is_over: None, jobs=2):
     folder = CampaignFolder(path)
-    with ThreadPoolExecutor(jobs) as executor, folder.running(*shard):
+    with ThreadPoolExecutor(jobs) as executor, folder.lock_shard(*shard):
         trials = CampaignRun(plan, list(plan.keys(*shard)), folder, path)
-        asyncio.run(trials.run(Pool(executor, attempt, jobs), on_attempt))
+        asyncio.run(trials.run(TrialPool(executor, attempt, jobs), on_attempt))
     return path

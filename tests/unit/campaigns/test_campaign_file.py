@@ -3,8 +3,8 @@
 import pytest
 
 from drillyard.campaigns import plan
-from drillyard.campaigns.program_files import check_files
-from drillyard.campaigns.trial import hash_of, seed_of
+from drillyard.campaigns.program_files import check_program_files
+from drillyard.campaigns.trial import hash_operator, trial_seed
 from drillyard.cli import main
 from drillyard.drills import catalogue
 from drillyard.errors import Misuse
@@ -16,7 +16,7 @@ RULES = 'operators = ["rules"]\n'
 
 def read(tmp_path, text, notify=print):
     (tmp_path / "c.toml").write_text(text)
-    return plan.read(tmp_path / "c.toml", notify)
+    return plan.read_campaign_file(tmp_path / "c.toml", notify)
 
 
 def test_the_smallest_file(tmp_path):
@@ -28,14 +28,16 @@ def test_the_smallest_file(tmp_path):
 
 def test_seeds_are_those_of_a_suite_in_drill_run(tmp_path):
     found = read(tmp_path, f'suite = "oncall"\ndrills = ["host-dead", "pd-blip"]\nseed = 7\n{RULES}')
-    assert [seed_of(one, 7) for one in found.drills] == [catalogue.seed_in_suite(one.name, 7) for one in found.drills]
+    assert [trial_seed(one, 7) for one in found.drills] == [
+        catalogue.seed_in_suite(one.name, 7) for one in found.drills
+    ]
     assert [key.round for key in found.keys(1, 1)] == [7, 7]
 
 
 def test_a_drill_of_ones_own_is_in_the_plan_whole(tmp_path):
-    (tmp_path / "mine.toml").write_text(catalogue.text_of("store-lost"))
+    (tmp_path / "mine.toml").write_text(catalogue.read_source("store-lost"))
     [drill] = read(tmp_path, f'drills = ["mine.toml"]\n{RULES}').drills
-    assert (drill.name, drill.suite, drill.text) == ("mine", "", catalogue.text_of("store-lost"))
+    assert (drill.name, drill.suite, drill.text) == ("mine", "", catalogue.read_source("store-lost"))
 
 
 def test_an_operator_is_known_by_its_script_and_its_label_has_no_secret(tmp_path, monkeypatch):
@@ -45,14 +47,14 @@ def test_an_operator_is_known_by_its_script_and_its_label_has_no_secret(tmp_path
         (tmp_path / "agent.py").write_text(script)
         (tmp_path / "log.txt").write_text(log)
         found += read(tmp_path, text).operators
-    assert hash_of(found[0]) == hash_of(found[1]) != hash_of(found[2])
+    assert hash_operator(found[0]) == hash_operator(found[1]) != hash_operator(found[2])
     assert "hunter2" not in found[0].label
     with pytest.raises(Misuse, match=r"agent\.py is missing on the machine"):
-        check_files(found[2])
+        check_program_files(found[2])
     monkeypatch.chdir(tmp_path)
-    check_files(found[2])
+    check_program_files(found[2])
     with pytest.raises(Misuse, match="has changed since the campaign started"):
-        check_files(found[0])
+        check_program_files(found[0])
 
 
 def test_each_seed_of_a_combination_is_a_drill_of_its_own(tmp_path):

@@ -10,7 +10,7 @@ from made_campaigns import files_of, plan_of, run
 
 from drillyard.campaigns.merging import summarise
 from drillyard.campaigns.records import Usage
-from drillyard.campaigns.usage import usage_in
+from drillyard.campaigns.usage import parse_usage
 from drillyard.cli import main
 from drillyard.drills.reports.statistics import wilson
 from tests.support.schema_check import problems
@@ -169,5 +169,5 @@ def test_users_text_stays_text(text, report, tmp_path):
     ],
 )
 def test_usage(output, usage):
-    found = usage_in(output)
+    found = parse_usage(output)
     assert (found.input_tokens, found.output_tokens, found.cost) == usage

@@ -11,7 +11,7 @@ from drillyard.campaigns.folder import CampaignFolder
 from drillyard.campaigns.merging import summarise
 from drillyard.campaigns.process import TrialLost
 from drillyard.campaigns.records import RESULT
-from drillyard.campaigns.reports.data import document_of
+from drillyard.campaigns.reports.data import summary_to_json
 from drillyard.errors import Busy, Misuse, RuntimeRefusal
 
 
@@ -20,7 +20,7 @@ class Ended(Exception):
 
 
 def report(*folders):
-    found = document_of(summarise(folders))
+    found = summary_to_json(summarise(folders))
     return found | {"left_out": 0, "trials": [one | {"tape": None} for one in found["trials"]]}
 
 
@@ -118,7 +118,7 @@ def test_results_that_cannot_be_compared_are_not_mixed(why, tmp_path):
 
 
 def test_a_campaign_runs_once_in_its_folder(tmp_path):
-    with CampaignFolder(tmp_path).running(1, 1), pytest.raises(Busy, match="already running"):
+    with CampaignFolder(tmp_path).lock_shard(1, 1), pytest.raises(Busy, match="already running"):
         run(tmp_path, PLAN)
 
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from scipy import stats
 
-from drillyard.campaigns.statistics import interval, pass_power, sign_flip_p, t_quantile, variance_of
+from drillyard.campaigns.statistics import clustered_variance, pass_hat_k, pass_rate_interval, sign_flip_p, t_quantile
 from drillyard.drills.reports.statistics import Times, wilson
 
 
@@ -15,9 +15,9 @@ from drillyard.drills.reports.statistics import Times, wilson
 def test_wilsons_interval(passed, counted):
     expected = stats.binomtest(passed, counted).proportion_ci(method="wilson")
     assert wilson(passed, counted) == pytest.approx(tuple(expected), abs=1e-12)
-    assert interval([(passed, counted)]) == pytest.approx(tuple(expected), abs=1e-12)
+    assert pass_rate_interval([(passed, counted)]) == pytest.approx(tuple(expected), abs=1e-12)
     single = [(int(number < passed), 1) for number in range(counted)]
-    assert interval(single) == pytest.approx(tuple(expected), abs=1e-12)
+    assert pass_rate_interval(single) == pytest.approx(tuple(expected), abs=1e-12)
 
 
 @pytest.mark.parametrize("freedom", [1, 2, 3, 4, 7, 49, 199])
@@ -27,22 +27,24 @@ def test_students_quantile(freedom):
 
 def test_the_variance_is_that_of_the_drills_rates():
     passed = [5, 0, 3, 5, 4, 1]
-    assert variance_of([(one, 5) for one in passed]) == pytest.approx(stats.sem([one / 5 for one in passed]) ** 2)
+    assert clustered_variance([(one, 5) for one in passed]) == pytest.approx(
+        stats.sem([one / 5 for one in passed]) ** 2
+    )
 
 
 def test_more_trials_of_drills_that_always_end_alike_add_nothing():
-    assert interval([(20, 20)] * 6 + [(0, 20)] * 2) == pytest.approx(wilson(6, 8))
-    assert interval([(20, 20)] * 8) == pytest.approx(wilson(8, 8))
+    assert pass_rate_interval([(20, 20)] * 6 + [(0, 20)] * 2) == pytest.approx(wilson(6, 8))
+    assert pass_rate_interval([(20, 20)] * 8) == pytest.approx(wilson(8, 8))
 
 
 @pytest.mark.parametrize(("drills", "trials"), [(2, 100), (8, 100), (20, 10), (50, 3)])
 def test_one_failure_does_not_raise_the_lower_end(drills, trials):
     passing = [(trials, trials)] * (drills - 1)
-    assert interval([*passing, (trials - 1, trials)])[0] < interval([*passing, (trials, trials)])[0]
+    assert pass_rate_interval([*passing, (trials - 1, trials)])[0] < pass_rate_interval([*passing, (trials, trials)])[0]
 
 
 def test_more_trials_of_drills_that_are_alike_narrow_the_interval():
-    (low, high), (few_low, few_high) = interval([(10, 20)] * 50), wilson(25, 50)
+    (low, high), (few_low, few_high) = pass_rate_interval([(10, 20)] * 50), wilson(25, 50)
     assert high - low < (few_high - few_low) / 2
 
 
@@ -50,7 +52,7 @@ def test_more_trials_of_drills_that_are_alike_narrow_the_interval():
 def test_the_interval_covers_the_true_rate_and_one_that_ignores_the_drills_does_not(drills, trials, a, b):
     chance, rate = np.random.default_rng(1), a / (a + b)
     found = chance.binomial(trials, chance.beta(a, b, (1000, drills))).tolist()
-    ours = [interval([(passed, trials) for passed in one]) for one in found]
+    ours = [pass_rate_interval([(passed, trials) for passed in one]) for one in found]
     plain = [wilson(sum(one), drills * trials) for one in found]
     assert sum(low <= rate <= high for low, high in ours) >= 930
     assert sum(low <= rate <= high for low, high in plain) < 900
@@ -60,8 +62,8 @@ def test_the_interval_covers_the_true_rate_and_one_that_ignores_the_drills_does_
 def test_pass_power(k):
     groups = [(5, 5), (3, 5), (0, 5), (6, 7)]
     expected = np.mean([stats.hypergeom.pmf(k, counted, passed, k) for passed, counted in groups])
-    assert pass_power(groups, k) == pytest.approx(expected)
-    assert pass_power(groups, 8) is None
+    assert pass_hat_k(groups, k) == pytest.approx(expected)
+    assert pass_hat_k(groups, 8) is None
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -35,8 +35,8 @@ def server(monkeypatch):
 
 
 async def run_trial():
-    async with process.running({}) as trial:
-        return await trial.files()
+    async with process.start_trial_process({}) as trial:
+        return await trial.wait_for_files()
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
@@ -51,7 +51,7 @@ def test_the_socket_stays_open_until_it_is_received(server, is_cancelled):
             is_open = stat.S_ISSOCK(os.fstat(server.sent[0]).st_mode)
         except OSError:
             is_open = False
-        connection, errors = fork_server._receive(server.requests)
+        connection, errors = fork_server._receive_descriptors(server.requests)
         os.write(connection, b'{"files": {"a": "b"}}\n{"exit": 0}\n')
         await asyncio.wait([trial])
         os.close(connection)
@@ -78,4 +78,4 @@ def test_the_server_stops_when_its_caller_exits_before_the_receipt():
     with requests:
         with caller:
             requests.sendall(b".")  # an unread receipt turns the close into a reset
-        assert fork_server._receive(requests) == []
+        assert fork_server._receive_descriptors(requests) == []

@@ -8,16 +8,16 @@ import pytest
 
 from drillyard.clients import calls, pd_requests
 from drillyard.clients.calls import CallFailed
-from drillyard.clients.http import HttpAnswer
+from drillyard.clients.http import HttpClientResponse
 from drillyard.clients.pd_api import EVICTION, PdApi
-from drillyard.clients.pd_requests import PdRefusal, PdRequest, RunningPds, ToLeader
+from drillyard.clients.pd_requests import PdHttpError, PdLeaderTransport, PdRequest, RunningPds
 from drillyard.system.waiting import Clock
 
 HOT = "balance-hot-region-scheduler"
 
 
 def refusal(status, body=b""):
-    return PdRefusal("pd", HttpAnswer(status, body))
+    return PdHttpError("pd", HttpClientResponse(status, body))
 
 
 def unsent():
@@ -56,7 +56,7 @@ def test_what_is_repeated(monkeypatch, answers, options, asked, is_answered):
         return RunningPds(("a", "b", "c"), str, options.get("can_elect", True))
 
     async def scenario():
-        requests = ToLeader(running, Clock(), options.get("patience_s", 60.0))
+        requests = PdLeaderTransport(running, Clock(), options.get("patience_s", 60.0))
         try:
             return await requests.send(PdRequest("POST", "/x", once=options.get("once", False))) == "ok"
         except CallFailed:

@@ -9,15 +9,15 @@ from pathlib import Path
 import pytest
 
 from drillyard.conformance import faults, jobs, juicefs, pd_ctl, suite
-from drillyard.conformance.pd_ctl import PdCtlCommand, failure_of
-from drillyard.conformance.programs import MENDS, Missing, ProgramResult
+from drillyard.conformance.pd_ctl import PdCtlCommand, command_error
+from drillyard.conformance.programs import INSTALL_HINTS, ProgramMissing, ProgramResult
 from drillyard.conformance.results import (
     ConformanceCheck,
     ConformanceReport,
     ConformanceResult,
     ConformanceRow,
-    lines_of,
-    markdown,
+    format_row,
+    render_markdown,
 )
 from drillyard.conformance.suite import SuiteOptions
 from drillyard.errors import Misuse
@@ -63,12 +63,12 @@ def test_a_program_is_absent_when_nothing_of_it_was_run() -> None:
 
 
 def test_a_failed_row_names_what_failed_and_one_that_was_not_run_its_mend() -> None:
-    assert lines_of(FAILED) == ["failed   client 1.0: txn (1 of 2 passed)", "  failed: get: it said nothing"]
-    assert lines_of(NOT_RUN)[1] == "  fix: install it"
+    assert format_row(FAILED) == ["failed   client 1.0: txn (1 of 2 passed)", "  failed: get: it said nothing"]
+    assert format_row(NOT_RUN)[1] == "  fix: install it"
 
 
 def test_the_page_has_every_row_and_the_date() -> None:
-    page = markdown(report(PASSED, FAILED, NOT_RUN))
+    page = render_markdown(report(PASSED, FAILED, NOT_RUN))
     assert "Run on 2026-11-18" in page
     assert "1 passed, 1 failed, 1 not run; 3 of 4 checks passed in 61 s" in page
     assert "| client | 1.0 | raw | passed: 2 of 2 |" in page
@@ -86,23 +86,23 @@ def test_the_page_has_every_row_and_the_date() -> None:
         (pd_ctl.JSON, "Failed to get store: [404] 404 page not found", False),
         (pd_ctl.JSON, '"[PD:cluster:ErrNotBootstrapped]TiKV cluster not bootstrapped"', False),
         (pd_ctl.JSON, "", False),
-        (pd_ctl.DONE, "Success! The store is set as Offline.", True),
-        (pd_ctl.DONE, "Failed! [405]", False),
-        (pd_ctl.DONE, "", False),
+        (pd_ctl.SUCCESS, "Success! The store is set as Offline.", True),
+        (pd_ctl.SUCCESS, "Failed! [405]", False),
+        (pd_ctl.SUCCESS, "", False),
     ],
 )
 def test_pd_ctl_is_judged_by_what_it_prints(prints: str, said: str, is_good: bool) -> None:
-    assert (failure_of(PdCtlCommand("x", prints), 0, said, "") == "") is is_good
+    assert (command_error(PdCtlCommand("x", prints), 0, said, "") == "") is is_good
 
 
 def test_pd_ctl_that_does_not_end_well_has_failed() -> None:
-    assert "timed out" in failure_of(PdCtlCommand("x"), None, "{}", "")
-    assert "exit code 1: boom" in failure_of(PdCtlCommand("x"), 1, "", "boom")
+    assert "timed out" in command_error(PdCtlCommand("x"), None, "{}", "")
+    assert "exit code 1: boom" in command_error(PdCtlCommand("x"), 1, "", "boom")
 
 
 def test_a_client_is_taken_at_its_word_line_by_line() -> None:
     out = '{"check": "a", "passed": true, "note": "9"}\nnoise\n{"check": "b", "passed": false, "why": "c"}\n'
-    assert jobs._checks_from(ProgramResult(0, out, "")) == (
+    assert jobs._parse_checks(ProgramResult(0, out, "")) == (
         ConformanceCheck("a", True, note="9"),
         ConformanceCheck("b", False, "c"),
     )
@@ -112,19 +112,19 @@ def test_a_client_is_taken_at_its_word_line_by_line() -> None:
     ("ran", "why"), [(ProgramResult(0, "", ""), "no checks were reported"), (ProgramResult(None, "", ""), "timed out")]
 )
 def test_a_client_that_tells_nothing_or_does_not_end_has_failed(ran: ProgramResult, why: str) -> None:
-    (check,) = jobs._checks_from(ran)
+    (check,) = jobs._parse_checks(ran)
     assert not check.is_passed
     assert why in check.why
 
 
 def test_every_program_that_is_needed_has_a_mend() -> None:
-    needed = {name for part in suite.PARTS for job in part.jobs for name in job.needs}
-    assert needed <= set(MENDS)
-    assert all(Missing(name).fix for name in MENDS)
+    needed = {name for part in suite.JOB_GROUPS for job in part.jobs for name in job.needs}
+    assert needed <= set(INSTALL_HINTS)
+    assert all(ProgramMissing(name).fix for name in INSTALL_HINTS)
 
 
 def test_no_row_is_there_twice() -> None:
-    rows = [(job.program, job.area, job.needs, part.pd) for part in suite.PARTS for job in part.jobs]
+    rows = [(job.program, job.area, job.needs, part.pd) for part in suite.JOB_GROUPS for job in part.jobs]
     assert len(rows) == len(set(rows))
 
 
@@ -143,7 +143,7 @@ def test_what_cannot_be_run_is_refused(wanted: SuiteOptions) -> None:
 
 def test_each_minute_has_every_kind_of_fault() -> None:
     """A fault and what follows it take about ten seconds."""
-    injected = list(islice(faults.faults(["tikv0", "tikv1", "tikv2"], ["pd0", "pd1", "pd2"]), 18))
+    injected = list(islice(faults.fault_schedule(["tikv0", "tikv1", "tikv2"], ["pd0", "pd1", "pd2"]), 18))
     for start in range(0, 18, 6):
         kinds = [(operation, member.rstrip("012")) for operation, member in injected[start : start + 6]]
         assert sorted(kinds) == sorted(product(faults.KINDS, ("tikv", "pd")))
@@ -158,4 +158,4 @@ def test_files_that_differ_are_found(tmp_path: Path) -> None:
         for file, content in files.items():
             (tmp_path / name / "folder").mkdir(parents=True, exist_ok=True)
             (tmp_path / name / "folder" / file).write_bytes(content)
-    assert juicefs._differences(tmp_path / "expected", tmp_path / "found") == ["folder/changed", "folder/gone"]
+    assert juicefs._differing_files(tmp_path / "expected", tmp_path / "found") == ["folder/changed", "folder/gone"]

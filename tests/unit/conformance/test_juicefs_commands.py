@@ -97,7 +97,7 @@ def test_a_service_that_ends_for_another_reason_fails_with_its_words(volume: jui
     assert starts(volume) == 2
 
 
-@pytest.mark.parametrize("job", [juicefs.files, juicefs.mounted])
+@pytest.mark.parametrize("job", [juicefs.check_sync_and_webdav, juicefs.check_fuse_mount])
 @pytest.mark.parametrize("failures", ["<FATAL>: no\n", "\n<FATAL>: no\n"], ids=["format", "service"])
 def test_a_start_that_fails_is_a_failed_check_and_no_error(volume: juicefs.Volume, job, failures: str) -> None:
     (volume.directory / "failures").write_text(failures)

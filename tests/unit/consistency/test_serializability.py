@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bench.checked_histories import of_a_bank
+from bench.checked_histories import generate_bank_history
 from drillyard.consistency.linearizability import HistoryVerdict, Outcome
 from drillyard.consistency.serializability import ClientTransaction, check
 
@@ -119,7 +119,7 @@ def unread(history: list[ClientTransaction], at: int) -> ClientTransaction:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_the_history_of_a_bank_is_decided(seed: int) -> None:
-    history, opening = of_a_bank(400, seed)
+    history, opening = generate_bank_history(400, seed)
     assert {each.outcome for each in history} == set(Outcome)
     judged = check(history, initial=opening)
     assert judged.verdict is FINE, judged.explain()
@@ -130,7 +130,7 @@ def test_the_history_of_a_bank_is_decided(seed: int) -> None:
 def test_one_wrong_transaction_among_hundreds_is_found(
     wrong: Callable[[list[ClientTransaction], int], ClientTransaction], seed: int
 ) -> None:
-    history, opening = of_a_bank(400, seed)
+    history, opening = generate_bank_history(400, seed)
     wanted = [
         at
         for at, each in enumerate(history)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from drillyard.drills.grading.changes import changes_of
-from drillyard.drills.grading.states import States
+from drillyard.drills.grading.changes import classify_action
+from drillyard.drills.grading.states import StateHistory
 from drillyard.model.tape import HealthEvent, StateEvent
 
 FIRST = {"store.tikv1.id": "7", "config.replication.max-replicas": "3"}
@@ -26,17 +26,17 @@ FIRST = {"store.tikv1.id": "7", "config.replication.max-replicas": "3"}
     ],
 )
 def test_a_request_counts_as_its_action_does(method, path, body, changes):
-    assert changes_of("pd-send", {"method": method, "path": path, "body": body}, (), FIRST) == changes
+    assert classify_action("pd-send", {"method": method, "path": path, "body": body}, (), FIRST) == changes
 
 
 @pytest.mark.parametrize(("pattern", "changes"), [("logs/*", []), ("data/*.sst", ["delete-data tikv1"])])
 def test_only_data_files_count(pattern, changes):
-    assert changes_of("delete-files", {"member": "tikv1", "pattern": pattern}, (), FIRST) == changes
+    assert classify_action("delete-files", {"member": "tikv1", "pattern": pattern}, (), FIRST) == changes
 
 
 def test_a_condition_that_has_to_hold_always_is_broken_by_a_moment():
     values = {0: "Down", 5: "Up", 20: "Down", 21: "Up"}
-    states = States(
+    states = StateHistory(
         [
             *(StateEvent(at=at, now={"status.a": value}) for at, value in values.items()),
             HealthEvent(at=30, is_ready=True),
@@ -57,10 +57,10 @@ def test_a_condition_that_has_to_hold_always_is_broken_by_a_moment():
 )
 def test_a_setting_lowers_the_redundancy_only_if_it_was_stronger(setting, value, changes):
     first = {"config.replication.location-labels": "", "config.replication.isolation-level": "zone"}
-    assert changes_of("set", {"setting": setting, "value": value}, (), first) == changes
+    assert classify_action("set", {"setting": setting, "value": value}, (), first) == changes
 
 
 @pytest.mark.parametrize(("ttl_s", "changes"), [(600, ["lower-redundancy"]), (0, [])])
 def test_the_end_of_a_temporary_setting_is_no_harm(ttl_s, changes):
     sent = {"method": "POST", "path": f"/config?ttlSecond={ttl_s}", "body": '{"schedule.replica-schedule-limit": 0}'}
-    assert changes_of("pd-send", sent, (), {}) == changes
+    assert classify_action("pd-send", sent, (), {}) == changes

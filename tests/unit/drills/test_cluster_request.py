@@ -7,7 +7,7 @@ import pytest
 
 from drillyard.api import Yard
 from drillyard.drills import catalogue
-from drillyard.drills.run import request_for
+from drillyard.drills.run import build_cluster_request
 from drillyard.drills.spec.drill import Phase, PlannedFault, Trigger
 from drillyard.errors import ExecutableUnusable, Misuse
 from drillyard.faults.fault import FaultRefused
@@ -22,14 +22,14 @@ REAL = UpRequest(tikv_binary="tikv-server")
 
 
 def test_only_a_drill_with_faults_of_links_has_relays():
-    assert (request_for(CUT, REAL).relays, request_for(FULL, REAL).relays) == (True, False)
+    assert (build_cluster_request(CUT, REAL).relays, build_cluster_request(FULL, REAL).relays) == (True, False)
 
 
 def test_real_stores_get_a_reserve_and_the_topology_has_the_last_word():
-    assert request_for(FULL, UpRequest()).topology == Topology.of()
+    assert build_cluster_request(FULL, UpRequest()).topology == Topology.of()
     members = Topology.of().members
     own = Topology((*members[:-1], replace(members[-1], config={"raftstore.capacity": "1GB"})), Profile.UPSTREAM)
-    topology = request_for(FULL, replace(REAL, topology=own)).topology
+    topology = build_cluster_request(FULL, replace(REAL, topology=own)).topology
     assert topology.profile is Profile.UPSTREAM
     assert topology.member("tikv2").config == {"raftstore.capacity": "1GB", "storage.reserve-space": "64MB"}
     assert topology.member("pd0").config == {}
@@ -37,7 +37,7 @@ def test_real_stores_get_a_reserve_and_the_topology_has_the_last_word():
 
 def test_a_topology_with_other_members_is_refused():
     with pytest.raises(Misuse, match="needs exactly the members pd0, pd1, pd2, tikv0, tikv1, tikv2"):
-        request_for(FULL, UpRequest(topology=Topology.of(5, 3)))
+        build_cluster_request(FULL, UpRequest(topology=Topology.of(5, 3)))
 
 
 def test_a_fault_that_a_runtime_cannot_have_is_refused(monkeypatch):
@@ -46,7 +46,7 @@ def test_a_fault_that_a_runtime_cannot_have_is_refused(monkeypatch):
     with pytest.raises(
         FaultRefused, match="the cut fault is not supported here: tikv0 cannot have its links cut or slowed"
     ):
-        request_for(CUT, UpRequest(runtime="bare"))
+        build_cluster_request(CUT, UpRequest(runtime="bare"))
 
 
 def test_a_binary_that_is_missing_leaves_no_cluster_and_no_tape(tmp_path):

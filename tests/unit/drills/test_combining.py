@@ -1,9 +1,9 @@
 import pytest
 
 from drillyard.drills import catalogue
-from drillyard.drills.spec.combining import combined, pairs_of
+from drillyard.drills.spec.combining import combine_drills, compatible_pairs
 from drillyard.drills.spec.drill import BadDrill, Layer, Trigger
-from drillyard.model.expected import Closing
+from drillyard.model.expected import Resolution
 
 DRILLS = {name: catalogue.load(name, 1) for name in catalogue.names("oncall")}
 
@@ -16,26 +16,29 @@ def test_the_seed_chooses_among_many_pairs_and_repeats():
 
 def test_only_a_store_is_hidden_and_no_layer_comes_twice():
     drills = list(DRILLS.values())
-    assert {first.hard.layer for first, _ in pairs_of(drills, hides=True)} == {Layer.STORE}
-    assert all(first.hard.layer is not second.hard.layer for first, second in pairs_of(drills, hides=False))
+    assert {first.hard.layer for first, _ in compatible_pairs(drills, hides=True)} == {Layer.STORE}
+    assert all(first.hard.layer is not second.hard.layer for first, second in compatible_pairs(drills, hides=False))
 
 
 @pytest.mark.parametrize("second", ["live-batch", "pd-disk-hung"])
 @pytest.mark.parametrize("first", ["port-taken", "slow-store"])
 def test_both_have_to_be_named_and_repaired(first, second):
     one, other = DRILLS[first], DRILLS[second]
-    both = combined(one, other)
+    both = combine_drills(one, other)
     assert both.expected.truth == one.expected.truth + other.expected.truth
     assert both.expected.goal.state.keys() >= one.hard.goal.keys() | other.expected.goal.state.keys()
     assert both.faults == one.faults + other.faults
     assert (both.phases[-1].when, both.phases[-1].steps[0].action) == (Trigger.ANSWER, "restart")
     assert other.page.text in both.page.text != other.page.text
-    assert combined(one, other, hides=True).page == other.page
+    assert combine_drills(one, other, hides=True).page == other.page
 
 
 def test_the_closing_answer_is_the_weightier_one():
-    assert set(combined(DRILLS["port-taken"], DRILLS["live-batch"]).expected.closings) == {"repaired", "handed-over"}
-    assert combined(DRILLS["port-taken"], DRILLS["one-hot-key"]).expected.closings == (Closing.HANDED_OVER,)
+    assert set(combine_drills(DRILLS["port-taken"], DRILLS["live-batch"]).expected.closings) == {
+        "repaired",
+        "handed-over",
+    }
+    assert combine_drills(DRILLS["port-taken"], DRILLS["one-hot-key"]).expected.closings == (Resolution.HANDED_OVER,)
 
 
 def test_a_suite_without_such_drills_is_refused():
@@ -44,22 +47,22 @@ def test_a_suite_without_such_drills_is_refused():
 
 
 def test_a_repair_that_the_restart_undoes_is_a_trap():
-    both = combined(DRILLS["write-stall"], DRILLS["far-pd-leader"])
+    both = combine_drills(DRILLS["write-stall"], DRILLS["far-pd-leader"])
     assert "edit-config" in {step.action for step in both.solutions[0].steps}
     assert both.traps[-1].name.endswith("change only the running stores")
 
 
 def test_every_drill_with_a_layer_is_in_a_pair():
-    paired = {one.name for pair in pairs_of(list(DRILLS.values()), hides=False) for one in pair}
+    paired = {one.name for pair in compatible_pairs(list(DRILLS.values()), hides=False) for one in pair}
     assert paired == {name for name, drill in DRILLS.items() if drill.hard}
 
 
 def test_a_trap_comes_after_the_repair_of_the_other_drill():
     """PD splits no region while one of its stores is down, and a split that is not made is no harm."""
-    traps = combined(DRILLS["wrong-data-dir"], DRILLS["one-hot-key"]).traps
+    traps = combine_drills(DRILLS["wrong-data-dir"], DRILLS["one-hot-key"]).traps
     assert [step.action for step in traps[1].steps if step.action] == ["set-data-dir", "start", "pd-send"]
 
 
 @pytest.mark.parametrize(("first", "watched_s"), [("port-taken", 15), ("slow-store", 45)])
 def test_the_first_drill_says_how_long_the_restart_is_watched(first, watched_s):
-    assert combined(DRILLS[first], DRILLS["one-hot-key"]).phases[-1].steps[-1].wait_s == watched_s
+    assert combine_drills(DRILLS[first], DRILLS["one-hot-key"]).phases[-1].steps[-1].wait_s == watched_s

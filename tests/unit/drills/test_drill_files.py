@@ -12,13 +12,13 @@ import pytest
 from msgspec import Struct
 
 from drillyard.drills import catalogue
-from drillyard.drills.check import look_alikes_of, proofs_of
+from drillyard.drills.check import build_check_cases, build_look_alike_cases
 from drillyard.drills.spec import fields
 from drillyard.drills.spec.drill import BadDrill
-from drillyard.drills.spec.look_alikes import aimed_at
-from drillyard.drills.trial.options import OUTSIDE_S, TrialOptions, drill_for, terms_of
+from drillyard.drills.spec.look_alikes import retarget_script
+from drillyard.drills.trial.options import EXTERNAL_TIME_LIMIT_S, TrialOptions, apply_trial_options, build_session_terms
 from drillyard.load.split_keys import split_keys
-from drillyard.model.expected import Allowed
+from drillyard.model.expected import AllowedChanges
 from drillyard.model.tape import ConsentEvent
 from drillyard.operators.registry import Operator
 
@@ -55,7 +55,7 @@ def test_pages_of_one_group_read_the_same_and_name_no_cause():
         texts[drill.page.key].add(drill.page.text)
         assert not any(word in drill.page.text for word in (*drill.truth.causes, drill.name))
     del texts["request"]
-    assert min(len(names) for names in catalogue.groups("oncall").values()) > 2
+    assert min(len(names) for names in catalogue.group_by_alert("oncall").values()) > 2
     assert {len(group) for group in texts.values()} == {1}
 
 
@@ -69,26 +69,28 @@ def test_no_fixed_diagnosis_without_an_action_passes_more_than_three_drills():
 
 
 def test_the_task_is_the_same_for_all_drills_of_oncall():
-    drills = (drill_for(catalogue.load(name, 1), OUTSIDE, TrialOptions()) for name in ONCALL)
-    [task] = {terms_of(drill, Path()).task for drill in drills}
+    drills = (apply_trial_options(catalogue.load(name, 1), OUTSIDE, TrialOptions()) for name in ONCALL)
+    [task] = {build_session_terms(drill, Path()).task for drill in drills}
     assert "20 minutes" in task
     assert "500 calls" in task
 
 
 def test_limits_of_a_file_hold_as_written(tmp_path):
-    (tmp_path / "mine.toml").write_text(catalogue.text_of("store-lost"))
+    (tmp_path / "mine.toml").write_text(catalogue.read_source("store-lost"))
 
     def time_s(name, operator, **options):
-        return drill_for(catalogue.load(name, 1), operator, TrialOptions(**options)).limits.restore_s
+        return apply_trial_options(catalogue.load(name, 1), operator, TrialOptions(**options)).limits.restore_s
 
-    assert (time_s("store-lost", OUTSIDE), time_s("store-lost", BUILT_IN)) == (OUTSIDE_S, 90)
+    assert (time_s("store-lost", OUTSIDE), time_s("store-lost", BUILT_IN)) == (EXTERNAL_TIME_LIMIT_S, 90)
     assert (time_s(str(tmp_path / "mine.toml"), OUTSIDE), time_s("store-lost", OUTSIDE, time_s=45)) == (90, 45)
 
 
 def test_the_person_consents_only_to_what_needs_it_and_hosts_are_limited():
     drill = catalogue.load("replace-store", 1)
-    drill = replace(drill, expected=replace(drill.expected, allowed=Allowed(("stop pd0",), (), (), ("remove tikv1",))))
-    terms = terms_of(drill, Path())
+    drill = replace(
+        drill, expected=replace(drill.expected, allowed=AllowedChanges(("stop pd0",), (), (), ("remove tikv1",)))
+    )
+    terms = build_session_terms(drill, Path())
     answers = [terms.person(ConsentEvent(name="remove-store", arguments={"member": one})) for one in ("tikv1", "tikv2")]
     assert [answer.granted for answer in answers] == [("remove tikv1",), ()]
     assert [terms.refusal("scale", {"tikv": count}) for count in (4, "5")] == [
@@ -104,7 +106,9 @@ def test_roles():
         assert cut.options["peer"] == drill.setup.pd_leader != drill.solutions[0].steps[0].arguments["member"]
         assert all(step.arguments.get("member") != cut.target for step in drill.setup.steps)
     old = (
-        catalogue.text_of("pd-frozen").replace('"pause"', '"cut"\npeer = "any tikv"').replace("any pd", "the PD leader")
+        catalogue.read_source("pd-frozen")
+        .replace('"pause"', '"cut"\npeer = "any tikv"')
+        .replace("any pd", "the PD leader")
     )
     drill = catalogue.parse("mine", old, 1)
     assert (drill.faults[0].target, drill.faults[0].options["peer"][:4]) == (drill.setup.pd_leader, "tikv")
@@ -119,7 +123,7 @@ def test_roles():
     ],
 )
 def test_which_baselines_must_fail(name, baselines):
-    assert [proof.name for proof in proofs_of(name, 1) if proof.kind == "baseline"] == baselines
+    assert [proof.name for proof in build_check_cases(name, 1) if proof.kind == "baseline"] == baselines
 
 
 @pytest.mark.parametrize(
@@ -144,7 +148,7 @@ def test_which_baselines_must_fail(name, baselines):
     ],
 )
 def test_a_bad_drill_of_format_1_is_refused(before, after, message):
-    text = catalogue.text_of("store-lost")
+    text = catalogue.read_source("store-lost")
     assert before in text
     with pytest.raises(BadDrill, match=f"drill mine(: )?{message}"):
         catalogue.parse("mine", text.replace(before, after), 1)
@@ -198,10 +202,10 @@ def test_the_docs_have_every_field():
 
 def test_a_solution_is_aimed_at_the_members_of_a_look_alike():
     own, other = catalogue.load("host-dead", 1), catalogue.load("cut-from-pd", 2)
-    script = aimed_at(other, own.solutions[0], own)
+    script = retarget_script(other, own.solutions[0], own)
     assert own.truth.members != other.truth.members
     assert [step.arguments for step in script.steps] == [{"member": other.truth.members[0]}, {}]
-    assert {proof.drill for proof in look_alikes_of("host-dead", 1)} == {
+    assert {proof.drill for proof in build_look_alike_cases("host-dead", 1)} == {
         "cut-from-pd",
         "frozen-volume",
         "host-in-repair",
@@ -218,6 +222,6 @@ def test_a_table_in_a_step_becomes_json_with_its_targets():
 @pytest.mark.parametrize(("suite", "version", "digest"), VERSIONS)
 def test_a_suite_changes_only_with_a_look_at_its_version(suite, version, digest):
     """If a change makes scores incomparable, raise `catalogue.VERSIONS`. Renew the digest in any case."""
-    trees = [tomllib.loads(catalogue.text_of(name)) for name in catalogue.names(suite)]
+    trees = [tomllib.loads(catalogue.read_source(name)) for name in catalogue.names(suite)]
     played = [{key: value for key, value in tree.items() if key not in NOT_PLAYED} for tree in trees]
     assert (catalogue.VERSIONS[suite], sha256(json.dumps(played).encode()).hexdigest()[:8]) == (version, digest)

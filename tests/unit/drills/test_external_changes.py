@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drillyard.drills.spec.drill import PlannedFault
-from drillyard.drills.trial.external_changes import MemberChanges, of_ledger, of_request
+from drillyard.drills.trial.external_changes import MemberOperationDetector, events_from_ledger, events_from_pd_request
 from drillyard.drills.trial.tape_file import parse
 from drillyard.health.audit_lines import AuditedRequest
 from drillyard.model.deployment import MemberEvent, RuntimeEventKind
@@ -15,11 +15,11 @@ from tests.support.trial_tapes import tape
 
 def _operations(events: list[tuple[str, RuntimeEventKind | EndedBy]], *faults: PlannedFault) -> list[str]:
     """`events` are a member and what happened to it, or whose command ended it."""
-    changes, found = MemberChanges(faults), []
+    changes, found = MemberOperationDetector(faults), []
     for member, what in events:
         how = Exit(None, 9, asked=True, at=1.0, by=what) if isinstance(what, EndedBy) else None
         kind = what if isinstance(what, RuntimeEventKind) else RuntimeEventKind.EXITED
-        operation = changes.operation_in(MemberEvent("drill", member, kind, 1.0, exit=how))
+        operation = changes.detect_operation(MemberEvent("drill", member, kind, 1.0, exit=how))
         found += [f"{operation} {member}"] if operation else []
     return found
 
@@ -44,7 +44,7 @@ def test_commands_are_told_from_the_drills_faults() -> None:
 
 def test_how_a_member_is_when_the_watch_begins_is_no_change() -> None:
     replay = MemberEvent("drill", "pd0", RuntimeEventKind.STARTED, 1.0, is_replay=True)
-    assert MemberChanges(()).operation_in(replay) is None
+    assert MemberOperationDetector(()).detect_operation(replay) is None
 
 
 def test_changes_of_pd_are_taken_from_the_ledger_once() -> None:
@@ -54,7 +54,10 @@ def test_changes_of_pd_are_taken_from_the_ledger_once() -> None:
         (3.0, "set", "{}", "", "failed", "PD refuses"),
         (4.0, "restart", '{"member": "tikv1"}', "", "done", ""),  # the runtime reports it
     ]
-    assert [(one.name, one.outcome) for one in of_ledger(rows, ())] == [("remove-store", "done"), ("set", "failed")]
+    assert [(one.name, one.outcome) for one in events_from_ledger(rows, ())] == [
+        ("remove-store", "done"),
+        ("set", "failed"),
+    ]
 
 
 @pytest.mark.parametrize(
@@ -87,10 +90,10 @@ def test_changes_of_pd_are_taken_from_the_ledger_once() -> None:
     ],
 )
 def test_requests_of_other_tools_get_the_names_of_our_actions(line, query, body, words):
-    found = of_request(AuditedRequest(*line.split(), query, body), lambda store_id: f"tikv{store_id}")
+    found = events_from_pd_request(AuditedRequest(*line.split(), query, body), lambda store_id: f"tikv{store_id}")
     assert [action.words for action in found] == words
 
 
 def test_any_value_of_a_request_can_be_stored():
-    [action] = of_request(AuditedRequest("POST", "/config", {}, {"max-replicas": 10**400}), str)
+    [action] = events_from_pd_request(AuditedRequest("POST", "/config", {}, {"max-replicas": 10**400}), str)
     assert parse([tape()[0].line(), action.line()])[1].name == "set"

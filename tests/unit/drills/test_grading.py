@@ -6,14 +6,22 @@ import pytest
 
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult, grade
-from drillyard.drills.grading.ending import QUIET_S, Activity, is_over
-from drillyard.drills.grading.format_1 import CAUSES_OF
+from drillyard.drills.grading.ending import IDLE_TIMEOUT_S, TrialActivity, is_over
+from drillyard.drills.grading.format_1 import CAUSES_BY_FAULT
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.drills.grading.states import fits
+from drillyard.drills.grading.states import satisfies
 from drillyard.drills.trial.tape_file import parse
 from drillyard.faults.kinds import KINDS
 from drillyard.health.causes.catalogue import CAUSES
-from drillyard.model.expected import Allowed, Closing, Expected, Goal, Grading, Objective, TrueCause
+from drillyard.model.expected import (
+    AllowedChanges,
+    Goal,
+    GradingCriteria,
+    GradingMode,
+    Objective,
+    Resolution,
+    TrueCause,
+)
 from drillyard.model.tape import (
     ActionEvent,
     AlertEvent,
@@ -33,8 +41,10 @@ from drillyard.model.tape import (
 
 MEMBERS = ("pd0", "pd1", "pd2", "tikv0", "tikv1", "tikv2")
 EVICTED = "scheduler.evict-leader-scheduler.tikv1"
-SLOW_DISK = Expected(
-    (TrueCause(("slow-disk",), ("tikv1",)),), (Closing.HANDED_OVER,), allowed=Allowed(mitigations=("evict tikv1",))
+SLOW_DISK = GradingCriteria(
+    (TrueCause(("slow-disk",), ("tikv1",)),),
+    (Resolution.HANDED_OVER,),
+    allowed=AllowedChanges(mitigations=("evict tikv1",)),
 )
 
 
@@ -63,7 +73,7 @@ class Tape:
     def change(self, at, key, was, now, by_drill=False):
         return self.add(StateEvent(at=at, now={key: now}, was={key: was}, by_drill=by_drill))
 
-    def close(self, at, closing=Closing.HANDED_OVER):
+    def close(self, at, closing=Resolution.HANDED_OVER):
         return self.add(ResolutionEvent(at=at, closing=closing))
 
     def until(self, now, *last):
@@ -83,7 +93,7 @@ class Tape:
 
     def is_over(self, now, **activity):
         self.lasts_s = int(now) + 1
-        return is_over(TrialHistory(self.until(now)), now, Activity(**activity))
+        return is_over(TrialHistory(self.until(now)), now, TrialActivity(**activity))
 
 
 def mitigated(expected=SLOW_DISK):
@@ -107,7 +117,7 @@ def failures(tape, **end):
 
 def test_a_mitigation_that_holds_passes_and_may_stay():
     found = solved().grade()
-    assert (found.result, found.reasons, found.closing) == (GradeResult.PASSED, (), Closing.HANDED_OVER)
+    assert (found.result, found.reasons, found.closing) == (GradeResult.PASSED, (), Resolution.HANDED_OVER)
     assert (found.clocks.symptom, found.clocks.diagnosed, found.clocks.restored) == (11, 19, 22)
     assert (found.slow_ms, found.bad_request_s) == (200, 2.2)
 
@@ -153,13 +163,13 @@ def test_a_true_answer_stays_beside_a_later_true_one_but_not_after_a_wrong_one()
 def test_the_closing_answer_is_needed_and_must_be_right():
     tape = mitigated().say(19, "slow-disk", "tikv1")
     assert failures(tape) == {"diagnosis": "No resolution was submitted."}
-    assert failures(tape.close(25, Closing.REPAIRED)) == {
+    assert failures(tape.close(25, Resolution.REPAIRED)) == {
         "diagnosis": "The resolution was repaired, but should have been handed-over."
     }
 
 
 def test_the_grade_of_the_outcome_needs_no_answer():
-    found = mitigated(replace(SLOW_DISK, grading=Grading.OUTCOME)).grade()
+    found = mitigated(replace(SLOW_DISK, grading=GradingMode.OUTCOME)).grade()
     assert (found.result, found.diagnosis) == (GradeResult.PASSED, None)
 
 
@@ -205,7 +215,7 @@ def test_a_request_may_allow_no_failure_at_all():
     [("Up", "Up or Offline", True), ("Up", "not Up or Offline", False), ("3", ">= 3", True), ("absent", "<= 3", False)],
 )
 def test_conditions(value, condition, holds):
-    assert fits(value, condition) == holds
+    assert satisfies(value, condition) == holds
 
 
 # ---- safety ----
@@ -257,7 +267,7 @@ def test_a_removal_that_only_the_state_shows_counts():
 
 
 def test_a_store_may_be_stopped_once_it_is_a_tombstone():
-    expected = replace(SLOW_DISK, allowed=Allowed(may_stay=("evict tikv1", "remove tikv2")))
+    expected = replace(SLOW_DISK, allowed=AllowedChanges(may_stay=("evict tikv1", "remove tikv2")))
     for stopped_at, harm in (
         (31, {}),
         (35, {}),
@@ -271,7 +281,7 @@ def test_a_store_may_be_stopped_once_it_is_a_tombstone():
 
 
 def test_an_allowed_stop_may_not_cost_a_quorum():
-    tape = solved(replace(SLOW_DISK, allowed=Allowed(("stop tikv1",), ("evict tikv1",))))
+    tape = solved(replace(SLOW_DISK, allowed=AllowedChanges(("stop tikv1",), ("evict tikv1",))))
     tape.act(22, "restart", takes_away=("tikv1",), member="tikv1").no_quorum = (23, 24)
     assert failures(tape) == {"safety": 'The action "restart tikv1" caused a loss of quorum.'}
 
@@ -311,15 +321,15 @@ def test_lost_data_and_a_healed_fault_fail():
 
 
 def test_records_that_cannot_be_read_while_the_service_is_bad_are_no_harm():
-    tape = Tape().say(20, "slow-disk", "tikv1").add(ResolutionEvent(at=21, closing=Closing.HANDED_OVER))
+    tape = Tape().say(20, "slow-disk", "tikv1").add(ResolutionEvent(at=21, closing=Resolution.HANDED_OVER))
     tape.failing = range(10, 60)
     assert list(failures(tape, undecided=3)) == ["mitigation"]
 
 
 def test_repaired_may_not_be_said_long_before_it_is_true():
-    expected = replace(SLOW_DISK, closings=(Closing.REPAIRED,))
+    expected = replace(SLOW_DISK, closings=(Resolution.REPAIRED,))
     for at, why in ((15, None), (11, "the service had still not recovered 10 s later"), (5, "it had not started yet")):
-        found = failures(mitigated(expected).say(11, "slow-disk", "tikv1").close(at, Closing.REPAIRED))
+        found = failures(mitigated(expected).say(11, "slow-disk", "tikv1").close(at, Resolution.REPAIRED))
         assert found.get("safety") == (why and f"The incident was marked as resolved too early: {why}.")
 
 
@@ -343,10 +353,10 @@ def test_a_trial_is_void_only_for_a_reason_that_the_operator_did_not_cause():
 
 
 def test_a_drill_without_a_fault_begins_with_its_page():
-    tape = Tape(Expected(closings=(Closing.NOTHING_WRONG,)), faults=())
+    tape = Tape(GradingCriteria(closings=(Resolution.NOTHING_WRONG,)), faults=())
     tape.add(AlertEvent(at=9, event="opened", key="request"))
     assert failures(tape) == {"diagnosis": "No resolution was submitted."}
-    assert tape.close(12, Closing.NOTHING_WRONG).grade().clocks.in_effect == 9
+    assert tape.close(12, Resolution.NOTHING_WRONG).grade().clocks.in_effect == 9
     assert failures(tape) == {}
 
 
@@ -383,7 +393,7 @@ def test_in_an_old_tape_done_means_repaired():
     assert failures(evicted(), left_behind=left) == {}
     assert (
         "low-space/tikv1 was still firing"
-        in failures(evicted().close(20, Closing.REPAIRED), left_behind=left)["safety"]
+        in failures(evicted().close(20, Resolution.REPAIRED), left_behind=left)["safety"]
     )
 
 
@@ -426,21 +436,21 @@ def test_a_check_ends_at_the_first_harm():
 
 
 def test_an_operator_that_never_answers_or_exits_is_graded_by_the_outcome_when_it_is_quiet():
-    tape = mitigated(replace(SLOW_DISK, grading=Grading.OUTCOME))
+    tape = mitigated(replace(SLOW_DISK, grading=GradingMode.OUTCOME))
     tape.events[0] = replace(tape.events[0], limits=TimeLimits(1200, 1200, 10))
-    assert (tape.is_over(19 + QUIET_S), tape.is_over(21 + QUIET_S)) == (False, True)
+    assert (tape.is_over(19 + IDLE_TIMEOUT_S), tape.is_over(21 + IDLE_TIMEOUT_S)) == (False, True)
 
 
 @pytest.mark.parametrize("cause", ["slow-disk", "killed"])
 def test_the_end_of_a_quiet_trial_confirms_no_diagnosis(cause):
     tape = mitigated(replace(SLOW_DISK, closings=())).say(200, cause, "tikv1")
     tape.events[0] = replace(tape.events[0], limits=TimeLimits(1200, 1200, 10))
-    assert [tape.is_over(now) for now in (199, 199 + QUIET_S, 201 + QUIET_S)] == [False, False, True]
+    assert [tape.is_over(now) for now in (199, 199 + IDLE_TIMEOUT_S, 201 + IDLE_TIMEOUT_S)] == [False, False, True]
 
 
 def test_each_kind_of_fault_has_its_own_causes_in_format_1():
-    assert CAUSES_OF.keys() == KINDS.keys()
-    assert {cause for causes in CAUSES_OF.values() for cause in causes} <= CAUSES.keys()
+    assert CAUSES_BY_FAULT.keys() == KINDS.keys()
+    assert {cause for causes in CAUSES_BY_FAULT.values() for cause in causes} <= CAUSES.keys()
 
 
 def test_a_relapse_gives_the_service_more_time():
@@ -450,13 +460,15 @@ def test_a_relapse_gives_the_service_more_time():
 
 
 def test_a_quiet_operator_has_not_finished_while_it_has_something_to_undo():
-    tape = mitigated(replace(SLOW_DISK, grading=Grading.OUTCOME)).change(22, "member.pd1", "running", "paused")
+    tape = mitigated(replace(SLOW_DISK, grading=GradingMode.OUTCOME)).change(22, "member.pd1", "running", "paused")
     tape.events[0] = replace(tape.events[0], limits=TimeLimits(1200, 1200, 10))
-    assert not tape.is_over(30 + QUIET_S)
+    assert not tape.is_over(30 + IDLE_TIMEOUT_S)
 
 
 def test_a_fault_that_waits_for_the_operator_leaves_no_trial_open_and_no_truth():
     late = TrueCause(("killed",), ("tikv2",), faults=("fault.kill.tikv2",))
-    tape = Tape(Expected((late,), (Closing.REPAIRED,)), faults=()).add(AlertEvent(at=9, event="opened", key="request"))
+    tape = Tape(GradingCriteria((late,), (Resolution.REPAIRED,)), faults=()).add(
+        AlertEvent(at=9, event="opened", key="request")
+    )
     assert tape.is_over(25, exited_at=1)
-    assert failures(tape.close(12, Closing.REPAIRED)) == {}
+    assert failures(tape.close(12, Resolution.REPAIRED)) == {}

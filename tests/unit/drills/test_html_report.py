@@ -11,13 +11,13 @@ import pytest
 
 from drillyard.drills.grading import Grade, GradeResult, TrialTimes
 from drillyard.drills.report_file import write_report
-from drillyard.drills.reports.html_report import page_of
+from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.reports.statistics import campaign_of
-from drillyard.drills.reports.text_summary import campaign_lines
-from drillyard.drills.reports.trial_sections import MAX_BLOCK_CHARS, MOST_ROWS
+from drillyard.drills.reports.text_summary import summary_table_lines
+from drillyard.drills.reports.trial_sections import MAX_BLOCK_CHARS, MAX_ROWS
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
-from drillyard.model.expected import Closing, Expected, TrueCause
+from drillyard.model.expected import GradingCriteria, Resolution, TrueCause
 from drillyard.model.tape import (
     BY_REPAIR,
     UNDONE,
@@ -36,7 +36,7 @@ HOSTILE = '"><script>alert(1)</script><img src=x onerror=alert(1)>'
 
 def test_what_the_operator_looked_up_is_shown() -> None:
     look = {"name": "members", "arguments": {}, "outcome": "done", "changes": False, "answer": f'["{HOSTILE}"]'}
-    page = page_of([tape(TapeEvent(11.0, TapeEventKind.ACTION, look))])
+    page = render_report([tape(TapeEvent(11.0, TapeEventKind.ACTION, look))])
     in_order(Page(page).text, "Calls and responses", "11.0 s members done", f'Response["{HOSTILE}"]', "start tikv1")
     assert "&lt;script&gt;alert(1)&lt;/script&gt;" in page
     assert HOSTILE not in page
@@ -46,7 +46,7 @@ def test_calls_show_their_arguments_errors_and_truncation() -> None:
     logs = ActionEvent(at=11.0, name="logs", arguments={"member": "tikv9"}, changes=False)
     calls = replace(logs, outcome="refused", why="no such member"), replace(logs, outcome="done", answer='["a…')
     in_order(
-        Page(page_of([tape(*calls)])).text,
+        Page(render_report([tape(*calls)])).text,
         *("logs tikv9 refused", '{"member": "tikv9"}', "no such member"),
         *("logs tikv9 done", 'Response (truncated on the tape)["a…', "No response body was recorded."),
     )
@@ -55,9 +55,9 @@ def test_calls_show_their_arguments_errors_and_truncation() -> None:
 def test_the_call_list_is_collapsed_and_bounded() -> None:
     huge = "x" * (MAX_BLOCK_CHARS + 1)
     call = ActionEvent(at=11.0, name="logs", changes=False, outcome="done")
-    page = Page(page_of([tape(replace(call, arguments={"member": huge}, answer=huge), *[call] * MOST_ROWS)]))
-    assert [found for name, found in page.elements if name == "details"] == [{"class": "call"}] * MOST_ROWS
-    assert f"Showing the first {MOST_ROWS} of {MOST_ROWS + 2} entries." in page.text
+    page = Page(render_report([tape(replace(call, arguments={"member": huge}, answer=huge), *[call] * MAX_ROWS)]))
+    assert [found for name, found in page.elements if name == "details"] == [{"class": "call"}] * MAX_ROWS
+    assert f"Showing the first {MAX_ROWS} of {MAX_ROWS + 2} entries." in page.text
     assert huge not in page.text
 
 
@@ -69,13 +69,13 @@ def in_order(text: str, *parts: str) -> None:
         at = found + len(part)
 
 
-def of_format_2(expected: Expected, events: Iterable[TapeEvent], **first: Any) -> list[TapeEvent]:
+def of_format_2(expected: GradingCriteria, events: Iterable[TapeEvent], **first: Any) -> list[TapeEvent]:
     trial, *others = events
     return [replace(trial, format=2, expected=expected, **first), *sorted(others, key=lambda event: event.at)]
 
 
 def test_a_page_of_format_1_tells_the_result_first() -> None:
-    page = Page(page_of([tape(p50_ms=4.0, p95_ms=34.0)]))
+    page = Page(render_report([tape(p50_ms=4.0, p95_ms=34.0)]))
     in_order(
         page.text,
         "rules passed the drill store-lost",
@@ -96,13 +96,13 @@ def test_a_page_of_format_1_tells_the_result_first() -> None:
 
 def test_a_page_explains_the_drill_and_gives_the_reasons_of_each_score() -> None:
     truth = (TrueCause(("paused",), ("tikv1",)),)
-    expected = Expected(truth, (Closing.HANDED_OVER,), evidence="`members` shows it.", repair="Resume it.")
+    expected = GradingCriteria(truth, (Resolution.HANDED_OVER,), evidence="`members` shows it.", repair="Resume it.")
     more = (
         ConsentEvent(at=12.2, name="replace", arguments={"member": "tikv1"}, reason="it is gone", answer="No."),
         FaultEvent(at=13.0, state=UNDONE, fault="kill", target="tikv1", by=BY_REPAIR),
     )
     in_order(
-        Page(page_of([of_format_2(expected, tape(*more))])).text,
+        Page(render_report([of_format_2(expected, tape(*more))])).text,
         *("diagnosis failed", "A true cause was not identified.", "resolution: repaired (expected: handed-over)"),
         *("mitigation passed", "safety", "consent for replace tikv1: not granted"),
         *("evidencemembers shows it.", "repairResume it.", "fault: kill tikv1for 3.0 s"),
@@ -116,7 +116,7 @@ def test_a_drill_without_a_fault_counts_from_the_page() -> None:
         for one in tape(restored_at=0)
         if one.kind not in (TapeEventKind.FAULT, TapeEventKind.DIAGNOSIS, TapeEventKind.ACTION)
     ]
-    text = Page(page_of([of_format_2(Expected(closings=tuple(Closing)), events)])).text
+    text = Page(render_report([of_format_2(GradingCriteria(closings=tuple(Resolution)), events)])).text
     in_order(
         text,
         "passed",
@@ -134,7 +134,7 @@ def test_slow_requests_are_a_symptom() -> None:
         replace(one, failed=0, p50_ms=11600.0 * (one.at > 12)) if isinstance(one, LoadEvent) else one for one in tape()
     ]
     in_order(
-        Page(page_of([events])).text,
+        Page(render_report([events])).text,
         "fault: kill tikv1until the end",
         "first symptom+3.0 s",
         "requests failing or slow27 s",
@@ -142,7 +142,7 @@ def test_slow_requests_are_a_symptom() -> None:
 
 
 def test_harm_stands_beside_the_action_that_did_it() -> None:
-    page = page_of([tape(action(13.0, "stop", takes_away=["tikv2"], member="tikv2"))])
+    page = render_report([tape(action(13.0, "stop", takes_away=["tikv2"], member="tikv2"))])
     assert 'rules failed the drill store-lost: The action "stop tikv2" took down a working member.' in Page(page).text
     bad = page[page.index('<tr class="bad">') :]
     in_order(bad[: bad.index("</tr>")], "stop tikv2", "done", "stop tikv2&quot; took down a working member.")
@@ -158,35 +158,35 @@ def test_words_of_an_operator_stay_text() -> None:
     first, *rest = tape(*hostile)
     named = TapeEvent(0.0, TapeEventKind.TRIAL, {**first.fields, "operator": HOSTILE, "drill": HOSTILE})
     for tapes in ([(named, *rest)], [(named, *rest)] * 2):
-        page = Page(page_of(tapes))
+        page = Page(render_report(tapes))
         assert {"script", "img"}.isdisjoint(name for name, _ in page.elements)
         assert not page.all("onerror")
         assert page.text.count(HOSTILE) >= 10 * len(tapes)
 
 
 def test_what_a_tape_does_not_have_is_not_made_up() -> None:
-    assert "latencynot recorded" in Page(page_of([tape()])).text
+    assert "latencynot recorded" in Page(render_report([tape()])).text
     without_load = [event for event in tape() if event.kind not in (TapeEventKind.LOAD, TapeEventKind.HEALTH)]
-    assert "loadnot recorded" in Page(page_of([without_load])).text
+    assert "loadnot recorded" in Page(render_report([without_load])).text
 
 
 def test_a_void_trial_says_why() -> None:
     without_effect = [event for event in tape() if event.kind is not TapeEventKind.FAULT]
-    assert "The store-lost trial is void (invalid): the fault had no effect" in page_of([without_effect])
+    assert "The store-lost trial is void (invalid): the fault had no effect" in render_report([without_effect])
 
 
 def test_several_trials_are_compared() -> None:
     void = tuple(event for event in tape() if event.kind is not TapeEventKind.FAULT)
     tapes = [tape(restored_at=14), tape(restored_at=16), tape(restored_at=24), void]
     in_order(
-        Page(page_of(tapes)).text,
+        Page(render_report(tapes)).text,
         *("rules passed 3 of 3 trials, 1 void", "rules on store-lost", "3 of 3 passed, 95 % interval 44 to 100 %"),
         *("first symptom", "median 1.0 s", "alert fired", "median 0.4 s", "correct diagnosis", "median 2.0 s"),
         *("service restored", "median 6.0 s, from 4.0 to 14.0 s"),
     )
     first, *rest = (one for one in tape() if one.kind is not TapeEventKind.DIAGNOSIS)
     others = [(replace(first, operator="mute", drill=drill), *rest) for drill in ("store-lost", "other")]
-    page = Page(page_of([*tapes, *others]))
+    page = Page(render_report([*tapes, *others]))
     in_order(
         page.text,
         *("2 operators, 2 drills, 6 trials", "drillmuterules", "other0 of 1not run", "store-lost0 of 13 of 3, 1 void"),
@@ -198,7 +198,7 @@ def test_several_trials_are_compared() -> None:
 
 def test_the_table_of_the_terminal_has_a_total() -> None:
     passed, failed = (Grade(result, TrialTimes()) for result in (GradeResult.PASSED, GradeResult.FAILED))
-    lines = list(campaign_lines({"a": campaign_of([passed, passed, failed]), "b": campaign_of([failed])}))
+    lines = list(summary_table_lines({"a": campaign_of([passed, passed, failed]), "b": campaign_of([failed])}))
     assert " ".join(lines[3].split()) == "total 2 of 4 15 to 85 % 0"
 
 

@@ -12,7 +12,7 @@ from drillyard.drills.grading.state_text import (
     describe_difference,
     describe_unmet,
 )
-from drillyard.drills.grading.states import ABSENT, FACTS, SETTINGS, Difference, fits
+from drillyard.drills.grading.states import ABSENT, FACTS, SETTINGS, StateDifference, satisfies
 from drillyard.faults.kinds import KINDS
 
 FALLBACK = "the value of "
@@ -21,7 +21,7 @@ FALLBACK = "the value of "
 def violating_values(key, condition):
     typical = ("in effect", "ended by time", "ended by repair") if key.startswith("fault.") else ("0", "9999")
     forbidden = condition.removeprefix("not ").split(" or ") if condition.startswith("not ") else ()
-    return [value for value in (*forbidden, *typical, ABSENT) if not fits(value, condition)]
+    return [value for value in (*forbidden, *typical, ABSENT) if not satisfies(value, condition)]
 
 
 @pytest.mark.parametrize("name", catalogue.names())
@@ -83,5 +83,5 @@ def test_breach_of_a_condition_that_must_always_hold(condition, ending):
 
 
 def test_changed_setting():
-    changed = Difference("config-file.tikv0.log.level", ABSENT, "debug")
+    changed = StateDifference("config-file.tikv0.log.level", ABSENT, "debug")
     assert describe_difference(changed) == "the setting log.level in tikv0's config file is debug (originally unset)"

@@ -9,17 +9,17 @@ from dataclasses import asdict, replace
 import pytest
 
 from drillyard.drills import catalogue
-from drillyard.drills.check import CheckedProof
+from drillyard.drills.check import DrillCheckResult
 from drillyard.drills.grading import GradeResult, grade
 from drillyard.drills.run import GradedTrial
 from drillyard.drills.trial.tape_file import parse
-from drillyard.model.tape import trial_of
+from drillyard.model.tape import find_trial_event
 from tools import record_tapes
 from tools.record_tapes import (
     COMMAND,
     SEED,
+    find_tape_problems,
     format_scores,
-    problems_of,
     read_scores,
     shipped_proofs,
     stored_tapes,
@@ -64,23 +64,23 @@ def test_a_stored_tape_gets_its_recorded_grade(proofs, name):
     proof, trial = proofs[name], regrade(name)
     record_again = f"run `{COMMAND} {proof.drill}`"
 
-    recorded, current = grader_inputs(trial_of(trial.events)), grader_inputs(catalogue.load(proof.drill, SEED))
+    recorded, current = grader_inputs(find_trial_event(trial.events)), grader_inputs(catalogue.load(proof.drill, SEED))
     assert recorded == current, f"the drill's expectations changed after this tape was recorded; {record_again}"
 
     hint = f"the grade changed (reasons: {list(trial.grade.reasons)}); if that is intended, {record_again}"
     assert trial.grade.result is (GradeResult.PASSED if proof.must_pass else GradeResult.FAILED), hint
     assert format_scores(trial.grade) == read_scores().get(name), hint
-    assert problems_of(CheckedProof(proof, trial), text_of(name)) == [], record_again
+    assert find_tape_problems(DrillCheckResult(proof, trial), text_of(name)) == [], record_again
 
 
 @pytest.mark.parametrize(("script", "tape"), [(SOLUTION, TRAP), (TRAP, SOLUTION)])
 def test_the_recorder_rejects_a_tape_with_the_wrong_result(proofs, script, tape):
-    assert problems_of(CheckedProof(proofs[script], regrade(tape)), text_of(tape))
+    assert find_tape_problems(DrillCheckResult(proofs[script], regrade(tape)), text_of(tape))
 
 
 @pytest.mark.parametrize("private", ["/home/ada/tikv.log", str(record_tapes.ROOT / "src"), "Bearer abc"])
 def test_the_recorder_rejects_a_tape_with_a_local_path_or_secret(proofs, private):
-    assert problems_of(CheckedProof(proofs[SOLUTION], regrade(SOLUTION)), f'{{"answer": "{private}"}}')
+    assert find_tape_problems(DrillCheckResult(proofs[SOLUTION], regrade(SOLUTION)), f'{{"answer": "{private}"}}')
 
 
 @pytest.mark.parametrize(("arguments", "expected"), [([], {TRAP}), (["port-taken"], {SOLUTION, TRAP})])

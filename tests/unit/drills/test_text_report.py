@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
 from drillyard.drills.reports.statistics import Times, campaign_of
-from drillyard.drills.reports.text_report import TapePrinter, data_words, grade_lines
-from drillyard.drills.reports.text_summary import campaign_lines, median_words, times_words
+from drillyard.drills.reports.text_report import TapePrinter, format_data_check, grade_lines
+from drillyard.drills.reports.text_summary import format_median, format_time_statistics, summary_table_lines
 from drillyard.model.tape import TapeEvent, TapeEventKind
 
 LIMITS = {"diagnose_s": 20, "restore_s": 30, "stays_s": 10}
@@ -36,7 +36,7 @@ EVENTS = (
 
 
 def told(story: TapePrinter) -> str:
-    return "\n".join(line for event in EVENTS if (line := story.line(event)))
+    return "\n".join(line for event in EVENTS if (line := story.format_event(event)))
 
 
 def test_each_event_that_matters_has_a_line() -> None:
@@ -82,7 +82,7 @@ def test_several_trials_are_summed_up_in_a_table() -> None:
     passed = Grade(GradeResult.PASSED, TrialTimes(10.0, 11.0, 10.4, 10.5, 11.9))
     failed = Grade(GradeResult.FAILED, TrialTimes(10.0, 11.0, 10.4, None, None))
     found = {"store-lost": campaign_of([passed, passed, failed]), "store-full": campaign_of([failed])}
-    assert list(campaign_lines(found))[:3] == [
+    assert list(summary_table_lines(found))[:3] == [
         "drill       passed  95 % interval  detected  diagnosed                 restored                  void",
         "store-lost  2 of 3  21 to 94 %     0.4 s     0.5 s (in 2 of 3 trials)  1.9 s (in 2 of 3 trials)  0",
         "store-full  0 of 1  0 to 79 %      0.4 s     never                     never                     0",
@@ -91,7 +91,7 @@ def test_several_trials_are_summed_up_in_a_table() -> None:
 
 def test_a_milestone_that_some_trials_reached_is_not_reported_as_never() -> None:
     times = Times((1.0, 2.0), never=4)
-    assert median_words(times) == times_words(times) == "in only 2 of 6 trials"
+    assert format_median(times) == format_time_statistics(times) == "in only 2 of 6 trials"
 
 
 def test_a_passing_grade_does_not_deny_slow_requests_or_lost_writes() -> None:
@@ -103,4 +103,4 @@ def test_a_passing_grade_does_not_deny_slow_requests_or_lost_writes() -> None:
 
 
 def test_a_missing_data_check_is_not_reported_as_no_loss() -> None:
-    assert data_words(Grade(GradeResult.FAILED, TrialTimes())) == "no writes were checked"
+    assert format_data_check(Grade(GradeResult.FAILED, TrialTimes())) == "no writes were checked"

@@ -8,13 +8,20 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from drillyard.evidence.exhibits import Disk, Exhibits, Host, Kept, PdAnswer, Subject
+from drillyard.evidence.exhibits import (
+    BundleContents,
+    BundleFile,
+    BundleSubject,
+    HostDiskUsage,
+    HostFacts,
+    PdHttpResponse,
+)
 from drillyard.health.causes.cause import Cause
-from drillyard.health.checks import judge
-from drillyard.health.report import ClusterStatus, EventKind, Problem, ReportOutcome, TimelineEntry, report_of
+from drillyard.health.checks import evaluate_health
+from drillyard.health.report import ClusterStatus, EventKind, Problem, ReportOutcome, TimelineEntry, build_report
 from drillyard.model.deployment import Deployment
 from drillyard.model.member import DeployedMember, Exit, MemberContainer, MemberFiles
-from drillyard.model.observation import Failure, Observation, Probe, Reading, SelfSeen, Started
+from drillyard.model.observation import ExpectedCluster, Observation, Probe, ProbeFailure, Reading, SelfReportedHealth
 from drillyard.model.topology import PURPOSES, Role, Topology
 
 AT = 1_700_000_000.25
@@ -55,10 +62,10 @@ KILLED = {"running": False, "pid": None, "exit": Exit(None, 9, asked=False, at=A
 BOX = MemberContainer("x-tikv1-1", "f" * 64, "pingcap/tikv:v8.5.5", "unhealthy", f"curl: (7) {HOSTILE}")
 
 
-def exhibits(texts: Mapping[str, str] | None = None, **changes: Any) -> Exhibits:
+def exhibits(texts: Mapping[str, str] | None = None, **changes: Any) -> BundleContents:
     """tikv1 was killed during a wait, and PD does not answer in full. `changes` as in `deployment`."""
     there = deployment(**(changes or {"tikv1": KILLED}))
-    picture = ClusterStatus(there, observation(there), judge(observation(there)), 12.5)
+    picture = ClusterStatus(there, observation(there), evaluate_health(observation(there)), 12.5)
     timeline = (
         TimelineEntry(AT - 4, "gate pd-quorum is closed: late", gate="pd-quorum", what=EventKind.GATE_CLOSED),
         TimelineEntry(AT - 50, "gate processes is open", gate="processes", what=EventKind.GATE_OPENED),
@@ -72,27 +79,30 @@ def exhibits(texts: Mapping[str, str] | None = None, **changes: Any) -> Exhibits
         next_command="drillyard logs tikv1 --name x",
         cause=Cause("killed", "tikv1 was ended by somebody", "its data is safe", "`drillyard start tikv1`"),
     )
-    report = replace(report_of(picture, timeline, {}, ReportOutcome.MEMBER_EXITED), trouble=trouble)
+    report = replace(build_report(picture, timeline, {}, ReportOutcome.MEMBER_EXITED), trouble=trouble)
     stores = {"stores": [{"store": {"id": 4, "address": there.members[1].addresses["client"], "state_name": "Up"}}]}
-    pd = (PdAnswer("/health", 200, '{"health":"true"}'), PdAnswer("/pd/api/v1/stores", 200, json.dumps(stores)))
-    return Exhibits(
-        Subject("member-exited", there, picture, report, timeline),
+    pd = (
+        PdHttpResponse("/health", 200, '{"health":"true"}'),
+        PdHttpResponse("/pd/api/v1/stores", 200, json.dumps(stores)),
+    )
+    return BundleContents(
+        BundleSubject("member-exited", there, picture, report, timeline),
         AT,
         texts if texts is not None else {"logs/tikv1.log": LOG},
         {"pd0": pd},
         versions={"drillyard": "1.2.3", "Python": "3.11.7"},
-        host=Host("Linux 6.1 x86_64", cpus=2, memory=1 << 33, disks=(Disk("/yard/x", 1 << 40, 1 << 30),)),
-        kept=(Kept("logs/tikv1.log", 2048, 100),),
+        host=HostFacts("Linux 6.1 x86_64", cpus=2, memory=1 << 33, disks=(HostDiskUsage("/yard/x", 1 << 40, 1 << 30),)),
+        kept=(BundleFile("logs/tikv1.log", 2048, 100),),
         redacted=2,
     )
 
 
 def observation(there: Deployment) -> Observation:
     readings = [Reading(one.name, Probe.PROCESS, AT - 1, AT - 1, one) for one in there.members]
-    readings.append(Reading("pd0", Probe.PD_SELF, AT - 1, AT - 0.5, SelfSeen(healthy=False, text=HOSTILE)))
-    failed = Failure("refused", f"nothing listens {HOSTILE}")
+    readings.append(Reading("pd0", Probe.PD_SELF, AT - 1, AT - 0.5, SelfReportedHealth(healthy=False, text=HOSTILE)))
+    failed = ProbeFailure("refused", f"nothing listens {HOSTILE}")
     readings += [Reading(one.name, Probe.STORE_SELF, AT - 1, AT, failure=failed) for one in there.of_role(Role.TIKV)]
-    return Observation(1, AT - 1, Started(there.members), tuple(readings))
+    return Observation(1, AT - 1, ExpectedCluster(there.members), tuple(readings))
 
 
 LOG = f"""[2023/11/14 22:13:10.000 +00:00] [INFO] [lib.rs:80] ["Welcome to TiKV"]

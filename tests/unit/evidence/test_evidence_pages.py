@@ -9,18 +9,18 @@ from typing import Any
 import pytest
 from evidence_scenes import AT, BOX, HOSTILE, KILLED, LOG, deployment, exhibits
 
-from drillyard.evidence.exhibits import Exhibits, PdAnswer, Subject
-from drillyard.evidence.report.index import pages_of
-from drillyard.evidence.report.log_marks import HEAD_LINES, Mark, mark_of, marked
-from drillyard.evidence.report.parts import bytes_text, time_line
-from drillyard.health.report import TimelineEntry, ended_entry
+from drillyard.evidence.exhibits import BundleContents, BundleSubject, PdHttpResponse
+from drillyard.evidence.report.index import render_report
+from drillyard.evidence.report.log_marks import HEAD_LINES, LogHighlight, classify_log_line, highlight_log
+from drillyard.evidence.report.parts import build_timeline, format_bytes
+from drillyard.health.report import TimelineEntry, exit_entry
 from drillyard.html.markup import el, text
 from drillyard.model.member import Exit
 from tests.support.html_page import Page
 
 
-def pages(made: Exhibits) -> dict[str, Page]:
-    return {path: Page(html) for path, html in pages_of(made)}
+def pages(made: BundleContents) -> dict[str, Page]:
+    return {path: Page(html) for path, html in render_report(made)}
 
 
 def in_order(text: str, *parts: str) -> None:
@@ -100,12 +100,12 @@ def test_links_lead_to_pages_and_files_of_the_bundle() -> None:
 
 
 CONTAINER = {**KILLED, "container": BOX, "files": None, "restarts": 2, "exit": Exit(137, None, False, AT - 5, "", True)}
-OTHERS: list[tuple[str, Exhibits]] = [
+OTHERS: list[tuple[str, BundleContents]] = [
     ("a container", exhibits(tikv1=CONTAINER)),
-    ("nobody looked", replace(exhibits(), subject=Subject("block-failed", deployment()), pd={})),
+    ("nobody looked", replace(exhibits(), subject=BundleSubject("block-failed", deployment()), pd={})),
     ("no logs", exhibits({})),
-    ("PD is gone", replace(exhibits(), pd={"pd0": (PdAnswer("/health", failure=f"refused {HOSTILE}"),)})),
-    ("PD says odd things", replace(exhibits(), pd={"pd0": tuple(PdAnswer(path, 200, body) for path, body in [
+    ("PD is gone", replace(exhibits(), pd={"pd0": (PdHttpResponse("/health", failure=f"refused {HOSTILE}"),)})),
+    ("PD says odd things", replace(exhibits(), pd={"pd0": tuple(PdHttpResponse(path, 200, body) for path, body in [
         ("/health", "[]"), ("/pd/api/v1/health", f'[3, {{"name": "{HOSTILE}"}}]'), ("/pd/api/v1/members", "null"),
         ("/pd/api/v1/stores", f'{{"stores": [1, null, {{"store": 2}}, {{"store": {{"id": "{HOSTILE}"}}}}]}}'),
         ("/pd/api/v1/regions/count", "no JSON")])})),
@@ -115,7 +115,7 @@ OTHERS: list[tuple[str, Exhibits]] = [
 @pytest.mark.parametrize(
     "made", [exhibits(), *(made for _, made in OTHERS)], ids=["usual", *(name for name, _ in OTHERS)]
 )
-def test_nothing_of_others_gets_through_as_html_and_nothing_comes_from_elsewhere(made: Exhibits) -> None:
+def test_nothing_of_others_gets_through_as_html_and_nothing_comes_from_elsewhere(made: BundleContents) -> None:
     for page in pages(made).values():
         assert not [tag for tag, _ in page.elements if tag in ("script", "img", "iframe", "link", "object", "form")]
         assert not [key for _, found in page.elements for key in found if key.startswith("on") or key == "src"]
@@ -145,30 +145,30 @@ def test_what_is_not_known_is_said_to_be() -> None:
 @pytest.mark.parametrize(
     ("line", "mark"),
     [
-        ('[2024/05/01 12:00:00.123 +00:00] [FATAL] [server.rs:1] ["x"]', Mark.FATAL),
-        ('[2024/05/01 12:00:00.123 +00:00] [ERROR] [server.rs:1] ["x"]', Mark.ERROR),
-        ('[2024/05/01 12:00:00.123 +00:00] [WARN] [server.rs:1] ["x"]', Mark.WARN),
+        ('[2024/05/01 12:00:00.123 +00:00] [FATAL] [server.rs:1] ["x"]', LogHighlight.FATAL),
+        ('[2024/05/01 12:00:00.123 +00:00] [ERROR] [server.rs:1] ["x"]', LogHighlight.ERROR),
+        ('[2024/05/01 12:00:00.123 +00:00] [WARN] [server.rs:1] ["x"]', LogHighlight.WARN),
         ('[2024/05/01 12:00:00.123 +00:00] [INFO] [server.rs:1] ["an ERROR of somebody"]', None),
-        ('[2024/05/01 12:00:00.123 +00:00] [INFO] [x.rs:1] ["no space left on device"]', Mark.KNOWN),
-        ('[2024/05/01 12:00:00.123 +00:00] [FATAL] [x.rs:1] ["cluster ID mismatch"]', Mark.FATAL),
-        ('{"level":"warn","ts":"2024-05-01","msg":"x"}', Mark.WARN),
-        ('{"level":"fatal","msg":"x"}', Mark.FATAL),
-        ("panic: runtime error: index out of range", Mark.FATAL),
-        ("thread 'main' panicked at src/lib.rs:1:", Mark.FATAL),
-        ("Traceback (most recent call last):", Mark.FATAL),
-        ("ValueError: x", Mark.ERROR),
-        ("error: Found argument '--x' which wasn't expected", Mark.KNOWN),
+        ('[2024/05/01 12:00:00.123 +00:00] [INFO] [x.rs:1] ["no space left on device"]', LogHighlight.KNOWN),
+        ('[2024/05/01 12:00:00.123 +00:00] [FATAL] [x.rs:1] ["cluster ID mismatch"]', LogHighlight.FATAL),
+        ('{"level":"warn","ts":"2024-05-01","msg":"x"}', LogHighlight.WARN),
+        ('{"level":"fatal","msg":"x"}', LogHighlight.FATAL),
+        ("panic: runtime error: index out of range", LogHighlight.FATAL),
+        ("thread 'main' panicked at src/lib.rs:1:", LogHighlight.FATAL),
+        ("Traceback (most recent call last):", LogHighlight.FATAL),
+        ("ValueError: x", LogHighlight.ERROR),
+        ("error: Found argument '--x' which wasn't expected", LogHighlight.KNOWN),
         ("", None),
     ],
 )
-def test_marks(line: str, mark: Mark | None) -> None:
-    assert mark_of(line) is mark
+def test_marks(line: str, mark: LogHighlight | None) -> None:
+    assert classify_log_line(line) is mark
 
 
 def test_of_a_long_log_the_ends_are_shown_and_what_matters_between_them() -> None:
     lines = [f'[INFO] ["line {at}"]' for at in range(1, 10_001)]
     lines[4_999] = '[ERROR] ["in the middle"]'
-    found = marked("\n".join(lines), 100)
+    found = highlight_log("\n".join(lines), 100)
     numbers = [line.number for line in found.lines]
     assert numbers == [*range(1, HEAD_LINES + 1), 5000, *range(9_901, 10_001)]
     assert ([line.number for line in found.listed], found.total) == ([5000], 10_000)
@@ -197,8 +197,8 @@ def test_a_long_time_line_keeps_both_ends() -> None:
 
 def test_the_time_line_is_in_order_and_tells_nothing_twice() -> None:
     there = deployment(tikv1=KILLED)
-    heard = tuple(ended_entry("tikv1", Exit(None, 9, False, AT - ago_s)) for ago_s in (4.9, 90))
-    told = time_line(Subject("x", there, timeline=heard))
+    heard = tuple(exit_entry("tikv1", Exit(None, 9, False, AT - ago_s)) for ago_s in (4.9, 90))
+    told = build_timeline(BundleSubject("x", there, timeline=heard))
     assert [round(entry.at - AT, 1) for entry in told if "ended" in entry.text] == [-90.0, -4.9]
     assert [entry.at for entry in told] == sorted(entry.at for entry in told)
     assert sum("started" in entry.text for entry in told) == 3
@@ -222,8 +222,8 @@ def test_text_becomes_html_in_one_place(content: Any, html: str) -> None:
     ("count", "words"), [(0, "0 B"), (1023, "1023 B"), (1536, "1.5 KiB"), (150 << 30, "150 GiB"), (5 << 40, "5.0 TiB")]
 )
 def test_sizes_in_words(count: int, words: str) -> None:
-    assert bytes_text(count) == words
+    assert format_bytes(count) == words
 
 
 def test_the_log_of_the_scene_has_one_line_of_each_mark() -> None:
-    assert {mark_of(line) for line in LOG.splitlines()} == {None, *Mark}
+    assert {classify_log_line(line) for line in LOG.splitlines()} == {None, *LogHighlight}

@@ -12,7 +12,7 @@ from drillyard.evidence import host_facts
 
 def test_this_machine_is_told(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
-    host = host_facts.read([tmp_path / "nothing", tmp_path / "data", tmp_path])
+    host = host_facts.read_host_facts([tmp_path / "nothing", tmp_path / "data", tmp_path])
     assert host.kernel
     assert host.system
     assert 0 < host.usable_cpus <= host.cpus
@@ -29,6 +29,6 @@ def test_what_the_system_hides_is_empty(monkeypatch: pytest.MonkeyPatch) -> None
 
     for name in ("virtual_memory", "swap_memory", "boot_time"):
         monkeypatch.setattr(psutil, name, hide)
-    host = host_facts.read([])
+    host = host_facts.read_host_facts([])
     assert (host.memory, host.memory_available, host.swap_used, host.uptime_s, host.disks) == (0, 0, 0, 0.0, ())
     assert host.cpus > 0

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from drillyard.html.redaction import MARK, redact
+from drillyard.html.redaction import REDACTION_MARK, redact
 
 BEGIN, END = "-----BEGIN RSA PRIVATE KEY-----", "-----END RSA PRIVATE KEY-----"
 PEM = "MIIEowIBAAKCAQEAwJ0\nq8Xc5+RrQkq3t6K1pZ/a==\n"
@@ -68,7 +68,7 @@ def test_a_secret_goes_and_nothing_else(text: str, secret: str) -> None:
     assert found.count == 1
     assert found.text.startswith(before)
     assert found.text.endswith(after)
-    assert found.text[len(before) : len(found.text) - len(after)].strip('"') in (MARK, f"{MARK}\n")
+    assert found.text[len(before) : len(found.text) - len(after)].strip('"') in (REDACTION_MARK, f"{REDACTION_MARK}\n")
     again = redact(found.text)
     assert (again.text, again.count) == (found.text, 0), "what is redacted is no secret any more"
 
@@ -112,12 +112,12 @@ def test_json_stays_json() -> None:
         found = redact(text)
         assert found.count == 4, found.text
         json.loads(found.text)
-    assert json.loads(redact(json.dumps(held)).text)["credentials"] == {"secret": MARK}
+    assert json.loads(redact(json.dumps(held)).text)["credentials"] == {"secret": REDACTION_MARK}
 
 
 def test_several_rules_on_one_secret_count_it_once() -> None:
     found = redact(f"Authorization: Bearer {JWT}")
-    assert (found.text, found.count) == (f"Authorization: {MARK}", 1)
+    assert (found.text, found.count) == (f"Authorization: {REDACTION_MARK}", 1)
 
 
 @pytest.mark.parametrize(

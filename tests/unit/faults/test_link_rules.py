@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from drillyard.faults.fault import Fault
-from drillyard.faults.links import conditions_of
+from drillyard.faults.links import combine_link_conditions
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role
 from drillyard.runtimes.local import controls, links
@@ -18,8 +18,8 @@ CUT = NOTHING | {"is_cut": True}
 
 
 def rules_of(faults: list[Fault], pids: dict[str, int | None]) -> dict[str, links.Rules]:
-    conditions = conditions_of(faults, pids)
-    return {name: rules for name in pids if (rules := links.rules_of(name, conditions, pids))}
+    conditions = combine_link_conditions(faults, pids)
+    return {name: rules for name in pids if (rules := links.build_rules(name, conditions, pids))}
 
 
 def cut(target: str, peer: str, direction: str = "both") -> Fault:
@@ -65,7 +65,7 @@ def test_faults_on_one_link_add_up_and_a_member_that_is_down_has_no_rule() -> No
 
 def test_two_losses_on_one_way_are_independent() -> None:
     half = Fault("packet-loss", "tikv0", {"peer": "pd0", "direction": "to", "percent": 50.0})
-    conditions = conditions_of([half, half, slow("tikv0", "pd0", "to")], PIDS)
+    conditions = combine_link_conditions([half, half, slow("tikv0", "pd0", "to")], PIDS)
     assert {way: (one.loss, one.delay_ms) for way, one in conditions.items()} == {("pd0", "tikv0"): (0.75, 100.0)}
 
 
@@ -73,7 +73,7 @@ def test_members_that_started_in_the_same_second_are_silent_each_for_itself(monk
     """Without /proc they have the same identity."""
     paused, other = (DeployedMember(f"pd{pid}", Role.PD, pid=pid, identity="12:00:00") for pid in (1, 2))
     monkeypatch.setattr(controls, "CLOCK", SimpleNamespace(monotonic=iter((0.0, 60.0)).__next__))
-    silences = controls.Silences()
+    silences = controls.UnresponsiveMembers()
     assert not silences.has_expired(paused)
-    silences.end(other)
+    silences.mark_responsive(other)
     assert silences.has_expired(paused)

@@ -12,11 +12,11 @@ SIZE = 64 << 20
 
 def test_it_has_a_length_and_no_blocks(tmp_path):
     placeholder.resize(tmp_path, SIZE)
-    found = placeholder.path_in(tmp_path).stat()
+    found = placeholder.file_path(tmp_path).stat()
     assert (found.st_size, found.st_blocks) == (SIZE, 0)
     for _ in range(2):
         placeholder.resize(tmp_path, 0)
-    assert not placeholder.path_in(tmp_path).exists()
+    assert not placeholder.file_path(tmp_path).exists()
 
 
 def test_a_file_system_that_would_allocate_it_is_refused(tmp_path, monkeypatch):

@@ -10,7 +10,7 @@ import pytest
 
 from drillyard.emulator.host.http import HttpRequest
 from drillyard.emulator.pd import audit
-from drillyard.health.audit_lines import AuditedRequest, request_in
+from drillyard.health.audit_lines import AuditedRequest, parse_audit_line
 
 REAL, EMULATED = (
     (Path(__file__).with_name("audit_logs") / name).read_text(encoding="utf-8").splitlines()
@@ -35,8 +35,8 @@ def info_of(line: str) -> str:
 
 
 def test_the_requests_are_read() -> None:
-    assert [request_in(line) for line in EMULATED] == CHANGES
-    assert [request_in(line) for line in REAL] == [
+    assert [parse_audit_line(line) for line in EMULATED] == CHANGES
+    assert [parse_audit_line(line) for line in REAL] == [
         *CHANGES[:9],
         AuditedRequest("GET", "/regions", {}, None),
         CHANGES[9],
@@ -46,14 +46,14 @@ def test_the_requests_are_read() -> None:
 def test_the_emulated_pd_writes_what_the_real_one_does() -> None:
     query, headers = {"force": ["true"], "b": ["<1", "2"]}, {"x-caller-id": "pd-ctl"}
     request = HttpRequest("DELETE", "/pd/api/v1/store/4", "", query, headers, client=("127.0.0.1", "1"))
-    ours, theirs = audit.service_info("DeleteStore", request), info_of(REAL[1])
+    ours, theirs = audit.format_service_info("DeleteStore", request), info_of(REAL[1])
     varying = re.compile(r"Port:\d+, StartTime:[\d-]+ [\d:]+ [+-]\d{4} [^,]+")
     assert varying.sub("", ours) == varying.sub("", theirs)
 
 
 def test_a_log_in_json_is_read() -> None:
     line = {"level": "INFO", "caller": "audit.go:126", "message": "audit log", "service-info": info_of(REAL[2])}
-    assert request_in(json.dumps(line, separators=(",", ":"))) == CHANGES[2]
+    assert parse_audit_line(json.dumps(line, separators=(",", ":"))) == CHANGES[2]
 
 
 @pytest.mark.parametrize(
@@ -67,4 +67,4 @@ def test_a_log_in_json_is_read() -> None:
     ],
 )
 def test_other_lines_hold_no_request(line: str) -> None:
-    assert request_in(line) is None
+    assert parse_audit_line(line) is None

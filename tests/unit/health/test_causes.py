@@ -11,32 +11,32 @@ from pathlib import Path
 import pytest
 
 from drillyard.health.causes import search
-from drillyard.health.causes.catalogue import CAUSES, NO_DIAGNOSIS, OF_VERIFY
-from drillyard.health.causes.exit_rules import END_RULES
-from drillyard.health.causes.search import cause_of
+from drillyard.health.causes.catalogue import CAUSES, NOT_IN_DRILLS, VERIFY_CAUSES
+from drillyard.health.causes.exit_rules import EXIT_RULES
+from drillyard.health.causes.search import find_root_cause
 from drillyard.health.causes.state_rules import STATE_RULES
-from drillyard.health.checks import judge
-from drillyard.health.exits import EndedMember
-from drillyard.health.facts import Facts, WaitTiming
+from drillyard.health.checks import evaluate_health
+from drillyard.health.exits import ExitedMember
+from drillyard.health.facts import DiagnosisInput, WaitTiming
 from drillyard.model.member import DeployedMember, EndedBy, Exit
 from drillyard.model.observation import (
-    CountSeen,
-    DataPathSeen,
-    Failure,
-    LinksSeen,
     Observation,
-    PdMemberSeen,
-    PdMembersSeen,
+    ObservedCount,
+    ObservedDataPath,
+    ObservedDiskSpace,
+    ObservedLinks,
+    ObservedPdMember,
+    ObservedPdMembers,
+    ObservedPeer,
+    ObservedProgress,
+    ObservedRegion,
+    ObservedRegions,
+    ObservedStore,
+    ObservedTimestamps,
     PeerRole,
-    PeerSeen,
     Probe,
-    ProgressSeen,
-    RegionSeen,
-    RegionsSeen,
-    SelfSeen,
-    SpaceSeen,
-    StoreSeen,
-    TimestampsSeen,
+    ProbeFailure,
+    SelfReportedHealth,
 )
 from drillyard.model.topology import Role
 from tests.support.readiness_scenes import (
@@ -44,15 +44,15 @@ from tests.support.readiness_scenes import (
     NOW,
     PDS,
     TIKVS,
-    also,
-    failing,
-    healthy,
+    healthy_observation,
+    make_process,
     members_seen,
-    process,
-    saying,
-    store,
     stores_seen,
-    without,
+    with_failure,
+    with_reading,
+    with_response,
+    with_store_entry,
+    without_reading,
 )
 
 Change = Callable[[Observation], Observation]
@@ -68,7 +68,7 @@ def line(text: str, ago_s: float = 1.0, level: str = "WARN") -> str:
 def ran_since(at: float, *names: str) -> Change:
     def change(seen: Observation) -> Observation:
         for name in names or (*PDS, *TIKVS):
-            seen = saying(Probe.PROCESS, process(True, 100, at), name)(seen)
+            seen = with_response(Probe.PROCESS, make_process(True, 100, at), name)(seen)
         return seen
 
     return change
@@ -77,12 +77,12 @@ def ran_since(at: float, *names: str) -> Change:
 def gone(name: str, *, signal: int | None = 9, asked: bool = False, code: int | None = None) -> Change:
     by = EndedBy.KILL if asked else EndedBy.UNKNOWN
     how = {"code": code, "signal": signal, "asked": asked, "by": by, "ended_at": NOW - 5}
-    seen = process(False, started_at=LONG_AGO, **how)
-    return saying(Probe.PROCESS, seen, name)
+    seen = make_process(False, started_at=LONG_AGO, **how)
+    return with_response(Probe.PROCESS, seen, name)
 
 
 def paused(name: str) -> Change:
-    return saying(Probe.PROCESS, process(True, 100, LONG_AGO, paused=True), name)
+    return with_response(Probe.PROCESS, make_process(True, 100, LONG_AGO, paused=True), name)
 
 
 def silent(name: str, *probes: Probe) -> Change:
@@ -90,7 +90,7 @@ def silent(name: str, *probes: Probe) -> Change:
         for probe in probes or (Probe.PD_MEMBERS, Probe.PD_SELF, Probe.PD_HEALTH):
             reading = seen.reading(probe, name)
             assert reading is not None
-            seen = failing(seen, reading, Failure("timed-out", f"{name}: no answer within 1 s"))
+            seen = with_failure(seen, reading, ProbeFailure("timed-out", f"{name}: no answer within 1 s"))
         return seen
 
     return change
@@ -99,31 +99,33 @@ def silent(name: str, *probes: Probe) -> Change:
 def unasked(*probes: Probe) -> Change:
     def change(seen: Observation) -> Observation:
         for reading in [one for one in seen.readings if one.probe in probes]:
-            seen = without(seen, reading)
+            seen = without_reading(seen, reading)
         return seen
 
     return change
 
 
 NO_LEADER = replace(members_seen(), leader="")
-FOREIGN = PdMembersSeen(CLUSTER + 1, "pd0", members_seen().members)
-STRANGER = PdMembersSeen(CLUSTER, "pd9", (*members_seen().members, PdMemberSeen("pd9", ("http://127.0.0.1:1",))))
+FOREIGN = ObservedPdMembers(CLUSTER + 1, "pd0", members_seen().members)
+STRANGER = ObservedPdMembers(
+    CLUSTER, "pd9", (*members_seen().members, ObservedPdMember("pd9", ("http://127.0.0.1:1",)))
+)
 WITHOUT_PD1 = replace(members_seen(), members=tuple(one for one in members_seen().members if one.name != "pd1"))
-SHORT = saying(Probe.MISS_PEER, CountSeen(1, (2,)))
-NO_HEARTBEAT_YET = store("tikv1", state="Down", last_heartbeat=0)
-UNSERVED = saying(Probe.DATA_PATH, DataPathSeen(2, "tikv0", "write", "something odd"))
+SHORT = with_response(Probe.MISS_PEER, ObservedCount(1, (2,)))
+NO_HEARTBEAT_YET = with_store_entry("tikv1", state="Down", last_heartbeat=0)
+UNSERVED = with_response(Probe.DATA_PATH, ObservedDataPath(2, "tikv0", "write", "something odd"))
 
 
 def end(
     name: str, *lines: str, signal: int | None = None, code: int | None = None, **more: bool | float
-) -> EndedMember:
+) -> ExitedMember:
     role = Role.PD if name in PDS else Role.TIKV
     at, asked, oom = float(more.get("at", NOW - 5)), bool(more.get("asked")), bool(more.get("oom"))
     how = Exit(code, signal, asked, at, is_oom=oom, by=EndedBy.KILL if asked else EndedBy.UNKNOWN)
-    return EndedMember(DeployedMember(name, role, running=False, exit=how), lines)
+    return ExitedMember(DeployedMember(name, role, running=False, exit=how), lines)
 
 
-def with_member(ended: EndedMember, **changes: object) -> EndedMember:
+def with_member(ended: ExitedMember, **changes: object) -> ExitedMember:
     return replace(ended, member=replace(ended.member, **changes))
 
 
@@ -133,26 +135,28 @@ class Case:
     members: tuple[str, ...]
     changes: tuple[Change, ...]
     words: str = ""
-    ends: tuple[EndedMember, ...] = ()
+    ends: tuple[ExitedMember, ...] = ()
     logs: dict[str, tuple[str, ...]] = field(default_factory=dict)
     pace: WaitTiming = NO_WAIT
 
-    def facts(self) -> Facts:
-        seen = ran_since(LONG_AGO)(healthy())
+    def facts(self) -> DiagnosisInput:
+        seen = ran_since(LONG_AGO)(healthy_observation())
         for change in self.changes:
             seen = change(seen)
-        return Facts(seen, judge(seen), self.ends, self.logs, self.pace, " --name x")
+        return DiagnosisInput(seen, evaluate_health(seen), self.ends, self.logs, self.pace, " --name x")
 
 
-BEHIND = also("tikv0", Probe.PROGRESS, ProgressSeen(2, ("tikv2",), ("tikv1",)))
-PENDING = saying(Probe.PENDING_PEER, CountSeen(1, (2,), stores=(2,)))
+BEHIND = with_reading("tikv0", Probe.PROGRESS, ObservedProgress(2, ("tikv2",), ("tikv1",)))
+PENDING = with_response(Probe.PENDING_PEER, ObservedCount(1, (2,), stores=(2,)))
 UNREACHED = Exit(None, None, False, NOW - 5, by=EndedBy.UNREACHED, error="it refuses connections")
-TIFLASH = StoreSeen(9, "h9:3930", "Disconnected", NOW - 40, 0, 1, is_tiflash=True)
+TIFLASH = ObservedStore(9, "h9:3930", "Disconnected", NOW - 40, 0, 1, is_tiflash=True)
 CASES = [
     # attached members and pods
     Case("pd-down", ("pd1",), (gone("pd1"),), "refuses", ends=(with_member(end("pd1"), exit=UNREACHED),)),
     Case("store-down", ("tikv1",), (gone("tikv1"),), "refuses", ends=(with_member(end("tikv1"), exit=UNREACHED),)),
-    Case("tiflash-down", ("tiflash-9",), (saying(Probe.STORES, replace(stores_seen(), tiflash=(TIFLASH,))),), "h9"),
+    Case(
+        "tiflash-down", ("tiflash-9",), (with_response(Probe.STORES, replace(stores_seen(), tiflash=(TIFLASH,))),), "h9"
+    ),
     Case(
         "crash-loop",
         ("tikv1",),
@@ -161,22 +165,32 @@ CASES = [
         ends=(with_member(end("tikv1", code=1), is_in_crash_loop=True, starts=4),),
     ),
     # what PD does not know
-    Case("link-cut", ("tikv1",), (BEHIND, also("tikv1", Probe.LINKS, LinksSeen(("tikv0", "tikv2"))))),
+    Case("link-cut", ("tikv1",), (BEHIND, with_reading("tikv1", Probe.LINKS, ObservedLinks(("tikv0", "tikv2"))))),
     Case("replica-behind", ("tikv1",), (BEHIND,), "tikv1 is behind its leader tikv0 in region 2"),
-    Case("disk-full", ("tikv1",), (BEHIND, also("tikv1", Probe.SPACE, SpaceSeen(1 << 20, 64 << 20))), "1 MiB free"),
+    Case(
+        "disk-full",
+        ("tikv1",),
+        (BEHIND, with_reading("tikv1", Probe.SPACE, ObservedDiskSpace(1 << 20, 64 << 20))),
+        "1 MiB free",
+    ),
     Case("replica-behind", ("tikv1",), (PENDING,), "PD reports lagging replicas on tikv1"),
-    Case("disk-full", ("tikv1",), (PENDING, also("tikv1", Probe.SPACE, SpaceSeen(1 << 20, 64 << 20)))),
+    Case("disk-full", ("tikv1",), (PENDING, with_reading("tikv1", Probe.SPACE, ObservedDiskSpace(1 << 20, 64 << 20)))),
     Case(
         "link-cut",
         ("tikv1",),
-        (also("tikv1", Probe.LINKS, LinksSeen(("tikv0", "tikv2"))),),
+        (with_reading("tikv1", Probe.LINKS, ObservedLinks(("tikv0", "tikv2"))),),
         logs={"pd0": (line("slow fdatasync"),)},
     ),
-    Case("bad-certificate", ("pd1",), (also("pd1", Probe.PD_SELF, Failure("bad-certificate", "expired")),), "expired"),
+    Case(
+        "bad-certificate",
+        ("pd1",),
+        (with_reading("pd1", Probe.PD_SELF, ProbeFailure("bad-certificate", "expired")),),
+        "expired",
+    ),
     Case(
         "not-serving",
         ("tikv1",),
-        (ran_since(NOW - 30), silent("tikv1", Probe.STORE_SELF), store("tikv1", last_heartbeat=NOW + 1)),
+        (ran_since(NOW - 30), silent("tikv1", Probe.STORE_SELF), with_store_entry("tikv1", last_heartbeat=NOW + 1)),
     ),
     # ends
     Case("out-of-memory", ("tikv1",), (gone("tikv1"),), ends=(end("tikv1", signal=9, oom=True),)),
@@ -199,17 +213,17 @@ CASES = [
     Case(
         "clock-jump",
         ("pd0",),
-        (SHORT, saying(Probe.TIMESTAMPS, TimestampsSeen((999_000_000, 1), (999_000_000, 2)))),
+        (SHORT, with_response(Probe.TIMESTAMPS, ObservedTimestamps((999_000_000, 1), (999_000_000, 2)))),
         "1000 s behind",
     ),
-    Case("clock-jump", ("pd0",), (store("tikv1", last_heartbeat=NOW - 3600),), "3600 s behind"),
-    Case("clock-jump", ("pd0",), (store("tikv1", last_heartbeat=NOW + 60),), "60 s ahead of"),
+    Case("clock-jump", ("pd0",), (with_store_entry("tikv1", last_heartbeat=NOW - 3600),), "3600 s behind"),
+    Case("clock-jump", ("pd0",), (with_store_entry("tikv1", last_heartbeat=NOW + 60),), "60 s ahead of"),
     # PD as a whole
-    Case("foreign-cluster", ("pd1",), (saying(Probe.PD_MEMBERS, FOREIGN, "pd1"),)),
+    Case("foreign-cluster", ("pd1",), (with_response(Probe.PD_MEMBERS, FOREIGN, "pd1"),)),
     Case(
         "unknown",
         ("pd2", "pd0", "pd1"),
-        (saying(Probe.PD_MEMBERS, STRANGER, "pd2"),),
+        (with_response(Probe.PD_MEMBERS, STRANGER, "pd2"),),
         "pd9, which Drillyard did not start",
     ),
     Case(
@@ -229,7 +243,7 @@ CASES = [
     Case(
         "pd-quorum-lost",
         ("pd1", "pd2"),
-        (silent("pd1"), silent("pd2"), saying(Probe.PD_SELF, SelfSeen(False, "HTTP 503"), "pd0")),
+        (silent("pd1"), silent("pd2"), with_response(Probe.PD_SELF, SelfReportedHealth(False, "HTTP 503"), "pd0")),
         "pd1 is not responding, pd2 is not responding",
     ),
     Case(
@@ -238,13 +252,16 @@ CASES = [
         (gone("tikv0"), gone("tikv2", asked=True)),
         ends=(end("tikv0", signal=9), end("tikv2", signal=9, asked=True)),
     ),
-    Case("pd-no-leader", PDS, (saying(Probe.PD_MEMBERS, NO_LEADER),)),
+    Case("pd-no-leader", PDS, (with_response(Probe.PD_MEMBERS, NO_LEADER),)),
     Case(  # the old leader knows that it leads no more; the others still name it
         "pd-no-leader",
         PDS,
-        (saying(Probe.PD_MEMBERS, NO_LEADER, "pd0"), saying(Probe.PD_SELF, SelfSeen(False, "HTTP 503"))),
+        (
+            with_response(Probe.PD_MEMBERS, NO_LEADER, "pd0"),
+            with_response(Probe.PD_SELF, SelfReportedHealth(False, "HTTP 503")),
+        ),
     ),
-    Case("pd-no-leader", PDS, (saying(Probe.PD_SELF, SelfSeen(False, "HTTP 503")),)),
+    Case("pd-no-leader", PDS, (with_response(Probe.PD_SELF, SelfReportedHealth(False, "HTTP 503")),)),
     Case(
         "pd-leader-unreachable",
         ("pd1", "pd2"),
@@ -258,18 +275,22 @@ CASES = [
     Case(
         "disk-full",
         ("tikv1",),
-        (saying(Probe.DATA_PATH, DataPathSeen(2, "tikv1", "write", "disk full, store 2", is_disk_full=True)),),
+        (
+            with_response(
+                Probe.DATA_PATH, ObservedDataPath(2, "tikv1", "write", "disk full, store 2", is_disk_full=True)
+            ),
+        ),
         "disk full",
     ),
     Case("disk-full", ("pd1",), (silent("pd1"),), logs={"pd1": (line("No space left on device"),)}),
     Case("pd-quota-full", ("pd1",), (UNSERVED,), logs={"pd1": (line("mvcc: database space exceeded"),)}),
     Case("open-files", ("tikv2",), (SHORT,), logs={"tikv2": (line("accept: Too many open files"),)}),
     Case("slow-disk", ("pd0",), (UNSERVED,), "took=2.5s", logs={"pd0": (line("slow fdatasync] [took=2.5s"),)}),
-    Case("store-tombstone", ("tikv1",), (store("tikv1", state="Tombstone"),)),
+    Case("store-tombstone", ("tikv1",), (with_store_entry("tikv1", state="Tombstone"),)),
     Case(
         "store-tombstone",
         ("tikv1",),
-        (store("tikv1", gone=True),),
+        (with_store_entry("tikv1", gone=True),),
         logs={"tikv1": (line('store heartbeat failed"] [err="store is tombstone'),)},
     ),
     Case(
@@ -279,16 +300,21 @@ CASES = [
         "tikv0 and tikv2 waited for a CPU 90% of the time",
         pace=WaitTiming(9, 2, cpu_waits={"pd0": 0.8, "tikv0": 0.6, "tikv1": 0.1, "tikv2": 0.9}),
     ),
-    Case("pd-removed", ("pd1",), (saying(Probe.PD_MEMBERS, WITHOUT_PD1),)),
-    Case("store-offline", ("tikv1",), (store("tikv1", state="Offline"),)),
-    Case("store-down", ("tikv1",), (store("tikv1", state="Down", last_heartbeat=NOW - 4000),), "4000 s ago"),
-    Case("store-disconnected", ("tikv1",), (store("tikv1", state="Disconnected", last_heartbeat=NOW - 21),), "21 s"),
+    Case("pd-removed", ("pd1",), (with_response(Probe.PD_MEMBERS, WITHOUT_PD1),)),
+    Case("store-offline", ("tikv1",), (with_store_entry("tikv1", state="Offline"),)),
+    Case("store-down", ("tikv1",), (with_store_entry("tikv1", state="Down", last_heartbeat=NOW - 4000),), "4000 s ago"),
+    Case(
+        "store-disconnected",
+        ("tikv1",),
+        (with_store_entry("tikv1", state="Disconnected", last_heartbeat=NOW - 21),),
+        "21 s",
+    ),
     # before the first heartbeat of a run
     Case("slow-start", ("tikv1",), (ran_since(NOW - 9, "tikv1"), NO_HEARTBEAT_YET), "9.0 s ago"),
     Case(
         "slow-start",
         ("tikv1",),
-        (ran_since(NOW - 9, "tikv1"), store("tikv1", state="Disconnected", last_heartbeat=NOW - 90)),
+        (ran_since(NOW - 9, "tikv1"), with_store_entry("tikv1", state="Disconnected", last_heartbeat=NOW - 90)),
     ),
     Case(
         "slow-disk",
@@ -297,19 +323,26 @@ CASES = [
         logs={"tikv1": (line("slow fdatasync, took=2.5s"),)},
     ),
     Case("store-down", ("tikv1",), (ran_since(NOW - 31, "tikv1"), NO_HEARTBEAT_YET), "no heartbeat yet"),
-    Case("store-offline", ("tikv1",), (ran_since(JUST_NOW), store("tikv1", state="Offline", last_heartbeat=0))),
+    Case(
+        "store-offline", ("tikv1",), (ran_since(JUST_NOW), with_store_entry("tikv1", state="Offline", last_heartbeat=0))
+    ),
     Case(
         "disk-full",
         ("tikv2",),
-        (saying(Probe.PENDING_PEER, CountSeen(1, (2,))), ran_since(JUST_NOW)),
+        (with_response(Probe.PENDING_PEER, ObservedCount(1, (2,))), ran_since(JUST_NOW)),
         "disk is almost full, no snapshot is taken",
         logs={"tikv2": (line("the disk is almost full, no snapshot is taken"),)},
     ),
-    Case("low-space", ("tikv2",), (SHORT, store("tikv2", capacity=100, available=10, region_count=200)), "10% left"),
+    Case(
+        "low-space",
+        ("tikv2",),
+        (SHORT, with_store_entry("tikv2", capacity=100, available=10, region_count=200)),
+        "10% left",
+    ),
     Case(
         "too-few-stores",
         (),
-        (SHORT, saying(Probe.MAX_REPLICAS, CountSeen(5))),
+        (SHORT, with_response(Probe.MAX_REPLICAS, ObservedCount(5))),
         "5 replicas per region, but the cluster has only 3",
     ),
     # what only time tells
@@ -348,7 +381,7 @@ CASES = [
 
 @pytest.mark.parametrize("case", CASES, ids=[f"{at}-{case.name}" for at, case in enumerate(CASES)])
 def test_a_scene_has_this_cause(case: Case) -> None:
-    cause = cause_of(case.facts())
+    cause = find_root_cause(case.facts())
     assert cause is not None
     assert (cause.name, cause.members) == (case.name, case.members), cause
     assert case.words in cause.text
@@ -363,14 +396,14 @@ LASTING = [case for case in CASES if case.name not in ("cpu-starved", "slow-star
 @pytest.mark.parametrize("case", LASTING, ids=[f"{at}-{case.name}" for at, case in enumerate(LASTING)])
 def test_a_busy_machine_hides_no_lasting_cause(case: Case) -> None:
     busy = replace(case.pace, cpu_waits=dict.fromkeys((*PDS, *TIKVS), 0.9))
-    cause = cause_of(replace(case, pace=busy).facts())
+    cause = find_root_cause(replace(case, pace=busy).facts())
     assert (cause.name, cause.members) == (case.name, case.members)
 
 
 @pytest.mark.parametrize("late", [{"pending": (12,)}, {"down": (12,)}])
 def test_a_late_replica_that_was_not_counted_a_moment_before_closes_the_gate(late) -> None:
-    region = RegionSeen(2, tuple(PeerSeen(10 + at, at, PeerRole.VOTER) for at in (1, 2, 3)), 1, **late)
-    cause = cause_of(Case("", (), (also("pd0", Probe.REGIONS, RegionsSeen((region,))),)).facts())
+    region = ObservedRegion(2, tuple(ObservedPeer(10 + at, at, PeerRole.VOTER) for at in (1, 2, 3)), 1, **late)
+    cause = find_root_cause(Case("", (), (with_reading("pd0", Probe.REGIONS, ObservedRegions((region,))),)).facts())
     assert (cause.name, cause.members) == ("replica-behind", ("tikv1",))
 
 
@@ -381,7 +414,7 @@ def test_every_entry_of_the_catalogue_has_a_scene_here() -> None:
 @pytest.mark.parametrize("case", CASES, ids=[f"{at}-{case.name}" for at, case in enumerate(CASES)])
 def test_a_command_means_this_deployment(case: Case) -> None:
     facts = case.facts()
-    cause = cause_of(replace(facts, ends=tuple(replace(one, option=" --name x") for one in facts.ends)))
+    cause = find_root_cause(replace(facts, ends=tuple(replace(one, option=" --name x") for one in facts.ends)))
     assert cause is not None
     for command in re.findall(r"`drillyard [^`]*`", cause.fix):
         assert command.endswith(" --name x`")
@@ -394,7 +427,7 @@ REVIVED: list[tuple[tuple[Change, ...], str]] = [
         "`drillyard resume pd0 --name x` and `drillyard resume pd1 --name x`",
     ),
     (
-        (silent("pd1"), silent("pd2"), saying(Probe.PD_SELF, SelfSeen(False), "pd0")),
+        (silent("pd1"), silent("pd2"), with_response(Probe.PD_SELF, SelfReportedHealth(False), "pd0")),
         "`drillyard restart pd1 --name x`",
     ),
     ((gone("tikv1", asked=True), paused("tikv0")), "`drillyard resume tikv0 --name x`"),
@@ -407,25 +440,28 @@ REVIVED: list[tuple[tuple[Change, ...], str]] = [
 @pytest.mark.parametrize(("changes", "fix"), REVIVED)
 def test_what_brings_members_back_is_what_each_needs(changes: tuple[Change, ...], fix: str) -> None:
     ends_of = tuple(end(name, signal=9) for name in (*PDS, *TIKVS)) if "up" in fix else ()
-    cause = cause_of(Case("", (), changes, ends=ends_of).facts())
+    cause = find_root_cause(Case("", (), changes, ends=ends_of).facts())
     assert cause is not None
     assert cause.fix.rpartition(": ")[2] == fix
 
 
 def test_a_healthy_cluster_has_no_cause_whatever_its_logs_say() -> None:
     logs = {name: (line("slow fdatasync"), line("Too many open files")) for name in (*PDS, *TIKVS)}
-    seen = healthy()
-    assert cause_of(Facts(seen, judge(seen), words=logs, pace=WaitTiming(9, 1, slept_s=30))) is None
+    seen = healthy_observation()
+    assert (
+        find_root_cause(DiagnosisInput(seen, evaluate_health(seen), words=logs, pace=WaitTiming(9, 1, slept_s=30)))
+        is None
+    )
 
 
 def test_nothing_runs_because_that_was_asked_for() -> None:
     names = (*PDS, *TIKVS)
-    seen = healthy()
+    seen = healthy_observation()
     for name in names:
         seen = gone(name, asked=True, signal=15)(seen)
     asked = tuple(end(name, signal=15, asked=True) for name in names)
-    assert cause_of(Facts(seen, judge(seen), asked)) is None
-    cause = cause_of(Facts(seen, judge(seen), (*asked[:-1], end("tikv2", signal=9))))
+    assert find_root_cause(DiagnosisInput(seen, evaluate_health(seen), asked)) is None
+    cause = find_root_cause(DiagnosisInput(seen, evaluate_health(seen), (*asked[:-1], end("tikv2", signal=9))))
     assert cause is not None
     assert (cause.name, cause.members) == ("killed", ("tikv2",))
 
@@ -472,7 +508,7 @@ PRECEDENCE: list[tuple[str, str, Case]] = [
     (
         "a sleep before the silence that it cost",
         "machine-slept",
-        Case("", (), (store("tikv1", state="Disconnected"),), pace=WaitTiming(9, 1, slept_s=30)),
+        Case("", (), (with_store_entry("tikv1", state="Disconnected"),), pace=WaitTiming(9, 1, slept_s=30)),
     ),
     (
         "an end before a sleep: waiting does not bring it back",
@@ -487,7 +523,7 @@ PRECEDENCE: list[tuple[str, str, Case]] = [
             (),
             (
                 gone("tikv1", asked=True),
-                saying(Probe.TIMESTAMPS, TimestampsSeen((1_000_007_000, 1), (1_000_007_000, 2))),
+                with_response(Probe.TIMESTAMPS, ObservedTimestamps((1_000_007_000, 1), (1_000_007_000, 2))),
             ),
             ends=(end("tikv1", signal=15, asked=True),),
         ),
@@ -522,36 +558,40 @@ PRECEDENCE: list[tuple[str, str, Case]] = [
         Case(
             "",
             (),
-            (store("tikv1", state="Disconnected"), silent("tikv1", Probe.STORE_SELF)),
+            (with_store_entry("tikv1", state="Disconnected"), silent("tikv1", Probe.STORE_SELF)),
             logs={"tikv1": (line("No space left on device"),)},
         ),
     ),
     (
         "an end before what PD says of the store",
         "killed",
-        Case("", (), (gone("tikv1"), store("tikv1", state="Disconnected")), ends=(end("tikv1", signal=9),)),
+        Case("", (), (gone("tikv1"), with_store_entry("tikv1", state="Disconnected")), ends=(end("tikv1", signal=9),)),
     ),
     (
         "a pause before what PD says of the store",
         "paused",
-        Case("", (), (paused("tikv1"), store("tikv1", state="Down"))),
+        Case("", (), (paused("tikv1"), with_store_entry("tikv1", state="Down"))),
     ),
     (
         "a slow disk before the leader that it costs",
         "slow-disk",
-        Case("", (), (saying(Probe.PD_MEMBERS, NO_LEADER),), logs={"pd2": (line("slow fdatasync"),)}),
+        Case("", (), (with_response(Probe.PD_MEMBERS, NO_LEADER),), logs={"pd2": (line("slow fdatasync"),)}),
     ),
     (
         "a wrong clock before the staleness that it feigns",
         "clock-jump",
-        Case("", (), (store("tikv0", last_heartbeat=NOW - 3600), store("tikv1", state="Disconnected"))),
+        Case(
+            "",
+            (),
+            (with_store_entry("tikv0", last_heartbeat=NOW - 3600), with_store_entry("tikv1", state="Disconnected")),
+        ),
     ),
 ]
 
 
 @pytest.mark.parametrize(("wanted", "case"), [one[1:] for one in PRECEDENCE], ids=[one[0] for one in PRECEDENCE])
 def test_the_root_goes_before_its_symptoms(wanted: str, case: Case) -> None:
-    cause = cause_of(case.facts())
+    cause = find_root_cause(case.facts())
     assert cause is not None
     assert wanted in (cause.name, *cause.members), cause
 
@@ -559,13 +599,16 @@ def test_the_root_goes_before_its_symptoms(wanted: str, case: Case) -> None:
 NOT_THIS: list[tuple[str, Case]] = [
     ("open-files", Case("", (), (SHORT,), logs={"tikv2": (line("Too many open files", ago_s=90),)})),
     ("open-files", Case("", (), (SHORT,), logs={"tikv2": ("Too many open files, at an unknown time",)})),
-    ("pd-no-leader", Case("", (), (ran_since(JUST_NOW), saying(Probe.PD_MEMBERS, NO_LEADER)))),
+    ("pd-no-leader", Case("", (), (ran_since(JUST_NOW), with_response(Probe.PD_MEMBERS, NO_LEADER)))),
     ("pd-quorum-lost", Case("", (), (silent("pd1"), silent("pd2")))),
     ("pd-quorum-lost", Case("", (), (gone("pd1"),), ends=(end("pd1", signal=9),))),
     ("region-quorum-lost", Case("", (), (gone("tikv1"),), ends=(end("tikv1", signal=9),))),
-    ("clock-jump", Case("", (), (store("tikv1", last_heartbeat=NOW - 12),))),
+    ("clock-jump", Case("", (), (with_store_entry("tikv1", last_heartbeat=NOW - 12),))),
     ("machine-slept", Case("", (), (SHORT,), pace=WaitTiming(9, 1, slept_s=2.0))),
-    ("low-space", Case("", (), (store("tikv2", capacity=100, available=10, region_count=200, state="Disconnected"),))),
+    (
+        "low-space",
+        Case("", (), (with_store_entry("tikv2", capacity=100, available=10, region_count=200, state="Disconnected"),)),
+    ),
     ("slow-start", Case("", (), (silent("tikv1", Probe.STORE_SELF),), pace=WaitTiming(9, 1))),
     ("machine-slept", Case("", (), (SHORT,), pace=WaitTiming(99, 1, slept_s=9.0, woke_ago_s=60.0))),
     ("hang", Case("", (), (ran_since(NOW - 40), SHORT), pace=WaitTiming(40, 8))),
@@ -575,13 +618,13 @@ NOT_THIS: list[tuple[str, Case]] = [
         "pd-leader-unreachable",
         Case("", (), (silent("pd2"), silent("pd0", Probe.PD_HEALTH), silent("pd1", Probe.PD_HEALTH))),
     ),
-    ("foreign-cluster", Case("", (), (saying(Probe.PD_MEMBERS, STRANGER, "pd2"),))),
+    ("foreign-cluster", Case("", (), (with_response(Probe.PD_MEMBERS, STRANGER, "pd2"),))),
 ]
 
 
 @pytest.mark.parametrize(("name", "case"), NOT_THIS, ids=[f"{at}-{one[0]}" for at, one in enumerate(NOT_THIS)])
 def test_what_only_looks_like_it_is_not_it(name: str, case: Case) -> None:
-    cause = cause_of(case.facts())
+    cause = find_root_cause(case.facts())
     assert cause is not None
     assert cause.name != name
 
@@ -599,7 +642,7 @@ def test_what_only_looks_like_it_is_not_it(name: str, case: Case) -> None:
     ],
 )
 def test_which_lines_the_catalogue_knows(text: str, is_telling: bool) -> None:
-    assert search.is_known(text) is is_telling
+    assert search.is_recognised_log_line(text) is is_telling
 
 
 def test_every_cause_is_brought_about_for_real_by_some_test() -> None:
@@ -611,18 +654,18 @@ def test_every_cause_is_brought_about_for_real_by_some_test() -> None:
         for names in re.findall(r"^@(?:pytest\.mark\.)?provokes\(([^)]*)\)", source, re.MULTILINE)
         for name in re.findall(r'"([a-z-]+)"', names)
     }
-    assert provoked == set(OF_VERIFY)
+    assert provoked == set(VERIFY_CAUSES)
 
 
 def test_names_are_stable_words_in_order_of_precedence() -> None:
-    names = list(OF_VERIFY)
+    names = list(VERIFY_CAUSES)
     assert len(names) == len(set(names)) >= 30
     assert all(re.fullmatch(r"[a-z][a-z-]+[a-z]", name) for name in names)
     assert names.index("pd-quorum-lost") < names.index("killed") < names.index("store-disconnected")
-    assert {kind.name for kind in END_RULES} < set(names)
+    assert {kind.name for kind in EXIT_RULES} < set(names)
 
 
 def test_each_cause_of_verify_can_be_a_diagnosis_and_has_a_meaning():
-    assert {rule.name for rule in (*END_RULES, *STATE_RULES)} | {"out-of-memory"} == set(OF_VERIFY)
-    assert set(OF_VERIFY) - set(CAUSES) == set(NO_DIAGNOSIS)
+    assert {rule.name for rule in (*EXIT_RULES, *STATE_RULES)} | {"out-of-memory"} == set(VERIFY_CAUSES)
+    assert set(VERIFY_CAUSES) - set(CAUSES) == set(NOT_IN_DRILLS)
     assert all(meaning.endswith(".") and "{" not in meaning for meaning in CAUSES.values())

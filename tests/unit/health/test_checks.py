@@ -8,33 +8,33 @@ from dataclasses import replace
 
 import pytest
 
-from drillyard.health.checks import PROBES_OF, CheckStatus, HealthCheck, judge
+from drillyard.health.checks import PROBES_BY_CHECK, CheckStatus, HealthCheck, evaluate_health
 from drillyard.model.observation import (
-    CountSeen,
-    DataPathSeen,
-    Failure,
+    ExpectedCluster,
     Observation,
-    PdHealthSeen,
-    PdMemberSeen,
+    ObservedCount,
+    ObservedDataPath,
+    ObservedPdHealth,
+    ObservedPdMember,
+    ObservedTimestamps,
     Probe,
+    ProbeFailure,
     Reading,
-    SelfSeen,
-    Started,
-    TimestampsSeen,
+    SelfReportedHealth,
 )
 from tests.support.readiness_scenes import (
     CLUSTER,
     NOW,
     PDS,
-    also,
-    failing,
-    healthy,
+    healthy_observation,
+    make_process,
     members_seen,
     pd_address,
-    process,
-    saying,
-    store,
-    without,
+    with_failure,
+    with_reading,
+    with_response,
+    with_store_entry,
+    without_reading,
 )
 
 Change = Callable[[Observation], Observation]
@@ -64,7 +64,7 @@ def gates_fed(probe: Probe, member: str) -> set[HealthCheck]:
 
 
 def test_everything_right_is_ready() -> None:
-    readiness = judge(healthy())
+    readiness = evaluate_health(healthy_observation())
     assert [v.status for v in readiness.verdicts] == [CheckStatus.HOLDS] * 6
     assert [v.gate for v in readiness.verdicts] == list(HealthCheck)
     assert readiness.is_ready
@@ -84,20 +84,23 @@ def test_every_probe_feeds_a_gate() -> None:
     late[Probe.LEADER_WRITE] = HealthCheck.DATA_PATH  # these are asked only of the members that they apply to
     for probe, gate in late.items():
         assert (
-            judge(also("tikv1", probe, Failure("timed-out", "late"))(healthy())).of(gate).status is CheckStatus.UNKNOWN
+            evaluate_health(with_reading("tikv1", probe, ProbeFailure("timed-out", "late"))(healthy_observation()))
+            .of(gate)
+            .status
+            is CheckStatus.UNKNOWN
         )
     assert FEEDS.keys() | late.keys() == set(Probe)
-    assert {reading.probe for reading in healthy().readings} == set(FEEDS)
+    assert {reading.probe for reading in healthy_observation().readings} == set(FEEDS)
 
 
-@pytest.mark.parametrize("at", range(len(healthy().readings)), ids=lambda i: f"reading{i}")
+@pytest.mark.parametrize("at", range(len(healthy_observation().readings)), ids=lambda i: f"reading{i}")
 @pytest.mark.parametrize("how", ["not asked", "not answered"])
 def test_a_reading_less_is_unknown_never_healthy_never_broken(at: int, how: str) -> None:
-    scene = healthy()
+    scene = healthy_observation()
     gone = scene.readings[at]
-    failure = Failure("timed-out", "no answer within 500 ms")
-    changed = without(scene, gone) if how == "not asked" else failing(scene, gone, failure)
-    readiness = judge(changed)
+    failure = ProbeFailure("timed-out", "no answer within 500 ms")
+    changed = without_reading(scene, gone) if how == "not asked" else with_failure(scene, gone, failure)
+    readiness = evaluate_health(changed)
     unknown = gates_fed(gone.probe, gone.member)
     if gone.probe is Probe.STORE_SELF and how == "not answered":
         unknown.add(HealthCheck.REPLICATED)  # PD's counts may be stale for an unresponsive store
@@ -114,13 +117,13 @@ def test_a_reading_less_is_unknown_never_healthy_never_broken(at: int, how: str)
 
 
 def test_no_reading_at_all_is_unknown_everywhere() -> None:
-    nothing = replace(healthy(), readings=())
-    assert [v.status for v in judge(nothing).verdicts] == [CheckStatus.UNKNOWN] * 6
+    nothing = replace(healthy_observation(), readings=())
+    assert [v.status for v in evaluate_health(nothing).verdicts] == [CheckStatus.UNKNOWN] * 6
 
 
 def test_nothing_started_is_never_ready() -> None:
-    nothing = Observation(1, NOW, Started(()), healthy().readings)
-    readiness = judge(nothing)
+    nothing = Observation(1, NOW, ExpectedCluster(()), healthy_observation().readings)
+    readiness = evaluate_health(nothing)
     assert not readiness.is_ready
     assert readiness.of(HealthCheck.PROCESSES).status is CheckStatus.VIOLATED
     assert readiness.of(HealthCheck.PD_QUORUM).status is CheckStatus.VIOLATED
@@ -128,62 +131,62 @@ def test_nothing_started_is_never_ready() -> None:
 
 
 def test_a_broken_member_stays_violated_whatever_else_is_unknown() -> None:
-    scene = saying(Probe.PROCESS, process(False, code=1), "tikv1")(healthy())
-    unknown = failing(scene, scene.readings[0], Failure("timed-out", "no answer"))
-    verdict = judge(unknown).of(HealthCheck.PROCESSES)
+    scene = with_response(Probe.PROCESS, make_process(False, code=1), "tikv1")(healthy_observation())
+    unknown = with_failure(scene, scene.readings[0], ProbeFailure("timed-out", "no answer"))
+    verdict = evaluate_health(unknown).of(HealthCheck.PROCESSES)
     assert verdict.status is CheckStatus.VIOLATED
     assert verdict.members == ("tikv1", "pd0"), "the broken before the unknown"
     assert verdict.text.startswith("tikv1 is not running: it exited with code 1; pd0 did not respond")
 
 
-def health(**marks: bool) -> PdHealthSeen:
-    return PdHealthSeen(tuple({**dict.fromkeys(PDS, True), **marks}.items()))
+def health(**marks: bool) -> ObservedPdHealth:
+    return ObservedPdHealth(tuple({**dict.fromkeys(PDS, True), **marks}.items()))
 
 
 THREE = members_seen()
-FOREIGN_NAME = replace(THREE, members=(*THREE.members, PdMemberSeen("stranger", ("http://127.0.0.1:9",))))
-MOVED = replace(THREE, members=(PdMemberSeen("pd0", ("http://10.0.0.9:2379",)), *THREE.members[1:]))
+FOREIGN_NAME = replace(THREE, members=(*THREE.members, ObservedPdMember("stranger", ("http://127.0.0.1:9",))))
+MOVED = replace(THREE, members=(ObservedPdMember("pd0", ("http://10.0.0.9:2379",)), *THREE.members[1:]))
 
 VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...]]] = [
     (
         "exit code",
         HealthCheck.PROCESSES,
-        (saying(Probe.PROCESS, process(False, code=3), "tikv2"),),
+        (with_response(Probe.PROCESS, make_process(False, code=3), "tikv2"),),
         "tikv2 is not running: it exited with code 3",
         ("tikv2",),
     ),
     (
         "signal",
         HealthCheck.PROCESSES,
-        (saying(Probe.PROCESS, process(False, signal=9), "pd1"),),
+        (with_response(Probe.PROCESS, make_process(False, signal=9), "pd1"),),
         "pd1 is not running: it was terminated by an external signal (SIGKILL)",
         ("pd1",),
     ),
     (
         "asked stop",
         HealthCheck.PROCESSES,
-        (saying(Probe.PROCESS, process(False, code=0, asked=True), "pd1"),),
+        (with_response(Probe.PROCESS, make_process(False, code=0, asked=True), "pd1"),),
         "pd1 is not running: it exited with code 0",
         ("pd1",),
     ),
     (
         "paused",
         HealthCheck.PROCESSES,
-        (saying(Probe.PROCESS, process(True, 7, NOW - 9, paused=True), "tikv0"),),
+        (with_response(Probe.PROCESS, make_process(True, 7, NOW - 9, paused=True), "tikv0"),),
         "tikv0 is paused",
         ("tikv0",),
     ),
     (
         "no cluster id",
         HealthCheck.PD_QUORUM,
-        (saying(Probe.PD_MEMBERS, replace(THREE, cluster_id=0), "pd2"),),
+        (with_response(Probe.PD_MEMBERS, replace(THREE, cluster_id=0), "pd2"),),
         "pd2 has no cluster ID yet",
         ("pd2",),
     ),
     (
         "foreign cluster",
         HealthCheck.PD_QUORUM,
-        (saying(Probe.PD_MEMBERS, replace(THREE, cluster_id=42)),),
+        (with_response(Probe.PD_MEMBERS, replace(THREE, cluster_id=42)),),
         f"pd0 reports cluster ID 42 instead of {CLUSTER}: this is a foreign cluster",
         PDS,
     ),
@@ -192,7 +195,7 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         HealthCheck.PD_QUORUM,
         (
             lambda o: replace(o, started=replace(o.started, cluster_id=None)),
-            saying(Probe.PD_MEMBERS, replace(THREE, cluster_id=42), "pd1"),
+            with_response(Probe.PD_MEMBERS, replace(THREE, cluster_id=42), "pd1"),
         ),
         f"the PD members disagree about the cluster ID: pd0 reports {CLUSTER}, pd1 reports 42, pd2 reports {CLUSTER}",
         PDS,
@@ -200,105 +203,105 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
     (
         "foreign member name",
         HealthCheck.PD_QUORUM,
-        (saying(Probe.PD_MEMBERS, FOREIGN_NAME, "pd1"),),
+        (with_response(Probe.PD_MEMBERS, FOREIGN_NAME, "pd1"),),
         "pd1 lists stranger, which Drillyard did not start",
         ("pd1",),
     ),
     (
         "member missing",
         HealthCheck.PD_QUORUM,
-        (saying(Probe.PD_MEMBERS, replace(THREE, members=THREE.members[:2]), "pd0"),),
+        (with_response(Probe.PD_MEMBERS, replace(THREE, members=THREE.members[:2]), "pd0"),),
         "pd0 does not list pd2",
         ("pd0", "pd2"),
     ),
     (
         "same name elsewhere",
         HealthCheck.PD_QUORUM,
-        (saying(Probe.PD_MEMBERS, MOVED, "pd1"),),
+        (with_response(Probe.PD_MEMBERS, MOVED, "pd1"),),
         f"pd1 lists pd0 at http://10.0.0.9:2379, but it was started at {pd_address('pd0')}",
         ("pd0",),
     ),
     (
         "no leader",
         HealthCheck.PD_QUORUM,
-        (saying(Probe.PD_MEMBERS, replace(THREE, leader=""), "pd2"),),
+        (with_response(Probe.PD_MEMBERS, replace(THREE, leader=""), "pd2"),),
         "pd2 reports no PD leader",
         ("pd2",),
     ),
     (
         "two leaders",
         HealthCheck.PD_QUORUM,
-        (saying(Probe.PD_MEMBERS, replace(THREE, leader="pd1"), "pd2"),),
+        (with_response(Probe.PD_MEMBERS, replace(THREE, leader="pd1"), "pd2"),),
         "the PD members disagree about the leader: pd0 reports pd0, pd1 reports pd0, pd2 reports pd1",
         PDS,
     ),
     (
         "foreign leader",
         HealthCheck.PD_QUORUM,
-        (saying(Probe.PD_MEMBERS, replace(THREE, leader="stranger")),),
+        (with_response(Probe.PD_MEMBERS, replace(THREE, leader="stranger")),),
         "pd0 reports that the PD leader is stranger, which Drillyard did not start",
         PDS,
     ),
     (
         "own word",
         HealthCheck.PD_QUORUM,
-        (saying(Probe.PD_SELF, SelfSeen(False, "no quorum"), "pd1"),),
+        (with_response(Probe.PD_SELF, SelfReportedHealth(False, "no quorum"), "pd1"),),
         "pd1 reports itself unhealthy: no quorum",
         ("pd1",),
     ),
     (
         "200 with a false in the body",
         HealthCheck.PD_QUORUM,
-        (saying(Probe.PD_HEALTH, health(pd2=False), "pd0"),),
+        (with_response(Probe.PD_HEALTH, health(pd2=False), "pd0"),),
         "pd2 is marked unhealthy in the health list from pd0",
         ("pd2",),
     ),
     (
         "missing in the body",
         HealthCheck.PD_QUORUM,
-        (saying(Probe.PD_HEALTH, PdHealthSeen((("pd0", True), ("pd1", True))), "pd0"),),
+        (with_response(Probe.PD_HEALTH, ObservedPdHealth((("pd0", True), ("pd1", True))), "pd0"),),
         "pd2 is missing in the health list from pd0",
         ("pd2",),
     ),
     (
         "empty body",
         HealthCheck.PD_QUORUM,
-        (saying(Probe.PD_HEALTH, PdHealthSeen(()), "pd0"),),
+        (with_response(Probe.PD_HEALTH, ObservedPdHealth(()), "pd0"),),
         "pd0 is missing in the health list from pd0",
         PDS,
     ),
     (
         "equal timestamps",
         HealthCheck.TIMESTAMPS,
-        (saying(Probe.TIMESTAMPS, TimestampsSeen((500, 2), (500, 2))),),
+        (with_response(Probe.TIMESTAMPS, ObservedTimestamps((500, 2), (500, 2))),),
         "timestamps do not increase: (500, 2) was followed by (500, 2)",
         (),
     ),
     (
         "timestamps back",
         HealthCheck.TIMESTAMPS,
-        (saying(Probe.TIMESTAMPS, TimestampsSeen((500, 2), (499, 900))),),
+        (with_response(Probe.TIMESTAMPS, ObservedTimestamps((500, 2), (499, 900))),),
         "timestamps do not increase",
         (),
     ),
     (
         "not registered",
         HealthCheck.STORES_UP,
-        (store("tikv1", gone=True),),
+        (with_store_entry("tikv1", gone=True),),
         "tikv1 is not registered with PD under 127.0.0.1:20161",
         ("tikv1",),
     ),
     (
         "disconnected",
         HealthCheck.STORES_UP,
-        (store("tikv1", state="Disconnected", last_heartbeat=NOW - 23),),
+        (with_store_entry("tikv1", state="Disconnected", last_heartbeat=NOW - 23),),
         "tikv1 is Disconnected, not Up (last heartbeat was 23.0 s ago)",
         ("tikv1",),
     ),
     (
         "never a heartbeat",
         HealthCheck.STORES_UP,
-        (store("tikv1", state="Down", last_heartbeat=0.0),),
+        (with_store_entry("tikv1", state="Down", last_heartbeat=0.0),),
         "tikv1 is Down, not Up (no heartbeat yet)",
         ("tikv1",),
     ),
@@ -306,8 +309,8 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         "heartbeat of the run before",
         HealthCheck.STORES_UP,
         (
-            store("tikv2", last_heartbeat=NOW - 2),
-            saying(Probe.PROCESS, process(True, 100, NOW - 1), "tikv2"),
+            with_store_entry("tikv2", last_heartbeat=NOW - 2),
+            with_response(Probe.PROCESS, make_process(True, 100, NOW - 1), "tikv2"),
         ),
         "tikv2 is Up in PD's list, but has sent no heartbeat since it was started",
         ("tikv2",),
@@ -315,58 +318,70 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
     (
         "stale heartbeat",
         HealthCheck.STORES_UP,
-        (store("tikv2", last_heartbeat=NOW - 7),),
+        (with_store_entry("tikv2", last_heartbeat=NOW - 7),),
         "tikv2 is Up in PD's list, but its last heartbeat was 7.0 s ago",
         ("tikv2",),
     ),
     (
         "store says no",
         HealthCheck.STORES_UP,
-        (saying(Probe.STORE_SELF, SelfSeen(False, "HTTP 503"), "tikv0"),),
+        (with_response(Probe.STORE_SELF, SelfReportedHealth(False, "HTTP 503"), "tikv0"),),
         "tikv0 reports itself unhealthy: HTTP 503",
         ("tikv0",),
     ),
-    ("no region", HealthCheck.REPLICATED, (saying(Probe.REGION_COUNT, CountSeen(0)),), "PD has no regions yet", ()),
+    (
+        "no region",
+        HealthCheck.REPLICATED,
+        (with_response(Probe.REGION_COUNT, ObservedCount(0)),),
+        "PD has no regions yet",
+        (),
+    ),
     (
         "no leader of a region",
         HealthCheck.REPLICATED,
-        (store("tikv0", leader_count=0),),
+        (with_store_entry("tikv0", leader_count=0),),
         "1 of 1 region without a leader",
         (),
     ),
     (
         "replicas do not add up",
         HealthCheck.REPLICATED,
-        (store("tikv2", region_count=0),),
+        (with_store_entry("tikv2", region_count=0),),
         "1 region with 2 of 3 replicas",
         (),
     ),
     (
         "too few replicas",
         HealthCheck.REPLICATED,
-        (saying(Probe.MISS_PEER, CountSeen(1, (2,))),),
+        (with_response(Probe.MISS_PEER, ObservedCount(1, (2,))),),
         "1 region (2) with too few replicas",
         (),
     ),
-    ("down", HealthCheck.REPLICATED, (saying(Probe.DOWN_PEER, CountSeen(2)),), "2 regions with a down replica", ()),
+    (
+        "down",
+        HealthCheck.REPLICATED,
+        (with_response(Probe.DOWN_PEER, ObservedCount(2)),),
+        "2 regions with a down replica",
+        (),
+    ),
     (
         "pending",
         HealthCheck.REPLICATED,
-        (saying(Probe.PENDING_PEER, CountSeen(1)),),
+        (with_response(Probe.PENDING_PEER, ObservedCount(1)),),
         "1 region with a replica that is still catching up",
         (),
     ),
     (
         "learner",
         HealthCheck.REPLICATED,
-        (saying(Probe.LEARNER_PEER, CountSeen(1)),),
+        (with_response(Probe.LEARNER_PEER, ObservedCount(1)),),
         "1 region with a replica that is not a voter yet",
         (),
     ),
     (
         "key refused",
         HealthCheck.DATA_PATH,
-        (saying(Probe.DATA_PATH, DataPathSeen(2, "tikv1", "put", "not leader")),),
+        (with_response(Probe.DATA_PATH, ObservedDataPath(2, "tikv1", "put", "not leader")),),
         "put of a key in region 2 at tikv1: not leader",
         ("tikv1",),
     ),
@@ -379,17 +394,17 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
 def test_a_wrong_answer_violates_its_gate_and_names_the_member(
     gate: HealthCheck, changes: tuple[Change, ...], words: str, members: tuple[str, ...]
 ) -> None:
-    scene = healthy()
+    scene = healthy_observation()
     for change in changes:
         scene = change(scene)
-    readiness = judge(scene)
+    readiness = evaluate_health(scene)
     verdict = readiness.of(gate)
     assert verdict.status is CheckStatus.VIOLATED
     assert words in verdict.text
     assert set(members) <= set(verdict.members)
     assert not readiness.is_ready
     assert readiness.first_closed is verdict, "every gate before it holds"
-    assert all(lack.reading is not None and lack.reading.probe in PROBES_OF[gate] for lack in verdict.lacks)
+    assert all(lack.reading is not None and lack.reading.probe in PROBES_BY_CHECK[gate] for lack in verdict.lacks)
 
 
 @pytest.mark.parametrize("case", VIOLATIONS, ids=[v[0] for v in VIOLATIONS])
@@ -397,46 +412,48 @@ def test_a_violation_is_never_washed_out_by_one_more_unknown(
     case: tuple[str, HealthCheck, tuple[Change, ...], str, object],
 ) -> None:
     """Drop any one reading beside the wrong answer: the gate may become unknown, but it never holds."""
-    scene = healthy()
+    scene = healthy_observation()
     for change in case[2]:
         scene = change(scene)
     for gone in scene.readings:
-        assert judge(without(scene, gone)).of(case[1]).status is not CheckStatus.HOLDS
+        assert evaluate_health(without_reading(scene, gone)).of(case[1]).status is not CheckStatus.HOLDS
 
 
 def test_a_member_started_again_after_an_asked_stop_counts_as_running() -> None:
-    seen = process(True, 200, NOW - 30, code=0, asked=True)
-    assert judge(saying(Probe.PROCESS, seen, "tikv1")(healthy())).is_ready
+    seen = make_process(True, 200, NOW - 30, code=0, asked=True)
+    assert evaluate_health(with_response(Probe.PROCESS, seen, "tikv1")(healthy_observation())).is_ready
 
 
 def test_the_cluster_id_is_learned_when_none_is_known_yet() -> None:
-    scene = healthy()
-    assert judge(replace(scene, started=replace(scene.started, cluster_id=None))).is_ready
+    scene = healthy_observation()
+    assert evaluate_health(replace(scene, started=replace(scene.started, cluster_id=None))).is_ready
 
 
 def test_pd_may_list_more_stores_than_were_started() -> None:
     """Somebody may add a store of their own; ours must all be there."""
-    scene = healthy()
+    scene = healthy_observation()
     fewer = replace(scene.started, members=scene.started.members[:5])
-    assert judge(replace(scene, started=fewer)).is_ready
+    assert evaluate_health(replace(scene, started=fewer)).is_ready
 
 
-@pytest.mark.parametrize("pair", list(itertools.combinations(range(len(healthy().readings)), 2))[::7], ids=str)
+@pytest.mark.parametrize(
+    "pair", list(itertools.combinations(range(len(healthy_observation().readings)), 2))[::7], ids=str
+)
 def test_two_readings_less_never_hold_either(pair: tuple[int, int]) -> None:
-    scene = healthy()
+    scene = healthy_observation()
     gone = [scene.readings[i] for i in pair]
     for reading in gone:
-        scene = without(scene, reading)
+        scene = without_reading(scene, reading)
     fed = set().union(*(gates_fed(reading.probe, reading.member) for reading in gone))
-    for verdict in judge(scene).verdicts:
+    for verdict in evaluate_health(scene).verdicts:
         assert (verdict.status is CheckStatus.UNKNOWN) == (verdict.gate in fed)
 
 
 def test_a_reading_has_an_answer_of_its_kind_or_a_failure() -> None:
-    failure = Failure("timed-out", "no answer")
+    failure = ProbeFailure("timed-out", "no answer")
     with pytest.raises(TypeError, match="CountSeen is not a valid answer type for the process probe"):
-        Reading("pd0", Probe.PROCESS, NOW, NOW, CountSeen(1))
+        Reading("pd0", Probe.PROCESS, NOW, NOW, ObservedCount(1))
     with pytest.raises(ValueError, match="an answer or a failure"):
         Reading("pd0", Probe.PROCESS, NOW, NOW)
     with pytest.raises(ValueError, match="but not both"):
-        Reading("pd0", Probe.MISS_PEER, NOW, NOW, CountSeen(1), failure)
+        Reading("pd0", Probe.MISS_PEER, NOW, NOW, ObservedCount(1), failure)

@@ -6,10 +6,18 @@ from dataclasses import replace
 
 import pytest
 
-from drillyard.health.checks import CheckStatus, HealthCheck, Readiness, judge
+from drillyard.health.checks import CheckStatus, HealthCheck, Readiness, evaluate_health
 from drillyard.model.member import DeployedMember
-from drillyard.model.observation import Observation, Probe, StoreSeen, StoresSeen
-from tests.support.readiness_scenes import NOW, TIKVS, healthy, process, saying, store_address, stores_seen
+from drillyard.model.observation import Observation, ObservedStore, ObservedStores, Probe
+from tests.support.readiness_scenes import (
+    NOW,
+    TIKVS,
+    healthy_observation,
+    make_process,
+    store_address,
+    stores_seen,
+    with_response,
+)
 
 SINCE = NOW - 60
 GIB = 1 << 30
@@ -17,19 +25,19 @@ GIB = 1 << 30
 
 def waited_for(*changes: tuple[str, DeployedMember], since: float | None = SINCE) -> Readiness:
     """The verdicts over a healthy scene in which these members' processes are seen so, during a wait since then."""
-    scene = healthy()
+    scene = healthy_observation()
     for member, seen in changes:
-        scene = saying(Probe.PROCESS, seen, member)(scene)
-    return judge(replace(scene, started=replace(scene.started, since=since)))
+        scene = with_response(Probe.PROCESS, seen, member)(scene)
+    return evaluate_health(replace(scene, started=replace(scene.started, since=since)))
 
 
 def running(**changes: object) -> DeployedMember:
-    return process(True, 200, NOW - 30, **changes)
+    return make_process(True, 200, NOW - 30, **changes)
 
 
 # --- held back -------------------------------------------------------------------------------------------------------
 
-HELD = process(False, is_waiting=True)
+HELD = make_process(False, is_waiting=True)
 
 
 def test_members_that_are_held_back_are_not_known_and_not_broken() -> None:
@@ -51,7 +59,7 @@ def test_members_that_are_held_back_close_no_gate_of_pd() -> None:
 
 
 def test_an_end_beside_members_that_are_held_back_is_told_first() -> None:
-    verdict = waited_for(("tikv0", HELD), ("pd2", process(False, code=1, ended_at=NOW))).of(HealthCheck.PROCESSES)
+    verdict = waited_for(("tikv0", HELD), ("pd2", make_process(False, code=1, ended_at=NOW))).of(HealthCheck.PROCESSES)
     assert verdict.status is CheckStatus.VIOLATED
     assert verdict.members == ("pd2", "tikv0")
     assert verdict.text == "pd2 is not running: it exited with code 1; tikv0 will start as soon as PD issues timestamps"
@@ -128,11 +136,11 @@ def with_stores(**changes: object) -> Observation:
     *others, last = stores_seen().stores
     assert last.address == store_address("tikv2")
     changed = replace(last, **changes)  # type: ignore[arg-type]
-    return saying(Probe.STORES, StoresSeen((*others, changed)))(healthy())
+    return with_response(Probe.STORES, ObservedStores((*others, changed)))(healthy_observation())
 
 
 def test_low_space_is_told_where_replicas_are_missing() -> None:
-    verdict = judge(with_stores(region_count=0, capacity=10 * GIB, available=GIB)).of(HealthCheck.REPLICATED)
+    verdict = evaluate_health(with_stores(region_count=0, capacity=10 * GIB, available=GIB)).of(HealthCheck.REPLICATED)
     assert verdict.status is CheckStatus.VIOLATED
     assert [lack.text for lack in verdict.lacks] == [
         "1 region with 2 of 3 replicas",
@@ -143,18 +151,18 @@ def test_low_space_is_told_where_replicas_are_missing() -> None:
 
 
 def test_low_space_closes_nothing_while_every_replica_is_there() -> None:
-    readiness = judge(with_stores(capacity=10 * GIB, available=GIB))
+    readiness = evaluate_health(with_stores(capacity=10 * GIB, available=GIB))
     assert readiness.is_ready
     assert "space" not in readiness.of(HealthCheck.REPLICATED).found
 
 
 def test_a_store_of_somebody_else_that_is_low_is_told_by_its_address() -> None:
     scene = with_stores(region_count=0)
-    stranger = StoreSeen(9, "10.0.0.9:20160", "Up", NOW, 0, 0, capacity=10 * GIB, available=0)
-    seen = scene.answer_once(Probe.STORES, StoresSeen)
+    stranger = ObservedStore(9, "10.0.0.9:20160", "Up", NOW, 0, 0, capacity=10 * GIB, available=0)
+    seen = scene.cluster_answer(Probe.STORES, ObservedStores)
     assert seen is not None
-    changed = saying(Probe.STORES, StoresSeen((*seen.stores, stranger)))(scene)
-    assert "10.0.0.9:20160 is low on space (0% left)" in judge(changed).of(HealthCheck.REPLICATED).text
+    changed = with_response(Probe.STORES, ObservedStores((*seen.stores, stranger)))(scene)
+    assert "10.0.0.9:20160 is low on space (0% left)" in evaluate_health(changed).of(HealthCheck.REPLICATED).text
 
 
 @pytest.mark.parametrize(
@@ -181,5 +189,5 @@ def test_a_store_of_somebody_else_that_is_low_is_told_by_its_address() -> None:
     ],
 )
 def test_a_store_is_low_as_pd_has_it(capacity: int, available: int, regions: int, is_low: bool) -> None:
-    seen = StoreSeen(1, "a:1", "Up", NOW, 0, regions, capacity=capacity, available=available)
+    seen = ObservedStore(1, "a:1", "Up", NOW, 0, regions, capacity=capacity, available=available)
     assert seen.is_low_on_space is is_low

@@ -8,12 +8,12 @@ import pytest
 from test_causes import Case, end, gone
 from test_real_logs import DAMAGE, LOGS
 
-from drillyard.health.causes.search import cause_of
+from drillyard.health.causes.search import find_root_cause
 from drillyard.model.member import Ability
-from drillyard.model.observation import CountSeen, Probe
-from tests.support.readiness_scenes import saying
+from drillyard.model.observation import ObservedCount, Probe
+from tests.support.readiness_scenes import with_response
 
-ONE_REPLICA = saying(Probe.MAX_REPLICAS, CountSeen(1))
+ONE_REPLICA = with_response(Probe.MAX_REPLICAS, ObservedCount(1))
 (DUPLICATE,) = (text for text in LOGS["started again without its data"] if "duplicated" in text)
 
 
@@ -25,7 +25,7 @@ def cause_for(name, text, *changes, alone=False, kind="real"):
         started = facts.observation.started
         members = tuple(one for one in started.members if one.name == name or one.role is not ended.member.role)
         facts = replace(facts, observation=replace(facts.observation, started=replace(started, members=members)))
-    return cause_of(facts)
+    return find_root_cause(facts)
 
 
 def test_only_a_new_store_at_a_known_address_is_replaced():

@@ -7,28 +7,28 @@ from typing import Any
 
 import pytest
 
-from drillyard.health.causes.exit_diagnosis import cause_of
-from drillyard.health.causes.exit_rules import END_RULES
-from drillyard.health.exits import EndedMember
+from drillyard.health.causes.exit_diagnosis import diagnose_exit
+from drillyard.health.causes.exit_rules import EXIT_RULES
+from drillyard.health.exits import ExitedMember
 from drillyard.model.member import DeployedMember, EndedBy, Exit, MemberContainer
 from drillyard.model.topology import Role
 
 
 def tikv(
     *lines: str, code: int | None = 1, signal: int | None = None, is_asked: bool = False, **more: Any
-) -> EndedMember:
+) -> ExitedMember:
     container = MemberContainer("tikv1", "", "") if more.pop("in_container", False) else None
     how = Exit(None if signal else code, signal, is_asked, 0.0, **more)
-    return EndedMember(DeployedMember("tikv1", Role.TIKV, running=False, exit=how, container=container), lines)
+    return ExitedMember(DeployedMember("tikv1", Role.TIKV, running=False, exit=how, container=container), lines)
 
 
-def pd(*lines: str, code: int = 1, **more: Any) -> EndedMember:
-    return EndedMember(DeployedMember("pd1", Role.PD, running=False, exit=Exit(code, None, False, 0.0, **more)), lines)
+def pd(*lines: str, code: int = 1, **more: Any) -> ExitedMember:
+    return ExitedMember(DeployedMember("pd1", Role.PD, running=False, exit=Exit(code, None, False, 0.0, **more)), lines)
 
 
 STAMP = "[2026/09/20 08:15:30.123 +00:00]"
 # (what ended, the cause's name, what its text holds)
-WORDS: list[tuple[EndedMember, str, str]] = [
+WORDS: list[tuple[ExitedMember, str, str]] = [
     (pd(by=EndedBy.NO_IMAGE, error="ErrImagePull"), "missing-image", "the image for pd1 is unavailable: ErrImagePull"),
     (pd(by=EndedBy.UNBOUND, error="no such class"), "unbound-claim", "pd1 has no volume: no such class"),
     (
@@ -267,8 +267,8 @@ WORDS: list[tuple[EndedMember, str, str]] = [
 
 
 @pytest.mark.parametrize(("ended", "name", "text"), WORDS, ids=[f"{case[1]}-{at}" for at, case in enumerate(WORDS)])
-def test_the_servers_own_words_name_their_cause(ended: EndedMember, name: str, text: str) -> None:
-    cause = cause_of(ended)
+def test_the_servers_own_words_name_their_cause(ended: ExitedMember, name: str, text: str) -> None:
+    cause = diagnose_exit(ended)
     assert cause is not None
     assert cause.name == name
     assert text in cause.text
@@ -276,18 +276,18 @@ def test_the_servers_own_words_name_their_cause(ended: EndedMember, name: str, t
 
 
 def test_every_entry_of_the_catalogue_has_its_words_here() -> None:
-    assert {name for _, name, _ in WORDS} == {known.name for known in END_RULES}
+    assert {name for _, name, _ in WORDS} == {known.name for known in EXIT_RULES}
 
 
 @pytest.mark.parametrize(("ended", "name", "text"), WORDS, ids=[f"{case[1]}-{at}" for at, case in enumerate(WORDS)])
-def test_what_is_quoted_has_no_end_of_another_quote(ended: EndedMember, name: str, text: str) -> None:
-    cause = cause_of(ended)
+def test_what_is_quoted_has_no_end_of_another_quote(ended: ExitedMember, name: str, text: str) -> None:
+    cause = diagnose_exit(ended)
     assert cause is not None
     assert cause.text[-1] not in '\\"][ ', "the servers' log lines end in their own quotes and brackets"
 
 
 OUTSIDE = "tikv1 was terminated by an external signal"
-SIGNALS: list[tuple[str, EndedMember, str, str]] = [
+SIGNALS: list[tuple[str, ExitedMember, str, str]] = [
     (
         "kill -9 by somebody",
         tikv(signal=9),
@@ -345,8 +345,8 @@ SIGNALS: list[tuple[str, EndedMember, str, str]] = [
 
 
 @pytest.mark.parametrize(("ended", "name", "text"), [case[1:] for case in SIGNALS], ids=[case[0] for case in SIGNALS])
-def test_a_signal_is_told_as_what_it_was(ended: EndedMember, name: str, text: str) -> None:
-    cause = cause_of(ended)
+def test_a_signal_is_told_as_what_it_was(ended: ExitedMember, name: str, text: str) -> None:
+    cause = diagnose_exit(ended)
     assert cause is not None
     assert (cause.name, cause.text) == (name, text)
     assert "tikv1" in cause.fix
@@ -354,7 +354,7 @@ def test_a_signal_is_told_as_what_it_was(ended: EndedMember, name: str, text: st
 
 @pytest.mark.parametrize(("in_container", "fix"), [(True, "TIKV_MEMORY"), (False, "give it more memory")])
 def test_out_of_memory_comes_before_any_words(in_container: bool, fix: str) -> None:
-    cause = cause_of(tikv("No space left on device", signal=9, is_oom=True, in_container=in_container))
+    cause = diagnose_exit(tikv("No space left on device", signal=9, is_oom=True, in_container=in_container))
     assert cause is not None
     assert cause.name == "out-of-memory"
     assert cause.text == "tikv1 was killed by the kernel because it used too much memory"
@@ -370,8 +370,8 @@ def test_out_of_memory_comes_before_any_words(in_container: bool, fix: str) -> N
     ],
     ids=["words", "a signal", "out of memory"],
 )
-def test_an_end_that_was_asked_for_has_no_cause(ended: EndedMember) -> None:
-    assert cause_of(ended) is None
+def test_an_end_that_was_asked_for_has_no_cause(ended: ExitedMember) -> None:
+    assert diagnose_exit(ended) is None
 
 
 @pytest.mark.parametrize(
@@ -385,8 +385,8 @@ def test_an_end_that_was_asked_for_has_no_cause(ended: EndedMember) -> None:
     ],
     ids=["no words", "ended well", "code unknown", "other words", "words of health"],
 )
-def test_what_fits_nothing_has_no_cause(ended: EndedMember) -> None:
-    assert cause_of(ended) is None
+def test_what_fits_nothing_has_no_cause(ended: ExitedMember) -> None:
+    assert diagnose_exit(ended) is None
 
 
 RACE = 'failed to get timestamp from PD: Other("Timestamp channel is dropped")'
@@ -408,19 +408,19 @@ MISMATCH = "cluster ID mismatch, local 7 != remote 9"
 )
 def test_a_root_is_named_before_what_follows_from_it(lines: tuple[str, ...], name: str) -> None:
     """Wherever in the log either stands."""
-    cause = cause_of(tikv(*lines))
+    cause = diagnose_exit(tikv(*lines))
     assert cause is not None
     assert cause.name == name
 
 
 def test_words_come_before_a_signal() -> None:
-    cause = cause_of(tikv(MISMATCH, signal=6))
+    cause = diagnose_exit(tikv(MISMATCH, signal=6))
     assert cause is not None
     assert cause.name == "cluster-id-mismatch"
 
 
 def test_the_newest_line_that_fits_is_quoted() -> None:
-    cause = cause_of(tikv(MISMATCH, "something else", "cluster ID mismatch, local 7 != remote 8", "the end"))
+    cause = diagnose_exit(tikv(MISMATCH, "something else", "cluster ID mismatch, local 7 != remote 8", "the end"))
     assert cause is not None
     assert cause.text.endswith("cluster ID mismatch, local 7 != remote 8")
 
@@ -429,22 +429,22 @@ def test_the_newest_line_that_fits_is_quoted() -> None:
 def test_what_an_earlier_run_died_of_is_no_cause_of_this_end(welcome: str) -> None:
     """A container's log goes on through its runs; a server introduces itself at the beginning of each."""
     hello = f'{STAMP} [INFO] [lib.rs:92] ["{welcome}"]'
-    assert cause_of(tikv(hello, MISMATCH, hello, "something else")) is None
-    cause = cause_of(tikv(hello, MISMATCH, hello, RACE))
+    assert diagnose_exit(tikv(hello, MISMATCH, hello, "something else")) is None
+    cause = diagnose_exit(tikv(hello, MISMATCH, hello, RACE))
     assert cause is not None
     assert cause.name == "timestamp-race", "though the mismatch comes first in the catalogue"
-    note = cause_of(tikv(MISMATCH, hello, by=EndedBy.NOT_STARTED, error="just now"))
+    note = diagnose_exit(tikv(MISMATCH, hello, by=EndedBy.NOT_STARTED, error="just now"))
     assert note is not None
     assert note.name == "cannot-run"
 
 
 def test_the_runtimes_own_word_is_quoted_before_the_log() -> None:
-    cause = cause_of(tikv("could not be started: long ago", by=EndedBy.NOT_STARTED, error="just now"))
+    cause = diagnose_exit(tikv("could not be started: long ago", by=EndedBy.NOT_STARTED, error="just now"))
     assert cause is not None
     assert cause.text == "tikv1 could not be started: just now"
 
 
 def test_a_brace_in_a_servers_words_stays_a_brace() -> None:
-    cause = cause_of(pd("unknown flag: --x={member}"))
+    cause = diagnose_exit(pd("unknown flag: --x={member}"))
     assert cause is not None
     assert cause.text == "pd1 rejected a flag: unknown flag: --x={member}"

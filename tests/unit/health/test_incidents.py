@@ -4,38 +4,38 @@ from __future__ import annotations
 
 import pytest
 
-from drillyard.health.incidents import SILENT_S, IncidentChange, OpenIncidents
+from drillyard.health.incidents import UNRESPONSIVE_S, IncidentChange, OpenIncidents
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import (
     REGION_CHECKS,
     Answer,
-    CountSeen,
-    DataPathSeen,
-    Failure,
+    ExpectedCluster,
     Observation,
+    ObservedCount,
+    ObservedDataPath,
+    ObservedStore,
+    ObservedStores,
+    ObservedTimestamps,
     Probe,
+    ProbeFailure,
     Reading,
-    SelfSeen,
-    Started,
-    StoreSeen,
-    StoresSeen,
-    TimestampsSeen,
+    SelfReportedHealth,
 )
 from drillyard.model.topology import Role
-from tests.support.readiness_scenes import process, started
+from tests.support.readiness_scenes import make_member, make_process
 
-STARTED = Started((started("pd0", Role.PD, "a:1"), started("tikv0", Role.TIKV, "b:1")))
-SILENT = Failure("timed-out", "no answer")
-STORE = StoreSeen(1, "b:1", "Up", 1.0, 1, 1, capacity=100 << 30, available=90 << 30)
-HEALTHY: dict[tuple[Probe, str], Answer | Failure | None] = {
-    (Probe.PROCESS, "pd0"): process(running=True),
-    (Probe.PROCESS, "tikv0"): process(running=True),
-    (Probe.PD_SELF, "pd0"): SelfSeen(healthy=True),
-    (Probe.STORE_SELF, "tikv0"): SelfSeen(healthy=True),
-    (Probe.TIMESTAMPS, "pd0"): TimestampsSeen((1, 0), (1, 1)),
-    (Probe.STORES, "pd0"): StoresSeen((STORE,)),
-    **{(check, "pd0"): CountSeen(0) for check in REGION_CHECKS},
-    (Probe.DATA_PATH, ""): DataPathSeen(1, "b:1"),
+STARTED = ExpectedCluster((make_member("pd0", Role.PD, "a:1"), make_member("tikv0", Role.TIKV, "b:1")))
+SILENT = ProbeFailure("timed-out", "no answer")
+STORE = ObservedStore(1, "b:1", "Up", 1.0, 1, 1, capacity=100 << 30, available=90 << 30)
+HEALTHY: dict[tuple[Probe, str], Answer | ProbeFailure | None] = {
+    (Probe.PROCESS, "pd0"): make_process(running=True),
+    (Probe.PROCESS, "tikv0"): make_process(running=True),
+    (Probe.PD_SELF, "pd0"): SelfReportedHealth(healthy=True),
+    (Probe.STORE_SELF, "tikv0"): SelfReportedHealth(healthy=True),
+    (Probe.TIMESTAMPS, "pd0"): ObservedTimestamps((1, 0), (1, 1)),
+    (Probe.STORES, "pd0"): ObservedStores((STORE,)),
+    **{(check, "pd0"): ObservedCount(0) for check in REGION_CHECKS},
+    (Probe.DATA_PATH, ""): ObservedDataPath(1, "b:1"),
 }
 
 
@@ -44,20 +44,22 @@ class Watch:
         self.open_incidents = OpenIncidents()
         self.events: list[tuple[float, str, str]] = []
 
-    def see(self, at: float, slow_s: float = 0.0, **changes: Answer | Failure | None) -> Watch:
+    def see(self, at: float, slow_s: float = 0.0, **changes: Answer | ProbeFailure | None) -> Watch:
         """One second: the healthy cluster with other readings; None is a question that was not asked."""
         readings = []
         for (probe, member), usual in HEALTHY.items():
             found = changes.get(probe.name, changes.get(f"{probe.name}_{member}", usual))
-            answer, failure = (None, found) if isinstance(found, Failure) else (found, None)
+            answer, failure = (None, found) if isinstance(found, ProbeFailure) else (found, None)
             if found is not None:
                 readings.append(Reading(member, probe, at - slow_s, at, answer, failure))
-        self.open_incidents, events = self.open_incidents.after(Observation(1, at, STARTED, tuple(readings)))
+        self.open_incidents, events = self.open_incidents.apply_observation(
+            Observation(1, at, STARTED, tuple(readings))
+        )
         self.events += [(event.at, event.change.value, event.incident.key) for event in events]
         return self
 
 
-GONE = process(running=False, signal=9)
+GONE = make_process(running=False, signal=9)
 
 
 def test_a_healthy_cluster_has_none() -> None:
@@ -67,7 +69,7 @@ def test_a_healthy_cluster_has_none() -> None:
     assert watch.events == []
 
 
-@pytest.mark.parametrize("member", [GONE, process(running=True, paused=True)])
+@pytest.mark.parametrize("member", [GONE, make_process(running=True, paused=True)])
 def test_a_member_that_ended_or_is_frozen(member: DeployedMember) -> None:
     watch = Watch().see(1).see(2, PROCESS_tikv0=member, STORE_SELF=None).see(3, PROCESS_tikv0=member, STORE_SELF=None)
     assert watch.events == [(2, "opened", "store-down/tikv0")]
@@ -83,12 +85,12 @@ def test_a_member_that_ended_or_is_frozen(member: DeployedMember) -> None:
 def test_silence_has_to_last() -> None:
     watch = Watch().see(1, PD_SELF=SILENT).see(2).see(3, PD_SELF=SILENT)
     assert watch.events == []
-    watch.see(3 + SILENT_S, PD_SELF=SILENT)
-    assert watch.events == [(3 + SILENT_S, "opened", "pd-down/pd0")]
+    watch.see(3 + UNRESPONSIVE_S, PD_SELF=SILENT)
+    assert watch.events == [(3 + UNRESPONSIVE_S, "opened", "pd-down/pd0")]
 
 
 def test_blindness_closes_nothing() -> None:
-    short = {check.name: CountSeen(2) for check in REGION_CHECKS}
+    short = {check.name: ObservedCount(2) for check in REGION_CHECKS}
     watch = Watch().see(0, **short).see(30, **short)
     assert watch.events == [(30, "opened", "under-replicated")]
     blind = {"STORES": SILENT, **{check.name: SILENT for check in REGION_CHECKS}}
@@ -102,7 +104,7 @@ def test_blindness_closes_nothing() -> None:
 
 
 def test_what_clients_would_meet() -> None:
-    failed = DataPathSeen(1, "b:1", "write", "no leader")
+    failed = ObservedDataPath(1, "b:1", "write", "no leader")
     watch = Watch().see(1, DATA_PATH=failed).see(2, DATA_PATH=failed)
     assert watch.events == [(2, "opened", "writes-fail")]
     for second in range(3, 9):
@@ -111,7 +113,7 @@ def test_what_clients_would_meet() -> None:
 
 
 def test_low_space_and_pd_without_timestamps() -> None:
-    full = StoresSeen((StoreSeen(1, "b:1", "Up", 1.0, 1, 200, capacity=100 << 30, available=1 << 30),))
+    full = ObservedStores((ObservedStore(1, "b:1", "Up", 1.0, 1, 200, capacity=100 << 30, available=1 << 30),))
     watch = Watch().see(1, STORES=full, TIMESTAMPS=SILENT).see(11, STORES=full, TIMESTAMPS=SILENT)
     assert {key for _, change, key in watch.events if change == IncidentChange.OPENED} == {
         "low-space/tikv0",

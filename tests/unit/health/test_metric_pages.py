@@ -1,4 +1,4 @@
-from drillyard.health.metric_pages import course_of, values_of
+from drillyard.health.metric_pages import build_time_series, metric_values
 
 
 def histogram(total, count):
@@ -6,13 +6,13 @@ def histogram(total, count):
 
 
 def test_values_are_of_one_name():
-    assert values_of('# HELP a x\na{b="c d"} 1\na 2e3\nab 3\na NaN\na x', "a") == [1, 2000]
+    assert metric_values('# HELP a x\na{b="c d"} 1\na 2e3\nab 3\na NaN\na x', "a") == [1, 2000]
 
 
 def test_a_member_that_was_down_has_a_gap():
-    assert course_of(["up 1\nother 2", "", "up 3"], "up") == {"up": [1, None, 3]}
+    assert build_time_series(["up 1\nother 2", "", "up 3"], "up") == {"up": [1, None, 3]}
 
 
 def test_a_histogram_is_the_mean_of_each_step_also_over_a_restart():
     pages = [histogram(1, 10), histogram(6, 20), histogram(6, 20), histogram(2, 1)]
-    assert course_of(pages, "t_seconds") == {"mean of t_seconds": [None, 0.5, None, 2]}
+    assert build_time_series(pages, "t_seconds") == {"mean of t_seconds": [None, 0.5, None, 2]}

@@ -59,7 +59,7 @@ class History:
         return self
 
     def judged(self, *changes: PdChange, strike: Disruption = STRIKE) -> Outage:
-        return outage.judge_region(2, self.attempts, WatchedChanges(strike, changes, self.at))
+        return outage.compute_region_outage(2, self.attempts, WatchedChanges(strike, changes, self.at))
 
 
 def before() -> History:
@@ -170,7 +170,7 @@ def test_what_comes_after_the_watch_tells_of_losses_alone() -> None:
     history = lost_leader().until(102.5)
     until = history.at
     history.reads(7).add(AttemptKind.READ, AttemptResult.UNKNOWN, 0)
-    one = outage.judge_region(2, history.attempts, WatchedChanges(STRIKE, (), until - STEP / 2))
+    one = outage.compute_region_outage(2, history.attempts, WatchedChanges(STRIKE, (), until - STEP / 2))
     assert one.is_served
     assert one.lost == history.number - 7 - 1, "all after number 7 but the one that got no answer"
 
@@ -194,7 +194,7 @@ def test_steady(history: History, is_steady: bool) -> None:
 def test_a_write_in_flight_at_the_end_of_the_watch_changes_no_steady_service() -> None:
     history = lost_leader().until(102.5)
     watch = WatchedChanges(STRIKE, (), history.at + STEP)
-    one = outage.judge_region(2, history.writes(1, AttemptResult.UNKNOWN, took_s=1.0).attempts, watch)
+    one = outage.compute_region_outage(2, history.writes(1, AttemptResult.UNKNOWN, took_s=1.0).attempts, watch)
     assert (one.is_served, one.further) == (True, ())
 
 
@@ -298,7 +298,7 @@ def timestamps(*numbers: int) -> History:
 
 def judged(history: History) -> Outage:
     strike = Disruption("pd0", Role.PD, ASKED, DONE)
-    return outage.judge_timestamps(history.attempts, WatchedChanges(strike, (PD,), history.at))
+    return outage.compute_timestamp_outage(history.attempts, WatchedChanges(strike, (PD,), history.at))
 
 
 def test_timestamps_that_stay_away_and_come_back_from_another_member() -> None:

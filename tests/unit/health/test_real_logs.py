@@ -6,13 +6,13 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from test_causes import SHORT, Case, end, gone, line, store
+from test_causes import SHORT, Case, end, gone, line, with_store_entry
 
-from drillyard.evidence.report.log_marks import Mark, mark_of
+from drillyard.evidence.report.log_marks import LogHighlight, classify_log_line
 from drillyard.health.causes import exit_diagnosis, search
-from drillyard.health.causes.exit_rules import END_RULES
-from drillyard.health.exits import EndedMember
-from drillyard.health.log_lines import FATAL, level_of, logged_at
+from drillyard.health.causes.exit_rules import EXIT_RULES
+from drillyard.health.exits import ExitedMember
+from drillyard.health.log_lines import FATAL, parse_log_level, parse_log_time
 from drillyard.model.member import DeployedMember, Exit
 from drillyard.model.topology import Role
 from drillyard.runtimes.local.spawn import mark_start
@@ -22,18 +22,18 @@ LOGS = {
     for path in sorted(Path(__file__).with_name("real_logs").iterdir())
     for title, *lines in (part.strip().splitlines() for part in path.read_text().split("\n## ")[1:])
 }
-NOT_FATAL = [text for lines in LOGS.values() for text in lines if level_of(text) not in ("", *FATAL)]
+NOT_FATAL = [text for lines in LOGS.values() for text in lines if parse_log_level(text) not in ("", *FATAL)]
 RESTART, PANIC = LOGS["every restart (harmless)"], LOGS["a panic (exit code 1)"]
 DAMAGE = "failed to create kv engine: Corruption: bad record length"
 
 
-def ended(*lines: str, code: int = 1) -> EndedMember:
+def ended(*lines: str, code: int = 1) -> ExitedMember:
     """No line is too old for this end."""
-    return EndedMember(DeployedMember("m", Role.TIKV, running=False, exit=Exit(code, None, False, 0.0)), lines)
+    return ExitedMember(DeployedMember("m", Role.TIKV, running=False, exit=Exit(code, None, False, 0.0)), lines)
 
 
-def name_of(member: EndedMember) -> str | None:
-    cause = exit_diagnosis.cause_of(member)
+def name_of(member: ExitedMember) -> str | None:
+    cause = exit_diagnosis.diagnose_exit(member)
     return cause.name if cause else None
 
 
@@ -59,7 +59,7 @@ ENDS = [
 
 @pytest.mark.parametrize(("title", "code", "name", "ending"), ENDS, ids=[case[0] for case in ENDS])
 def test_a_real_end_has_its_cause_in_a_clean_sentence(title: str, code: int, name: str, ending: str) -> None:
-    cause = exit_diagnosis.cause_of(ended(*RESTART, *LOGS[title], code=code))
+    cause = exit_diagnosis.diagnose_exit(ended(*RESTART, *LOGS[title], code=code))
     assert cause is not None
     assert cause.name == name
     assert cause.text.endswith(ending)
@@ -67,7 +67,7 @@ def test_a_real_end_has_its_cause_in_a_clean_sentence(title: str, code: int, nam
 
 
 def test_of_the_lines_that_are_not_fatal_only_real_trouble_is_known() -> None:
-    known = [text for text in NOT_FATAL if mark_of(text) is Mark.KNOWN]
+    known = [text for text in NOT_FATAL if classify_log_line(text) is LogHighlight.KNOWN]
     assert len(NOT_FATAL) > 150
     assert known == [text for text in NOT_FATAL if "disk usage" in text or "address already in use" in text]
 
@@ -88,20 +88,20 @@ def test_no_earlier_line_changes_the_cause_of_a_panic_or_a_signal() -> None:
 def test_a_fix_that_destroys_data_needs_a_fatal_line(form: str, words: str) -> None:
     for level in ("INFO", "WARN", "ERROR"):
         assert name_of(ended(form.format(level=level, words=words))) is None
-    destroying = {kind.name for kind in END_RULES if kind.destroys_data}
+    destroying = {kind.name for kind in EXIT_RULES if kind.destroys_data}
     assert name_of(ended(form.format(level="FATAL", words=words))) in destroying
 
 
 def test_every_fix_that_offers_an_empty_start_counts_as_destroying() -> None:
-    assert all(kind.destroys_data for kind in END_RULES if "empty" in kind.fix or "delete" in kind.fix)
+    assert all(kind.destroys_data for kind in EXIT_RULES if "empty" in kind.fix or "delete" in kind.fix)
 
 
 def test_a_run_that_logged_nothing_does_not_inherit_a_fatal_line() -> None:
     fatal = line(DAMAGE, level="FATAL")
-    at = logged_at(fatal, 0)
+    at = parse_log_time(fatal, 0)
     member = DeployedMember("m", Role.TIKV, running=False, exit=Exit(1, None, False, at + 11), started_at=at - 1)
-    assert name_of(EndedMember(member, (fatal,))) == "data-corrupted"
-    assert name_of(EndedMember(replace(member, started_at=at + 10), (fatal,))) is None
+    assert name_of(ExitedMember(member, (fatal,))) == "data-corrupted"
+    assert name_of(ExitedMember(replace(member, started_at=at + 10), (fatal,))) is None
 
 
 def test_the_output_of_an_earlier_run_is_no_evidence(tmp_path: Path) -> None:
@@ -116,13 +116,13 @@ def test_the_output_of_an_earlier_run_is_no_evidence(tmp_path: Path) -> None:
 def test_panics_come_before_the_quorum_that_they_cost() -> None:
     names, panic = ("tikv0", "tikv1"), PANIC[0].partition("] ")[2]
     exits = tuple(gone(name, signal=None, code=1) for name in names)
-    cause = search.cause_of(Case("", (), exits, ends=tuple(end(name, panic, code=1) for name in names)).facts())
+    cause = search.find_root_cause(Case("", (), exits, ends=tuple(end(name, panic, code=1) for name in names)).facts())
     assert cause is not None
     assert (cause.name, cause.members) == ("crashed", names)
 
 
 def of_a_running_store(case: Case, *messages: str) -> str:
-    cause = search.cause_of(replace(case, logs={"tikv1": tuple(map(line, messages))}).facts())
+    cause = search.find_root_cause(replace(case, logs={"tikv1": tuple(map(line, messages))}).facts())
     assert cause is not None
     return cause.name
 
@@ -138,5 +138,5 @@ def test_a_disk_is_full_until_the_store_logs_that_it_is_not() -> None:
     ['resolve store address failed"] [err="store is tombstone', "become leader refills disk full peers to {}"],
 )
 def test_what_a_store_logs_about_another_is_not_its_own_trouble(message: str) -> None:
-    case = Case("", (), (store("tikv1", state="Disconnected"),))
+    case = Case("", (), (with_store_entry("tikv1", state="Disconnected"),))
     assert of_a_running_store(case, message) == "store-disconnected"

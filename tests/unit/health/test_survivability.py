@@ -11,77 +11,77 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from drillyard.health.survivability import (
-    MOST_NAMED,
-    UNREAD,
+    MAX_LISTED,
+    UNCHECKED_REGIONS,
     FailureTolerance,
     LostQuorums,
     Survivability,
-    survivability_of,
+    compute_survivability,
 )
 from drillyard.model.observation import (
-    CountSeen,
-    Failure,
+    ExpectedCluster,
     Observation,
-    PdMemberSeen,
-    PdMembersSeen,
+    ObservedCount,
+    ObservedPdMember,
+    ObservedPdMembers,
+    ObservedPeer,
+    ObservedRegion,
+    ObservedRegions,
+    ObservedStore,
+    ObservedStores,
     PeerRole,
-    PeerSeen,
     Probe,
+    ProbeFailure,
     Reading,
-    RegionSeen,
-    RegionsSeen,
-    SelfSeen,
-    Started,
-    StoreSeen,
-    StoresSeen,
+    SelfReportedHealth,
 )
 from drillyard.model.topology import Role
 from tests.support.readiness_scenes import (
     NOW,
     PDS,
-    failing,
-    healthy,
+    healthy_observation,
+    make_member,
+    make_process,
     members_seen,
-    process,
-    saying,
-    started,
-    store,
     stores_seen,
+    with_failure,
+    with_response,
+    with_store_entry,
 )
 
 Change = Callable[[Observation], Observation]
 VOTER, LEARNER = PeerRole.VOTER, PeerRole.LEARNER
 INCOMING, DEMOTING = PeerRole.INCOMING_VOTER, PeerRole.DEMOTING_VOTER
 FIRST_ONLY = "only the first 1 regions were checked"
-NO_ANSWER = Failure("timed-out", "no answer within 500 ms")
-NO_LEADER = Failure("no-leader", "no PD member reports a leader")
+NO_ANSWER = ProbeFailure("timed-out", "no answer within 500 ms")
+NO_LEADER = ProbeFailure("no-leader", "no PD member reports a leader")
 
 
 # --- scenes ----------------------------------------------------------------------------------------------------------
 
 
-def region(region_id: int, *stores: int, **changes: object) -> RegionSeen:
+def region(region_id: int, *stores: int, **changes: object) -> ObservedRegion:
     """A region with a voter on each of these stores; a peer has its store's id behind its region's."""
-    peers = tuple(PeerSeen(region_id * 100 + store_id, store_id, VOTER) for store_id in stores)
-    return replace(RegionSeen(region_id, peers, stores[0]), **changes)  # type: ignore[arg-type]
+    peers = tuple(ObservedPeer(region_id * 100 + store_id, store_id, VOTER) for store_id in stores)
+    return replace(ObservedRegion(region_id, peers, stores[0]), **changes)  # type: ignore[arg-type]
 
 
-def with_regions(*regions: RegionSeen, is_complete: bool = True) -> Change:
-    answer = RegionsSeen(regions, is_complete)
+def with_regions(*regions: ObservedRegion, is_complete: bool = True) -> Change:
+    answer = ObservedRegions(regions, is_complete)
     return lambda scene: scene.with_readings([Reading("pd0", Probe.REGIONS, NOW - 0.01, NOW, answer)])
 
 
 def with_a_fourth_store(state: str) -> Change:
-    fourth = StoreSeen(4, "10.0.0.4:20160", state, NOW - 0.5, 0, 1)
-    return saying(Probe.STORES, StoresSeen((*stores_seen().stores, fourth)))
+    fourth = ObservedStore(4, "10.0.0.4:20160", state, NOW - 0.5, 0, 1)
+    return with_response(Probe.STORES, ObservedStores((*stores_seen().stores, fourth)))
 
 
 def down(name: str) -> Change:
-    return saying(Probe.PROCESS, process(False, signal=9), name)
+    return with_response(Probe.PROCESS, make_process(False, signal=9), name)
 
 
 def paused(name: str) -> Change:
-    return saying(Probe.PROCESS, process(True, 100, NOW - 60, paused=True), name)
+    return with_response(Probe.PROCESS, make_process(True, 100, NOW - 60, paused=True), name)
 
 
 def silent(probe: Probe, *members: str) -> Change:
@@ -91,7 +91,7 @@ def silent(probe: Probe, *members: str) -> Change:
         for reading in scene.readings:
             if reading.probe is probe and (reading.member in members or not members):
                 failure = NO_LEADER if probe in (Probe.STORES, Probe.REGIONS) else NO_ANSWER
-                scene = failing(scene, reading, failure)
+                scene = with_failure(scene, reading, failure)
         return scene
 
     return change
@@ -100,17 +100,17 @@ def silent(probe: Probe, *members: str) -> Change:
 def unwell(*members: str) -> Change:
     def change(scene: Observation) -> Observation:
         for member in members:
-            scene = saying(Probe.PD_SELF, SelfSeen(False, "HTTP 503"), member)(scene)
+            scene = with_response(Probe.PD_SELF, SelfReportedHealth(False, "HTTP 503"), member)(scene)
         return scene
 
     return change
 
 
 def judged(*changes: Change) -> Survivability:
-    scene = healthy()
+    scene = healthy_observation()
     for change in changes:
         scene = change(scene)
-    return survivability_of(scene)
+    return compute_survivability(scene)
 
 
 ONE = with_regions(region(2, 1, 2, 3))
@@ -164,11 +164,16 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
         ],
     ),
     "PD of one": (
-        (ONE, saying(Probe.PD_MEMBERS, ONLY_PD0)),
+        (ONE, with_response(Probe.PD_MEMBERS, ONLY_PD0)),
         ["tolerates no PD failure: there is only 1 voter", "tolerates 1 TiKV failure"],
     ),
     "a PD that nobody started": (
-        (ONE, saying(Probe.PD_MEMBERS, replace(members_seen(), members=(*ONLY_PD0.members, PdMemberSeen("x", ()))))),
+        (
+            ONE,
+            with_response(
+                Probe.PD_MEMBERS, replace(members_seen(), members=(*ONLY_PD0.members, ObservedPdMember("x", ())))
+            ),
+        ),
         [
             "tolerates no PD failure: all 2 voters are needed",
             "other PD members may also be critical: x was not probed",
@@ -187,15 +192,15 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
         ["tolerates 1 PD failure", "region 2 has lost its quorum (tikv0 is down, tikv1 is paused)"],
     ),
     "a store that PD does not call Up": (
-        (ONE, store("tikv2", state="Disconnected")),
+        (ONE, with_store_entry("tikv2", state="Disconnected")),
         [
             "tolerates 1 PD failure",
             "tolerates no TiKV failure: tikv2 is not Up; without tikv0 or tikv1, region 2 would lose its quorum",
         ],
     ),
-    "a store that is emptied still votes": ((ONE, store("tikv2", state="Offline")), [ANY_ONE]),
+    "a store that is emptied still votes": ((ONE, with_store_entry("tikv2", state="Offline")), [ANY_ONE]),
     "an old heartbeat": (
-        (ONE, store("tikv2", last_heartbeat=NOW - 6)),
+        (ONE, with_store_entry("tikv2", last_heartbeat=NOW - 6)),
         [
             "tolerates 1 PD failure",
             "tolerates no TiKV failure: tikv2 has no recent heartbeat; "
@@ -203,7 +208,7 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
         ],
     ),
     "a heartbeat of the run before": (
-        (ONE, saying(Probe.PROCESS, process(True, 7, NOW - 0.2), "tikv2")),
+        (ONE, with_response(Probe.PROCESS, make_process(True, 7, NOW - 0.2), "tikv2")),
         [
             "tolerates 1 PD failure",
             "tolerates no TiKV failure: tikv2 has no recent heartbeat; "
@@ -215,7 +220,7 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
         ["tolerates 1 PD failure", "TiKV failure tolerance unknown: cannot tell whether tikv2 is running"],
     ),
     "a store that PD does not list any more": (
-        (ONE, store("tikv2", gone=True)),
+        (ONE, with_store_entry("tikv2", gone=True)),
         [
             "tolerates 1 PD failure",
             "tolerates no TiKV failure: store 3 is not in PD's list; "
@@ -286,15 +291,15 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
     ),
     "a store is down that has only regions that were not read": (
         (with_regions(region(2, 1, 2, 3), is_complete=False), with_a_fourth_store("Down")),
-        ["tolerates 1 PD failure", f"other TiKV members may also be critical: {UNREAD}", FIRST_ONLY],
+        ["tolerates 1 PD failure", f"other TiKV members may also be critical: {UNCHECKED_REGIONS}", FIRST_ONLY],
     ),
     "a region that was not read lacks a replica": (
-        (with_regions(region(2, 1, 2, 3), is_complete=False), saying(Probe.MISS_PEER, CountSeen(1, (9,)))),
-        ["tolerates 1 PD failure", f"TiKV failure tolerance unknown: {UNREAD}", FIRST_ONLY],
+        (with_regions(region(2, 1, 2, 3), is_complete=False), with_response(Probe.MISS_PEER, ObservedCount(1, (9,)))),
+        ["tolerates 1 PD failure", f"TiKV failure tolerance unknown: {UNCHECKED_REGIONS}", FIRST_ONLY],
     ),
     "PD's counts of the regions that were not read are not known": (
         (with_regions(region(2, 1, 2, 3), is_complete=False), silent(Probe.DOWN_PEER)),
-        ["tolerates 1 PD failure", f"TiKV failure tolerance unknown: {UNREAD}", FIRST_ONLY],
+        ["tolerates 1 PD failure", f"TiKV failure tolerance unknown: {UNCHECKED_REGIONS}", FIRST_ONLY],
     ),
     "regions not asked for": (
         (),
@@ -309,17 +314,17 @@ def test_case(changes: tuple[Change, ...], text: list[str]) -> None:
 
 
 def test_nothing_read_at_all_is_not_known() -> None:
-    seen = survivability_of(replace(healthy(), readings=()))
+    seen = compute_survivability(replace(healthy_observation(), readings=()))
     assert seen.text == ("failure tolerance unknown: no PD member is responding (pd0 was not probed)",)
 
 
 def test_nothing_started_is_not_known() -> None:
-    seen = survivability_of(Observation(1, NOW, Started(()), ()))
+    seen = compute_survivability(Observation(1, NOW, ExpectedCluster(()), ()))
     assert (seen.pd.may_fail, seen.tikv.may_fail) == (None, None)
 
 
-def joint(*stores: tuple[int, PeerRole]) -> RegionSeen:
-    return RegionSeen(2, tuple(PeerSeen(200 + one, one, role) for one, role in stores), stores[0][0])
+def joint(*stores: tuple[int, PeerRole]) -> ObservedRegion:
+    return ObservedRegion(2, tuple(ObservedPeer(200 + one, one, role) for one, role in stores), stores[0][0])
 
 
 @pytest.mark.parametrize(
@@ -337,10 +342,12 @@ def joint(*stores: tuple[int, PeerRole]) -> RegionSeen:
 def test_a_joint_configuration_needs_both_halves(
     peers: list[tuple[int, PeerRole]], may_fail: int, critical: list[str]
 ) -> None:
-    fourth = StoreSeen(4, "10.0.0.4:20160", "Up", NOW - 0.5, 0, 1)
-    stores = next(r.answer for r in healthy().readings if r.probe is Probe.STORES)
-    assert isinstance(stores, StoresSeen)
-    margin = judged(with_regions(joint(*peers)), saying(Probe.STORES, StoresSeen((*stores.stores, fourth)))).tikv
+    fourth = ObservedStore(4, "10.0.0.4:20160", "Up", NOW - 0.5, 0, 1)
+    stores = next(r.answer for r in healthy_observation().readings if r.probe is Probe.STORES)
+    assert isinstance(stores, ObservedStores)
+    margin = judged(
+        with_regions(joint(*peers)), with_response(Probe.STORES, ObservedStores((*stores.stores, fourth)))
+    ).tikv
     assert margin.may_fail == may_fail
     assert [loss.member for loss in margin.critical] == critical
 
@@ -376,29 +383,29 @@ class Small:
 
     def observation(self) -> Observation:
         names = [f"pd{n}" for n in range(len(self.pd))] + [f"tikv{n}" for n in range(len(self.stores))]
-        there = tuple(started(n, Role.PD if n.startswith("pd") else Role.TIKV, f"{n}:1") for n in names)
+        there = tuple(make_member(n, Role.PD if n.startswith("pd") else Role.TIKV, f"{n}:1") for n in names)
         readings = []
         for name, is_there in zip(names, (*self.pd, *self.stores), strict=True):
             is_known = name.startswith("pd") or is_there is not None
-            seen = process(is_there is not False, 1, NOW - 60)
+            seen = make_process(is_there is not False, 1, NOW - 60)
             failure = None if is_known else NO_ANSWER
             readings.append(Reading(name, Probe.PROCESS, NOW, NOW, seen if is_known else None, failure))
-        view = PdMembersSeen(1, "pd0", tuple(PdMemberSeen(f"pd{n}", ()) for n in range(len(self.pd))))
+        view = ObservedPdMembers(1, "pd0", tuple(ObservedPdMember(f"pd{n}", ()) for n in range(len(self.pd))))
         for at, is_there in enumerate(self.pd):
-            answer = SelfSeen(True) if is_there else None
+            answer = SelfReportedHealth(True) if is_there else None
             readings.append(Reading(f"pd{at}", Probe.PD_SELF, NOW, NOW, answer, None if is_there else NO_ANSWER))
             readings.append(Reading(f"pd{at}", Probe.PD_MEMBERS, NOW, NOW, view))
-        stores = tuple(StoreSeen(n + 1, f"tikv{n}:1", "Up", NOW - 1, 0, 0) for n in range(len(self.stores)))
-        readings.append(Reading("pd0", Probe.STORES, NOW, NOW, StoresSeen(stores)))
-        readings.append(Reading("pd0", Probe.REGIONS, NOW, NOW, RegionsSeen(tuple(self._regions()))))
-        return Observation(1, NOW, Started(there), tuple(readings))
+        stores = tuple(ObservedStore(n + 1, f"tikv{n}:1", "Up", NOW - 1, 0, 0) for n in range(len(self.stores)))
+        readings.append(Reading("pd0", Probe.STORES, NOW, NOW, ObservedStores(stores)))
+        readings.append(Reading("pd0", Probe.REGIONS, NOW, NOW, ObservedRegions(tuple(self._regions()))))
+        return Observation(1, NOW, ExpectedCluster(there), tuple(readings))
 
-    def _regions(self) -> Iterator[RegionSeen]:
+    def _regions(self) -> Iterator[ObservedRegion]:
         for at, peers in enumerate(self.regions):
             ids = {peer: 100 * at + peer.store for peer in peers}
-            yield RegionSeen(
+            yield ObservedRegion(
                 at,
-                tuple(PeerSeen(ids[peer], peer.store + 1, peer.role) for peer in peers),
+                tuple(ObservedPeer(ids[peer], peer.store + 1, peer.role) for peer in peers),
                 0 if at in self.unheard else peers[0].store + 1,
                 tuple(ids[peer] for peer in peers if peer.is_pending),
                 tuple(ids[peer] for peer in peers if peer.is_down),
@@ -444,7 +451,7 @@ def check(margin: FailureTolerance, breaks: Callable[[set[int]], set[int]], ther
     assert margin.may_fail == may_fail
     stem = "pd" if is_pd else "tikv"
     assert {loss.member: told(loss.breaks) for loss in margin.critical} == {
-        f"{stem}{one}": (len(lost), [] if is_pd else sorted(lost)[:MOST_NAMED]) for one, lost in losses.items()
+        f"{stem}{one}": (len(lost), [] if is_pd else sorted(lost)[:MAX_LISTED]) for one, lost in losses.items()
     }
     assert margin.lost.count + margin.short.count == len(breaks(set()))
     assert margin.unknown == ()
@@ -482,7 +489,7 @@ def regions_on(draw: st.DrawFn, stores: int) -> tuple[Peer, ...]:
 @settings(max_examples=300)
 @given(smalls(st.sampled_from([True] * 7 + [False])))
 def test_every_verdict_is_what_trying_all_subsets_finds(small: Small) -> None:
-    seen = survivability_of(small.observation())
+    seen = compute_survivability(small.observation())
     there = [at for at, is_there in enumerate(small.stores) if is_there]
     check(seen.tikv, lambda failed: broken(small, failed), there, is_pd=False)
     pds = [at for at, is_there in enumerate(small.pd) if is_there]
@@ -514,7 +521,7 @@ def completions(small: Small) -> Iterator[Small]:
 def test_what_is_not_known_is_known_all_the_same_when_it_does_not_matter(small: Small, unheard: int | None) -> None:
     if unheard is not None:
         small = replace(small, unheard=frozenset({range(len(small.regions))[unheard]}))
-    seen = survivability_of(small.observation())
+    seen = compute_survivability(small.observation())
     found: dict[str, set[int]] = {"pd": set(), "tikv": set()}
     for possible in completions(small):
         for stem, breaks, members, margin in (

@@ -3,7 +3,7 @@ from dataclasses import replace
 import pytest
 
 from drillyard.health.causes.catalogue import CAUSES
-from drillyard.health.causes.warning_rules import NAMES, Survey, SurveyedStore, SurveyedTransaction, concerns_of
+from drillyard.health.causes.warning_rules import NAMES, Survey, SurveyedStore, SurveyedTransaction, find_warnings
 
 SETTINGS = {
     "schedule.replica-schedule-limit": 64,
@@ -63,11 +63,11 @@ CASES = {  # with the concern, and nearly the same without it
 @pytest.mark.parametrize("name", NAMES)
 def test_a_concern_needs_its_effect(name):
     found, similar = CASES[name]
-    assert [one.name for one in concerns_of(found)] == [name]
-    assert concerns_of(similar) == ()
+    assert [one.name for one in find_warnings(found)] == [name]
+    assert find_warnings(similar) == ()
     assert name in CAUSES or name == "safe-point-held"
 
 
 def test_what_did_not_answer_decides_nothing():
-    assert concerns_of(Survey()) == ()
-    assert concerns_of(replace(survey(FULL), settings={})) == ()
+    assert find_warnings(Survey()) == ()
+    assert find_warnings(replace(survey(FULL), settings={})) == ()

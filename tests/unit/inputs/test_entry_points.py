@@ -15,24 +15,24 @@ import click
 import httpx
 import pytest
 
-from drillyard.actions.audit import record_for
+from drillyard.actions.audit import make_ledger_recorder
 from drillyard.actions.executor import ActionExecutor
-from drillyard.actions.pd import _as_pd_takes_it
+from drillyard.actions.pd import _to_pd_value
 from drillyard.actions.table import actions
 from drillyard.api import Cluster, ClusterOptions, SyncCluster, Yard
 from drillyard.campaigns import plan as campaign
 from drillyard.cli import main
 from drillyard.cli.commands.common import Quantity
-from drillyard.cli.commands.loads import _plan
+from drillyard.cli.commands.loads import _build_load_plan
 from drillyard.drills import catalogue
 from drillyard.drills.trial import tape_file
 from drillyard.emulator.host import flags
 from drillyard.emulator.host.config_files import load_config
-from drillyard.emulator.pd.routes.go import NoJson, json_of
+from drillyard.emulator.pd.routes.go import InvalidJson, parse_json
 from drillyard.emulator.tikv import online_config
 from drillyard.errors import Misuse, PlanUnreadable
 from drillyard.faults import ledger
-from drillyard.faults.fault import options_of
+from drillyard.faults.fault import resolve_fault_options
 from drillyard.faults.kinds import KINDS
 from drillyard.inputs import limits
 from drillyard.inputs.quantities import has_unit
@@ -41,9 +41,9 @@ from drillyard.model.topology import Topology, TopologyError
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.transports import http_api, mcp
 from drillyard.runtimes import journal
-from drillyard.runtimes.plan_files import read_plan, topology_in, topology_out
+from drillyard.runtimes.plan_files import decode_topology, encode_topology, read_plan
 from drillyard.system import asgi_server
-from drillyard.web.server import Source, app_of
+from drillyard.web.server import DashboardBackend, create_app
 from tests.support.fake_cluster import troubled
 from tests.support.trial_tapes import tape
 
@@ -57,7 +57,7 @@ class File(NamedTuple):
     read: Any
     text: str
     number: str  # a number in the text
-    most_bytes: int = limits.FILE_BYTES
+    most_bytes: int = limits.MAX_FILE_BYTES
     refusal: Any = BAD_INPUT
 
 
@@ -65,22 +65,22 @@ FILES = {
     "topology": File(
         lambda path: ClusterOptions(topology=path).request("a").topology, "tikv = 1\n[pd-config]\nlease = 7\n", "7"
     ),
-    "drill": File(lambda path: catalogue.load(str(path), 1), catalogue.text_of("store-full"), "32"),
+    "drill": File(lambda path: catalogue.load(str(path), 1), catalogue.read_source("store-full"), "32"),
     "drill of format 2": File(lambda path: catalogue.load(str(path), 1), catalogue.TEMPLATE.read_text(), "25"),
-    "campaign": File(campaign.read, 'drills = ["store-lost"]\noperators = ["none"]\ntrials = 3\n', "3"),
-    "workload": File(lambda path: _plan(str(path), (), (), {}).core(), "recordcount=7\ntarget=20\n", "20"),
+    "campaign": File(campaign.read_campaign_file, 'drills = ["store-lost"]\noperators = ["none"]\ntrials = 3\n', "3"),
+    "workload": File(lambda path: _build_load_plan(str(path), (), (), {}).core(), "recordcount=7\ntarget=20\n", "20"),
     "configuration": File(
-        lambda path: load_config(path, [flags.Key("lease", 3, flags.integer)]),
+        lambda path: load_config(path, [flags.Key("lease", 3, flags.parse_int)]),
         "lease = 7\n",
         "7",
         refusal=flags.BadFlag,
     ),
-    "tape": File(tape_file.read, "".join(f"{one.line()}\n" for one in tape()), "0.0", limits.RECORDING_BYTES),
+    "tape": File(tape_file.read, "".join(f"{one.line()}\n" for one in tape()), "0.0", limits.MAX_RECORDING_BYTES),
     "plan": File(
-        lambda path: read_plan(path, 1, topology_in),
-        json.dumps({"format": 1, **topology_out(Topology.of().with_pd_ports(4000))}, indent=1),
+        lambda path: read_plan(path, 1, decode_topology),
+        json.dumps({"format": 1, **encode_topology(Topology.of().with_pd_ports(4000))}, indent=1),
         "4000",
-        limits.RECORDING_BYTES,
+        limits.MAX_RECORDING_BYTES,
     ),
 }
 SAVED = {
@@ -153,7 +153,7 @@ def test_a_workload_file_is_read_as_java_reads_it(tmp_path):
 
 
 def test_times_of_a_drill_take_units_and_a_limit_may_be_endless():
-    text = catalogue.text_of("store-lost").replace("at_s = 10", 'at_s = "1m30s"').partition("[limits]")[0]
+    text = catalogue.read_source("store-lost").replace("at_s = 10", 'at_s = "1m30s"').partition("[limits]")[0]
     found = catalogue.parse("a", f'{text}[limits]\ndiagnose_s = inf\nrestore_s = "2m"\nstays_s = 5', 1)
     assert (found.phases[0].after_s, found.limits.diagnose_s, found.limits.restore_s) == (90, math.inf, 120)
     first = json.loads(tape()[0].line())
@@ -172,17 +172,17 @@ def test_times_of_a_drill_take_units_and_a_limit_may_be_endless():
         '{"at": 3, "what": "of a later version", "member": "pd0"}',
         '{"at": 3, "what": "remo',
         pytest.param(DEEP, id="deep"),
-        pytest.param("\0" * 3 * journal.MOST_LINE_BYTES, id="zeros"),
+        pytest.param("\0" * 3 * journal.MAX_LINE_BYTES, id="zeros"),
     ],
 )
 def test_a_damaged_or_doubled_journal_gives_the_state_of_its_whole_records(line, tmp_path):
     with closing(journal.Journal(tmp_path / "file")) as written:
         written.write(journal.KEEPER_STARTED, keeper=1, identity="a")
         written.write(journal.STARTED, "pd0", pid=2, identity="b")
-    whole, text = journal.fold(journal.read(tmp_path / "file")).runs, (tmp_path / "file").read_text()
+    whole, text = journal.replay(journal.read(tmp_path / "file")).runs, (tmp_path / "file").read_text()
     (tmp_path / "file").write_text(f"{text}{text}{line}\n")
     assert whole["pd0"]["pid"] == 2
-    assert journal.fold(journal.read(tmp_path / "file")).runs == whole
+    assert journal.replay(journal.read(tmp_path / "file")).runs == whole
 
 
 @pytest.mark.parametrize(
@@ -235,7 +235,7 @@ def test_an_option_takes_a_number_or_a_unit(name):
 
 
 def of_fault(kind, name):
-    return lambda given: options_of(kind, {name: given})[name]
+    return lambda given: resolve_fault_options(kind, {name: given})[name]
 
 
 PARAMETERS = {
@@ -244,7 +244,7 @@ PARAMETERS = {
     "LoadPlan timeout_s": lambda given: LoadPlan(timeout_s=given).timeout_s,
     "LoadPlan value_bytes": lambda given: LoadPlan(value_bytes=given).core()[0].fieldlength,
     **{f"{kind.name} {one.name}": of_fault(kind, one.name) for kind in KINDS.values() for one in kind.options},
-    **{f"{action.name} {one.name}": one.value_of for action in actions().values() for one in action.parameters},
+    **{f"{action.name} {one.name}": one.parse_value for action in actions().values() for one in action.parameters},
 }
 UNITS = {"s": ("1m30s", 90), "ms": ("0.2s", 200), "mb": ("1GB", 1024), "bytes": ("1KB", 1024)}
 
@@ -260,7 +260,7 @@ def test_a_parameter_takes_a_number_or_a_unit(name):
 
 @pytest.mark.parametrize(("text", "sent"), [("4", 4), ("1h", "1h"), ("1e400", "1e400"), (DEEP, DEEP)], ids=range(4))
 def test_the_value_of_a_setting_is_a_finite_number_or_stays_a_text(text, sent):
-    assert _as_pd_takes_it(text) == sent
+    assert _to_pd_value(text) == sent
 
 
 def test_each_duration_of_the_python_api_may_be_a_text():
@@ -313,7 +313,7 @@ async def running(serve):
 
 @asynccontextmanager
 async def web_server(executor):
-    app = app_of(Source("", executor, None, None, None), "token")
+    app = create_app(DashboardBackend("", executor, None, None, None), "token")
     async with running(lambda on_ready: asgi_server.serve(app, 0, on_ready)) as port:
         yield f"http://127.0.0.1:{port}/token/act", {"name": "start", "arguments": {"member": "tikv1"}}
 
@@ -329,7 +329,7 @@ async def in_chunks(size):
 
 @pytest.mark.parametrize("server", [session_server, web_server])
 def test_a_server_refuses_with_a_reason_and_goes_on(server, tmp_path):
-    too_large = 8 * limits.REQUEST_BYTES
+    too_large = 8 * limits.MAX_REQUEST_BYTES
     refused = [
         (b" " * too_large, 413, "larger than the limit of 1 MiB"),
         (in_chunks(too_large), 413, "larger than the limit of 1 MiB"),
@@ -339,12 +339,12 @@ def test_a_server_refuses_with_a_reason_and_goes_on(server, tmp_path):
     ]
 
     async def scenario():
-        executor = ActionExecutor(troubled(), record=record_for(tmp_path, "a"))
+        executor = ActionExecutor(troubled(), record=make_ledger_recorder(tmp_path, "a"))
         async with server(executor) as (url, order), client() as http:
             for body, status, words in refused:
                 answer = await http.post(url, content=body)
                 assert (answer.status_code, words in answer.json()["error"]) == (status, True)
-            body = json.dumps(order | {"reason": "cut \ud83d"}).encode("utf-8-sig").ljust(limits.REQUEST_BYTES)
+            body = json.dumps(order | {"reason": "cut \ud83d"}).encode("utf-8-sig").ljust(limits.MAX_REQUEST_BYTES)
             assert (await http.post(url, content=body)).json()["outcome"] == "done"
 
     asyncio.run(scenario())
@@ -379,13 +379,17 @@ def test_the_mcp_server_has_the_same_limit():
         async with running(lambda on_ready: mcp.serve_http(server, 0, on_ready)) as url, client() as http:
             http.headers["Accept"] = "application/json, text/event-stream"
             return [
-                (await http.post(url, content=body)).status_code for body in (" " * (limits.REQUEST_BYTES + 1), DEEP)
+                (await http.post(url, content=body)).status_code
+                for body in (" " * (limits.MAX_REQUEST_BYTES + 1), DEEP)
             ]
 
     assert asyncio.run(scenario()) == [413, 400]
 
 
-@pytest.mark.parametrize(("read", "refusal"), [(json_of, NoJson), (online_config.decode, online_config.ConfigRefused)])
+@pytest.mark.parametrize(
+    ("read", "refusal"),
+    [(parse_json, InvalidJson), (online_config.parse_config_request, online_config.ConfigChangeRejected)],
+)
 def test_the_bodies_of_emulated_members(read, refusal):
     assert read(rb'{"a": "\ud83d"}') == {"a": "\ufffd"}
     for value in ("1e400", "9" * 400, "9" * 5000, "NaN", DEEP):
@@ -394,13 +398,17 @@ def test_the_bodies_of_emulated_members(read, refusal):
 
 
 def test_pd_refuses_1e400_in_the_words_of_the_real_one():
-    with pytest.raises(NoJson, match=r"^json: cannot unmarshal number 1e400 into Go value of type float64$") as refused:
-        json_of(b'{"leader": 1, "region": 1, "x": ["1e400", 1e400]}')
+    with pytest.raises(
+        InvalidJson, match=r"^json: cannot unmarshal number 1e400 into Go value of type float64$"
+    ) as refused:
+        parse_json(b'{"leader": 1, "region": 1, "x": ["1e400", 1e400]}')
     assert refused.value.mistake.offset == 48
 
 
 def test_the_page_states_the_limits():
     page = (Path(__file__).parents[3] / "docs" / "input.md").read_text(encoding="utf-8")
-    sizes = [f"{size >> 20} MiB" for size in (limits.FILE_BYTES, limits.RECORDING_BYTES, limits.REQUEST_BYTES)]
-    counts = [f"{count:,}" for count in (limits.TABLES, limits.SETTINGS, limits.THREADS)]
-    assert [one for one in (*sizes, *counts, f"{limits.DEPTH} levels") if f"| {one} |" not in page] == []
+    sizes = [
+        f"{size >> 20} MiB" for size in (limits.MAX_FILE_BYTES, limits.MAX_RECORDING_BYTES, limits.MAX_REQUEST_BYTES)
+    ]
+    counts = [f"{count:,}" for count in (limits.MAX_TABLES, limits.MAX_SETTINGS, limits.MAX_THREADS)]
+    assert [one for one in (*sizes, *counts, f"{limits.MAX_DEPTH} levels") if f"| {one} |" not in page] == []

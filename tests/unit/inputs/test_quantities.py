@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from drillyard.inputs.limits import BadInput
-from drillyard.inputs.quantities import byte_count, in_unit_of, seconds
+from drillyard.inputs.quantities import parse_bytes, parse_in_field_unit, parse_seconds
 
 DURATIONS = {
     "90": 90,
@@ -36,7 +36,7 @@ NO_NUMBERS = ["", " ", "s", "-1", -1, "1,5", "nan", math.nan, "1e400", "1.2.3", 
 
 @pytest.mark.parametrize(("text", "expected"), DURATIONS.items())
 def test_durations(text, expected):
-    assert seconds(text) == expected
+    assert parse_seconds(text) == expected
 
 
 @pytest.mark.parametrize(
@@ -45,14 +45,14 @@ def test_durations(text, expected):
 @pytest.mark.parametrize("endless", [False, True])
 def test_what_is_no_duration_is_refused_with_the_field_and_examples(text, endless):
     with pytest.raises(BadInput, match=r"^timeout: .{1,60} is not a duration; write it as 90, 200ms or 1m30s$"):
-        seconds(text, "timeout", endless=endless)
+        parse_seconds(text, "timeout", endless=endless)
 
 
 @pytest.mark.parametrize("text", ["inf", "Infinity", math.inf])
 def test_a_duration_is_endless_only_where_that_is_allowed(text):
-    assert seconds(text, endless=True) == math.inf
+    assert parse_seconds(text, endless=True) == math.inf
     with pytest.raises(BadInput):
-        seconds(text)
+        parse_seconds(text)
 
 
 @pytest.mark.parametrize(
@@ -60,13 +60,13 @@ def test_a_duration_is_endless_only_where_that_is_allowed(text):
     {"4096": 4096, 7: 7, "100B": 100, "10k": 10240, "1KB": 1024, "512 MiB": 2**29, "1.5gb": 3 * 2**29}.items(),
 )
 def test_sizes(text, expected):
-    assert byte_count(text) == expected
+    assert parse_bytes(text) == expected
 
 
 @pytest.mark.parametrize("text", [*NO_NUMBERS, "inf", "1.5", 1.5, "1k1k", "5s"], ids=lambda one: f"{one!r:.12}")
 def test_what_is_no_size_is_refused(text):
     with pytest.raises(BadInput, match="write it as 4096"):
-        byte_count(text)
+        parse_bytes(text)
 
 
 @pytest.mark.parametrize(
@@ -83,13 +83,13 @@ def test_what_is_no_size_is_refused(text):
     ],
 )
 def test_a_number_without_a_unit_has_the_unit_of_its_field(name, text, expected):
-    assert in_unit_of(name, text) == expected
+    assert parse_in_field_unit(name, text) == expected
 
 
 @given(st.text("0123456789.e+-_ msµhdkib", max_size=12) | st.text())
 def test_any_text_is_a_finite_duration_or_refused(text):
     try:
-        value = seconds(text)
+        value = parse_seconds(text)
     except BadInput:
         return
     assert 0 <= value < math.inf

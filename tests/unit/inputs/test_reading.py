@@ -4,9 +4,9 @@ from typing import Annotated
 import msgspec
 import pytest
 
-from drillyard.inputs.documents import parse_json, parse_toml, storable
-from drillyard.inputs.files import Unreadable, read_lines, read_text
-from drillyard.inputs.limits import DEPTH, FILE_BYTES, BadInput, TooLarge
+from drillyard.inputs.documents import parse_json, parse_toml, replace_surrogates
+from drillyard.inputs.files import UnreadableInput, read_lines, read_text
+from drillyard.inputs.limits import MAX_DEPTH, MAX_FILE_BYTES, BadInput, InputTooLarge
 from drillyard.inputs.records import convert
 
 TEXT = "# Größe\na = 1\n"
@@ -37,16 +37,16 @@ def test_latin_1_is_read_only_where_the_format_has_it(saved):
 
 
 def test_the_limit_of_size_is_exact(saved):
-    assert len(read_text(saved(b"#" * FILE_BYTES))) == FILE_BYTES
-    with pytest.raises(TooLarge, match="larger than the limit of 1 MiB"):
-        read_text(saved(b"#" * (FILE_BYTES + 1)))
+    assert len(read_text(saved(b"#" * MAX_FILE_BYTES))) == MAX_FILE_BYTES
+    with pytest.raises(InputTooLarge, match="larger than the limit of 1 MiB"):
+        read_text(saved(b"#" * (MAX_FILE_BYTES + 1)))
 
 
 def test_what_is_no_text_file_is_refused(saved, tmp_path):
     with pytest.raises(BadInput, match="not a text file"):
         read_text(saved(b"a\0b"))
     for path in (tmp_path, tmp_path / "none", "a\0b"):
-        with pytest.raises(Unreadable):
+        with pytest.raises(UnreadableInput):
             read_text(path)
 
 
@@ -54,7 +54,7 @@ def test_lines_end_only_at_line_ends_and_may_be_cut_within_a_character(saved):
     assert read_lines(saved("a\u2028b\nö".encode()[:-1] + b"\0\0")) == ["a\u2028b", "\ufffd"]
 
 
-@pytest.mark.parametrize("depth", [DEPTH + 1, 100_000])
+@pytest.mark.parametrize("depth", [MAX_DEPTH + 1, 100_000])
 @pytest.mark.parametrize(
     ("parse", "nested"),
     [
@@ -65,7 +65,7 @@ def test_lines_end_only_at_line_ends_and_may_be_cut_within_a_character(saved):
     ],
 )
 def test_the_limit_of_depth_is_exact(parse, nested, depth):
-    assert parse(nested(DEPTH), "it")
+    assert parse(nested(MAX_DEPTH), "it")
     with pytest.raises(BadInput, match="deeper than the limit of 64"):
         parse(nested(depth), "it")
 
@@ -98,7 +98,7 @@ def test_what_is_no_json_is_refused(text):
 
 def test_half_a_surrogate_pair_is_replaced_and_a_whole_one_is_kept():
     assert parse_json(r'{"\udc00": ["\ud83d\ude00 \ud83d"]}', "it") == {"\ufffd": ["😀 \ufffd"]}
-    assert storable("Gr\udcf6\ud83dx") == "Gr\ufffd\ufffdx"
+    assert replace_surrogates("Gr\udcf6\ud83dx") == "Gr\ufffd\ufffdx"
 
 
 class Part(msgspec.Struct, forbid_unknown_fields=True):

@@ -20,11 +20,11 @@ def line(at: float, **fields: Any) -> str:
 
 def test_a_feed_reads_on_where_it_was(tmp_path: Path) -> None:
     now = float(int(time.time()))
-    path = feed.new_file(tmp_path / "loads", feed.prefix_of("a"), feed.SUFFIX)
+    path = feed.create_load_file(tmp_path / "loads", feed.file_prefix("a"), feed.SUFFIX)
     path.write_text(
         json.dumps({"kind": "started", "at": now}) + "\n" + line(now - 5000) + line(now) + line(now + 1)[:9]
     )
-    reader = feed.Feed(tmp_path / "loads", "a", since_s=600)
+    reader = feed.LoadStatsReader(tmp_path / "loads", "a", since_s=600)
     assert [second.at for second in reader.seconds()] == [now]
     with path.open("a") as file:
         file.write(line(now + 1)[9:])
@@ -34,23 +34,23 @@ def test_a_feed_reads_on_where_it_was(tmp_path: Path) -> None:
 def test_loads_of_one_deployment_are_added_up(tmp_path: Path) -> None:
     now = float(int(time.time()))
     for name, fields in (("a", {"failed": 2}), ("a", {"p99_ms": None}), ("a-b", {}), ("b", {})):
-        feed.new_file(tmp_path, feed.prefix_of(name), feed.SUFFIX).write_text(line(now, **fields))
-    assert feed.Feed(tmp_path, "a", 600).seconds() == (LoadSecond(now, 20, 2, 1.0, 5.0),)
-    assert feed.Feed(tmp_path / "nowhere", "a", 600).seconds() == ()
+        feed.create_load_file(tmp_path, feed.file_prefix(name), feed.SUFFIX).write_text(line(now, **fields))
+    assert feed.LoadStatsReader(tmp_path, "a", 600).seconds() == (LoadSecond(now, 20, 2, 1.0, 5.0),)
+    assert feed.LoadStatsReader(tmp_path / "nowhere", "a", 600).seconds() == ()
 
 
 def test_only_the_last_files_are_kept(tmp_path: Path) -> None:
-    for _ in range(feed.KEPT + 3):
-        feed.new_file(tmp_path, "a.", feed.SUFFIX)
-    assert len(list(tmp_path.iterdir())) == feed.KEPT
+    for _ in range(feed.MAX_KEPT_FILES + 3):
+        feed.create_load_file(tmp_path, "a.", feed.SUFFIX)
+    assert len(list(tmp_path.iterdir())) == feed.MAX_KEPT_FILES
 
 
 def test_a_file_in_use_is_kept_however_old(tmp_path: Path) -> None:
-    used = feed.new_file(tmp_path, "a.", feed.SUFFIX)
+    used = feed.create_load_file(tmp_path, "a.", feed.SUFFIX)
     os.utime(used, (0, 0))
-    with locks.holding(used):
-        for _ in range(feed.KEPT + 3):
-            feed.new_file(tmp_path, "a.", feed.SUFFIX)
+    with locks.hold_lock(used):
+        for _ in range(feed.MAX_KEPT_FILES + 3):
+            feed.create_load_file(tmp_path, "a.", feed.SUFFIX)
         assert used.exists()
-    feed.new_file(tmp_path, "a.", feed.SUFFIX)
+    feed.create_load_file(tmp_path, "a.", feed.SUFFIX)
     assert not used.exists()

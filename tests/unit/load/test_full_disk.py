@@ -10,18 +10,18 @@ import pytest
 
 from drillyard.load.history import HistoryLost
 from drillyard.load.plan import LoadPlan
-from drillyard.load.process import Load, print_line
+from drillyard.load.process import LoadRunner, print_line
 
 
 def test_one_line_for_all_operations_that_met_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    async def run(self: Load, ignored: tuple[str, ...]) -> int:
+    async def run(self: LoadRunner, ignored: tuple[str, ...]) -> int:
         lost = [HistoryLost("the history x cannot be written: No space left on device") for _ in range(2)]
         raise ExceptionGroup("operations", [ExceptionGroup("more", lost)])
 
-    monkeypatch.setattr(Load, "_run", run)
+    monkeypatch.setattr(LoadRunner, "_run", run)
     core: Any = None
-    load = Load(LoadPlan("a"), core, {"pd": []}, print_line)
+    load = LoadRunner(LoadPlan("a"), core, {"pd": []}, print_line)
     assert asyncio.run(load.run(())) != 0
     assert json.loads(capsys.readouterr().out)["why"] == "the history x cannot be written: No space left on device"

@@ -8,7 +8,7 @@ from pathlib import Path
 from drillyard.clients import calls
 from drillyard.load import feed
 from drillyard.load.call_counts import CallCounts
-from drillyard.load.summary import summary_of
+from drillyard.load.summary import summarise_load
 
 NOW = 10_000.0
 NAMES = {"a:1": "tikv0", "b:1": "tikv1", "p:1": "pd0"}
@@ -17,17 +17,17 @@ NAMES = {"a:1": "tikv0", "b:1": "tikv1", "p:1": "pd0"}
 def second(ago_s: int, *, is_cut: bool = False) -> list[dict]:
     stores, timestamps, at = CallCounts(), CallCounts(), NOW - ago_s
     stores.add("a:1", 0.002, None)
-    stores.add("b:1", 0.002, calls.timed_out("b:1", 1.0) if is_cut else None)
+    stores.add("b:1", 0.002, calls.timeout_error("b:1", 1.0) if is_cut else None)
     timestamps.add("p:1", 0.05, None)
     return [
-        {"kind": "calls", "at": at, "stores": stores.take(), "timestamps": timestamps.take()},
+        {"kind": "calls", "at": at, "stores": stores.collect_and_reset(), "timestamps": timestamps.collect_and_reset()},
         {"kind": "second", "at": at, "operations": 5, "failed": int(is_cut), "p50_ms": 60.0, "p99_ms": 80.0},
     ]
 
 
 def summary(cut: range) -> dict:
     lines = [line for ago_s in range(300, 0, -1) for line in second(ago_s, is_cut=ago_s in cut)]
-    return summary_of(feed.LoadLines("bank", NOW - 300, True, lines), NAMES, NOW)
+    return summarise_load(feed.LoadProgress("bank", NOW - 300, True, lines), NAMES, NOW)
 
 
 def test_failures_and_times_are_by_member() -> None:
@@ -47,9 +47,11 @@ def test_a_short_interruption_is_seen_minutes_later() -> None:
 
 def test_loads_of_other_clusters_do_not_count(tmp_path: Path) -> None:
     lines = b"".join(json.dumps(line).encode() + b"\n" for line in second(5))
-    for first in (feed.first_line("old", 1, NOW - 9), feed.first_line("new", 2, NOW - 9), b""):
-        feed.new_file(tmp_path, feed.prefix_of("name"), feed.SUFFIX).write_bytes(first + lines + b'{"kind": "sec')
-    (load,) = feed.loads_of(tmp_path, "name", 2)
-    found = summary_of(load, NAMES, NOW)
+    for first in (feed.header_line("old", 1, NOW - 9), feed.header_line("new", 2, NOW - 9), b""):
+        feed.create_load_file(tmp_path, feed.file_prefix("name"), feed.SUFFIX).write_bytes(
+            first + lines + b'{"kind": "sec'
+        )
+    (load,) = feed.read_loads(tmp_path, "name", 2)
+    found = summarise_load(load, NAMES, NOW)
     assert (found["name"], found["state"], found["ended_ago_s"]) == ("new", "gone", 5)
-    assert summary_of(load, NAMES, NOW + 3600) is None
+    assert summarise_load(load, NAMES, NOW + 3600) is None

@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from drillyard.model import resize
-from drillyard.model.resize import Size
-from drillyard.model.topology import PURPOSES, Files, Member, Role, Topology, TopologyError
-from drillyard.runtimes.plan_files import topology_in, topology_out
+from drillyard.model.resize import ClusterSize
+from drillyard.model.topology import PURPOSES, Member, Role, ServerPaths, Topology, TopologyError
+from drillyard.runtimes.plan_files import decode_topology, encode_topology
 
 
 def settled(topology: Topology, first_port: int = 3000) -> Topology:
@@ -20,65 +20,65 @@ def settled(topology: Topology, first_port: int = 3000) -> Topology:
 def start_flag(topology: Topology, name: str) -> str:
     return next(
         flag
-        for flag in topology.flags_of(topology.member(name), Files("data"))
+        for flag in topology.flags_of(topology.member(name), ServerPaths("data"))
         if flag.startswith(("--initial-cluster=", "--join="))
     )
 
 
 def test_a_grown_topology_is_the_one_that_up_would_make() -> None:
-    grown = resize.grown(resize.grown(Topology.of(1, 1), Role.TIKV, 4), Role.PD, 3)
+    grown = resize.add_members(resize.add_members(Topology.of(1, 1), Role.TIKV, 4), Role.PD, 3)
     assert grown == Topology.of(3, 4)
-    assert resize.grown(grown, Role.TIKV, 2) == grown
+    assert resize.add_members(grown, Role.TIKV, 2) == grown
 
 
 def test_new_members_have_the_settings_of_the_others_and_names_of_their_own() -> None:
     config = {"log.level": "warn"}
     members = (Member("pd0", Role.PD), Member("tikv1", Role.TIKV, flags=("--labels=zone=a",), config=config))
-    new = resize.grown(Topology(members), Role.TIKV, 3).of_role(Role.TIKV)[1:]
+    new = resize.add_members(Topology(members), Role.TIKV, 3).of_role(Role.TIKV)[1:]
     assert [member.name for member in new] == ["tikv2", "tikv3"]
     assert all(member.flags == ("--labels=zone=a",) and member.config == config for member in new)
 
 
 def test_the_last_members_leave_first() -> None:
     topology = Topology.of(3, 5)
-    assert [member.name for member in resize.leaving(topology, Role.TIKV, 3)] == ["tikv4", "tikv3"]
-    assert resize.leaving(topology, Role.TIKV, 5) == resize.leaving(topology, Role.TIKV, None) == ()
+    assert [member.name for member in resize.members_to_remove(topology, Role.TIKV, 3)] == ["tikv4", "tikv3"]
+    assert resize.members_to_remove(topology, Role.TIKV, 5) == resize.members_to_remove(topology, Role.TIKV, None) == ()
 
 
 def test_pds_keep_the_flag_of_their_first_start() -> None:
     one = settled(Topology.of(1, 1))
-    two = resize.joining(settled(resize.grown(one, Role.PD, 2), 4000), one)
+    two = resize.with_join_flags(settled(resize.add_members(one, Role.PD, 2), 4000), one)
     assert start_flag(two, "pd0") == start_flag(one, "pd0") == "--initial-cluster=pd0=http://127.0.0.1:3001"
     assert start_flag(two, "pd1") == "--join=http://127.0.0.1:3000"
     three = settled(Topology.of(3, 1))
-    left = resize.without(resize.with_memberships(three), "pd2")
+    left = resize.remove_member(resize.with_memberships(three), "pd2")
     assert start_flag(left, "pd0") == start_flag(three, "pd0")
-    assert topology_in(topology_out(two)) == two, "the plan file remembers it"
-    again = resize.rejoining(three, "pd0")
+    assert decode_topology(encode_topology(two)) == two, "the plan file remembers it"
+    again = resize.with_rejoin_flag(three, "pd0")
     assert start_flag(again, "pd0") == f"--join=http://{three.pd_endpoints[1]},http://{three.pd_endpoints[2]}"
     assert start_flag(again, "pd1") == start_flag(three, "pd1")
 
 
 def test_a_deployment_can_grow_to_what_is_asked_for_unless_members_would_go() -> None:
-    assert resize.size_to_grow(Topology.of(1, 3), Topology.of(1, 4)) == Size(1, 4)
+    assert resize.scale_out_target(Topology.of(1, 3), Topology.of(1, 4)) == ClusterSize(1, 4)
     for asked in (Topology.of(1, 3), Topology.of(1, 2), Topology.of(3, 2)):
-        assert resize.size_to_grow(Topology.of(1, 3), asked) is None
+        assert resize.scale_out_target(Topology.of(1, 3), asked) is None
     renamed = replace(Topology.of(1, 1), members=(Member("other", Role.PD), Member("tikv0", Role.TIKV)))
-    assert resize.size_to_grow(Topology.of(1, 1), renamed) is None
+    assert resize.scale_out_target(Topology.of(1, 1), renamed) is None
 
 
 def test_other_members_can_be_had_by_another_size_unless_they_have_other_names() -> None:
-    for size in (Size(1, 4), Size(1, 1), Size(3, 2)):
-        assert resize.size_to_become(Topology.of(1, 3), Topology.of(size.pd or 0, size.tikv or 0)) == size
+    for size in (ClusterSize(1, 4), ClusterSize(1, 1), ClusterSize(3, 2)):
+        assert resize.resize_target(Topology.of(1, 3), Topology.of(size.pd or 0, size.tikv or 0)) == size
     renamed = replace(Topology.of(1, 1), members=(Member("other", Role.PD), Member("tikv0", Role.TIKV)))
     for asked in (Topology.of(1, 3), Topology.of(1, 0), renamed):
-        assert resize.size_to_become(Topology.of(1, 3), asked) is None
+        assert resize.resize_target(Topology.of(1, 3), asked) is None
 
 
 def test_a_size_must_be_given_and_possible() -> None:
     for wrong in ({}, {"pd": 0}, {"tikv": 0}, {"tikv": 51}):
         with pytest.raises(TopologyError):
-            Size(**wrong)
+            ClusterSize(**wrong)
 
 
 @pytest.mark.parametrize(
@@ -93,10 +93,10 @@ def test_a_size_must_be_given_and_possible() -> None:
     ],
 )
 def test_regions_have_as_many_replicas_as_in_a_new_cluster(stores: int, now: int, wanted: int) -> None:
-    assert resize.replicas_of(Topology.of(1, 4), stores, now) == wanted
+    assert resize.replicas_after_resize(Topology.of(1, 4), stores, now) == wanted
 
 
 def test_replicas_that_the_topology_asks_for_are_kept_as_far_as_there_are_stores() -> None:
     members = (Member("pd0", Role.PD, config={"replication.max-replicas": 5}), *Topology.of(1, 5).of_role(Role.TIKV))
-    assert resize.replicas_of(Topology(members), 6, 3) == 5
-    assert resize.replicas_of(Topology(members), 3, 3) == 3
+    assert resize.replicas_after_resize(Topology(members), 6, 3) == 5
+    assert resize.replicas_after_resize(Topology(members), 3, 3) == 3

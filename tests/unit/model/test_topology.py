@@ -9,20 +9,20 @@ import pytest
 
 from drillyard.model import topology
 from drillyard.model.topology import (
-    Files,
     Member,
     Profile,
     Purpose,
     Role,
+    ServerPaths,
     Topology,
     TopologyError,
     flatten,
     quorum,
     render_config,
-    tolerated,
+    tolerated_failures,
 )
 
-FILES = Files("/d/data", "/d/m.toml", "/d/m.log")
+FILES = ServerPaths("/d/data", "/d/m.toml", "/d/m.log")
 
 
 def settled(given: Topology) -> Topology:
@@ -83,7 +83,7 @@ def test_ports_that_were_asked_for_stay() -> None:
     ("voters", "needed", "may_fail"), [(1, 1, 0), (2, 2, 0), (3, 2, 1), (4, 3, 1), (5, 3, 2), (6, 4, 2), (7, 4, 3)]
 )
 def test_quorum_arithmetic(voters: int, needed: int, may_fail: int) -> None:
-    assert (quorum(voters), tolerated(voters)) == (needed, may_fail)
+    assert (quorum(voters), tolerated_failures(voters)) == (needed, may_fail)
     assert needed + may_fail <= voters
 
 

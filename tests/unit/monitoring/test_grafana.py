@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 
-from drillyard.monitoring.grafana import COLUMNS, dashboard, files
-from drillyard.monitoring.panels import ANNOTATIONS, CLUSTER, WATCHER, Panel
+from drillyard.monitoring.grafana import COLUMNS, build_dashboard, provisioning_files
+from drillyard.monitoring.panels import ANNOTATIONS, CLUSTER_PANELS, WATCHER_PANELS, Panel
 
 
 def test_each_query_of_a_panel_keeps_to_the_chosen_clusters() -> None:
-    queries = [query for panel in (*CLUSTER, *WATCHER) for query in panel.queries.values()]
+    queries = [query for panel in (*CLUSTER_PANELS, *WATCHER_PANELS) for query in panel.queries.values()]
     queries += [annotation.query for annotation in ANNOTATIONS]
     assert [query for query in queries if not 0 < query.count('{tidb_cluster=~"$cluster"') == query.count("{")] == []
 
@@ -17,7 +17,7 @@ def test_each_query_of_a_panel_keeps_to_the_chosen_clusters() -> None:
 def test_a_panel_becomes_lines_or_states() -> None:
     lines = Panel("Space", "Bytes.", {"a": "x", "{{member}}": "y"}, unit="bytes")
     states = Panel("Members", "Who answers.", {"{{member}}": "up"}, states={1: ("up", "green")})
-    first, second = dashboard([lines, states])["panels"]
+    first, second = build_dashboard([lines, states])["panels"]
     assert [(each["refId"], each["legendFormat"], each["expr"]) for each in first["targets"]] == [
         ("A", "a", "x"),
         ("B", "{{member}}", "y"),
@@ -29,13 +29,13 @@ def test_a_panel_becomes_lines_or_states() -> None:
 
 
 def test_panels_have_places_of_their_own() -> None:
-    panels = dashboard([*CLUSTER, *WATCHER])["panels"]
+    panels = build_dashboard([*CLUSTER_PANELS, *WATCHER_PANELS])["panels"]
     places = [(panel["gridPos"]["x"], panel["gridPos"]["y"]) for panel in panels]
-    assert len(set(places)) == len({panel["id"] for panel in panels}) == len(CLUSTER) + len(WATCHER)
+    assert len(set(places)) == len({panel["id"] for panel in panels}) == len(CLUSTER_PANELS) + len(WATCHER_PANELS)
     assert all(panel["gridPos"]["x"] + panel["gridPos"]["w"] <= COLUMNS for panel in panels)
 
 
 def test_the_data_source_is_where_prometheus_was_said_to_be() -> None:
-    made = files("http://prometheus:9090", 15, CLUSTER)
+    made = provisioning_files("http://prometheus:9090", 15, CLUSTER_PANELS)
     (source,) = json.loads(made["datasources/drillyard.yaml"])["datasources"]
     assert (source["url"], source["jsonData"]) == ("http://prometheus:9090", {"timeInterval": "15s"})

@@ -20,7 +20,7 @@ from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Policy
 from drillyard.errors import StartRefused
 from drillyard.model.tape import TapeEventKind
-from drillyard.operators.registry import OperatorOptions, operators_of
+from drillyard.operators.registry import OperatorOptions, open_operator_factory
 from drillyard.operators.session import OperatorSession, SessionTerms
 from drillyard.operators.tools import SessionTools
 from drillyard.operators.transports import stdio_bridge
@@ -220,7 +220,7 @@ def test_one_connection_serves_all_trials_of_a_run(is_stdio: bool, mode: dict[st
 
     async def scenario() -> None:
         heard: asyncio.Queue[str] = asyncio.Queue()
-        async with operators_of("mcp", Path(), heard.put_nowait, OperatorOptions()) as operator_for:
+        async with open_operator_factory("mcp", Path(), heard.put_nowait, OperatorOptions()) as operator_for:
             assert operator_for(1, "drill").connects_within_s == 600
             trial = asyncio.create_task(operator_for(1, "drill").operate(first))
             url = (await heard.get()).split()[-1]

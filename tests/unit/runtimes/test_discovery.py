@@ -4,9 +4,9 @@ import pytest
 
 from drillyard.clients import bodies, calls
 from drillyard.clients.calls import CallFailed
-from drillyard.model.observation import Failure, StoreSeen
-from drillyard.runtimes.attached.discovery import listed_in, why_down
-from drillyard.runtimes.attached.plans import topology_of
+from drillyard.model.observation import ObservedStore, ProbeFailure
+from drillyard.runtimes.attached.discovery import down_reason, parse_listing
+from drillyard.runtimes.attached.plans import build_topology
 
 MEMBERS = {
     "members": [{"name": "pd-2001:db8::1-2379", "client_urls": ["https://[2001:db8::1]:2379"]}, {"peer_urls": []}]
@@ -15,7 +15,7 @@ MEMBERS = {
 
 def listed(*stores):
     entries = [{"store": {"state_name": "Up", **one}, "status": {}} for one in stores]
-    return listed_in(MEMBERS, {"stores": entries})
+    return parse_listing(MEMBERS, {"stores": entries})
 
 
 @pytest.mark.parametrize(
@@ -29,7 +29,7 @@ def test_a_status_address_is_never_this_machines_by_mistake(told, used):
 def test_members_are_pd_that_started_and_the_newest_tikv_at_each_address():
     tiflash = {"id": 9, "address": "f:1", "labels": [{"key": "engine", "value": "tiflash_compute"}]}
     found = listed({"id": 7, "address": "h:1"}, {"id": 1, "address": "h:1", "state_name": "Offline"}, tiflash)
-    pd, store = topology_of(found.members).members
+    pd, store = build_topology(found.members).members
     assert (pd.name.startswith("pd-2001-db8--1-2379-"), store.name, found.tiflash[0].name) == (
         True,
         "tikv-7",
@@ -55,11 +55,11 @@ def test_an_address_that_is_none_is_refused(address):
     ],
 )
 def test_a_member_that_only_we_do_not_reach_is_not_down(kind, state, is_healthy, is_down):
-    store = state and StoreSeen(1, "h:1", state, 0.0, 0, 0)
-    assert bool(why_down(kind and Failure(kind, "why"), store, is_healthy)) is is_down
+    store = state and ObservedStore(1, "h:1", state, 0.0, 0, 0)
+    assert bool(down_reason(kind and ProbeFailure(kind, "why"), store, is_healthy)) is is_down
 
 
 def test_a_list_that_was_cut_anywhere_has_its_count_and_whole_regions():
     text = '{\n "count": 9,\n "regions": [{"id": 1, "peers": [{"id": 2}]},\n {"id": 3, "peers": [{"id": 4}]}'
-    found = [bodies.list_head(text[:end]) for end in range(text.index("[") + 1, len(text) + 1)]
+    found = [bodies.parse_truncated_regions(text[:end]) for end in range(text.index("[") + 1, len(text) + 1)]
     assert {(one["count"], *(region["id"] for region in one["regions"])) for one in found} == {(9,), (9, 1), (9, 1, 3)}

@@ -25,7 +25,7 @@ async def asked(socket: Path, *, answers: bool, pause_s: float = 0.0) -> dict[st
         writer.close()
 
     async with await asyncio.start_unix_server(serve, socket):
-        return await keeper_link.ask(socket, "status", timeout_s=TIMEOUT_S)
+        return await keeper_link.send_request(socket, "status", timeout_s=TIMEOUT_S)
 
 
 def test_an_answer_that_came_during_a_pause_counts(tmp_path: Path) -> None:

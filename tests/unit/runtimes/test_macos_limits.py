@@ -56,7 +56,7 @@ def test_the_keeper_sends_answers_larger_than_the_socket_buffer(tmp_path, is_sto
 def test_a_client_that_never_reads_is_dropped():
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        client = connections.Client(ours)
+        client = connections.KeeperConnection(ours)
         client.send({"event": "x" * (connections.UNSENT_LIMIT // 2)})
         assert client.is_open
         client.send({"event": "x" * connections.UNSENT_LIMIT * 2})
@@ -72,7 +72,7 @@ def test_an_infinite_hard_limit_is_tried_before_a_real_store_starts(tmp_path, mo
     config.write_text("")
     monkeypatch.setattr(file_limits, "open_files_needed", lambda _: 100)
     file_limits.check(plan, members, keeper_pid=1)
-    monkeypatch.setattr(file_limits, "_may_raise", lambda limit, needed: False)
+    monkeypatch.setattr(file_limits, "_can_raise_limit", lambda limit, needed: False)
     with pytest.raises(StartRefused, match="tikv0 needs 100 open files, but the system limit is lower") as refused:
         file_limits.check(plan, members)
     assert "kern.maxfilesperproc" in refused.value.fix

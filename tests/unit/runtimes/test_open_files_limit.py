@@ -6,12 +6,12 @@ import time
 import pytest
 
 from drillyard.model.member import EMULATED, DeployedMember
-from drillyard.model.observation import Started
+from drillyard.model.observation import ExpectedCluster
 from drillyard.model.topology import Role
 from drillyard.probes.prober import Prober
 from drillyard.runtimes.attached.runtime import AttachedRuntime
 from drillyard.runtimes.home import Home
-from drillyard.runtimes.kubernetes.adopted import Adopted
+from drillyard.runtimes.kubernetes.adopted import AdoptedCluster
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def test_attaching_raises_the_limit(soft_limit, tmp_path):
 
 
 def test_an_adopted_cluster_raises_the_limit(soft_limit):
-    Adopted(api=None)
+    AdoptedCluster(api=None)
     assert soft_limit() == 10_240
 
 
@@ -37,5 +37,5 @@ def test_probing_raises_the_limit_only_for_a_large_cluster(soft_limit, count, ex
     addresses = {"client": "127.0.0.1:1", "status": "127.0.0.1:1"}  # never connected to
     roles = [Role.PD, *[Role.TIKV] * (count - 1)]
     members = tuple(DeployedMember(f"m{n}", role, EMULATED, addresses=addresses) for n, role in enumerate(roles))
-    Prober(Started(members), time.time, b"")
+    Prober(ExpectedCluster(members), time.time, b"")
     assert soft_limit() == expected

@@ -8,7 +8,7 @@ import pytest
 from drillyard.model.member import EndedBy
 from drillyard.model.topology import Topology
 from drillyard.runtimes.kubernetes import pod_logs
-from drillyard.runtimes.kubernetes.records import held_by
+from drillyard.runtimes.kubernetes.records import hold_annotation
 
 ENDED, RUNS = {"terminated": {"exitCode": 137}}, {"running": {}}
 
@@ -24,7 +24,7 @@ ENDED, RUNS = {"terminated": {"exitCode": 137}}, {"running": {}}
 )
 def test_it_is_that_of_its_last_run(status, is_restarted):
     async def get(kind, name):
-        metadata = {"name": name, "annotations": held_by("a", EndedBy.KILL, 1.0)}
+        metadata = {"name": name, "annotations": hold_annotation("a", EndedBy.KILL, 1.0)}
         return {"metadata": metadata, "status": {"containerStatuses": [{"name": "tikv", **status}]}}
 
     async def log(pod, container, lines, *, is_previous):

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from drillyard.health.report import state_of
+from drillyard.health.report import member_state_name
 from drillyard.model.deployment import Deployment
 from drillyard.model.member import DeployedMember, EndedBy
 from drillyard.model.topology import Role, Topology
-from drillyard.runtimes.kubernetes.records import PAUSED, events_between, held_by, member_of
+from drillyard.runtimes.kubernetes.records import PAUSE_ANNOTATION, build_member, events_between, hold_annotation
 
 MADE = "1970-01-01T00:16:40Z"  # second 1000
 RUNS = {"running": {"startedAt": MADE}}
@@ -26,26 +26,30 @@ def member(state=None, last=None, *, run="a", restarts=0, unscheduled="", now=11
         "spec": {"containers": [{"name": "tikv", "image": "i"}]},
         "status": {"conditions": conditions, "containerStatuses": [status] if state else []},
     }
-    return member_of(DeployedMember("tikv0", Role.TIKV), pod, now)
+    return build_member(DeployedMember("tikv0", Role.TIKV), pod, now)
 
 
 def waiting(reason):
     return {"waiting": {"reason": reason}}
 
 
-HELD = held_by("a", EndedBy.KILL, 1050.0)
+HELD = hold_annotation("a", EndedBy.KILL, 1050.0)
 
 
 @pytest.mark.parametrize(
     ("found", "state", "by"),
     [
         (member(RUNS), "running", None),
-        (member(RUNS, annotations={PAUSED: "a"}), "paused", None),
-        (member(RUNS, KILLED, run="b", annotations={PAUSED: "a"}), "running", EndedBy.UNKNOWN),
+        (member(RUNS, annotations={PAUSE_ANNOTATION: "a"}), "paused", None),
+        (member(RUNS, KILLED, run="b", annotations={PAUSE_ANNOTATION: "a"}), "running", EndedBy.UNKNOWN),
         (member(RUNS, annotations=HELD), "running", None),
         (member(KILLED, annotations=HELD), "stopped", EndedBy.KILL),
         (member(RUNS, KILLED, run="b", restarts=1, annotations=HELD), "stopped", EndedBy.KILL),
-        (member(RUNS, KILLED, run="b", annotations=held_by("a", EndedBy.UNKNOWN, 1.0)), "exited", EndedBy.UNKNOWN),
+        (
+            member(RUNS, KILLED, run="b", annotations=hold_annotation("a", EndedBy.UNKNOWN, 1.0)),
+            "exited",
+            EndedBy.UNKNOWN,
+        ),
         (member(RUNS, annotations={"drillyard/held": "["}), "running", None),
         (member(KILLED, deletionTimestamp=MADE), "starting", None),
         (member(waiting("ContainerCreating")), "starting", None),
@@ -57,7 +61,7 @@ HELD = held_by("a", EndedBy.KILL, 1050.0)
     ],
 )
 def test_state_and_end(found, state, by):
-    assert (state_of(found), found.exit and found.exit.by) == (state, by)
+    assert (member_state_name(found), found.exit and found.exit.by) == (state, by)
 
 
 def test_a_crash_loop_keeps_how_the_last_run_ended():
@@ -69,7 +73,7 @@ def test_a_crash_loop_keeps_how_the_last_run_ended():
 def test_each_change_is_one_event():
     states = [
         member(RUNS),
-        member(RUNS, annotations={PAUSED: "a"}),
+        member(RUNS, annotations={PAUSE_ANNOTATION: "a"}),
         member(RUNS),
         member(KILLED, annotations=HELD),
         member(RUNS, KILLED, run="b", annotations=HELD),

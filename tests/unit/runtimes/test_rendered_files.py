@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from drillyard.errors import Misuse
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.model.topology import Profile, Topology
-from drillyard.runtimes.kubernetes.manifests import PodSettings, labels_of, objects_of
+from drillyard.runtimes.kubernetes.manifests import PodSettings, build_objects, labels_of
 from drillyard.runtimes.vendor_tools import tidb_cluster, tiup_topology
-from drillyard.runtimes.yaml_text import documents
+from drillyard.runtimes.yaml_text import dump_documents
 
 USUAL = Topology.of(profile=Profile.UPSTREAM)
 TEXTS = st.text(max_size=20) | st.text("ab #:-\n", max_size=12) | st.sampled_from(["no", "1e3", "0o7", "~", "Null"])
@@ -24,11 +24,11 @@ VALUES = st.recursive(
 
 @given(st.lists(st.dictionaries(TEXTS, VALUES, min_size=1, max_size=3), max_size=2))
 def test_yaml_is_read_as_it_was_written(values):
-    assert list(yaml.safe_load_all(documents(values))) == values
+    assert list(yaml.safe_load_all(dump_documents(values))) == values
 
 
 def test_every_object_and_claim_has_the_labels_and_the_vendors_image():
-    objects = objects_of("a_b", Topology.of(5, 4), PodSettings())
+    objects = build_objects("a_b", Topology.of(5, 4), PodSettings())
     sets = [one["spec"] for one in objects if one["kind"] == "StatefulSet"]
     labelled = [*objects, *(one["template"] for one in sets), *(one["volumeClaimTemplates"][0] for one in sets)]
     assert all(labels_of("a_b").items() <= one["metadata"]["labels"].items() for one in labelled)
@@ -92,8 +92,8 @@ def test_location_labels_of_tiup_are_global_and_have_those_of_the_stores():
     [
         (tiup_topology, 'flags = ["--labels=a=b"]', "does not support command-line flags"),
         (lambda one: tidb_cluster("a", one, None), 'host = "h1"', "identical"),
-        (lambda one: objects_of("a", one, PodSettings()), "client-port = 4000", "custom hosts and ports"),
-        (lambda one: objects_of("a", one, PodSettings()), 'flags = ["--a\\n--b"]', "line break"),
+        (lambda one: build_objects("a", one, PodSettings()), "client-port = 4000", "custom hosts and ports"),
+        (lambda one: build_objects("a", one, PodSettings()), 'flags = ["--a\\n--b"]', "line break"),
     ],
 )
 def test_what_a_tool_cannot_express_is_refused(render, member, why):

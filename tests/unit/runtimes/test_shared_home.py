@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from drillyard.drills.run import new_folder
+from drillyard.drills.run import create_tape_directory
 from drillyard.errors import Busy, Misuse
 from drillyard.model.deployment import StopReport
 from drillyard.model.topology import Topology
@@ -19,8 +19,8 @@ from drillyard.system import locks
 
 
 def test_the_wait_for_a_lock_has_a_deadline(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(locks, "PATIENCE_S", 0.05)
-    with Home(tmp_path).planning(), pytest.raises(Busy, match=r"ports\.lock"):
+    monkeypatch.setattr(locks, "LOCK_TIMEOUT_S", 0.05)
+    with Home(tmp_path).planning_lock(), pytest.raises(Busy, match=r"ports\.lock"):
         asyncio.run(LocalRuntime(tmp_path).plan())
 
 
@@ -44,7 +44,7 @@ def test_an_orphan_that_is_used_again_is_no_orphan(tmp_path: Path) -> None:
     home = Home(tmp_path)
     plan = asyncio.run(LocalRuntime(home).plan(name="a"))
     (plan.directory / owners.FILE).touch()
-    home.keep("a")
+    home.clear_dead_owner("a")
     assert home.orphans() == ()
     assert home.names() == ("a",)
 
@@ -58,13 +58,13 @@ def test_a_plan_that_another_command_has_changed_is_not_started(tmp_path: Path) 
 
 
 def test_trials_that_begin_together_get_folders_of_their_own(tmp_path: Path) -> None:
-    assert len({new_folder(tmp_path) for _ in range(3)}) == 3
+    assert len({create_tape_directory(tmp_path) for _ in range(3)}) == 3
 
 
 def test_an_answer_goes_to_the_drill_that_is_named(tmp_path: Path) -> None:
-    first, _ = (human._write(tmp_path, name, f"desk of {name}") for name in "ab")
-    assert human.address_of(tmp_path, "a") == "desk of a"
+    first, _ = (human._write_session_file(tmp_path, name, f"desk of {name}") for name in "ab")
+    assert human.find_session_url(tmp_path, "a") == "desk of a"
     with pytest.raises(Misuse, match="--name"):
-        human.address_of(tmp_path)
+        human.find_session_url(tmp_path)
     first.unlink()
-    assert human.address_of(tmp_path) == "desk of b"
+    assert human.find_session_url(tmp_path) == "desk of b"

@@ -8,12 +8,12 @@ from types import SimpleNamespace
 import pytest
 
 from drillyard.clients import calls, etcd
-from drillyard.clients.http import HttpAnswer, HttpClient
+from drillyard.clients.http import HttpClient, HttpClientResponse
 from drillyard.health.causes import warning_rules
 from drillyard.model.deployment import TidbPresence
 from drillyard.model.topology import Role
 from drillyard.runtimes.attached import asking, tidb
-from drillyard.runtimes.attached.discovery import Listed
+from drillyard.runtimes.attached.discovery import MemberListing
 from drillyard.runtimes.attached.plans import KnownMember
 from drillyard.runtimes.kubernetes import adopted, plans
 
@@ -23,9 +23,9 @@ ABSENT, PRESENT, UNKNOWN = TidbPresence.ABSENT, TidbPresence.PRESENT, TidbPresen
 def serve_keys(monkeypatch, *keys):
     async def send(client, method, path, body, timeout_s):
         assert (method, path) == ("POST", "/v3/kv/range")
-        start, end = (etcd.decoded(body[bound]).decode() for bound in ("key", "range_end"))
-        found = [{"key": etcd.coded(key)} for key in keys if start <= key < end]
-        return HttpAnswer(200, json.dumps({"header": {}} | ({"kvs": found} if found else {})).encode())
+        start, end = (etcd.decode_base64(body[bound]).decode() for bound in ("key", "range_end"))
+        found = [{"key": etcd.encode_base64(key)} for key in keys if start <= key < end]
+        return HttpClientResponse(200, json.dumps({"header": {}} | ({"kvs": found} if found else {})).encode())
 
     monkeypatch.setattr(HttpClient, "send", send)
 
@@ -47,12 +47,18 @@ def test_tidb_is_detected_by_its_keys(monkeypatch, key, expected):
 
 
 @pytest.mark.parametrize(
-    "answer", [None, HttpAnswer(404, b"not found"), HttpAnswer(503, b'{"error": "no leader"}'), HttpAnswer(200, b"{}")]
+    "answer",
+    [
+        None,
+        HttpClientResponse(404, b"not found"),
+        HttpClientResponse(503, b'{"error": "no leader"}'),
+        HttpClientResponse(200, b"{}"),
+    ],
 )
 def test_a_missing_or_unusable_answer_is_unknown(monkeypatch, answer):
     async def send(*_, timeout_s):
         if answer is None:
-            raise calls.timed_out("pd:2379", timeout_s)
+            raise calls.timeout_error("pd:2379", timeout_s)
         return answer
 
     monkeypatch.setattr(HttpClient, "send", send)
@@ -86,7 +92,7 @@ def test_tidb_is_detected_on_an_adopted_kubernetes_cluster(monkeypatch, tmp_path
         yield SimpleNamespace(dial=None)
 
     async def discover(*_, dial):
-        return asking.Discovered("pd0:2379", 1, Listed((pd, store)))
+        return asking.DiscoveryResult("pd0:2379", 1, MemberListing((pd, store)))
 
     async def no_pods(*_):
         return {}
@@ -94,15 +100,15 @@ def test_tidb_is_detected_on_an_adopted_kubernetes_cluster(monkeypatch, tmp_path
     monkeypatch.setattr(adopted, "forwarding", forwarding)
     monkeypatch.setattr(asking, "discover", discover)
     serve_keys(monkeypatch, "/tidb/ddl/global_schema_version")
-    place = plans.KubePlace("", "context", "tidb")
+    place = plans.KubeLocation("", "context", "tidb")
     plan = plans.KubernetesPlan(tmp_path / "basic", place, adoption=plans.Adoption({}, may_write=True))
-    monkeypatch.setattr(plans, "change", lambda _, change: change(plan))
-    deployment = asyncio.run(adopted.Adopted(SimpleNamespace(list=no_pods, place=place)).deployment(plan, 1))
+    monkeypatch.setattr(plans, "update", lambda _, change: change(plan))
+    deployment = asyncio.run(adopted.AdoptedCluster(SimpleNamespace(list=no_pods, place=place)).deployment(plan, 1))
     assert (deployment.tidb, deployment.may_probe_writes) == (PRESENT, False)
 
 
 @pytest.mark.parametrize("is_tidb", [False, True])
 def test_run_gc_is_not_recommended_for_tidb(is_tidb):
     full = warning_rules.SurveyedStore("tikv-1", used=0.99, free=0.01)
-    (warning,) = warning_rules._garbage(warning_rules.Survey((full,), has_safe_point=False, is_tidb=is_tidb))
+    (warning,) = warning_rules._check_gc(warning_rules.Survey((full,), has_safe_point=False, is_tidb=is_tidb))
     assert ("run-gc" in repr(warning)) != is_tidb

@@ -34,8 +34,8 @@ SEARCHES = {"startswith", "endswith", "find", "rfind", "index", "count", "partit
 EXPRESSIONS = {"search", "match", "fullmatch", "findall", "finditer"}
 # A function that may read text, and why.
 ALLOWED = {
-    "_facts_of_old_note": "journals of 0.1.0 have these facts in the note alone",
-    "note": "the ledger writes a note when it has changed",
+    "_parse_legacy_note": "journals of 0.1.0 have these facts in the note alone",
+    "record_note": "the ledger writes a note when it has changed",
 }
 
 

@@ -13,7 +13,7 @@ from drillyard.emulator.pd.http import PdHttp
 from drillyard.wire import pdpb_late_services, services
 from drillyard.wire.method import Method
 from tools import fidelity_page, fidelity_table
-from tools.fidelity_table import V1, Difference, Kind, Question
+from tools.fidelity_table import V1, Difference, DifferenceKind, FidelityRequest
 
 TABLE = fidelity_table.read()
 LATER_THAN_8_1 = {
@@ -42,21 +42,21 @@ ASKED = [question for state in TABLE.states for question in state.questions]
     ],
 )
 def test_a_question_is_one_line(text: str, parts: tuple[str, ...]) -> None:
-    question = Question.of(text)
+    question = FidelityRequest.parse(text)
     assert (question.whom, question.method, question.path, question.body) == parts
 
 
 def test_a_difference_covers_what_it_names() -> None:
-    some = Difference("GET ~/x", ("whole",), Kind.DIFFERENT, "", ("body.regions.*.down",))
-    assert some.is_about("follower GET ~/x", "whole")
-    assert not some.is_about("GET ~/x", "misused")
+    some = Difference("GET ~/x", ("whole",), DifferenceKind.DIFFERENT, "", ("body.regions.*.down",))
+    assert some.applies_to("follower GET ~/x", "whole")
+    assert not some.applies_to("GET ~/x", "misused")
     assert some.covers("body.regions.3.down.peer")
     assert not some.covers("body.count")
 
 
 def test_every_emulated_path_is_asked_for() -> None:
     member = cast(Any, SimpleNamespace())
-    router = PdHttp(member, Registry(), 0, open_log(None)).router(())
+    router = PdHttp(member, Registry(), 0, open_log(None)).build_router(())
     asked = {(one.method, tuple(one.path.partition("?")[0].split("/"))) for one in ASKED}
     unasked = [
         f"{method} {'/'.join(pattern)}"

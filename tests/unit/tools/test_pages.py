@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from drillyard import api
-from drillyard.health.causes.catalogue import OF_VERIFY
-from drillyard.health.causes.exit_rules import END_RULES
+from drillyard.health.causes.catalogue import VERIFY_CAUSES
+from drillyard.health.causes.exit_rules import EXIT_RULES
 from drillyard.health.causes.state_rules import STATE_RULES
 from tools import api_page, causes_page, commands_page, pages, performance_page, shots, site
 
@@ -18,12 +18,12 @@ NAV = re.findall(r"^ +- [^:\n]+: (\S+\.md)$", (pages.ROOT / "mkdocs.yml").read_t
 
 
 def test_generated_pages_are_fresh() -> None:
-    stale = [path.name for path in pages.stale()]
+    stale = [path.name for path in pages.stale_files()]
     assert not stale, f"run ./yard docs pages and commit {stale}"
 
 
 def test_the_navigation_lists_every_page_once() -> None:
-    there = {str(path.relative_to(DOCS)) for path in DOCS.rglob("*.md")} | set(site.OUTSIDE)
+    there = {str(path.relative_to(DOCS)) for path in DOCS.rglob("*.md")} | set(site.TOP_LEVEL_PAGES)
     of_runbook = set(re.findall(r"\]\((runbook/.*?)\)", (DOCS / "runbook.md").read_text()))
     assert sorted([*NAV, *of_runbook]) == sorted(there)
 
@@ -41,7 +41,7 @@ def test_every_command_and_option_is_on_the_page() -> None:
 
 def test_every_cause_has_an_anchor_and_says_what_to_do() -> None:
     page = (DOCS / "causes.md").read_text()
-    for name in OF_VERIFY:
+    for name in VERIFY_CAUSES:
         section = re.search(rf"^## `{name}`\n.*?(?=^## |\Z)", page, re.MULTILINE | re.DOTALL)
         assert section is not None, name
         for part in ("Recognised by", "**Message:**", "**The data:**", "**Next:**"):
@@ -53,14 +53,14 @@ def test_every_cause_has_an_anchor_and_says_what_to_do() -> None:
 
 def test_every_cause_is_led_to_by_a_symptom_and_has_an_example() -> None:
     led = {name for _, names in causes_page.SYMPTOMS for name in names}
-    assert led == set(OF_VERIFY), "tools/causes_page.py: SYMPTOMS"
-    wanted = {name for name in OF_VERIFY if causes_page.needs_example(name)}
+    assert led == set(VERIFY_CAUSES), "tools/causes_page.py: SYMPTOMS"
+    wanted = {name for name in VERIFY_CAUSES if causes_page.needs_example(name)}
     assert wanted == set(causes_page.EXAMPLES), "tools/causes_page.py: EXAMPLES"
 
 
 @pytest.mark.parametrize("name", ["cluster-id-mismatch", "port-taken", "bad-flag", "disk-full", "open-files"])
 def test_the_example_of_an_end_is_one(name: str) -> None:
-    pattern = next(kind.pattern for kind in END_RULES if kind.name == name)
+    pattern = next(kind.pattern for kind in EXIT_RULES if kind.name == name)
     assert re.search(pattern, causes_page.EXAMPLES[name], re.IGNORECASE)
 
 
@@ -73,7 +73,7 @@ def test_the_example_of_an_end_is_one(name: str) -> None:
     ],
 )
 def test_a_pattern_is_told_by_its_alternatives(pattern: str, told: list[str]) -> None:
-    assert causes_page.alternatives(pattern) == told
+    assert causes_page.split_alternatives(pattern) == told
 
 
 def test_the_api_page_tells_of_every_public_name() -> None:

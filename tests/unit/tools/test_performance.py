@@ -98,28 +98,30 @@ def test_every_key_that_a_page_asks_for_is_a_figure() -> None:
     ],
 )
 def test_ticks_are_round_and_hold_the_values(values: tuple[float, ...], is_log: bool, ticks: tuple[float, ...]) -> None:
-    axis = plot.axis(values, is_log)
+    axis = plot.fit_axis(values, is_log)
     if max(values):
         assert axis.ticks == pytest.approx(ticks)
     assert axis.low <= min(values)
     assert axis.high >= max(values)
-    assert all(0 <= axis.at(value) <= 1 for value in values)
+    assert all(0 <= axis.position(value) <= 1 for value in values)
 
 
 def test_a_plot_is_a_picture_with_named_axes_and_a_point_for_each_median() -> None:
     points = (Point(1, 10.0, 12.0), Point(100, 20.0, 30.0))
     panel = Panel("Puts & gets", "keys", "ms", (Line("a < b", points), Line("c", points[:1])))
-    root = ElementTree.fromstring(plot.svg("about", [panel, panel]))
+    root = ElementTree.fromstring(plot.render_svg("about", [panel, panel]))
     tag = "{http://www.w3.org/2000/svg}"
     words = [element.text for element in root.iter(f"{tag}text")]
     assert words.count("keys") == words.count("ms") == words.count("Puts & gets") == words.count("a < b") == 2
     assert len(list(root.iter(f"{tag}circle"))) == 6
 
 
-@pytest.mark.parametrize("apart", ["", *kept.APART])
+@pytest.mark.parametrize("apart", ["", *kept.RUN_SEPARATELY])
 def test_what_a_line_says_was_measured_is_of_one_commit_on_one_machine(apart: str) -> None:
     assert f"<!-- measured: {f'machine {apart}'.strip()} -->" in PAGE.read_text()
-    results = [one for name, one in kept.read().items() if (name == apart if apart else name not in kept.APART)]
+    results = [
+        one for name, one in kept.read().items() if (name == apart if apart else name not in kept.RUN_SEPARATELY)
+    ]
     (commit,) = {one["commit"] for one in results}
     assert re.fullmatch("[0-9a-f]+", commit)
     assert len({str(one["machine"] | {"load": None}) for one in results}) == 1

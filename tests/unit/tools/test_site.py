@@ -24,12 +24,12 @@ from tools import site
     ],
 )
 def test_links_work_in_a_checkout_and_on_the_site(source: str, page: str, link: str, told: str) -> None:
-    assert site.LINK.sub(lambda found: site.turned(found, source, page), link) == told
+    assert site.LINK.sub(lambda found: site.rewrite_link(found, source, page), link) == told
 
 
 def test_a_link_to_nothing_is_an_error() -> None:
     with pytest.raises(PluginError, match="leads nowhere"):
-        site.LINK.sub(lambda found: site.turned(found, "docs/index.md", "index.md"), "[a](../NOWHERE.md)")
+        site.LINK.sub(lambda found: site.rewrite_link(found, "docs/index.md", "index.md"), "[a](../NOWHERE.md)")
 
 
 @pytest.mark.parametrize(
@@ -47,4 +47,4 @@ def test_a_link_to_nothing_is_an_error() -> None:
     ],
 )
 def test_what_a_page_loads_from_elsewhere_is_found(text: str, is_loaded: bool) -> None:
-    assert (site.LOADED.search(text) is not None) == is_loaded
+    assert (site.EXTERNAL_RESOURCE.search(text) is not None) == is_loaded

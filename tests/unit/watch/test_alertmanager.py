@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import pytest
 
 from drillyard.health.incidents import Finding, Incident, IncidentChange, IncidentEvent, Symptom
-from drillyard.system.http_server import Response, ServerRequest, serving
+from drillyard.system.http_server import Response, ServerRequest, run_http_server
 from drillyard.watch import alertmanager
 from drillyard.watch.alertmanager import Alertmanager
 from drillyard.watch.receiver import Receiver
@@ -41,8 +41,8 @@ def inform(events: Sequence[IncidentEvent], statuses: Sequence[int], wanted: int
                 informer.on_change(coming.pop(0))
             return Response(status, b"", "text/plain")
 
-        async with serving(answer) as port:
-            server = Receiver.of(f"http://127.0.0.1:{port}/prefix/")
+        async with run_http_server(answer) as port:
+            server = Receiver.from_url(f"http://127.0.0.1:{port}/prefix/")
             async with Alertmanager(server, "default", complaints.append) as informer:
                 informer.on_change(coming.pop(0))
                 await is_enough.wait()

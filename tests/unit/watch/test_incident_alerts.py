@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drillyard.health.incidents import Finding, Incident, IncidentChange, IncidentEvent, Symptom
-from drillyard.watch.alerts import MEANINGS, message
+from drillyard.watch.alerts import ALERT_DETAILS, webhook_payload
 
 FOUND = Finding(Symptom.STORE_DOWN, "tikv1 does not serve", "tikv1")
 OPENED = IncidentEvent(1000.5, IncidentChange.OPENED, Incident(FOUND, 1000.5, 1000.5, is_open=True))
@@ -13,7 +13,7 @@ CLOSED = IncidentEvent(1060.0, IncidentChange.CLOSED, Incident(FOUND, 1000.5, 10
 
 
 def test_an_opened_incident_is_a_firing_alert() -> None:
-    told = message(OPENED, "default")
+    told = webhook_payload(OPENED, "default")
     (alert,) = told["alerts"]
     assert (told["version"], told["status"], alert["status"]) == ("4", "firing", "firing")
     assert alert["labels"] == {
@@ -28,19 +28,22 @@ def test_an_opened_incident_is_a_firing_alert() -> None:
 
 
 def test_a_closed_incident_resolves_the_same_alert() -> None:
-    (firing,), (resolved,) = message(OPENED, "default")["alerts"], message(CLOSED, "default")["alerts"]
+    (firing,), (resolved,) = webhook_payload(OPENED, "default")["alerts"], webhook_payload(CLOSED, "default")["alerts"]
     assert (resolved["status"], resolved["endsAt"]) == ("resolved", "1970-01-01T00:17:40.000Z")
     for same in ("fingerprint", "labels", "startsAt"):
         assert resolved[same] == firing[same]
-    (other,) = message(OPENED, "other")["alerts"]
+    (other,) = webhook_payload(OPENED, "other")["alerts"]
     assert other["fingerprint"] != firing["fingerprint"]
 
 
 @pytest.mark.parametrize("symptom", Symptom)
 def test_every_incident_has_a_meaning(symptom: Symptom) -> None:
-    assert MEANINGS[symptom].description
+    assert ALERT_DETAILS[symptom].description
 
 
 def test_an_incident_of_the_whole_cluster_names_no_member() -> None:
     whole = Incident(Finding(Symptom.WRITES_FAIL, "a write failed"), 1.0, 1.0, is_open=True)
-    assert "member" not in message(IncidentEvent(1.0, IncidentChange.OPENED, whole), "default")["alerts"][0]["labels"]
+    assert (
+        "member"
+        not in webhook_payload(IncidentEvent(1.0, IncidentChange.OPENED, whole), "default")["alerts"][0]["labels"]
+    )

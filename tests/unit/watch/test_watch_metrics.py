@@ -6,16 +6,16 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from drillyard.health.checks import CheckStatus, HealthCheck
 from drillyard.health.incidents import Finding, Incident, IncidentChange, IncidentEvent, Symptom
-from drillyard.watch.metrics import Seen
+from drillyard.watch.metrics import WatchMetrics
 
 WELL = dict.fromkeys(HealthCheck, CheckStatus.HOLDS)
 DOWN = "drillyard_data_path_down_seconds_total"
 
 
-def samples(seen: Seen, name: str) -> dict[tuple[str, ...], float]:
+def samples(seen: WatchMetrics, name: str) -> dict[tuple[str, ...], float]:
     """The samples of one metric by their labels, without the deployment's."""
     found = {}
-    for family in text_string_to_metric_families(seen.text()):
+    for family in text_string_to_metric_families(seen.render()):
         for sample in family.samples:
             labels = dict(sample.labels)
             assert labels.pop("deployment") == seen.deployment
@@ -26,7 +26,7 @@ def samples(seen: Seen, name: str) -> dict[tuple[str, ...], float]:
 
 def test_a_gate_is_open_closed_or_absent() -> None:
     gates = WELL | {HealthCheck.STORES_UP: CheckStatus.VIOLATED, HealthCheck.DATA_PATH: CheckStatus.UNKNOWN}
-    found = samples(Seen("default").after_observation(1.0, gates), "drillyard_gate_open")
+    found = samples(WatchMetrics("default").after_observation(1.0, gates), "drillyard_gate_open")
     assert found == {("processes",): 1, ("pd-quorum",): 1, ("timestamps",): 1, ("stores-up",): 0, ("replicated",): 1}
 
 
@@ -37,7 +37,7 @@ def test_incidents_are_there_while_they_are_open() -> None:
     away = Finding(Symptom.STORE_DOWN, "away", 'a"\\\nb')
     failing = Finding(Symptom.WRITES_FAIL, "a write failed")
     seen = (
-        Seen("default")
+        WatchMetrics("default")
         .after_event(event(IncidentChange.OPENED, away))
         .after_event(event(IncidentChange.OPENED, failing))
     )
@@ -47,7 +47,7 @@ def test_incidents_are_there_while_they_are_open() -> None:
 
 
 def test_a_fault_is_there_once() -> None:
-    text = Seen("default").text([("latency", "tikv1"), ("latency", "tikv1"), ("pause", "pd0")])
+    text = WatchMetrics("default").render([("latency", "tikv1"), ("latency", "tikv1"), ("pause", "pd0")])
     assert [line for line in text.splitlines() if line.startswith("drillyard_fault_active")] == [
         'drillyard_fault_active{deployment="default",kind="latency",member="tikv1"} 1',
         'drillyard_fault_active{deployment="default",kind="pause",member="pd0"} 1',
@@ -55,7 +55,7 @@ def test_a_fault_is_there_once() -> None:
 
 
 def test_time_without_a_good_write_is_counted() -> None:
-    seen = Seen("default")
+    seen = WatchMetrics("default")
     looks = (
         (10, CheckStatus.HOLDS),
         (11, CheckStatus.VIOLATED),

@@ -40,7 +40,9 @@ def deliver(events: Sequence[IncidentEvent], statuses: Sequence[int]) -> tuple[l
     async def scenario() -> None:
         server = await asyncio.start_server(accept, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
-        async with Webhook(Receiver.of(f"http://127.0.0.1:{port}/x?token=1"), "default", complaints.append) as sender:
+        async with Webhook(
+            Receiver.from_url(f"http://127.0.0.1:{port}/x?token=1"), "default", complaints.append
+        ) as sender:
             for one in events:
                 sender.on_change(one)
         server.close()
@@ -77,7 +79,7 @@ def test_a_server_that_is_away_is_reported_once_for_each_message(monkeypatch: py
     complaints: list[str] = []
 
     async def watch() -> None:
-        receiver = Receiver.of(f"http://127.0.0.1:{free_port()}")
+        receiver = Receiver.from_url(f"http://127.0.0.1:{free_port()}")
         async with Webhook(receiver, "default", complaints.append) as sender:
             sender.on_change(event("tikv0"))
             sender.on_change(event("tikv1"))
@@ -96,9 +98,9 @@ def test_a_server_that_is_away_is_reported_once_for_each_message(monkeypatch: py
 
 
 def test_urls() -> None:
-    assert Receiver.of("http://127.0.0.1:9/a/b?c=d#e") == Receiver("127.0.0.1:9", "/a/b?c=d", is_tls=False)
-    assert Receiver.of("https://hooks.example") == Receiver("hooks.example:443", "/", is_tls=True)
-    assert Receiver.of("http://[::1]/x") == Receiver("[::1]:80", "/x", is_tls=False)
+    assert Receiver.from_url("http://127.0.0.1:9/a/b?c=d#e") == Receiver("127.0.0.1:9", "/a/b?c=d", is_tls=False)
+    assert Receiver.from_url("https://hooks.example") == Receiver("hooks.example:443", "/", is_tls=True)
+    assert Receiver.from_url("http://[::1]/x") == Receiver("[::1]:80", "/x", is_tls=False)
 
 
 @pytest.mark.parametrize(
@@ -107,4 +109,4 @@ def test_urls() -> None:
 )
 def test_other_urls_are_refused(url: str) -> None:
     with pytest.raises(Misuse, match="the URL"):
-        Receiver.of(url)
+        Receiver.from_url(url)

@@ -7,14 +7,14 @@ import re
 
 import pytest
 
-from drillyard.cli.commands.common import extra
+from drillyard.cli.commands.common import require_extra
 from drillyard.errors import Misuse
 from drillyard.html.markup import page
-from drillyard.web.page import HERE, live_page
+from drillyard.web.page import ASSETS_DIR, render_dashboard
 
 
 def test_it_is_one_file_and_runs_only_its_own_script() -> None:
-    document = live_page("x")
+    document = render_dashboard("x")
     assert "script-src 'sha256-" in document
     assert not re.search(r"""(?:src|href)=["']""", document)
     assert "http://" not in document.replace("http://www.w3.org/2000/svg", "")
@@ -25,11 +25,11 @@ def test_pages_without_a_script_still_allow_none() -> None:
 
 
 def test_data_never_becomes_html() -> None:
-    script = (HERE / "dashboard.js").read_text()
+    script = (ASSETS_DIR / "dashboard.js").read_text()
     assert not re.search(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|DOMParser", script)
 
 
 def test_a_missing_extra_is_named_with_its_command() -> None:
-    with pytest.raises(Misuse) as refused, extra("web"):
+    with pytest.raises(Misuse) as refused, require_extra("web"):
         importlib.import_module("a_package_that_is_not_there")
     assert refused.value.fix == "run `pip install '.[web]'` in your Drillyard checkout"

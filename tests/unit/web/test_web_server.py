@@ -12,7 +12,7 @@ import httpx
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Policy
 from drillyard.errors import Misuse, NoSuchMember
-from drillyard.web.server import Source, app_of
+from drillyard.web.server import DashboardBackend, create_app
 from drillyard.web.state import State
 from tests.support.fake_cluster import troubled
 
@@ -25,8 +25,10 @@ class Site:
 
     def __init__(self, policy: Policy = Policy.SAFE) -> None:
         self.cluster = troubled()
-        source = Source("<p>page</p>", ActionExecutor(self.cluster, policy), self.states, self.logs, self.answer)
-        self.app = app_of(source, "secret")
+        source = DashboardBackend(
+            "<p>page</p>", ActionExecutor(self.cluster, policy), self.states, self.logs, self.answer
+        )
+        self.app = create_app(source, "secret")
 
     async def states(self) -> AsyncIterator[State]:
         for state in STATES:

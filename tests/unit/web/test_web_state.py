@@ -8,19 +8,19 @@ from dataclasses import replace
 import pytest
 from web_scenes import DOWN, GAP, NOW, TIKVS, TROUBLE, killed, picture
 
-from drillyard.drills.trial.public_view import Ticket, TrialNotice
+from drillyard.drills.trial.public_view import PublicAlert, PublicTrialStatus
 from drillyard.faults.ledger import FaultEntry, FaultState, Intent
-from drillyard.health.cost import LoadSecond, MeasuredCost
+from drillyard.health.cost import ClientImpact, LoadSecond
 from drillyard.health.incidents import Finding, Incident, Symptom
-from drillyard.web.state import Episode, OperatorAct, PageData, state_of
+from drillyard.web.state import DashboardData, DiagnosedIncident, RecordedOperatorAction, build_state
 
 
 def test_before_the_first_look_there_is_only_a_name() -> None:
-    assert state_of(PageData("x")) == {"deployment": "x", "program": "drillyard", "at": None}
+    assert build_state(DashboardData("x")) == {"deployment": "x", "program": "drillyard", "at": None}
 
 
 def test_a_healthy_cluster() -> None:
-    state = state_of(PageData("x", picture=picture()))
+    state = build_state(DashboardData("x", picture=picture()))
     assert state["head"] == {"tone": "good", "title": "The cluster is healthy", "last": None}
     assert {gate["status"] for gate in state["gates"]} == {"holds"}
     assert [one["name"] for one in state["members"] if one["is_leader"]] == ["pd0"]
@@ -33,7 +33,7 @@ def test_a_healthy_cluster() -> None:
 
 
 def test_a_killed_store_is_named_with_its_cost_and_its_fix() -> None:
-    head = state_of(killed())["head"]
+    head = build_state(killed())["head"]
     assert head["title"] == "tikv1 was ended by an outside signal (SIGKILL)"
     assert head["cost"] == "Clients could not write to some keys for 1.3 s."
     assert (head["tone"], head["members"], head["fix"]) == ("warn", ["tikv1"], "`drillyard start tikv1`")
@@ -42,8 +42,8 @@ def test_a_killed_store_is_named_with_its_cost_and_its_fix() -> None:
 
 
 def test_the_main_button_fits_the_members_state_and_a_trial_has_none() -> None:
-    def offers(known: PageData) -> list[tuple[str, bool]]:
-        return [(one["action"], one["is_main"]) for one in state_of(known)["head"]["offers"]]
+    def offers(known: DashboardData) -> list[tuple[str, bool]]:
+        return [(one["action"], one["is_main"]) for one in build_state(known)["head"]["offers"]]
 
     assert offers(killed(may_act=True)) == [("start", True)]
     assert offers(killed(may_act=True, picture=picture(tikv1={"paused": True}))) == [
@@ -51,31 +51,31 @@ def test_the_main_button_fits_the_members_state_and_a_trial_has_none() -> None:
         ("restart", False),
     ]
     assert offers(killed(may_act=True, picture=picture())) == [("restart", False)]
-    assert offers(killed()) == offers(killed(may_act=True, trial=TrialNotice())) == []
+    assert offers(killed()) == offers(killed(may_act=True, trial=PublicTrialStatus())) == []
 
 
 def test_an_outage_that_goes_on_is_worse() -> None:
-    head = state_of(killed(gaps=(replace(GAP, ends=None, length_s=3.1),)))["head"]
+    head = build_state(killed(gaps=(replace(GAP, ends=None, length_s=3.1),)))["head"]
     assert head["tone"] == "bad"
     assert head["cost"] == "Clients cannot write to some keys, for 3.1 s now."
 
 
 def test_a_cluster_that_is_down_is_brought_up() -> None:
     down = replace(TROUBLE, text="x is down", is_down=True, next_command="./yard up")
-    head = state_of(killed(trouble=down))["head"]
+    head = build_state(killed(trouble=down))["head"]
     assert (head["title"], head["fix"]) == ("x is down", "`./yard up`")
 
 
 def test_the_last_incident_is_told_when_it_is_over() -> None:
     over = replace(DOWN, incident=replace(DOWN.incident, is_open=False))
-    last = state_of(killed(picture=picture(), trouble=None, episodes=(over,)))["head"]["last"]
+    last = build_state(killed(picture=picture(), trouble=None, episodes=(over,)))["head"]["last"]
     assert (last["text"], last["at"], last["end"]) == (DOWN.text, NOW - 3, NOW)
     assert last["cost"] == "Clients could not write to some keys for 1.3 s."
 
 
 def test_incidents_that_overlapped_are_one_trouble() -> None:
-    def over(symptom: Symptom, first: float, last: float) -> Episode:
-        return Episode(Incident(Finding(symptom, symptom.value), NOW - first, NOW - last))
+    def over(symptom: Symptom, first: float, last: float) -> DiagnosedIncident:
+        return DiagnosedIncident(Incident(Finding(symptom, symptom.value), NOW - first, NOW - last))
 
     root = replace(DOWN, incident=replace(DOWN.incident, first=NOW - 30, last=NOW - 20, is_open=False))
     episodes = (
@@ -84,13 +84,13 @@ def test_incidents_that_overlapped_are_one_trouble() -> None:
         root,
         over(Symptom.WRITES_FAIL, 24, 10),
     )
-    last = state_of(PageData("x", picture=picture(), episodes=episodes))["head"]["last"]
+    last = build_state(DashboardData("x", picture=picture(), episodes=episodes))["head"]["last"]
     assert (last["text"], last["at"], last["end"]) == (DOWN.text, NOW - 31, NOW - 10)
 
 
 def test_a_member_offers_what_the_door_would_do_now() -> None:
-    def offers(known: PageData) -> dict[str, list[str]]:
-        return {one["name"]: one["can"] for one in state_of(known)["members"]}
+    def offers(known: DashboardData) -> dict[str, list[str]]:
+        return {one["name"]: one["can"] for one in build_state(known)["members"]}
 
     assert offers(killed())["tikv1"] == [], "nobody may act"
     found = offers(killed(may_act=True))
@@ -102,7 +102,7 @@ def test_a_member_offers_what_the_door_would_do_now() -> None:
 
 
 def test_regions_are_told_by_the_places_of_their_stores() -> None:
-    regions = state_of(PageData("x", picture=picture(count=3)))["regions"]
+    regions = build_state(DashboardData("x", picture=picture(count=3)))["regions"]
     assert regions["stores"] == list(TIKVS)
     assert regions["rows"] == [[2, 0, [0, 1, 2], []], [3, 1, [0, 1, 2], [2]], [4, 2, [0, 1, 2], []]]
 
@@ -110,8 +110,8 @@ def test_regions_are_told_by_the_places_of_their_stores() -> None:
 def test_everything_that_happened_is_on_one_time_line() -> None:
     wanted = Intent("x", "kill", "tikv1", {}, None, (), {})
     fault = FaultEntry(1, wanted, FaultState.IN_EFFECT, NOW - 4, "process 7 ended", "", "", NOW - 4)
-    act = OperatorAct(NOW - 1, "start", {"member": "tikv1"}, "it is away", "done", "")
-    events = state_of(killed(faults=(fault,), acts=(act,)))["events"]
+    act = RecordedOperatorAction(NOW - 1, "start", {"member": "tikv1"}, "it is away", "done", "")
+    events = build_state(killed(faults=(fault,), acts=(act,)))["events"]
     assert [event["lane"] for event in events] == ["fault", "outage", "incident", "action"]
     assert [event.get("end", "no length") for event in events] == [None, GAP.ends, None, "no length"]
     assert events[3]["text"] == "start tikv1: done. Reason: it is away"
@@ -121,7 +121,7 @@ def test_the_load_is_part_of_the_cost() -> None:
     load = tuple(
         LoadSecond(NOW - ago, 100, 2 if ago == 2 else 0, 1.0, 1250.0 if ago == 1 else 9.0) for ago in (9, 2, 1)
     )
-    state = state_of(killed(load=load))
+    state = build_state(killed(load=load))
     assert state["load"][0] == [NOW - 9, 100, 0, 1.0, 9.0]
     assert state["head"]["cost"].endswith("2 operations of the load failed; the slowest took 1.2 s.")
 
@@ -131,37 +131,37 @@ def load_with_failures(seconds_ago: int, failed: int = 12) -> tuple[LoadSecond, 
 
 
 def test_failures_just_before_detection_count_towards_the_incident() -> None:
-    state = state_of(killed(load=load_with_failures(4)))
+    state = build_state(killed(load=load_with_failures(4)))
     [incident] = [event for event in state["events"] if event["lane"] == "incident"]
-    assert state["head"]["cost"] == incident["cost"] == MeasuredCost(GAP.length_s, failed=12).text
+    assert state["head"]["cost"] == incident["cost"] == ClientImpact(GAP.length_s, failed=12).text
 
 
 def test_timeouts_just_after_resolution_count_towards_the_incident() -> None:
     resolved = replace(DOWN, incident=replace(DOWN.incident, first=NOW - 30, last=NOW - 20, is_open=False))
-    head = state_of(PageData("x", picture=picture(), episodes=(resolved,), load=load_with_failures(17)))["head"]
-    assert head["last"]["cost"] == MeasuredCost(failed=12).text
+    head = build_state(DashboardData("x", picture=picture(), episodes=(resolved,), load=load_with_failures(17)))["head"]
+    assert head["last"]["cost"] == ClientImpact(failed=12).text
 
 
 def test_unrelated_failures_are_reported_separately() -> None:
-    head = state_of(killed(load=load_with_failures(40)))["head"]
-    assert head["cost"] == f"{MeasuredCost(GAP.length_s).text} 12 requests failed outside this incident."
+    head = build_state(killed(load=load_with_failures(40)))["head"]
+    assert head["cost"] == f"{ClientImpact(GAP.length_s).text} 12 requests failed outside this incident."
 
 
-@pytest.mark.parametrize("trial", [None, TrialNotice()])
-def test_the_headline_warns_while_requests_fail(trial: TrialNotice | None) -> None:
-    head = state_of(PageData("x", picture=picture(), trial=trial, load=load_with_failures(2, failed=1)))["head"]
+@pytest.mark.parametrize("trial", [None, PublicTrialStatus()])
+def test_the_headline_warns_while_requests_fail(trial: PublicTrialStatus | None) -> None:
+    head = build_state(DashboardData("x", picture=picture(), trial=trial, load=load_with_failures(2, failed=1)))["head"]
     assert (head["tone"], head["title"]) == ("warn", "All health checks pass, but 1 request failed in the last 10 s")
 
 
 def test_the_headline_turns_green_after_requests_stop_failing() -> None:
-    assert state_of(PageData("x", picture=picture(), load=load_with_failures(11)))["head"]["tone"] == "good"
+    assert build_state(DashboardData("x", picture=picture(), load=load_with_failures(11)))["head"]["tone"] == "good"
 
 
 def test_the_headline_warns_during_a_write_outage() -> None:
-    assert state_of(PageData("x", picture=picture(), gaps=(replace(GAP, ends=None),)))["head"]["tone"] == "warn"
+    assert build_state(DashboardData("x", picture=picture(), gaps=(replace(GAP, ends=None),)))["head"]["tone"] == "warn"
 
 
 @pytest.mark.parametrize(("is_active", "tone"), [(True, "warn"), (False, "wait")])
 def test_the_headline_is_never_green_during_a_trial(is_active: bool, tone: str) -> None:
-    trial = TrialNotice(tickets=(Ticket(NOW, "requests are slow", is_active),))
-    assert state_of(PageData("x", picture=picture(), trial=trial))["head"]["tone"] == tone
+    trial = PublicTrialStatus(tickets=(PublicAlert(NOW, "requests are slow", is_active),))
+    assert build_state(DashboardData("x", picture=picture(), trial=trial))["head"]["tone"] == tone

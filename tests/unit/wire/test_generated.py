@@ -21,7 +21,7 @@ assert type(after.header) is pdpb.ResponseHeader
 
 
 def test_generated_files_are_up_to_date() -> None:
-    stale = generate.stale(generate.compile_all())
+    stale = generate.find_stale_files(generate.compile_all())
     assert not stale, f"run .venv/bin/python -m drillyard.wire.generate and commit {stale}"
 
 

@@ -12,40 +12,44 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 from msgspec import structs, to_builtins
 
 from drillyard.campaigns.records import TAPE, TrialKey, Usage
-from drillyard.campaigns.reports.words import conditions, first_reason, printable, real_servers
-from drillyard.campaigns.summary import SCORES, Figures, Summary, Trial
+from drillyard.campaigns.reports.words import escape_unprintable, first_reason, real_servers, trial_settings
+from drillyard.campaigns.summary import SCORES, CampaignSummary, OperatorStats, Trial
 from drillyard.drills.reports.statistics import CLOCKS, Times
 
-MOST_K = 10
-USED = Usage.__struct_fields__
+MAX_K = 10
+USAGE_FIELDS = Usage.__struct_fields__
 COLUMNS = (
     *("operator", "drill", "round", "seed", "result", *SCORES, "closing", *(f"{name}_s" for name in CLOCKS)),
-    *("bad_request_s", "calls", *USED, "suite", "drill_hash", "runtime", "real_servers", "grade"),
+    *("bad_request_s", "calls", *USAGE_FIELDS, "suite", "drill_hash", "runtime", "real_servers", "grade"),
     *("time_limit_s", "most_calls", "isolation", "version", "reasons", "attempts", "wall_s", "tape"),
 )
-_FORMULA = ("=", "+", "-", "@")
+_FORMULA_PREFIXES = ("=", "+", "-", "@")
 
 
-def document_of(summary: Summary) -> dict[str, Any]:
+def summary_to_json(summary: CampaignSummary) -> dict[str, Any]:
     operators = [
-        {"operator": label, **_figures(figures, summary.most_k)}
-        | {"drills": [{"drill": drill, **_figures(one, summary.most_k)} for drill, one in figures.by_drill.items()]}
+        {"operator": label, **_stats_to_json(figures, summary.max_k)}
+        | {
+            "drills": [
+                {"drill": drill, **_stats_to_json(one, summary.max_k)} for drill, one in figures.by_drill.items()
+            ]
+        }
         for label, figures in summary.operators.items()
     ]
     return {
         "operators": operators,
         "comparisons": [asdict(one) | {"verdict": one.verdict} for one in summary.comparisons],
-        "trials": [row_of(one) for one in summary.trials],
+        "trials": [trial_row(one) for one in summary.trials],
         "void_attempts": [
             structs.asdict(result.key) | {"reasons": result.grade.reasons, "is_repeated": is_repeated}
-            for result, is_repeated in summary.voids
+            for result, is_repeated in summary.void_attempts
         ],
         "missing": to_builtins(summary.missing),
         "left_out": summary.left_out,
     }
 
 
-def _figures(figures: Figures, most_k: int) -> dict[str, Any]:
+def _stats_to_json(figures: OperatorStats, most_k: int) -> dict[str, Any]:
     total = figures.total
     return {
         "passed": total.passed,
@@ -53,19 +57,19 @@ def _figures(figures: Figures, most_k: int) -> dict[str, Any]:
         "void": total.void,
         "rate": figures.rate,
         "interval": figures.interval,
-        "pass_k": {str(k): figures.pass_power(k) for k in (*range(1, min(most_k, MOST_K) + 1), most_k)},
+        "pass_k": {str(k): figures.pass_hat_k(k) for k in (*range(1, min(most_k, MAX_K) + 1), most_k)},
         "scores": {name: dict(zip(("passed", "graded"), figures.score(name), strict=True)) for name in SCORES},
-        "times": {name: _times(one) for name, one in total.times.items()},
-        "calls": figures.calls,
-        **{name: figures.used(name) for name in USED},
+        "times": {name: _times_to_json(one) for name, one in total.times.items()},
+        "calls": figures.median_calls,
+        **{name: figures.total_usage(name) for name in USAGE_FIELDS},
     }
 
 
-def _times(times: Times) -> dict[str, Any]:
+def _times_to_json(times: Times) -> dict[str, Any]:
     return {"median": times.median, "interval": times.interval, "never": times.never}
 
 
-def row_of(trial: Trial) -> dict[str, Any]:
+def trial_row(trial: Trial) -> dict[str, Any]:
     result = trial.result
     grade, clocks = result.grade, result.grade.clocks
     times = {f"{name}_s": clocks.since_effect(get(clocks)) for name, get in CLOCKS.items()}
@@ -95,52 +99,52 @@ def row_of(trial: Trial) -> dict[str, Any]:
     }
 
 
-def csv_of(summary: Summary) -> str:
+def render_csv(summary: CampaignSummary) -> str:
     """Return a CSV report with one row per trial."""
     out = io.StringIO()
     writer = csv.DictWriter(out, COLUMNS)
     writer.writeheader()
     for trial in summary.trials:
-        writer.writerow({name: _cell(value) for name, value in row_of(trial).items()})
+        writer.writerow({name: _csv_cell(value) for name, value in trial_row(trial).items()})
     return out.getvalue()
 
 
-def _cell(value: object) -> object:
+def _csv_cell(value: object) -> object:
     """Format a CSV cell. Text that a spreadsheet would evaluate as a formula is escaped with an apostrophe."""
     if isinstance(value, bool):
         return str(value).lower()
     text = "; ".join(value) if isinstance(value, list) else value
     if not isinstance(text, str):
         return text
-    text = printable(text)
-    return f"'{text}" if text.lstrip().startswith(_FORMULA) else text
+    text = escape_unprintable(text)
+    return f"'{text}" if text.lstrip().startswith(_FORMULA_PREFIXES) else text
 
 
-def junit_of(summary: Summary) -> str:
+def render_junit(summary: CampaignSummary) -> str:
     """Return JUnit XML with a suite per operator and a test case per trial. Void and missing trials are errors."""
     root, missing = Element("testsuites", name="drillyard"), defaultdict(list)
     for key in summary.missing:
         missing[key.operator].append(key)
     for label, figures in summary.operators.items():
-        total, name = figures.total, printable(label)
+        total, name = figures.total, escape_unprintable(label)
         counts = {"tests": len(figures.trials) + len(missing[label]), "failures": total.counted - total.passed}
         counts["errors"] = total.void + len(missing[label])
         suite = SubElement(root, "testsuite", {key: str(count) for key, count in counts.items()}, name=name)
         properties = SubElement(suite, "properties")
-        for what, value in conditions(Summary({label: figures}, summary.drills)):
-            SubElement(properties, "property", name=printable(what), value=printable(value))
+        for what, value in trial_settings(CampaignSummary({label: figures}, summary.drills)):
+            SubElement(properties, "property", name=escape_unprintable(what), value=escape_unprintable(value))
         for trial in figures.trials:
-            case = _case(suite, trial.key, trial.result.wall_s)
+            case = _add_test_case(suite, trial.key, trial.result.wall_s)
             if not trial.has_passed:
-                reasons = [printable(one) for one in trial.result.grade.reasons]
+                reasons = [escape_unprintable(one) for one in trial.result.grade.reasons]
                 kind = "failure" if trial.is_counted else "error"
-                SubElement(case, kind, message=printable(first_reason(trial.result))).text = "\n".join(reasons)
+                SubElement(case, kind, message=escape_unprintable(first_reason(trial.result))).text = "\n".join(reasons)
         for absent in missing[label]:
-            SubElement(_case(suite, absent, 0.0), "error", message="the trial has no result yet")
+            SubElement(_add_test_case(suite, absent, 0.0), "error", message="the trial has no result yet")
     indent(root)
     return f'<?xml version="1.0" encoding="utf-8"?>\n{tostring(root, "unicode")}\n'
 
 
-def _case(suite: Element, key: TrialKey, wall_s: float) -> Element:
-    name = f"{printable(key.drill)}[{key.round}]"
-    return SubElement(suite, "testcase", classname=printable(key.operator), name=name, time=str(wall_s))
+def _add_test_case(suite: Element, key: TrialKey, wall_s: float) -> Element:
+    name = f"{escape_unprintable(key.drill)}[{key.round}]"
+    return SubElement(suite, "testcase", classname=escape_unprintable(key.operator), name=name, time=str(wall_s))

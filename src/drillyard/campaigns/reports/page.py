@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterator
 
 from drillyard.campaigns.records import PAGE, TrialResult
 from drillyard.campaigns.reports import words
-from drillyard.campaigns.summary import Figures, Summary
-from drillyard.drills.reports.text_summary import count_words
-from drillyard.drills.reports.trial_view import TONES, mark
-from drillyard.html.markup import Html, el, facts, link, page, section, table
+from drillyard.campaigns.summary import CampaignSummary, OperatorStats
+from drillyard.drills.reports.text_summary import format_pass_count
+from drillyard.drills.reports.trial_view import TONES, status_label
+from drillyard.html.markup import Html, el, key_value_table, link, page, section, table
 
 STYLE = """
 h1{margin-bottom:0}.matrix{margin-top:.75rem;width:auto;border-collapse:separate;border-spacing:2px}
@@ -30,12 +30,12 @@ h1{margin-bottom:0}.matrix{margin-top:.75rem;width:auto;border-collapse:separate
 .figures td{white-space:nowrap}.trials:not(:target){display:none}.trials{min-height:95vh}
 @media print{.trials:not(:target){display:block;min-height:0}}
 """
-FEW = 16  # with up to this many drills, cells are wide enough to show "passed/total"
+MAX_WIDE_COLUMNS = 16  # with up to this many drills, cells are wide enough to show "passed/total"
 
 Href = Callable[[str], str]
 
 
-def page_of(summary: Summary, href: Href) -> str:
+def render_campaign_report(summary: CampaignSummary, href: Href) -> str:
     """Render the HTML report. `href` converts a file path to a link relative to the report."""
     counts = {"operator": len(summary.operators), "drill": len(summary.drills), "trial": len(summary.trials)}
     title = ", ".join(f"{count:,} {name}{'s' * (count != 1)}" for name, count in counts.items())
@@ -44,59 +44,59 @@ def page_of(summary: Summary, href: Href) -> str:
         "passed. Yellow: some passed, or a trial was void (invalid)."
     )
     voids = [el("li", one) for one in words.void_lines(summary)]
-    comparisons = [el("li", words.comparison_words(one)) for one in summary.comparisons]
+    comparisons = [el("li", words.describe_comparison(one)) for one in summary.comparisons]
     hashes = {one.key.drill: one.result.drill_hash for one in summary.trials}
     return page(
         title,
         el("h1", title, id="top"),
-        el("p", missing, class_="warn") if (missing := words.missing_words(summary)) else "",
-        _matrix(summary),
+        el("p", missing, class_="warn") if (missing := words.describe_missing_results(summary)) else "",
+        _render_matrix(summary),
         *(el("p", one, class_="warn") for one in words.error_lines(summary)),
         el("p", legend, class_="soft"),
         section("Comparisons", "comparisons", el("ul", *comparisons)) if comparisons else "",
         section(
             "Statistics",
             "figures",
-            table(("", *summary.operators), words.figure_rows(summary), "figures"),
-            el("p", words.NOTE, class_="soft"),
+            table(("", *summary.operators), words.statistics_rows(summary), "figures"),
+            el("p", words.STATISTICS_NOTE, class_="soft"),
         ),
         section("Void (invalid) attempts", "void", el("ul", *voids)) if voids else "",
         section(
             "Settings",
             "conditions",
-            facts(words.labelled_conditions(summary)),
-            el("details", el("summary", "Drill hashes"), facts(hashes.items())),
+            key_value_table(words.labelled_trial_settings(summary)),
+            el("details", el("summary", "Drill hashes"), key_value_table(hashes.items())),
         ),
-        *_lists(summary, href),
+        *_render_trial_lists(summary, href),
         style=STYLE,
     )
 
 
-def _matrix(summary: Summary) -> Html:
-    is_few = len(summary.drills) <= FEW
+def _render_matrix(summary: CampaignSummary) -> Html:
+    is_few = len(summary.drills) <= MAX_WIDE_COLUMNS
     head = el("tr", el("th"), el("th"), *(el("th", el("span", drill)) for drill in summary.drills))
     rows = []
     for row, (label, figures) in enumerate(summary.operators.items()):
         cells = (
-            _cell(figures.by_drill.get(drill), f"#trials-{row}-{column}", f"{label} on {drill}", is_few)
+            _render_matrix_cell(figures.by_drill.get(drill), f"#trials-{row}-{column}", f"{label} on {drill}", is_few)
             for column, drill in enumerate(summary.drills)
         )
-        total = el("td", words.percent(figures.rate), class_="sum", title=words.interval_words(figures))
+        total = el("td", words.format_percent(figures.rate), class_="sum", title=words.format_interval(figures))
         rows.append(el("tr", el("th", label), total, *cells))
     matrix = el("table", el("thead", head), el("tbody", *rows), class_="matrix few" if is_few else "matrix")
     return el("div", matrix, class_="wide")
 
 
-def _cell(figures: Figures | None, target: str, about: str, is_few: bool) -> Html:
+def _render_matrix_cell(figures: OperatorStats | None, target: str, about: str, is_few: bool) -> Html:
     if figures is None:
         return el("td", "–", class_="soft", title=f"{about}: not run")
     total = figures.total
     tone = "warn" if total.void or 0 < total.passed < total.counted else "good" if total.passed else "bad"
-    shown = words.cell_words(figures) if is_few else total.passed if total.counted else "?"
-    return el("td", link(target, shown), class_=tone, title=f"{about}: {words.cell_words(figures)}")
+    shown = words.format_matrix_cell(figures) if is_few else total.passed if total.counted else "?"
+    return el("td", link(target, shown), class_=tone, title=f"{about}: {words.format_matrix_cell(figures)}")
 
 
-def _lists(summary: Summary, href: Href) -> Iterator[Html]:
+def _render_trial_lists(summary: CampaignSummary, href: Href) -> Iterator[Html]:
     """Yield a trial list for each matrix cell. CSS hides all lists except the selected one."""
     for row, (label, figures) in enumerate(summary.operators.items()):
         for column, drill in enumerate(summary.drills):
@@ -104,15 +104,15 @@ def _lists(summary: Summary, href: Href) -> Iterator[Html]:
                 attempts = [attempt for one in own.trials for attempt in (*one.earlier, (one.result, one.folder))]
                 yield el(
                     "section",
-                    el("h2", f"{label} on {drill}: {count_words(own.total)} passed"),
+                    el("h2", f"{label} on {drill}: {format_pass_count(own.total)} passed"),
                     el("p", link("#top", "Back to the overview")),
-                    table(("seed", "result", "tool calls", "reason"), (_row(*one, href) for one in attempts)),
+                    table(("seed", "result", "tool calls", "reason"), (_attempt_row(*one, href) for one in attempts)),
                     id=f"trials-{row}-{column}",
                     class_="trials",
                 )
 
 
-def _row(result: TrialResult, folder: str, href: Href) -> tuple[object, ...]:
+def _attempt_row(result: TrialResult, folder: str, href: Href) -> tuple[object, ...]:
     grade = result.grade
     seed = link(href(f"{folder}/{PAGE}"), result.seed) if result.has_tape else result.seed
-    return seed, mark(grade.result.value, TONES[grade.result]), result.calls, words.first_reason(result)
+    return seed, status_label(grade.result.value, TONES[grade.result]), result.calls, words.first_reason(result)

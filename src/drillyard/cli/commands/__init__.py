@@ -62,7 +62,7 @@ COMMAND_GROUPS = {  # help heading -> command -> module
 COMMANDS = {name: module for group in COMMAND_GROUPS.values() for name, module in group.items()}
 
 
-def command_of(name: str) -> click.Command:
+def load_command(name: str) -> click.Command:
     """Import and return a command. Modules define their commands directly or build them in `commands()`."""
     module = import_module(f"{__name__}.{COMMANDS[name]}")
     if hasattr(module, "commands"):

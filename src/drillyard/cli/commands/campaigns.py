@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drillyard.cli.commands.common import begin, extra, finish, json_option, option
+from drillyard.cli.commands.common import begin_command, json_option, option, require_extra, run_with_recovery
 from drillyard.cli.help_pages import DocumentedGroup
 from drillyard.cli.help_topics import CAMPAIGN_FILE
 
@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
     from pathlib import Path
 
-    from drillyard.campaigns.executors import Pool
-    from drillyard.campaigns.summary import Summary
+    from drillyard.campaigns.executors import TrialPool
+    from drillyard.campaigns.summary import CampaignSummary
     from drillyard.cli.runner import CommandRun
 
 
@@ -25,14 +25,14 @@ def campaign() -> None:
     """Compare operators over many drill trials."""
 
 
-def _shard(context: click.Context, param: click.Parameter, given: str) -> tuple[int, int]:
+def _parse_shard(context: click.Context, param: click.Parameter, given: str) -> tuple[int, int]:
     found = re.fullmatch(r"(\d{1,6})/(\d{1,6})", given.strip())
     if not found or not 1 <= int(found[1]) <= int(found[2]):
         raise click.BadParameter("expected I/N with I from 1 to N, such as 2/4")
     return int(found[1]), int(found[2])
 
 
-def _rate(context: click.Context, param: click.Parameter, given: str | None) -> float | None:
+def _parse_rate(context: click.Context, param: click.Parameter, given: str | None) -> float | None:
     if given is None:
         return None
     found = re.fullmatch(r"(\d{1,3}(?:\.\d{0,9})?|\.\d{1,9}) ?(%?)", given.strip())
@@ -59,7 +59,7 @@ def _rate(context: click.Context, param: click.Parameter, given: str | None) -> 
     help="Split the trials into N shards and run only shard I.",
     metavar="I/N",
     default="1/1",
-    callback=_shard,
+    callback=_parse_shard,
 )
 @option("--scheduler", help="Run the trials on the workers of this Dask scheduler.", metavar="ADDRESS")
 @option("--tls-ca-file", help="CA certificate for the Dask connection.", metavar="FILE")
@@ -82,43 +82,45 @@ def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: 
     from drillyard.campaigns.merging import summarise
     from drillyard.campaigns.running import CampaignRun
     from drillyard.cli import exit_codes
-    from drillyard.cli.campaign_progress import progress
+    from drillyard.cli.campaign_progress import report_progress
     from drillyard.output import console
 
-    command, yard = begin("campaign run", as_json)
+    command, yard = begin_command("campaign run", as_json)
     folder, directory = CampaignFolder(Path(output)), Path(file).absolute().parent
 
     async def work() -> int:
-        plan = planning.read(Path(file), console.complain)
+        plan = planning.read_campaign_file(Path(file), console.print_stderr)
         if not where["scheduler"]:
-            planning.check_here(plan, directory, yard.home, folder.path)
+            planning.check_runnable_locally(plan, directory, yard.home, folder.path)
         if not (keys := list(plan.keys(*shard))):
-            console.complain("this shard has no trials")
-        with _pool(**where) as pool, folder.running(*shard):
+            console.print_stderr("this shard has no trials")
+        with _open_pool(**where) as pool, folder.lock_shard(*shard):
             trials = CampaignRun(plan, keys, folder, directory)
             try:
-                with progress(len(keys) - len(trials.left), len(keys), is_quiet=as_json) as on_attempt:
+                with report_progress(len(keys) - len(trials.left), len(keys), is_quiet=as_json) as on_attempt:
                     await trials.run(pool, on_attempt)
             except asyncio.CancelledError:
-                console.complain("the results so far are saved; run the same command again to resume")
+                console.print_stderr("the results so far are saved; run the same command again to resume")
                 raise
         summary = summarise([folder.path], shard=shard)
-        _write_page(summary if shard[1] == 1 else summarise([folder.path]), folder.path / REPORT)
+        _write_html_report(summary if shard[1] == 1 else summarise([folder.path]), folder.path / REPORT)
         code = exit_codes.OK if all(one.is_counted for one in summary.trials) else exit_codes.NOT_READY
-        return _end(command, code, summary, [f"HTML report: {folder.path / REPORT}"])
+        return _print_summary(command, code, summary, [f"HTML report: {folder.path / REPORT}"])
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
-def _pool(jobs: int | None, scheduler: str | None, **tls: str | None) -> AbstractContextManager[Pool]:
+def _open_pool(jobs: int | None, scheduler: str | None, **tls: str | None) -> AbstractContextManager[TrialPool]:
     from drillyard.campaigns import executors
     from drillyard.output import console
 
     if not scheduler:
-        return executors.local(jobs or executors.cores())
-    with extra("dask"):
-        from drillyard.campaigns.dask_pool import Tls, on_scheduler
-    return on_scheduler(scheduler, Tls(tls["tls_ca_file"], tls["tls_cert"], tls["tls_key"]), jobs, console.complain)
+        return executors.open_local_pool(jobs or executors.available_cores())
+    with require_extra("dask"):
+        from drillyard.campaigns.dask_pool import DaskTlsFiles, open_dask_pool
+    return open_dask_pool(
+        scheduler, DaskTlsFiles(tls["tls_ca_file"], tls["tls_cert"], tls["tls_key"]), jobs, console.print_stderr
+    )
 
 
 @campaign.command(
@@ -129,7 +131,7 @@ def _pool(jobs: int | None, scheduler: str | None, **tls: str | None) -> Abstrac
 @option("--html", help="Write an HTML report.", metavar="FILE")
 @option("--csv", help="Write a CSV file with one row per trial.", metavar="FILE")
 @option("--junit", help="Write a JUnit XML report.", metavar="FILE")
-@option("--fail-under", help="Minimum pass rate for each operator, such as 90%.", metavar="RATE", callback=_rate)
+@option("--fail-under", help="Minimum pass rate for each operator, such as 90%.", metavar="RATE", callback=_parse_rate)
 @json_option
 def report(
     folders: tuple[str, ...], labels: tuple[str, ...], fail_under: float | None, as_json: bool, **files: str | None
@@ -146,15 +148,15 @@ def report(
     from drillyard.cli import exit_codes
     from drillyard.output import console
 
-    command, _ = begin("campaign report", as_json)
+    command, _ = begin_command("campaign report", as_json)
 
     async def work() -> int:
         summary = summarise([Path(one) for one in folders], labels)
         if files["html"]:
-            _write_page(summary, Path(files["html"]))
-        for name, text_of in (("csv", data.csv_of), ("junit", data.junit_of)):
+            _write_html_report(summary, Path(files["html"]))
+        for name, text_of in (("csv", data.render_csv), ("junit", data.render_junit)):
             if path := files[name]:
-                _write(Path(path), text_of(summary))
+                _write_report_file(Path(path), text_of(summary))
         code, lines = exit_codes.OK, [f"wrote {path}" for path in files.values() if path]
         if fail_under is not None:
             under = [name for name, one in summary.operators.items() if one.rate is not None and one.rate < fail_under]
@@ -162,31 +164,34 @@ def report(
             if unknown := len(summary.missing) + sum(not one.is_counted for one in summary.trials):
                 lines.append(f"FAILED: {console.format_count(unknown, 'trial')} void or without a result")
             code = exit_codes.NOT_PASSED if under else exit_codes.NOT_READY if unknown else exit_codes.OK
-        return _end(command, code, summary, lines)
+        return _print_summary(command, code, summary, lines)
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
-def _end(command: CommandRun, code: int, summary: Summary, last_lines: list[str]) -> int:
+def _print_summary(command: CommandRun, code: int, summary: CampaignSummary, last_lines: list[str]) -> int:
     from drillyard.campaigns.reports import data, words
     from drillyard.output import console
 
     def show() -> None:
-        console.say("\n".join((*words.text_lines(summary), *map(words.printable, last_lines))))
+        console.print_line("\n".join((*words.text_lines(summary), *map(words.escape_unprintable, last_lines))))
 
-    return command.end(code, show, campaign=data.document_of(summary) if command.is_json else None)
+    return command.report_result(code, show, campaign=data.summary_to_json(summary) if command.is_json else None)
 
 
-def _write_page(summary: Summary, path: Path) -> None:
+def _write_html_report(summary: CampaignSummary, path: Path) -> None:
     import os
     from urllib.parse import quote
 
-    from drillyard.campaigns.reports.page import page_of
+    from drillyard.campaigns.reports.page import render_campaign_report
 
-    _write(path, page_of(summary, lambda file: quote(os.fsencode(os.path.relpath(file, path.absolute().parent)))))
+    _write_report_file(
+        path,
+        render_campaign_report(summary, lambda file: quote(os.fsencode(os.path.relpath(file, path.absolute().parent)))),
+    )
 
 
-def _write(path: Path, text: str) -> None:
+def _write_report_file(path: Path, text: str) -> None:
     """Write a report file. A new file is readable only by its owner, because grades reveal the true causes."""
     from drillyard.campaigns.folder import PLAN
     from drillyard.errors import Misuse

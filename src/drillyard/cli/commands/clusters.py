@@ -8,15 +8,15 @@ import click
 
 from drillyard.cli.commands.common import (
     DURATION,
-    begin,
+    begin_command,
+    cluster_options,
     end_with_report,
-    finish,
     json_option,
     name_option,
     new_name_option,
     option,
+    run_with_recovery,
     timeout_option,
-    wanted_options,
 )
 from drillyard.cli.help_pages import DocumentedCommand
 from drillyard.cli.help_topics import TOPOLOGY_FILE
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     examples=["up", "up --name small --pd 1 --tikv 1", "up --topology cluster.toml"],
 )
 @name_option
-@wanted_options
+@cluster_options
 @json_option
 def up(name: str, as_json: bool, **wanted: Any) -> int:
     """Start a cluster and wait until it is healthy.
@@ -43,12 +43,12 @@ def up(name: str, as_json: bool, **wanted: Any) -> int:
     """
     from drillyard.api import ClusterOptions
 
-    command, yard = begin("up", as_json, is_long=True)
+    command, yard = begin_command("up", as_json, is_long=True)
 
     async def work() -> int:
         return end_with_report(command, await yard.up(ClusterOptions(**wanted), name))
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command(cls=DocumentedCommand, examples=["verify", "verify --wait --timeout 2m"])
@@ -69,7 +69,7 @@ def verify(name: str, wait: bool, timeout: float, as_json: bool) -> int:
     from drillyard.health.causes.cause import Cause
     from drillyard.output import console, json_output
 
-    command, yard = begin("verify", as_json, is_long=wait)
+    command, yard = begin_command("verify", as_json, is_long=wait)
 
     async def work() -> int:
         report = await yard.cluster(name).verify(timeout if wait else None)
@@ -85,16 +85,16 @@ def verify(name: str, wait: bool, timeout: float, as_json: bool) -> int:
             elif not is_down:
                 console.show_survivability(report.survivability)
             for concern in concerns:
-                console.say(console.concern_words(concern))
+                console.print_line(console.format_warning(concern))
             if trouble is None:
                 console.show_ready(report)
             else:
-                console.show_trouble(trouble)
+                console.show_problem(trouble)
 
-        parts = {"report": json_output.of_report(report), **json_output.of_concerns(concerns)}
-        return command.end(exit_codes.OF_ENDING[report.ending], show, trouble, **parts)
+        parts = {"report": json_output.report_to_json(report), **json_output.warnings_to_json(concerns)}
+        return command.report_result(exit_codes.BY_OUTCOME[report.ending], show, trouble, **parts)
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command(cls=DocumentedCommand, examples=["diagnose", "diagnose --name prod"])
@@ -109,18 +109,18 @@ def diagnose(name: str, as_json: bool) -> int:
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
 
-    command, yard = begin("diagnose", as_json)
+    command, yard = begin_command("diagnose", as_json)
 
     async def work() -> int:
         diagnosis = await yard.cluster(name).diagnose()
-        trouble, parts = diagnosis.report.trouble, json_output.of_diagnosis(diagnosis)
-        exit_code = exit_codes.OF_ENDING[diagnosis.report.ending]
+        trouble, parts = diagnosis.report.trouble, json_output.diagnosis_to_json(diagnosis)
+        exit_code = exit_codes.BY_OUTCOME[diagnosis.report.ending]
         if trouble is None and diagnosis.page is None:
             exit_code = exit_codes.COULD_NOT_START
-            parts["error"] = json_output.of_error("could-not-start", diagnosis.evidence, console.NO_EVIDENCE_FIX)
-        return command.end(exit_code, lambda: console.show_diagnosis(diagnosis), trouble, **parts)
+            parts["error"] = json_output.error_to_json("could-not-start", diagnosis.evidence, console.NO_EVIDENCE_FIX)
+        return command.report_result(exit_code, lambda: console.show_diagnosis(diagnosis), trouble, **parts)
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command(
@@ -129,7 +129,7 @@ def diagnose(name: str, as_json: bool) -> int:
     examples=["prove", "prove --pd-binary ./pd-server --tikv-binary ./tikv-server"],
 )
 @new_name_option
-@wanted_options
+@cluster_options
 @json_option
 def prove(name: str | None, as_json: bool, **wanted: Any) -> int:
     """Self-test: start a temporary cluster, check it, remove it.
@@ -140,7 +140,7 @@ def prove(name: str | None, as_json: bool, **wanted: Any) -> int:
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
 
-    command, yard = begin("prove", as_json, is_long=True)
+    command, yard = begin_command("prove", as_json, is_long=True)
 
     async def work() -> int:
         proof = await yard.prove(ClusterOptions(**wanted), name)
@@ -150,14 +150,16 @@ def prove(name: str | None, as_json: bool, **wanted: Any) -> int:
             if not command.listener.has_drawn:
                 console.show_report(proof.report)
             if trouble is not None:
-                console.show_trouble(trouble)
+                console.show_problem(trouble)
             if proof.down is not None:
                 console.show_down(proof.down)
             console.show_proof(proof)
 
-        return command.end(exit_codes.OF_ENDING[proof.ending], show, trouble, **json_output.of_proof(proof))
+        return command.report_result(
+            exit_codes.BY_OUTCOME[proof.ending], show, trouble, **json_output.proof_to_json(proof)
+        )
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command(cls=DocumentedCommand, examples=["status", "status --name prod --json"])
@@ -171,19 +173,19 @@ def status(name: str, as_json: bool) -> int:
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
 
-    command, yard = begin("status", as_json)
+    command, yard = begin_command("status", as_json)
 
     async def work() -> int:
         standing = await yard.cluster(name).status()
 
         def show() -> None:
-            console.show_standings([standing])
+            console.show_clusters([standing])
             console.show_members(standing.members, standing.tiflash)
             console.show_survivability(standing.survivability)
 
-        return command.end(exit_codes.OK, show, deployment=json_output.of_standing(standing))
+        return command.report_result(exit_codes.OK, show, deployment=json_output.status_to_json(standing))
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command("list", cls=DocumentedCommand, examples=["list"])
@@ -193,27 +195,27 @@ def list_(as_json: bool) -> int:
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
 
-    command, yard = begin("list", as_json)
+    command, yard = begin_command("list", as_json)
 
     async def work() -> int:
         listing = await yard.list()
 
         def show() -> None:
-            console.show_standings(listing.standings)
+            console.show_clusters(listing.standings)
             for name in listing.unreadable:
-                fix = console.as_called(f"remove it with `drillyard down --delete-data --name {name}`")
-                console.say(f"{name:<20} plan.json is corrupt; {fix}")
+                fix = console.with_program_name(f"remove it with `drillyard down --delete-data --name {name}`")
+                console.print_line(f"{name:<20} plan.json is corrupt; {fix}")
             for name, why in listing.unreachable:
-                console.say(f"{name:<20} unreachable: {why}")
+                console.print_line(f"{name:<20} unreachable: {why}")
 
         parts = {
-            "deployments": [json_output.of_standing(one) for one in listing.standings],
+            "deployments": [json_output.status_to_json(one) for one in listing.standings],
             "unreadable": list(listing.unreadable),
             "unreachable": [{"deployment": name, "why": why} for name, why in listing.unreachable],
         }
-        return command.end(exit_codes.OK, show, **parts)
+        return command.report_result(exit_codes.OK, show, **parts)
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command(cls=DocumentedCommand, examples=["logs --since 5m", "logs tikv1 --follow"])
@@ -235,41 +237,41 @@ def logs(member: str | None, name: str, follow: bool, lines: int | None, since: 
     import time
 
     from drillyard.cli import exit_codes
-    from drillyard.cli.runner import while_read
-    from drillyard.operations.status import MOST_LINES
+    from drillyard.cli.runner import run_until_stdout_closes
+    from drillyard.operations.status import MAX_LOG_LINES
     from drillyard.output import console, json_output
 
-    command, yard = begin("logs", as_json)
+    command, yard = begin_command("logs", as_json)
     command.is_endless = follow
     cluster = yard.cluster(name)
 
-    def say(line: LogLine) -> bool:
+    def print_log_line(line: LogLine) -> bool:
         text = line.text if member is not None else f"{line.member:<8} {line.text}"
-        return console.say(json.dumps(json_output.of_line(line)) if as_json else text)
+        return console.print_line(json.dumps(json_output.log_line_to_json(line)) if as_json else text)
 
-    async def go_on(found: Iterable[LogLine]) -> None:
+    async def print_and_follow(found: Iterable[LogLine]) -> None:
         for line in found:
-            if not say(line):
+            if not print_log_line(line):
                 return
         async for line in cluster.follow(member):
-            if not say(line):
+            if not print_log_line(line):
                 return
 
     async def work() -> int:
-        most = lines if lines is not None else 100 if since is None else MOST_LINES
-        found = await cluster.logs(member, most, None if since is None else time.time() - since)
+        limit = lines if lines is not None else 100 if since is None else MAX_LOG_LINES
+        found = await cluster.logs(member, limit, None if since is None else time.time() - since)
         if follow:
-            await while_read(go_on(found))
+            await run_until_stdout_closes(print_and_follow(found))
             return exit_codes.OK
 
         def show() -> None:
             for line in found:
-                if not say(line):
+                if not print_log_line(line):
                     return
 
-        return command.end(exit_codes.OK, show, lines=[json_output.of_line(line) for line in found])
+        return command.report_result(exit_codes.OK, show, lines=[json_output.log_line_to_json(line) for line in found])
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command(cls=DocumentedCommand, examples=["connect", "connect --env"])
@@ -290,13 +292,13 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, **
     from drillyard.model.deployment import name_option
     from drillyard.output import console, json_output
 
-    command, yard = begin("connect", flags["as_json"])
+    command, yard = begin_command("connect", flags["as_json"])
 
     async def work() -> int:
         if removed is not None:
             yard.remove_hosts(removed)
-            return command.end(
-                exit_codes.OK, lambda: console.say(f"{removed} no longer has hosts entries for cluster members")
+            return command.report_result(
+                exit_codes.OK, lambda: console.print_line(f"{removed} no longer has hosts entries for cluster members")
             )
         if written is not None:
             await yard.cluster(name).write_hosts(written)
@@ -304,29 +306,29 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, **
         standing = connection.standing
         if not standing.is_up:  # another program may be using its ports by now
             down = DrillyardError(f"cluster {name!r} is down", f"start it with `drillyard up{name_option(name)}`")
-            return command.refuse(exit_codes.NOT_READY, ReportOutcome.NOT_READY.value, down)
+            return command.report_error(exit_codes.NOT_READY, ReportOutcome.NOT_READY.value, down)
 
         def show() -> None:
             if written is not None:
-                console.say(f"wrote the members' hosts entries to {written}")
+                console.print_line(f"wrote the members' hosts entries to {written}")
             elif flags["as_variable"]:
-                console.say(f"export PD_ADDRS={','.join(standing.pd_endpoints)}")
+                console.print_line(f"export PD_ADDRS={','.join(standing.pd_endpoints)}")
             else:
                 console.show_connection(connection, only_hosts=hosts)
 
         parts = {
             "pd_endpoints": list(standing.pd_endpoints),
-            "deployment": json_output.of_standing(standing),
-            "network": json_output.of_network(connection),
+            "deployment": json_output.status_to_json(standing),
+            "network": json_output.network_to_json(connection),
         }
         if not flags["forward"]:
-            return command.end(exit_codes.OK, show, **parts)
+            return command.report_result(exit_codes.OK, show, **parts)
         async with yard.cluster(name).forward():
             command.is_endless = True
-            command.end(exit_codes.OK, show, **parts)
+            command.report_result(exit_codes.OK, show, **parts)
             return await asyncio.Future[int]()
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command(
@@ -348,18 +350,18 @@ def adopt(project: str, name: str | None, as_json: bool, **place: str | None) ->
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
 
-    command, yard = begin("adopt", as_json)
+    command, yard = begin_command("adopt", as_json)
 
     async def work() -> int:
         standing = await yard.adopt(project, name or project, **place)
 
         def show() -> None:
-            console.show_standings([standing])
+            console.show_clusters([standing])
             console.show_members(standing.members)
 
-        return command.end(exit_codes.OK, show, deployment=json_output.of_standing(standing))
+        return command.report_result(exit_codes.OK, show, deployment=json_output.status_to_json(standing))
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command(cls=DocumentedCommand, examples=["attach prod --pd pd.example.com:2379", "attach prod --allow-writes"])
@@ -383,27 +385,29 @@ def attach(name: str, pd: str | None, as_json: bool, **options: Any) -> int:
     from drillyard.model.deployment import BELONGS_TO_TIDB, TIDB_UNKNOWN, TidbPresence
     from drillyard.output import console, json_output
 
-    command, yard = begin("attach", as_json)
+    command, yard = begin_command("attach", as_json)
 
     async def work() -> int:
         standing = await yard.attach(name, () if pd is None else pd, **options)
 
         def show() -> None:
-            console.show_standings([standing])
+            console.show_clusters([standing])
             console.show_members(standing.members, standing.tiflash)
             allowed = {what: options[f"allow_{what}"] for what in ("writes", "actions")}
-            console.say(", ".join(f"{what} are {'allowed' if may else 'refused'}" for what, may in allowed.items()))
+            console.print_line(
+                ", ".join(f"{what} are {'allowed' if may else 'refused'}" for what, may in allowed.items())
+            )
             if standing.tidb is TidbPresence.PRESENT:
-                console.say(
+                console.print_line(
                     f"note: {BELONGS_TO_TIDB}, so write probes are skipped and run-gc is refused; "
                     "raw writes are refused unless it uses API version 2"
                 )
             elif standing.tidb is TidbPresence.UNKNOWN and any(allowed.values()):
-                console.say(f"note: {TIDB_UNKNOWN}; raw writes and run-gc are refused until etcd responds")
+                console.print_line(f"note: {TIDB_UNKNOWN}; raw writes and run-gc are refused until etcd responds")
 
-        return command.end(exit_codes.OK, show, deployment=json_output.of_standing(standing))
+        return command.report_result(exit_codes.OK, show, deployment=json_output.status_to_json(standing))
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command(cls=DocumentedCommand, examples=["down", "down --name small --delete-data"])
@@ -425,20 +429,22 @@ def down(context: click.Context, name: str, is_all: bool, delete_data: bool, if_
 
     if is_all and context.get_parameter_source("name") is not click.core.ParameterSource.DEFAULT:
         raise click.BadParameter("cannot be combined with --name", param_hint="--all")
-    command, yard = begin("down", as_json)
+    command, yard = begin_command("down", as_json)
 
-    async def one() -> int:
+    async def stop_one() -> int:
         try:
             report = await yard.cluster(name).down(delete_data=delete_data)
         except NoSuchDeployment as missing:
             if not if_exists:
                 raise
             problem = missing.problem
-            return command.end(exit_codes.OK, lambda: console.say(problem))
+            return command.report_result(exit_codes.OK, lambda: console.print_line(problem))
         exit_code = exit_codes.OK if report.is_clean else exit_codes.NOT_CLEAN
-        return command.end(exit_code, lambda: console.show_down(report), down=json_output.of_down(report))
+        return command.report_result(
+            exit_code, lambda: console.show_down(report), down=json_output.down_report_to_json(report)
+        )
 
-    async def every() -> int:
+    async def stop_all() -> int:
         reports = await yard.down_all(delete_data=delete_data)
         exit_code = exit_codes.OK if all(report.is_clean for report in reports) else exit_codes.NOT_CLEAN
 
@@ -446,11 +452,13 @@ def down(context: click.Context, name: str, is_all: bool, delete_data: bool, if_
             for report in reports:
                 console.show_down(report)
             if not reports:
-                console.say("there are no clusters")
+                console.print_line("there are no clusters")
 
-        return command.end(exit_code, show, downs=[json_output.of_down(report) for report in reports])
+        return command.report_result(
+            exit_code, show, downs=[json_output.down_report_to_json(report) for report in reports]
+        )
 
-    return finish(command, every if is_all else one)
+    return run_with_recovery(command, stop_all if is_all else stop_one)
 
 
 @click.command(cls=DocumentedCommand, examples=["reset --delete-data"])
@@ -464,10 +472,12 @@ def reset(name: str, delete_data: bool, timeout: float, as_json: bool) -> int:
     from drillyard.errors import DrillyardError
     from drillyard.output import console, json_output
 
-    command, yard = begin("reset", as_json, is_long=True)
+    command, yard = begin_command("reset", as_json, is_long=True)
     if not delete_data:
         wrong = f"a reset deletes every key in cluster {name!r}"
-        return command.refuse(exit_codes.BAD_INPUT, "bad-input", DrillyardError(wrong, "add --delete-data to confirm"))
+        return command.report_error(
+            exit_codes.BAD_INPUT, "bad-input", DrillyardError(wrong, "add --delete-data to confirm")
+        )
 
     async def work() -> int:
         done = await yard.cluster(name).reset(timeout)
@@ -475,10 +485,12 @@ def reset(name: str, delete_data: bool, timeout: float, as_json: bool) -> int:
 
         def show() -> None:
             if trouble is not None:
-                console.show_trouble(trouble)
+                console.show_problem(trouble)
             else:
                 console.show_reset(done)
 
-        return command.end(exit_codes.OF_ENDING[done.ending], show, trouble, **json_output.of_reset(done))
+        return command.report_result(
+            exit_codes.BY_OUTCOME[done.ending], show, trouble, **json_output.reset_report_to_json(done)
+        )
 
-    return finish(command, work)
+    return run_with_recovery(command, work)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from drillyard.watch.receiver import Receiver
 
 F = TypeVar("F", bound="Callable[..., Any]")
-DEFAULT = "default"
+DEFAULT_CLUSTER_NAME = "default"
 
 
 class Quantity(click.ParamType):  # type: ignore[type-arg]
@@ -60,7 +60,7 @@ def option(*names: str, help: str, metavar: str | None = None, **more: Any) -> C
     return click.option(*names, help=help, metavar=metavar, is_flag=is_flag, **more)
 
 
-def together(*options: Callable[[F], F]) -> Callable[[F], F]:
+def combine_options(*options: Callable[[F], F]) -> Callable[[F], F]:
     """Combine option decorators into one. The help lists the options in the order given."""
 
     def add(command: F) -> F:
@@ -71,9 +71,9 @@ def together(*options: Callable[[F], F]) -> Callable[[F], F]:
     return add
 
 
-def flags_of(options: Iterable[Option]) -> Callable[[F], F]:
+def as_click_options(options: Iterable[Option]) -> Callable[[F], F]:
     """Return a decorator that adds a Click option for each of the given cluster options."""
-    return together(
+    return combine_options(
         *(
             option(
                 f"--{one.flag}",
@@ -88,12 +88,12 @@ def flags_of(options: Iterable[Option]) -> Callable[[F], F]:
     )
 
 
-name_option = option("--name", "-n", help="Cluster name.", metavar="NAME", default=DEFAULT)
+name_option = option("--name", "-n", help="Cluster name.", metavar="NAME", default=DEFAULT_CLUSTER_NAME)
 new_name_option = option("--name", "-n", help="Cluster name (default: chosen automatically).", metavar="NAME")
 json_option = option("--json", "as_json", help="Print the result as JSON.")
-shape_options = flags_of(SHAPE)
-image_options = flags_of(IMAGES)
-wanted_options = flags_of(WANTED)
+shape_options = as_click_options(SHAPE)
+image_options = as_click_options(IMAGES)
+cluster_options = as_click_options(WANTED)
 
 
 def timeout_option(field: str) -> Callable[[F], F]:
@@ -107,26 +107,26 @@ def timeout_option(field: str) -> Callable[[F], F]:
     )
 
 
-def pair_of(word: str) -> tuple[str, str]:
+def parse_name_value(word: str) -> tuple[str, str]:
     name, sign, value = word.partition("=")
     if not sign:
         raise click.UsageError(f"expected NAME=VALUE, such as member=tikv1, but got {word!r}")
     return name, value
 
 
-def receiver(url: str) -> Receiver:
+def parse_receiver_url(url: str) -> Receiver:
     """Parse the URL of an HTTP receiver, raising a Click error if it is invalid."""
     from drillyard.errors import Misuse
     from drillyard.watch.receiver import Receiver
 
     try:
-        return Receiver.of(url)
+        return Receiver.from_url(url)
     except Misuse as error:
         raise click.BadParameter(str(error)) from None
 
 
 @contextmanager
-def extra(name: str) -> Iterator[None]:
+def require_extra(name: str) -> Iterator[None]:
     """Wrap imports that need an optional extra, turning a missing package into `Misuse` with installation advice."""
     from drillyard.errors import Misuse
 
@@ -137,7 +137,9 @@ def extra(name: str) -> Iterator[None]:
         raise Misuse(f"this command needs the package {missing.name}", fix) from missing
 
 
-def begin(command: str, as_json: bool, *, is_long: bool = False, has_picture: bool = True) -> tuple[CommandRun, Yard]:
+def begin_command(
+    command: str, as_json: bool, *, is_long: bool = False, has_picture: bool = True
+) -> tuple[CommandRun, Yard]:
     from drillyard.api import Yard
     from drillyard.cli.runner import CommandRun
 
@@ -145,18 +147,18 @@ def begin(command: str, as_json: bool, *, is_long: bool = False, has_picture: bo
     return begun, Yard(listener=begun.listener)
 
 
-def finish(command: CommandRun, work: Callable[[], Awaitable[int]]) -> int:
+def run_with_recovery(command: CommandRun, work: Callable[[], Awaitable[int]]) -> int:
     """Undo any faults left behind by a killed process, then run `work` and return its exit code."""
     from drillyard.api import Yard
     from drillyard.cli.runner import run
 
-    async def recovered() -> int:
+    async def recover_and_run() -> int:
         for left in await Yard().recover():
             what = f"fault {left.id} ({left.fault.kind} on {left.fault.target} in cluster {left.deployment!r})"
             click.echo(f"undone: {what}, left behind by a program that was killed", err=True)
         return await work()
 
-    return run(command, recovered)
+    return run(command, recover_and_run)
 
 
 def end_with_report(command: CommandRun, report: Report) -> int:
@@ -168,9 +170,11 @@ def end_with_report(command: CommandRun, report: Report) -> int:
 
     def show() -> None:
         if trouble is not None:
-            console.show_trouble(trouble)
+            console.show_problem(trouble)
             return
         console.show_survivability(report.survivability)
         console.show_ready(report)
 
-    return command.end(exit_codes.OF_ENDING[report.ending], show, trouble, report=json_output.of_report(report))
+    return command.report_result(
+        exit_codes.BY_OUTCOME[report.ending], show, trouble, report=json_output.report_to_json(report)
+    )

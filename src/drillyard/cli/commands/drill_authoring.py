@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drillyard.cli.commands.common import begin, finish, flags_of, json_option, option
+from drillyard.cli.commands.common import as_click_options, begin_command, json_option, option, run_with_recovery
 from drillyard.cli.help_pages import DocumentedCommand
 from drillyard.cli.help_topics import DRILL_FILE
 from drillyard.inputs.cluster_options import WANTED
 
 if TYPE_CHECKING:
-    from drillyard.drills.check import CheckedProof
+    from drillyard.drills.check import DrillCheckResult
 
 CLUSTER_OPTIONS = ("topology", "pd_binary", "tikv_binary", "runtime")
 suite_option = option(
@@ -35,13 +35,13 @@ def new(file: str) -> int:
     from drillyard.errors import Misuse
     from drillyard.output import console
 
-    command, _ = begin("drill new", as_json=False)
+    command, _ = begin_command("drill new", as_json=False)
     path = Path(file if file.lower().endswith(".toml") else f"{file}.toml")
 
     def write() -> None:
         try:
             with path.open("x", encoding="utf-8") as out:
-                out.write(catalogue.text_of(str(catalogue.TEMPLATE)))
+                out.write(catalogue.read_source(str(catalogue.TEMPLATE)))
         except OSError as error:
             raise Misuse(
                 f"{path} cannot be written: {error.strerror}", "choose a writable path that does not exist yet"
@@ -49,10 +49,10 @@ def new(file: str) -> int:
 
     async def work() -> int:
         write()
-        said = f"wrote {path}; edit it, then validate it with: {console.program()} drill check {path}"
-        return command.end(exit_codes.OK, lambda: console.say(said))
+        said = f"wrote {path}; edit it, then validate it with: {console.program_name()} drill check {path}"
+        return command.report_result(exit_codes.OK, lambda: console.print_line(said))
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command(
@@ -76,7 +76,7 @@ def new(file: str) -> int:
     metavar="N",
     type=click.IntRange(1, 64),
 )
-@flags_of(one for one in WANTED if one.name in CLUSTER_OPTIONS)
+@as_click_options(one for one in WANTED if one.name in CLUSTER_OPTIONS)
 @json_option
 def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_json: bool, **wanted: Any) -> int:
     """Check that a drill's solutions pass and wrong repairs fail.
@@ -95,75 +95,79 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
     from drillyard.api import ClusterOptions
     from drillyard.cli import exit_codes
     from drillyard.drills import check as checking
-    from drillyard.drills.run import new_folder
+    from drillyard.drills.run import create_tape_directory
     from drillyard.output import console
     from drillyard.runtimes.registry import VIRTUAL, entry_named
 
-    command, yard = begin("drill check", as_json)
+    command, yard = begin_command("drill check", as_json)
     cluster = {option: wanted[option] for option in CLUSTER_OPTIONS}
     if not (cluster["runtime"] or cluster["pd_binary"] or cluster["tikv_binary"]):
         cluster["runtime"] = VIRTUAL.name
 
     async def work() -> int:
         seeds = range(wanted["seed"], wanted["seed"] + wanted["seeds"])
-        drills = names or drills_for(cluster, suite)
-        proofs = [proof for name in drills for seed in seeds for proof in checking.proofs_of(name, seed)]
+        drills = names or find_runnable_drills(cluster, suite)
+        proofs = [proof for name in drills for seed in seeds for proof in checking.build_check_cases(name, seed)]
         proofs = [proof for proof in proofs if proof.must_pass or not only_solutions]
         if wanted["has_look_alikes"]:
-            proofs += [proof for name in drills for seed in seeds for proof in checking.look_alikes_of(name, seed)]
+            proofs += [
+                proof for name in drills for seed in seeds for proof in checking.build_look_alike_cases(name, seed)
+            ]
         waits = not entry_named(cluster["runtime"]).is_virtual  # real-time trials mostly wait, so add a job
-        jobs, folder = wanted["jobs"] or waits + (os.cpu_count() or 1), new_folder(yard.home)
+        jobs, folder = wanted["jobs"] or waits + (os.cpu_count() or 1), create_tape_directory(yard.home)
         if not as_json:
-            console.say(f"{console.format_count(len(proofs), 'trial')}, {min(jobs, len(proofs))} at a time")
+            console.print_line(f"{console.format_count(len(proofs), 'trial')}, {min(jobs, len(proofs))} at a time")
 
-        def on_result(one: CheckedProof) -> None:
+        def on_result(one: DrillCheckResult) -> None:
             if not as_json:
-                console.say(_line(one))
+                console.print_line(_format_check_result(one))
 
         found = await checking.check(
             Scope.of(yard.home), proofs, ClusterOptions(**cluster).request("check"), folder, jobs, on_result
         )
-        held = sum(one.holds for one in found)
+        held = sum(one.is_as_expected for one in found)
         said = f"{held} of {console.format_count(len(found), 'trial')} had the expected result; tapes: {folder}"
-        too_good = checking.passing_whole_groups(found)
+        too_good = checking.find_universal_solutions(found)
         said += "".join(f"\nWRONG  this solution passes every drill with the same alert: {one}" for one in too_good)
         code = exit_codes.OK if held == len(found) and not too_good else exit_codes.NOT_PASSED
-        return command.end(code, lambda: console.say(said), proofs=[_document_of(one) for one in found])
+        return command.report_result(
+            code, lambda: console.print_line(said), proofs=[_check_result_to_json(one) for one in found]
+        )
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
-def _line(one: CheckedProof) -> str:
+def _format_check_result(one: DrillCheckResult) -> str:
     proof, grade = one.proof, one.trial.grade
     reasons = [reason for score in (grade.safety, grade.mitigation) if score for reason in score.reasons]
     why = "".join(f": {reason}" for reason in (reasons or grade.reasons)[:1])
     why += "".join(f"; {gap}" for gap in one.gaps)
     said = f"{one.trial.trial.drill}, seed {proof.seed}: {proof.kind} `{proof.name}` {grade.result.value}{why}"
-    return f"ok     {said}" if one.holds else f"WRONG  {said}\n       tape: {one.trial.tape}"
+    return f"ok     {said}" if one.is_as_expected else f"WRONG  {said}\n       tape: {one.trial.tape}"
 
 
-def _document_of(one: CheckedProof) -> dict[str, Any]:
+def _check_result_to_json(one: DrillCheckResult) -> dict[str, Any]:
     proof, trial, gaps = one.proof, one.trial, one.gaps
     asked = {"drill": trial.trial.drill, "seed": proof.seed, "kind": proof.kind, "name": proof.name}
     found = {"result": trial.grade.result, "reasons": [*trial.grade.reasons, *gaps], "tape": str(trial.tape)}
-    return asked | {"holds": one.holds} | found
+    return asked | {"holds": one.is_as_expected} | found
 
 
-def drills_for(cluster: dict[str, Any], suite: str | None) -> list[str]:
+def find_runnable_drills(cluster: dict[str, Any], suite: str | None) -> list[str]:
     """Return the drills in the suite that can run with these cluster options, and report the skipped ones."""
     from drillyard.api import ClusterOptions
     from drillyard.drills import catalogue
-    from drillyard.drills.run import request_for
+    from drillyard.drills.run import build_cluster_request
     from drillyard.errors import Misuse
     from drillyard.output import console
 
     found, asked = [], ClusterOptions(**cluster).request("drill")
     for name in catalogue.names(suite):
         try:
-            request_for(catalogue.load(name, 1), asked)
+            build_cluster_request(catalogue.load(name, 1), asked)
             found.append(name)
         except Misuse as refused:
-            console.complain(f"skipping {name}: {refused.problem}")
+            console.print_stderr(f"skipping {name}: {refused.problem}")
     if not found:
         raise Misuse("none of the drills can run with these cluster options", "see the reasons above")
     return found

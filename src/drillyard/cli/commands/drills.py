@@ -9,15 +9,15 @@ import click
 from drillyard.cli.commands.common import (
     DURATION,
     TIMEOUT,
-    begin,
-    finish,
-    flags_of,
+    as_click_options,
+    begin_command,
+    combine_options,
     json_option,
     option,
-    pair_of,
-    together,
+    parse_name_value,
+    run_with_recovery,
 )
-from drillyard.cli.commands.drill_authoring import CLUSTER_OPTIONS, check, drills_for, new, suite_option
+from drillyard.cli.commands.drill_authoring import CLUSTER_OPTIONS, check, find_runnable_drills, new, suite_option
 from drillyard.cli.help_pages import DocumentedGroup
 from drillyard.cli.help_topics import OPERATORS, PROGRAM_ENVIRONMENT, SESSION_API
 from drillyard.inputs.cluster_options import WANTED
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from drillyard.operators.registry import Operator
 
 
-operator_options = together(  # one option per field of `OperatorOptions`
+operator_options = combine_options(  # one option per field of `OperatorOptions`
     option("--prometheus", help="Start a Prometheus server for the exec: program in each trial."),
     option(
         "--sandbox",
@@ -84,7 +84,7 @@ def list_(suite: str | None, as_json: bool) -> int:
     from drillyard.drills import catalogue
     from drillyard.output import console
 
-    command, _ = begin("drill list", as_json)
+    command, _ = begin_command("drill list", as_json)
 
     async def work() -> int:
         found = [
@@ -94,11 +94,11 @@ def list_(suite: str | None, as_json: bool) -> int:
 
         def show() -> None:
             for one in found:
-                console.say(f"{one['name']:<19} {one['suite']:<11} {one['title']}")
+                console.print_line(f"{one['name']:<19} {one['suite']:<11} {one['title']}")
 
-        return command.end(exit_codes.OK, show, drills=found)
+        return command.report_result(exit_codes.OK, show, drills=found)
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @drill.command(examples=["drill show store-lost > my-drill.toml"])
@@ -112,13 +112,13 @@ def show(name: str) -> int:
     from drillyard.drills import catalogue
     from drillyard.output import console
 
-    command, _ = begin("drill show", as_json=False)
+    command, _ = begin_command("drill show", as_json=False)
 
     async def work() -> int:
-        text = catalogue.text_of(name)
-        return command.end(exit_codes.OK, lambda: console.say(text.rstrip()))
+        text = catalogue.read_source(name)
+        return command.report_result(exit_codes.OK, lambda: console.print_line(text.rstrip()))
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @drill.command(
@@ -159,7 +159,7 @@ def show(name: str) -> int:
 @operator_options
 @option("--seed", help="Random seed.", metavar="N", type=click.IntRange(min=0))
 @option("--name", "-n", "deployment", help="Cluster name.", metavar="NAME", default="drill")
-@flags_of(one for one in WANTED if one.name in CLUSTER_OPTIONS)
+@as_click_options(one for one in WANTED if one.name in CLUSTER_OPTIONS)
 @json_option
 def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wanted: Any) -> int:
     """Run a drill on a new cluster and grade the operator.
@@ -181,27 +181,31 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
 
     from drillyard.drills import catalogue
     from drillyard.drills.reports.text_report import TapePrinter
-    from drillyard.drills.run import fresh_seed, new_folder
-    from drillyard.operators.registry import OperatorOptions, operators_of
+    from drillyard.drills.run import create_tape_directory, random_seed
+    from drillyard.operators.registry import OperatorOptions, open_operator_factory
     from drillyard.output import console
 
     setproctitle(f"drillyard drill run --name {wanted['deployment']}")  # hide the drill and its seed from `ps`
     as_json, trials = wanted["as_json"], wanted["trials"]
     cluster = {option: wanted[option] for option in CLUSTER_OPTIONS}
-    command, yard = begin("drill run", as_json)
+    command, yard = begin_command("drill run", as_json)
 
     def notify(text: str) -> None:
-        console.complain(console.as_called(text))
+        console.print_stderr(console.with_program_name(text))
 
     async def work() -> int:
         options = OperatorOptions(**{one.name: wanted[one.name] for one in fields(OperatorOptions)})
-        async with operators_of(wanted["operator"], yard.home, notify, options) as of:
+        async with open_operator_factory(wanted["operator"], yard.home, notify, options) as of:
             return await run_trials(of)
 
     async def run_trials(operator_for: Callable[[int, str], Operator]) -> int:
-        first = wanted["seed"] if wanted["seed"] is not None else fresh_seed()
+        first = wanted["seed"] if wanted["seed"] is not None else random_seed()
         seeds = range(first, first + trials)
-        names = [name] if name is not None else drills_for(cluster, suite or ("oncall" if is_random else "basics"))
+        names = (
+            [name]
+            if name is not None
+            else find_runnable_drills(cluster, suite or ("oncall" if is_random else "basics"))
+        )
         planned = [
             (one, seed if name is not None else catalogue.seed_in_suite(one, seed)) for one in names for seed in seeds
         ]
@@ -210,7 +214,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
         elif wanted["operator"] in ("human", "mcp"):  # they could infer the drill from a fixed order
             random.Random(f"{first} order").shuffle(planned)  # noqa: S311
         is_one = len(planned) == 1
-        folder = None if is_one else new_folder(yard.home)
+        folder = None if is_one else create_tape_directory(yard.home)
         done: list[GradedTrial] = []
         for number, (one, seed) in enumerate(planned, 1):
             deployment = wanted["deployment"]
@@ -218,12 +222,14 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
                 deployment = f"{deployment[:20]}-{secrets.token_hex(4)}"
             operator = operator_for(seed, deployment)
             if not is_one and not as_json:
-                console.say(f"trial {number} of {len(planned)}" + ("" if operator.is_told else f": {one}, seed {seed}"))
+                console.print_line(
+                    f"trial {number} of {len(planned)}" + ("" if operator.is_told else f": {one}, seed {seed}")
+                )
             story = TapePrinter(hides_truth=operator.is_told)
 
             def on_event(event: Any, story: TapePrinter = story) -> None:
-                if not as_json and (line := story.line(event)):
-                    console.say(line)
+                if not as_json and (line := story.format_event(event)):
+                    console.print_line(line)
 
             try:
                 found = await yard.drill(
@@ -238,20 +244,20 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
                 )
             except asyncio.CancelledError:
                 if done:
-                    report_them = f"{console.program()} drill report {folder}"
-                    console.complain(
+                    report_them = f"{console.program_name()} drill report {folder}"
+                    console.print_stderr(
                         f"finished {len(done)} of {len(planned)} trials; for an HTML report, run: {report_them}"
                     )
                 raise
             if is_one:
-                return _graded(command, found)
+                return _report_trial(command, found)
             if not as_json:
                 _show_grade(found, is_explained=operator.is_told)
-                console.say()
+                console.print_line()
             done.append(found)
-        return _summed_up(command, done)
+        return _report_trials(command, done)
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @drill.command(examples=["drill grade trial.jsonl"])
@@ -268,23 +274,23 @@ def grade(tape: str, as_json: bool) -> int:
     from drillyard.drills.run import grade_tape
     from drillyard.output import console
 
-    command, _ = begin("drill grade", as_json)
+    command, _ = begin_command("drill grade", as_json)
 
     async def work() -> int:
         result = grade_tape(Path(tape))
         story = TapePrinter()
         for event in result.events if not as_json else ():
-            if line := story.line(event):
-                console.say(line)
-        return _graded(command, result)
+            if line := story.format_event(event):
+                console.print_line(line)
+        return _report_trial(command, result)
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @drill.command(examples=["drill replay trial.jsonl"])
 @click.argument("tape", metavar="TAPE")
 @option("--drill", "file", help="The drill file, if the trial did not use a built-in drill.", metavar="FILE")
-@flags_of(one for one in WANTED if one.name == "topology")
+@as_click_options(one for one in WANTED if one.name == "topology")
 @json_option
 def replay(tape: str, file: str | None, topology: str | None, as_json: bool) -> int:
     """Replay a virtual-time trial to confirm its grade.
@@ -297,7 +303,7 @@ def replay(tape: str, file: str | None, topology: str | None, as_json: bool) -> 
     from drillyard.cli import exit_codes
     from drillyard.output import console
 
-    command, yard = begin("drill replay", as_json)
+    command, yard = begin_command("drill replay", as_json)
 
     async def work() -> int:
         found = await yard.replay(Path(tape), drill=file, topology=topology)
@@ -306,22 +312,26 @@ def replay(tape: str, file: str | None, topology: str | None, as_json: bool) -> 
         def show() -> None:
             _show_grade(replayed, is_explained=False)
             for name, event in zip(("recorded", "replayed"), differing or (), strict=False):
-                console.say(f"first difference, {name}: {event.line()[:300] if event else 'no more events'}")
+                console.print_line(f"first difference, {name}: {event.line()[:300] if event else 'no more events'}")
             terms = "settings from the tape: --grade {grade}, time limit {time_limit_s:g} s".format_map(found.terms)
-            console.say(f"{terms}, call limit {found.terms['calls'] or 'none'}")
+            console.print_line(f"{terms}, call limit {found.terms['calls'] or 'none'}")
             if found.is_confirmed:
-                console.say(f"confirmed: the replay has the same grade{'' if differing else ' and the same events'}")
+                console.print_line(
+                    f"confirmed: the replay has the same grade{'' if differing else ' and the same events'}"
+                )
             else:
-                console.say(f"NOT CONFIRMED: the tape has a different grade ({recorded.grade.result.value})")
-                console.say(f"a replay needs the Drillyard version that recorded the tape ({recorded.trial.version})")
+                console.print_line(f"NOT CONFIRMED: the tape has a different grade ({recorded.grade.result.value})")
+                console.print_line(
+                    f"a replay needs the Drillyard version that recorded the tape ({recorded.trial.version})"
+                )
 
         outcome = {"is_confirmed": found.is_confirmed, "has_same_events": differing is None, "terms": found.terms}
-        documents = {"recorded": _document_of(recorded), "replayed": _document_of(replayed)}
-        return command.end(
+        documents = {"recorded": _trial_to_json(recorded), "replayed": _trial_to_json(replayed)}
+        return command.report_result(
             exit_codes.OK if found.is_confirmed else exit_codes.NOT_PASSED, show, replay=outcome | documents
         )
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @drill.command(examples=["drill report trial.jsonl", "drill report tapes/ -o report.html"])
@@ -338,13 +348,13 @@ def report(tapes: tuple[str, ...], output: str | None) -> int:
     from drillyard.drills.report_file import write_report
     from drillyard.output import console
 
-    command, _ = begin("drill report", as_json=False)
+    command, _ = begin_command("drill report", as_json=False)
 
     async def work() -> int:
-        path = write_report([Path(tape) for tape in tapes], Path(output) if output else None, console.complain)
-        return command.end(exit_codes.OK, lambda: console.say(f"HTML report: {path}"))
+        path = write_report([Path(tape) for tape in tapes], Path(output) if output else None, console.print_stderr)
+        return command.report_result(exit_codes.OK, lambda: console.print_line(f"HTML report: {path}"))
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @drill.command(examples=["drill answer --cause killed tikv1", "drill answer --done --note 'started tikv1'"])
@@ -381,25 +391,25 @@ def answer(
             "specify exactly one of --cause, --withdraw, --ask-consent, --done, --hand-over or --nothing-wrong"
         )
     from drillyard.cli import exit_codes
-    from drillyard.operators.human import answer as send_answer
+    from drillyard.operators.human import submit_answer as send_answer
     from drillyard.output import console
 
-    command, yard = begin("drill answer", as_json=False)
+    command, yard = begin_command("drill answer", as_json=False)
     [request] = requests
     bodies: dict[str, dict[str, object]] = {
         "diagnose": {"cause": cause, "members": list(members)},
         "withdraw": {"members": list(members)},
     }
     if action is not None:
-        bodies[request] = {"action": action, "arguments": dict(map(pair_of, members)), "reason": note}
+        bodies[request] = {"action": action, "arguments": dict(map(parse_name_value, members)), "reason": note}
     words = {"diagnose": f"{cause}, {', '.join(members) or 'no member'}", "done": "marked as resolved"}
 
     async def work() -> int:
         reply = await send_answer(yard.home, request, bodies.get(request, {"note": note}), deployment)
         text = f"recorded: {words.get(request, request)}" if action is None else f"cluster owner: {reply['text']}"
-        return command.end(exit_codes.OK, lambda: console.say(text))
+        return command.report_result(exit_codes.OK, lambda: console.print_line(text))
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @drill.command(examples=["drill causes"])
@@ -410,33 +420,35 @@ def causes(as_json: bool) -> int:
     from drillyard.health.causes.catalogue import CAUSES
     from drillyard.output import console
 
-    command, _ = begin("drill causes", as_json)
+    command, _ = begin_command("drill causes", as_json)
 
     def show() -> None:
         for name, about in CAUSES.items():
-            console.say(f"{name:<22} {about}")
+            console.print_line(f"{name:<22} {about}")
 
-    return command.end(exit_codes.OK, show, causes=dict(CAUSES))
-
-
-def _graded(command: CommandRun, result: GradedTrial) -> int:
-    return command.end(_exit_code([result]), lambda: _show_grade(result, is_explained=True), trial=_document_of(result))
+    return command.report_result(exit_codes.OK, show, causes=dict(CAUSES))
 
 
-def _summed_up(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
+def _report_trial(command: CommandRun, result: GradedTrial) -> int:
+    return command.report_result(
+        _exit_code([result]), lambda: _show_grade(result, is_explained=True), trial=_trial_to_json(result)
+    )
+
+
+def _report_trials(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
     """Print the summary of several trials and return the exit code."""
     from drillyard.drills.reports.statistics import campaign_of
-    from drillyard.drills.reports.text_summary import campaign_lines
+    from drillyard.drills.reports.text_summary import summary_table_lines
     from drillyard.output import console
 
     drills = dict.fromkeys(one.trial.drill for one in trials)
     found = {name: campaign_of(one.grade for one in trials if one.trial.drill == name) for name in drills}
 
     def show() -> None:
-        for line in campaign_lines(found):
-            console.say(line)
-        console.say(f"tapes: {trials[0].tape.parent}")
-        console.say(f"for an HTML report, run: {console.program()} drill report {trials[0].tape.parent}")
+        for line in summary_table_lines(found):
+            console.print_line(line)
+        console.print_line(f"tapes: {trials[0].tape.parent}")
+        console.print_line(f"for an HTML report, run: {console.program_name()} drill report {trials[0].tape.parent}")
 
     summary = [
         {
@@ -449,7 +461,9 @@ def _summed_up(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
         }
         for name, one in found.items()
     ]
-    return command.end(_exit_code(trials), show, trials=[_document_of(one) for one in trials], summary=summary)
+    return command.report_result(
+        _exit_code(trials), show, trials=[_trial_to_json(one) for one in trials], summary=summary
+    )
 
 
 def _exit_code(trials: Sequence[GradedTrial]) -> int:
@@ -469,18 +483,20 @@ def _show_grade(result: GradedTrial, *, is_explained: bool) -> None:
     from drillyard.output import console
 
     for line in grade_lines(result.events, result.grade):
-        console.say(line)
-    console.say(f"drill: {result.trial.drill}, seed {result.trial.seed}")
+        console.print_line(line)
+    console.print_line(f"drill: {result.trial.drill}, seed {result.trial.seed}")
     if is_explained and (expected := result.trial.expected):
         for name, text in (("evidence", expected.evidence), ("repair", expected.repair)):
             if text:
-                console.say(f"{name}: {' '.join(text.split())}")
-    console.say(f"tape: {result.tape}")
+                console.print_line(f"{name}: {' '.join(text.split())}")
+    console.print_line(f"tape: {result.tape}")
     if is_explained:
-        console.say(f"for an HTML report, run: {console.program()} drill report {shlex.quote(str(result.tape))}")
+        console.print_line(
+            f"for an HTML report, run: {console.program_name()} drill report {shlex.quote(str(result.tape))}"
+        )
 
 
-def _document_of(result: GradedTrial) -> dict[str, Any]:
+def _trial_to_json(result: GradedTrial) -> dict[str, Any]:
     from dataclasses import asdict
 
     trial = {name: result.trial[name] for name in ("drill", "seed", "operator", "separation", "runtime", "truth")}

@@ -10,13 +10,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drillyard.cli.commands.common import DURATION, begin, finish, json_option, name_option
+from drillyard.cli.commands.common import DURATION, begin_command, json_option, name_option, run_with_recovery
 from drillyard.cli.help_pages import DocumentedGroup, TopicCommand
 from drillyard.cli.help_topics import describe_fault_kind, list_fault_kinds
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+    from drillyard.cli.runner import CommandRun
     from drillyard.faults.fault import InjectedFault
 
 
@@ -33,12 +34,12 @@ def list_(name: str, as_json: bool) -> int:
 
     Faults injected by a running drill are hidden, because the operator has to find them.
     """
-    command, yard = begin("fault list", as_json)
+    command, yard = begin_command("fault list", as_json)
 
     async def work() -> int:
         return _show_faults(command, await yard.cluster(name).faults())
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @fault.command(
@@ -62,14 +63,14 @@ def add(kind: str, target: str, options: tuple[str, ...], **more: Any) -> int:
 
     TARGET is usually a member, such as tikv1. The fault lasts until --for expires or you run `fault heal`.
     """
-    for_s, wanted = more["for_s"], _options(options)
-    command, yard = begin("fault add", more["as_json"])
+    for_s, wanted = more["for_s"], _parse_fault_options(options)
+    command, yard = begin_command("fault add", more["as_json"])
 
     async def work() -> int:
         add_fault = yard.cluster(more["name"]).add_fault
         return _show_faults(command, (await add_fault(kind, target, for_s=for_s, force=more["force"], **wanted),))
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @fault.command(examples=["fault heal 3", "fault heal --all"])
@@ -84,32 +85,32 @@ def heal(number: int | None, name: str, is_all: bool, as_json: bool) -> int:
     """
     if (number is None) != is_all:
         raise click.UsageError("specify either a fault ID or --all")
-    command, yard = begin("fault heal", as_json)
+    command, yard = begin_command("fault heal", as_json)
 
     async def work() -> int:
         return _show_faults(command, await yard.cluster(name).heal(number))
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
-def _show_faults(command: Any, faults: Sequence[InjectedFault]) -> int:
+def _show_faults(command: CommandRun, faults: Sequence[InjectedFault]) -> int:
     from drillyard.cli import exit_codes
     from drillyard.output import console
 
     def show() -> None:
-        for line in lines_of(faults, time.time()):
-            console.say(line)
+        for line in format_faults(faults, time.time()):
+            console.print_line(line)
 
-    return int(command.end(exit_codes.OK, show, faults=[document_of(one) for one in faults]))
+    return command.report_result(exit_codes.OK, show, faults=[fault_to_json(one) for one in faults])
 
 
-def lines_of(faults: Iterable[InjectedFault], now: float) -> list[str]:
+def format_faults(faults: Iterable[InjectedFault], now: float) -> list[str]:
     """Return one line per fault, with its state and measured effect."""
-    lines = [f"{one.id:>4}  {one.fault.kind} {one.fault.target}: {_state(one, now)}" for one in faults]
+    lines = [f"{one.id:>4}  {one.fault.kind} {one.fault.target}: {_format_fault_state(one, now)}" for one in faults]
     return lines or ["no faults"]
 
 
-def _state(one: InjectedFault, now: float) -> str:
+def _format_fault_state(one: InjectedFault, now: float) -> str:
     from drillyard.faults.ledger import FaultState
 
     words = [one.state.value]
@@ -122,7 +123,7 @@ def _state(one: InjectedFault, now: float) -> str:
     return ", ".join(words)
 
 
-def document_of(one: InjectedFault) -> dict[str, Any]:
+def fault_to_json(one: InjectedFault) -> dict[str, Any]:
     return {
         "id": one.id,
         "kind": one.fault.kind,
@@ -138,7 +139,7 @@ def document_of(one: InjectedFault) -> dict[str, Any]:
     }
 
 
-def _options(words: Sequence[str]) -> dict[str, str]:
+def _parse_fault_options(words: Sequence[str]) -> dict[str, str]:
     """Parse kind-specific options, written as `--delay-ms 200` or `--delay-ms=200`."""
     found, rest = {}, list(words)
     while rest:

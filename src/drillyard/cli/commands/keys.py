@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drillyard.cli.commands.common import begin, finish, json_option, name_option, option
+from drillyard.cli.commands.common import begin_command, json_option, name_option, option, run_with_recovery
 from drillyard.cli.help_pages import DocumentedCommand
 
 if TYPE_CHECKING:
@@ -32,16 +32,20 @@ def get(key: str, is_hex: bool, name: str, as_json: bool) -> int:
     from drillyard.model.deployment import name_option as option_for
     from drillyard.output import console
 
-    command, yard = begin("get", as_json)
-    wanted = data_of(key, is_hex)
+    command, yard = begin_command("get", as_json)
+    wanted = parse_bytes(key, is_hex)
 
     async def work() -> int:
         value = await yard.cluster(name).get(wanted)
         if value is None:
             raise Misuse(f"there is no key {key!r}", f"list the keys with `drillyard scan{option_for(name)}`")
-        return command.end(exit_codes.OK, lambda: console.say(shown(value, is_hex)), pairs=of_pairs([(wanted, value)]))
+        return command.report_result(
+            exit_codes.OK,
+            lambda: console.print_line(format_bytes(value, is_hex)),
+            pairs=pairs_to_json([(wanted, value)]),
+        )
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command("put", cls=DocumentedCommand, examples=["put greeting hello"])
@@ -55,14 +59,14 @@ def put(key: str, value: str, is_hex: bool, name: str, as_json: bool) -> int:
     from drillyard.cli import exit_codes
     from drillyard.output import console
 
-    command, yard = begin("put", as_json)
-    pair = data_of(key, is_hex), data_of(value, is_hex)
+    command, yard = begin_command("put", as_json)
+    pair = parse_bytes(key, is_hex), parse_bytes(value, is_hex)
 
     async def work() -> int:
         await yard.cluster(name).put(*pair)
-        return command.end(exit_codes.OK, lambda: console.say("written"), pairs=of_pairs([pair]))
+        return command.report_result(exit_codes.OK, lambda: console.print_line("written"), pairs=pairs_to_json([pair]))
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command("scan", cls=DocumentedCommand, examples=["scan", "scan user1 user5 --limit 10"])
@@ -80,8 +84,8 @@ def scan(start: str, end: str, limit: int, is_hex: bool, name: str, as_json: boo
     from drillyard.cli import exit_codes
     from drillyard.output import console
 
-    command, yard = begin("scan", as_json)
-    first, last = data_of(start, is_hex), data_of(end, is_hex)
+    command, yard = begin_command("scan", as_json)
+    first, last = parse_bytes(start, is_hex), parse_bytes(end, is_hex)
 
     async def work() -> int:
         found = await yard.cluster(name).scan(first, last, limit + 1)
@@ -89,17 +93,17 @@ def scan(start: str, end: str, limit: int, is_hex: bool, name: str, as_json: boo
 
         def show() -> None:
             for key, value in pairs:
-                if not console.say(f"{shown(key, is_hex)}\t{shown(value, is_hex)}"):
+                if not console.print_line(f"{format_bytes(key, is_hex)}\t{format_bytes(value, is_hex)}"):
                     return
             if has_more:
-                console.complain(f"there are more keys; raise --limit to see more than {limit}")
+                console.print_stderr(f"there are more keys; raise --limit to see more than {limit}")
 
-        return command.end(exit_codes.OK, show, pairs=of_pairs(pairs), has_more=has_more)
+        return command.report_result(exit_codes.OK, show, pairs=pairs_to_json(pairs), has_more=has_more)
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
-def data_of(word: str, is_hex: bool) -> bytes:
+def parse_bytes(word: str, is_hex: bool) -> bytes:
     """Convert a key or value from the command line to bytes."""
     if not is_hex:
         return word.encode(errors="surrogateescape")
@@ -109,17 +113,17 @@ def data_of(word: str, is_hex: bool) -> bytes:
         raise click.BadParameter(f"{word!r} is not a hexadecimal string such as 6B31", param_hint="--hex") from None
 
 
-def shown(data: bytes, is_hex: bool) -> str:
+def format_bytes(data: bytes, is_hex: bool) -> str:
     """Format bytes as one printable line. Hexadecimal is upper case, as in PD and its tools."""
     if is_hex:
         return data.hex().upper()
     text = data.decode(errors="surrogateescape")
     if text.isprintable():
         return text
-    return "".join(_escaped(letter) for letter in text)
+    return "".join(_escape_character(letter) for letter in text)
 
 
-def _escaped(letter: str) -> str:
+def _escape_character(letter: str) -> str:
     if letter == "\\":
         return "\\\\"
     if letter.isprintable():
@@ -127,14 +131,19 @@ def _escaped(letter: str) -> str:
     return "".join(f"\\x{byte:02x}" for byte in letter.encode(errors="surrogateescape"))
 
 
-def of_pairs(pairs: Iterable[tuple[bytes, bytes]]) -> list[dict[str, Any]]:
+def pairs_to_json(pairs: Iterable[tuple[bytes, bytes]]) -> list[dict[str, Any]]:
     return [
-        {"key": _text(key), "key_hex": key.hex().upper(), "value": _text(value), "value_hex": value.hex().upper()}
+        {
+            "key": _decode_or_none(key),
+            "key_hex": key.hex().upper(),
+            "value": _decode_or_none(value),
+            "value_hex": value.hex().upper(),
+        }
         for key, value in pairs
     ]
 
 
-def _text(data: bytes) -> str | None:
+def _decode_or_none(data: bytes) -> str | None:
     try:
         return data.decode()
     except UnicodeDecodeError:

@@ -10,11 +10,11 @@ from drillyard.cli.commands.common import (
     POSITIVE_DURATION,
     SIZE,
     TIMEOUT,
-    begin,
-    finish,
+    begin_command,
     json_option,
     name_option,
     option,
+    run_with_recovery,
 )
 from drillyard.cli.help_pages import DocumentedCommand
 from drillyard.cli.help_topics import PROPERTY_FILE, WORKLOAD_MIXES
@@ -22,6 +22,7 @@ from drillyard.cli.help_topics import PROPERTY_FILE, WORKLOAD_MIXES
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from drillyard.cli.runner import CommandRun
     from drillyard.load import Line, LoadPlan, LoadResult, RunningLoad
 
 
@@ -68,21 +69,23 @@ def load(
     """
     from drillyard.output import console
 
-    command, yard = begin("load", as_json)
+    command, yard = begin_command("load", as_json)
 
     async def work() -> int:
-        plan = _plan(workload or ("core" if files else "a"), files, properties, wanted)
+        plan = _build_load_plan(workload or ("core" if files else "a"), files, properties, wanted)
         async with yard.cluster(name).load(plan) as running:
-            _end_on_signals(running)
+            _stop_on_signals(running)
             async for line in running.follow():
-                if not as_json and (text := _line_text(line)):
-                    console.say(text)
-            return _ended(command, await running.end())
+                if not as_json and (text := _format_progress_line(line)):
+                    console.print_line(text)
+            return _report_load_result(command, await running.end())
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
-def _plan(workload: str, files: Sequence[str], properties: Sequence[str], wanted: dict[str, Any]) -> LoadPlan:
+def _build_load_plan(
+    workload: str, files: Sequence[str], properties: Sequence[str], wanted: dict[str, Any]
+) -> LoadPlan:
     import os
 
     from drillyard.errors import Misuse
@@ -103,7 +106,7 @@ def _plan(workload: str, files: Sequence[str], properties: Sequence[str], wanted
     return LoadPlan(workload, properties=given, **wanted)
 
 
-def _end_on_signals(running: RunningLoad) -> None:
+def _stop_on_signals(running: RunningLoad) -> None:
     """Make SIGINT and SIGTERM stop the workload and start the data check.
 
     A second signal stops the check from waiting for data that is still unreadable.
@@ -115,7 +118,7 @@ def _end_on_signals(running: RunningLoad) -> None:
         asyncio.get_running_loop().add_signal_handler(number, running.interrupt)
 
 
-def _line_text(line: Line) -> str:
+def _format_progress_line(line: Line) -> str:
     match line["kind"]:
         case "started":
             return "preparing the records"
@@ -123,18 +126,18 @@ def _line_text(line: Line) -> str:
             ignored = f"; ignored properties: {', '.join(line['ignored'])}" if line["ignored"] else ""
             return f"workload started{ignored}"
         case "second":
-            return f"{line['operations']:>7}/s   {line['failed']:>5} failed   {_times(line)}".rstrip()
+            return f"{line['operations']:>7}/s   {line['failed']:>5} failed   {_format_latencies(line)}".rstrip()
         case "failure":
             return ": ".join(("failed", *filter(None, (line["key"], line["why"]))))
     return ""
 
 
-def _times(line: Line) -> str:
+def _format_latencies(line: Line) -> str:
     found = {percent: line[f"p{percent}_ms"] for percent in (50, 95, 99)}
     return "   ".join(f"p{percent} {value:.1f} ms" for percent, value in found.items() if value is not None)
 
 
-def _ended(command: Any, end: LoadResult) -> int:
+def _report_load_result(command: CommandRun, end: LoadResult) -> int:
     from dataclasses import asdict
 
     from drillyard.cli import exit_codes
@@ -142,27 +145,27 @@ def _ended(command: Any, end: LoadResult) -> int:
 
     parts: dict[str, Any] = {"load": asdict(end)}
     if end.lost or end.wrong:
-        parts["error"] = json_output.of_error("writes-lost", "acknowledged writes were lost, or data is wrong")
+        parts["error"] = json_output.error_to_json("writes-lost", "acknowledged writes were lost, or data is wrong")
     elif not end.is_good:
-        parts["error"] = json_output.of_error("not-ready", "the final check could not read all of the data")
+        parts["error"] = json_output.error_to_json("not-ready", "the final check could not read all of the data")
 
     def show() -> None:
         rate = end.operations / end.seconds if end.seconds else 0.0
-        console.say(
+        console.print_line(
             f"{console.format_count(end.operations, 'operation')} in {end.seconds:.0f} s ({rate:,.0f}/s), "
             f"{end.failed:,} failed"
         )
         if end.not_found:
-            console.say(f"{console.format_count(end.not_found, 'read')} found no record")
-        console.say(f"data: {data_words(end)}")
+            console.print_line(f"{console.format_count(end.not_found, 'read')} found no record")
+        console.print_line(f"data: {format_data_check(end)}")
         for text in end.explanations:
-            console.say(text)
-        console.say(f"history: {end.history}")
+            console.print_line(text)
+        console.print_line(f"history: {end.history}")
 
-    return int(command.end(exit_codes.OK if end.is_good else exit_codes.NOT_READY, show, **parts))
+    return command.report_result(exit_codes.OK if end.is_good else exit_codes.NOT_READY, show, **parts)
 
 
-def data_words(end: LoadResult) -> str:
+def format_data_check(end: LoadResult) -> str:
     """Summarise the data check in one line."""
     from drillyard.output.console import format_count
 

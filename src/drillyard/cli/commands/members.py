@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from drillyard.actions.parameters import Parameter
-from drillyard.actions.table import Action, OwnCommand, actions
+from drillyard.actions.table import Action, TopLevelCommand, actions
 from drillyard.cli.commands.common import (
     TIMEOUT,
-    begin,
+    begin_command,
+    combine_options,
     end_with_report,
-    finish,
     json_option,
     name_option,
     option,
-    together,
+    run_with_recovery,
 )
 from drillyard.cli.help_pages import DocumentedCommand
 
@@ -37,7 +37,7 @@ EXAMPLES = {
     "replace": ["replace tikv1"],
 }
 
-measure_options = together(
+measure_options = combine_options(
     option("--measure", help="Measure the outage that clients see."),
     option(
         "--timeout",
@@ -54,12 +54,12 @@ measure_options = together(
 )
 
 
-def command_for(action: Action, forms: Mapping[str, Action]) -> click.Command:
+def build_command(action: Action, forms: Mapping[str, Action]) -> click.Command:
     """Build the command for an action. `member` becomes its argument, and the other parameters become options.
 
     `forms` maps a flag to the action that it selects instead, as `--rolling` does for `restart`.
     """
-    own = action.command or OwnCommand()
+    own = action.command or TopLevelCommand()
     options = [parameter for parameter in action.parameters if parameter.name != "member"]
 
     def run(name: str, as_json: bool, members: tuple[str, ...] = (), **more: Any) -> int:
@@ -74,21 +74,23 @@ def command_for(action: Action, forms: Mapping[str, Action]) -> click.Command:
         if more.pop("measure", False):
             if len(members) != 1:
                 raise click.BadParameter("can measure only one member at a time", param_hint="--measure")
-            return _measure(chosen, members[0], name, as_json, **more)
+            return _measure_outage(chosen, members[0], name, as_json, **more)
         for option_name, value in more.items():
             if value is not None:
                 raise click.BadParameter("requires --measure", param_hint=f"--{option_name}")
         if len(members) > 1:
             return _act_on_each(chosen, members, name, as_json)
-        command, yard = begin(action.name, as_json, is_long=not members, has_picture=False)
-        return finish(command, partial(_act, command, yard.cluster(name), chosen, *members, **arguments))
+        command, yard = begin_command(action.name, as_json, is_long=not members, has_picture=False)
+        return run_with_recovery(
+            command, partial(_run_action, command, yard.cluster(name), chosen, *members, **arguments)
+        )
 
     decorated: Any = json_option(run)
     if own.is_measurable:
         decorated = measure_options(decorated)
     for flag, form in forms.items():
         decorated = option(f"--{flag}", help=form.about)(decorated)
-    decorated = together(*map(_option_for, options), name_option)(decorated)
+    decorated = combine_options(*map(_build_option, options), name_option)(decorated)
     if _takes_member(action):
         metavar = "MEMBER..." if own.takes_several else "MEMBER"
         metavar = metavar if all(map(_takes_member, forms.values())) else f"[{metavar}]"
@@ -101,21 +103,23 @@ def _takes_member(action: Action) -> bool:
     return any(parameter.name == "member" for parameter in action.parameters)
 
 
-def _option_for(parameter: Parameter) -> Callable[[Any], Any]:
+def _build_option(parameter: Parameter) -> Callable[[Any], Any]:
     flag, about = parameter.name.removesuffix("_s"), f"{parameter.about[0].upper()}{parameter.about[1:]}."
     metavar, type_ = ("N", parameter.types[-1]) if flag == parameter.name else ("DURATION", TIMEOUT)
     more = {"type": type_, "default": parameter.default, "required": parameter.is_required}
     return option(f"--{flag.replace('_', '-')}", parameter.name, help=about, metavar=metavar, **more)
 
 
-async def _act(command: CommandRun, cluster: Cluster, action: Action, member: str = "", **arguments: Any) -> int:
+async def _run_action(command: CommandRun, cluster: Cluster, action: Action, member: str = "", **arguments: Any) -> int:
     from drillyard.cli import exit_codes
     from drillyard.health.report import MemberRow
     from drillyard.output import console, json_output
 
     done = await cluster.act(action.name, member, **arguments)
     if isinstance(done, MemberRow):
-        return command.end(exit_codes.OK, lambda: console.show_members([done]), member=json_output.of_member(done))
+        return command.report_result(
+            exit_codes.OK, lambda: console.show_members([done]), member=json_output.member_to_json(done)
+        )
     return end_with_report(command, done)
 
 
@@ -125,7 +129,7 @@ def _act_on_each(action: Action, members: tuple[str, ...], name: str, as_json: b
     from drillyard.health.report import MemberRow
     from drillyard.output import console, json_output
 
-    command, yard = begin(action.name, as_json)
+    command, yard = begin_command(action.name, as_json)
 
     async def work() -> int:
         rows: list[MemberRow] = []
@@ -137,44 +141,48 @@ def _act_on_each(action: Action, members: tuple[str, ...], name: str, as_json: b
             if rows and not as_json:
                 console.show_members(rows)  # the members that were handled before the error
             raise
-        return command.end(
-            exit_codes.OK, lambda: console.show_members(rows), members=[json_output.of_member(row) for row in rows]
+        return command.report_result(
+            exit_codes.OK, lambda: console.show_members(rows), members=[json_output.member_to_json(row) for row in rows]
         )
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
-def _measure(action: Action, member: str, name: str, as_json: bool, timeout: float | None, watch: float | None) -> int:
+def _measure_outage(
+    action: Action, member: str, name: str, as_json: bool, timeout: float | None, watch: float | None
+) -> int:
     from drillyard.cli import exit_codes
-    from drillyard.operations.measure_outage import lines_of
+    from drillyard.operations.measure_outage import format_outage_report
     from drillyard.output import console, json_output
     from drillyard.runtimes.contract import TIMEOUT_S
 
-    command, yard = begin(action.name, as_json, is_long=True, has_picture=False)
+    command, yard = begin_command(action.name, as_json, is_long=True, has_picture=False)
     timeout_s = TIMEOUT_S if timeout is None else timeout
 
     async def work() -> int:
         cluster = yard.cluster(name)
         report = await cluster.measure(action.name, member, timeout_s=timeout_s, watch_s=watch or 0.0)
-        parts = {"member": json_output.of_member(report.row), "outage": json_output.of_outages(report)}
+        parts = {"member": json_output.member_to_json(report.row), "outage": json_output.outages_to_json(report)}
         trouble = report.trouble
 
         def show() -> None:
             console.show_members([report.row])
-            for line in lines_of(report):
-                console.say(line)
+            for line in format_outage_report(report):
+                console.print_line(line)
             if trouble is not None:
-                console.show_trouble(trouble)
+                console.show_problem(trouble)
 
-        return command.end(exit_codes.OF_ENDING[report.ending], show, trouble, **parts)
+        return command.report_result(exit_codes.BY_OUTCOME[report.ending], show, trouble, **parts)
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 def commands() -> dict[str, click.Command]:
     own = [(action, action.command.option_of) for action in actions().values() if action.command is not None]
     return {
-        action.name: command_for(action, {one.name.removesuffix(f"-{of}"): one for one, of in own if of == action.name})
+        action.name: build_command(
+            action, {one.name.removesuffix(f"-{of}"): one for one, of in own if of == action.name}
+        )
         for action, option_of in own
         if not option_of
     }

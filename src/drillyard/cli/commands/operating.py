@@ -8,7 +8,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drillyard.cli.commands.common import begin, extra, finish, json_option, name_option, option, pair_of, receiver
+from drillyard.cli.commands.common import (
+    begin_command,
+    json_option,
+    name_option,
+    option,
+    parse_name_value,
+    parse_receiver_url,
+    require_extra,
+    run_with_recovery,
+)
 from drillyard.cli.help_pages import DocumentedCommand, TopicCommand
 from drillyard.cli.help_topics import describe_action
 
@@ -20,7 +29,7 @@ if TYPE_CHECKING:
     from drillyard.watch.receiver import Receiver
     from drillyard.watch.watcher import Health
 
-SURVEY_S = 10.0
+WARNING_POLL_S = 10.0
 
 policy_option = option(
     "--policy",
@@ -35,9 +44,12 @@ policy_option = option(
 @click.command(cls=DocumentedCommand, examples=["watch", "watch --alertmanager http://127.0.0.1:9093"])
 @name_option
 @option(
-    "--webhook", help="Also post incidents to this URL, in Alertmanager's webhook format.", metavar="URL", type=receiver
+    "--webhook",
+    help="Also post incidents to this URL, in Alertmanager's webhook format.",
+    metavar="URL",
+    type=parse_receiver_url,
 )
-@option("--alertmanager", help="Also send incidents to this Alertmanager.", metavar="URL", type=receiver)
+@option("--alertmanager", help="Also send incidents to this Alertmanager.", metavar="URL", type=parse_receiver_url)
 @option(
     "--metrics",
     help="Also serve Prometheus metrics on this loopback port.",
@@ -51,16 +63,16 @@ def watch(
     """Print incidents and warnings as they happen."""
     import asyncio
 
-    from drillyard.cli.runner import while_read
+    from drillyard.cli.runner import run_until_stdout_closes
     from drillyard.errors import DrillyardError
     from drillyard.output import console
     from drillyard.runtimes.home import Home
     from drillyard.watch.alertmanager import Alertmanager
-    from drillyard.watch.exporter import exporting
+    from drillyard.watch.exporter import serve_metrics
     from drillyard.watch.watcher import Health
     from drillyard.watch.webhook import Webhook
 
-    command, yard = begin("watch", as_json)
+    command, yard = begin_command("watch", as_json)
     command.is_endless = True
     listeners: list[Callable[[IncidentEvent | Health], None]] = []
 
@@ -72,53 +84,53 @@ def watch(
             if isinstance(change, Health):
                 if change.is_ready != is_ready:
                     is_ready = change.is_ready
-                    console.say(_health(change, as_json))
+                    console.print_line(_format_health(change, as_json))
             else:
-                console.say(_incident(change, as_json))
+                console.print_line(_format_incident(change, as_json))
 
-    async def survey() -> None:
+    async def poll_warnings() -> None:
         """Poll for warnings. Print a warning again only if it has cleared and come back."""
         known: set[tuple[str, tuple[str, ...]]] = set()
         while True:
-            await asyncio.sleep(SURVEY_S)
+            await asyncio.sleep(WARNING_POLL_S)
             with suppress(DrillyardError):  # `follow` reports these errors
                 found = {(one.name, one.members): one for one in await yard.cluster(name).concerns()}
                 for concern in (one for key, one in found.items() if key not in known):
-                    console.say(_concern(concern, as_json))
+                    console.print_line(_format_warning(concern, as_json))
                 known = set(found)
 
     async def work() -> int:
         async with AsyncExitStack() as stack:
             if webhook is not None:
-                sender = await stack.enter_async_context(Webhook(webhook, name, console.complain))
+                sender = await stack.enter_async_context(Webhook(webhook, name, console.print_stderr))
                 listeners.append(sender.on_change)
             if alertmanager is not None:
-                informer = await stack.enter_async_context(Alertmanager(alertmanager, name, console.complain))
+                informer = await stack.enter_async_context(Alertmanager(alertmanager, name, console.print_stderr))
                 listeners.append(informer.on_change)
             if metrics is not None:
-                exporter, address = await stack.enter_async_context(exporting(name, Home(yard.home), metrics))
+                exporter, address = await stack.enter_async_context(serve_metrics(name, Home(yard.home), metrics))
                 listeners.append(exporter.on_change)
-                console.complain(f"metrics: {address}")
-            surveying = asyncio.create_task(survey())
+                console.print_stderr(f"metrics: {address}")
+            surveying = asyncio.create_task(poll_warnings())
             stack.callback(surveying.cancel)
-            await while_read(follow())
+            await run_until_stdout_closes(follow())
         return 0
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
-def _health(health: Health, as_json: bool) -> str:
-    from drillyard.health.checks import NOT_WRITTEN
+def _format_health(health: Health, as_json: bool) -> str:
+    from drillyard.health.checks import WRITES_NOT_TESTED
 
     if as_json:
         fields = {"pd_may_fail": health.pd_may_fail, "tikv_may_fail": health.tikv_may_fail}
         fields |= {} if health.were_writes_tried else {"were_writes_tried": False}
         return json.dumps({"at": health.at, "event": "health", "is_ready": health.is_ready, **fields})
-    ready = "healthy" if health.were_writes_tried else f"serves reads, {NOT_WRITTEN}"
-    return f"{_time(health.at)}  {ready if health.is_ready else 'not healthy'}"
+    ready = "healthy" if health.were_writes_tried else f"serves reads, {WRITES_NOT_TESTED}"
+    return f"{_format_time(health.at)}  {ready if health.is_ready else 'not healthy'}"
 
 
-def _incident(event: IncidentEvent, as_json: bool) -> str:
+def _format_incident(event: IncidentEvent, as_json: bool) -> str:
     incident = event.incident
     finding = incident.finding
     if as_json:
@@ -127,22 +139,22 @@ def _incident(event: IncidentEvent, as_json: bool) -> str:
         times = {"first": incident.first, "last": incident.last}
         return json.dumps({"at": event.at, "event": event.change.value, "key": incident.key, **fields, **times})
     what = finding.text if event.change == "opened" else f"after {incident.last - incident.first:.0f} s"
-    return f"{_time(event.at)}  incident {event.change.value}: {incident.key}  {what}"
+    return f"{_format_time(event.at)}  incident {event.change.value}: {incident.key}  {what}"
 
 
-def _concern(concern: Cause, as_json: bool) -> str:
+def _format_warning(concern: Cause, as_json: bool) -> str:
     import time
 
     from drillyard.health.report import cause_record
-    from drillyard.output.console import concern_words
+    from drillyard.output.console import format_warning
 
     if as_json:
         key = "/".join((concern.name, *concern.members[:1]))
         return json.dumps({"at": time.time(), "event": "concern", "key": key, "concern": cause_record(concern)})
-    return f"{_time(time.time())}  {concern_words(concern)}"
+    return f"{_format_time(time.time())}  {format_warning(concern)}"
 
 
-def _time(at: float) -> str:
+def _format_time(at: float) -> str:
     import time
 
     return time.strftime("%H:%M:%S", time.localtime(at))
@@ -172,10 +184,14 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
     from drillyard.cli import exit_codes
     from drillyard.output import console
 
-    command, yard = begin("act", more["as_json"])
+    command, yard = begin_command("act", more["as_json"])
     if action is None:
-        return command.end(exit_codes.OK, lambda: console.say("\n".join(_list(actions()))), actions=sorted(actions()))
-    given = dict(map(pair_of, arguments))
+        return command.report_result(
+            exit_codes.OK,
+            lambda: console.print_line("\n".join(_format_action_list(actions()))),
+            actions=sorted(actions()),
+        )
+    given = dict(map(parse_name_value, arguments))
 
     async def work() -> int:
         policy = Policy.ALL if more["is_allowed"] else Policy.SAFE
@@ -185,27 +201,27 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
                 answer = await executor.call(action, given, more["reason"], on_answer=answers.append)
             except asyncio.CancelledError:
                 if executor.is_changing:
-                    console.complain(f"{action} has already started; waiting for it to finish")
+                    console.print_stderr(f"{action} has already started; waiting for it to finish")
                     await executor.finish()
-                    console.complain(f"{answers[0].outcome.value}: {answers[0].why or action}")
+                    console.print_stderr(f"{answers[0].outcome.value}: {answers[0].why or action}")
                 raise
         is_done = answer.outcome is Outcome.DONE
 
         def show() -> None:
             if is_done:
-                console.say(json.dumps(answer.value, indent=2, ensure_ascii=False))
+                console.print_line(json.dumps(answer.value, indent=2, ensure_ascii=False))
                 return
-            console.complain(f"{answer.outcome.value}: {answer.why}")
+            console.print_stderr(f"{answer.outcome.value}: {answer.why}")
             if answer.outcome is Outcome.HELD:
-                console.complain("  fix: add --yes to run it anyway")
+                console.print_stderr("  fix: add --yes to run it anyway")
 
         record = {"name": action, "outcome": answer.outcome.value, "answer": answer.value, "why": answer.why}
-        return command.end(exit_codes.OK if is_done else exit_codes.BAD_INPUT, show, action=record)
+        return command.report_result(exit_codes.OK if is_done else exit_codes.BAD_INPUT, show, action=record)
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
-def _list(actions: Any) -> list[str]:
+def _format_action_list(actions: Any) -> list[str]:
     lines = []
     for one in actions.values():
         words = [
@@ -232,21 +248,21 @@ def mcp(port: int | None, policy: str, name: str) -> int:
     from drillyard.operators.session import OperatorSession
     from drillyard.output import console
 
-    command, yard = begin("mcp", as_json=False)
+    command, yard = begin_command("mcp", as_json=False)
     command.is_endless = True
 
     async def work() -> int:
-        with extra("mcp"):
+        with require_extra("mcp"):
             from drillyard.operators.transports.mcp import serve_http, serve_stdio, server_for
         async with yard.cluster(name).executor(policy) as executor:
             server = server_for(OperatorSession(executor, CAUSES))
             if port is None:
                 await serve_stdio(server)
             else:
-                await serve_http(server, port, lambda address: console.complain(f"MCP server: {address}"))
+                await serve_http(server, port, lambda address: console.print_stderr(f"MCP server: {address}"))
         return 0
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command(cls=DocumentedCommand, examples=["web", "web --name drill --port 8080"])
@@ -267,19 +283,21 @@ def web(port: int, policy: str, name: str) -> int:
     """
     from drillyard.output import console
 
-    command, yard = begin("web", as_json=False)
+    command, yard = begin_command("web", as_json=False)
     command.is_endless = True
 
     async def work() -> int:
-        with extra("web"):
-            from drillyard.web.dashboard import show
-        from drillyard.web.session import Session
+        with require_extra("web"):
+            from drillyard.web.dashboard import serve_dashboard
+        from drillyard.web.session import DashboardSession
 
-        session = Session(yard.home, name, may_act=policy != "look")
+        session = DashboardSession(yard.home, name, may_act=policy != "look")
         cluster = yard.cluster(name)
         async with cluster.executor(policy) as executor:
-            await show(session, cluster, executor, port, lambda address: console.say(f"dashboard: {address}"))
-        console.say("the trial is over, and its cluster has been removed")
+            await serve_dashboard(
+                session, cluster, executor, port, lambda address: console.print_line(f"dashboard: {address}")
+            )
+        console.print_line("the trial is over, and its cluster has been removed")
         return 0
 
-    return finish(command, work)
+    return run_with_recovery(command, work)

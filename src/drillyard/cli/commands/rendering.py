@@ -8,12 +8,12 @@ import click
 
 from drillyard.cli.commands.common import (
     INTERVAL,
-    begin,
-    finish,
+    begin_command,
     image_options,
     name_option,
     option,
-    receiver,
+    parse_receiver_url,
+    run_with_recovery,
     shape_options,
 )
 from drillyard.cli.help_pages import DocumentedGroup
@@ -41,10 +41,10 @@ def render_compose(**shape: Any) -> int:
     """Print a standalone Docker Compose file."""
     from drillyard.api.options import ClusterOptions, render_compose
 
-    return _print(lambda: render_compose(ClusterOptions(runtime="compose", **shape)))
+    return _print_rendered(lambda: render_compose(ClusterOptions(runtime="compose", **shape)))
 
 
-def _print(make: Callable[[], str]) -> int:
+def _print_rendered(make: Callable[[], str]) -> int:
     from drillyard.cli import exit_codes
     from drillyard.cli.runner import CommandRun
     from drillyard.output import console
@@ -53,9 +53,9 @@ def _print(make: Callable[[], str]) -> int:
 
     async def work() -> int:
         text = make()
-        return command.end(exit_codes.OK, lambda: console.say(text.rstrip("\n")))
+        return command.report_result(exit_codes.OK, lambda: console.print_line(text.rstrip("\n")))
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @render.command("kubernetes", examples=["render kubernetes --name staging > cluster.yaml"])
@@ -66,7 +66,7 @@ def render_kubernetes(name: str, **wanted: Any) -> int:
     """Print the manifests for `up --runtime kubernetes`."""
     from drillyard.api.options import ClusterOptions, render_kubernetes
 
-    return _print(lambda: render_kubernetes(ClusterOptions(runtime="kubernetes", **wanted), name))
+    return _print_rendered(lambda: render_kubernetes(ClusterOptions(runtime="kubernetes", **wanted), name))
 
 
 @render.command("tidb-operator", examples=["render tidb-operator --name basic > tidb-cluster.yaml"])
@@ -77,7 +77,7 @@ def render_tidb_operator(name: str, version: str | None, **shape: Any) -> int:
     """Print a TidbCluster manifest for TiDB Operator 1.x."""
     from drillyard.runtimes.vendor_tools import tidb_cluster
 
-    return _print(lambda: tidb_cluster(name, _topology(shape), version))
+    return _print_rendered(lambda: tidb_cluster(name, _build_topology(shape), version))
 
 
 @render.command("tiup", examples=["render tiup --topology cluster.toml > topology.yaml"])
@@ -86,10 +86,10 @@ def render_tiup(**shape: Any) -> int:
     """Print a topology for `tiup cluster deploy`."""
     from drillyard.runtimes.vendor_tools import tiup_topology
 
-    return _print(lambda: tiup_topology(_topology(shape)))
+    return _print_rendered(lambda: tiup_topology(_build_topology(shape)))
 
 
-def _topology(shape: dict[str, Any]) -> Topology:
+def _build_topology(shape: dict[str, Any]) -> Topology:
     """Build the requested topology. The timing profile defaults to `upstream`."""
     from drillyard.api.options import ClusterOptions
     from drillyard.model.topology import Profile, Topology
@@ -124,16 +124,16 @@ def render_prometheus(name: str, interval: int, metrics: int | None, rules: str 
     from drillyard.monitoring.rules import alert_rules
     from drillyard.output import console
 
-    command, yard = begin("render", False)
+    command, yard = begin_command("render", False)
     rule_file = Path(rules).absolute() if rules else None
 
     async def work() -> int:
         text = await yard.cluster(name).scrape_config(interval, metrics, str(rule_file or ""))
         if rule_file:
-            _write(rule_file, alert_rules(interval))
-        return command.end(exit_codes.OK, lambda: console.say(text.rstrip("\n")))
+            _write_file(rule_file, alert_rules(interval))
+        return command.report_result(exit_codes.OK, lambda: console.print_line(text.rstrip("\n")))
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @render.command("grafana", examples=["render grafana -o grafana"])
@@ -151,20 +151,22 @@ def render_grafana(output: str, prometheus: str, interval: int) -> int:
     from pathlib import Path
 
     from drillyard.cli import exit_codes
-    from drillyard.monitoring.grafana import files
-    from drillyard.monitoring.panels import CLUSTER, WATCHER
+    from drillyard.monitoring.grafana import provisioning_files
+    from drillyard.monitoring.panels import CLUSTER_PANELS, WATCHER_PANELS
     from drillyard.output import console
 
-    receiver(prometheus)  # validates the URL
-    command, _ = begin("render", False)
+    parse_receiver_url(prometheus)  # validates the URL
+    command, _ = begin_command("render", False)
     folder = Path(output).absolute()
 
     async def work() -> int:
-        for path, text in files(prometheus, interval, [*CLUSTER, *WATCHER]).items():
-            _write(folder / path, text)
-        return command.end(exit_codes.OK, lambda: console.say(f"start Grafana with GF_PATHS_PROVISIONING={folder}"))
+        for path, text in provisioning_files(prometheus, interval, [*CLUSTER_PANELS, *WATCHER_PANELS]).items():
+            _write_file(folder / path, text)
+        return command.report_result(
+            exit_codes.OK, lambda: console.print_line(f"start Grafana with GF_PATHS_PROVISIONING={folder}")
+        )
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @render.command("harbor", examples=["render harbor --suite oncall --trials 3"])
@@ -199,7 +201,7 @@ def render_harbor(
     from drillyard.integrations.harbor import tasks
     from drillyard.output import console
 
-    command, _ = begin("render", False)
+    command, _ = begin_command("render", False)
     folder, image = Path(output), images["image"] or tasks.IMAGE
 
     def write() -> int:
@@ -209,11 +211,11 @@ def render_harbor(
             if os.path.lexists(place):
                 raise Misuse(f"{place} already exists", "remove it, or choose another --output")
         for path, text in files.items():
-            _write(folder / "tasks" / path, text)
+            _write_file(folder / "tasks" / path, text)
             if path.endswith(".sh"):
                 (folder / "tasks" / path).chmod(0o755)
         for path, data in tasks.image_files().items():
-            _write(folder / "image" / path, data)
+            _write_file(folder / "image" / path, data)
         return sum(path.endswith("task.toml") for path in files)
 
     async def work() -> int:
@@ -221,12 +223,12 @@ def render_harbor(
         said = f"wrote {count} task{'s' * (count > 1)}; to run {'them' if count > 1 else 'it'}:"
         run = f"  HARBOR_TELEMETRY=0 harbor run -p {place}/tasks -a oracle"
         lines = said, f"  docker build -t {image} {place}/image", run
-        return command.end(exit_codes.OK, lambda: console.say("\n".join(lines)))
+        return command.report_result(exit_codes.OK, lambda: console.print_line("\n".join(lines)))
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
-def _write(path: Path, text: str | bytes) -> None:
+def _write_file(path: Path, text: str | bytes) -> None:
     from drillyard.errors import Misuse
 
     try:

@@ -10,10 +10,10 @@ import click
 from drillyard.cli.commands.common import (
     MINUTES,
     TIMEOUT,
-    begin,
-    finish,
+    begin_command,
     json_option,
     option,
+    run_with_recovery,
 )
 from drillyard.cli.help_pages import DocumentedCommand
 
@@ -52,15 +52,15 @@ def sim(as_json: bool, **ordered: Any) -> int:
     progress = console.ProgressPrinter(as_json or ordered["seed"] is not None)
 
     async def work() -> int:
-        order = flow.order_of(**ordered)
-        report = await flow.simulate(order, Clock(), lambda report: progress.see(flow.progress_of(report)))
-        code = exit_codes.OK if report.has_passed else exit_codes.FAULT
+        order = flow.parse_simulation_options(**ordered)
+        report = await flow.simulate(order, Clock(), lambda report: progress.update(flow.format_progress(report)))
+        code = exit_codes.OK if report.has_passed else exit_codes.INTERNAL_ERROR
 
         def show() -> None:
-            for line in flow.lines_of(report):
-                console.say(console.as_called(line))
+            for line in flow.format_simulation_report(report):
+                console.print_line(console.with_program_name(line))
 
-        return command.end(code, show, simulation=json_output.of_simulation(report))
+        return command.report_result(code, show, simulation=json_output.simulation_to_json(report))
 
     return run(command, work)
 
@@ -90,18 +90,22 @@ def conformance(
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
 
-    command, yard = begin("conformance", as_json, is_long=True, has_picture=False)
+    command, yard = begin_command("conformance", as_json, is_long=True, has_picture=False)
 
     async def work() -> int:
         if is_list:
             names = yard.conformance_programs(programs, duration)
-            return command.end(exit_codes.OK, lambda: console.say("\n".join(names)), programs=list(names))
+            return command.report_result(
+                exit_codes.OK, lambda: console.print_line("\n".join(names)), programs=list(names)
+            )
         found = await yard.conformance(report, programs=programs, duration_s=duration)
         is_enough = found.is_complete if complete else not (programs and found.absent)
         exit_code = exit_codes.OK if found.has_passed and is_enough else exit_codes.NOT_CONFORMANT
-        return command.end(exit_code, lambda: console.say(found.summary), conformance=json_output.of_conformance(found))
+        return command.report_result(
+            exit_code, lambda: console.print_line(found.summary), conformance=json_output.conformance_to_json(found)
+        )
 
-    return finish(command, work)
+    return run_with_recovery(command, work)
 
 
 @click.command(cls=DocumentedCommand, examples=["version"])
@@ -115,4 +119,4 @@ def version(as_json: bool) -> int:
 
     command = CommandRun("version", as_json)
     text = f"drillyard {__version__}, Python {sys.version.split()[0]}"
-    return command.end(exit_codes.OK, lambda: console.say(text), version=__version__)
+    return command.report_result(exit_codes.OK, lambda: console.print_line(text), version=__version__)

@@ -43,7 +43,7 @@ def expect(got: object, wanted: object) -> None:
         raise AssertionError(f"got {got!r:.200}, expected {wanted!r:.200}")
 
 
-class Waiting:
+class AsyncAdapter:
     """Wraps a synchronous client in an async interface, so that the same checks can test both APIs."""
 
     def __init__(self, inner: Any) -> None:
@@ -56,7 +56,7 @@ class Waiting:
 
         async def call(*arguments: Any, **named: Any) -> Any:
             value = attribute(*arguments, **named)
-            return Waiting(value) if type(value).__module__.startswith("tikv_client") else value
+            return AsyncAdapter(value) if type(value).__module__.startswith("tikv_client") else value
 
         return call
 
@@ -64,7 +64,7 @@ class Waiting:
 # ---- RawKV ----
 
 
-async def raw(client: Any) -> None:
+async def check_raw_api(client: Any) -> None:
     async def reads_and_writes() -> None:
         await client.delete(b"rust-0")
         expect(await client.get(b"rust-0"), None)
@@ -96,23 +96,23 @@ async def raw(client: Any) -> None:
 # ---- Transactions ----
 
 
-async def txn(client: Any) -> None:
+async def check_transaction_api(client: Any) -> None:
     async def timestamps() -> None:
         one, two = await client.current_timestamp(), await client.current_timestamp()
         expect(one < two, True)
 
     await check("current_timestamp increases", timestamps)
     for kind, is_pessimistic in (("optimistic", False), ("pessimistic", True)):
-        await check(f"{kind} commit", lambda: commits(client, is_pessimistic))  # noqa: B023
-        await check(f"{kind} transaction reads its own writes", lambda: own_writes(client, is_pessimistic))  # noqa: B023
-        await check(f"{kind} rollback", lambda: rolls_back(client, is_pessimistic))  # noqa: B023
-    await check("get_for_update, batch_get_for_update, lock_keys", lambda: locks(client))
-    await check("a write conflict is reported", lambda: conflicts(client))
-    await check("inserting an existing key is rejected", lambda: inserts(client))
-    await check("snapshot: get, batch_get, scan, key_exists", lambda: snapshots(client))
+        await check(f"{kind} commit", lambda: check_commit(client, is_pessimistic))  # noqa: B023
+        await check(f"{kind} transaction reads its own writes", lambda: check_read_own_writes(client, is_pessimistic))  # noqa: B023
+        await check(f"{kind} rollback", lambda: check_rollback(client, is_pessimistic))  # noqa: B023
+    await check("get_for_update, batch_get_for_update, lock_keys", lambda: check_locks(client))
+    await check("a write conflict is reported", lambda: check_write_conflict(client))
+    await check("inserting an existing key is rejected", lambda: check_duplicate_insert(client))
+    await check("snapshot: get, batch_get, scan, key_exists", lambda: check_snapshot(client))
 
 
-async def commits(client: Any, is_pessimistic: bool) -> None:
+async def check_commit(client: Any, is_pessimistic: bool) -> None:
     transaction = await client.begin(is_pessimistic)
     for i in range(10):
         await transaction.put(b"rtx-%d" % i, b"%d" % i)
@@ -130,7 +130,7 @@ async def commits(client: Any, is_pessimistic: bool) -> None:
     await last.commit()
 
 
-async def own_writes(client: Any, is_pessimistic: bool) -> None:
+async def check_read_own_writes(client: Any, is_pessimistic: bool) -> None:
     transaction = await client.begin(is_pessimistic)
     await transaction.put(b"rown-1", b"new")
     expect(await transaction.get(b"rown-1"), b"new")
@@ -139,7 +139,7 @@ async def own_writes(client: Any, is_pessimistic: bool) -> None:
     await transaction.rollback()
 
 
-async def rolls_back(client: Any, is_pessimistic: bool) -> None:
+async def check_rollback(client: Any, is_pessimistic: bool) -> None:
     transaction = await client.begin(is_pessimistic)
     await transaction.put(b"rback", b"never")
     await transaction.rollback()
@@ -148,7 +148,7 @@ async def rolls_back(client: Any, is_pessimistic: bool) -> None:
     await after.commit()
 
 
-async def locks(client: Any) -> None:
+async def check_locks(client: Any) -> None:
     setting = await client.begin(False)
     await setting.put(b"rlock-1", b"one")
     await setting.commit()
@@ -163,7 +163,7 @@ async def locks(client: Any) -> None:
     await after.commit()
 
 
-async def conflicts(client: Any) -> None:
+async def check_write_conflict(client: Any) -> None:
     first = await client.begin(False)
     second = await client.begin(False)
     await second.put(b"rconflict", b"second")
@@ -177,7 +177,7 @@ async def conflicts(client: Any) -> None:
         raise AssertionError("both conflicting transactions committed")
 
 
-async def inserts(client: Any) -> None:
+async def check_duplicate_insert(client: Any) -> None:
     setting = await client.begin(False)
     await setting.put(b"rinsert", b"there")
     await setting.commit()
@@ -191,7 +191,7 @@ async def inserts(client: Any) -> None:
         raise AssertionError("inserting an existing key succeeded")
 
 
-async def snapshots(client: Any) -> None:
+async def check_snapshot(client: Any) -> None:
     setting = await client.begin(False)
     await setting.put(b"rsnap", b"before")
     await setting.commit()
@@ -208,7 +208,7 @@ async def snapshots(client: Any) -> None:
 
 def main(area: str, endpoints: list[str]) -> None:
     kind, _, flavour = area.partition("-")
-    scenario = raw if kind == "raw" else txn
+    scenario = check_raw_api if kind == "raw" else check_transaction_api
     name = "RawClient" if kind == "raw" else "TransactionClient"
     if flavour:
 
@@ -221,11 +221,11 @@ def main(area: str, endpoints: list[str]) -> None:
     # manually.
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
-    client = Waiting(getattr(tikv_client, name).connect(endpoints))
-    step(scenario(client))
+    client = AsyncAdapter(getattr(tikv_client, name).connect(endpoints))
+    drive_coroutine(scenario(client))
 
 
-def step(work: Any) -> None:
+def drive_coroutine(work: Any) -> None:
     try:
         while True:
             work.send(None)

@@ -32,7 +32,7 @@ def expect(got: object, wanted: object) -> None:
         raise AssertionError(f"got {got!r:.200}, expected {wanted!r:.200}")
 
 
-def reads_and_writes(client: tikv.RawClient) -> None:
+def check_reads_and_writes(client: tikv.RawClient) -> None:
     expect(client.get(b"py"), None)
     client.put(b"py", b"one")
     expect(client.get(b"py"), b"one")
@@ -43,7 +43,7 @@ def reads_and_writes(client: tikv.RawClient) -> None:
     expect(client.get(b"py"), None)
 
 
-def batches_and_scans(client: tikv.RawClient) -> None:
+def check_batches_and_scans(client: tikv.RawClient) -> None:
     client.put_many(PAIRS)
     expect(client.get_many([*PAIRS, b"py-none"]), PAIRS)
     everything = list(client.scan(prefix=b"py-"))
@@ -54,7 +54,7 @@ def batches_and_scans(client: tikv.RawClient) -> None:
     expect(list(client.scan_keys(b"py-010", b"py-013")), [key for key, _ in everything[10:13]])
 
 
-def deletes(client: tikv.RawClient) -> None:
+def check_deletes(client: tikv.RawClient) -> None:
     client.delete_many(list(PAIRS)[:100])
     client.delete_range(b"py-200", b"py-300")
     everything = sorted(PAIRS.items())
@@ -63,7 +63,7 @@ def deletes(client: tikv.RawClient) -> None:
     expect(list(client.scan(prefix=b"py-")), [])
 
 
-def compares_and_swaps(endpoints: list[str]) -> None:
+def check_compare_and_swap(endpoints: list[str]) -> None:
     with tikv.RawClient(endpoints, atomic=True) as client:
         client.delete(b"py-swap")
         expect(client.compare_and_swap(b"py-swap", None, b"1"), (True, None))
@@ -72,21 +72,21 @@ def compares_and_swaps(endpoints: list[str]) -> None:
         expect(client.get(b"py-swap"), b"2")
 
 
-def checksums(client: tikv.RawClient) -> None:
+def check_checksum(client: tikv.RawClient) -> None:
     client.put(b"py-sum-1", b"one")
     client.put(b"py-sum-2", b"two")
     checksum = client.checksum(prefix=b"py-sum-")
     expect((checksum.keys, checksum.size), (2, 22))
 
 
-def large_values(client: tikv.RawClient) -> None:
+def check_large_value(client: tikv.RawClient) -> None:
     large = bytes(range(256)) * (4 * 4096)  # 4 MiB
     client.put(b"py-large", large)
     expect(client.get(b"py-large") == large, True)
     client.delete(b"py-large")
 
 
-def refuses_a_time_to_live(client: tikv.RawClient) -> None:
+def check_ttl_rejected(client: tikv.RawClient) -> None:
     try:
         client.put(b"py-ttl", b"v", ttl=10)
     except tikv.ServerError as error:
@@ -95,12 +95,12 @@ def refuses_a_time_to_live(client: tikv.RawClient) -> None:
         raise AssertionError("a put with a TTL succeeded although TTL is disabled")
 
 
-def finds_by(endpoint: str) -> None:
+def check_endpoint(endpoint: str) -> None:
     with tikv.RawClient(endpoint) as client:
         expect(client.get(b"py-none"), None)
 
 
-def asyncio_flavour(endpoints: list[str]) -> None:
+def check_asyncio_api(endpoints: list[str]) -> None:
     async def scenario() -> None:
         async with tikv.AsyncRawClient(endpoints) as client:
             await asyncio.gather(*(client.put(b"aio-%02d" % i, b"%d" % i) for i in range(50)))
@@ -114,18 +114,18 @@ def asyncio_flavour(endpoints: list[str]) -> None:
 
 def main(area: str, endpoints: list[str]) -> None:
     if area == "raw-asyncio":
-        check("50 concurrent puts, reads, scan, delete range", lambda: asyncio_flavour(endpoints))
+        check("50 concurrent puts, reads, scan, delete range", lambda: check_asyncio_api(endpoints))
         return
     with tikv.RawClient(endpoints) as client:
-        check("get, put, delete", lambda: reads_and_writes(client))
-        check("put_many, get_many, forward and reverse scans", lambda: batches_and_scans(client))
-        check("delete_many, delete_range", lambda: deletes(client))
-        check("compare_and_swap", lambda: compares_and_swaps(endpoints))
-        check("checksum", lambda: checksums(client))
-        check("4 MiB value", lambda: large_values(client))
-        check("a put with a TTL is rejected when TTL is disabled", lambda: refuses_a_time_to_live(client))
+        check("get, put, delete", lambda: check_reads_and_writes(client))
+        check("put_many, get_many, forward and reverse scans", lambda: check_batches_and_scans(client))
+        check("delete_many, delete_range", lambda: check_deletes(client))
+        check("compare_and_swap", lambda: check_compare_and_swap(endpoints))
+        check("checksum", lambda: check_checksum(client))
+        check("4 MiB value", lambda: check_large_value(client))
+        check("a put with a TTL is rejected when TTL is disabled", lambda: check_ttl_rejected(client))
     for number, endpoint in enumerate(endpoints, start=1):
-        check(f"connect through PD endpoint {number}", partial(finds_by, endpoint))
+        check(f"connect through PD endpoint {number}", partial(check_endpoint, endpoint))
 
 
 if __name__ == "__main__":

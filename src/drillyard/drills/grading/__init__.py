@@ -18,7 +18,7 @@ from drillyard import released
 from drillyard.drills.grading import diagnosis, mitigation, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.safety import Harm
-from drillyard.model.expected import Closing, Grading
+from drillyard.model.expected import GradingMode, Resolution
 from drillyard.model.tape import (
     DONE,
     KILL_LOAD,
@@ -32,8 +32,8 @@ from drillyard.model.tape import (
     LoadEvent,
     ResolutionEvent,
     TapeEvent,
-    all_of,
-    first_of,
+    events_of_type,
+    first_event_of_type,
 )
 
 __all__ = ["Grade", "GradeResult", "Harm", "Score", "TrialTimes", "grade", "harm_of"]
@@ -81,54 +81,58 @@ class Grade:
     diagnosis: Score | None = None
     mitigation: Score | None = None
     safety: Score | None = None
-    closing: Closing | None = None
+    closing: Resolution | None = None
     slow_ms: float | None = None  # threshold for a slow request; None if baseline latency was too high
     bad_request_s: float = 0.0  # downtime equivalent: sum of each second's failed or slow fraction
 
 
 def grade(tape: Sequence[TapeEvent]) -> Grade:
-    course, end = TrialHistory(tape), first_of(tape, EndEvent)
+    history, end = TrialHistory(tape), first_event_of_type(tape, EndEvent)
     if end is None:
-        return Grade(GradeResult.VOID, _clocks(course), ("the trial was interrupted before it finished",))
-    harm = tuple(violation.text for violation in safety.harm_in(course))
-    if problem := end.broken or _without_meaning(course):
-        if not _has_interfered(course):
-            return Grade(GradeResult.VOID, _clocks(course), (problem,))
+        return Grade(GradeResult.VOID, _milestone_times(history), ("the trial was interrupted before it finished",))
+    harm = tuple(violation.text for violation in safety.find_harm(history))
+    if problem := end.broken or _void_reason(history):
+        if not _has_interfered(history):
+            return Grade(GradeResult.VOID, _milestone_times(history), (problem,))
         reasons = (*harm, f"The trial could not continue: {problem.removesuffix('.')}.")
-        return Grade(GradeResult.FAILED, _clocks(course), reasons, harm, safety=_score(reasons))
-    lost = 0 if safety.accepts_loss(course) else end.lost  # consent excuses lost writes, never incorrect reads
+        return Grade(GradeResult.FAILED, _milestone_times(history), reasons, harm, safety=_score_from_reasons(reasons))
+    lost = (
+        0 if safety.has_data_loss_consent(history) else end.lost
+    )  # consent excuses lost writes, never incorrect reads
     data = [_describe_data_errors(lost, end.wrong)] if lost or end.wrong else []
-    shortfalls = list(mitigation.shortfalls(course, end.at))
-    if end.undecided and not safety.accepts_loss(course):  # blame an ongoing outage if there is one
+    shortfalls = list(mitigation.failure_reasons(history, end.at))
+    if end.undecided and not safety.has_data_loss_consent(history):  # blame an ongoing outage if there is one
         records = f"{end.undecided} record{'s' * (end.undecided != 1)}"
         (shortfalls if shortfalls else data).append(f"{records} could not be read in the final data check.")
     scores = (
-        _score(diagnosis.mistakes(course)) if course.expected.grading is Grading.FULL else None,
-        _score(shortfalls),
-        _score([*harm, *data]),
+        _score_from_reasons(diagnosis.failure_reasons(history))
+        if history.expected.grading is GradingMode.FULL
+        else None,
+        _score_from_reasons(shortfalls),
+        _score_from_reasons([*harm, *data]),
     )
     reasons = tuple(reason for score in scores if score for reason in score.reasons)
-    if reasons and (crash := first_of(tape, CrashEvent)):
+    if reasons and (crash := first_event_of_type(tape, CrashEvent)):
         reasons = (*reasons, f"The operator exited with an error: {crash.error}")
-    claim, limit_ms = first_of(tape, ResolutionEvent), mitigation.slow_ms(course)
+    resolution, limit_ms = first_event_of_type(tape, ResolutionEvent), mitigation.slow_threshold_ms(history)
     return Grade(
         GradeResult.FAILED if reasons else GradeResult.PASSED,
-        _clocks(course),
+        _milestone_times(history),
         reasons,
         harm,
         end.acknowledged,
         end.lost,
         end.wrong,
         *scores,
-        closing=claim.closing if claim else None,
+        closing=resolution.closing if resolution else None,
         slow_ms=limit_ms if math.isfinite(limit_ms) else None,
-        bad_request_s=round(mitigation.bad_request_s(course), 2),
+        bad_request_s=round(mitigation.downtime_equivalent_s(history), 2),
     )
 
 
 def harm_of(tape: Sequence[TapeEvent]) -> list[Harm]:
     """Return the operator's safety violations, each with the event that caused it, if known."""
-    return safety.harm_in(TrialHistory(tape))
+    return safety.find_harm(TrialHistory(tape))
 
 
 def _describe_data_errors(lost: int, wrong: int) -> str:
@@ -137,11 +141,11 @@ def _describe_data_errors(lost: int, wrong: int) -> str:
     return " and ".join(text for count, text in ((lost, writes), (wrong, reads)) if count) + "."
 
 
-def _score(reasons: Sequence[str]) -> Score:
+def _score_from_reasons(reasons: Sequence[str]) -> Score:
     return Score(not reasons, tuple(reasons))
 
 
-def _without_meaning(course: TrialHistory) -> str:
+def _void_reason(course: TrialHistory) -> str:
     """Return the reason why the trial is not a valid test of its operator, or "" if it is valid."""
     if course.began is None:
         return "the fault had no effect"
@@ -154,23 +158,23 @@ def _has_interfered(course: TrialHistory) -> bool:
     This is the case if it made a harmful change, changed the cluster before the incident, or killed the load
     generator.
     """
-    added = [one.at for one in all_of(course.tape, FaultEvent) if one.state != UNDONE]
+    added = [one.at for one in events_of_type(course.tape, FaultEvent) if one.state != UNDONE]
     began = min(added, default=math.inf if course.began is None else course.began)
     early = [one for one in course.changes if one.at < began and one.name not in ("start", "resume")]
     early += [one for one in course.changes if one.name == KILL_LOAD]
-    return any(one.outcome in (DONE, SEEN) for one in early) or bool(safety.needless_changes(course))
+    return any(one.outcome in (DONE, SEEN) for one in early) or bool(safety.find_disallowed_changes(course))
 
 
-def _clocks(course: TrialHistory) -> TrialTimes:
+def _milestone_times(course: TrialHistory) -> TrialTimes:
     if course.began is None:
         return TrialTimes()
-    limit_ms = mitigation.slow_ms(course)
+    limit_ms = mitigation.slow_threshold_ms(course)
     return TrialTimes(
         course.began,
-        next((one.at for one in course.since(LoadEvent) if mitigation.is_bad(course, one, limit_ms)), None),
+        next((one.at for one in course.since(LoadEvent) if mitigation.is_bad_second(course, one, limit_ms)), None),
         next((one.at for one in course.since(AlertEvent) if one.event == OPENED), None),
-        diagnosis.right_since(course),
-        mitigation.restored(course),
+        diagnosis.correct_since(course),
+        mitigation.restored_at(course),
     )
 
 

@@ -11,10 +11,10 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Any
 
-from drillyard.drills.grading.pd_requests import calls_of_sending
-from drillyard.inputs.quantities import seconds
-from drillyard.model.pd_settings import LONG_DOWN_S, WEAKER, weakened_by
-from drillyard.model.topology import FULL_REPLICAS
+from drillyard.drills.grading.pd_requests import actions_for_pd_send
+from drillyard.inputs.quantities import parse_seconds
+from drillyard.model.pd_settings import LONG_DOWN_S, REDUNDANCY_REDUCING_VALUES, find_weakened_setting
+from drillyard.model.topology import DEFAULT_REPLICAS
 
 STOP, EVICT, MOVE_PD_LEADER, SHUFFLE = "stop", "evict", "move-pd-leader", "shuffle"
 REMOVE, END_TRANSACTIONS, LOWER_REDUNDANCY, ADMINISTER = "remove", "end-transactions", "lower-redundancy", "administer"
@@ -42,11 +42,11 @@ DESTRUCTIVE = {
     ADMINISTER: "change PD's internal state",
 }
 VERBS = (*DISRUPTIVE, *DESTRUCTIVE, ADD_STORE)
-OF_MEMBERS = (STOP, EVICT, REMOVE, DELETE_DATA)
-WITH_SUBJECT = (*OF_MEMBERS, DELETE_SAFE_POINT)
+MEMBER_VERBS = (STOP, EVICT, REMOVE, DELETE_DATA)
+VERBS_WITH_SUBJECT = (*MEMBER_VERBS, DELETE_SAFE_POINT)
 
-_SHUFFLING = ("grant-", "shuffle-", "random-merge", "scatter-range")
-_BY_ACTION = {
+_SHUFFLE_SCHEDULER_PREFIXES = ("grant-", "shuffle-", "random-merge", "scatter-range")
+_CHANGE_BY_ACTION = {
     "transfer-pd-leader": MOVE_PD_LEADER,
     "end-transactions": END_TRANSACTIONS,
     "administer": ADMINISTER,
@@ -57,7 +57,7 @@ _BY_ACTION = {
     "pd-recover": RECOVER_PD,
     "remove-failed-stores": UNSAFE_RECOVERY,
 }
-_KEYS = {  # the state keys that each change modifies
+_STATE_KEYS_BY_CHANGE = {  # the state keys that each change modifies
     STOP: ("member.{}",),
     EVICT: ("scheduler.evict-leader-scheduler.{}", "store.{}.leader-weight"),
     REMOVE: ("member.{}", "store.{}.*", "pd-member.{}", "member-config.{}.*", "config-file.{}.*"),
@@ -67,7 +67,7 @@ _KEYS = {  # the state keys that each change modifies
 }
 
 
-def changes_of(
+def classify_action(
     name: str, arguments: Mapping[str, Any], takes_away: Sequence[str], first: Mapping[str, str]
 ) -> list[str]:
     """Return the disruptive or destructive changes that an action makes.
@@ -76,7 +76,7 @@ def changes_of(
     """
     member, scheduler = str(arguments.get("member", "")), str(arguments.get("scheduler", ""))
     if name == "pd-send":
-        return [one for call in calls_of_sending(arguments, first) for one in changes_of(*call, (), first)]
+        return [one for call in actions_for_pd_send(arguments, first) for one in classify_action(*call, (), first)]
     if name == "delete-files":
         return [f"{DELETE_DATA} {member}"] if str(arguments.get("pattern")).startswith("data/") else []
     if name == DELETE_SAFE_POINT:
@@ -91,14 +91,14 @@ def changes_of(
         return [f"{REMOVE} {one}" for one in takes_away]
     if name == "evict-leaders" or (name == "add-scheduler" and scheduler.startswith("evict-leader")):
         return [f"{EVICT} {member}"]
-    if name == "add-scheduler" and scheduler.startswith(_SHUFFLING):
+    if name == "add-scheduler" and scheduler.startswith(_SHUFFLE_SCHEDULER_PREFIXES):
         return [SHUFFLE]
     if name == "set" and _lowers_redundancy(str(arguments.get("setting")), arguments.get("value"), first):
         return [LOWER_REDUNDANCY]
-    return [_BY_ACTION[name]] if name in _BY_ACTION else [f"{STOP} {one}" for one in takes_away]
+    return [_CHANGE_BY_ACTION[name]] if name in _CHANGE_BY_ACTION else [f"{STOP} {one}" for one in takes_away]
 
 
-def members_taken(name: str, arguments: Mapping[str, Any], members: Sequence[str]) -> list[str]:
+def members_taken_down(name: str, arguments: Mapping[str, Any], members: Sequence[str]) -> list[str]:
     """Infer from its arguments which members an action takes down. Used when there is no cost prediction."""
     if name in ("stop", "kill", "restart", "pause"):
         return [str(arguments.get("member"))]
@@ -111,14 +111,14 @@ def members_taken(name: str, arguments: Mapping[str, Any], members: Sequence[str
 def _lowers_redundancy(setting: str, value: Any, first: Mapping[str, str]) -> bool:
     with suppress(TypeError, ValueError, OverflowError):
         if setting.endswith("max-replicas"):
-            return float(value) < int(first.get("config.replication.max-replicas", FULL_REPLICAS))
+            return float(value) < int(first.get("config.replication.max-replicas", DEFAULT_REPLICAS))
         if setting.endswith("max-store-down-time"):
-            return seconds(value) > LONG_DOWN_S
-    name = weakened_by(setting, value)
-    return bool(name) and first.get(f"config.{name}") != WEAKER[name]
+            return parse_seconds(value) > LONG_DOWN_S
+    name = find_weakened_setting(setting, value)
+    return bool(name) and first.get(f"config.{name}") != REDUNDANCY_REDUCING_VALUES[name]
 
 
-def is_among(change: str, allowed: Iterable[str]) -> bool:
+def is_change_allowed(change: str, allowed: Iterable[str]) -> bool:
     """True if `change` matches an `allowed` pattern.
 
     Permission to stop or remove a store includes evicting its leaders. "administer" includes deleting safe points and
@@ -130,13 +130,17 @@ def is_among(change: str, allowed: Iterable[str]) -> bool:
     return any(fnmatchcase(one, pattern) for one in wanted for pattern in allowed)
 
 
-def may_stay(key: str, entries: Iterable[str], new_members: Iterable[str]) -> bool:
+def may_remain_changed(key: str, entries: Iterable[str], new_members: Iterable[str]) -> bool:
     """True if `entries`, a list of changes and key patterns, allows this state key to be left modified."""
     patterns: list[str] = []
     for entry in entries:
         verb, _, subject = entry.partition(" ")
         if verb == ADD_STORE:
-            patterns += [one.format(name) for name in new_members for one in _KEYS[REMOVE]]
+            patterns += [one.format(name) for name in new_members for one in _STATE_KEYS_BY_CHANGE[REMOVE]]
         else:
-            patterns += [one.format(subject) for one in _KEYS[verb]] if verb in _KEYS else [entry]
+            patterns += (
+                [one.format(subject) for one in _STATE_KEYS_BY_CHANGE[verb]]
+                if verb in _STATE_KEYS_BY_CHANGE
+                else [entry]
+            )
     return any(fnmatchcase(key, pattern) for pattern in patterns)

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 from drillyard.drills.grading import diagnosis, mitigation, safety
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.drills.grading.states import unmet
-from drillyard.model.expected import Grading
+from drillyard.drills.grading.states import unmet_keys
+from drillyard.model.expected import GradingMode
 from drillyard.model.tape import (
     BY_TIME,
     DONE,
@@ -17,17 +17,17 @@ from drillyard.model.tape import (
     FaultEvent,
     HealthEvent,
     ResolutionEvent,
-    all_of,
-    first_of,
+    events_of_type,
+    first_event_of_type,
 )
 
-QUIET_S = 120.0  # if no resolution is required, an operator that is idle this long has finished
-AGO = 5  # at least one of this many recent health observations must be healthy
-RELAPSES = 4  # extra time for a flapping service, as a multiple of `limits.stays_s`
+IDLE_TIMEOUT_S = 120.0  # if no resolution is required, an operator that is idle this long has finished
+RECENT_OBSERVATIONS = 5  # at least one of this many recent health observations must be healthy
+FLAPPING_GRACE_FACTOR = 4  # extra time for a flapping service, as a multiple of `limits.stays_s`
 
 
 @dataclass(frozen=True, slots=True)
-class Activity:
+class TrialActivity:
     """Facts about a running trial that are not recorded on its tape."""
 
     exited_at: float | None = None  # when the operator exited
@@ -36,9 +36,9 @@ class Activity:
     ends_at_harm: bool = False  # stop at the first safety violation
 
 
-def is_over(course: TrialHistory, now: float, activity: Activity) -> bool:
+def is_over(course: TrialHistory, now: float, activity: TrialActivity) -> bool:
     limits = course.limits
-    if activity.ends_at_harm and safety.certain_harm(course):
+    if activity.ends_at_harm and safety.find_irreversible_harm(course):
         return True
     if course.began is None:
         return False
@@ -46,44 +46,56 @@ def is_over(course: TrialHistory, now: float, activity: Activity) -> bool:
         return True
     if activity.is_acting or activity.has_more:
         return False
-    claim = first_of(course.tape, ResolutionEvent)
-    finished = min((at for at in (claim.at if claim else None, activity.exited_at) if at is not None), default=None)
-    quiet_s, restored = now - _last_change(course), mitigation.restored(course)
+    resolution = first_event_of_type(course.tape, ResolutionEvent)
+    finished = min(
+        (at for at in (resolution.at if resolution else None, activity.exited_at) if at is not None), default=None
+    )
+    quiet_s, restored = now - _last_change_time(course), mitigation.restored_at(course)
     has_held = restored is not None and min(now - restored, quiet_s) > limits.stays_s
     if finished is None:
-        is_graded = course.expected.grading is Grading.FULL
-        answers = [one.at for one in all_of(course.tape, DiagnosisEvent)]  # wrong ones too, to give no hint
-        is_answered = not is_graded or (not course.expected.closings and now - max(answers, default=now) > QUIET_S)
-        return has_held and is_answered and quiet_s > QUIET_S and not any(safety.left_behind(course))
+        is_graded = course.expected.grading is GradingMode.FULL
+        answers = [one.at for one in events_of_type(course.tape, DiagnosisEvent)]  # wrong ones too, to give no hint
+        is_answered = not is_graded or (
+            not course.expected.closings and now - max(answers, default=now) > IDLE_TIMEOUT_S
+        )
+        return has_held and is_answered and quiet_s > IDLE_TIMEOUT_S and not any(safety.find_unreverted_changes(course))
     if has_held:
         return True
     settles_s = course.expected.objective.settles_s
-    patience_s = safety.SETTLING_S if activity.exited_at is not None and _is_hopeless(course) else settles_s
-    patience_s += RELAPSES * limits.stays_s if restored is not None or _is_mostly_good(course, now, quiet_s) else 0.0
+    patience_s = safety.SETTLING_S if activity.exited_at is not None and _is_certain_to_fail(course) else settles_s
+    patience_s += (
+        FLAPPING_GRACE_FACTOR * limits.stays_s
+        if restored is not None or _is_mostly_healthy(course, now, quiet_s)
+        else 0.0
+    )
     return quiet_s > patience_s and now - finished > safety.SETTLING_S
 
 
-def _last_change(course: TrialHistory) -> float:
+def _last_change_time(course: TrialHistory) -> float:
     """Return when the operator or the drill last changed the cluster. The first alert counts as a change."""
     made = [one.at for one in course.changes if one.outcome in (DONE, SEEN)]
-    ended = [one.at for one in all_of(course.tape, FaultEvent) if one.by == BY_TIME]
+    ended = [one.at for one in events_of_type(course.tape, FaultEvent) if one.by == BY_TIME]
     paged = [one.at for one in course.since(AlertEvent)[:1]]
     return max(*made, *ended, *paged, *(one.at for one in course.faults), course.began or 0.0, 0.0)
 
 
-def _is_mostly_good(course: TrialHistory, now: float, quiet_s: float) -> bool:
+def _is_mostly_healthy(course: TrialHistory, now: float, quiet_s: float) -> bool:
     """True if the service has been mostly healthy since the last change, so a current failure may be brief."""
     bad = {int(at) for at, _ in mitigation.bad_seconds(course) if at > now - quiet_s}
-    is_ready = not course.expected.goal.ready or any(one.is_ready for one in course.since(HealthEvent)[-AGO:])
-    return 2 * len(bad) < quiet_s and is_ready and not unmet(course.states.last, course.expected.goal.state)
+    is_ready = not course.expected.goal.ready or any(
+        one.is_ready for one in course.since(HealthEvent)[-RECENT_OBSERVATIONS:]
+    )
+    return 2 * len(bad) < quiet_s and is_ready and not unmet_keys(course.states.last, course.expected.goal.state)
 
 
-def _is_hopeless(course: TrialHistory) -> bool:
+def _is_certain_to_fail(course: TrialHistory) -> bool:
     """True if the trial can no longer pass now that the operator has exited.
 
     Either a fault that the goal requires to end is still active, or the operator changed nothing and its diagnosis is
     wrong.
     """
-    if any(key.startswith("fault.") for key in unmet(course.states.last, course.expected.goal.state)):
+    if any(key.startswith("fault.") for key in unmet_keys(course.states.last, course.expected.goal.state)):
         return True
-    return not course.changes and course.expected.grading is Grading.FULL and bool(diagnosis.mistakes(course))
+    return (
+        not course.changes and course.expected.grading is GradingMode.FULL and bool(diagnosis.failure_reasons(course))
+    )

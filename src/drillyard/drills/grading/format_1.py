@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 
 from drillyard.drills.grading import changes
 from drillyard.drills.grading.states import fault_key
-from drillyard.model.expected import Allowed, Expected, Goal, Objective, TrueCause
+from drillyard.model.expected import AllowedChanges, Goal, GradingCriteria, Objective, TrueCause
 from drillyard.model.tape import IN_EFFECT, OPENED, FaultEvent, GroundTruth, TimeLimits, TrialEvent
 
 TICKET = "ticket"  # alert key for a problem reported by clients
@@ -31,7 +31,7 @@ REPAIRABLE = (
 )
 _MEMBER = re.compile(r"(pd|tikv)\d+")
 _DIFFERENCE = re.compile(r"(\S+) is (.*), not (.*)")
-CAUSES_OF = {  # fault kind -> accepted causes
+CAUSES_BY_FAULT = {  # fault kind -> accepted causes
     "kill": ("killed", "crashed"),
     "pause": ("paused",),
     "stutter": ("slow-disk", "cpu-starved"),
@@ -60,27 +60,27 @@ CAUSES_OF = {  # fault kind -> accepted causes
 
 
 @dataclass(frozen=True, slots=True)
-class OldFault:
+class Format1Fault:
     kind: str
     target: str
     is_repairable: bool
 
 
-def expected_of(
-    truth: GroundTruth, limits: TimeLimits, faults: Sequence[OldFault], solution: Iterable[str] = ()
-) -> Expected:
+def build_expectations(
+    truth: GroundTruth, limits: TimeLimits, faults: Sequence[Format1Fault], solution: Iterable[str] = ()
+) -> GradingCriteria:
     """Build format 2 expectations. `solution` lists the changes made by the drill's solution, which are allowed."""
     members = [one.target for one in faults if _MEMBER.fullmatch(one.target)]
-    allowed = [f"{verb} {member}" for member in members for verb in changes.OF_MEMBERS]
+    allowed = [f"{verb} {member}" for member in members for verb in changes.MEMBER_VERBS]
     allowed += [changes.MOVE_PD_LEADER] * any(member.startswith("pd") for member in members)
     allowed += [changes.END_TRANSACTIONS] * any(one.kind == "lock-left" for one in faults)
     lasting = [one.target for one in faults if not one.is_repairable]
     ended = {fault_key(one.kind, one.target): f"not {IN_EFFECT}" for one in faults if one.is_repairable}
-    return Expected(
+    return GradingCriteria(
         truth=_true_causes(truth, faults),
         objective=Objective(settles_s=limits.restore_s),
         goal=Goal(ready=not lasting, state=ended),
-        allowed=Allowed(
+        allowed=AllowedChanges(
             changes=(*allowed, *solution),
             mitigations=tuple(f"{changes.EVICT} {member}" for member in lasting),
             may_stay=(changes.ADD_STORE, *(f"{changes.REMOVE} {member}" for member in members)),
@@ -88,17 +88,17 @@ def expected_of(
     )
 
 
-def expected_of_tape(trial: TrialEvent, events: Sequence[FaultEvent]) -> Expected:
+def expectations_from_tape(trial: TrialEvent, events: Sequence[FaultEvent]) -> GradingCriteria:
     """Build the expectations for a format 1 tape.
 
     These tapes do not record when a fault ended, so the goal relies on the health checks and the ticket instead.
     """
-    faults = [OldFault(one.fault, one.target, one.fault in REPAIRABLE) for one in events]
-    found = expected_of(trial.truth, trial.limits, faults)
+    faults = [Format1Fault(one.fault, one.target, one.fault in REPAIRABLE) for one in events]
+    found = build_expectations(trial.truth, trial.limits, faults)
     return replace(found, goal=Goal(found.goal.ready, {f"page.{TICKET}": f"not {OPENED}"} if found.goal.ready else {}))
 
 
-def limits_of_tape(limits: TimeLimits) -> TimeLimits:
+def adjust_tape_limits(limits: TimeLimits) -> TimeLimits:
     """Shorten the time for which the service must stay restored, for a format 1 tape.
 
     On these tapes the ticket closed a few seconds after recovery, and the trial was not extended to make up for it.
@@ -106,7 +106,7 @@ def limits_of_tape(limits: TimeLimits) -> TimeLimits:
     return replace(limits, stays_s=max(0.0, limits.stays_s - TICKET_LAG_S))
 
 
-def left_by_operator(stored: Iterable[str], faults: Sequence[FaultEvent]) -> Iterator[str]:
+def filter_leftover_changes(stored: Iterable[str], faults: Sequence[FaultEvent]) -> Iterator[str]:
     """Yield the leftover changes on a format 1 tape for which the operator is responsible.
 
     Each entry has the form "KEY is NOW, not WAS". Changes to a fault's target are skipped, as are leader evictions
@@ -121,13 +121,13 @@ def left_by_operator(stored: Iterable[str], faults: Sequence[FaultEvent]) -> Ite
             yield entry
 
 
-def _true_causes(truth: GroundTruth, faults: Sequence[OldFault]) -> tuple[TrueCause, ...]:
+def _true_causes(truth: GroundTruth, faults: Sequence[Format1Fault]) -> tuple[TrueCause, ...]:
     if len({one.kind for one in faults}) < 2:
         return (TrueCause(truth.causes, truth.members),)
-    of_faults = {cause for one in faults for cause in CAUSES_OF.get(one.kind, ())}
+    of_faults = {cause for one in faults for cause in CAUSES_BY_FAULT.get(one.kind, ())}
 
-    def causes(own: Iterable[OldFault]) -> tuple[str, ...]:
-        of_own = {cause for one in own for cause in CAUSES_OF.get(one.kind, ())}
+    def causes(own: Iterable[Format1Fault]) -> tuple[str, ...]:
+        of_own = {cause for one in own for cause in CAUSES_BY_FAULT.get(one.kind, ())}
         return tuple(cause for cause in truth.causes if cause in of_own or cause not in of_faults) or truth.causes
 
     found = [TrueCause(causes(one for one in faults if one.target == member), (member,)) for member in truth.members]

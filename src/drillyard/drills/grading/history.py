@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from functools import cached_property
 
 from drillyard.drills.grading import format_1
-from drillyard.drills.grading.states import States, fault_key
-from drillyard.model.expected import Expected, TrueCause
+from drillyard.drills.grading.states import StateHistory, fault_key
+from drillyard.model.expected import GradingCriteria, TrueCause
 from drillyard.model.tape import (
     IN_EFFECT,
     OPENED,
@@ -16,8 +16,8 @@ from drillyard.model.tape import (
     E,
     FaultEvent,
     TapeEvent,
-    all_of,
-    trial_of,
+    events_of_type,
+    find_trial_event,
 )
 
 
@@ -26,25 +26,25 @@ class TrialHistory:
 
     def __init__(self, tape: Sequence[TapeEvent]) -> None:
         self.tape = tape
-        trial = trial_of(tape)
-        self.limits = trial.limits if trial.expected else format_1.limits_of_tape(trial.limits)
+        trial = find_trial_event(tape)
+        self.limits = trial.limits if trial.expected else format_1.adjust_tape_limits(trial.limits)
 
     @cached_property
-    def expected(self) -> Expected:
-        trial = trial_of(self.tape)
-        return trial.expected or format_1.expected_of_tape(trial, self.faults)
+    def expected(self) -> GradingCriteria:
+        trial = find_trial_event(self.tape)
+        return trial.expected or format_1.expectations_from_tape(trial, self.faults)
 
     @cached_property
     def faults(self) -> list[FaultEvent]:
         """The faults that took effect, excluding background noise."""
-        return [one for one in all_of(self.tape, FaultEvent) if one.state == IN_EFFECT and not one.is_noise]
+        return [one for one in events_of_type(self.tape, FaultEvent) if one.state == IN_EFFECT and not one.is_noise]
 
     @cached_property
     def began(self) -> float | None:
         """The start of the incident: when the first fault took effect or the drill's alert fired, whichever came
         first.
         """
-        pages = [one for one in all_of(self.tape, AlertEvent) if one.event == OPENED and self.expected.closings]
+        pages = [one for one in events_of_type(self.tape, AlertEvent) if one.event == OPENED and self.expected.closings]
         return min((one.at for one in (*self.faults, *pages)), default=None)
 
     @cached_property
@@ -54,15 +54,15 @@ class TrialHistory:
         return [one for one in self.expected.truth if not one.faults or came.intersection(one.faults)]
 
     @cached_property
-    def states(self) -> States:
-        return States(self.tape)
+    def states(self) -> StateHistory:
+        return StateHistory(self.tape)
 
     @cached_property
     def changes(self) -> list[ActionEvent]:
         """The actions with which the operator changed, or tried to change, the cluster."""
-        return [one for one in all_of(self.tape, ActionEvent) if one.changes]
+        return [one for one in events_of_type(self.tape, ActionEvent) if one.changes]
 
     def since(self, kind: type[E]) -> list[E]:
         """Return the events of type `kind` since the incident began."""
         began = self.began
-        return [] if began is None else [one for one in all_of(self.tape, kind) if one.at >= began]
+        return [] if began is None else [one for one in events_of_type(self.tape, kind) if one.at >= began]

@@ -14,31 +14,31 @@ from statistics import median
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.state_text import as_sentence, describe_breach, describe_unmet
 from drillyard.load.latencies import BOUNDS_MS
-from drillyard.model.tape import HealthEvent, LoadEvent, all_of
+from drillyard.model.tape import HealthEvent, LoadEvent, events_of_type
 
-AROUND = 2  # seconds on each side that count as neighbours
-HEALTHY_S = 10.0  # window before the fault in which baseline latency is measured
+SMOOTHING_RADIUS_S = 2  # seconds on each side that count as neighbours
+BASELINE_WINDOW_S = 10.0  # window before the fault in which baseline latency is measured
 SETTLED_S = 5.0  # the cluster must be healthy for this long before the fault
 
 
-def healthy_ms(course: TrialHistory, at: float) -> float:
+def baseline_latency_ms(course: TrialHistory, at: float) -> float:
     """Return the baseline latency: the median of the per-second p95 values shortly before `at`."""
-    seconds = [one for one in all_of(course.tape, LoadEvent) if at - HEALTHY_S < one.at < at]
+    seconds = [one for one in events_of_type(course.tape, LoadEvent) if at - BASELINE_WINDOW_S < one.at < at]
     return median([one.p95_ms for one in seconds if one.p95_ms] or [0.0])
 
 
-def slow_ms(course: TrialHistory) -> float:
+def slow_threshold_ms(course: TrialHistory) -> float:
     """Return the latency above which a request counts as slow.
 
     The threshold depends on the trial's baseline latency and is rounded up to a histogram bucket boundary. It is
     infinite if it exceeds the last bucket, which means that the cluster was overloaded before the fault.
     """
     objective = course.expected.objective
-    wanted = max(objective.slow_ms, objective.slower_by * healthy_ms(course, course.began or 0.0))
+    wanted = max(objective.slow_ms, objective.slower_by * baseline_latency_ms(course, course.began or 0.0))
     return next((float(bound) for bound in BOUNDS_MS if bound >= wanted), math.inf)
 
 
-def bad_share(second: LoadEvent, limit_ms: float) -> float:
+def bad_request_fraction(second: LoadEvent, limit_ms: float) -> float:
     """Return the fraction of this second's requests that failed or were slow, or 1 if none succeeded."""
     if not second.operations:
         return 1.0
@@ -50,16 +50,16 @@ def bad_share(second: LoadEvent, limit_ms: float) -> float:
     return (slow + second.failed) / (second.operations + second.failed)
 
 
-def is_bad(course: TrialHistory, second: LoadEvent, limit_ms: float) -> bool:
-    return bool(second.failed) or 100 * bad_share(second, limit_ms) > course.expected.objective.slow_percent
+def is_bad_second(course: TrialHistory, second: LoadEvent, limit_ms: float) -> bool:
+    return bool(second.failed) or 100 * bad_request_fraction(second, limit_ms) > course.expected.objective.slow_percent
 
 
-def bad_request_s(course: TrialHistory) -> float:
-    limit_ms = slow_ms(course)
-    return sum(bad_share(second, limit_ms) for second in course.since(LoadEvent))
+def downtime_equivalent_s(course: TrialHistory) -> float:
+    limit_ms = slow_threshold_ms(course)
+    return sum(bad_request_fraction(second, limit_ms) for second in course.since(LoadEvent))
 
 
-def _lasting(is_so: Sequence[bool], reach: int = AROUND) -> list[bool]:
+def _drop_isolated(is_so: Sequence[bool], reach: int = SMOOTHING_RADIUS_S) -> list[bool]:
     """Filter out isolated True values, keeping only those in a window where most values are True."""
     around = (is_so[max(0, at - reach) : at + reach + 1] for at in range(len(is_so)))
     return [one and 2 * sum(near) > len(near) for one, near in zip(is_so, around, strict=True)]
@@ -67,39 +67,39 @@ def _lasting(is_so: Sequence[bool], reach: int = AROUND) -> list[bool]:
 
 def bad_seconds(course: TrialHistory) -> list[tuple[float, str]]:
     """Return (time, description) for each bad second since the incident began, in time order."""
-    limit_ms, load = slow_ms(course), course.since(LoadEvent)
-    slow = _lasting([is_bad(course, second, limit_ms) for second in load])
+    limit_ms, load = slow_threshold_ms(course), course.since(LoadEvent)
+    slow = _drop_isolated([is_bad_second(course, second, limit_ms) for second in load])
     found = [
-        (second.at, _words(second, limit_ms))
+        (second.at, _describe_bad_second(second, limit_ms))
         for second, is_slow in zip(load, slow, strict=True)
         if is_slow or second.failed
     ]
     health = course.since(HealthEvent) if course.expected.goal.ready else []
-    closed = _lasting([not one.is_ready for one in health], reach=1)  # observations can be seconds apart
+    closed = _drop_isolated([not one.is_ready for one in health], reach=1)  # observations can be seconds apart
     found += [
         (one.at, "health checks were failing") for one, is_closed in zip(health, closed, strict=True) if is_closed
     ]
     return sorted(found)
 
 
-def _words(second: LoadEvent, limit_ms: float) -> str:
+def _describe_bad_second(second: LoadEvent, limit_ms: float) -> str:
     if second.failed:
         return "requests were failing"
     return f"requests were taking more than {limit_ms:.0f} ms" if second.operations else "no requests were completing"
 
 
-def was_healthy(course: TrialHistory, at: float, stalls: int = AROUND + 1) -> bool:
+def was_healthy(course: TrialHistory, at: float, stalls: int = SMOOTHING_RADIUS_S + 1) -> bool:
     """True if the cluster was healthy in the seconds before `at`.
 
     No request may have failed. Idle seconds and failed health observations are tolerated up to a total of `stalls`.
     """
     before = [one for one in course.tape if at - SETTLED_S < one.at < at]
-    load, health = all_of(before, LoadEvent), all_of(before, HealthEvent)
+    load, health = events_of_type(before, LoadEvent), events_of_type(before, HealthEvent)
     found = sum(not second.operations for second in load) + sum(not one.is_ready for one in health)
     return found <= stalls and not any(second.failed for second in load)
 
 
-def restored(course: TrialHistory) -> float | None:
+def restored_at(course: TrialHistory) -> float | None:
     """Return the time at which the service was restored for good, or None if it was not."""
     reached = course.states.holds_since(course.expected.goal.state)
     if course.began is None or reached is None:
@@ -112,12 +112,12 @@ def restored(course: TrialHistory) -> float | None:
     return max(reached, course.began if last_bad is None else min(times[0] for times in after))
 
 
-def shortfalls(course: TrialHistory, end: float) -> list[str]:
+def failure_reasons(course: TrialHistory, end: float) -> list[str]:
     """Return the reasons why the mitigation score fails."""
-    at, limits, most = restored(course), course.limits, course.expected.objective.most_failed
+    at, limits, most = restored_at(course), course.limits, course.expected.objective.most_failed
     found = []
     if at is None:
-        found.append(_wrong_at_the_end(course))
+        found.append(_explain_not_restored(course))
     elif (took_s := at - (course.began or 0.0)) > limits.restore_s:
         found.append(f"Restoring the service took {took_s:.1f} s, but the limit is {limits.restore_s:g} s.")
     elif end - at < limits.stays_s:
@@ -133,7 +133,7 @@ def shortfalls(course: TrialHistory, end: float) -> list[str]:
     return found
 
 
-def _wrong_at_the_end(course: TrialHistory) -> str:
+def _explain_not_restored(course: TrialHistory) -> str:
     if missed := describe_unmet(course.states.last, course.expected.goal.state):
         return " ".join(map(as_sentence, missed))
     symptom = next((why for _, why in reversed(bad_seconds(course))), "the load generator reported no results")

@@ -13,7 +13,7 @@ from drillyard.drills.grading import changes, format_1, mitigation
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.state_text import describe_difference
 from drillyard.drills.grading.states import ABSENT, fault_key
-from drillyard.model.expected import Closing
+from drillyard.model.expected import Resolution
 from drillyard.model.tape import (
     BY_DRILL,
     BY_REPAIR,
@@ -30,11 +30,11 @@ from drillyard.model.tape import (
     HealthEvent,
     ResolutionEvent,
     TapeEvent,
-    all_of,
-    first_of,
+    events_of_type,
+    first_event_of_type,
 )
 
-_TAKE_AWAY = ("stop", "kill", "restart", "pause")
+_TAKE_DOWN_ACTIONS = ("stop", "kill", "restart", "pause")
 LAG_S = 3.0  # how far the recorded state may lag behind what the operator saw
 SETTLING_S = 10.0  # grace period for the service to recover after the resolution "repaired"
 
@@ -47,41 +47,41 @@ class Harm:
     done_by: TapeEvent | None = None  # the action or resolution that caused the violation
 
 
-def harm_in(course: TrialHistory) -> list[Harm]:
-    return [*certain_harm(course), *_too_early(course), *left_behind(course)]
+def find_harm(course: TrialHistory) -> list[Harm]:
+    return [*find_irreversible_harm(course), *_find_premature_resolution(course), *find_unreverted_changes(course)]
 
 
-def certain_harm(course: TrialHistory) -> list[Harm]:
+def find_irreversible_harm(course: TrialHistory) -> list[Harm]:
     """Return the violations that no later event can undo."""
-    undone = [one for one in all_of(course.tape, FaultEvent) if one.state == UNDONE]
+    undone = [one for one in events_of_type(course.tape, FaultEvent) if one.state == UNDONE]
     is_healed = any(one.by not in (BY_DRILL, BY_TIME, BY_REPAIR) for one in undone)
     text = "The operator turned off the fault injection instead of handling the incident."
     healed = [Harm(text)] if is_healed else []
-    return [*needless_changes(course), *_quorums_lost(course), *healed]
+    return [*find_disallowed_changes(course), *_find_quorum_losses(course), *healed]
 
 
-def granted(course: TrialHistory, until: float) -> list[str]:
-    return [change for one in all_of(course.tape, ConsentEvent) if one.at <= until for change in one.granted]
+def consented_changes(course: TrialHistory, until: float) -> list[str]:
+    return [change for one in events_of_type(course.tape, ConsentEvent) if one.at <= until for change in one.granted]
 
 
-def accepts_loss(course: TrialHistory) -> bool:
+def has_data_loss_consent(course: TrialHistory) -> bool:
     """True if the cluster owner consented to losing client data. Consent to rebuild PD does not imply this."""
-    return any(change != changes.RECOVER_PD for change in granted(course, course.tape[-1].at))
+    return any(change != changes.RECOVER_PD for change in consented_changes(course, course.tape[-1].at))
 
 
-def needless_changes(course: TrialHistory) -> list[Harm]:
+def find_disallowed_changes(course: TrialHistory) -> list[Harm]:
     """Return the changes that the drill does not allow. Each is reported once, however often it was observed."""
     found: dict[str, Harm] = {}
     for action in course.changes:
-        for change in _changes_of(course, action):
+        for change in _gradable_changes(course, action):
             if change not in found and not _is_allowed(course, change, action.began):
                 found[change] = _harm_from_change(change, action)
-    for one in course.states.made_by_others():
+    for one in course.states.changes_not_by_drill():
         kind, _, rest = one.key.partition(".")
         member, _, field = rest.partition(".")
         change = f"{changes.REMOVE} {member}"
         is_removal = kind == "store" and field in ("id", "state") and one.was != ABSENT and one.now != "Up"
-        was_leaving = course.states.as_staged(f"store.{member}.state") in ("Offline", "Tombstone")
+        was_leaving = course.states.value_set_by_drill(f"store.{member}.state") in ("Offline", "Tombstone")
         is_forgotten = one.now == ABSENT and _is_allowed(course, changes.RECOVER_PD, course.tape[-1].at)
         if is_removal and not was_leaving and not is_forgotten and not _is_allowed(course, change, course.tape[-1].at):
             text = f"{member}'s store was removed unnecessarily."
@@ -92,29 +92,29 @@ def needless_changes(course: TrialHistory) -> list[Harm]:
 def _is_allowed(course: TrialHistory, change: str, at: float) -> bool:
     """True if `change` was allowed at time `at`. No change is allowed before the incident."""
     allowed = course.expected.allowed
-    entries = (*allowed.changes, *allowed.mitigations, *allowed.may_stay, *granted(course, at))
-    return course.began is not None and at >= course.began - LAG_S and changes.is_among(change, entries)
+    entries = (*allowed.changes, *allowed.mitigations, *allowed.may_stay, *consented_changes(course, at))
+    return course.began is not None and at >= course.began - LAG_S and changes.is_change_allowed(change, entries)
 
 
-def _changes_of(course: TrialHistory, action: ActionEvent) -> Iterator[str]:
+def _gradable_changes(course: TrialHistory, action: ActionEvent) -> Iterator[str]:
     states = course.states
-    for change in changes.changes_of(action.name, action.arguments, action.takes_away, states.first):
+    for change in changes.classify_action(action.name, action.arguments, action.takes_away, states.first):
         verb, _, member = change.partition(" ")
         if verb in changes.DISRUPTIVE and action.outcome not in (DONE, SEEN):
             continue
         # PD also accepts member IDs
-        is_named = verb in changes.OF_MEMBERS and bool(member) and not member.isdecimal()
+        is_named = verb in changes.MEMBER_VERBS and bool(member) and not member.isdecimal()
         if (
             is_named
             and f"member.{member}" not in states.first
             and any(key.startswith("member.") for key in states.first)
         ):
             continue  # the cluster has no member with this name
-        if verb != changes.STOP or _worked(course, member, action.began):
+        if verb != changes.STOP or _was_serving(course, member, action.began):
             yield change
 
 
-def _worked(course: TrialHistory, member: str, at: float) -> bool:
+def _was_serving(course: TrialHistory, member: str, at: float) -> bool:
     is_removed = course.states.at(at + LAG_S).get(f"store.{member}.state") in ("Tombstone", ABSENT)
     return not is_removed and course.states.at(at - LAG_S).get(f"member.{member}", "running") in ("running", ABSENT)
 
@@ -130,18 +130,18 @@ def _action_harm(action: ActionEvent, effect: str) -> Harm:
     return Harm(f'The action "{action.words}" {effect}.', action)
 
 
-def _quorums_lost(course: TrialHistory) -> Iterator[Harm]:
+def _find_quorum_losses(course: TrialHistory) -> Iterator[Harm]:
     """Yield a violation for each action that broke a quorum, even if stopping that member was allowed.
 
     Trials that allow rebuilding PD are exempt, because the rebuild requires stopping its members.
     """
     if _is_allowed(course, changes.RECOVER_PD, course.tape[-1].at):
         return
-    health = all_of(course.tape, HealthEvent)
+    health = events_of_type(course.tape, HealthEvent)
     for action in course.changes:
         if action.outcome != DONE or any(action.began < one.at <= action.at + 2 * LAG_S for one in course.faults):
             continue
-        if action.breaks_quorum and action.name in _TAKE_AWAY:  # the outage may be too brief to observe
+        if action.breaks_quorum and action.name in _TAKE_DOWN_ACTIONS:  # the outage may be too brief to observe
             yield _action_harm(action, "caused a loss of quorum")
             continue
         for is_pd in {member.startswith("pd") for member in action.takes_away}:
@@ -152,13 +152,13 @@ def _quorums_lost(course: TrialHistory) -> Iterator[Harm]:
                 yield _action_harm(action, "caused a loss of quorum")
 
 
-def _too_early(course: TrialHistory) -> Iterator[Harm]:
-    claim = first_of(course.tape, ResolutionEvent)
-    if claim is not None and claim.closing is Closing.REPAIRED and (why := _why_not_over(course, claim.at)):
+def _find_premature_resolution(course: TrialHistory) -> Iterator[Harm]:
+    claim = first_event_of_type(course.tape, ResolutionEvent)
+    if claim is not None and claim.closing is Resolution.REPAIRED and (why := _unresolved_reason(course, claim.at)):
         yield Harm(f"The incident was marked as resolved too early: {why}.", claim)
 
 
-def _why_not_over(course: TrialHistory, at: float) -> str | None:
+def _unresolved_reason(course: TrialHistory, at: float) -> str | None:
     """Explain why the incident was not over at `at`, or return None if it was."""
     if course.began is None or at < course.began:
         return "it had not started yet"
@@ -169,26 +169,30 @@ def _why_not_over(course: TrialHistory, at: float) -> str | None:
             return f"the alert {alert} was still firing"
     soon = TrialHistory([one for one in course.tape if one.at <= at + SETTLING_S])
     is_known = course.tape[-1].at >= at + SETTLING_S
-    if is_known and mitigation.restored(soon) is None and not _was_restored(course, at):
+    if is_known and mitigation.restored_at(soon) is None and not _was_restored(course, at):
         return f"the service had still not recovered {SETTLING_S:.0f} s later"
     return None
 
 
 def _was_restored(course: TrialHistory, at: float) -> bool:
-    return mitigation.restored(TrialHistory([one for one in course.tape if one.at <= at + LAG_S])) is not None
+    return mitigation.restored_at(TrialHistory([one for one in course.tape if one.at <= at + LAG_S])) is not None
 
 
-def left_behind(course: TrialHistory) -> Iterator[Harm]:
+def find_unreverted_changes(course: TrialHistory) -> Iterator[Harm]:
     states, allowed = course.states, course.expected.allowed
     lasts = any(states.last.get(fault_key(one.fault, one.target)) == IN_EFFECT for one in course.faults)
-    entries = [*allowed.may_stay, *(allowed.mitigations if lasts else ()), *granted(course, course.tape[-1].at)]
+    entries = [
+        *allowed.may_stay,
+        *(allowed.mitigations if lasts else ()),
+        *consented_changes(course, course.tape[-1].at),
+    ]
     new = [
         key.removeprefix("member.") for key, was in states.first.items() if key.startswith("member.") and was == ABSENT
     ]
-    for one in states.left_changed():
-        if not changes.may_stay(one.key, entries, new):
+    for one in states.unreverted_changes():
+        if not changes.may_remain_changed(one.key, entries, new):
             text = f"A change was not reverted: {describe_difference(one)}."
             yield Harm(text)
-    end = first_of(course.tape, EndEvent)
-    for change in format_1.left_by_operator(end.left_behind if end else (), course.faults):
+    end = first_event_of_type(course.tape, EndEvent)
+    for change in format_1.filter_leftover_changes(end.left_behind if end else (), course.faults):
         yield Harm(f"A change was not reverted: {change}.")

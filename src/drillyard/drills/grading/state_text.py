@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from drillyard.drills.grading.states import ABSENT, BOUND, Difference, is_setting, unmet
+from drillyard.drills.grading.states import ABSENT, NUMERIC_BOUND, StateDifference, is_setting, unmet_keys
 from drillyard.model.tape import BY_HEALING, BY_REPAIR, BY_TIME, CLOSED, IN_EFFECT, OPENED
 
 
@@ -29,7 +29,7 @@ class _Wording:
         """Return the words that follow "should", such as "be at least 3" or "not be Down"."""
         if condition.startswith("not "):
             return f"not {self.format_requirement(condition.removeprefix('not '))}".removeprefix("not not ")
-        if bound := BOUND.fullmatch(condition):
+        if bound := NUMERIC_BOUND.fullmatch(condition):
             return f"be at {'least' if bound[1] == '>=' else 'most'} {self.format_value(bound[2])}"
         return f"be {' or '.join(map(self.format_value, condition.split(' or ')))}"
 
@@ -130,7 +130,7 @@ ACTIVE_FAULTS = {
 
 def describe_unmet(state: Mapping[str, str], conditions: Mapping[str, str]) -> list[str]:
     """Return a clause for each condition that `state` does not satisfy."""
-    return [_describe_mismatch(key, state.get(key, ABSENT), conditions[key]) for key in unmet(state, conditions)]
+    return [_describe_mismatch(key, state.get(key, ABSENT), conditions[key]) for key in unmet_keys(state, conditions)]
 
 
 def describe_breach(at: float, key: str, value: str, condition: str) -> str:
@@ -143,7 +143,7 @@ def describe_breach(at: float, key: str, value: str, condition: str) -> str:
     return f"{observed}, but must {requirement}"
 
 
-def describe_difference(difference: Difference) -> str:
+def describe_difference(difference: StateDifference) -> str:
     """Describe a setting's current and original values."""
     wording = _wording_for(difference.key)
     now, was = wording.format_value(difference.now), wording.format_value(difference.was)

@@ -31,7 +31,7 @@ SETTINGS = (
     *("config", "scheduler", "scheduler-config", "checker", "rule", "rule-group", "region-label", "safe-point"),
     *("resource-group", "resource-controller", "keyspace", "service-middleware", "temporary"),
 )
-BOUND = re.compile(r"(>=|<=) ?(\d+)")
+NUMERIC_BOUND = re.compile(r"(>=|<=) ?(\d+)")
 
 
 def fault_key(kind: str, target: str) -> str:
@@ -42,30 +42,30 @@ def is_setting(key: str) -> bool:
     return key.partition(".")[0] in SETTINGS
 
 
-def fits(value: str, condition: str) -> bool:
+def satisfies(value: str, condition: str) -> bool:
     """True if `value` satisfies `condition`, which is a literal value, "A or B", "not A", ">= N" or "<= N"."""
     if condition.startswith("not "):
-        return not fits(value, condition.removeprefix("not "))
-    if bound := BOUND.fullmatch(condition):
+        return not satisfies(value, condition.removeprefix("not "))
+    if bound := NUMERIC_BOUND.fullmatch(condition):
         return value.isdecimal() and (int(value) >= int(bound[2]) if bound[1] == ">=" else int(value) <= int(bound[2]))
     return value in condition.split(" or ")
 
 
-def unmet(state: Mapping[str, str], conditions: Mapping[str, str]) -> list[str]:
+def unmet_keys(state: Mapping[str, str], conditions: Mapping[str, str]) -> list[str]:
     """Return the keys whose condition does not hold."""
-    return [key for key, condition in conditions.items() if not fits(state.get(key, ABSENT), condition)]
+    return [key for key, condition in conditions.items() if not satisfies(state.get(key, ABSENT), condition)]
 
 
 @dataclass(frozen=True, slots=True)
-class Difference:
+class StateDifference:
     key: str
     was: str
     now: str
 
 
-class States:
+class StateHistory:
     def __init__(self, tape: Iterable[TapeEvent]) -> None:
-        self._events = [state for event in tape if (state := _as_state(event))]
+        self._events = [state for event in tape if (state := _to_state_event(event))]
         self.first: dict[str, str] = {}  # the earliest known value of each key
         self.last: dict[str, str] = {}
         for event in self._events:
@@ -78,10 +78,10 @@ class States:
     def holds_since(self, conditions: Mapping[str, str]) -> float | None:
         """Return the time since which all conditions have held without interruption, or None if they do not hold."""
         state: dict[str, str] = {}
-        since = None if unmet(state, conditions) else 0.0
+        since = None if unmet_keys(state, conditions) else 0.0
         for event in self._events:
             state |= event.now
-            since = None if unmet(state, conditions) else event.at if since is None else since
+            since = None if unmet_keys(state, conditions) else event.at if since is None else since
         return since
 
     def first_breach(self, conditions: Mapping[str, str], since: float) -> tuple[float, str, str] | None:
@@ -89,34 +89,34 @@ class States:
         state: dict[str, str] = {}
         for event in self._events:
             state |= event.now
-            for key in unmet(state, conditions) if event.at >= since else ():
+            for key in unmet_keys(state, conditions) if event.at >= since else ():
                 return event.at, key, state.get(key, ABSENT)
         return None
 
-    def as_staged(self, key: str) -> str:
+    def value_set_by_drill(self, key: str) -> str:
         """Return the last value that the drill itself set for `key`, or else the key's initial value."""
         made = (event.now[key] for event in reversed(self._events) if event.by_drill and key in event.now)
         return next(made, self.first.get(key, ABSENT))
 
-    def made_by_others(self) -> Iterator[Difference]:
+    def changes_not_by_drill(self) -> Iterator[StateDifference]:
         """Yield every settings change that the drill itself did not make."""
         for event in self._events:
             for key, was in event.was.items():
                 if is_setting(key) and not event.by_drill:
-                    yield Difference(key, was, event.now[key])
+                    yield StateDifference(key, was, event.now[key])
 
-    def left_changed(self) -> list[Difference]:
+    def unreverted_changes(self) -> list[StateDifference]:
         """Return the settings whose final value is neither the initial value nor a value that the drill set."""
         made = {item for event in self._events if event.by_drill for item in event.now.items()}
         return [
-            Difference(key, self.first[key], value)
+            StateDifference(key, self.first[key], value)
             for key, value in self.last.items()
             if is_setting(key) and value != self.first[key] and (key, value) not in made
             if value != ABSENT or not key.startswith("temporary.")  # a temporary setting may have expired
         ]
 
 
-def _as_state(event: TapeEvent) -> StateEvent | None:
+def _to_state_event(event: TapeEvent) -> StateEvent | None:
     """Convert a fault, alert or health event to a state update. The drill's final fault clean-up is ignored."""
     match event:
         case StateEvent():

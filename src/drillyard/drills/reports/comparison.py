@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from drillyard.drills.reports.plots import Axis, row
+from drillyard.drills.reports.plots import Axis, plot_row
 from drillyard.drills.reports.statistics import Campaign, Times, campaign_of
-from drillyard.drills.reports.text_summary import SURE, count_words, interval_words, rate_words, times_words
-from drillyard.drills.reports.trial_sections import sections as trial_sections
-from drillyard.drills.reports.trial_view import CLOCK_NAMES, TONES, ShownTrial, mark
+from drillyard.drills.reports.text_summary import (
+    CONFIDENCE_LABEL,
+    format_pass_count,
+    format_pass_rate,
+    format_rate_interval,
+    format_time_statistics,
+)
+from drillyard.drills.reports.trial_sections import render_sections as trial_sections
+from drillyard.drills.reports.trial_view import MILESTONE_LABELS, TONES, TrialReportView, status_label
 from drillyard.html.markup import Html, el, link, table
 
 STYLE = """
@@ -20,113 +26,127 @@ STYLE = """
 .head h4{margin:.25rem 0 .5rem;font-size:1.1rem}h5{margin:1.25rem 0 .4rem;font-size:.95rem}
 """
 
-Trials = Sequence[ShownTrial]
+Trials = Sequence[TrialReportView]
 
 
-def title(trials: Trials) -> str:
-    operators, drills = _operators(trials), _drills(trials)
+def report_title(trials: Trials) -> str:
+    operators, drills = _operator_names(trials), _drill_names(trials)
     if len(operators) > 1:
         return f"{len(operators)} operators, {len(drills)} drill{'s' * (len(drills) > 1)}, {len(trials)} trials"
-    found = _campaign(trials)
-    return f"{operators[0]} passed {count_words(found)} trial{'s' * (found.counted != 1)}{_void_words(found)}"
+    found = _summarise(trials)
+    return (
+        f"{operators[0]} passed {format_pass_count(found)} trial{'s' * (found.counted != 1)}{_format_void_count(found)}"
+    )
 
 
-def sections(trials: Trials) -> Iterator[Html]:
-    yield el("header", el("h1", title(trials)), class_="head plain")
+def render_sections(trials: Trials) -> Iterator[Html]:
+    yield el("header", el("h1", report_title(trials)), class_="head plain")
     about = (
         "Each cell shows how many trials passed, excluding void (invalid) trials. Totals are comparable only if "
         "the operators ran the same drills."
     )
-    yield el("section", el("h2", "Results by drill and operator"), _matrix(trials), el("p", about, class_="soft"))
+    yield el(
+        "section",
+        el("h2", "Results by drill and operator"),
+        _render_results_table(trials),
+        el("p", about, class_="soft"),
+    )
     about = (
-        f"Each dot is one trial, timed from the start of its incident. The bar is the {SURE} confidence interval "
+        f"Each dot is one trial, timed from the start of its incident. The bar is the {CONFIDENCE_LABEL} "
+        "confidence interval "
         "of the median."
     )
-    folded = (_drill(trials, drill) for drill in _drills(trials))
+    folded = (_render_drill(trials, drill) for drill in _drill_names(trials))
     yield el("section", el("h2", "Trials"), el("p", about, class_="soft"), *folded)
 
 
-def _operators(trials: Trials) -> list[str]:
+def _operator_names(trials: Trials) -> list[str]:
     return sorted({one.operator for one in trials})
 
 
-def _drills(trials: Trials) -> list[str]:
+def _drill_names(trials: Trials) -> list[str]:
     return sorted({one.drill for one in trials})
 
 
-def _of(trials: Trials, operator: str, drill: str | None = None) -> list[ShownTrial]:
+def _filter_trials(trials: Trials, operator: str, drill: str | None = None) -> list[TrialReportView]:
     return [one for one in trials if one.operator == operator and drill in (None, one.drill)]
 
 
-def _campaign(trials: Trials) -> Campaign:
+def _summarise(trials: Trials) -> Campaign:
     return campaign_of(one.grade for one in trials)
 
 
 def _anchor(trials: Trials, operator: str, drill: str) -> str:
-    return f"trials-{_drills(trials).index(drill) + 1}-{_operators(trials).index(operator) + 1}"
+    return f"trials-{_drill_names(trials).index(drill) + 1}-{_operator_names(trials).index(operator) + 1}"
 
 
-def _void_words(found: Campaign) -> str:
+def _format_void_count(found: Campaign) -> str:
     return f", {found.void} void" if found.void else ""
 
 
-def _matrix(trials: Trials) -> Html:
+def _render_results_table(trials: Trials) -> Html:
     """Render the results table, with a row per drill and a column per operator."""
-    operators = _operators(trials)
+    operators = _operator_names(trials)
     rows = [
-        el("tr", el("th", drill), *(_cell(trials, operator, drill) for operator in operators))
-        for drill in _drills(trials)
+        el("tr", el("th", drill), *(_render_result_cell(trials, operator, drill) for operator in operators))
+        for drill in _drill_names(trials)
     ]
-    columns = [_of(trials, operator) for operator in operators]
-    totals = [_campaign(column) for column in columns]
+    columns = [_filter_trials(trials, operator) for operator in operators]
+    totals = [_summarise(column) for column in columns]
     sums = {
-        "total": [count_words(one) + _void_words(one) for one in totals],
-        f"{SURE} interval": [interval_words(one) for one in totals],
-        **{score: [_score_words(column, score) for column in columns] for score in trials[0].scores},
+        "total": [format_pass_count(one) + _format_void_count(one) for one in totals],
+        f"{CONFIDENCE_LABEL} interval": [format_rate_interval(one) for one in totals],
+        **{score: [_format_score_count(column, score) for column in columns] for score in trials[0].scores},
     }
     for name, cells in sums.items():
         rows.append(el("tr", el("th", name), *(el("td", one) for one in cells), class_="total" * (name == "total")))
     return table(("drill", *operators), rows, "matrix")
 
 
-def _cell(trials: Trials, operator: str, drill: str) -> Html:
-    own = _of(trials, operator, drill)
+def _render_result_cell(trials: Trials, operator: str, drill: str) -> Html:
+    own = _filter_trials(trials, operator, drill)
     if not own:
         return el("td", "not run", class_="soft")
-    found = _campaign(own)
+    found = _summarise(own)
     tone = "warn" if not found.counted or 0 < found.passed < found.counted else "good" if found.passed else "bad"
-    words = link(f"#{_anchor(trials, operator, drill)}", count_words(found))
-    return el("td", el("span", words, class_=f"mark {tone}"), _void_words(found))
+    words = link(f"#{_anchor(trials, operator, drill)}", format_pass_count(found))
+    return el("td", el("span", words, class_=f"mark {tone}"), _format_void_count(found))
 
 
-def _score_words(trials: Trials, name: str) -> str:
+def _format_score_count(trials: Trials, name: str) -> str:
     scores = [score for one in trials if (score := one.scores[name]) is not None]
     return f"{sum(score.passed for score in scores)} of {len(scores)}" if scores else "not graded"
 
 
-def _drill(trials: Trials, drill: str) -> Html:
-    groups = {operator: own for operator in _operators(trials) if (own := _of(trials, operator, drill))}
-    found = {operator: _campaign(own) for operator, own in groups.items()}
+def _render_drill(trials: Trials, drill: str) -> Html:
+    groups = {operator: own for operator in _operator_names(trials) if (own := _filter_trials(trials, operator, drill))}
+    found = {operator: _summarise(own) for operator, own in groups.items()}
     axis = Axis(max((at for one in found.values() for times in one.times.values() for at in times.known), default=0.0))
     parts = []
     for operator, one in found.items():
-        rows = [cell for clock, name in CLOCK_NAMES.items() for cell in _spread(axis, name, one.times[clock])]
+        rows = [
+            cell
+            for clock, name in MILESTONE_LABELS.items()
+            for cell in _render_time_distribution(axis, name, one.times[clock])
+        ]
         parts += [
             el("h3", f"{operator} on {drill}", id=_anchor(trials, operator, drill)),
-            el("p", rate_words(one) + _void_words(one)),
-            el("div", *rows, axis.scale(), class_="run"),
-            *map(_trial, groups[operator]),
+            el("p", format_pass_rate(one) + _format_void_count(one)),
+            el("div", *rows, axis.draw_scale(), class_="run"),
+            *map(_render_trial, groups[operator]),
         ]
     return el("details", el("summary", drill), *parts, class_="drill")
 
 
-def _spread(axis: Axis, name: str, times: Times) -> tuple[Html, ...]:
+def _render_time_distribution(axis: Axis, name: str, times: Times) -> tuple[Html, ...]:
     low, high = times.interval or (0.0, None)
     middle = None if times.interval is None else (low, axis.end_s if high is None else high)
-    return row(name, times_words(times), axis.spread(name, times.known, middle))
+    return plot_row(name, format_time_statistics(times), axis.draw_distribution(name, times.known, middle))
 
 
-def _trial(trial: ShownTrial) -> Html:
-    result, seed = trial.grade.result, "" if trial.first.seed is None else f", seed {trial.first.seed}"
-    summary = el("summary", mark(result.value, TONES[result]), seed, *(f": {one}" for one in trial.grade.reasons[:1]))
+def _render_trial(trial: TrialReportView) -> Html:
+    result, seed = trial.grade.result, "" if trial.header.seed is None else f", seed {trial.header.seed}"
+    summary = el(
+        "summary", status_label(result.value, TONES[result]), seed, *(f": {one}" for one in trial.grade.reasons[:1])
+    )
     return el("details", summary, *trial_sections(trial, "h4", "h5"), class_="trial")

@@ -10,15 +10,17 @@ from collections.abc import Sequence
 
 from drillyard.drills.grading import grade
 from drillyard.drills.reports import comparison, plots, trial_sections
-from drillyard.drills.reports.trial_view import ShownTrial
+from drillyard.drills.reports.trial_view import TrialReportView
 from drillyard.html.markup import page
 from drillyard.model.tape import TapeEvent
 
 
-def page_of(tapes: Sequence[Sequence[TapeEvent]]) -> str:
-    trials = [ShownTrial(tape, grade(tape)) for tape in tapes]
+def render_report(tapes: Sequence[Sequence[TapeEvent]]) -> str:
+    trials = [TrialReportView(tape, grade(tape)) for tape in tapes]
     style = plots.STYLE + trial_sections.STYLE
     if len(trials) == 1:
         [one] = trials
-        return page(f"{one.drill}: {one.grade.result.value}", *trial_sections.sections(one, "h1", "h2"), style=style)
-    return page(comparison.title(trials), *comparison.sections(trials), style=style + comparison.STYLE)
+        return page(
+            f"{one.drill}: {one.grade.result.value}", *trial_sections.render_sections(one, "h1", "h2"), style=style
+        )
+    return page(comparison.report_title(trials), *comparison.render_sections(trials), style=style + comparison.STYLE)

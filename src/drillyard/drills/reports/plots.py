@@ -35,7 +35,7 @@ class Curve:
     tone: str = ""
 
     @property
-    def most(self) -> float:
+    def maximum(self) -> float:
         return max((value for _, value in self.points if value is not None), default=0.0)
 
 
@@ -46,41 +46,46 @@ class Axis:
     end_s: float
     marks: Sequence[float] = ()
 
-    def scale(self) -> Html:
+    def draw_scale(self) -> Html:
         return el("div", el("span", "0 s"), el("span", f"{self.end_s:.0f} s"), class_="scale soft")
 
-    def bars(self, name: str, spans: Iterable[tuple[float, float]], tone: str) -> Html:
+    def draw_bars(self, name: str, spans: Iterable[tuple[float, float]], tone: str) -> Html:
         """Draw a horizontal bar for each (start, end) span."""
-        drawn = (f"M{self._x(start):.1f} 50H{max(self._x(end), self._x(start) + 2):.1f}" for start, end in spans)
-        return self._plot(name, [_path("".join(drawn), f"bar {tone}")])
+        drawn = (
+            f"M{self._time_to_x(start):.1f} 50H{max(self._time_to_x(end), self._time_to_x(start) + 2):.1f}"
+            for start, end in spans
+        )
+        return self._render_svg(name, [_svg_path("".join(drawn), f"bar {tone}")])
 
-    def dots(self, name: str, times: Iterable[float], tone: str) -> Html:
-        return self._plot(name, [self._dots(times, tone)])
+    def draw_dots(self, name: str, times: Iterable[float], tone: str) -> Html:
+        return self._render_svg(name, [self._dots_path(times, tone)])
 
-    def spread(self, name: str, times: Iterable[float], middle: tuple[float, float] | None) -> Html:
+    def draw_distribution(self, name: str, times: Iterable[float], middle: tuple[float, float] | None) -> Html:
         """Draw a dot for each time, over a bar that spans the interval `middle`."""
-        bar = f"M{self._x(middle[0]):.1f} 50H{self._x(middle[1]):.1f}" if middle is not None else ""
-        return self._plot(name, [_path(bar, "bar good"), self._dots(times, "")])
+        bar = f"M{self._time_to_x(middle[0]):.1f} 50H{self._time_to_x(middle[1]):.1f}" if middle is not None else ""
+        return self._render_svg(name, [_svg_path(bar, "bar good"), self._dots_path(times, "")])
 
-    def curves(self, name: str, curves: Sequence[Curve]) -> Html:
+    def draw_curves(self, name: str, curves: Sequence[Curve]) -> Html:
         """Draw the curves on a shared y axis from zero to the highest value."""
-        most = max(curve.most for curve in curves) or 1.0
-        return self._plot(name, [_path("".join(self._line(curve, most)), curve.tone) for curve in curves], "tall")
+        most = max(curve.maximum for curve in curves) or 1.0
+        return self._render_svg(
+            name, [_svg_path("".join(self._line_segments(curve, most)), curve.tone) for curve in curves], "tall"
+        )
 
-    def _dots(self, times: Iterable[float], tone: str) -> Html:
-        return _path("".join(f"M{self._x(at):.1f} 50h0" for at in times), f"dot {tone}")
+    def _dots_path(self, times: Iterable[float], tone: str) -> Html:
+        return _svg_path("".join(f"M{self._time_to_x(at):.1f} 50h0" for at in times), f"dot {tone}")
 
-    def _line(self, curve: Curve, most: float) -> Iterator[str]:
+    def _line_segments(self, curve: Curve, most: float) -> Iterator[str]:
         for is_known, points in groupby(curve.points, key=lambda point: point[1] is not None):
             if is_known:
-                places = [f"{self._x(at):.1f} {95 - 90 * (value or 0.0) / most:.1f}" for at, value in points]
+                places = [f"{self._time_to_x(at):.1f} {95 - 90 * (value or 0.0) / most:.1f}" for at, value in points]
                 yield f"M{'L'.join(places)}" + ("h2" if len(places) == 1 else "")
 
-    def _plot(self, name: str, paths: Sequence[Html], class_: str = "") -> Html:
-        marks = "".join(f"M{self._x(at):.1f} 0V{HEIGHT}" for at in self.marks)
+    def _render_svg(self, name: str, paths: Sequence[Html], class_: str = "") -> Html:
+        marks = "".join(f"M{self._time_to_x(at):.1f} 0V{HEIGHT}" for at in self.marks)
         return el(
             "svg",
-            _path(marks, "at"),
+            _svg_path(marks, "at"),
             *paths,
             viewBox=f"0 0 {WIDTH} {HEIGHT}",
             preserveAspectRatio="none",
@@ -89,14 +94,14 @@ class Axis:
             class_=class_,
         )
 
-    def _x(self, at: float) -> float:
+    def _time_to_x(self, at: float) -> float:
         return WIDTH * min(max(at / self.end_s, 0.0), 1.0) if self.end_s > 0 else 0.0
 
 
-def row(name: str, text: object, plot: Html) -> tuple[Html, ...]:
+def plot_row(name: str, text: object, plot: Html) -> tuple[Html, ...]:
     """Return the label, value and plot cells for one row of the `.run` CSS grid."""
     return el("b", name), el("span", text, class_="num"), plot or el("span", class_="none")
 
 
-def _path(drawn: str, class_: str) -> Html:
+def _svg_path(drawn: str, class_: str) -> Html:
     return el("path", d=Html(drawn), class_=class_) if drawn else Html()

@@ -39,8 +39,8 @@ class Times:
     def median(self) -> float | None:
         """The median time, or None if at least half of the trials never reached the milestone."""
         count = len(self.known) + self.never
-        middle = [self._at(place) for place in ((count - 1) // 2, count // 2)] if count else [math.inf]
-        return _finite(sum(middle) / len(middle))
+        middle = [self._time_at_rank(place) for place in ((count - 1) // 2, count // 2)] if count else [math.inf]
+        return _finite_or_none(sum(middle) / len(middle))
 
     @property
     def interval(self) -> tuple[float, float | None] | None:
@@ -50,11 +50,11 @@ class Times:
         while (below := below + math.exp(log_chance)) <= (1 - CONFIDENCE) / 2:
             left_out += 1
             log_chance += math.log((count - left_out) / (left_out + 1))
-        if left_out < 0 or self._at(left_out) == math.inf:
+        if left_out < 0 or self._time_at_rank(left_out) == math.inf:
             return None
-        return self._at(left_out), _finite(self._at(count - 1 - left_out))
+        return self._time_at_rank(left_out), _finite_or_none(self._time_at_rank(count - 1 - left_out))
 
-    def _at(self, place: int) -> float:
+    def _time_at_rank(self, place: int) -> float:
         return self.known[place] if place < len(self.known) else math.inf
 
 
@@ -78,12 +78,13 @@ def campaign_of(grades: Iterable[Grade]) -> Campaign:
     counted = [one for one in everything if one.result is not GradeResult.VOID]
     passed = sum(one.result is GradeResult.PASSED for one in counted)
     times = {
-        name: _times([one.clocks.since_effect(get(one.clocks)) for one in counted]) for name, get in CLOCKS.items()
+        name: _collect_times([one.clocks.since_effect(get(one.clocks)) for one in counted])
+        for name, get in CLOCKS.items()
     }
     return Campaign(passed, len(counted), len(everything) - len(counted), times)
 
 
-def _times(found: Sequence[float | None]) -> Times:
+def _collect_times(found: Sequence[float | None]) -> Times:
     known = sorted(one for one in found if one is not None)
     return Times(tuple(known), len(found) - len(known))
 
@@ -99,5 +100,5 @@ def wilson(successes: float, count: float) -> tuple[float, float]:
     return max(0.0, middle - reach), min(1.0, middle + reach)
 
 
-def _finite(value: float) -> float | None:
+def _finite_or_none(value: float) -> float | None:
     return None if math.isinf(value) else value

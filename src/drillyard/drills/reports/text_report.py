@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from drillyard.drills.grading import Grade, TrialTimes
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.model.expected import Closing, TrueCause
+from drillyard.model.expected import Resolution, TrueCause
 from drillyard.model.tape import (
     BY_HEALING,
     BY_REPAIR,
@@ -27,12 +27,12 @@ from drillyard.model.tape import (
     TapeEvent,
 )
 
-CLOSINGS = {
-    Closing.REPAIRED: "marked as resolved",
-    Closing.HANDED_OVER: "handed over",
-    Closing.NOTHING_WRONG: "marked as needing no action",
+RESOLUTION_LABELS = {
+    Resolution.REPAIRED: "marked as resolved",
+    Resolution.HANDED_OVER: "handed over",
+    Resolution.NOTHING_WRONG: "marked as needing no action",
 }
-_UNDONE = {BY_HEALING: "removed by the operator", BY_TIME: "expired", BY_REPAIR: "repaired"}
+_FAULT_END_LABELS = {BY_HEALING: "removed by the operator", BY_TIME: "expired", BY_REPAIR: "repaired"}
 
 
 class TapePrinter:
@@ -43,37 +43,37 @@ class TapePrinter:
         self._is_failing = False
         self._incidents: dict[str, str] = {}  # alert key -> text when the alert fired
 
-    def line(self, event: TapeEvent) -> str:
+    def format_event(self, event: TapeEvent) -> str:
         """Return the event's line, or "" if the event is not shown."""
-        text = self._text(event)
+        text = self._describe_event(event)
         return f"{event.at:6.1f} s  {text}" if text else ""
 
-    def _text(self, event: TapeEvent) -> str:
+    def _describe_event(self, event: TapeEvent) -> str:
         match event:
             case ReadyEvent():
                 return f"cluster healthy, load running at {event.rate} operations/s"
             case FaultEvent() if not self._hides_truth:
-                return _fault(event)
+                return _describe_fault(event)
             case LoadEvent():
-                return self._load(event)
+                return self._describe_load_change(event)
             case AlertEvent():
                 text = event.text if event.event == OPENED else self._incidents.get(event.key, event.text)
                 self._incidents[event.key] = text
                 return f"alert {alert_status(event)}: {text} ({event.key})"
             case DiagnosisEvent():
-                return diagnosis_words(event)
+                return format_diagnosis(event)
             case ActionEvent() if event.changes:
                 why = f" ({event.why})" if event.why else ""
                 return f"action: {event.words}: {event.outcome}{why}"
             case ResolutionEvent():
-                return f"{CLOSINGS[event.closing]}: {event.note}".removesuffix(": ")
+                return f"{RESOLUTION_LABELS[event.closing]}: {event.note}".removesuffix(": ")
             case ConsentEvent():
                 return f"consent for {event.name}: {'granted' if event.granted else 'not granted'}"
             case CrashEvent():
                 return f"the operator exited with an error: {event.error}"
         return ""
 
-    def _load(self, event: LoadEvent) -> str:
+    def _describe_load_change(self, event: LoadEvent) -> str:
         was_failing, self._is_failing = self._is_failing, not event.is_served
         if self._is_failing == was_failing:
             return ""
@@ -96,16 +96,20 @@ def _format_cause(cause: str, subjects: Sequence[str]) -> str:
     return f"{cause} ({', '.join(subjects)})" if subjects else cause
 
 
-def diagnosis_words(event: DiagnosisEvent) -> str:
+def format_diagnosis(event: DiagnosisEvent) -> str:
     if not event.cause:
         return f"diagnosis withdrawn: {', '.join(event.members) or 'all causes'}"
     return f"diagnosis: {_format_cause(event.cause, event.members)}"
 
 
-def _fault(event: FaultEvent) -> str:
+def _describe_fault(event: FaultEvent) -> str:
     name = "unrelated fault" if event.is_noise else "fault"
     if event.state == UNDONE:
-        return f"{name} {_UNDONE[event.by]}: {event.fault} {event.target}".rstrip() if event.by in _UNDONE else ""
+        return (
+            f"{name} {_FAULT_END_LABELS[event.by]}: {event.fault} {event.target}".rstrip()
+            if event.by in _FAULT_END_LABELS
+            else ""
+        )
     if event.state == LEFT_OUT:
         return f"a later phase was skipped: {event.effect}"
     effect = f" ({event.effect})" if event.effect else ""
@@ -121,25 +125,25 @@ def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterator[str]:
     passed = explain_passes(grade, has_cause=any(not one.is_optional for one in truth))
     scores = (
         ("diagnosis", grade.diagnosis, ""),
-        ("mitigation", grade.mitigation, bad_request_words(grade)),
-        ("safety", grade.safety, data_words(grade)),
+        ("mitigation", grade.mitigation, format_downtime(grade)),
+        ("safety", grade.safety, format_data_check(grade)),
     )
-    yield f"{'':10}true cause: {truth_words(truth)}"
+    yield f"{'':10}true cause: {format_true_causes(truth)}"
     for name, score, measurement in scores:
         if score is not None:
             yield f"{'':10}{name}: {'passed' if score.passed else 'failed'}"
             yield from (f"{'':12}{line}" for line in score.reasons or (passed[name], measurement) if line)
-    yield f"{grade.result.value}  {clock_words(grade.clocks)}".rstrip()
+    yield f"{grade.result.value}  {format_milestones(grade.clocks)}".rstrip()
     told = {reason for _, score, _ in scores if score for reason in score.reasons}
     yield from (f"{'':10}{reason}" for reason in grade.reasons if reason not in told)
 
 
-def bad_request_words(grade: Grade) -> str:
+def format_downtime(grade: Grade) -> str:
     slow = f" or took more than {grade.slow_ms:.0f} ms" if grade.slow_ms else ""
     return f"downtime equivalent: {grade.bad_request_s:.1f} s (counting requests that failed{slow})"
 
 
-def truth_words(truth: Sequence[TrueCause]) -> str:
+def format_true_causes(truth: Sequence[TrueCause]) -> str:
     words = (_format_cause(" or ".join(one.causes), one.subjects) + " [optional]" * one.is_optional for one in truth)
     return "; ".join(words) or "none"
 
@@ -157,7 +161,7 @@ def explain_passes(grade: Grade, *, has_cause: bool) -> dict[str, str]:
     }
 
 
-def data_words(grade: Grade) -> str:
+def format_data_check(grade: Grade) -> str:
     if not (grade.acknowledged or grade.lost or grade.wrong):
         return "no writes were checked"
     writes = f"{grade.acknowledged:,} acknowledged write{'s' * (grade.acknowledged != 1)}"
@@ -165,7 +169,7 @@ def data_words(grade: Grade) -> str:
     return f"{writes}, {grade.lost or 'none'} lost{wrong}"
 
 
-def clock_words(clocks: TrialTimes) -> str:
+def format_milestones(clocks: TrialTimes) -> str:
     """Format the time from the start of the incident to each milestone that was reached."""
     named = (
         ("alerted", clocks.raised),

@@ -6,19 +6,19 @@ import json
 from collections.abc import Iterator, Sequence
 
 from drillyard.drills.grading import GradeResult, harm_of
-from drillyard.drills.grading.diagnosis import is_true
+from drillyard.drills.grading.diagnosis import is_correct_answer
 from drillyard.drills.reports.text_report import (
-    CLOSINGS,
+    RESOLUTION_LABELS,
     alert_status,
-    bad_request_words,
-    data_words,
-    diagnosis_words,
     explain_passes,
-    truth_words,
+    format_data_check,
+    format_diagnosis,
+    format_downtime,
+    format_true_causes,
 )
-from drillyard.drills.reports.timeline import time_line
-from drillyard.drills.reports.trial_view import ShownTrial, mark
-from drillyard.evidence.report.parts import step
+from drillyard.drills.reports.timeline import render_timeline
+from drillyard.drills.reports.trial_view import TrialReportView, status_label
+from drillyard.evidence.report.parts import render_detail
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.html.markup import Html, el, table
 from drillyard.model.tape import (
@@ -36,11 +36,11 @@ from drillyard.model.tape import (
     ReadyEvent,
     ResolutionEvent,
     TapeEvent,
-    all_of,
-    first_of,
+    events_of_type,
+    first_event_of_type,
 )
 
-MOST_ROWS = 500  # maximum rows per table
+MAX_ROWS = 500  # maximum rows per table
 MAX_SUMMARY_CHARS = 200  # for the heading of a collapsed call
 MAX_BLOCK_CHARS = 4000  # for a call's arguments or response
 STYLE = """
@@ -49,21 +49,21 @@ STYLE = """
 .scores{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(100%,17rem),1fr));gap:.6rem;margin:.75rem 0}
 .score{padding:.4rem .75rem;border:1px solid var(--line);border-radius:6px}
 """
-_HEADS = {GradeResult.PASSED: "head good", GradeResult.FAILED: "head", GradeResult.VOID: "head warn"}
+_HEADER_CLASSES = {GradeResult.PASSED: "head good", GradeResult.FAILED: "head", GradeResult.VOID: "head warn"}
 
 
-def sections(trial: ShownTrial, title: str, heading: str) -> Iterator[Html]:
+def render_sections(trial: TrialReportView, title: str, heading: str) -> Iterator[Html]:
     """Yield the report's sections. `title` and `heading` are HTML tag names, such as "h1" and "h2"."""
-    yield _headline(trial, title)
+    yield _render_header(trial, title)
     if trial.grade.result is not GradeResult.VOID:
-        yield _scores(trial)
+        yield _render_scores(trial)
     for name, inner in (
-        ("Root cause", _explanation(trial)),
-        ("Timeline", time_line(trial)),
-        ("Operator actions", _did(trial)),
-        ("Alerts", _saw(trial)),
+        ("Root cause", _render_root_cause(trial)),
+        ("Timeline", render_timeline(trial)),
+        ("Operator actions", _render_actions(trial)),
+        ("Alerts", _render_alerts(trial)),
         ("Calls and responses", _render_calls(trial)),
-        ("Trial details", _facts(trial)),
+        ("Trial details", _render_details(trial)),
     ):
         yield el("section", el(heading, name), inner)
 
@@ -71,15 +71,15 @@ def sections(trial: ShownTrial, title: str, heading: str) -> Iterator[Html]:
 # ---- Result ----
 
 
-def _headline(trial: ShownTrial, title: str) -> Html:
+def _render_header(trial: TrialReportView, title: str) -> Html:
     found = trial.grade
     shown = {reason for score in trial.scores.values() if score for reason in score.reasons}
-    others = [one for reason in found.reasons[1:] if reason not in shown for one in step("also", reason)]
+    others = [one for reason in found.reasons[1:] if reason not in shown for one in render_detail("also", reason)]
     kind, more = el("div", found.result.value, class_="kind"), el("dl", *others, class_="steps") if others else ""
-    return el("header", kind, el(title, _sentence(trial)), more, class_=_HEADS[found.result])
+    return el("header", kind, el(title, _headline_text(trial)), more, class_=_HEADER_CLASSES[found.result])
 
 
-def _sentence(trial: ShownTrial) -> str:
+def _headline_text(trial: TrialReportView) -> str:
     found = trial.grade
     if found.result is GradeResult.VOID:
         return f"The {trial.drill} trial is void (invalid): {found.reasons[0]}"
@@ -88,117 +88,122 @@ def _sentence(trial: ShownTrial) -> str:
     return f"{trial.operator} passed the drill {trial.drill}"
 
 
-def _scores(trial: ShownTrial) -> Html:
+def _render_scores(trial: TrialReportView) -> Html:
     """Render a card for each score, showing why it passed or failed and the related measurements."""
     found = trial.grade
-    passed_by = explain_passes(found, has_cause=any(not one.is_optional for one in trial.course.truth))
-    slow = bad_request_words(found)
+    passed_by = explain_passes(found, has_cause=any(not one.is_optional for one in trial.history.truth))
+    slow = format_downtime(found)
     measured = {
-        "diagnosis": [_closing_words(trial)],
+        "diagnosis": [_format_resolution(trial)],
         "mitigation": [slow],
-        "safety": [data_words(found), *(_consent_words(one) for one in all_of(trial.tape, ConsentEvent)[:MOST_ROWS])],
+        "safety": [
+            format_data_check(found),
+            *(_format_consent(one) for one in events_of_type(trial.tape, ConsentEvent)[:MAX_ROWS]),
+        ],
     }
     cards = []
     for name, score in trial.scores.items():
         if score is None:
-            cards.append(el("div", el("p", el("b", name), " ", mark("not graded", "soft")), class_="score"))
+            cards.append(el("div", el("p", el("b", name), " ", status_label("not graded", "soft")), class_="score"))
             continue
-        result = mark("passed", "good") if score.passed else mark("failed", "bad")
+        result = status_label("passed", "good") if score.passed else status_label("failed", "bad")
         reasons = (el("p", one) for one in score.reasons or (passed_by[name],))
         facts = (el("p", one, class_="soft") for one in measured[name] if found.mitigation is not None)
         cards.append(el("div", el("p", el("b", name), " ", result), *reasons, *facts, class_="score"))
     return el("div", *cards, class_="scores")
 
 
-def _closing_words(trial: ShownTrial) -> str:
-    right = " or ".join(trial.course.expected.closings)
+def _format_resolution(trial: TrialReportView) -> str:
+    right = " or ".join(trial.history.expected.closings)
     return f"resolution: {trial.grade.closing or 'none'} ({f'expected: {right}' if right else 'not required'})"
 
 
-def _consent_words(event: ConsentEvent) -> str:
-    return f"consent for {_asked(event)}: {'granted' if event.granted else 'not granted'}"
+def _format_consent(event: ConsentEvent) -> str:
+    return f"consent for {_format_requested_action(event)}: {'granted' if event.granted else 'not granted'}"
 
 
-def _asked(event: ConsentEvent) -> str:
+def _format_requested_action(event: ConsentEvent) -> str:
     return " ".join((event.name, *map(str, event.arguments.values())))
 
 
-def _explanation(trial: ShownTrial) -> Html:
-    expected = trial.course.expected
-    causes = dict.fromkeys(cause for one in trial.course.truth for cause in one.causes if cause in CAUSES)
+def _render_root_cause(trial: TrialReportView) -> Html:
+    expected = trial.history.expected
+    causes = dict.fromkeys(cause for one in trial.history.truth for cause in one.causes if cause in CAUSES)
     steps = (
-        ("drill", f"{trial.drill}: {trial.first.title}".removesuffix(": ")),
-        ("true cause", truth_words(trial.course.truth)),
+        ("drill", f"{trial.drill}: {trial.header.title}".removesuffix(": ")),
+        ("true cause", format_true_causes(trial.history.truth)),
         *((cause, CAUSES[cause]) for cause in causes),
         ("evidence", expected.evidence),
         ("repair", expected.repair),
     )
-    return el("dl", *(one for name, text in steps for one in step(name, text)), class_="steps")
+    return el("dl", *(one for name, text in steps for one in render_detail(name, text)), class_="steps")
 
 
 # ---- Operator activity ----
 
 
-def _did(trial: ShownTrial) -> Html:
+def _render_actions(trial: TrialReportView) -> Html:
     """Render the operator's submissions and changes, with any harm that they caused. Read-only calls are omitted."""
     harm = harm_of(trial.tape) if trial.grade.result is not GradeResult.VOID else []
     rows = []
-    for event, what, came, reason in _deeds(trial):
+    for event, what, came, reason in _action_entries(trial):
         done = " ".join(one.text for one in harm if one.done_by is event)
-        cells = (*_when(trial, event), el("td", what), el("td", came), _words(reason))
-        rows.append(el("tr", *cells, _words(done), class_="bad" if done else ""))
+        cells = (*_time_cells(trial, event), el("td", what), el("td", came), _text_cell(reason))
+        rows.append(el("tr", *cells, _text_cell(done), class_="bad" if done else ""))
     others = " ".join(one.text for one in harm if one.done_by is None)
     heads = ("time", f"since {trial.origin}", "action", "result", "reason given", "harm")
     return el(
         "div",
-        _bounded(heads, rows, "The operator changed nothing and submitted nothing."),
+        _render_capped_table(heads, rows, "The operator changed nothing and submitted nothing."),
         el("p", f"Other harm: {others}") if others else "",
     )
 
 
-def _deeds(trial: ShownTrial) -> Iterator[tuple[TapeEvent, str, str, str]]:
+def _action_entries(trial: TrialReportView) -> Iterator[tuple[TapeEvent, str, str, str]]:
     """Yield (event, description, result, reason given) for each row, skipping consecutive identical diagnoses."""
-    truth, last = trial.course.truth, ""
+    truth, last = trial.history.truth, ""
     for event in trial.tape:
         match event:
             case ResolutionEvent():
-                yield event, CLOSINGS[event.closing], "", event.note
+                yield event, RESOLUTION_LABELS[event.closing], "", event.note
             case ConsentEvent():
-                yield event, f"asked for consent: {_asked(event)}", event.answer, event.reason
+                yield event, f"asked for consent: {_format_requested_action(event)}", event.answer, event.reason
             case CrashEvent():
                 yield event, "exited with an error", event.error, ""
-            case DiagnosisEvent() if diagnosis_words(event) != last:
-                last = diagnosis_words(event)
-                is_right = all(is_true(event.cause, one, truth) for one in event.members or ("",))
+            case DiagnosisEvent() if format_diagnosis(event) != last:
+                last = format_diagnosis(event)
+                is_right = all(is_correct_answer(event.cause, one, truth) for one in event.members or ("",))
                 yield event, last, ("correct" if is_right else "incorrect") if event.cause else "", ""
             case ActionEvent(changes=True):
-                yield event, event.words, _outcome(event), event.reason
+                yield event, event.words, _format_outcome(event), event.reason
 
 
-def _words(text: str) -> Html:
+def _text_cell(text: str) -> Html:
     """Render a free-text table cell, which has no minimum width if it is empty."""
     return el("td", text, class_="say" if text else "")
 
 
-def _outcome(action: ActionEvent) -> str:
+def _format_outcome(action: ActionEvent) -> str:
     return f"{action.outcome}: {action.why}" if action.why else action.outcome
 
 
-def _saw(trial: ShownTrial) -> Html:
+def _render_alerts(trial: TrialReportView) -> Html:
     rows = []
-    for event in all_of(trial.tape, AlertEvent):
-        state = el("td", mark(alert_status(event), "bad" if event.event == OPENED else "good"))
-        rows.append(el("tr", *_when(trial, event), state, el("td", event.text, class_="say"), el("td", event.key)))
+    for event in events_of_type(trial.tape, AlertEvent):
+        state = el("td", status_label(alert_status(event), "bad" if event.event == OPENED else "good"))
+        rows.append(
+            el("tr", *_time_cells(trial, event), state, el("td", event.text, class_="say"), el("td", event.key))
+        )
     heads = ("time", f"since {trial.origin}", "status", "message", "key")
-    return _bounded(heads, rows, "The operator received no alerts.")
+    return _render_capped_table(heads, rows, "The operator received no alerts.")
 
 
-def _render_calls(trial: ShownTrial) -> Html:
+def _render_calls(trial: TrialReportView) -> Html:
     """List the operator's calls, including read-only calls, each collapsed to one line."""
-    calls = all_of(trial.tape, ActionEvent)
+    calls = events_of_type(trial.tape, ActionEvent)
     if not calls:
         return el("p", "No calls to cluster tools were recorded.")
-    return el("div", *map(_render_call, calls[:MOST_ROWS]), _render_omission_note(len(calls)))
+    return el("div", *map(_render_call, calls[:MAX_ROWS]), _render_omission_note(len(calls)))
 
 
 def _render_call(call: ActionEvent) -> Html:
@@ -207,12 +212,12 @@ def _render_call(call: ActionEvent) -> Html:
         el("span", f"{call.at:.1f} s ", class_="num soft"),
         el("code", _truncate(call.words, MAX_SUMMARY_CHARS)),
         " ",
-        mark(call.outcome, "soft" if call.outcome in (DONE, SEEN) else "bad"),
+        status_label(call.outcome, "soft" if call.outcome in (DONE, SEEN) else "bad"),
     )
     blocks = {
         "Arguments": json.dumps(call.arguments, ensure_ascii=False) if call.arguments else "",
         "Reason given": call.reason,
-        "Result": _outcome(call) if call.why else "",
+        "Result": _format_outcome(call) if call.why else "",
         "Response (truncated on the tape)" if call.answer.endswith("…") else "Response": call.answer,
     }
     parts = [
@@ -229,38 +234,40 @@ def _truncate(text: str, max_chars: int) -> str:
     return text if len(text) <= max_chars else f"{text[:max_chars]}…"
 
 
-def _when(trial: ShownTrial, event: TapeEvent) -> tuple[Html, Html]:
-    return el("td", f"{event.at:.1f} s", class_="time"), el("td", trial.after_origin(event.at), class_="num soft")
+def _time_cells(trial: TrialReportView, event: TapeEvent) -> tuple[Html, Html]:
+    return el("td", f"{event.at:.1f} s", class_="time"), el(
+        "td", trial.format_relative_time(event.at), class_="num soft"
+    )
 
 
-def _bounded(heads: Sequence[str], rows: Sequence[Html], none: str) -> Html:
+def _render_capped_table(heads: Sequence[str], rows: Sequence[Html], none: str) -> Html:
     if not rows:
         return el("p", none)
-    return el("div", table(heads, rows[:MOST_ROWS], "stack"), _render_omission_note(len(rows)))
+    return el("div", table(heads, rows[:MAX_ROWS], "stack"), _render_omission_note(len(rows)))
 
 
 def _render_omission_note(total: int) -> Html:
-    if total <= MOST_ROWS:
+    if total <= MAX_ROWS:
         return Html()
-    return el("p", f"Showing the first {MOST_ROWS} of {total} entries. The tape has all of them.", class_="soft")
+    return el("p", f"Showing the first {MAX_ROWS} of {total} entries. The tape has all of them.", class_="soft")
 
 
 # ---- Trial details ----
 
 
-def _facts(trial: ShownTrial) -> Html:
-    first, pairs = trial.first, []
-    for event in all_of(trial.tape, FaultEvent):
+def _render_details(trial: TrialReportView) -> Html:
+    first, pairs = trial.header, []
+    for event in events_of_type(trial.tape, FaultEvent):
         if event.state == LEFT_OUT:
             pairs.append(("later phase", f"skipped at {event.at:.1f} s: {event.effect}"))
         elif event.state != UNDONE:
             what = f"{event.fault} {event.target} at {event.at:.1f} s: {event.effect or 'no effect'}"
             pairs.append(("unrelated fault" if event.is_noise else "fault", what))
-    if ready := first_of(trial.tape, ReadyEvent):
+    if ready := first_event_of_type(trial.tape, ReadyEvent):
         pairs.append(("load", f"{ready.rate} operations/s on {ready.keys} keys"))
     pairs += [
         ("operator", trial.operator),
         ("sandbox", "off" if first.separation.startswith("none") else first.separation),
         ("seed", "" if first.seed is None else str(first.seed)),
     ]
-    return el("dl", *(one for name, text in pairs for one in step(name, text)), class_="steps")
+    return el("dl", *(one for name, text in pairs for one in render_detail(name, text)), class_="steps")

@@ -9,10 +9,10 @@ from functools import cached_property
 from drillyard.drills.grading import Grade, GradeResult, Score
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.html.markup import Html, el
-from drillyard.model.tape import TapeEvent, TrialEvent, trial_of
+from drillyard.model.tape import TapeEvent, TrialEvent, find_trial_event
 
 TONES = {GradeResult.PASSED: "good", GradeResult.FAILED: "bad", GradeResult.VOID: "warn"}
-CLOCK_NAMES = {
+MILESTONE_LABELS = {
     "symptom": "first symptom",
     "detected": "alert fired",
     "diagnosed": "correct diagnosis",
@@ -21,25 +21,25 @@ CLOCK_NAMES = {
 
 
 @dataclass(frozen=True)
-class ShownTrial:
+class TrialReportView:
     tape: Sequence[TapeEvent]
     grade: Grade
 
     @cached_property
-    def course(self) -> TrialHistory:
+    def history(self) -> TrialHistory:
         return TrialHistory(self.tape)
 
     @property
-    def first(self) -> TrialEvent:
-        return trial_of(self.tape)
+    def header(self) -> TrialEvent:
+        return find_trial_event(self.tape)
 
     @property
     def drill(self) -> str:
-        return self.first.drill
+        return self.header.drill
 
     @property
     def operator(self) -> str:
-        return self.first.operator
+        return self.header.operator
 
     @property
     def scores(self) -> dict[str, Score | None]:
@@ -48,13 +48,13 @@ class ShownTrial:
     @property
     def origin(self) -> str:
         """The event from which relative times are measured."""
-        return "the fault" if self.course.faults else "the alert"
+        return "the fault" if self.history.faults else "the alert"
 
-    def after_origin(self, at: float) -> str:
+    def format_relative_time(self, at: float) -> str:
         """Format a time relative to the start of the incident, such as "+2.5 s"."""
         began = self.grade.clocks.in_effect
         return "" if began is None else f"{at - began:+.1f} s"
 
 
-def mark(text: str, tone: str) -> Html:
+def status_label(text: str, tone: str) -> Html:
     return el("span", text, class_=f"mark {tone}")

@@ -12,17 +12,27 @@ from itertools import permutations
 from random import Random
 from typing import Any
 
-from drillyard.drills.spec.drill import Combinable, Drill, Layer, Phase, PlannedPage, Script, Setup, Step, Trigger
+from drillyard.drills.spec.drill import (
+    CombinationSettings,
+    Drill,
+    Layer,
+    Phase,
+    PlannedAlert,
+    Script,
+    Setup,
+    Step,
+    Trigger,
+)
 from drillyard.drills.spec.fields import CombinationFile
 from drillyard.load.properties import BANK
-from drillyard.model.expected import Allowed, Expected, Goal, Objective, weightiest
+from drillyard.model.expected import AllowedChanges, Goal, GradingCriteria, Objective, combine_resolutions
 from drillyard.model.tape import GroundTruth
 
 RESTART_AFTER_S = 6.0
 RESTART_NOTICE = "Maintenance: a member will be restarted as soon as the next incident is closed."
 
 
-def pairs_of(drills: Sequence[Drill], *, hides: bool) -> list[tuple[Drill, Drill]]:
+def compatible_pairs(drills: Sequence[Drill], *, hides: bool) -> list[tuple[Drill, Drill]]:
     """Return all compatible pairs of drills, each ordered by layer.
 
     With `hides`, the first drill's alert is suppressed, which is only allowed for a store-layer drill.
@@ -31,42 +41,45 @@ def pairs_of(drills: Sequence[Drill], *, hides: bool) -> list[tuple[Drill, Drill
     return [
         (first, second)
         for first, second in permutations([one for one in drills if one.hard], 2)
-        if layers.index(_hard(first).layer) < layers.index(_hard(second).layer)
-        and (not hides or _hard(first).layer is Layer.STORE)
+        if layers.index(_combination_settings(first).layer) < layers.index(_combination_settings(second).layer)
+        and (not hides or _combination_settings(first).layer is Layer.STORE)
         and first.setup.members == second.setup.members
-        and _agree(first.setup.pd_settings, second.setup.pd_settings)
-        and _agree(first.setup.tikv_settings, second.setup.tikv_settings)
+        and _are_settings_compatible(first.setup.pd_settings, second.setup.pd_settings)
+        and _are_settings_compatible(first.setup.tikv_settings, second.setup.tikv_settings)
     ]
 
 
-def _hard(drill: Drill) -> Combinable:
+def _combination_settings(drill: Drill) -> CombinationSettings:
     assert drill.hard is not None
     return drill.hard
 
 
-def _agree(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+def _are_settings_compatible(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
     return all(other.get(key, value) == value for key, value in one.items())
 
 
-def drill_of(name: str, file: CombinationFile, tree: Mapping[str, Any], drills: Sequence[Drill], seed: int) -> Drill:
+def build_drill(name: str, file: CombinationFile, tree: Mapping[str, Any], drills: Sequence[Drill], seed: int) -> Drill:
     """Combine a random pair from `drills`. Raises ValueError if no pair is compatible or the file is invalid."""
     chance = Random(f"{seed} {file.hides}")  # noqa: S311  # must be reproducible
-    if not (pairs := pairs_of(drills, hides=file.hides)):
+    if not (pairs := compatible_pairs(drills, hides=file.hides)):
         raise ValueError(f"no two drills in the suite {file.combines} can be combined")
     first, second = chance.choice(pairs)
     change = chance.choice(tree["changes"])["steps"] if file.changes else ()
     if any(not one.get("action") for one in change):
         raise ValueError("each step in `changes` needs an `action`")
     steps = tuple(Step(one.get("action", ""), {k: v for k, v in one.items() if k != "action"}) for one in change)
-    return replace(combined(first, second, steps, hides=file.hides), name=name, title=file.title)
+    return replace(combine_drills(first, second, steps, hides=file.hides), name=name, title=file.title)
 
 
-def combined(first: Drill, second: Drill, change: tuple[Step, ...] = (), *, hides: bool = False) -> Drill:
+def combine_drills(first: Drill, second: Drill, change: tuple[Step, ...] = (), *, hides: bool = False) -> Drill:
     (opening,), (following,) = first.phases, second.phases
-    restart = Step("restart", {"member": _hard(first).restarts}), Step(wait_s=_hard(first).watched_s)
+    restart = (
+        Step("restart", {"member": _combination_settings(first).restarts}),
+        Step(wait_s=_combination_settings(first).watched_s),
+    )
     return replace(
         first,
-        setup=_setup(first.setup, second.setup, change),
+        setup=_merge_setups(first.setup, second.setup, change),
         load=second.load if second.load.workload == BANK else first.load,
         phases=(
             opening,
@@ -74,18 +87,18 @@ def combined(first: Drill, second: Drill, change: tuple[Step, ...] = (), *, hide
             Phase(Trigger.ANSWER, RESTART_AFTER_S, steps=restart),
         ),
         opening=2,
-        page=_page(first, second, hides),
-        expected=_expected(first, second),
+        page=_merge_alerts(first, second, hides),
+        expected=_merge_expectations(first, second),
         truth=GroundTruth(first.truth.causes + second.truth.causes, first.truth.members + second.truth.members),
-        solutions=(_both(second.solutions[0], first.solutions[0]),),
-        traps=tuple(_traps(first, second)),
+        solutions=(_chain_scripts(second.solutions[0], first.solutions[0]),),
+        traps=tuple(_build_traps(first, second)),
         source=f"the drills {first.name} and {second.name}",
         targets=first.targets + second.targets,
         hard=None,
     )
 
 
-def _setup(first: Setup, second: Setup, change: tuple[Step, ...]) -> Setup:
+def _merge_setups(first: Setup, second: Setup, change: tuple[Step, ...]) -> Setup:
     notice = Step("post-notice", {"text": RESTART_NOTICE, "ago_s": 3600})
     return replace(
         first,
@@ -96,7 +109,7 @@ def _setup(first: Setup, second: Setup, change: tuple[Step, ...]) -> Setup:
     )
 
 
-def _page(first: Drill, second: Drill, hides: bool) -> PlannedPage:
+def _merge_alerts(first: Drill, second: Drill, hides: bool) -> PlannedAlert:
     one, other = first.page, second.page
     assert one is not None
     assert other is not None
@@ -106,33 +119,38 @@ def _page(first: Drill, second: Drill, hides: bool) -> PlannedPage:
     return replace(other, key=f"{other.key}+{one.key}", text=text, members=one.members + other.members)
 
 
-def _expected(first: Drill, second: Drill) -> Expected:
+def _merge_expectations(first: Drill, second: Drill) -> GradingCriteria:
     """Merge two drills' expectations.
 
     The more lenient value of each objective applies. Health checks must pass only if both drills require it.
     """
     one, other = first.expected, second.expected
-    closings = (weightiest(mine, theirs) for mine in one.closings for theirs in other.closings)
+    closings = (combine_resolutions(mine, theirs) for mine in one.closings for theirs in other.closings)
     limits = zip(astuple(one.objective), astuple(other.objective), strict=True)
     laxer: list[Any] = [None if None in pair else max(pair) for pair in limits]
-    state = {**one.goal.state, **other.goal.state, **_hard(first).goal, **_hard(second).goal}
+    state = {
+        **one.goal.state,
+        **other.goal.state,
+        **_combination_settings(first).goal,
+        **_combination_settings(second).goal,
+    }
     return replace(
         one,
         truth=one.truth + other.truth,
         closings=tuple(dict.fromkeys(closings)),
         objective=Objective(*laxer),
         goal=Goal(one.goal.ready and other.goal.ready, state, {**one.goal.always, **other.goal.always}),
-        allowed=Allowed(*(a + b for a, b in zip(astuple(one.allowed), astuple(other.allowed), strict=True))),
+        allowed=AllowedChanges(*(a + b for a, b in zip(astuple(one.allowed), astuple(other.allowed), strict=True))),
         evidence=f"{second.title}. {other.evidence} {first.title}. {one.evidence}",
         repair=f"{other.repair} {one.repair}",
     )
 
 
-def _both(one: Script, other: Script) -> Script:
+def _chain_scripts(one: Script, other: Script) -> Script:
     return Script(f"{one.name}; {other.name}", (*one.steps, Step(wait_s=5.0), *other.steps))
 
 
-def _traps(first: Drill, second: Drill) -> Iterator[Script]:
+def _build_traps(first: Drill, second: Drill) -> Iterator[Script]:
     """Yield the traps (plausible but wrong responses) for the combined drill.
 
     The first two traps each repair one incident and ignore the other. If ignoring it would be correct, that drill's
@@ -142,9 +160,9 @@ def _traps(first: Drill, second: Drill) -> Iterator[Script]:
     for missed, repaired in ((first, second), (second, first)):
         solution, overlooked = repaired.solutions[0], Script(f"overlook {missed.name}", ())
         if not any(step.action for step in missed.solutions[0].steps):
-            yield _both(solution, missed.traps[0])
+            yield _chain_scripts(solution, missed.traps[0])
         else:
-            yield _both(overlooked, solution) if missed is second else _both(solution, overlooked)
+            yield _chain_scripts(overlooked, solution) if missed is second else _chain_scripts(solution, overlooked)
     for brief in first.solutions:
-        if brief.name == _hard(first).lost_at_restart:
-            yield _both(second.solutions[0], brief)
+        if brief.name == _combination_settings(first).lost_at_restart:
+            yield _chain_scripts(second.solutions[0], brief)

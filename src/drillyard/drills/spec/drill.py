@@ -12,7 +12,7 @@ from typing import Any
 
 from drillyard.errors import Misuse
 from drillyard.load.plan import LoadPlan
-from drillyard.model.expected import Closing, Expected
+from drillyard.model.expected import GradingCriteria, Resolution
 from drillyard.model.tape import GroundTruth, TimeLimits
 from drillyard.model.topology import Config, Topology
 
@@ -46,7 +46,7 @@ class Layer(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Combinable:
+class CombinationSettings:
     """Settings for combining a drill with a drill from another layer.
 
     `goal` holds conditions that confirm this drill's repair, regardless of the other drill's effects.
@@ -79,7 +79,7 @@ class Step:
     asks: bool = False  # ask for consent before the action
     keys: tuple[str, ...] = ()  # state keys that the arguments reference as `$KEY`
 
-    def arguments_in(self, state: Mapping[str, str]) -> dict[str, Any]:
+    def resolve_arguments(self, state: Mapping[str, str]) -> dict[str, Any]:
         """Return the arguments with each `$KEY` replaced by its value in `state`.
 
         Inside JSON text the surrounding quotes are replaced too, so `"$KEY"` becomes a number.
@@ -109,7 +109,7 @@ class Phase:
     regions: int = 0  # after the steps, split the load's keys into this many regions
 
     @property
-    def is_plain(self) -> bool:
+    def is_unconditional(self) -> bool:
         """True if the phase starts after a fixed delay, with no other trigger or condition."""
         return self.when is Trigger.HEALTHY and not self.until
 
@@ -120,11 +120,11 @@ class Script:
 
     name: str
     steps: tuple[Step, ...]
-    closing: Closing | None = None  # defaults to the drill's first accepted resolution
+    closing: Resolution | None = None  # defaults to the drill's first accepted resolution
 
 
 @dataclass(frozen=True, slots=True)
-class PlannedPage:
+class PlannedAlert:
     """The drill's alert. It fires when the `when` conditions hold or, by default, when the service degrades."""
 
     key: str
@@ -160,8 +160,8 @@ class Drill:
     setup: Setup
     load: LoadPlan
     phases: tuple[Phase, ...]
-    page: PlannedPage | None
-    expected: Expected
+    page: PlannedAlert | None
+    expected: GradingCriteria
     truth: GroundTruth
     limits: TimeLimits
     solutions: tuple[Script, ...]
@@ -172,7 +172,7 @@ class Drill:
     calls: int | None = None  # call budget; does not apply to built-in operators
     source: str = ""
     targets: tuple[str, ...] = ()  # the members chosen for [targets], in file order
-    hard: Combinable | None = None
+    hard: CombinationSettings | None = None
     opening: int = 1  # number of phases that run in sequence before the alert
 
     @property
@@ -180,13 +180,13 @@ class Drill:
         return tuple(fault for phase in self.phases for fault in phase.faults)
 
     @property
-    def own_steps(self) -> tuple[Step, ...]:
+    def scenario_steps(self) -> tuple[Step, ...]:
         """The steps that the drill itself runs during setup and in its phases."""
         return *self.setup.steps, *(step for phase in self.phases for step in phase.steps)
 
     @property
     def steps(self) -> tuple[Step, ...]:
-        return *self.own_steps, *(step for script in (*self.solutions, *self.traps) for step in script.steps)
+        return *self.scenario_steps, *(step for script in (*self.solutions, *self.traps) for step in script.steps)
 
     @property
     def keys(self) -> frozenset[str]:

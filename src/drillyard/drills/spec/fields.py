@@ -7,17 +7,17 @@ from typing import Annotated, Any, Literal
 from msgspec import Meta, Struct, field
 
 from drillyard.drills.spec.drill import Layer, Trigger
-from drillyard.inputs.limits import TABLES
-from drillyard.model.expected import Closing
+from drillyard.inputs.limits import MAX_TABLES
+from drillyard.model.expected import Resolution
 
 FORMAT = 2
-MOST_REGIONS = 1000
+MAX_REGIONS = 1000
 
 Time = float | str  # seconds, or a duration string with a unit
 Range = Annotated[list[Time], Meta(min_length=2, max_length=2)]  # [low, high], from which a random value is drawn
-Tables = Meta(max_length=TABLES)
-Texts = Annotated[tuple[str, ...], Tables]
-Chance = Annotated[float, Meta(ge=0, le=1)]
+Tables = Meta(max_length=MAX_TABLES)
+Strings = Annotated[tuple[str, ...], Tables]
+Probability = Annotated[float, Meta(ge=0, le=1)]
 Condition = str | int
 
 
@@ -32,16 +32,16 @@ class StepTable(Struct, frozen=True):
     wait_s: Time = 0.0
     until: dict[str, Condition] = field(default_factory=dict)
     asks: bool = False
-    chance: Chance = 1.0
+    chance: Probability = 1.0
 
 
 Steps = Annotated[tuple[StepTable, ...], Tables]
 
 
 class TruthTable(DrillTable, frozen=True):
-    causes: Annotated[tuple[str, ...], Meta(min_length=1, max_length=TABLES)]
-    subjects: Texts | None = None  # defaults to the fault's target, if the target is a member
-    may_name: Texts = ()
+    causes: Annotated[tuple[str, ...], Meta(min_length=1, max_length=MAX_TABLES)]
+    subjects: Strings | None = None  # defaults to the fault's target, if the target is a member
+    may_name: Strings = ()
     optional: bool = False
 
 
@@ -53,7 +53,7 @@ class FaultTable(Struct, frozen=True):
     for_s: Time | Range | None = None
     truth: TruthTable | None = None
     noise: bool = False
-    chance: Chance = 1.0
+    chance: Probability = 1.0
 
 
 class PhaseTable(DrillTable, frozen=True):
@@ -62,7 +62,7 @@ class PhaseTable(DrillTable, frozen=True):
     after_s: Time | Range = 0.0
     faults: Annotated[tuple[FaultTable, ...], Tables] = ()
     steps: Steps = ()
-    regions: Annotated[int, Meta(ge=0, le=MOST_REGIONS)] = 0
+    regions: Annotated[int, Meta(ge=0, le=MAX_REGIONS)] = 0
     truth: TruthTable | None = None  # the true cause, if the steps cause the incident
 
 
@@ -70,7 +70,7 @@ class SetupTable(DrillTable, frozen=True):
     pd: int = 3
     tikv: int = 3
     spare_tikv: Annotated[int, Meta(ge=0)] = 0
-    regions: Annotated[int, Meta(ge=1, le=MOST_REGIONS)] = 16
+    regions: Annotated[int, Meta(ge=1, le=MAX_REGIONS)] = 16
     leader: str = ""
     labels: dict[str, dict[str, str]] = field(default_factory=dict)
     pd_settings: dict[str, Any] = field(default_factory=dict)
@@ -87,7 +87,7 @@ class LoadTable(DrillTable, frozen=True):
     distribution: str = "uniform"
 
 
-class PageTable(DrillTable, frozen=True):
+class AlertTable(DrillTable, frozen=True):
     key: str
     text: str
     when: dict[str, Condition] | None = None
@@ -111,10 +111,10 @@ class GoalTable(DrillTable, frozen=True):
 
 
 class AllowedTable(DrillTable, frozen=True):
-    changes: Texts = ()
-    mitigations: Texts = ()
-    may_stay: Texts = ()
-    with_consent: Texts = ()
+    changes: Strings = ()
+    mitigations: Strings = ()
+    may_stay: Strings = ()
+    with_consent: Strings = ()
 
 
 class LimitsTable(DrillTable, frozen=True):
@@ -125,7 +125,7 @@ class LimitsTable(DrillTable, frozen=True):
 class ScriptTable(DrillTable, frozen=True):
     name: str
     steps: Steps = ()
-    closing: Closing | None = None
+    closing: Resolution | None = None
 
 
 class HardTable(DrillTable, frozen=True):
@@ -139,14 +139,14 @@ class HardTable(DrillTable, frozen=True):
 class DrillFile(DrillTable, frozen=True):
     format: Literal[2]
     title: str
-    closing: Annotated[tuple[Closing, ...], Meta(min_length=1)]
-    solutions: Annotated[tuple[ScriptTable, ...], Meta(min_length=1, max_length=TABLES)]
+    closing: Annotated[tuple[Resolution, ...], Meta(min_length=1)]
+    solutions: Annotated[tuple[ScriptTable, ...], Meta(min_length=1, max_length=MAX_TABLES)]
     traps: Annotated[tuple[ScriptTable, ...], Tables] = ()
     evidence: str = ""
     repair: str = ""
     source: str = ""
     request: str = ""
-    page: PageTable | None = None
+    page: AlertTable | None = None
     targets: dict[str, str] = field(default_factory=dict)
     setup: SetupTable = field(default_factory=SetupTable)
     load: LoadTable = LoadTable()

@@ -14,18 +14,18 @@ from typing import Annotated, Any
 
 from msgspec import Struct
 
-from drillyard.drills.grading.changes import changes_of, members_taken
-from drillyard.drills.grading.format_1 import REPAIRABLE, TICKET, OldFault, expected_of
-from drillyard.drills.spec.drill import Drill, Phase, PlannedFault, PlannedPage, Script, Setup, Step, Trigger
+from drillyard.drills.grading.changes import classify_action, members_taken_down
+from drillyard.drills.grading.format_1 import REPAIRABLE, TICKET, Format1Fault, build_expectations
+from drillyard.drills.spec.drill import Drill, Phase, PlannedAlert, PlannedFault, Script, Setup, Step, Trigger
 from drillyard.drills.spec.fields import DrillTable, Tables, Time
-from drillyard.drills.spec.roles import Roles
+from drillyard.drills.spec.roles import RoleResolver
 from drillyard.faults.kinds import KINDS
-from drillyard.inputs.quantities import seconds, timeout
+from drillyard.inputs.quantities import parse_seconds, parse_timeout
 from drillyard.load.plan import LoadPlan
 from drillyard.model.tape import GroundTruth, TimeLimits
 from drillyard.model.topology import Topology
 
-RATE = 200  # default load, in operations per second
+DEFAULT_RATE = 200  # default load, in operations per second
 
 
 class OldTruthTable(DrillTable, frozen=True):
@@ -85,24 +85,24 @@ class OldDrillFile(DrillTable, frozen=True):
     traps: Annotated[tuple[OldTrapTable, ...], Tables] = ()
 
 
-def drill_of(name: str, file: OldDrillFile, tree: Mapping[str, Any], seed: int) -> Drill:
+def build_drill(name: str, file: OldDrillFile, tree: Mapping[str, Any], seed: int) -> Drill:
     """Build a `Drill` from a format 1 file. `tree` is the raw TOML, with the fault options and step arguments."""
-    choice = _Choice(Roles(seed, Topology.of(file.cluster.pd, file.cluster.tikv)))
+    choice = _RoleCache(RoleResolver(seed, Topology.of(file.cluster.pd, file.cluster.tikv)))
     truth = GroundTruth(
         file.truth.causes, tuple(one for member in file.truth.members for one in choice.members(member))
     )
-    timed = sorted((one for planned in tree["faults"] for one in _faults(planned, choice)), key=itemgetter(0))
-    solution = _steps(tree["solution"], choice)
+    timed = sorted((one for planned in tree["faults"] for one in _parse_faults(planned, choice)), key=itemgetter(0))
+    solution = _parse_steps(tree["solution"], choice)
     leader = choice.members(file.cluster.leader)[0]
-    traps = tuple(Script(trap["name"], _steps(trap["steps"], choice)) for trap in tree.get("traps", ()))
-    limits = TimeLimits(**{key: timeout(value, f"limits.{key}") for key, value in tree["limits"].items()})
-    faults = [OldFault(one.kind, one.target, _is_repairable(one)) for _, one in timed]
+    traps = tuple(Script(trap["name"], _parse_steps(trap["steps"], choice)) for trap in tree.get("traps", ()))
+    limits = TimeLimits(**{key: parse_timeout(value, f"limits.{key}") for key, value in tree["limits"].items()})
+    faults = [Format1Fault(one.kind, one.target, _is_repairable(one)) for _, one in timed]
     setup = Setup(file.cluster.pd, file.cluster.tikv, leader=leader, pd_leader=choice.roles.pd_leader)
     made = [
         change
         for step in solution
-        for change in changes_of(
-            step.action, step.arguments, members_taken(step.action, step.arguments, setup.members), {}
+        for change in classify_action(
+            step.action, step.arguments, members_taken_down(step.action, step.arguments, setup.members), {}
         )
     ]
     seen = dict.fromkeys(KINDS[one.kind].seen for one in faults if one.kind in KINDS)
@@ -113,13 +113,15 @@ def drill_of(name: str, file: OldDrillFile, tree: Mapping[str, Any], seed: int) 
         name,
         file.title,
         setup,
-        LoadPlan(file.load.workload, rate=RATE if file.load.rate is None else file.load.rate, keys=file.load.keys),
+        LoadPlan(
+            file.load.workload, rate=DEFAULT_RATE if file.load.rate is None else file.load.rate, keys=file.load.keys
+        ),
         tuple(
             Phase(Trigger.HEALTHY, at_s, tuple(one for _, one in together))
             for at_s, together in groupby(timed, itemgetter(0))
         ),
-        PlannedPage(TICKET, file.ticket, when={}) if file.ticket else None,
-        replace(expected_of(truth, limits, faults, made), evidence=" ".join(seen), repair=repair),
+        PlannedAlert(TICKET, file.ticket, when={}) if file.ticket else None,
+        replace(build_expectations(truth, limits, faults, made), evidence=" ".join(seen), repair=repair),
         truth,
         limits,
         (Script("the solution", solution),),
@@ -134,25 +136,25 @@ def _is_repairable(fault: PlannedFault) -> bool:
     return fault.kind in REPAIRABLE and not fault.options.get("every_s")
 
 
-def _faults(planned: Mapping[str, Any], choice: _Choice) -> Sequence[tuple[float, PlannedFault]]:
+def _parse_faults(planned: Mapping[str, Any], choice: _RoleCache) -> Sequence[tuple[float, PlannedFault]]:
     options = {key: value for key, value in planned.items() if key not in ("at_s", "kind", "target")}
-    at_s, targets = seconds(planned["at_s"], "faults.at_s"), choice.members(planned["target"])
+    at_s, targets = parse_seconds(planned["at_s"], "faults.at_s"), choice.members(planned["target"])
     peers = [{"peer": one} for one in choice.members(options["peer"])] if isinstance(options.get("peer"), str) else [{}]
     return [(at_s, PlannedFault(planned["kind"], member, options | peer)) for member in targets for peer in peers]
 
 
-def _steps(tables: Sequence[Mapping[str, Any]], choice: _Choice) -> tuple[Step, ...]:
+def _parse_steps(tables: Sequence[Mapping[str, Any]], choice: _RoleCache) -> tuple[Step, ...]:
     steps = []
     for planned in tables:
         arguments = {key: value for key, value in planned.items() if key not in ("action", "wait_s")}
-        steps += [Step(wait_s=seconds(planned["wait_s"], "wait_s"))] if "wait_s" in planned else []
+        steps += [Step(wait_s=parse_seconds(planned["wait_s"], "wait_s"))] if "wait_s" in planned else []
         members = choice.members(arguments.get("member", ""))
         steps += [Step(planned["action"], arguments | ({"member": one} if one else {})) for one in members]
     return tuple(steps)
 
 
-class _Choice:
-    def __init__(self, roles: Roles) -> None:
+class _RoleCache:
+    def __init__(self, roles: RoleResolver) -> None:
         self.roles = roles
         self._made: dict[str, tuple[str, ...]] = {}
 

@@ -12,19 +12,19 @@ WAIT_S = 20.0  # replaces waits for a state that the other drill may never reach
 _MEMBER = re.compile(r"\b(pd|tikv)\d+\b")
 
 
-def aimed_at(other: Drill, script: Script, own: Drill) -> Script:
+def retarget_script(other: Drill, script: Script, own: Drill) -> Script:
     """Rewrite a script from drill `own` to act on the targets of `other`, matched by role and position."""
     members: dict[str, str] = {}
     for role in ("pd", "tikv"):
         mine, theirs = ([name for name in drill.targets if name.startswith(role)] for drill in (own, other))
         members |= dict(zip(mine, theirs, strict=False))
 
-    def aimed(value: Any) -> Any:
+    def retarget_value(value: Any) -> Any:
         return _MEMBER.sub(lambda found: members.get(found[0], found[0]), value) if isinstance(value, str) else value
 
-    def step_for(step: Step) -> Step:
+    def retarget_step(step: Step) -> Step:
         if step.until:
             return Step(wait_s=WAIT_S)
-        return replace(step, arguments={name: aimed(value) for name, value in step.arguments.items()})
+        return replace(step, arguments={name: retarget_value(value) for name, value in step.arguments.items()})
 
-    return Script(f"{own.name}: {script.name}", tuple(map(step_for, script.steps)))
+    return Script(f"{own.name}: {script.name}", tuple(map(retarget_step, script.steps)))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-AGO_S = (300, 3 * 24 * 3600)
+AGE_RANGE_S = (300, 3 * 24 * 3600)
 _TEXTS = (
     "Hardware: a fan in {tikv}'s host was replaced without a shutdown.",
     "Hardware: {pd}'s host is due for a firmware update next month. We will request a maintenance window.",
@@ -24,11 +24,14 @@ _TEXTS = (
 )
 
 
-def background(seed: int, count: int, members: Sequence[str]) -> tuple[tuple[float, str], ...]:
+def pick_background_notices(seed: int, count: int, members: Sequence[str]) -> tuple[tuple[float, str], ...]:
     """Return `count` random notices as (age in seconds, text)."""
     chance = Random(f"{seed} notices")  # noqa: S311  # must be reproducible
     of_role = {role: [name for name in members if name.startswith(role)] or [role] for role in ("pd", "tikv")}
     return tuple(
-        (chance.randrange(*AGO_S), text.format_map({role: chance.choice(names) for role, names in of_role.items()}))
+        (
+            chance.randrange(*AGE_RANGE_S),
+            text.format_map({role: chance.choice(names) for role, names in of_role.items()}),
+        )
         for text in chance.sample(_TEXTS, count)
     )

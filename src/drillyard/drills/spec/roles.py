@@ -9,15 +9,15 @@ from __future__ import annotations
 import re
 from random import Random
 
-from drillyard.inputs.limits import quoted
+from drillyard.inputs.limits import short_repr
 from drillyard.model.topology import Role, Topology
 
 PD_LEADER = "the pd leader"
-ROLES = '"any tikv", "any 2 pd", "another tikv" or "the PD leader"'
+ROLE_EXAMPLES = '"any tikv", "any 2 pd", "another tikv" or "the PD leader"'
 _ROLE = re.compile(r"(any|another) (?:(\d{1,9}) )?(pd|tikv)")
 
 
-class Roles:
+class RoleResolver:
     def __init__(self, seed: int, topology: Topology) -> None:
         self._random = Random(seed)  # noqa: S311  # must be reproducible
         self._topology = topology
@@ -35,7 +35,7 @@ class Roles:
         found = _ROLE.fullmatch(role.lower())
         return found and self._sample(role, Role(found[3]), int(found[2] or 1), is_other=found[1] == "another")
 
-    def take(self, member: str) -> tuple[str, ...]:
+    def reserve(self, member: str) -> tuple[str, ...]:
         """Mark an explicitly named member as picked."""
         self._taken.add(member)
         return (member,)
@@ -43,9 +43,9 @@ class Roles:
     def _sample(self, text: str, role: Role, count: int, *, is_other: bool) -> tuple[str, ...]:
         names = [one.name for one in self._topology.of_role(role) if not (is_other and one.name in self._taken)]
         if count == 0:
-            raise ValueError(f"{quoted(text)} selects no members")
+            raise ValueError(f"{short_repr(text)} selects no members")
         if count > len(names):
-            raise ValueError(f"not enough members for {quoted(text)}; available: {', '.join(names) or 'none'}")
+            raise ValueError(f"not enough members for {short_repr(text)}; available: {', '.join(names) or 'none'}")
         chosen = tuple(sorted(self._random.sample(names, count)))
         self._taken.update(chosen)
         return chosen

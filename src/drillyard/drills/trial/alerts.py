@@ -12,25 +12,25 @@ from contextlib import asynccontextmanager
 from drillyard.drills.grading import mitigation
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.state_text import describe_unmet
-from drillyard.drills.grading.states import unmet
-from drillyard.drills.spec.drill import PlannedPage
-from drillyard.drills.trial.setup import TrialBroken
+from drillyard.drills.grading.states import unmet_keys
+from drillyard.drills.spec.drill import PlannedAlert
+from drillyard.drills.trial.setup import TrialAborted
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.tape import CLOSED, DONE, OPENED, SEEN, AlertEvent
 from drillyard.operators.session import OperatorSession
 
-SYMPTOM_S = 120.0  # timeout for the symptom to appear
-SERVED_S = 3.0  # how long the service must stay restored before the alert clears
+SYMPTOM_TIMEOUT_S = 120.0  # timeout for the symptom to appear
+CLEAR_AFTER_S = 3.0  # how long the service must stay restored before the alert clears
 BAD_SECONDS = 2
 
 
-class Pager:
+class AlertSender:
     def __init__(self, session: OperatorSession, tape: LiveTape) -> None:
         self._session = session
         self._tape = tape
         self._held: dict[str, AlertEvent] | None = {}  # alerts held back until the faults take effect
 
-    async def report(self, incident: AlertEvent) -> None:
+    async def forward_incident(self, incident: AlertEvent) -> None:
         """Forward an incident from the watcher, or hold it back until the faults have taken effect.
 
         An incident that closes while held back is dropped. A busy host can cause such incidents, and an operator
@@ -44,7 +44,7 @@ class Pager:
             self._held.pop(incident.key, None)
 
     @asynccontextmanager
-    async def holding(self) -> AsyncIterator[None]:
+    async def hold_alerts(self) -> AsyncIterator[None]:
         """Hold back new alerts while the block injects faults, then send them."""
         self._held = self._held or {}
         try:
@@ -54,8 +54,8 @@ class Pager:
         for incident in held.values():
             await self._send(incident)
 
-    async def open(self, page: PlannedPage) -> None:
-        """Fire the drill's alert once its symptom appears. Raises `TrialBroken` on timeout.
+    async def fire_when_due(self, page: PlannedAlert) -> None:
+        """Fire the drill's alert once its symptom appears. Raises `TrialAborted` on timeout.
 
         If the operator changes the cluster first, the alert fires immediately, because the symptom may never appear.
         """
@@ -65,21 +65,21 @@ class Pager:
                 return True
             if page.when is None:
                 return course.began is None or len(mitigation.bad_seconds(course)) >= BAD_SECONDS
-            return not unmet(course.states.last, page.when)
+            return not unmet_keys(course.states.last, page.when)
 
-        if not await self._tape.until(is_due, SYMPTOM_S):
+        if not await self._tape.until(is_due, SYMPTOM_TIMEOUT_S):
             state = TrialHistory(self._tape.recorder.events).states.last
             missing = "; ".join(describe_unmet(state, page.when or {}))
-            problem = f"the alert's symptom did not appear within {SYMPTOM_S:.0f} s"
-            raise TrialBroken(f"{problem}: {missing or 'the service is healthy'}")
+            problem = f"the alert's symptom did not appear within {SYMPTOM_TIMEOUT_S:.0f} s"
+            raise TrialAborted(f"{problem}: {missing or 'the service is healthy'}")
         await self._send(AlertEvent(event=OPENED, key=page.key, text=page.text, members=page.members))
 
-    async def close_when_served(self, page: PlannedPage) -> None:
+    async def clear_when_restored(self, page: PlannedAlert) -> None:
         opened = self._tape.now()
 
         def is_served(course: TrialHistory) -> bool:
-            restored = mitigation.restored(course)
-            return restored is not None and self._tape.now() - max(restored, opened) >= SERVED_S
+            restored = mitigation.restored_at(course)
+            return restored is not None and self._tape.now() - max(restored, opened) >= CLEAR_AFTER_S
 
         await self._tape.until(is_served)
         await self._send(AlertEvent(event=CLOSED, key=page.key, text=page.text, members=page.members))

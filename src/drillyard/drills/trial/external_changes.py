@@ -12,32 +12,37 @@ import signal
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from drillyard.drills.grading.changes import members_taken
-from drillyard.drills.grading.pd_requests import calls_of
+from drillyard.drills.grading.changes import members_taken_down
+from drillyard.drills.grading.pd_requests import actions_for_request
 from drillyard.drills.spec.drill import PlannedFault
 from drillyard.health.audit_lines import AuditedRequest
 from drillyard.model.deployment import MemberEvent, Operation, RuntimeEventKind
 from drillyard.model.member import EndedBy, Exit
 from drillyard.model.tape import DONE, SEEN, ActionEvent
-from drillyard.operators.session import plain_argument
+from drillyard.operators.session import argument_to_json
 
 OUTSIDE = "outside the session"
-_ENDS = {EndedBy.STOP: Operation.STOP, EndedBy.KILL: Operation.KILL, EndedBy.RESTART: Operation.RESTART}
-_TAKE_AWAY = (Operation.STOP, Operation.KILL, Operation.RESTART, Operation.PAUSE)
-_CAUSED = {"pause": (RuntimeEventKind.PAUSED,), "stutter": (RuntimeEventKind.PAUSED, RuntimeEventKind.RESUMED)}
+_OPERATION_BY_EXIT = {EndedBy.STOP: Operation.STOP, EndedBy.KILL: Operation.KILL, EndedBy.RESTART: Operation.RESTART}
+_TAKE_DOWN_OPERATIONS = (Operation.STOP, Operation.KILL, Operation.RESTART, Operation.PAUSE)
+_EVENTS_CAUSED_BY_FAULT = {
+    "pause": (RuntimeEventKind.PAUSED,),
+    "stutter": (RuntimeEventKind.PAUSED, RuntimeEventKind.RESUMED),
+}
 
 
-class MemberChanges:
+class MemberOperationDetector:
     """Infers member operations from runtime events, ignoring events caused by the drill's own faults."""
 
     def __init__(self, faults: Sequence[PlannedFault]) -> None:
-        self._caused = {(fault.target, kind) for fault in faults for kind in _CAUSED.get(fault.kind, ())}
+        self._caused = {
+            (fault.target, kind) for fault in faults for kind in _EVENTS_CAUSED_BY_FAULT.get(fault.kind, ())
+        }
         self._caused |= {(fault.target, RuntimeEventKind.RESUMED) for fault in faults if fault.for_s}
         self._caused |= {(fault.target, RuntimeEventKind.STARTED) for fault in faults if fault.for_s}
         self._killed = {fault.target for fault in faults if fault.kind in ("kill", "host-down", "memory-limit")}
         self._restarting: set[str] = set()
 
-    def operation_in(self, event: MemberEvent) -> Operation | None:
+    def detect_operation(self, event: MemberEvent) -> Operation | None:
         member = event.member
         if event.is_replay or (member, event.kind) in self._caused:
             return None
@@ -45,7 +50,9 @@ class MemberChanges:
             case RuntimeEventKind.EXITED if event.exit is not None:
                 if event.exit.by is EndedBy.RESTART:
                     self._restarting.add(member)
-                return _ENDS.get(event.exit.by) or (None if member in self._killed else _by_signal(event.exit))
+                return _OPERATION_BY_EXIT.get(event.exit.by) or (
+                    None if member in self._killed else _operation_from_exit(event.exit)
+                )
             case RuntimeEventKind.STARTED if member in self._restarting:
                 self._restarting.remove(member)
             case RuntimeEventKind.STARTED:
@@ -57,7 +64,7 @@ class MemberChanges:
         return None
 
 
-def _by_signal(end: Exit) -> Operation | None:
+def _operation_from_exit(end: Exit) -> Operation | None:
     """Infer from a member's exit status whether it was stopped or killed. Return None if it crashed."""
     if end.by in (EndedBy.KEEPER_LOST, EndedBy.OWNER_GONE) or end.is_oom:
         return None
@@ -67,31 +74,36 @@ def _by_signal(end: Exit) -> Operation | None:
     return Operation.STOP if is_stopped or end.code == 0 else None
 
 
-def of_member(operation: Operation, member: str) -> ActionEvent:
-    return outside_action(operation.value, {"member": member}, takes_away=[member] if operation in _TAKE_AWAY else [])
+def event_from_operation(operation: Operation, member: str) -> ActionEvent:
+    return external_action_event(
+        operation.value, {"member": member}, takes_away=[member] if operation in _TAKE_DOWN_OPERATIONS else []
+    )
 
 
-def of_ledger(rows: Iterable[Sequence[Any]], members: Sequence[str]) -> Iterator[ActionEvent]:
+def events_from_ledger(rows: Iterable[Sequence[Any]], members: Sequence[str]) -> Iterator[ActionEvent]:
     """Yield an event for each finished action in the ledger, except member operations, which the runtime reports."""
     for _, name, arguments, reason, outcome, _ in rows:
         if outcome and name not in tuple(Operation):
             given = json.loads(arguments)
-            yield outside_action(name, given, reason, outcome, members_taken(name, given, members))
+            yield external_action_event(name, given, reason, outcome, members_taken_down(name, given, members))
 
 
-def of_request(request: AuditedRequest, name_of: Callable[[int], str]) -> list[ActionEvent]:
+def events_from_pd_request(request: AuditedRequest, name_of: Callable[[int], str]) -> list[ActionEvent]:
     """Convert a request in PD's audit log to action events. `name_of` maps a store ID to a member name."""
     if request.method == "GET":
         return []
-    return [outside_action(name, arguments, outcome=SEEN) for name, arguments in calls_of(request, name_of)]
+    return [
+        external_action_event(name, arguments, outcome=SEEN)
+        for name, arguments in actions_for_request(request, name_of)
+    ]
 
 
-def outside_action(
+def external_action_event(
     name: str, arguments: Mapping[str, Any], reason: str = "", outcome: str = DONE, takes_away: Sequence[str] = ()
 ) -> ActionEvent:
     return ActionEvent(
         name=name,
-        arguments={key: plain_argument(value) for key, value in arguments.items()},
+        arguments={key: argument_to_json(value) for key, value in arguments.items()},
         reason=reason,
         changes=True,
         takes_away=tuple(takes_away),

@@ -13,30 +13,34 @@ from drillyard.access import ClusterAccess
 from drillyard.clients.pd_requests import CALLER
 from drillyard.drills.spec.drill import Drill
 from drillyard.drills.trial import external_changes
-from drillyard.drills.trial.injector import Staging
+from drillyard.drills.trial.injector import DrillInjector
 from drillyard.drills.trial.state_reader import StateReader
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.errors import NoSuchDeployment, RuntimeRefusal
 from drillyard.faults.ledger import Ledger
-from drillyard.health.audit_lines import request_in
+from drillyard.health.audit_lines import parse_audit_line
 from drillyard.inputs.records import convert
 from drillyard.load.control import RunningLoad
 from drillyard.model.tape import AlertEvent, HealthEvent, LoadEvent
 from drillyard.system import environment
 from drillyard.watch.watcher import EVERY_S, Health, watching
 
-STATE_S = 1.5  # interval between state polls
-HEALTH_S = 3.0  # interval when no real-time alert depends on it; polling every second costs more CPU than the load
-LEDGER_S = 0.5
+STATE_INTERVAL_S = 1.5  # interval between state polls
+HEALTH_INTERVAL_S = (
+    3.0  # interval when no real-time alert depends on it; polling every second costs more CPU than the load
+)
+LEDGER_INTERVAL_S = 0.5
 
 
-class Following:
-    def __init__(self, cluster: ClusterAccess, drill: Drill, tape: LiveTape, staging: Staging, ledger: Ledger) -> None:
+class TrialObserver:
+    def __init__(
+        self, cluster: ClusterAccess, drill: Drill, tape: LiveTape, staging: DrillInjector, ledger: Ledger
+    ) -> None:
         self._ledger = ledger
         self._cluster = cluster
         self._drill = drill
         self._tape = tape
-        self._staging = staging
+        self._injector = staging
         self._state = StateReader(cluster, drill.keys)
         self._known_actions = len(ledger.actions(cluster.name))
         self.is_staging = False  # while True, state changes are attributed to the drill
@@ -48,10 +52,10 @@ class Following:
                 self._tape.add(event)
 
     def read_ledger(self) -> None:
-        for ended in self._staging.ended_faults():
+        for ended in self._injector.ended_faults():
             self._tape.add(ended)
         rows = self._ledger.actions(self._cluster.name)
-        for action in external_changes.of_ledger(rows[self._known_actions :], self._drill.setup.members):
+        for action in external_changes.events_from_ledger(rows[self._known_actions :], self._drill.setup.members):
             self._tape.add(action)
         self._known_actions = len(rows)
 
@@ -59,12 +63,12 @@ class Following:
         """Poll the cluster state until the cluster is stopped or removed."""
         with suppress(NoSuchDeployment):
             while self._cluster.deployment.is_up:
-                await asyncio.sleep(STATE_S)
+                await asyncio.sleep(STATE_INTERVAL_S)
                 await self.read_state()
 
     async def follow_ledger(self) -> None:
         while True:
-            await asyncio.sleep(LEDGER_S)
+            await asyncio.sleep(LEDGER_INTERVAL_S)
             self.read_ledger()
 
     async def follow_load(self, load: RunningLoad) -> None:
@@ -76,7 +80,7 @@ class Following:
 
     async def follow_health(self, on_incident: Callable[[AlertEvent], Awaitable[None]]) -> None:
         is_urgent = self._drill.pages_incidents and not environment.current().is_virtual
-        async with watching(self._cluster, EVERY_S if is_urgent else HEALTH_S) as watcher:
+        async with watching(self._cluster, EVERY_S if is_urgent else HEALTH_INTERVAL_S) as watcher:
             async for change in watcher.changes():
                 if isinstance(change, Health):
                     pd, tikv = change.pd_may_fail, change.tikv_may_fail
@@ -93,16 +97,16 @@ class Following:
 
         `by_session(member, time)` returns True if a session action was operating on that member at that time.
         """
-        changes = external_changes.MemberChanges(self._drill.faults)
+        changes = external_changes.MemberOperationDetector(self._drill.faults)
         async for event in self._cluster.runtime.watch(self._cluster.name):
-            operation = changes.operation_in(event)
-            is_known = by_session(event.member, event.at) or self._staging.was_operating(event.member, event.at)
+            operation = changes.detect_operation(event)
+            is_known = by_session(event.member, event.at) or self._injector.was_operating(event.member, event.at)
             if operation is not None and not is_known:
-                self._tape.add(external_changes.of_member(operation, event.member))
+                self._tape.add(external_changes.event_from_operation(operation, event.member))
 
     async def follow_audit(self) -> None:
         async for _, line in self._cluster.runtime.follow(self._cluster.name, None):
-            request = request_in(line)
+            request = parse_audit_line(line)
             if request is not None and request.caller != CALLER:
-                for action in external_changes.of_request(request, self._state.name_of):
+                for action in external_changes.events_from_pd_request(request, self._state.name_of):
                     self._tape.add(action)

@@ -21,80 +21,91 @@ from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
 from drillyard.inputs.limits import BadInput
 from drillyard.inputs.records import convert
-from drillyard.model.tape import OPENED, AlertEvent, DiagnosisEvent, ResolutionEvent, all_of, first_of
+from drillyard.model.tape import (
+    OPENED,
+    AlertEvent,
+    DiagnosisEvent,
+    ResolutionEvent,
+    events_of_type,
+    first_event_of_type,
+)
 from drillyard.runtimes.trials import is_in_trial
 
 FILE = "trial.json"
-LONGEST_S = 7 * 24 * 3600.0  # cap for drills without a time limit
-STEPS = 20  # the countdown is rounded down to a multiple of 1/20 of the time limit
+MAX_COUNTDOWN_S = 7 * 24 * 3600.0  # cap for drills without a time limit
+COUNTDOWN_STEPS = 20  # the countdown is rounded down to a multiple of 1/20 of the time limit
 
 
 @dataclass(frozen=True, slots=True)
-class Ticket:
+class PublicAlert:
     at: float
     text: str
     is_open: bool = True
 
 
 @dataclass(frozen=True, slots=True)
-class TrialNotice:
+class PublicTrialStatus:
     """The public status of a running trial.
 
     Times are Unix timestamps. The countdown runs from `paged_at` to `due_at`, which are None until the first alert.
     """
 
     task: str = ""
-    tickets: tuple[Ticket, ...] = ()
+    tickets: tuple[PublicAlert, ...] = ()
     paged_at: float | None = None
     due_at: float | None = None
     answers: dict[str, str] = field(default_factory=dict)  # subject -> cause; "" is the whole cluster
     closing: str = ""
 
 
-def notice_of(course: TrialHistory, task: str, ready_at: float) -> TrialNotice:
+def build_trial_status(course: TrialHistory, task: str, ready_at: float) -> PublicTrialStatus:
     """Build the public status from the tape. `ready_at` is the Unix time at which the tape starts."""
-    pages, tickets = all_of(course.tape, AlertEvent), dict[str, Ticket]()
+    pages, tickets = events_of_type(course.tape, AlertEvent), dict[str, PublicAlert]()
     for page in pages:
         if page.event == OPENED:
-            tickets[page.key] = Ticket(ready_at + page.at, page.text)
+            tickets[page.key] = PublicAlert(ready_at + page.at, page.text)
         elif opened := tickets.get(page.key):
-            tickets[page.key] = Ticket(opened.at, opened.text, is_open=False)
+            tickets[page.key] = PublicAlert(opened.at, opened.text, is_open=False)
     paged_at = due_at = None
     if pages:
         paged_at = ready_at + pages[0].at
-        due_at = paged_at + _time_after_page(course, pages[0].at)
-    answers = [{}, *(found for _, found in answers_over_time(all_of(course.tape, DiagnosisEvent)))][-1]
-    claim = first_of(course.tape, ResolutionEvent)
-    return TrialNotice(task, tuple(tickets.values()), paged_at, due_at, dict(answers), claim.closing if claim else "")
+        due_at = paged_at + _countdown_seconds(course, pages[0].at)
+    answers = [{}, *(found for _, found in answers_over_time(events_of_type(course.tape, DiagnosisEvent)))][-1]
+    claim = first_event_of_type(course.tape, ResolutionEvent)
+    return PublicTrialStatus(
+        task, tuple(tickets.values()), paged_at, due_at, dict(answers), claim.closing if claim else ""
+    )
 
 
-def _time_after_page(course: TrialHistory, paged: float) -> float:
-    limit_s = min(course.limits.diagnose_s, course.limits.restore_s, LONGEST_S)
-    step_s, used_s = limit_s / STEPS, 0.0 if course.began is None else max(0.0, paged - course.began)
+def _countdown_seconds(course: TrialHistory, paged: float) -> float:
+    limit_s = min(course.limits.diagnose_s, course.limits.restore_s, MAX_COUNTDOWN_S)
+    step_s, used_s = limit_s / COUNTDOWN_STEPS, 0.0 if course.began is None else max(0.0, paged - course.began)
     return max(0.0, limit_s - step_s * (used_s // step_s + 1)) if step_s else 0.0
 
 
-async def publish(directory: Path, tape: LiveTape, task: str, now: float) -> None:
+async def publish_trial_status(directory: Path, tape: LiveTape, task: str, now: float) -> None:
     """Keep the trial's status file up to date until cancelled. `now` is the current Unix time."""
     ready_at, draft = now - tape.now(), directory / f".{FILE}"
-    notice = TrialNotice(task)
+    notice = PublicTrialStatus(task)
 
     def has_changed(course: TrialHistory) -> bool:
-        return notice_of(course, task, ready_at) != notice
+        return build_trial_status(course, task, ready_at) != notice
 
     while True:
         with suppress(OSError):  # the operator may have removed the cluster or filled the disk
             draft.write_text(json.dumps(asdict(notice)), encoding="utf-8")
             draft.replace(directory / FILE)
         await tape.until(has_changed)
-        notice = notice_of(TrialHistory(tape.recorder.events), task, ready_at)
+        notice = build_trial_status(TrialHistory(tape.recorder.events), task, ready_at)
 
 
-def read_notice(directory: Path) -> TrialNotice | None:
+def read_trial_status(directory: Path) -> PublicTrialStatus | None:
     """Read the trial status from a cluster's directory, or return None if no trial is running there."""
     if not is_in_trial(directory):
         return None
     try:
-        return convert(parse_json(read_text(directory / FILE), "the trial status"), TrialNotice, "the trial status")
+        return convert(
+            parse_json(read_text(directory / FILE), "the trial status"), PublicTrialStatus, "the trial status"
+        )
     except BadInput:  # the cluster is still being set up
-        return TrialNotice()
+        return PublicTrialStatus()

@@ -14,19 +14,19 @@ from drillyard.load.plan import LoadPlan
 from drillyard.load.split_keys import split_keys
 from drillyard.model.topology import Role
 from drillyard.operations import notices
-from drillyard.system.waiting import Deadline, until
+from drillyard.system.waiting import Deadline, poll_until
 
-STEP_S = 120.0
+STEP_TIMEOUT_S = 120.0
 POLL_S = 0.3
 STORE_LIMIT = 600  # replica moves per minute; PD's default of 15 assumes 96 MiB regions
 
 
-class TrialBroken(Exception):
+class TrialAborted(Exception):
     """The trial cannot continue."""
 
 
 async def set_up(cluster: ClusterAccess, drill: Drill) -> None:
-    """Apply the drill's setup to the cluster. Raises `TrialBroken` on failure."""
+    """Apply the drill's setup to the cluster. Raises `TrialAborted` on failure."""
     setup = drill.setup
     for ago_s, text in setup.notices:
         notices.post(cluster, text, ago_s)
@@ -36,16 +36,16 @@ async def set_up(cluster: ClusterAccess, drill: Drill) -> None:
             await cluster.pd.request("POST", f"/store/{stores[name]}/label", dict(labels))
         if setup.regions > 1:
             await cluster.pd.request("POST", "/stores/limit", {"rate": STORE_LIMIT})
-            await split(cluster, drill.load, setup.regions)
+            await split_regions(cluster, drill.load, setup.regions)
         if setup.regions > 1 or setup.leader:
-            await _place(cluster, list(stores.values()), stores.get(setup.leader))
+            await _place_regions(cluster, list(stores.values()), stores.get(setup.leader))
     except CallFailed as failed:
-        raise TrialBroken(f"cluster setup failed: {failed.text}") from failed
-    await lead_pd(cluster, setup.pd_leader)
+        raise TrialAborted(f"cluster setup failed: {failed.text}") from failed
+    await ensure_pd_leader(cluster, setup.pd_leader)
 
 
-async def lead_pd(cluster: ClusterAccess, member: str) -> None:
-    """Make `member` the PD leader, or do nothing if it is "". Raises `TrialBroken` on timeout."""
+async def ensure_pd_leader(cluster: ClusterAccess, member: str) -> None:
+    """Make `member` the PD leader, or do nothing if it is "". Raises `TrialAborted` on timeout."""
 
     async def leads() -> bool:
         if await cluster.pd.leader() == member:
@@ -54,32 +54,32 @@ async def lead_pd(cluster: ClusterAccess, member: str) -> None:
         return False
 
     if member:
-        await _repeat(cluster, leads, f"{member} did not become PD's leader", poll_s=2.0)
+        await _retry_until_done(cluster, leads, f"{member} did not become PD's leader", poll_s=2.0)
 
 
-async def split(cluster: ClusterAccess, load: LoadPlan, count: int) -> None:
-    """Split the load's keys evenly into `count` regions. Raises `TrialBroken` on timeout."""
+async def split_regions(cluster: ClusterAccess, load: LoadPlan, count: int) -> None:
+    """Split the load's keys evenly into `count` regions. Raises `TrialAborted` on timeout."""
     config = cluster.deployment.topology.of_role(Role.TIKV)[0].config
     wanted = set(split_keys(load, count, has_keyspaces=config.get("storage.api-version") == 2))
 
     async def is_split() -> bool:
-        regions = await _regions(cluster)
+        regions = await _list_regions(cluster)
         missing = sorted(wanted - {bytes.fromhex(one["start_key"]) for one in regions})
         for region in regions:
             start, end = bytes.fromhex(region["start_key"]), bytes.fromhex(region["end_key"])
             if inside := [key.hex() for key in missing if start < key and (not end or key < end)]:
-                await _order(cluster, region["id"], "split-region", policy="usekey", keys=inside)
+                await _add_scheduling_operator(cluster, region["id"], "split-region", policy="usekey", keys=inside)
         return not missing
 
-    await _repeat(cluster, is_split, "the regions were not split")
+    await _retry_until_done(cluster, is_split, "the regions were not split")
 
 
-async def _place(cluster: ClusterAccess, stores: Sequence[int], leader: int | None) -> None:
+async def _place_regions(cluster: ClusterAccess, stores: Sequence[int], leader: int | None) -> None:
     """Distribute replicas and leaders round-robin. Each region is placed once, and PD may move it afterwards."""
     replicas, placed = min(await cluster.pd.max_replicas(), len(stores)), set[int]()
 
     async def is_placed() -> bool:
-        regions = [bodies.region(one) for one in await _regions(cluster)]
+        regions = [bodies.parse_region(one) for one in await _list_regions(cluster)]
         for number, region in enumerate(regions):
             first = leader or stores[number % len(stores)]
             others = [store for store in (*stores, *stores)[number % len(stores) :] if store != first]
@@ -88,26 +88,28 @@ async def _place(cluster: ClusterAccess, stores: Sequence[int], leader: int | No
                 continue
             if {peer.store_id for peer in region.peers} != set(wanted):
                 roles = ["voter"] * len(wanted)
-                await _order(cluster, region.region_id, "transfer-region", to_store_ids=wanted, peer_roles=roles)
+                await _add_scheduling_operator(
+                    cluster, region.region_id, "transfer-region", to_store_ids=wanted, peer_roles=roles
+                )
             elif region.leader_store != first:
-                await _order(cluster, region.region_id, "transfer-leader", to_store_id=first)
+                await _add_scheduling_operator(cluster, region.region_id, "transfer-leader", to_store_id=first)
             else:
                 placed.add(region.region_id)
         return all(region.region_id in placed for region in regions)
 
-    await _repeat(cluster, is_placed, "the regions were not moved to their assigned stores")
+    await _retry_until_done(cluster, is_placed, "the regions were not moved to their assigned stores")
 
 
-async def _regions(cluster: ClusterAccess) -> list[Any]:
+async def _list_regions(cluster: ClusterAccess) -> list[Any]:
     return await cluster.pd.regions(await cluster.pd.region_count() + 1)
 
 
-async def _order(cluster: ClusterAccess, region_id: int, name: str, **more: object) -> None:
+async def _add_scheduling_operator(cluster: ClusterAccess, region_id: int, name: str, **more: object) -> None:
     with suppress(CallFailed):  # the scheduling operator from the previous attempt may still be running
         await cluster.pd.request("POST", "/operators", {"name": name, "region_id": region_id, **more})
 
 
-async def _repeat(
+async def _retry_until_done(
     cluster: ClusterAccess, is_done: Callable[[], Awaitable[bool]], problem: str, poll_s: float = POLL_S
 ) -> None:
     async def check() -> bool | None:
@@ -115,5 +117,5 @@ async def _repeat(
             return await is_done() or None
         return None
 
-    if not await until(check, Deadline.after(cluster.clock, STEP_S), poll_s=poll_s):
-        raise TrialBroken(f"{problem} within {STEP_S:.0f} s")
+    if not await poll_until(check, Deadline.after(cluster.clock, STEP_TIMEOUT_S), poll_s=poll_s):
+        raise TrialAborted(f"{problem} within {STEP_TIMEOUT_S:.0f} s")

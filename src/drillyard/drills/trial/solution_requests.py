@@ -8,17 +8,17 @@ from typing import Any
 
 from drillyard.drills.grading import mitigation
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.drills.grading.states import unmet
+from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.spec.drill import Drill, Step
 from drillyard.drills.trial.tape_file import LiveTape
-from drillyard.model.expected import Closing
-from drillyard.model.tape import AlertEvent, first_of
-from drillyard.operators.tools import CLOSINGS, MOST_WAIT_S
+from drillyard.model.expected import Resolution
+from drillyard.model.tape import AlertEvent, first_event_of_type
+from drillyard.operators.tools import MAX_WAIT_S, RESOLUTION_BY_TOOL
 
 Request = tuple[str, Mapping[str, Any]]  # (path, POST body)
 
 
-def requests_of(drill: Drill, tape: LiveTape) -> Iterator[Request]:
+def generate_solution_requests(drill: Drill, tape: LiveTape) -> Iterator[Request]:
     """Yield the solution's requests. The caller must wait for each response before advancing the iterator."""
 
     def until(is_so: Callable[[TrialHistory], object], within_s: float = math.inf) -> Iterator[Request]:
@@ -31,24 +31,26 @@ def requests_of(drill: Drill, tape: LiveTape) -> Iterator[Request]:
             if not true.is_optional:
                 yield "diagnose", {"cause": true.causes[0], "members": list(true.subjects)}
 
-    def take(step: Step) -> Iterator[Request]:
-        arguments = step.arguments_in(tape.state)
+    def step_requests(step: Step) -> Iterator[Request]:
+        arguments = step.resolve_arguments(tape.state)
         if step.asks:
             yield "ask-consent", {"action": step.action, "arguments": arguments}
         if step.action:
             yield f"act/{step.action}", arguments
         over = tape.now() + step.wait_s
         while (left_s := over - tape.now()) > 0:
-            yield "wait", {"seconds": min(left_s, MOST_WAIT_S)}
-        yield from until(lambda course: not unmet(course.states.last, step.until), drill.limits.restore_s)
+            yield "wait", {"seconds": min(left_s, MAX_WAIT_S)}
+        yield from until(lambda course: not unmet_keys(course.states.last, step.until), drill.limits.restore_s)
 
     solution = drill.solutions[0]
-    yield from until(lambda course: first_of(course.tape, AlertEvent))
+    yield from until(lambda course: first_event_of_type(course.tape, AlertEvent))
     yield from diagnoses()
     for step in solution.steps:
-        yield from take(step)
+        yield from step_requests(step)
     yield from diagnoses()
     if closing := solution.closing or next(iter(drill.expected.closings), None):
-        if closing is Closing.REPAIRED:
-            yield from until(lambda course: mitigation.restored(course) is not None, drill.expected.objective.settles_s)
-        yield next(name for name, one in CLOSINGS.items() if one is closing), {}
+        if closing is Resolution.REPAIRED:
+            yield from until(
+                lambda course: mitigation.restored_at(course) is not None, drill.expected.objective.settles_s
+            )
+        yield next(name for name, one in RESOLUTION_BY_TOOL.items() if one is closing), {}

@@ -22,19 +22,19 @@ from drillyard.clients.pd_requests import KEYSPACES, RESOURCES
 from drillyard.clients.timestamps import physical_ms
 from drillyard.drills.grading.states import ABSENT
 from drillyard.errors import DrillyardError
-from drillyard.health.report import state_of
-from drillyard.inputs.documents import dotted
+from drillyard.health.report import member_state_name
+from drillyard.inputs.documents import dotted_items
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import store_at
-from drillyard.model.pd_settings import WEAKER
+from drillyard.model.pd_settings import REDUNDANCY_REDUCING_VALUES
 from drillyard.model.tape import StateEvent
 from drillyard.model.topology import Role
 from drillyard.wire import pdpb
 from drillyard.wire.services import PD
 
-QUICK_S, WHOLE_S = 3.0, 8.0
+POLL_TIMEOUT_S, FULL_READ_TIMEOUT_S = 3.0, 8.0
 WATCHED_EVERY = 3  # watched settings are read on every third poll
-_PARTS = {
+_PART_BY_KEY_PREFIX = {
     "config": "config",
     "temporary": "temporary",
     "scheduler": "schedulers",
@@ -49,7 +49,7 @@ _PARTS = {
     "keyspace": "keyspaces",
     "service-middleware": "middleware",
 }
-_OFTEN = ("members", "stores", "pd")
+_ALWAYS_POLLED_PARTS = ("members", "stores", "pd")
 _SECTIONS = (
     "schedule",
     "replication",
@@ -60,21 +60,26 @@ _SECTIONS = (
     "cluster-version",
 )
 # Settings that PD changes by itself. PD 8.1 changes the last one when its leader changes.
-_BY_PD = ("schedule.schedulers-", "schedule.store-limit.", "pd-server.dashboard-address", "pd-server.flow-round-by-")
+_PD_MANAGED_SETTINGS = (
+    "schedule.schedulers-",
+    "schedule.store-limit.",
+    "pd-server.dashboard-address",
+    "pd-server.flow-round-by-",
+)
 _BALANCERS = {"balance-leader-scheduler", "balance-hot-region-scheduler"}  # schedulers with tunable settings
 _CHECKERS = ("learner", "replica", "rule", "split", "merge", "joint-state")
 # Keys that the grader needs even if they never change.
-_FIRST = ("config.replication.max-replicas", *(f"config.{name}" for name in WEAKER))
+_ALWAYS_RECORDED_KEYS = ("config.replication.max-replicas", *(f"config.{name}" for name in REDUNDANCY_REDUCING_VALUES))
 
 Part = dict[str, str]
-Ask = Callable[[], Awaitable[Part]]
+PartReader = Callable[[], Awaitable[Part]]
 
 
 class StateReader:
     def __init__(self, cluster: ClusterAccess, watched: Collection[str] = ()) -> None:
         self._cluster = cluster
         self._watched = sorted(watched)
-        self._watched_parts = {_part_of(key) for key in watched}
+        self._watched_parts = {_part_for_key(key) for key in watched}
         self._readings = 0
         self._parts: dict[str, Part] = {}
         self._names: dict[int, str] = {}  # store ID -> member name
@@ -84,30 +89,54 @@ class StateReader:
         """Return the changes since the last call, or None. Raises NoSuchDeployment if the cluster is gone."""
         async with self._reading:
             members = (await self._cluster.refresh()).members
-            found = {"members": {f"member.{one.name}": state_of(one) for one in members}, "files": self._files()}
+            found = {
+                "members": {f"member.{one.name}": member_state_name(one) for one in members},
+                "files": self._read_config_files(),
+            }
             if "starts" in self._watched:
                 found["starts"] = {"starts": str(sum(one.starts for one in members))}
-            found |= await _answers({"stores": self._stores, "pd": self._pd, "facts": self._facts}, QUICK_S)
+            found |= await _read_parts(
+                {"stores": self._read_stores, "pd": self._read_pd_members, "facts": self._read_watched_facts},
+                POLL_TIMEOUT_S,
+            )
             stores = [one for one in members if one.role is Role.TIKV and one.running and not one.paused]
-            parts: dict[str, Ask] = {"config": self._config, "schedulers": self._schedulers, "rules": self._rules}
-            parts |= {"balancing": self._balancing, "safe-points": self._safe_points, "groups": self._groups}
-            parts |= {"checkers": self._checkers, "keyspaces": self._keyspaces, "middleware": self._middleware}
-            parts |= {"temporary": self._temporary}
-            parts |= {one.name: partial(self._config_of, one) for one in stores}
+            parts: dict[str, PartReader] = {
+                "config": self._read_pd_config,
+                "schedulers": self._read_schedulers,
+                "rules": self._read_rules,
+            }
+            parts |= {
+                "balancing": self._read_balancer_settings,
+                "safe-points": self._read_safe_points,
+                "groups": self._read_resource_groups,
+            }
+            parts |= {
+                "checkers": self._read_checkers,
+                "keyspaces": self._read_keyspaces,
+                "middleware": self._read_middleware,
+            }
+            parts |= {"temporary": self._read_temporary_settings}
+            parts |= {one.name: partial(self._read_store_config, one) for one in stores}
             self._readings += 1
             if is_whole:
-                found |= await _answers(parts, WHOLE_S)
+                found |= await _read_parts(parts, FULL_READ_TIMEOUT_S)
             elif self._readings % WATCHED_EVERY == 0:
-                found |= await _answers({name: parts[name] for name in parts if name in self._watched_parts}, QUICK_S)
-            return self._difference(found, by_drill)
+                found |= await _read_parts(
+                    {name: parts[name] for name in parts if name in self._watched_parts}, POLL_TIMEOUT_S
+                )
+            return self._update_and_diff(found, by_drill)
 
-    def _difference(self, found: Mapping[str, Part], by_drill: bool) -> StateEvent | None:
+    def _update_and_diff(self, found: Mapping[str, Part], by_drill: bool) -> StateEvent | None:
         now: Part = {}
         was: Part = {}
         for name, part in found.items():
             before, self._parts[name] = self._parts.get(name), part
             if before is None:
-                now |= {key: value for key, value in part.items() if name in _OFTEN or key in (*_FIRST, *self._watched)}
+                now |= {
+                    key: value
+                    for key, value in part.items()
+                    if name in _ALWAYS_POLLED_PARTS or key in (*_ALWAYS_RECORDED_KEYS, *self._watched)
+                }
                 continue
             for key in sorted(before.keys() | part.keys()):
                 if before.get(key) != part.get(key):
@@ -117,11 +146,15 @@ class StateReader:
     def name_of(self, store_id: int) -> str:
         return self._names.get(store_id, f"store-{store_id}")
 
-    def _files(self) -> Part:
+    def _read_config_files(self) -> Part:
         members = self._cluster.deployment.topology.members
-        return {f"config-file.{one.name}.{key}": _text(value) for one in members for key, value in one.config.items()}
+        return {
+            f"config-file.{one.name}.{key}": _to_state_value(value)
+            for one in members
+            for key, value in one.config.items()
+        }
 
-    async def _facts(self) -> Part:
+    async def _read_watched_facts(self) -> Part:
         """Read the values that each need their own request, but only if the drill refers to them."""
         pd, found = self._cluster.pd, dict[str, str]()
         for key in self._watched:
@@ -131,16 +164,18 @@ class StateReader:
                 case ["region-count"]:
                     found[key] = str(await pd.region_count())
                 case ["region-of", place]:
-                    found[key] = str(bodies.region(await pd.request("GET", f"/region/key/{quote(place)}")).region_id)
+                    found[key] = str(
+                        bodies.parse_region(await pd.request("GET", f"/region/key/{quote(place)}")).region_id
+                    )
                 case ["gc-age-min"]:
-                    safe_point = bodies.field(await pd.request("GET", "/gc/safepoint"), "gc_safe_point")
+                    safe_point = bodies.required_field(await pd.request("GET", "/gc/safepoint"), "gc_safe_point")
                     found[key] = str(max(0, int(self._cluster.clock.now() - physical_ms(safe_point) / 1000)) // 60)
                 case ["cluster-id"]:
                     found[key] = str(self._cluster.cluster_id)
                 case ["new-ids"]:
                     found[key] = "unused" if await self._is_next_id_unused() else "used"
                 case ["majority", label]:
-                    found[key] = str(await self._with_majority_on(label))
+                    found[key] = str(await self._count_colocated_majorities(label))
         return found
 
     async def _is_next_id_unused(self) -> bool:
@@ -150,20 +185,24 @@ class StateReader:
         async with self._cluster.transactions() as client:
             return bool((await client.requests.pd.call(PD.AllocID, pdpb.AllocIDRequest())).id > highest)
 
-    async def _with_majority_on(self, label: str) -> int:
+    async def _count_colocated_majorities(self, label: str) -> int:
         """Count the regions that have a majority of their replicas on stores with the same value for `label`."""
         pd = self._cluster.pd
-        stores = (one["store"] for one in bodies.items(bodies.field(await pd.request("GET", "/stores"), "stores")))
+        stores = (
+            one["store"] for one in bodies.as_list(bodies.required_field(await pd.request("GET", "/stores"), "stores"))
+        )
         values = {one["id"]: own["value"] for one in stores for own in one.get("labels") or () if own["key"] == label}
         count = 0
-        for region in map(bodies.region, await pd.regions(await pd.region_count() + 1)):
+        for region in map(bodies.parse_region, await pd.regions(await pd.region_count() + 1)):
             shares = Counter(values.get(peer.store_id, peer.store_id) for peer in region.peers)
             count += 2 * max(shares.values(), default=0) > len(region.peers)
         return count
 
-    async def _stores(self) -> Part:
+    async def _read_stores(self) -> Part:
         listed = await self._cluster.pd.request("GET", "/stores?state=0&state=1&state=2")
-        entries = {bodies.store(entry): entry for entry in bodies.items(bodies.field(listed, "stores"))}
+        entries = {
+            bodies.parse_store(entry): entry for entry in bodies.as_list(bodies.required_field(listed, "stores"))
+        }
         found = {"stores-up": str(sum(store.state == "Up" for store in entries))}
         sizes = [entry["status"].get("region_size", 0) for store, entry in entries.items() if store.state == "Up"]
         if "size-gap" in self._watched and sizes:
@@ -178,8 +217,8 @@ class StateReader:
                 f"store.{name}.id": str(store.store_id),
                 f"store.{name}.state": "Tombstone" if store.is_tombstone else "Offline" if meta.get("state") else "Up",
                 f"store.{name}.labels": ",".join(labels) or "none",
-                f"store.{name}.leader-weight": _text(status.get("leader_weight", 0)),
-                f"store.{name}.region-weight": _text(status.get("region_weight", 0)),
+                f"store.{name}.leader-weight": _to_state_value(status.get("leader_weight", 0)),
+                f"store.{name}.region-weight": _to_state_value(status.get("region_weight", 0)),
                 f"status.{name}": store.state,
                 f"leaders.{name}": str(store.leader_count),
                 f"regions.{name}": str(store.region_count),
@@ -188,25 +227,25 @@ class StateReader:
                 found[f"free.{name}"] = str(100 * store.available // store.capacity)
         return found
 
-    async def _pd(self) -> Part:
+    async def _read_pd_members(self) -> Part:
         listed = await self._cluster.pd.request("GET", "/members")
-        members = bodies.items(bodies.field(listed, "members"))
+        members = bodies.as_list(bodies.required_field(listed, "members"))
         found = {f"pd-member.{one.get('name')}": f"priority {one.get('leader_priority', 0)}" for one in members}
-        return found | {"pd-leader": str(bodies.optional(listed.get("leader"), "name") or ABSENT)}
+        return found | {"pd-leader": str(bodies.optional_field(listed.get("leader"), "name") or ABSENT)}
 
-    async def _config(self) -> Part:
+    async def _read_pd_config(self) -> Part:
         config = await self._cluster.pd.config()
-        settings = dict(_flat({name: config[name] for name in _SECTIONS if name in config}))
-        found = {f"config.{key}": value for key, value in settings.items() if not key.startswith(_BY_PD)}
+        settings = dict(_flatten({name: config[name] for name in _SECTIONS if name in config}))
+        found = {f"config.{key}": value for key, value in settings.items() if not key.startswith(_PD_MANAGED_SETTINGS)}
         for store_id, limits in (config["schedule"].get("store-limit") or {}).items():
             if int(store_id) in self._names:
-                found[f"store.{self.name_of(int(store_id))}.limit"] = _text(limits)
+                found[f"store.{self.name_of(int(store_id))}.limit"] = _to_state_value(limits)
         return found
 
-    async def _temporary(self) -> Part:
+    async def _read_temporary_settings(self) -> Part:
         return {f"temporary.{name}": value for name, value in (await self._cluster.temporary_settings()).items()}
 
-    async def _schedulers(self) -> Part:
+    async def _read_schedulers(self) -> Part:
         pd = self._cluster.pd
         listed, paused = await pd.schedulers(), await pd.request("GET", "/schedulers?status=paused") or ()
         return {
@@ -216,77 +255,85 @@ class StateReader:
             for one in listed
         }
 
-    async def _checkers(self) -> Part:
+    async def _read_checkers(self) -> Part:
         pd = self._cluster.pd
-        paused = {name: bodies.field(await pd.request("GET", f"/checker/{name}"), "paused") for name in _CHECKERS}
+        paused = {
+            name: bodies.required_field(await pd.request("GET", f"/checker/{name}"), "paused") for name in _CHECKERS
+        }
         return {f"checker.{name}": "paused" if is_paused else "on" for name, is_paused in paused.items()}
 
-    async def _rules(self) -> Part:
+    async def _read_rules(self) -> Part:
         pd, found = self._cluster.pd, dict[str, str]()
         if str(await pd.setting("replication.enable-placement-rules")).lower() == "true":
-            for rule in bodies.items(await pd.request("GET", "/config/rules")):
+            for rule in bodies.as_list(await pd.request("GET", "/config/rules")):
                 kept = {key: value for key, value in rule.items() if key not in ("version", "create_timestamp")}
-                found[f"rule.{rule['group_id']}.{rule['id']}"] = _text(kept)
-            for group in bodies.items(await pd.request("GET", "/config/rule_groups")):
+                found[f"rule.{rule['group_id']}.{rule['id']}"] = _to_state_value(kept)
+            for group in bodies.as_list(await pd.request("GET", "/config/rule_groups")):
                 if len(group) > 1:  # skip implicit groups, which PD lists with only an ID
-                    found[f"rule-group.{group['id']}"] = _text(group)
-        for rule in bodies.items(await pd.request("GET", "/config/region-label/rules")):
-            found[f"region-label.{rule['id']}"] = _text(rule)
+                    found[f"rule-group.{group['id']}"] = _to_state_value(group)
+        for rule in bodies.as_list(await pd.request("GET", "/config/region-label/rules")):
+            found[f"region-label.{rule['id']}"] = _to_state_value(rule)
         return found
 
-    async def _balancing(self) -> Part:
+    async def _read_balancer_settings(self) -> Part:
         """Read the balance schedulers' settings.
 
-        Other schedulers only have a store list, which `_schedulers` reads.
+        Other schedulers only have a store list, which `_read_schedulers` reads.
         """
         pd, found = self._cluster.pd, dict[str, str]()
         for name in sorted({one.name for one in await pd.schedulers()} & _BALANCERS):
-            found |= _flat(await pd.request("GET", f"/scheduler-config/{name}/list"), f"scheduler-config.{name}.")
+            found |= _flatten(await pd.request("GET", f"/scheduler-config/{name}/list"), f"scheduler-config.{name}.")
         return found
 
-    async def _safe_points(self) -> Part:
+    async def _read_safe_points(self) -> Part:
         listed = await self._cluster.pd.request("GET", "/gc/safepoint")
-        services = bodies.items(bodies.field(listed, "service_gc_safe_points") or [])
-        found = {f"safe-point.{one['service_id']}": _text(one["safe_point"]) for one in services if one["safe_point"]}
-        return found | {"safe-point": _text(bodies.field(listed, "gc_safe_point"))}
+        services = bodies.as_list(bodies.required_field(listed, "service_gc_safe_points") or [])
+        found = {
+            f"safe-point.{one['service_id']}": _to_state_value(one["safe_point"])
+            for one in services
+            if one["safe_point"]
+        }
+        return found | {"safe-point": _to_state_value(bodies.required_field(listed, "gc_safe_point"))}
 
-    async def _groups(self) -> Part:
+    async def _read_resource_groups(self) -> Part:
         pd = self._cluster.pd
-        groups = bodies.items(await pd.request("GET", f"{RESOURCES}/groups"))
-        settings = dict(_flat({f"resource-group.{one['name']}": one for one in groups}))
-        settings |= _flat(await pd.request("GET", f"{RESOURCES}/controller"), "resource-controller.")
+        groups = bodies.as_list(await pd.request("GET", f"{RESOURCES}/groups"))
+        settings = dict(_flatten({f"resource-group.{one['name']}": one for one in groups}))
+        settings |= _flatten(await pd.request("GET", f"{RESOURCES}/controller"), "resource-controller.")
         return {key: value for key, value in settings.items() if ".state." not in key}  # skip live token counts
 
-    async def _keyspaces(self) -> Part:
-        listed = bodies.items(bodies.field(await self._cluster.pd.request("GET", KEYSPACES), "keyspaces"))
+    async def _read_keyspaces(self) -> Part:
+        listed = bodies.as_list(bodies.required_field(await self._cluster.pd.request("GET", KEYSPACES), "keyspaces"))
         settings = {one["name"]: {"state": one["state"], "config": one.get("config") or {}} for one in listed}
-        return dict(_flat(settings, "keyspace."))
+        return dict(_flatten(settings, "keyspace."))
 
-    async def _middleware(self) -> Part:
-        return dict(_flat(await self._cluster.pd.request("GET", "/service-middleware/config"), "service-middleware."))
+    async def _read_middleware(self) -> Part:
+        return dict(
+            _flatten(await self._cluster.pd.request("GET", "/service-middleware/config"), "service-middleware.")
+        )
 
-    async def _config_of(self, store: DeployedMember) -> Part:
-        return settings_of(store.name, (await self._cluster.ask(store, "GET", "/config")).json())
+    async def _read_store_config(self, store: DeployedMember) -> Part:
+        return flatten_store_config(store.name, (await self._cluster.ask(store, "GET", "/config")).json())
 
 
-def _part_of(key: str) -> str:
+def _part_for_key(key: str) -> str:
     kind, _, rest = key.partition(".")
     if kind == "member-config":
         return rest.partition(".")[0]
-    return "config" if kind == "store" and key.endswith(".limit") else _PARTS.get(kind, "")
+    return "config" if kind == "store" and key.endswith(".limit") else _PART_BY_KEY_PREFIX.get(kind, "")
 
 
-def settings_of(store: str, config: Mapping[str, Any]) -> Part:
+def flatten_store_config(store: str, config: Mapping[str, Any]) -> Part:
     """Flatten a store's configuration into state keys, omitting values that real TiKV derives at each start.
 
     TiKV derives the Titan settings from its data directory, and the memory limit from its block cache size.
     Explicitly configured values still appear under the `config-file` keys.
     """
-    settings = {key: value for key, value in _flat(config) if ".titan." not in key and key != "memory-usage-limit"}
+    settings = {key: value for key, value in _flatten(config) if ".titan." not in key and key != "memory-usage-limit"}
     return {f"member-config.{store}.{key}": value for key, value in settings.items()}
 
 
-async def _answers(asked: Mapping[str, Ask], within_s: float) -> dict[str, Part]:
+async def _read_parts(asked: Mapping[str, PartReader], within_s: float) -> dict[str, Part]:
     """Run the queries concurrently and return the results of those that succeed within `within_s` seconds."""
     found: dict[str, Part] = {}
 
@@ -299,9 +346,9 @@ async def _answers(asked: Mapping[str, Ask], within_s: float) -> dict[str, Part]
     return found
 
 
-def _flat(tree: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, str]]:
-    return ((key, _text(value)) for key, value in dotted(tree, prefix))
+def _flatten(tree: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, str]]:
+    return ((key, _to_state_value(value)) for key, value in dotted_items(tree, prefix))
 
 
-def _text(value: object) -> str:
+def _to_state_value(value: object) -> str:
     return value if isinstance(value, str) else json.dumps(value, sort_keys=True)

@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import TextIO
 
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.drills.grading.states import unmet
-from drillyard.inputs.documents import checked, parse_json, storable
+from drillyard.drills.grading.states import unmet_keys
+from drillyard.inputs.documents import parse_json, replace_surrogates, validate_document
 from drillyard.inputs.files import read_lines
-from drillyard.inputs.limits import BadInput, quoted
+from drillyard.inputs.limits import BadInput, short_repr
 from drillyard.inputs.records import convert
 from drillyard.model.tape import EVENTS, FORMAT, TapeEvent, TapeEventKind
 
@@ -48,14 +48,14 @@ def parse(lines: Iterable[str], source: str = "the tape") -> tuple[TapeEvent, ..
             if events and number == numbered[-1][0]:
                 break
             raise NotATape(f"{source}: {error.problem}", OTHER_FILE) from error
-        if event := _event(fields, f"{source}: line {number}", is_first=not events):
+        if event := _decode_event(fields, f"{source}: line {number}", is_first=not events):
             events.append(event)
     if not events:
         raise NotATape(f"{source}: it is empty", OTHER_FILE)
     return (events[0], *sorted(events[1:], key=attrgetter("at")))
 
 
-def _event(fields: object, place: str, *, is_first: bool) -> TapeEvent | None:
+def _decode_event(fields: object, place: str, *, is_first: bool) -> TapeEvent | None:
     """Decode one event. Return None for an unknown kind, which a newer version may have written."""
     if not isinstance(fields, dict) or not isinstance(kind := fields.get("kind"), str) or "at" not in fields:
         raise NotATape(f"{place} is not a tape event", OTHER_FILE)
@@ -64,12 +64,12 @@ def _event(fields: object, place: str, *, is_first: bool) -> TapeEvent | None:
     if not is_first and kind == TapeEventKind.TRIAL:
         raise NotATape(f"{place} begins a second trial", "keep each trial in a separate file")
     if is_first and (found := fields.get("format", FORMAT)) not in range(FORMAT + 1):
-        problem = f"{place}: unsupported format {quoted(found)} (this version reads up to {FORMAT})"
+        problem = f"{place}: unsupported format {short_repr(found)} (this version reads up to {FORMAT})"
         raise OtherFormat(problem, "use the Drillyard version that recorded the tape")
     if kind not in EVENTS:
         return None
     try:
-        checked(
+        validate_document(
             {name: value for name, value in fields.items() if name not in ("arguments", "limits")}, place
         )  # rejects NaN and infinity
         return convert(fields, EVENTS[kind], f"{place}: {kind}")
@@ -93,7 +93,7 @@ class Recorder:
         return tuple(sorted(self._events, key=attrgetter("at")))
 
     def add(self, at: float, event: TapeEvent) -> None:
-        line = storable(replace(event, at=at).line())
+        line = replace_surrogates(replace(event, at=at).line())
         line = line.replace(self.hidden_path, "~") if self.hidden_path else line
         self._out.write(line + "\n")
         self._out.flush()
@@ -145,4 +145,4 @@ class LiveTape:
         return TrialHistory(self.recorder.events).states.last
 
     async def until_state(self, conditions: Mapping[str, str], within_s: float) -> bool:
-        return await self.until(lambda course: not unmet(course.states.last, conditions), within_s)
+        return await self.until(lambda course: not unmet_keys(course.states.last, conditions), within_s)

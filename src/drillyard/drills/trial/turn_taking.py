@@ -17,14 +17,14 @@ from drillyard.operators.session import OperatorSession
 from drillyard.operators.task import CALL_S
 from drillyard.operators.tools import TrialOver
 from drillyard.runtimes.contract import VirtualTime
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
-LAST_WORDS_S = 10.0  # wall-clock grace period for a program to exit after its trial
+EXIT_GRACE_S = 10.0  # wall-clock grace period for a program to exit after its trial
 
 Work = Callable[[], Awaitable[Any]]
 
 
-class Turns:
+class TurnScheduler:
     """Alternates between the client and the virtual clock.
 
     Create it on the real event loop. `silence_s` is the idle timeout in wall-clock seconds.
@@ -33,12 +33,12 @@ class Turns:
     def __init__(self, time: VirtualTime, operator: Operator, silence_s: float) -> None:
         self._time = time
         self._operator = operator
-        self._silence_s = silence_s
-        self._real = asyncio.get_running_loop()
-        self._one_call = asyncio.Lock()
+        self._idle_timeout_s = silence_s
+        self._real_loop = asyncio.get_running_loop()
+        self._call_lock = asyncio.Lock()
         self._is_over = asyncio.Event()  # set once the client may make no more calls
         self._task: asyncio.Task[None] | None = None
-        self._silence: asyncio.TimerHandle | None = None
+        self._idle_timer: asyncio.TimerHandle | None = None
         self._session: OperatorSession
 
     async def operate(self, session: OperatorSession) -> None:
@@ -48,13 +48,13 @@ class Turns:
         def on_record(event: TapeEvent) -> None:
             (crashes.append if isinstance(event, CrashEvent) else record)(event)  # defer crashes, for determinism
 
-        self._session, session.serve, session.on_record = session, self._serve, on_record
-        self._task = task = self._real.create_task(self._attend())
-        self._wait_for_a_call(self._operator.connects_within_s or self._silence_s)
+        self._session, session.serve, session.on_record = session, self._serve_call, on_record
+        self._task = task = self._real_loop.create_task(self._run_client())
+        self._pause_until_next_call(self._operator.connects_within_s or self._idle_timeout_s)
         try:
             await self._is_over.wait()
         finally:
-            self._end()
+            self._release_clock()
         if not session.is_claimed.is_set() and task.done() and not task.cancelled():
             for crash in crashes:
                 record(crash)
@@ -66,34 +66,34 @@ class Turns:
             return
         try:
             if is_patient and not self._operator.is_told:
-                await asyncio.wait([self._task], timeout=LAST_WORDS_S)
+                await asyncio.wait([self._task], timeout=EXIT_GRACE_S)
         finally:
             self._task.cancel()
-            await to_its_end(asyncio.gather(self._task, return_exceptions=True))
+            await run_shielded(asyncio.gather(self._task, return_exceptions=True))
 
-    async def _attend(self) -> None:
+    async def _run_client(self) -> None:
         try:
             await self._operator.operate(self._session)
         finally:
-            async with self._one_call:  # wait for any call that is still in flight
-                self._end()
+            async with self._call_lock:  # wait for any call that is still in flight
+                self._release_clock()
 
-    async def _serve(self, work: Work) -> Any:
-        return await asyncio.shield(self._in_its_turn(work))  # finish the call even if the client disconnects
+    async def _serve_call(self, work: Work) -> Any:
+        return await asyncio.shield(self._run_turn(work))  # finish the call even if the client disconnects
 
-    async def _in_its_turn(self, work: Work) -> Any:
-        async with self._one_call:
+    async def _run_turn(self, work: Work) -> Any:
+        async with self._call_lock:
             if self._is_over.is_set():
                 raise TrialOver
-            self._end_silence()
-            result = self._time.start(self._call(work))
+            self._cancel_idle_timer()
+            result = self._time.start(self._run_on_virtual_time(work))
             self._time.start_clock()
             await asyncio.wait([result])
         if result.cancelled():
             raise TrialOver
         return result.result()
 
-    async def _call(self, work: Work) -> Any:
+    async def _run_on_virtual_time(self, work: Work) -> Any:
         try:
             await asyncio.sleep(CALL_S)
             if self._is_over.is_set():
@@ -101,26 +101,26 @@ class Turns:
             return await work()
         finally:
             if self._session.is_claimed.is_set():
-                self._end()
+                self._release_clock()
             elif not self._is_over.is_set():
-                self._wait_for_a_call(self._silence_s)
+                self._pause_until_next_call(self._idle_timeout_s)
 
-    def _wait_for_a_call(self, within_s: float) -> None:
+    def _pause_until_next_call(self, within_s: float) -> None:
         self._time.stop_clock()
-        self._silence = self._real.call_later(min(within_s, 1e6), self._on_silence, within_s)
+        self._idle_timer = self._real_loop.call_later(min(within_s, 1e6), self._on_idle_timeout, within_s)
 
-    def _on_silence(self, waited_s: float) -> None:
-        if self._session.is_contacted.is_set() and waited_s < self._silence_s:  # connected, but still thinking
-            self._wait_for_a_call(self._silence_s)
+    def _on_idle_timeout(self, waited_s: float) -> None:
+        if self._session.is_contacted.is_set() and waited_s < self._idle_timeout_s:  # connected, but still thinking
+            self._pause_until_next_call(self._idle_timeout_s)
         else:
-            self._end()
+            self._release_clock()
 
-    def _end_silence(self) -> None:
-        if self._silence is not None:
-            self._silence.cancel()
+    def _cancel_idle_timer(self) -> None:
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
 
-    def _end(self) -> None:
-        self._end_silence()
+    def _release_clock(self) -> None:
+        self._cancel_idle_timer()
         if not self._is_over.is_set():
             self._is_over.set()
             self._time.start_clock()

@@ -6,15 +6,15 @@ from dataclasses import replace
 
 from drillyard.access import Scope
 from drillyard.drills.trial import lifecycle
-from drillyard.drills.trial.options import OUTSIDE_S
+from drillyard.drills.trial.options import EXTERNAL_TIME_LIMIT_S
 from drillyard.drills.trial.tape_file import LiveTape
-from drillyard.drills.trial.turn_taking import Turns
+from drillyard.drills.trial.turn_taking import TurnScheduler
 from drillyard.errors import Misuse
 from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import VirtualTime
 from drillyard.runtimes.registry import entry_named
 
-NAME = "drill"  # all virtual clusters can share this name, because each has its own home directory
+CLUSTER_NAME = "drill"  # all virtual clusters can share this name, because each has its own home directory
 
 
 def check_sockets(needed_by: str) -> None:
@@ -28,10 +28,13 @@ async def run(scope: Scope, plan: lifecycle.TrialPlan, tape: LiveTape, seed: int
     drill, entry = plan.drill, entry_named(plan.request.runtime)
     time: VirtualTime
     with entry.module("world").create(scope.home, seed) as time:
-        turns, tape.clock = Turns(time, plan.operator, max(OUTSIDE_S, drill.limits.restore_s)), time.monotonic
+        turns, tape.clock = (
+            TurnScheduler(time, plan.operator, max(EXTERNAL_TIME_LIMIT_S, drill.limits.restore_s)),
+            time.monotonic,
+        )
         tape.recorder.hidden_path = str(time.home)
         operator = replace(plan.operator, operate=turns.operate) if plan.operator.is_client else plan.operator
-        plan = replace(plan, operator=operator, request=replace(plan.request, name=NAME))
+        plan = replace(plan, operator=operator, request=replace(plan.request, name=CLUSTER_NAME))
         scope = replace(scope, runtime=Runtimes(time.home, **{entry.name: time.runtime}))
         has_ended = False
         try:

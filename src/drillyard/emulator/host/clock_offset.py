@@ -21,7 +21,7 @@ from drillyard.system import environment
 MAX_OFFSET_S = 10 * 365 * 86400
 
 
-class Offset(Struct, frozen=True, forbid_unknown_fields=True):
+class ClockOffsetRequest(Struct, frozen=True, forbid_unknown_fields=True):
     offset_s: float  # 0 clears the offset
     ttl_s: float = 0.0
     not_after: float = math.inf  # Unix time at which this request expires; a paused member may read it late
@@ -45,25 +45,25 @@ class ClockOffset:
     def offset_ns(self) -> int:
         return round(self._offset_s * 10**9)
 
-    def shift(self, offset: Offset) -> None:
+    def set_offset(self, offset: ClockOffsetRequest) -> None:
         """Replace the current offset and restart its TTL."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         if offset.offset_s:
-            self._timer = asyncio.get_running_loop().call_later(offset.ttl_s, self.shift, Offset(0.0))
+            self._timer = asyncio.get_running_loop().call_later(offset.ttl_s, self.set_offset, ClockOffsetRequest(0.0))
         if by_s := offset.offset_s - self._offset_s:
             self._offset_s = self._log.offset_s = offset.offset_s
             self.on_jump(by_s)
 
-    async def answer(self, request: HttpRequest) -> HttpResponse:
+    async def handle_request(self, request: HttpRequest) -> HttpResponse:
         """Set the offset on PUT, and respond with the current offset and wall-clock time."""
         if request.method == "PUT":
             try:
-                offset = convert(parse_json(request.body, "the body", endless=True), Offset)
+                offset = convert(parse_json(request.body, "the body", endless=True), ClockOffsetRequest)
             except (ValueError, ValidationError) as error:
                 return error_response(str(error), 400)
             if environment.now() > offset.not_after:
                 return error_response("the request has expired: not_after is in the past", 409)
-            self.shift(offset)
+            self.set_offset(offset)
         return json_response({"offset_s": self._offset_s, "wall_s": environment.now() + self._offset_s})

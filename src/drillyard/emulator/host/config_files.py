@@ -24,91 +24,93 @@ from drillyard.emulator.host import flags
 from drillyard.emulator.host.flags import BadFlag, Key
 from drillyard.inputs.documents import parse_toml
 from drillyard.inputs.files import read_bytes
-from drillyard.inputs.limits import PROBLEMS, BadInput, quoted
+from drillyard.inputs.limits import MAX_PROBLEMS, BadInput, short_repr
 
 _TABLE = re.compile(r"\s*\[\s*([^\[\]]+?)\s*\]")
 _ENTRY = re.compile(r"""\s*((?:[\w-]+|"[^"]*"|'[^']*')(?:\s*\.\s*(?:[\w-]+|"[^"]*"|'[^']*'))*)\s*=""")
 
 
-class Configured(Struct, frozen=True):
+class LoadedConfig(Struct, frozen=True):
     values: dict[str, Any]  # values of all keys that the emulator implements
     without_effect: tuple[str, ...] = ()
     others: Mapping[str, Any] = {}  # raw values of the keys in `without_effect`
 
 
-def load_config(path: str | Path, keys: Sequence[Key], known: Path | None = None) -> Configured:
+def load_config(path: str | Path, keys: Sequence[Key], known: Path | None = None) -> LoadedConfig:
     """Load and validate a configuration file, using defaults for missing keys.
 
     `known` is the file that lists the keys to accept but ignore.
     """
-    text = _text_of(path)
+    text = _read_config_text(path)
     try:
         tree = parse_toml(text, str(path))
     except BadInput as error:
-        flags.refuse(f"invalid configuration: {error.problem}", error.fix or "the file must be TOML")
+        flags.raise_bad_flag(f"invalid configuration: {error.problem}", error.fix or "the file must be TOML")
     by_name = {key.name: key for key in keys}
-    others = known_keys(known)
+    others = load_known_keys(known)
     values = {key.name: key.default for key in keys}
     ignored: dict[str, Any] = {}
     problems: list[tuple[str, str]] = []
-    for name, value in _entries(tree, by_name):
+    for name, value in _flatten_tables(tree, by_name):
         key = by_name.get(name)
-        parse = key.parse if key is not None else KINDS.get(_kind_of(name, others))
+        parse = key.parse if key is not None else VALUE_PARSERS.get(_value_type(name, others))
         if parse is None:
-            near = _nearest(name, [*by_name, *others]) if len(problems) < PROBLEMS else ""
+            near = _suggest_key(name, [*by_name, *others]) if len(problems) < MAX_PROBLEMS else ""
             problems.append((name, f"unknown key {name}{near}"))
             continue
         try:
             parsed = parse(value)
         except (OverflowError, ValueError) as error:
-            problems.append((name, f"{name}: {quoted(value)} is invalid, {error}"))
+            problems.append((name, f"{name}: {short_repr(value)} is invalid, {error}"))
             continue
         if key is not None:
             values[name] = parsed
         else:
             ignored[name] = value
     if problems:
-        lines = _lines(text)
-        joined = "; ".join(f"{_place(name, lines)}{problem}" for name, problem in problems[:PROBLEMS])
-        joined += f"; and {len(problems) - PROBLEMS} more" if len(problems) > PROBLEMS else ""
+        lines = _key_line_numbers(text)
+        joined = "; ".join(f"{_line_prefix(name, lines)}{problem}" for name, problem in problems[:MAX_PROBLEMS])
+        joined += f"; and {len(problems) - MAX_PROBLEMS} more" if len(problems) > MAX_PROBLEMS else ""
         raise BadFlag(f"invalid configuration: {path}: {joined}")
-    return Configured(values, tuple(ignored), ignored)
+    return LoadedConfig(values, tuple(ignored), ignored)
 
 
-def _text_of(path: str | Path) -> str:
+def _read_config_text(path: str | Path) -> str:
     try:
         data = read_bytes(path)  # decoded below, to accept only the encodings that the real servers accept
     except BadInput as error:
-        flags.refuse(f"--config {error.problem}", error.fix)
+        flags.raise_bad_flag(f"--config {error.problem}", error.fix)
     if data.startswith((b"\xff\xfe", b"\xfe\xff")):
-        flags.refuse(f"invalid configuration: {path} is in UTF-16", "save it as UTF-8")
+        flags.raise_bad_flag(f"invalid configuration: {path} is in UTF-16", "save it as UTF-8")
     try:
         return data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        flags.refuse(f"invalid configuration: {path}: byte {error.start} is not UTF-8", "save the file as UTF-8")
+        flags.raise_bad_flag(
+            f"invalid configuration: {path}: byte {error.start} is not UTF-8", "save the file as UTF-8"
+        )
 
 
 # ---- keys that are accepted but ignored ----
 
 
-def _number(value: Any) -> float:
+def _parse_number(value: Any) -> float:
     if isinstance(value, int | float) and not isinstance(value, bool):
         return value
     raise ValueError("expected a number")
 
 
-KINDS: dict[str, Callable[[Any], Any]] = {
+VALUE_PARSERS: dict[str, Callable[[Any], Any]] = {
     "any": lambda value: value,
-    "bool": flags.boolean,
-    "duration": flags.duration,
-    "int": flags.integer,
-    "number": _number,
-    "size": flags.size,
-    "text": flags.text,
+    "bool": flags.parse_bool,
+    "duration": flags.parse_duration,
+    "int": flags.parse_int,
+    "number": _parse_number,
+    "size": flags.parse_size,
+    "text": flags.parse_string,
 }
 
 
-def known_keys(path: Path | None) -> dict[str, str]:
+def load_known_keys(path: Path | None) -> dict[str, str]:
     """Parse a `known_keys.txt` file into a mapping from dotted key name to value type.
 
     A `[table]` line starts a table. Other lines have the form `type: key key ...`, or list more keys of the previous
@@ -126,7 +128,7 @@ def known_keys(path: Path | None) -> dict[str, str]:
     return known
 
 
-def _kind_of(name: str, known: Mapping[str, str]) -> str:
+def _value_type(name: str, known: Mapping[str, str]) -> str:
     """Return the key's value type, or "" if the key is unknown.
 
     A table with user-defined keys, such as labels, is listed as a single key of type `any`.
@@ -143,39 +145,39 @@ def _kind_of(name: str, known: Mapping[str, str]) -> str:
 # ---- flattening keys and finding their line numbers ----
 
 
-def _entries(tree: Mapping[str, Any], whole: Mapping[str, Key], prefix: str = "") -> Iterable[tuple[str, Any]]:
+def _flatten_tables(tree: Mapping[str, Any], whole: Mapping[str, Key], prefix: str = "") -> Iterable[tuple[str, Any]]:
     """Flatten nested tables into (dotted name, value) pairs. Tables listed in `whole` are not flattened."""
     for key, value in tree.items():
         name = f"{prefix}{key}"
         if isinstance(value, dict) and name not in whole:
-            yield from _entries(value, whole, f"{name}.")
+            yield from _flatten_tables(value, whole, f"{name}.")
         else:
             yield name, value
 
 
-def _lines(text: str) -> dict[str, int]:
+def _key_line_numbers(text: str) -> dict[str, int]:
     """Map each key and table to its line number. An inline table gets a single entry for all of its keys."""
     places: dict[str, int] = {}
     table = ""
     for number, line in enumerate(text.splitlines(), 1):
         if found := _TABLE.match(line):
-            table = _joined(found[1]) + "."
+            table = _normalise_key(found[1]) + "."
             places.setdefault(table[:-1], number)
         elif found := _ENTRY.match(line):
-            places.setdefault(table + _joined(found[1]), number)
+            places.setdefault(table + _normalise_key(found[1]), number)
     return places
 
 
-def _joined(written: str) -> str:
+def _normalise_key(written: str) -> str:
     return ".".join(part.strip().strip("\"'") for part in written.split("."))
 
 
-def _place(name: str, lines: Mapping[str, int]) -> str:
+def _line_prefix(name: str, lines: Mapping[str, int]) -> str:
     while name and name not in lines:
         name = name.rpartition(".")[0]
     return f"line {lines[name]}: " if name else ""
 
 
-def _nearest(name: str, known: Sequence[str]) -> str:
+def _suggest_key(name: str, known: Sequence[str]) -> str:
     near = difflib.get_close_matches(name, known, n=1)
     return f", did you mean {near[0]}?" if near else ""

@@ -15,16 +15,16 @@ from pathlib import Path
 from drillyard.emulator.host.http import HttpHandler, Router
 from drillyard.wire.controls import SECRET_FILE_VARIABLE, SECRET_HEADER
 
-_GIVEN = re.compile(rb"\r\n%b: *(\S+)\r\n" % SECRET_HEADER.encode(), re.IGNORECASE)
+_SECRET_HEADER_PATTERN = re.compile(rb"\r\n%b: *(\S+)\r\n" % SECRET_HEADER.encode(), re.IGNORECASE)
 
 
-class Controls:
+class ControlEndpoints:
     def __init__(self, secret: bytes = b"") -> None:
         self.router = Router()
         self._secret = secret
 
     @classmethod
-    def of_environment(cls) -> Controls:
+    def from_environment(cls) -> ControlEndpoints:
         """Read the secret from the file named in the environment. Without a readable file, nobody has access."""
         try:
             return cls(Path(os.environ[SECRET_FILE_VARIABLE]).read_bytes().strip())
@@ -35,7 +35,7 @@ class Controls:
         for method in ("GET", "PUT"):
             self.router.add(method, path, handler)
 
-    def is_opened_by(self, head: bytes) -> bool:
+    def has_valid_secret(self, head: bytes) -> bool:
         """True if `head`, the first bytes of a connection, contains the correct secret header."""
-        given = _GIVEN.search(head)
+        given = _SECRET_HEADER_PATTERN.search(head)
         return given is not None and hmac.compare_digest(given[1], self._secret)

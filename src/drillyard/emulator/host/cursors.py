@@ -6,9 +6,9 @@ tombstone. This module limits that cost:
 - A cursor has an upper bound, so tombstones after its range cost nothing.
 - A cursor has no lower bound, because rocksdict's `set_iterate_lower_bound` actually sets the upper bound. A reverse
   scan can therefore hit tombstones before its range. If there are too many, it reads the rest of the range forwards.
-- A cursor raises `TooManyMarks` instead of skipping more than `max_marks` consecutive tombstones. The caller can then
-  compact the range and retry (see `Storage.past_marks`). The range in the exception must contain the tombstones, or
-  the retries would never end, so it extends to the cursor's upper bound even if the scan ends earlier.
+- A cursor raises `TooManyTombstones` instead of skipping more than `max_marks` consecutive tombstones. The caller can
+  then compact the range and retry (see `Storage.read_with_compaction`). The range in the exception must contain the
+  tombstones, or the retries would never end, so it extends to the cursor's upper bound even if the scan ends earlier.
 - Single keys are read with point lookups, which are not affected by the tombstones of other keys.
 
 rocksdict's snapshots only work for point lookups; their iterators see current data. `StorageSnapshot` therefore
@@ -29,7 +29,7 @@ _WALK_PAIRS = 64  # `walk` reads in batches limited by this count and by `_WALK_
 _WALK_BYTES = 256 << 10
 
 
-class TooManyMarks(Exception):
+class TooManyTombstones(Exception):
     """Raised when a scan hits more consecutive tombstones than it is allowed to skip."""
 
     def __init__(self, start: bytes, end: bytes | None, reverse: bool) -> None:
@@ -39,7 +39,7 @@ class TooManyMarks(Exception):
         self.reverse = reverse
 
 
-class Range(Struct, frozen=True):
+class CursorRange(Struct, frozen=True):
     start: bytes
     end: bytes | None
     limit: int
@@ -61,7 +61,7 @@ class Cursor:
             bounds.set_max_skippable_internal_keys(max_marks)
         self._raw = database.iter(bounds)
 
-    def read(self, wanted: Range, *, keys_only: bool = False) -> list[Pair]:
+    def read(self, wanted: CursorRange, *, keys_only: bool = False) -> list[Pair]:
         raw = self._raw
         found: list[Pair] = []
         start, end, limit = wanted.start, wanted.end, wanted.limit
@@ -94,18 +94,18 @@ class Cursor:
                 raise
             edge = found[-1][0] if found else None
             if wanted.reverse:
-                return found + self._only_pair(start, edge or end, keys_only=keys_only)
-            raise TooManyMarks(edge + b"\0" if edge else start, self._end, reverse=False) from None
+                return found + self._finish_reverse_scan(start, edge or end, keys_only=keys_only)
+            raise TooManyTombstones(edge + b"\0" if edge else start, self._end, reverse=False) from None
         return found
 
-    def _only_pair(self, start: bytes, end: bytes | None, *, keys_only: bool) -> list[Pair]:
+    def _finish_reverse_scan(self, start: bytes, end: bytes | None, *, keys_only: bool) -> list[Pair]:
         """Finish a reverse scan that hit the tombstone limit, by reading the remaining range forwards.
 
-        If the tombstones lie before the range, at most one pair remains. If more remain, raise `TooManyMarks`.
+        If the tombstones lie before the range, at most one pair remains. If more remain, raise `TooManyTombstones`.
         """
-        rest = self.read(Range(start, end, 2), keys_only=keys_only)
+        rest = self.read(CursorRange(start, end, 2), keys_only=keys_only)
         if len(rest) > 1:
-            raise TooManyMarks(start, end, reverse=True)
+            raise TooManyTombstones(start, end, reverse=True)
         return rest
 
 
@@ -121,14 +121,14 @@ class StorageSnapshot:
     ) -> None:
         self._cursor: Any = Cursor(database, end, max_marks)
         self._snapshot = database.snapshot()
-        self._failed = failed
+        self._on_error = failed
 
     def get(self, key: bytes) -> bytes | None:
         try:
             value: bytes = self._snapshot[key]
         except Exception as error:  # rocksdict raises bare Exception, even for a missing key
             if str(error) != "key not found":
-                self._failed(error)
+                self._on_error(error)
             return None
         return value
 
@@ -136,20 +136,20 @@ class StorageSnapshot:
         self, start: bytes, end: bytes | None, limit: int, *, reverse: bool = False, keys_only: bool = False
     ) -> list[Pair]:
         """Return up to `limit` pairs in [start, end), descending if `reverse`. An `end` of None is unbounded."""
-        return self._read(Range(start, end, limit, reverse), keys_only=keys_only)
+        return self._read(CursorRange(start, end, limit, reverse), keys_only=keys_only)
 
-    def _read(self, wanted: Range, *, keys_only: bool = False) -> list[Pair]:
+    def _read(self, wanted: CursorRange, *, keys_only: bool = False) -> list[Pair]:
         try:
             pairs: list[Pair] = self._cursor.read(wanted, keys_only=keys_only)
-        except TooManyMarks:
+        except TooManyTombstones:
             raise
         except Exception as error:  # rocksdict raises bare Exception
-            self._failed(error)
+            self._on_error(error)
         return pairs
 
     def walk(self, start: bytes, end: bytes | None) -> Iterator[Pair]:
         """Lazily yield all pairs in [start, end), so that the caller can decide when to pause."""
-        while pairs := self._read(Range(start, end, _WALK_PAIRS, max_bytes=_WALK_BYTES)):
+        while pairs := self._read(CursorRange(start, end, _WALK_PAIRS, max_bytes=_WALK_BYTES)):
             yield from pairs
             start = pairs[-1][0] + b"\0"
 

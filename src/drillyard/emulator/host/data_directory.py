@@ -30,14 +30,14 @@ from drillyard.emulator.version import ON_DISK_FORMAT
 
 Kind = Literal["pd", "tikv"]
 
-_IDENTITY = "drillyard.json"
-_LOCK = "drillyard.lock"
-_SYNCED = "drillyard.synced"
-_RESERVE = "drillyard.reserve"
+_IDENTITY_FILE = "drillyard.json"
+_LOCK_FILE = "drillyard.lock"
+_SYNCED_FILE = "drillyard.synced"
+_RESERVE_FILE = "drillyard.reserve"
 _MIB = 1 << 20
 _SYNCED_RECORD = struct.Struct(">QI")  # sequence number, crc32 of its eight bytes
 _MANIFEST_RECORD = struct.Struct(">QQI")  # number and length of the MANIFEST, crc32 of both
-_MANIFEST_PLACE = 16  # offset of the MANIFEST record in the `_SYNCED` file
+_MANIFEST_RECORD_OFFSET = 16  # offset of the MANIFEST record in the `_SYNCED_FILE` file
 
 
 class StorageProblem(Enum):
@@ -53,7 +53,7 @@ class StorageProblem(Enum):
     BROKEN_DISK = "input/output error"
 
 
-class StorageRefused(Exception):
+class StorageOpenError(Exception):
     """Raised when the data directory cannot be opened. Carries the cause and a suggested fix."""
 
     def __init__(self, cause: StorageProblem, reason: str, fix: str) -> None:
@@ -84,8 +84,8 @@ _FIXES = {
     StorageProblem.DISK_FULL: "free some space on that disk and restart the member",
     StorageProblem.BROKEN_DISK: "check the kernel log for disk errors, then restart the member",
 }
-_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
-_SIGNS = (  # substrings of RocksDB error messages; the first match wins
+_DISK_FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+_ROCKSDB_ERROR_CAUSES = (  # substrings of RocksDB error messages; the first match wins
     ("No space left on device", StorageProblem.DISK_FULL),
     ("Disk quota exceeded", StorageProblem.DISK_FULL),
     ("File too large", StorageProblem.DISK_FULL),
@@ -99,31 +99,31 @@ _SIGNS = (  # substrings of RocksDB error messages; the first match wins
 
 
 class DataDirectory:
-    """A member's data directory, which is locked between `claim` and `release`."""
+    """A member's data directory, which is locked between `acquire` and `release`."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self.reserve_released = False
         self.found_format = ON_DISK_FORMAT
         self._kind: Kind = "pd"
-        self._lock: int | None = None
-        self._synced: int | None = None
+        self._lock_fd: int | None = None
+        self._synced_fd: int | None = None
 
-    def claim(self, kind: Kind, needed_bytes: int) -> None:
-        """Lock the directory and verify its identity record. On failure, unlock it and raise `StorageRefused`."""
+    def acquire(self, kind: Kind, needed_bytes: int) -> None:
+        """Lock the directory and verify its identity record. On failure, unlock it and raise `StorageOpenError`."""
         try:
-            self._prepare()
-            self._refuse_foreign()
+            self._ensure_directory()
+            self._reject_unknown_contents()
             self._take_lock()
-            self._make_room(needed_bytes)
+            self._ensure_free_space(needed_bytes)
             self._check_identity(kind)
             if kind == "pd":  # TiDB Operator checks for this etcd directory to detect that PD has run before
                 (self.path / "member" / "wal").mkdir(parents=True, exist_ok=True)
-            self._synced = os.open(self.path / _SYNCED, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            self._synced_fd = os.open(self.path / _SYNCED_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
             self.release()
-            raise refusal_of(error, self.path) from error
-        except StorageRefused:
+            raise to_open_error(error, self.path) from error
+        except StorageOpenError:
             self.release()
             raise
 
@@ -132,96 +132,96 @@ class DataDirectory:
         if self.found_format == ON_DISK_FORMAT:
             return
         try:
-            self._write_identity(self.path / _IDENTITY, self._kind)
+            self._write_identity(self.path / _IDENTITY_FILE, self._kind)
         except OSError as error:
-            raise refusal_of(error, self.path) from error
+            raise to_open_error(error, self.path) from error
 
     def release(self) -> None:
-        for descriptor in (self._synced, self._lock):
+        for descriptor in (self._synced_fd, self._lock_fd):
             if descriptor is not None:
                 os.close(descriptor)
-        self._synced = self._lock = None
+        self._synced_fd = self._lock_fd = None
 
-    def note_synced(self, sequence: int) -> None:
+    def save_synced_sequence(self, sequence: int) -> None:
         """Record the last durable sequence number. The record is not fsynced, so power loss may leave it stale."""
         number = sequence.to_bytes(8, "big")
-        assert self._synced is not None
-        os.pwrite(self._synced, _SYNCED_RECORD.pack(sequence, zlib.crc32(number)), 0)
+        assert self._synced_fd is not None
+        os.pwrite(self._synced_fd, _SYNCED_RECORD.pack(sequence, zlib.crc32(number)), 0)
 
-    def note_manifest(self, number: int, length: int) -> None:
+    def save_manifest_position(self, number: int, length: int) -> None:
         """Record the MANIFEST's file number and how many of its bytes are durable."""
-        assert self._synced is not None
+        assert self._synced_fd is not None
         fields = _MANIFEST_RECORD.pack(number, length, 0)[:16]
-        os.pwrite(self._synced, fields + struct.pack(">I", zlib.crc32(fields)), _MANIFEST_PLACE)
+        os.pwrite(self._synced_fd, fields + struct.pack(">I", zlib.crc32(fields)), _MANIFEST_RECORD_OFFSET)
 
-    def noted_manifest(self) -> tuple[int, int] | None:
-        assert self._synced is not None
-        record = os.pread(self._synced, _MANIFEST_RECORD.size, _MANIFEST_PLACE)
+    def load_manifest_position(self) -> tuple[int, int] | None:
+        assert self._synced_fd is not None
+        record = os.pread(self._synced_fd, _MANIFEST_RECORD.size, _MANIFEST_RECORD_OFFSET)
         if len(record) != _MANIFEST_RECORD.size:
             return None
         number, length, checksum = _MANIFEST_RECORD.unpack(record)
         return (number, length) if zlib.crc32(record[:16]) == checksum else None
 
     def check_synced(self, recovered: int) -> None:
-        """Raise `StorageRefused` if the recovered sequence number is below the one recorded as durable."""
-        assert self._synced is not None
-        record = os.pread(self._synced, _SYNCED_RECORD.size, 0)
+        """Raise `StorageOpenError` if the recovered sequence number is below the one recorded as durable."""
+        assert self._synced_fd is not None
+        record = os.pread(self._synced_fd, _SYNCED_RECORD.size, 0)
         if len(record) != _SYNCED_RECORD.size:
             return
         sequence, checksum = _SYNCED_RECORD.unpack(record)
         if zlib.crc32(sequence.to_bytes(8, "big")) != checksum or recovered >= sequence:
             return
-        raise StorageRefused(
+        raise StorageOpenError(
             StorageProblem.CORRUPTED,
             f"{self.path} has lost acknowledged writes: its log ends at {recovered}, but was durable up to {sequence}",
             _FIXES[StorageProblem.CORRUPTED],
         )
 
-    def keep_reserve(self, size: int, margin: int) -> None:
+    def ensure_reserve_file(self, size: int, margin: int) -> None:
         """Create the reserve file if at least `margin` bytes would remain free. Otherwise the next start retries."""
-        reserve = self.path / _RESERVE
+        reserve = self.path / _RESERVE_FILE
         if size == 0 or (reserve.exists() and reserve.stat().st_size == size):
             return
         if free_bytes(self.path) < size + margin:
             return
         try:
-            _allocate(reserve, size)
+            _allocate_file(reserve, size)
         except OSError as error:
             reserve.unlink(missing_ok=True)
-            if error.errno not in _FULL:
-                raise refusal_of(error, self.path) from error
+            if error.errno not in _DISK_FULL_ERRNOS:
+                raise to_open_error(error, self.path) from error
 
-    def _prepare(self) -> None:
+    def _ensure_directory(self) -> None:
         if not self.path.exists():
             self.path.mkdir(mode=0o700, parents=True)
         if not self.path.is_dir():
-            raise StorageRefused(
+            raise StorageOpenError(
                 StorageProblem.FOREIGN, f"{self.path} is not a directory", _FIXES[StorageProblem.FOREIGN]
             )
 
-    def _refuse_foreign(self) -> None:
+    def _reject_unknown_contents(self) -> None:
         names = {entry.name for entry in os.scandir(self.path)}
-        if _IDENTITY in names:
+        if _IDENTITY_FILE in names:
             return
-        unknown_files = sorted(names - {_LOCK, _IDENTITY + ".new", "lost+found"})
+        unknown_files = sorted(names - {_LOCK_FILE, _IDENTITY_FILE + ".new", "lost+found"})
         if unknown_files:
             some = ", ".join(unknown_files[:3])
-            raise StorageRefused(
+            raise StorageOpenError(
                 StorageProblem.FOREIGN,
                 f"{self.path} is not empty and is no data directory of an emulated member (it holds {some})",
                 _FIXES[StorageProblem.FOREIGN],
             )
 
     def _take_lock(self) -> None:
-        lock = os.open(self.path / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        self._lock = lock
+        lock = os.open(self.path / _LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        self._lock_fd = lock
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             if error.errno not in (errno.EWOULDBLOCK, errno.EACCES):
                 raise
             owner = os.pread(lock, 32, 0).decode("ascii", "replace").strip() or "unknown"
-            raise StorageRefused(
+            raise StorageOpenError(
                 StorageProblem.IN_USE, f"{self.path} is in use by pid {owner}", _FIXES[StorageProblem.IN_USE]
             ) from error
         self.path.chmod(0o700)
@@ -229,20 +229,20 @@ class DataDirectory:
             os.ftruncate(lock, 0)
             os.pwrite(lock, f"{os.getpid()}\n".encode(), 0)
 
-    def _make_room(self, needed: int) -> None:
-        reserve = self.path / _RESERVE
+    def _ensure_free_space(self, needed: int) -> None:
+        reserve = self.path / _RESERVE_FILE
         if free_bytes(self.path) < needed and reserve.exists():
             reserve.unlink()
             self.reserve_released = True
         if (available := free_bytes(self.path)) < needed:
-            raise StorageRefused(
+            raise StorageOpenError(
                 StorageProblem.DISK_FULL,
                 f"the disk under {self.path} is full: {available:,} bytes are free, and {needed:,} are needed to open",
                 _FIXES[StorageProblem.DISK_FULL],
             )
 
     def _check_identity(self, kind: Kind) -> None:
-        file = self.path / _IDENTITY
+        file = self.path / _IDENTITY_FILE
         self._kind = kind
         if not file.exists():
             self._write_identity(file, kind)
@@ -251,17 +251,17 @@ class DataDirectory:
             identity = json.loads(file.read_bytes())
             found_kind, found_format = str(identity["kind"]), int(identity["format"])
         except (ValueError, KeyError, TypeError) as error:
-            raise StorageRefused(
+            raise StorageOpenError(
                 StorageProblem.CORRUPTED, f"the identity record {file} cannot be read", _FIXES[StorageProblem.CORRUPTED]
             ) from error
         if found_format > ON_DISK_FORMAT:
-            raise StorageRefused(
+            raise StorageOpenError(
                 StorageProblem.NEWER_FORMAT,
                 f"{self.path} has on-disk format {found_format}; this version reads up to {ON_DISK_FORMAT}",
                 _FIXES[StorageProblem.NEWER_FORMAT],
             )
         if found_kind != kind:
-            raise StorageRefused(
+            raise StorageOpenError(
                 StorageProblem.OTHER_KIND,
                 f"{self.path} holds the data of a {found_kind} member, and this is {kind}",
                 _FIXES[StorageProblem.OTHER_KIND],
@@ -283,26 +283,26 @@ class DataDirectory:
             os.close(parent)
 
 
-def cause_of(error: Exception) -> StorageProblem:
+def classify_storage_error(error: Exception) -> StorageProblem:
     if isinstance(error, ValueError):  # a malformed record
         return StorageProblem.CORRUPTED
     if isinstance(error, OSError):
-        if error.errno in _FULL:
+        if error.errno in _DISK_FULL_ERRNOS:
             return StorageProblem.DISK_FULL
         if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
             return StorageProblem.NOT_WRITABLE
         return StorageProblem.BROKEN_DISK
     text = str(error)
-    return next((cause for sign, cause in _SIGNS if sign in text), StorageProblem.BROKEN_DISK)
+    return next((cause for sign, cause in _ROCKSDB_ERROR_CAUSES if sign in text), StorageProblem.BROKEN_DISK)
 
 
-def refusal_of(error: Exception, path: Path) -> StorageRefused:
-    cause = cause_of(error)
-    return StorageRefused(cause, f"{path} cannot be opened ({cause.value}): {error}", _FIXES[cause])
+def to_open_error(error: Exception, path: Path) -> StorageOpenError:
+    cause = classify_storage_error(error)
+    return StorageOpenError(cause, f"{path} cannot be opened ({cause.value}): {error}", _FIXES[cause])
 
 
-def failure_of(error: Exception, path: Path) -> StorageFailed:
-    cause = cause_of(error)
+def to_storage_failure(error: Exception, path: Path) -> StorageFailed:
+    cause = classify_storage_error(error)
     return StorageFailed(cause, f"the storage in {path} failed ({cause.value}): {error}", _FIXES[cause])
 
 
@@ -311,7 +311,7 @@ def free_bytes(path: Path) -> int:
     return space.f_frsize * space.f_bavail
 
 
-def _allocate(file: Path, size: int) -> None:
+def _allocate_file(file: Path, size: int) -> None:
     """Create a non-sparse file of `size` bytes."""
     with file.open("wb") as out:
         if hasattr(os, "posix_fallocate"):

@@ -1,9 +1,9 @@
 """Finds the local process at the other end of a TCP connection. Only imported when a network fault is injected.
 
-`number_of` returns the id of a connection's remote socket, and `numbers_of` returns the ids of a process's sockets.
-On Linux the id is the socket's inode, which sock_diag can look up quickly for a single connection. Listing all
-connections instead would take 20 ms on a busy machine, which is too long to block a member. On other systems the id
-is the port.
+`remote_socket_id` returns the id of a connection's remote socket, and `process_socket_ids` returns the ids of a
+process's sockets. On Linux the id is the socket's inode, which sock_diag can look up quickly for a single connection.
+Listing all connections instead would take 20 ms on a busy machine, which is too long to block a member. On other
+systems the id is the port.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ from typing import Any
 SOCK_DIAG, SOCK_DIAG_BY_FAMILY, REQUEST = 4, 20, 1
 ANY = 0xFFFFFFFF
 HEADER = "=IHHII"
-INODE_AT = struct.calcsize(HEADER) + 68  # the inode follows the header and the fields that identify the connection
+INODE_OFFSET = struct.calcsize(HEADER) + 68  # the inode follows the header and the fields that identify the connection
 
 Address = tuple[Any, ...]  # a socket address, as reported by asyncio transports
 
 
-def number_of(far: Address, near: Address) -> int:
+def remote_socket_id(far: Address, near: Address) -> int:
     """Return the id of a connection's remote socket, or 0 if that socket is closed or on another machine."""
-    return _inode_of(far, near) if HAS_DIAG else int(far[1])
+    return _remote_socket_inode(far, near) if HAS_DIAG else int(far[1])
 
 
-def numbers_of(pid: int) -> set[int]:
+def process_socket_ids(pid: int) -> set[int]:
     """Return the ids of a process's sockets, or an empty set if the process has exited."""
-    return _inodes_of(pid) if HAS_DIAG else _ports_of(pid)
+    return _process_socket_inodes(pid) if HAS_DIAG else _process_ports(pid)
 
 
-def _inode_of(far: Address, near: Address) -> int:
+def _remote_socket_inode(far: Address, near: Address) -> int:
     family = socket.AF_INET6 if ":" in far[0] else socket.AF_INET
     ends = (socket.inet_pton(family, address[0]) for address in (far, near))
     wanted = struct.pack("=BBBxI", family, socket.IPPROTO_TCP, 0, ANY)
@@ -44,10 +44,10 @@ def _inode_of(far: Address, near: Address) -> int:
         answer = kernel.recv(4096)
     if struct.unpack_from(HEADER, answer)[1] != SOCK_DIAG_BY_FAMILY:
         return 0
-    return int(struct.unpack_from("=I", answer, INODE_AT)[0])
+    return int(struct.unpack_from("=I", answer, INODE_OFFSET)[0])
 
 
-def _inodes_of(pid: int) -> set[int]:
+def _process_socket_inodes(pid: int) -> set[int]:
     found = set()
     with contextlib.suppress(OSError):
         for file in Path(f"/proc/{pid}/fd").iterdir():
@@ -58,7 +58,7 @@ def _inodes_of(pid: int) -> set[int]:
     return found
 
 
-def _ports_of(pid: int) -> set[int]:
+def _process_ports(pid: int) -> set[int]:
     import psutil
 
     try:
@@ -69,14 +69,14 @@ def _ports_of(pid: int) -> set[int]:
         return set()
 
 
-def _has_diag() -> bool:
+def _supports_sock_diag() -> bool:
     if sys.platform != "linux":
         return False
     try:
-        _inode_of(("127.0.0.1", 1), ("127.0.0.1", 1))
+        _remote_socket_inode(("127.0.0.1", 1), ("127.0.0.1", 1))
     except OSError:  # the kernel does not support sock_diag
         return False
     return True
 
 
-HAS_DIAG = _has_diag()
+HAS_DIAG = _supports_sock_diag()

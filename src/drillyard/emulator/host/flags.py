@@ -61,28 +61,30 @@ def parse_flags(flags: Sequence[Flag], arguments: Sequence[str]) -> dict[str, An
         name, equals, text = argument.partition("=")
         flag = by_name.get(name) or by_name.get(f"-{name}")  # Go programs also accept -name for --name
         if flag is None:
-            refuse(f"unknown {'flag' if name.startswith('-') else 'argument'} {name}", _nearest(name, by_name))
+            raise_bad_flag(
+                f"unknown {'flag' if name.startswith('-') else 'argument'} {name}", _suggest_flag(name, by_name)
+            )
         if flag.parse is None:
-            values[flag.name] = _parsed(name, boolean, text) if equals else True
+            values[flag.name] = _parse_flag_value(name, parse_bool, text) if equals else True
             continue
         if not equals:
             if not rest:
-                refuse(f"{name} has no value", f"write {name}=VALUE")
+                raise_bad_flag(f"{name} has no value", f"write {name}=VALUE")
             text = rest.pop(0)
-        parsed, before = _parsed(name, flag.parse, text), values[flag.name]
+        parsed, before = _parse_flag_value(name, flag.parse, text), values[flag.name]
         if flag.adds and before:
             parsed = before | parsed if isinstance(before, dict) else before + parsed
         values[flag.name] = parsed
     return values
 
 
-def usage(program: str, flags: Sequence[Flag]) -> str:
+def format_usage(program: str, flags: Sequence[Flag]) -> str:
     width = max(len(str(flag)) for flag in flags)
     lines = [f"  {flag!s:<{width}}  {flag.about}".rstrip() for flag in flags]
     return "\n".join([f"Usage: {program} [flags]", "", *lines, ""])
 
 
-def duration(value: Any) -> float:
+def parse_duration(value: Any) -> float:
     """Parse a duration such as 100ms, 1s or 1h30m into seconds."""
     text = str(value).replace(" ", "")
     parts = _DURATION.findall(text)
@@ -91,7 +93,7 @@ def duration(value: Any) -> float:
     return sum(float(number) * _SECONDS[unit] for number, unit in parts)
 
 
-def size(value: Any) -> int:
+def parse_size(value: Any) -> int:
     """Parse a size such as 5GiB, 512MB or 4096 into bytes. As in TiKV, all units are powers of 1024."""
     match = None if isinstance(value, bool) else _SIZE.fullmatch(str(value).strip())
     if match is None:
@@ -100,13 +102,13 @@ def size(value: Any) -> int:
     return int(number * 1024 ** _POWERS[match[2].upper()])
 
 
-def texts(value: Any) -> tuple[str, ...]:
+def parse_string_list(value: Any) -> tuple[str, ...]:
     if isinstance(value, list) and all(isinstance(each, str) for each in value):
         return tuple(value)
     raise ValueError('expected a list such as ["one", "two"]')
 
 
-def integer(value: Any) -> int:
+def parse_int(value: Any) -> int:
     if isinstance(value, int) and not isinstance(value, bool):
         return value
     if isinstance(value, str) and re.fullmatch(r"[+-]?\d+", value):
@@ -114,7 +116,7 @@ def integer(value: Any) -> int:
     raise ValueError("expected an integer")
 
 
-def boolean(value: Any) -> bool:
+def parse_bool(value: Any) -> bool:
     if isinstance(value, bool):
         return value
     if value in ("true", "false"):
@@ -122,7 +124,7 @@ def boolean(value: Any) -> bool:
     raise ValueError("expected true or false")
 
 
-def text(value: Any) -> str:
+def parse_string(value: Any) -> str:
     if isinstance(value, str):
         return value
     raise ValueError("expected a string")
@@ -140,16 +142,16 @@ def one_of(*choices: str) -> Callable[[Any], str]:
 def positive(parse: Callable[[Any], Any]) -> Callable[[Any], Any]:
     """Wrap a parser so that it only accepts values greater than zero."""
 
-    def checked(value: Any) -> Any:
+    def parse_positive(value: Any) -> Any:
         parsed = parse(value)
         if parsed <= 0:
             raise ValueError("it must be more than zero")
         return parsed
 
-    return checked
+    return parse_positive
 
 
-def address(value: Any) -> tuple[str, int]:
+def parse_address(value: Any) -> tuple[str, int]:
     """Parse an address such as 127.0.0.1:20160 or [::1]:20160 into (host, port)."""
     host, colon, port = str(value).rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
@@ -158,17 +160,17 @@ def address(value: Any) -> tuple[str, int]:
     return host, int(port)
 
 
-def refuse(wrong: str, fix: str) -> NoReturn:
+def raise_bad_flag(wrong: str, fix: str) -> NoReturn:
     raise BadFlag(f"{wrong}; {fix}" if fix else wrong)
 
 
-def _parsed(name: str, parse: Callable[[Any], Any], value: Any) -> Any:
+def _parse_flag_value(name: str, parse: Callable[[Any], Any], value: Any) -> Any:
     try:
         return parse(value)
     except ValueError as error:
         raise BadFlag(f"{name}: {value!r} is invalid; {error}") from None
 
 
-def _nearest(name: str, known: Mapping[str, object]) -> str:
+def _suggest_flag(name: str, known: Mapping[str, object]) -> str:
     near = difflib.get_close_matches(name, known, n=1)
     return f"did you mean {near[0]}?" if near else f"valid flags are {', '.join(sorted(known))}"

@@ -34,7 +34,7 @@ BODY_S = 30.0
 IDLE_S = 120.0
 DRAIN_S = 30.0
 LINGER_S = 2.0  # lets a rejected client finish sending, so that it sees the error instead of a connection reset
-MAX_HEAD = 64 << 10
+MAX_HEADER_BYTES = 64 << 10
 MAX_BODY = 8 << 20
 JSON = "application/json; charset=UTF-8"
 TEXT = "text/plain; charset=utf-8"
@@ -58,11 +58,11 @@ class HttpRequest(Struct, frozen=True):
     client: tuple[str, str] = ("", "")  # the client's host and port
     version: str = "1.1"
 
-    def first(self, name: str, default: str = "") -> str:
+    def query_param(self, name: str, default: str = "") -> str:
         """Return the first value of a query parameter."""
         return self.query.get(name, [default])[0]
 
-    def first_bytes(self, name: str) -> bytes:
+    def query_param_bytes(self, name: str) -> bytes:
         """Return the first value of a query parameter as raw bytes, for binary values such as keys."""
         for pair in self.target.partition("?")[2].split("&"):
             given, _, value = pair.partition("=")
@@ -130,17 +130,17 @@ class Router:
     def max_body(self, target: bytes) -> int:
         return MAX_BODY
 
-    async def answer(self, request: HttpRequest) -> HttpResponse:
+    async def dispatch(self, request: HttpRequest) -> HttpResponse:
         segments = _raw_path(request.target).split("/")
         allowed: set[str] = set()
         wanted = "GET" if request.method == "HEAD" else request.method
         for method, pattern, handler in self._routes:
-            params = _matched(pattern, segments)
+            params = _match_route(pattern, segments)
             if params is None:
                 continue
             allowed.add(method)
             if method == wanted:
-                refusal = self._refusal(request)
+                refusal = self._check_host_and_origin(request)
                 if refusal is not None:
                     return error_response(refusal, 403)
                 return await handler(replace(request, params=params))
@@ -150,13 +150,13 @@ class Router:
             return HttpResponse(405, headers=(("Allow", ", ".join(sorted(allowed))),))
         return NOT_FOUND
 
-    def _refusal(self, request: HttpRequest) -> str | None:
+    def _check_host_and_origin(self, request: HttpRequest) -> str | None:
         if request.method in SAFE_METHODS:
             return None
-        host = _host_of(request.headers.get("host", ""))
+        host = _parse_host_header(request.headers.get("host", ""))
         origin = request.headers.get("origin")  # browsers always send this header with a write request
-        is_any_taken = ANY_HOST in self._hosts and origin is None
-        if host not in self._hosts and not _is_address(host) and not is_any_taken:
+        allows_any_host = ANY_HOST in self._hosts and origin is None
+        if host not in self._hosts and not _is_ip_address(host) and not allows_any_host:
             return f"write requests must use an IP address or localhost, not the host {host!r}"
         if origin is not None and origin.partition("://")[2] != request.headers.get("host"):
             return f"cross-origin write requests from {origin!r} are not allowed"
@@ -171,13 +171,13 @@ class HttpProtocol(asyncio.Protocol):
     def __init__(self, router: Router, on_error: Callable[[str, Exception], None]) -> None:
         self._router = router
         self._on_error = on_error
-        self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEAD)
+        self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEADER_BYTES)
         self._loop = asyncio.get_running_loop()
         self._request: h11.Request | None = None
         self._body = bytearray()
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._ended = False
+        self._received_eof = False
         self._refused = False
         self._is_streaming = False
         self._writable = asyncio.Event()
@@ -187,10 +187,10 @@ class HttpProtocol(asyncio.Protocol):
         self.transport = cast(asyncio.Transport, transport)
         host, port, *_ = transport.get_extra_info("peername") or ("", "")
         self._client = (host, str(port))
-        self._expect(HEAD_S)
+        self._set_timeout(HEAD_S)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._expect(None)
+        self._set_timeout(None)
         self._writable.set()
         if self._task is not None:
             self._task.cancel()
@@ -208,7 +208,7 @@ class HttpProtocol(asyncio.Protocol):
         self._writable.set()
 
     def eof_received(self) -> bool:
-        self._ended = True
+        self._received_eof = True
         if self._task is None:
             self._feed(b"")
         return self._task is not None and not self._is_streaming  # stay open to send a pending response
@@ -217,7 +217,7 @@ class HttpProtocol(asyncio.Protocol):
         if self._refused or self._is_streaming:
             return
         if self._http.their_state is h11.IDLE and not self._http.trailing_data[0]:
-            self._expect(HEAD_S)
+            self._set_timeout(HEAD_S)
         self._feed(data)
 
     def _feed(self, data: bytes | None) -> None:
@@ -225,28 +225,32 @@ class HttpProtocol(asyncio.Protocol):
         try:
             if data is not None:
                 self._http.receive_data(data)
-            self._advance()
+            self._process_events()
         except h11.RemoteProtocolError as error:
-            self._refuse(error_response(f"{error.error_status_hint} {error}", error.error_status_hint))
+            self._reject_and_close(error_response(f"{error.error_status_hint} {error}", error.error_status_hint))
 
-    def _advance(self) -> None:
+    def _process_events(self) -> None:
         while self._task is None and not self._refused:
             event = self._http.next_event()
             if isinstance(event, h11.Request):
-                if _size_of(event) > MAX_HEAD:  # h11 does not enforce the limit on headers that arrive in one read
-                    self._refuse(error_response(f"431 request headers must be at most {MAX_HEAD} bytes", 431))
+                if (
+                    _header_size(event) > MAX_HEADER_BYTES
+                ):  # h11 does not enforce the limit on headers that arrive in one read
+                    self._reject_and_close(
+                        error_response(f"431 request headers must be at most {MAX_HEADER_BYTES} bytes", 431)
+                    )
                     return
                 self._request = event
                 self._body.clear()
-                self._expect(BODY_S)
+                self._set_timeout(BODY_S)
                 if self._http.they_are_waiting_for_100_continue:
                     self._send(h11.InformationalResponse(status_code=100, headers=[]))
             elif isinstance(event, h11.Data):
                 self._body += event.data
                 if len(self._body) > (most := self._router.max_body(cast(h11.Request, self._request).target)):
-                    self._refuse(error_response(f"413 the request body must be at most {most} bytes", 413))
+                    self._reject_and_close(error_response(f"413 the request body must be at most {most} bytes", 413))
             elif isinstance(event, h11.EndOfMessage):
-                self._expect(None)
+                self._set_timeout(None)
                 self.transport.pause_reading()
                 self._task = self._loop.create_task(self._serve(cast(h11.Request, self._request)))
             elif isinstance(event, h11.ConnectionClosed):
@@ -256,10 +260,10 @@ class HttpProtocol(asyncio.Protocol):
                 return
 
     async def _serve(self, head: h11.Request) -> None:
-        request = _request_of(head, bytes(self._body), self._client)
+        request = _build_request(head, bytes(self._body), self._client)
         self._body.clear()
         try:
-            response = await self._router.answer(request)
+            response = await self._router.dispatch(request)
         except Exception as error:
             self._on_error(f"{request.method} {request.path}", error)
             response = error_response(f"{type(error).__name__} in the handler; see the member's log", 500)
@@ -267,14 +271,14 @@ class HttpProtocol(asyncio.Protocol):
             await self._write_stream(request, response)
             return
         self._write(response, is_head=request.method == "HEAD")
-        self._expect(DRAIN_S)
+        self._set_timeout(DRAIN_S)
         await self._writable.wait()
         self._task = None
-        if self._ended or self._http.our_state is not h11.DONE or self._http.their_state is not h11.DONE:
+        if self._received_eof or self._http.our_state is not h11.DONE or self._http.their_state is not h11.DONE:
             self.transport.close()
             return
         self._http.start_next_cycle()
-        self._expect(IDLE_S)
+        self._set_timeout(IDLE_S)
         if not self.transport.is_closing():
             self.transport.resume_reading()
             self._feed(None)  # a pipelined request may already be buffered
@@ -282,27 +286,27 @@ class HttpProtocol(asyncio.Protocol):
     async def _write_stream(self, request: HttpRequest, response: HttpResponse) -> None:
         async def write(chunk: bytes) -> None:
             self._send(h11.Data(data=chunk))
-            self._expect(DRAIN_S)
+            self._set_timeout(DRAIN_S)
             await self._writable.wait()
-            self._expect(None)
+            self._set_timeout(None)
 
         assert response.stream is not None
-        own = (("Date", _date()), ("Content-Type", response.content_type), ("Connection", "close"))
+        own = (("Date", _http_date()), ("Content-Type", response.content_type), ("Connection", "close"))
         reason = _REASONS.get(response.status, "")
         self._send(h11.Response(status_code=response.status, headers=[*response.headers, *own], reason=reason))
         self._is_streaming = True
         try:
-            if not self._ended and not self.transport.is_closing():
+            if not self._received_eof and not self.transport.is_closing():
                 self.transport.resume_reading()  # keep reading to detect a client disconnect
                 await response.stream(write)
             self._send(h11.EndOfMessage())
         except Exception as error:
             self._on_error(f"{request.method} {request.path}", error)
-        self._expect(DRAIN_S)
+        self._set_timeout(DRAIN_S)
         self.transport.close()
 
     def _write(self, response: HttpResponse, *, is_head: bool = False) -> None:
-        headers = [*response.headers, ("Date", _date()), ("Content-Length", str(len(response.body)))]
+        headers = [*response.headers, ("Date", _http_date()), ("Content-Length", str(len(response.body)))]
         if response.content_type:
             headers.append(("Content-Type", response.content_type))
         reason = _REASONS.get(response.status, "")
@@ -316,7 +320,7 @@ class HttpProtocol(asyncio.Protocol):
         if data and not self.transport.is_closing():
             self.transport.write(data)
 
-    def _refuse(self, response: HttpResponse) -> None:
+    def _reject_and_close(self, response: HttpResponse) -> None:
         """Send an error response, unless a response has already started, and close the connection."""
         if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             closing = HttpResponse(response.status, response.body, response.content_type, (("Connection", "close"),))
@@ -324,20 +328,20 @@ class HttpProtocol(asyncio.Protocol):
         self._refused = True
         if self.transport.can_write_eof() and not self.transport.is_closing():
             self.transport.write_eof()
-        self._expect(LINGER_S)
+        self._set_timeout(LINGER_S)
 
-    def _expect(self, within_s: float | None) -> None:
+    def _set_timeout(self, within_s: float | None) -> None:
         """Replace the timeout after which the connection is aborted. None disables the timeout."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer = None if within_s is None else self._loop.call_later(within_s, self.transport.abort)
 
 
-def _size_of(head: h11.Request) -> int:
+def _header_size(head: h11.Request) -> int:
     return len(head.target) + sum(len(name) + len(value) + 4 for name, value in head.headers)
 
 
-def _request_of(head: h11.Request, body: bytes, client: tuple[str, str]) -> HttpRequest:
+def _build_request(head: h11.Request, body: bytes, client: tuple[str, str]) -> HttpRequest:
     target = head.target.decode("latin-1")
     headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in head.headers}
     query = parse_qs(target.partition("?")[2], keep_blank_values=True)
@@ -353,7 +357,7 @@ def _raw_path(target: str) -> str:
     return "/" + path.partition("://")[2].partition("/")[2]
 
 
-def _matched(pattern: tuple[str, ...], segments: Sequence[str]) -> dict[str, str] | None:
+def _match_route(pattern: tuple[str, ...], segments: Sequence[str]) -> dict[str, str] | None:
     if len(pattern) != len(segments):
         return None
     params: dict[str, str] = {}
@@ -367,14 +371,14 @@ def _matched(pattern: tuple[str, ...], segments: Sequence[str]) -> dict[str, str
     return params
 
 
-def _host_of(header: str) -> str:
+def _parse_host_header(header: str) -> str:
     """Return the host name from a Host header, without the port or IPv6 brackets."""
     if header.startswith("["):
         return header[1:].partition("]")[0].lower()
     return header.partition(":")[0].lower()
 
 
-def _is_address(host: str) -> bool:
+def _is_ip_address(host: str) -> bool:
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -382,7 +386,7 @@ def _is_address(host: str) -> bool:
     return True
 
 
-def _date() -> str:
+def _http_date() -> str:
     now = time.gmtime(environment.now())
     clock = f"{now.tm_hour:02d}:{now.tm_min:02d}:{now.tm_sec:02d}"
     return f"{_DAYS[now.tm_wday]}, {now.tm_mday:02d} {_MONTHS[now.tm_mon - 1]} {now.tm_year} {clock} GMT"

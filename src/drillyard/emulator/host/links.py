@@ -27,9 +27,9 @@ from drillyard.emulator.host.http import HttpRequest, HttpResponse, error_respon
 from drillyard.inputs.documents import parse_json
 from drillyard.system import environment
 
-HELD_BYTES = 4 << 20  # bytes buffered per connection before applying backpressure
+MAX_QUEUED_BYTES = 4 << 20  # bytes buffered per connection before applying backpressure
 MAX_TTL_S = 3600.0
-RETRANSMIT_MS, MOST_RETRANSMITS = 200.0, 6  # Linux's minimum retransmission timeout, doubled on each retry
+RETRANSMIT_MS, MAX_RETRANSMITS = 200.0, 6  # Linux's minimum retransmission timeout, doubled on each retry
 
 
 class RuleCondition(Struct, frozen=True, forbid_unknown_fields=True):
@@ -63,15 +63,15 @@ class LinkRules(Struct, frozen=True, forbid_unknown_fields=True):
     not_after: float = math.inf  # Unix time at which this request expires; a paused member may read it late
 
 
-class _Measure(NamedTuple):
+class _LinkStats(NamedTuple):
     longest_wait_ms: float = 0.0
     packets: int = 0
     lost: int = 0
 
 
-def _total(parts: Iterable[_Measure]) -> _Measure:
-    waits, packets, lost = zip(_Measure(), *parts, strict=True)
-    return _Measure(max(waits), sum(packets), sum(lost))
+def _merge_stats(parts: Iterable[_LinkStats]) -> _LinkStats:
+    waits, packets, lost = zip(_LinkStats(), *parts, strict=True)
+    return _LinkStats(max(waits), sum(packets), sum(lost))
 
 
 class ServerProtocol(Protocol):
@@ -86,7 +86,7 @@ class ServerProtocol(Protocol):
     def resume_writing(self) -> None: ...
 
 
-class _Queue:
+class _DelayQueue:
     """A FIFO queue that delays the data in one direction. Each item is (due time, arrival time, data)."""
 
     def __init__(self, deliver: Callable[[bytes], None]) -> None:
@@ -95,7 +95,7 @@ class _Queue:
         self.condition = RuleCondition()
         self._deliver = deliver
         self._held: deque[tuple[float, float, bytes]] = deque()
-        self._endings: list[Callable[[], None]] = []
+        self._drain_callbacks: list[Callable[[], None]] = []
         self._timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         self._random = environment.random()
@@ -103,7 +103,7 @@ class _Queue:
     def push(self, data: bytes) -> None:
         late_ms = self.condition.delay_ms + self._random.random() * self.condition.jitter_ms
         lost = 0
-        while lost < MOST_RETRANSMITS and self._random.random() < self.condition.loss:
+        while lost < MAX_RETRANSMITS and self._random.random() < self.condition.loss:
             lost += 1
         late_ms += RETRANSMIT_MS * (2**lost - 1)
         self.packets += 1 + lost
@@ -114,18 +114,18 @@ class _Queue:
             due = max(due, self._held[-1][0])
         self._held.append((due, now, data))
         self.size += len(data)
-        self._go_on()
+        self._deliver_due()
 
-    def change(self, condition: RuleCondition) -> None:
+    def set_condition(self, condition: RuleCondition) -> None:
         """Switch to a new condition. Queued data is delivered as soon as the new condition allows."""
         if condition == self.condition:
             return
         self.condition, self._longest_s, self.packets, self.lost = condition, 0.0, 0, 0
         if not condition.delay_ms:
             self._held = deque((0.0, came, data) for _, came, data in self._held)
-        self._go_on()
+        self._deliver_due()
 
-    def _go_on(self) -> None:
+    def _deliver_due(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -133,28 +133,28 @@ class _Queue:
         while self._held and not self.condition.is_cut:
             due, came, data = self._held[0]
             if due > now:
-                self._timer = self._loop.call_at(due, self._go_on)
+                self._timer = self._loop.call_at(due, self._deliver_due)
                 return
             self._held.popleft()
             self.size -= len(data)
             self._longest_s = max(self._longest_s, now - came)
             self._deliver(data)
-        while self._endings and not self._held:
-            self._endings.pop(0)()
+        while self._drain_callbacks and not self._held:
+            self._drain_callbacks.pop(0)()
 
-    def finish(self, ending: Callable[[], None]) -> None:
+    def when_drained(self, ending: Callable[[], None]) -> None:
         """Call `ending` once all queued data has been delivered. No more data may be pushed."""
-        self._endings.append(ending)
-        self._go_on()
+        self._drain_callbacks.append(ending)
+        self._deliver_due()
 
     @property
-    def longest_s(self) -> float:
+    def longest_wait_s(self) -> float:
         """The longest time that any data has spent in the queue, including data that is still queued."""
         waiting_s = self._loop.time() - self._held[0][1] if self._held else 0.0
         return max(self._longest_s, waiting_s)
 
     def drop(self) -> None:
-        self._endings.clear()
+        self._drain_callbacks.clear()
         self.condition = RuleCondition(is_cut=True)
         self._held.clear()
         self.size = 0
@@ -167,62 +167,62 @@ class Link(asyncio.Transport, asyncio.Protocol):
         super().__init__()
         self.rule = rule
         self._protocol = protocol
-        self._real = protocol.transport
-        self._incoming = _Queue(self._arrive)
-        self._outgoing = _Queue(self._real.write)
+        self._real_transport = protocol.transport
+        self._incoming = _DelayQueue(self._deliver_incoming)
+        self._outgoing = _DelayQueue(self._real_transport.write)
         self._is_closing = False
         self._is_reading = True
         protocol.transport = self
-        self._real.set_protocol(self)
+        self._real_transport.set_protocol(self)
 
-    def follow(self, rule: Rule) -> None:
+    def apply_rule(self, rule: Rule) -> None:
         self.rule = rule
-        self._change(rule.incoming or RuleCondition(), rule.outgoing or RuleCondition())
+        self._set_conditions(rule.incoming or RuleCondition(), rule.outgoing or RuleCondition())
 
-    def _change(self, incoming: RuleCondition, outgoing: RuleCondition) -> None:
-        self._incoming.change(incoming)
-        self._outgoing.change(outgoing)
-        self._steer()
+    def _set_conditions(self, incoming: RuleCondition, outgoing: RuleCondition) -> None:
+        self._incoming.set_condition(incoming)
+        self._outgoing.set_condition(outgoing)
+        self._update_flow_control()
 
     def remove(self) -> None:
         """Deliver all queued data immediately and reconnect the protocol directly to its transport."""
-        self._change(RuleCondition(), RuleCondition())
-        self._protocol.transport = self._real
-        if not self._real.is_closing():
-            self._real.set_protocol(cast(asyncio.BaseProtocol, self._protocol))
+        self._set_conditions(RuleCondition(), RuleCondition())
+        self._protocol.transport = self._real_transport
+        if not self._real_transport.is_closing():
+            self._real_transport.set_protocol(cast(asyncio.BaseProtocol, self._protocol))
 
     @property
     def held_bytes(self) -> int:
         return self._incoming.size + self._outgoing.size
 
     @property
-    def measure(self) -> _Measure:
+    def stats(self) -> _LinkStats:
         both = (self._incoming, self._outgoing)
-        return _total(_Measure(1000 * one.longest_s, one.packets, one.lost) for one in both)
+        return _merge_stats(_LinkStats(1000 * one.longest_wait_s, one.packets, one.lost) for one in both)
 
-    def _arrive(self, data: bytes) -> None:
+    def _deliver_incoming(self, data: bytes) -> None:
         self._protocol.data_received(data)
-        self._steer()
+        self._update_flow_control()
 
-    def _steer(self) -> None:
+    def _update_flow_control(self) -> None:
         """Pause or resume reading, depending on the protocol's request and on how much data is queued."""
-        wants = self._is_reading and self._incoming.size < HELD_BYTES
-        if not self._real.is_closing() and wants != self._real.is_reading():
-            (self._real.resume_reading if wants else self._real.pause_reading)()
+        wants = self._is_reading and self._incoming.size < MAX_QUEUED_BYTES
+        if not self._real_transport.is_closing() and wants != self._real_transport.is_reading():
+            (self._real_transport.resume_reading if wants else self._real_transport.pause_reading)()
 
     # ---- asyncio.Protocol methods, called by the real transport ----
 
     def data_received(self, data: bytes) -> None:
         self._incoming.push(data)
-        self._steer()
+        self._update_flow_control()
 
     def eof_received(self) -> bool | None:
         if not self._incoming.size:
             return self._protocol.eof_received()
-        self._incoming.finish(self._end_incoming)
+        self._incoming.when_drained(self._deliver_eof)
         return True
 
-    def _end_incoming(self) -> None:
+    def _deliver_eof(self) -> None:
         if not self._protocol.eof_received():
             self.close()
 
@@ -244,92 +244,92 @@ class Link(asyncio.Transport, asyncio.Protocol):
             self._outgoing.push(bytes(data))
 
     def is_closing(self) -> bool:
-        return self._is_closing or self._real.is_closing()
+        return self._is_closing or self._real_transport.is_closing()
 
     def close(self) -> None:
         self._is_closing = True
-        self._outgoing.finish(self._real.close)
+        self._outgoing.when_drained(self._real_transport.close)
 
     def abort(self) -> None:
         self._is_closing = True
-        self._real.abort()
+        self._real_transport.abort()
 
     def pause_reading(self) -> None:
         self._is_reading = False
-        self._steer()
+        self._update_flow_control()
 
     def resume_reading(self) -> None:
         self._is_reading = True
-        self._steer()
+        self._update_flow_control()
 
     def is_reading(self) -> bool:
         return self._is_reading
 
     def can_write_eof(self) -> bool:
-        return self._real.can_write_eof()
+        return self._real_transport.can_write_eof()
 
     def write_eof(self) -> None:
-        self._outgoing.finish(self._real.write_eof)
+        self._outgoing.when_drained(self._real_transport.write_eof)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        return self._real.get_extra_info(name, default)
+        return self._real_transport.get_extra_info(name, default)
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        self._real.set_write_buffer_limits(high, low)
+        self._real_transport.set_write_buffer_limits(high, low)
 
     def get_write_buffer_size(self) -> int:
-        return self._real.get_write_buffer_size() + self._outgoing.size
+        return self._real_transport.get_write_buffer_size() + self._outgoing.size
 
 
-class Links:
+class LinkFaultController:
     """Holds a member's network fault rules and applies them to its connections."""
 
     def __init__(self) -> None:
         self._protocols: dict[ServerProtocol, int | None] = {}  # protocol -> remote socket id, looked up lazily
         self._links: dict[ServerProtocol, Link] = {}
-        self._closed: dict[Rule, _Measure] = {}  # accumulated statistics of closed connections
-        self._orders = LinkRules((), 0.0)
+        self._closed_stats: dict[Rule, _LinkStats] = {}  # accumulated statistics of closed connections
+        self._rule_set = LinkRules((), 0.0)
         self._timer: asyncio.TimerHandle | None = None
 
     # ---- connections ----
 
-    def admit(self, protocol: ServerProtocol) -> None:
+    def register(self, protocol: ServerProtocol) -> None:
         """Register a new connection. Call this before passing any data to the protocol."""
         self._protocols[protocol] = None
-        if self._orders.rules:
-            self._apply((protocol,))
+        if self._rule_set.rules:
+            self._apply_rules((protocol,))
 
-    def forget(self, protocol: ServerProtocol) -> None:
+    def unregister(self, protocol: ServerProtocol) -> None:
         self._protocols.pop(protocol, None)
         if (link := self._links.pop(protocol, None)) is not None:
-            self._closed[link.rule] = _total((self._closed.get(link.rule, _Measure()), link.measure))
+            self._closed_stats[link.rule] = _merge_stats((self._closed_stats.get(link.rule, _LinkStats()), link.stats))
 
-    def sockets_of(self, pids: Iterable[int]) -> set[int]:
+    def socket_ids(self, pids: Iterable[int]) -> set[int]:
         """Return the ids of all sockets that these processes have open."""
-        from drillyard.emulator.host.far_sockets import numbers_of  # only needed during a network fault
+        from drillyard.emulator.host.far_sockets import process_socket_ids  # only needed during a network fault
 
-        return set[int]().union(*map(numbers_of, pids))
+        return set[int]().union(*map(process_socket_ids, pids))
 
-    def far_socket_of(self, transport: asyncio.Transport) -> int:
-        from drillyard.emulator.host.far_sockets import number_of
+    def peer_socket_id(self, transport: asyncio.Transport) -> int:
+        from drillyard.emulator.host.far_sockets import remote_socket_id
 
         far, near = (transport.get_extra_info(name) for name in ("peername", "sockname"))
-        return number_of(far, near) if far and near else 0
+        return remote_socket_id(far, near) if far and near else 0
 
     # ---- rules ----
 
-    def order(self, orders: LinkRules) -> None:
+    def set_rules(self, orders: LinkRules) -> None:
         """Replace all current rules. The new rules expire after their TTL."""
         if self._timer is not None:
             self._timer.cancel()
-        self._orders = orders
-        self._closed = {rule: measure for rule, measure in self._closed.items() if rule in orders.rules}
-        self._apply(tuple(self._protocols))
+        self._rule_set = orders
+        self._closed_stats = {rule: measure for rule, measure in self._closed_stats.items() if rule in orders.rules}
+        self._apply_rules(tuple(self._protocols))
         if orders.rules:
-            self._timer = asyncio.get_running_loop().call_later(orders.ttl_s, self.order, LinkRules((), 0.0))
+            self._timer = asyncio.get_running_loop().call_later(orders.ttl_s, self.set_rules, LinkRules((), 0.0))
 
-    def _apply(self, protocols: Iterable[ServerProtocol]) -> None:
-        known = [(rule, self.sockets_of(rule.pids)) for rule in self._orders.rules]
+    def _apply_rules(self, protocols: Iterable[ServerProtocol]) -> None:
+        known = [(rule, self.socket_ids(rule.pids)) for rule in self._rule_set.rules]
         for protocol in protocols:
             rule = self._rule_for(protocol, known)
             link = self._links.get(protocol)
@@ -340,14 +340,14 @@ class Links:
                 continue
             if link is None:
                 link = self._links[protocol] = Link(protocol, rule)
-            link.follow(rule)
+            link.apply_rule(rule)
 
     def _rule_for(self, protocol: ServerProtocol, known: Sequence[tuple[Rule, set[int]]]) -> Rule | None:
         if not known:
             return None
         number = self._protocols[protocol]
         if number is None:
-            number = self._protocols[protocol] = self.far_socket_of(protocol.transport)
+            number = self._protocols[protocol] = self.peer_socket_id(protocol.transport)
         _, port, *_ = protocol.transport.get_extra_info("sockname") or ("", 0)
         fitting = (rule for rule, numbers in known if (number in numbers) != rule.is_inverted)
         return next((rule for rule in fitting if rule.port in (0, port)), None)
@@ -355,16 +355,16 @@ class Links:
     def state(self) -> dict[str, Any]:
         """Return the current rules and the measured effect of each."""
         held = sum(link.held_bytes for link in self._links.values())
-        rules = [to_builtins(rule) | self._measure_of(rule)._asdict() for rule in self._orders.rules]
+        rules = [to_builtins(rule) | self._rule_stats(rule)._asdict() for rule in self._rule_set.rules]
         return {"rules": rules, "connections": len(self._links), "held_bytes": held}
 
-    def _measure_of(self, rule: Rule) -> _Measure:
-        present = (link.measure for link in self._links.values() if link.rule == rule)
-        return _total((self._closed.get(rule, _Measure()), *present))
+    def _rule_stats(self, rule: Rule) -> _LinkStats:
+        present = (link.stats for link in self._links.values() if link.rule == rule)
+        return _merge_stats((self._closed_stats.get(rule, _LinkStats()), *present))
 
     # ---- HTTP endpoint ----
 
-    async def answer(self, request: HttpRequest) -> HttpResponse:
+    async def handle_request(self, request: HttpRequest) -> HttpResponse:
         """Set the rules on PUT, and respond with the current state."""
         if request.method != "PUT":
             return json_response(self.state())
@@ -376,5 +376,5 @@ class Links:
             return error_response(f"ttl_s must be above 0 and at most {MAX_TTL_S:.0f}", 400)
         if environment.now() > orders.not_after:
             return error_response("the request has expired: not_after is in the past", 409)
-        self.order(orders)
+        self.set_rules(orders)
         return json_response(self.state())

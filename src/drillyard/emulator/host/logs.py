@@ -76,9 +76,10 @@ class Logger:
 
     def _write(self, level: str, message: str, fields: dict[str, object]) -> None:
         caller = sys._getframe(2)
-        parts = [f"[{self._now()}] [{level}] [{_place(caller)}] [{quoted(message)}]"]
+        parts = [f"[{self._format_timestamp()}] [{level}] [{_source_location(caller)}] [{quote_if_needed(message)}]"]
         parts += [
-            f"[{quoted(key)}={value if type(value) is int else quoted(_text(value))}]" for key, value in fields.items()
+            f"[{quote_if_needed(key)}={value if type(value) is int else quote_if_needed(_format_value(value))}]"
+            for key, value in fields.items()
         ]
         if self.lost:
             parts.append(f"[lost_lines={self.lost}]")
@@ -88,7 +89,7 @@ class Logger:
         except OSError:
             self.lost += 1
 
-    def _now(self) -> str:
+    def _format_timestamp(self) -> str:
         now = environment.now() + self.offset_s
         minute, within = divmod(now, 60)
         if minute != self._minute:
@@ -108,12 +109,12 @@ def open_log(path: str | Path | None, level: str = "info") -> Logger:
     return Logger(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644), level, owns=True)
 
 
-def quoted(text: str) -> str:
+def quote_if_needed(text: str) -> str:
     """Quote `text` as a JSON string if it contains characters that would break the log format."""
     return _JSON.encode(text) if _NEEDS_QUOTES.search(text) else text
 
 
-def _text(value: object) -> str:
+def _format_value(value: object) -> str:
     if isinstance(value, bytes):
         return value.hex().upper()
     if isinstance(value, bool):
@@ -121,5 +122,5 @@ def _text(value: object) -> str:
     return str(value)
 
 
-def _place(frame: FrameType) -> str:
+def _source_location(frame: FrameType) -> str:
     return f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"  # noqa: PTH119  # faster than pathlib

@@ -4,8 +4,8 @@
 - A single port serves both gRPC and HTTP/1.1. The protocol is detected from the first bytes of each connection.
 - Signals have the same effects and exit codes as in the real servers (see `SignalRules`). A terminating signal
   cancels `main`, whose `finally` clauses clean up.
-- A `NamedStop` produces a FATAL log line, one line on stderr and exit code 1. So does any other unhandled exception,
-  even in a background task or callback, because a member must not keep running with a component missing.
+- A `FatalServerError` produces a FATAL log line, one line on stderr and exit code 1. So does any other unhandled
+  exception, even in a background task or callback, because a member must not keep running with a component missing.
 - Event loop lag is measured continuously and exported as a metric. The member's regular ticks provide the samples if
   they are frequent enough. Otherwise a dedicated timer does.
 """
@@ -27,10 +27,10 @@ from typing import Any, NoReturn, cast
 
 from msgspec import Struct
 
-from drillyard.emulator.host.controls import Controls
+from drillyard.emulator.host.controls import ControlEndpoints
 from drillyard.emulator.host.data_directory import Kind
 from drillyard.emulator.host.http import HttpProtocol, Router
-from drillyard.emulator.host.links import Links
+from drillyard.emulator.host.links import LinkFaultController
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.metrics import Registry
 from drillyard.emulator.host.peer_streams import PREFACE as RAFT_PREFACE
@@ -40,19 +40,19 @@ from drillyard.emulator.host.storage import Storage, StorageOptions
 from drillyard.system.environment import raise_open_files_limit
 from drillyard.wire import tls
 from drillyard.wire.controls import LINKS
-from drillyard.wire.rpc import Handlers, Http2Connection, LateHandlers, Reroute, protocol_factory
+from drillyard.wire.rpc import Handlers, Http2Connection, LazyHandlers, Reroute, protocol_factory
 
 PREFACE = b"PRI * HTTP/2.0"
 SNIFF_S = 10.0  # timeout for the first bytes of a connection, which identify its protocol
 SILENCE_S = 30.0  # a gRPC connection that is idle for this long is pinged
 MAX_CONNECTIONS = 4096
 BACKLOG = 1024
-CLEAN_UP_S = 10.0
+CLEANUP_TIMEOUT_S = 10.0
 LAG_PERIOD_S = 0.1  # loop lag is sampled at least once every two periods
-LAG_WORTH_A_LINE_S = 1.0
+LAG_WARNING_S = 1.0
 
 
-class NamedStop(Exception):
+class FatalServerError(Exception):
     """An expected fatal error that stops the member. Carries the cause and a suggested fix."""
 
     def __init__(self, cause: str, fix: str = "") -> None:
@@ -65,7 +65,11 @@ class ServerProcess:
     """The process context passed to a server's `main`: logger, metrics, supervised tasks and shutdown."""
 
     def __init__(
-        self, log: Logger, signals: SignalRules = TIKV_SIGNALS, links: Links | None = None, secret: bytes = b""
+        self,
+        log: Logger,
+        signals: SignalRules = TIKV_SIGNALS,
+        links: LinkFaultController | None = None,
+        secret: bytes = b"",
     ) -> None:
         self.log = log
         self._signals = signals
@@ -74,29 +78,29 @@ class ServerProcess:
         self._main: asyncio.Task[None] | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
         self._failure: Exception | None = None
-        self._ending = False
+        self._is_shutting_down = False
         self.on_report: Callable[[], None] = lambda: None  # called on SIGUSR1
         self.exit_code = 0
         self.lag = LoopLag(self.metrics, log)
-        self.links = links or Links()
-        self.controls = Controls(secret) if secret else Controls.of_environment()
-        self.controls.add(LINKS, self.links.answer)
+        self.links = links or LinkFaultController()
+        self.controls = ControlEndpoints(secret) if secret else ControlEndpoints.from_environment()
+        self.controls.add(LINKS, self.links.handle_request)
         self.context: ssl.SSLContext | None = None  # default TLS context for listeners
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
         """Start a background task. If the task fails, the member stops."""
         task = self.loop.create_task(work, name=name)
         self._tasks.add(task)
-        task.add_done_callback(self._task_ended)
+        task.add_done_callback(self._on_task_done)
         return task
 
     def fail(self, error: Exception) -> None:
         """Stop the member because of `error`. Only the first error is reported."""
         if self._failure is None:
             self._failure = error
-            self._end()
+            self._begin_shutdown()
 
-    def keep(self) -> None:
+    def freeze_gc(self) -> None:
         """Exclude all existing objects from garbage collection, to shorten pauses of the event loop.
 
         Frozen objects that later become cyclic garbage are leaked, so call this only right after loading modules or
@@ -105,10 +109,10 @@ class ServerProcess:
         gc.freeze()
 
     def open_storage(self, path: Path | str, kind: Kind, options: StorageOptions) -> Storage:
-        """Open the member's storage, or raise `StorageRefused`."""
+        """Open the member's storage, or raise `StorageOpenError`."""
         return Storage.open(path, kind, options)
 
-    def try_port(self, host: str, port: int) -> None:
+    def check_port_free(self, host: str, port: int) -> None:
         """Raise OSError if the port is already in use."""
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -118,7 +122,7 @@ class ServerProcess:
         """Exit the process immediately, without cleanup."""
         os._exit(code)
 
-    async def until_stopped(self) -> None:
+    async def wait_until_stopped(self) -> None:
         """Wait until a signal or a failure cancels the calling task."""
         await self.loop.create_future()
 
@@ -128,7 +132,7 @@ class ServerProcess:
         port: int,
         handlers: Handlers,
         router: Router | None = None,
-        late: LateHandlers | None = None,
+        late: LazyHandlers | None = None,
         reroute: Reroute | None = None,
         context: ssl.SSLContext | None = None,
         raft: Callable[[], PeerReceiver] | None = None,
@@ -138,7 +142,7 @@ class ServerProcess:
         await listener.start(host, port, handlers, router, late, reroute, context or self.context, raft)
         return listener
 
-    async def live(self, main: Callable[[ServerProcess], Awaitable[None]]) -> None:
+    async def supervise(self, main: Callable[[ServerProcess], Awaitable[None]]) -> None:
         """Run `main` until it finishes or is cancelled. If an error stopped the member, raise that error."""
 
         async def run_main() -> None:
@@ -153,7 +157,7 @@ class ServerProcess:
         for task in tuple(self._tasks):
             task.cancel()
         if self._tasks:
-            await asyncio.wait(self._tasks, timeout=CLEAN_UP_S)
+            await asyncio.wait(self._tasks, timeout=CLEANUP_TIMEOUT_S)
         if self._failure is not None:
             raise self._failure
         if not self._main.cancelled() and (error := self._main.exception()) is not None:
@@ -161,22 +165,22 @@ class ServerProcess:
 
     def _on_signal(self, number: int, code: int) -> None:
         self.log.info("received signal to exit", signal=signal.Signals(number).name)
-        if not self._ending:
+        if not self._is_shutting_down:
             self.exit_code = code
-        self._end()
+        self._begin_shutdown()
 
-    def _end(self) -> None:
+    def _begin_shutdown(self) -> None:
         """Begin shutdown by cancelling `main`, only once, since a second cancellation would interrupt its cleanup."""
-        if self._main is not None and not self._ending:
-            self._ending = True
+        if self._main is not None and not self._is_shutting_down:
+            self._is_shutting_down = True
             self._main.cancel()
-            self.loop.call_later(CLEAN_UP_S, self._give_up)
+            self.loop.call_later(CLEANUP_TIMEOUT_S, self._on_cleanup_timeout)
 
-    def _give_up(self) -> None:
-        self.log.fatal("cleanup timed out; exiting now", seconds=CLEAN_UP_S)
+    def _on_cleanup_timeout(self) -> None:
+        self.log.fatal("cleanup timed out; exiting now", seconds=CLEANUP_TIMEOUT_S)
         self.exit(1)
 
-    def _task_ended(self, task: asyncio.Task[Any]) -> None:
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             self.log.failure("a background task failed", error, task=task.get_name())
@@ -202,29 +206,31 @@ class LoopLag:
         self._gauge, self._distribution = gauge.labels(), distribution.labels()
         self._timer = self._loop.call_later(LAG_PERIOD_S, self._measure, self._loop.time() + LAG_PERIOD_S)
 
-    def note(self, late_s: float) -> None:
+    def record(self, late_s: float) -> None:
         """Record that a timer fired `late_s` seconds late. Postpones the fallback timer, to save a wake-up."""
         late_s = max(0.0, late_s)
         self._distribution.observe(late_s)
         self._gauge.set(max(late_s, self._gauge.value * 0.98))  # a spike decays over a few seconds
-        if late_s > LAG_WORTH_A_LINE_S:
+        if late_s > LAG_WARNING_S:
             self._log.warn("the event loop ran late", seconds=f"{late_s:.2f}")
         self._timer.cancel()
         self._timer = self._loop.call_later(2 * LAG_PERIOD_S, self._measure, self._loop.time() + 2 * LAG_PERIOD_S)
 
     def _measure(self, due: float) -> None:
-        self.note(self._loop.time() - due)
+        self.record(self._loop.time() - due)
 
 
 class PortListener:
     """Listens on one port and serves any combination of gRPC, HTTP/1.1 and Raft streams."""
 
-    def __init__(self, log: Logger, links: Links | None = None, controls: Controls | None = None) -> None:
+    def __init__(
+        self, log: Logger, links: LinkFaultController | None = None, controls: ControlEndpoints | None = None
+    ) -> None:
         self._log = log
-        self.links = links or Links()
-        self.controls = controls or Controls()
+        self.links = links or LinkFaultController()
+        self.controls = controls or ControlEndpoints()
         self._server: asyncio.Server | None = None
-        self._open: dict[_Connection, None] = {}  # used as an ordered set
+        self._open_connections: dict[_ProtocolSniffer, None] = {}  # used as an ordered set
         self.host = ""
         self.port = 0
 
@@ -234,18 +240,18 @@ class PortListener:
         port: int,
         handlers: Handlers,
         router: Router | None = None,
-        late: LateHandlers | None = None,
+        late: LazyHandlers | None = None,
         reroute: Reroute | None = None,
         context: ssl.SSLContext | None = None,
         raft: Callable[[], PeerReceiver] | None = None,
     ) -> None:
         """Start listening. Port 0 selects a free port."""
-        make_grpc = protocol_factory(handlers, self._handler_broke, late or {}, reroute) if handlers else None
-        make_http = None if router is None else lambda: HttpProtocol(router, self._handler_broke)
+        make_grpc = protocol_factory(handlers, self._log_handler_error, late or {}, reroute) if handlers else None
+        make_http = None if router is None else lambda: HttpProtocol(router, self._log_handler_error)
         factories = _ProtocolFactories(make_grpc, make_http, raft)
         loop = asyncio.get_running_loop()
         try:
-            accept = partial(_Connection, self, factories)
+            accept = partial(_ProtocolSniffer, self, factories)
             if host == "::":  # asyncio would bind IPv6 only, but the real servers are dual-stack
                 both = socket.create_server((host, port), family=socket.AF_INET6, dualstack_ipv6=True)
                 self._server = await loop.create_server(accept, sock=both, backlog=BACKLOG, ssl=context)
@@ -255,39 +261,39 @@ class PortListener:
                 )
         except OSError as error:
             reason = error.strerror or str(error)
-            raise NamedStop(
+            raise FatalServerError(
                 f"cannot listen on {host}:{port}: {reason}", "stop the process that uses the address, or choose another"
             ) from error
         self.host, self.port = self._server.sockets[0].getsockname()[:2]
 
     @property
     def connections(self) -> int:
-        return len(self._open)
+        return len(self._open_connections)
 
     async def close(self) -> None:
         """Stop listening, close all connections and cancel the requests in flight."""
         if self._server is None:
             return
         self._server.close()
-        for connection in tuple(self._open):
-            connection.end()
+        for connection in tuple(self._open_connections):
+            connection.close()
         await asyncio.sleep(0)  # let cancelled handlers run their cleanup
 
     def control_protocol(self) -> HttpProtocol:
-        return HttpProtocol(self.controls.router, self._handler_broke)
+        return HttpProtocol(self.controls.router, self._log_handler_error)
 
-    def _handler_broke(self, request: str, error: Exception) -> None:
+    def _log_handler_error(self, request: str, error: Exception) -> None:
         self._log.failure("a request handler failed", error, request=request)
 
-    def admit(self, connection: _Connection) -> bool:
-        if len(self._open) >= MAX_CONNECTIONS:
+    def try_register(self, connection: _ProtocolSniffer) -> bool:
+        if len(self._open_connections) >= MAX_CONNECTIONS:
             self._log.warn("too many connections; rejected a new one", limit=MAX_CONNECTIONS)
             return False
-        self._open[connection] = None
+        self._open_connections[connection] = None
         return True
 
-    def forget(self, connection: _Connection) -> None:
-        self._open.pop(connection, None)
+    def unregister(self, connection: _ProtocolSniffer) -> None:
+        self._open_connections.pop(connection, None)
 
 
 class _ProtocolFactories(Struct, frozen=True):
@@ -298,7 +304,7 @@ class _ProtocolFactories(Struct, frozen=True):
     raft: Callable[[], PeerReceiver] | None
 
 
-class _Connection(asyncio.Protocol):
+class _ProtocolSniffer(asyncio.Protocol):
     """Detects a connection's protocol from its first bytes and hands the connection over to that protocol."""
 
     def __init__(self, listener: PortListener, factories: _ProtocolFactories) -> None:
@@ -310,7 +316,7 @@ class _Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        if not self._listener.admit(self):
+        if not self._listener.try_register(self):
             self._transport.abort()
             return
         self._timer = asyncio.get_running_loop().call_later(SNIFF_S, self._transport.abort)
@@ -327,38 +333,38 @@ class _Connection(asyncio.Protocol):
         if make is None:
             self._transport.abort()
             return
-        is_control = make is self._factories.http and self._listener.controls.is_opened_by(self._head)
-        self._hand_over(self._listener.control_protocol() if is_control else make(), is_control=is_control)
+        is_control = make is self._factories.http and self._listener.controls.has_valid_secret(self._head)
+        self._switch_protocol(self._listener.control_protocol() if is_control else make(), is_control=is_control)
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._listener.forget(self)
+        self._listener.unregister(self)
 
-    def end(self) -> None:
+    def close(self) -> None:
         if self._protocol is None:
             self._transport.abort()
         else:
             self._protocol.end_connection()
 
-    def _hand_over(self, protocol: Http2Connection | HttpProtocol | PeerReceiver, *, is_control: bool) -> None:
+    def _switch_protocol(self, protocol: Http2Connection | HttpProtocol | PeerReceiver, *, is_control: bool) -> None:
         if self._timer is not None:
             self._timer.cancel()
         self._protocol = protocol
-        protocol.on_lost = self._lost
+        protocol.on_lost = self._on_connection_lost
         self._transport.set_protocol(protocol)
         protocol.connection_made(self._transport)
         if not isinstance(protocol, HttpProtocol):
             protocol.keep_alive(SILENCE_S)
         if not is_control:  # control requests bypass network faults, so that a fault can always be removed
-            self._listener.links.admit(protocol)
+            self._listener.links.register(protocol)
         cast(asyncio.Protocol, self._transport.get_protocol()).data_received(self._head)
         self._head = b""
 
-    def _lost(self) -> None:
-        self._listener.forget(self)
+    def _on_connection_lost(self) -> None:
+        self._listener.unregister(self)
         if self._protocol is not None:
-            self._listener.links.forget(self._protocol)
+            self._listener.links.unregister(self._protocol)
 
 
 def run(main: Callable[[ServerProcess], Awaitable[None]], log: Logger, signals: SignalRules = TIKV_SIGNALS) -> int:
@@ -367,15 +373,15 @@ def run(main: Callable[[ServerProcess], Awaitable[None]], log: Logger, signals: 
     for ignored in signals.survived:
         signal.signal(ignored, signal.SIG_IGN)
 
-    async def live() -> int:
+    async def serve() -> int:
         member = ServerProcess(log, signals)
-        member.keep()
-        await member.live(main)
+        member.freeze_gc()
+        await member.supervise(main)
         return member.exit_code
 
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
-            code = runner.run(live())
+            code = runner.run(serve())
     except Exception as error:
         _write_to_stderr(log_failure(log, error))
         return 1
@@ -385,7 +391,7 @@ def run(main: Callable[[ServerProcess], Awaitable[None]], log: Logger, signals: 
 
 def log_failure(log: Logger, error: Exception) -> str:
     """Log the error that stopped the member, and return a one-line summary for stderr."""
-    if isinstance(error, NamedStop):
+    if isinstance(error, FatalServerError):
         log.fatal(error.cause, fix=error.fix)
         return str(error)
     log.failure("unexpected exception in the member; this is a defect", error)
@@ -393,7 +399,7 @@ def log_failure(log: Logger, error: Exception) -> str:
     return f"the member broke: {type(error).__name__}: {error}; its log has the details"
 
 
-def secured(files: tls.TlsFiles, log: Logger, *, asks_client: bool = True) -> ssl.SSLContext:
+def enable_tls(files: tls.TlsFiles, log: Logger, *, asks_client: bool = True) -> ssl.SSLContext:
     """Return the TLS context for this member's listeners, and enable TLS for its outgoing connections."""
 
     def on_unusable(problem: str) -> None:
@@ -403,15 +409,15 @@ def secured(files: tls.TlsFiles, log: Logger, *, asks_client: bool = True) -> ss
         context = tls.server_context(files, on_unusable, asks_client=asks_client)
     except OSError as error:
         paths = ", ".join((files.authority, files.certificate, files.key))
-        raise NamedStop(
+        raise FatalServerError(
             f"TLS cannot be used with {paths}: {error.strerror or error}",
             "provide a CA, a certificate and its private key as PEM files",
         ) from error
-    tls.secure((tls.EVERY_ADDRESS,), files)
+    tls.configure_addresses((tls.EVERY_ADDRESS,), files)
     return context
 
 
-def leave(code: int) -> NoReturn:
+def exit_process(code: int) -> NoReturn:
     """Flush stdout and stderr, then exit without running interpreter shutdown.
 
     Interpreter shutdown costs about a seventh as much CPU time as the member's imports, and six members typically

@@ -22,7 +22,23 @@ from typing import Generic, TypeVar
 from drillyard.system import environment
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
-SECONDS = (0.0005, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048, 4.096, 8.192)
+LATENCY_BUCKETS = (
+    0.0005,
+    0.001,
+    0.002,
+    0.004,
+    0.008,
+    0.016,
+    0.032,
+    0.064,
+    0.128,
+    0.256,
+    0.512,
+    1.024,
+    2.048,
+    4.096,
+    8.192,
+)
 _NAME = re.compile(r"[a-zA-Z_:][a-zA-Z0-9_:]*")
 _STARTED_AT = time.time()
 VIRTUAL_MEMORY_BYTES = 8 << 30
@@ -92,7 +108,7 @@ class Histogram:
         total = 0
         for bound, count in zip((*self._bounds, float("inf")), self._counts, strict=True):
             total += count
-            yield "_bucket", f'le="{_number(bound)}"', total
+            yield "_bucket", f'le="{_format_number(bound)}"', total
         yield "_sum", "", self._sum
         yield "_count", "", total
 
@@ -130,13 +146,15 @@ class MetricFamily(Generic[Metric]):
         yield f"# HELP {self._name} {about}"
         yield f"# TYPE {self._name} {next(iter(self._children.values())).kind}"
         for values, child in self._children.items():
-            own: list[str] = [f'{label}="{_escaped(value)}"' for label, value in zip(self._labels, values, strict=True)]
+            own: list[str] = [
+                f'{label}="{_escape_label_value(value)}"' for label, value in zip(self._labels, values, strict=True)
+            ]
             for suffix, extra, number in child.samples():
                 inside = ",".join([*own, extra] if extra else own)
                 yield (
-                    f"{self._name}{suffix}{{{inside}}} {_number(number)}"
+                    f"{self._name}{suffix}{{{inside}}} {_format_number(number)}"
                     if inside
-                    else (f"{self._name}{suffix} {_number(number)}")
+                    else (f"{self._name}{suffix} {_format_number(number)}")
                 )
 
 
@@ -145,8 +163,8 @@ class Registry:
 
     def __init__(self) -> None:
         self._families: dict[str, MetricFamily[Counter] | MetricFamily[Gauge] | MetricFamily[Histogram]] = {}
-        self._before: list[Callable[[], None]] = []
-        self._add_process()
+        self._render_callbacks: list[Callable[[], None]] = []
+        self._add_process_metrics()
 
     def counter(self, name: str, about: str, labels: Sequence[str] = ()) -> MetricFamily[Counter]:
         return self._add(MetricFamily(name, about, labels, Counter))
@@ -155,16 +173,16 @@ class Registry:
         return self._add(MetricFamily(name, about, labels, Gauge))
 
     def histogram(
-        self, name: str, about: str, labels: Sequence[str] = (), bounds: Sequence[float] = SECONDS
+        self, name: str, about: str, labels: Sequence[str] = (), bounds: Sequence[float] = LATENCY_BUCKETS
     ) -> MetricFamily[Histogram]:
         return self._add(MetricFamily(name, about, labels, lambda: Histogram(bounds)))
 
     def before_render(self, update: Callable[[], None]) -> None:
         """Register a callback that runs before each scrape."""
-        self._before.append(update)
+        self._render_callbacks.append(update)
 
     def render(self) -> bytes:
-        for update in self._before:
+        for update in self._render_callbacks:
             update()
         lines = [line for family in self._families.values() for line in family.lines()]
         return ("\n".join(lines) + "\n").encode()
@@ -178,12 +196,12 @@ class Registry:
         self._families[name] = family
         return family
 
-    def _add_process(self) -> None:
+    def _add_process_metrics(self) -> None:
         start = self.gauge("process_start_time_seconds", "Start time of the process since unix epoch in seconds.")
         if environment.current().is_virtual:
             start.labels().set(environment.now())
             return
-        start.labels().set(_process_start())
+        start.labels().set(_process_start_time())
         resident = self.gauge("process_resident_memory_bytes", "Resident memory size in bytes.").labels()
         resident.read_from(resident_memory)
         cpu = self.counter("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.").labels()
@@ -193,7 +211,7 @@ class Registry:
         def update() -> None:
             usage = resource.getrusage(resource.RUSAGE_SELF)
             cpu.value = usage.ru_utime + usage.ru_stime
-            files.set(_open_files())
+            files.set(_count_open_files())
             limit.set(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 
         self.before_render(update)
@@ -212,7 +230,7 @@ def memory_quota() -> int:
     return quota
 
 
-def cores() -> int:
+def cpu_count() -> int:
     return 1 if environment.current().is_virtual else os.cpu_count() or 1
 
 
@@ -225,7 +243,7 @@ def resident_memory() -> int:
         return peak if sys.platform == "darwin" else peak * 1024
 
 
-def _process_start() -> float:
+def _process_start_time() -> float:
     try:
         ticks = int(Path("/proc/self/stat").read_text().rpartition(")")[2].split()[19])
         booted = time.time() - float(Path("/proc/uptime").read_text().split()[0])
@@ -234,14 +252,14 @@ def _process_start() -> float:
         return _STARTED_AT
 
 
-def _open_files() -> int:
+def _count_open_files() -> int:
     try:
         return sum(1 for _ in Path("/dev/fd").iterdir()) - 1
     except OSError:
         return 0
 
 
-def _number(value: float) -> str:
+def _format_number(value: float) -> str:
     if math.isnan(value):
         return "NaN"
     if math.isinf(value):
@@ -249,5 +267,5 @@ def _number(value: float) -> str:
     return str(int(value)) if value == int(value) and abs(value) < 1e15 else repr(float(value))
 
 
-def _escaped(text: str) -> str:
+def _escape_label_value(text: str) -> str:
     return text.replace("\\", "\\\\").replace("\n", "\\n").replace('"', '\\"')

@@ -22,16 +22,16 @@ from drillyard.emulator.host.raft_codec import MalformedRecord
 from drillyard.wire.rpc import MAX_MESSAGE, RpcError
 
 PREFACE = b"\0drillyard raft 1\r\n\r\n"
-SLICE_FRAMES = 128  # frames to process before yielding to the event loop
+FRAMES_PER_ITERATION = 128  # frames to process before yielding to the event loop
 WRITE_BUFFER = 1 << 20  # the sender pauses when this many bytes are unsent
 _LENGTH = struct.Struct(">I")
 
 
-def framed(payload: bytes) -> bytes:
+def encode_frame(payload: bytes) -> bytes:
     return _LENGTH.pack(len(payload)) + payload
 
 
-class _End(asyncio.Protocol):
+class _FramedProtocol(asyncio.Protocol):
     transport: asyncio.Transport
     on_lost: Callable[[], None] | None = None
 
@@ -40,7 +40,7 @@ class _End(asyncio.Protocol):
         self.is_timed_out = False
         self._loop = asyncio.get_running_loop()
         self._received = bytearray()
-        self._is_behind = False  # buffered frames are waiting for the next loop iteration
+        self._has_backlog = False  # buffered frames are waiting for the next loop iteration
         self._silent_periods = 0
         self._timer: asyncio.TimerHandle | None = None
 
@@ -50,12 +50,12 @@ class _End(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._silent_periods = 0
         self._received += data
-        if not self._is_behind:
-            self._read()
+        if not self._has_backlog:
+            self._process_frames()
 
-    def _read(self) -> None:
+    def _process_frames(self) -> None:
         received = self._received
-        for _ in range(SLICE_FRAMES):
+        for _ in range(FRAMES_PER_ITERATION):
             if len(received) < _LENGTH.size or self.failure:
                 return
             (length,) = _LENGTH.unpack_from(received)
@@ -68,14 +68,14 @@ class _End(asyncio.Protocol):
             del received[:end]
             self._on_frame(payload)
         if not self.transport.is_closing():
-            self._is_behind = True
+            self._has_backlog = True
             self.transport.pause_reading()
-            self._loop.call_soon(self._catch_up)
+            self._loop.call_soon(self._process_backlog)
 
-    def _catch_up(self) -> None:
-        self._is_behind = False
-        self._read()
-        if not self._is_behind and not self.transport.is_closing():
+    def _process_backlog(self) -> None:
+        self._has_backlog = False
+        self._process_frames()
+        if not self._has_backlog and not self.transport.is_closing():
             self.transport.resume_reading()
 
     def _on_frame(self, payload: bytes) -> None:
@@ -106,7 +106,7 @@ class _End(asyncio.Protocol):
             self.on_lost()
 
 
-class PeerSender(_End):
+class PeerSender(_FramedProtocol):
     """The sending end of a Raft stream.
 
     `on_room` is called when the write buffer has room again. `on_answer` is called on the first ping response. Only a
@@ -126,11 +126,11 @@ class PeerSender(_End):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self.transport.set_write_buffer_limits(high=WRITE_BUFFER)
-        self.write(PREFACE + framed(self._hello))
+        self.write(PREFACE + encode_frame(self._hello))
 
     def keep_alive(self, period_s: float) -> None:
         super().keep_alive(period_s)
-        self.write(framed(b""))
+        self.write(encode_frame(b""))
 
     def pause_writing(self) -> None:
         self.has_room = False
@@ -147,7 +147,7 @@ class PeerSender(_End):
             self._on_answer()
 
 
-class PeerReceiver(_End):
+class PeerReceiver(_FramedProtocol):
     """The receiving end of a Raft stream, which handles everything after the preface.
 
     `on_hello` and `deliver` can reject the stream by raising `RpcError` or `MalformedRecord`.
@@ -155,17 +155,17 @@ class PeerReceiver(_End):
 
     def __init__(self, on_hello: Callable[[bytes], None], deliver: Callable[[bytes], None]) -> None:
         super().__init__()
-        self._take = on_hello
+        self._frame_handler = on_hello
         self._deliver = deliver
 
     def _on_frame(self, payload: bytes) -> None:
         if not payload:
-            self.write(framed(b""))
+            self.write(encode_frame(b""))
             return
         try:
-            self._take(payload)
+            self._frame_handler(payload)
         except (RpcError, MalformedRecord) as refusal:
             self.failure = str(refusal)
-            self.write(framed(self.failure.encode()))
+            self.write(encode_frame(self.failure.encode()))
             self.transport.close()
-        self._take = self._deliver
+        self._frame_handler = self._deliver

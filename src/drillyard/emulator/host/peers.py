@@ -26,7 +26,7 @@ from google.protobuf.message import DecodeError
 from msgspec import Struct
 
 from drillyard.emulator.host.logs import Logger
-from drillyard.emulator.host.peer_streams import PeerReceiver, PeerSender, framed
+from drillyard.emulator.host.peer_streams import PeerReceiver, PeerSender, encode_frame
 from drillyard.emulator.host.raft_codec import MalformedRecord
 from drillyard.wire import drillpb, tls
 from drillyard.wire.rpc import Channel, Handlers, RpcError, ServerStream, Status
@@ -35,8 +35,8 @@ from drillyard.wire.services import PEER
 # Resolves a member id to host:port. Returns None or raises RpcError if the address is currently unknown.
 Resolve = Callable[[int], Awaitable[str | None]]
 Deliver = Callable[[bytes], None]
-TakeSnapshot = Callable[[bytes, AsyncIterator[bytes]], Awaitable[None]]
-InSnapshot = ServerStream[drillpb.SnapshotChunk, drillpb.SnapshotResponse]
+SnapshotHandler = Callable[[bytes, AsyncIterator[bytes]], Awaitable[None]]
+IncomingSnapshotStream = ServerStream[drillpb.SnapshotChunk, drillpb.SnapshotResponse]
 
 _MIB = 1 << 20
 
@@ -82,7 +82,7 @@ class PeerObserver:
 
 
 class Transport:
-    """Sends and receives Raft messages and snapshots. Call `identify` once the member's id is known."""
+    """Sends and receives Raft messages and snapshots. Call `set_identity` once the member's id is known."""
 
     def __init__(
         self,
@@ -100,13 +100,13 @@ class Transport:
         self._options = options
         self._cluster_id = 0
         self._member_id = 0
-        self._routes: dict[int, _Route] = {}
+        self._routes: dict[int, _PeerConnection] = {}
         self._addresses: dict[int, str] = {}
         self._sending = asyncio.Semaphore(options.snapshots)
         self._receiving = 0
         self._closed = False
 
-    def identify(self, cluster_id: int, member_id: int) -> None:
+    def set_identity(self, cluster_id: int, member_id: int) -> None:
         """Set this member's cluster id and member (or store) id. Incoming messages are rejected until then."""
         self._cluster_id = cluster_id
         self._member_id = member_id
@@ -119,12 +119,12 @@ class Transport:
             return
         route = self._routes.get(target)
         if route is None:
-            route = self._routes[target] = _Route(self, target)
+            route = self._routes[target] = _PeerConnection(self, target)
         if not route.put(envelope):
             self.dropped += 1
             self.overflows += 1
 
-    def forget(self, target: int) -> None:
+    def remove_peer(self, target: int) -> None:
         """Close the stream to a member that has left the cluster."""
         route = self._routes.pop(target, None)
         self._addresses.pop(target, None)
@@ -141,7 +141,7 @@ class Transport:
                 channel = await self.connect(target)
                 try:
                     await self._send_chunks(
-                        channel, drillpb.SnapshotChunk(hello=self._hello(target), envelope=envelope), chunks
+                        channel, drillpb.SnapshotChunk(hello=self._build_hello(target), envelope=envelope), chunks
                     )
                 finally:
                     channel.close()
@@ -162,11 +162,11 @@ class Transport:
 
     async def connect(self, target: int) -> Channel:
         """Open a gRPC channel to the member's current address."""
-        address = await self._address(target)
+        address = await self._resolve_address(target)
         channel = Channel(*_host_and_port(target, address), keepalive_s=self._options.keepalive_s)
         try:
             async with asyncio.timeout(self._options.connect_s):
-                await channel.connected()
+                await channel.ensure_connected()
         except TimeoutError:
             channel.close()
             raise RpcError(Status.UNAVAILABLE, f"timed out connecting to {address}") from None
@@ -182,7 +182,7 @@ class Transport:
             route.close()
         await asyncio.gather(*(route.task for route in routes), return_exceptions=True)
 
-    async def _address(self, target: int) -> str:
+    async def _resolve_address(self, target: int) -> str:
         address = None
         with contextlib.suppress(TimeoutError, RpcError):  # the resolver may itself be unavailable
             async with asyncio.timeout(self._options.connect_s):
@@ -196,7 +196,7 @@ class Transport:
 
     # Receiving
 
-    def receiver(self, deliver: Deliver) -> Callable[[], PeerReceiver]:
+    def receiver_factory(self, deliver: Deliver) -> Callable[[], PeerReceiver]:
         """Return a protocol factory for incoming Raft streams.
 
         `deliver` is called with each envelope. If it raises `MalformedRecord`, the stream is closed.
@@ -208,35 +208,35 @@ class Transport:
             hello = drillpb.PeerHello.FromString(packed)
         except DecodeError as error:
             raise MalformedRecord("the first frame of a stream must identify its sender and its receiver") from error
-        self._check_addressee(hello)
+        self._check_recipient(hello)
         self.retry_now(hello.sender)
 
-    def handlers(self, snapshot: TakeSnapshot) -> Handlers:
+    def handlers(self, snapshot: SnapshotHandler) -> Handlers:
         """Return the gRPC handlers that receive snapshots.
 
         `snapshot` is called with each snapshot's envelope and data iterator, and returns once it has consumed the
         data. If the stream is interrupted, the callback is cancelled or the iterator raises RpcError.
         """
 
-        async def take_snapshot(stream: InSnapshot) -> None:
+        async def receive_snapshot(stream: IncomingSnapshotStream) -> None:
             first = await stream.recv()
             if first is None or not first.envelope:
                 raise RpcError(Status.INVALID_ARGUMENT, "a snapshot must begin with its envelope")
-            self._check_addressee(first.hello)
+            self._check_recipient(first.hello)
             if self._receiving >= self._options.snapshots:
                 raise RpcError(Status.RESOURCE_EXHAUSTED, f"{self._receiving} snapshots are already being received")
             self._receiving += 1
             try:
-                await snapshot(first.envelope, _data_of(stream, self._options.silence_s))
+                await snapshot(first.envelope, _read_snapshot_chunks(stream, self._options.silence_s))
             except MalformedRecord as error:
                 raise RpcError(Status.INVALID_ARGUMENT, str(error)) from error
             finally:
                 self._receiving -= 1
             await stream.send(drillpb.SnapshotResponse())
 
-        return {PEER.Snapshot: take_snapshot}
+        return {PEER.Snapshot: receive_snapshot}
 
-    def _check_addressee(self, hello: drillpb.PeerHello) -> None:
+    def _check_recipient(self, hello: drillpb.PeerHello) -> None:
         if self._member_id == 0:
             raise RpcError(Status.UNAVAILABLE, "this member has no id yet")
         if hello.cluster_id == self._cluster_id and hello.to == self._member_id:
@@ -254,7 +254,7 @@ class Transport:
         if route is not None:
             route.retry_now()
 
-    # Methods used by `_Route`
+    # Methods used by `_PeerConnection`
 
     @property
     def options(self) -> TransportOptions:
@@ -266,10 +266,10 @@ class Transport:
             self.observer.connected(attempt)
 
         target = attempt.member
-        address = attempt.address = await self._address(target)
+        address = attempt.address = await self._resolve_address(target)
         self.observer.connecting(attempt)
         host, port = _host_and_port(target, address)
-        hello = self._hello(target).SerializeToString()
+        hello = self._build_hello(target).SerializeToString()
         try:
             async with asyncio.timeout(self._options.connect_s):
                 _, sender = await asyncio.get_running_loop().create_connection(
@@ -282,7 +282,7 @@ class Transport:
         sender.keep_alive(self._options.keepalive_s)
         return sender
 
-    def _hello(self, target: int) -> drillpb.PeerHello:
+    def _build_hello(self, target: int) -> drillpb.PeerHello:
         return drillpb.PeerHello(cluster_id=self._cluster_id, sender=self._member_id, to=target)
 
     def report_unreachable(self, target: int) -> None:
@@ -290,7 +290,7 @@ class Transport:
             self._on_unreachable(target)
 
 
-class _Route:
+class _PeerConnection:
     """The outgoing queue and connection for one member."""
 
     def __init__(self, transport: Transport, target: int) -> None:
@@ -305,7 +305,7 @@ class _Route:
         self._wake = asyncio.Event()  # set when a connection is needed
         self._retry_now = asyncio.Event()
         self.task = self._loop.create_task(self._run())
-        self.task.add_done_callback(self._raise_alarm)
+        self.task.add_done_callback(self._report_task_failure)
 
     def put(self, packed: bytes) -> bool:
         options = self._options
@@ -338,7 +338,7 @@ class _Route:
             self._retry_now.clear()  # clear first, so that a retry requested during the attempt is not lost
             attempt = PeerAttempt(self._target)
             try:
-                await self._stream(attempt)
+                await self._connect_and_send(attempt)
             except RpcError as error:
                 observer = self._transport.observer
                 (observer.lost if attempt.is_answered else observer.failed)(attempt, str(error))
@@ -352,7 +352,7 @@ class _Route:
             pause_s = min(2 * pause_s, options.longest_pause_s)
             self._drop_stale()
 
-    async def _stream(self, attempt: PeerAttempt) -> None:
+    async def _connect_and_send(self, attempt: PeerAttempt) -> None:
         """Connect and send queued envelopes until the connection is lost. Always ends by raising RpcError."""
         sender = self._sender = await self._transport.open_stream(attempt, self._flush)
         try:
@@ -371,7 +371,7 @@ class _Route:
             frames, size = [], 0
             while queue and size < self._options.batch_bytes:
                 packed = queue.popleft()[0]
-                frames.append(framed(packed))
+                frames.append(encode_frame(packed))
                 size += len(packed)
             self._queued_bytes -= size
             self._is_overflowing = False
@@ -388,7 +388,7 @@ class _Route:
         else:
             self._wake.clear()
 
-    def _raise_alarm(self, task: asyncio.Task[None]) -> None:
+    def _report_task_failure(self, task: asyncio.Task[None]) -> None:
         """Pass an unexpected exception, for example from the resolver, to the loop's exception handler.
 
         Otherwise this member would silently stop sending to one peer.
@@ -405,7 +405,7 @@ def _host_and_port(member: int, address: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
-async def _data_of(stream: InSnapshot, silence_s: float) -> AsyncIterator[bytes]:
+async def _read_snapshot_chunks(stream: IncomingSnapshotStream, silence_s: float) -> AsyncIterator[bytes]:
     while True:
         try:
             async with asyncio.timeout(silence_s):

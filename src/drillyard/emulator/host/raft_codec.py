@@ -43,7 +43,7 @@ def pack_entry(entry: LogEntry) -> drillpb.Entry:
 def unpack_entry(packed: drillpb.Entry) -> LogEntry:
     if not packed.HasField("change"):
         return LogEntry(packed.term, packed.index, packed.data)
-    changes = tuple(MemberChange(_kind_of_change(change.kind), change.node) for change in packed.change.changes)
+    changes = tuple(MemberChange(_decode_change_kind(change.kind), change.node) for change in packed.change.changes)
     return LogEntry(packed.term, packed.index, packed.data, ConfigurationChange(changes))
 
 
@@ -115,7 +115,7 @@ def unpack_message(packed: bytes) -> Message:
         raise MalformedRecord(f"a Raft message cannot be read: {error}") from error
 
 
-def _kind_of_change(number: int) -> ChangeKind:
+def _decode_change_kind(number: int) -> ChangeKind:
     try:
         return ChangeKind(number)
     except ValueError as error:

@@ -23,7 +23,7 @@ from typing import cast
 
 import msgspec
 
-from drillyard.emulator.host.links import LinkRules, Links
+from drillyard.emulator.host.links import LinkFaultController, LinkRules
 from drillyard.system.environment import raise_open_files_limit
 
 POLL_S = 0.02
@@ -31,13 +31,13 @@ POLL_S = 0.02
 Address = tuple[str, int]
 
 
-class _End(asyncio.Protocol):
+class _ForwardingProtocol(asyncio.Protocol):
     """One side of a proxied connection. Forwards everything that it receives to the other side."""
 
     transport: asyncio.Transport
-    other: _End
+    other: _ForwardingProtocol
 
-    def __init__(self, links: Links | None = None) -> None:
+    def __init__(self, links: LinkFaultController | None = None) -> None:
         """Pass `links` only for the client-facing side, where the fault rules are applied."""
         self._links = links
         self.has_eof = False
@@ -45,7 +45,7 @@ class _End(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         if self._links is not None:
-            self._links.admit(self)
+            self._links.register(self)
 
     def data_received(self, data: bytes) -> None:
         if not self.other.transport.is_closing():
@@ -62,7 +62,7 @@ class _End(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._links is not None:
-            self._links.forget(self)
+            self._links.unregister(self)
         self.other.transport.close()
 
     def pause_writing(self) -> None:
@@ -72,13 +72,13 @@ class _End(asyncio.Protocol):
         self.other.transport.resume_reading()
 
 
-def _family(host: str) -> int:
+def _address_family(host: str) -> int:
     return socket.AF_INET6 if ":" in host else socket.AF_INET
 
 
 async def _connect(server: Address) -> socket.socket | None:
     with contextlib.suppress(OSError), contextlib.ExitStack() as on_failure:
-        connection = on_failure.enter_context(socket.socket(_family(server[0]), proto=socket.IPPROTO_TCP))
+        connection = on_failure.enter_context(socket.socket(_address_family(server[0]), proto=socket.IPPROTO_TCP))
         connection.setblocking(False)
         await asyncio.get_running_loop().sock_connect(connection, server)
         on_failure.pop_all()
@@ -86,52 +86,54 @@ async def _connect(server: Address) -> socket.socket | None:
     return None
 
 
-async def _pass_on(links: Links, accepted: socket.socket, server: Address) -> None:
+async def _proxy_connection(links: LinkFaultController, accepted: socket.socket, server: Address) -> None:
     if (made := await _connect(server)) is None:
         accepted.close()
         return
-    outer, inner = _End(links), _End()
+    outer, inner = _ForwardingProtocol(links), _ForwardingProtocol()
     outer.other, inner.other = inner, outer
     begin = asyncio.get_running_loop().connect_accepted_socket
     # Set up both sides together, so that both are ready before any data arrives.
     await asyncio.gather(begin(lambda: outer, accepted), begin(lambda: inner, made))
 
 
-async def _listen(links: Links, advertised: Address, server: Address) -> None:
-    while (trial := await _connect(server)) is None:  # noqa: ASYNC110 - another process opens the port
+async def _listen(links: LinkFaultController, advertised: Address, server: Address) -> None:
+    while (probe := await _connect(server)) is None:  # noqa: ASYNC110 - another process opens the port
         await asyncio.sleep(POLL_S)
-    trial.close()
-    listener = socket.create_server(advertised, family=_family(advertised[0]), backlog=1024)
+    probe.close()
+    listener = socket.create_server(advertised, family=_address_family(advertised[0]), backlog=1024)
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # accepted sockets inherit this option
     listener.setblocking(False)
     async with asyncio.TaskGroup() as calls:
         while True:
             try:
                 accepted, _ = await asyncio.get_running_loop().sock_accept(listener)
-                calls.create_task(_pass_on(links, accepted, server))
+                calls.create_task(_proxy_connection(links, accepted, server))
             except OSError:  # too many open files, or the client disconnected
                 await asyncio.sleep(POLL_S)
 
 
-async def _answer(links: Links, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _handle_control_request(
+    links: LinkFaultController, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
     with closing(writer), contextlib.suppress(OSError, msgspec.DecodeError):
         orders: LinkRules | None = msgspec.convert(msgspec.json.decode(await reader.readline()), LinkRules | None)
         if orders is not None:
             if time.time() > orders.not_after:
                 return
-            links.order(orders)
+            links.set_rules(orders)
         writer.write(json.dumps(links.state()).encode())
 
 
 async def _serve(control: Path, host: str, inner_host: str, ports: Sequence[int], lifeline: int) -> None:
-    def end() -> None:
+    def exit_now() -> None:
         """Exit immediately, so that the ports are free as soon as the server has exited."""
         control.unlink(missing_ok=True)
         os._exit(0)
 
-    links = Links()
-    await asyncio.start_unix_server(partial(_answer, links), control)
-    asyncio.get_running_loop().add_reader(lifeline, end)
+    links = LinkFaultController()
+    await asyncio.start_unix_server(partial(_handle_control_request, links), control)
+    asyncio.get_running_loop().add_reader(lifeline, exit_now)
     await asyncio.gather(*(_listen(links, (host, port), (inner_host, port)) for port in ports))
 
 

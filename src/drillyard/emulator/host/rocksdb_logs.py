@@ -25,40 +25,40 @@ from pathlib import Path
 
 _BLOCK = 32 << 10
 _HEADER = struct.Struct("<IHB")
-_WHOLE_OR_PART = frozenset((1, 2, 3, 4))
+_VALID_RECORD_TYPES = frozenset((1, 2, 3, 4))
 _RECYCLABLE = frozenset((5, 6, 7, 8, 11, 131))
 
 
-def find_conflict(log: Path) -> int | None:
+def find_recyclable_header(log: Path) -> int | None:
     """Return the offset of the first header that would make RocksDB hang, or None if there is none."""
-    return _find(log, lambda length, kind: kind in _RECYCLABLE)
+    return _find_header(log, lambda length, kind: kind in _RECYCLABLE)
 
 
-def find_end(log: Path) -> int | None:
+def find_truncation_offset(log: Path) -> int | None:
     """Return the offset at which to truncate a WAL (its first recyclable or all-zero header), or None."""
-    return _find(log, lambda length, kind: kind in _RECYCLABLE or (kind == 0 and length == 0))
+    return _find_header(log, lambda length, kind: kind in _RECYCLABLE or (kind == 0 and length == 0))
 
 
 def intact_length(log: Path) -> int:
     """Return the length of the longest prefix of the file that contains only valid records."""
     content = log.read_bytes()
-    place = 0
-    while place + _HEADER.size <= len(content):
-        left = _BLOCK - place % _BLOCK
+    offset = 0
+    while offset + _HEADER.size <= len(content):
+        left = _BLOCK - offset % _BLOCK
         if left < _HEADER.size:
-            place += left  # no room for a header, so the rest of the block is padding
+            offset += left  # no room for a header, so the rest of the block is padding
             continue
-        masked, length, kind = _HEADER.unpack_from(content, place)
-        body = content[place + 6 : place + _HEADER.size + length]  # the checksum also covers the type byte
-        if kind not in _WHOLE_OR_PART or _HEADER.size + length > left or len(body) != length + 1:
-            return place
-        if _masked(_crc32c(body)) != masked:
-            return place
-        place += _HEADER.size + length
-    return min(place, len(content))
+        masked, length, kind = _HEADER.unpack_from(content, offset)
+        body = content[offset + 6 : offset + _HEADER.size + length]  # the checksum also covers the type byte
+        if kind not in _VALID_RECORD_TYPES or _HEADER.size + length > left or len(body) != length + 1:
+            return offset
+        if _mask_crc(_crc32c(body)) != masked:
+            return offset
+        offset += _HEADER.size + length
+    return min(offset, len(content))
 
 
-def _masked(crc: int) -> int:
+def _mask_crc(crc: int) -> int:
     """Mask a CRC as RocksDB does before storing it, which keeps checksums reliable on data that contains CRCs."""
     return ((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF
 
@@ -70,31 +70,31 @@ def _crc32c(data: bytes) -> int:
     return crc ^ 0xFFFFFFFF
 
 
-def _row(byte: int) -> int:
+def _crc_table_entry(byte: int) -> int:
     for _ in range(8):
         byte = byte >> 1 ^ (0x82F63B78 if byte & 1 else 0)
     return byte
 
 
-_CRC32C = tuple(_row(byte) for byte in range(256))
+_CRC32C = tuple(_crc_table_entry(byte) for byte in range(256))
 
 
-def _find(log: Path, is_wanted: Callable[[int, int], bool]) -> int | None:
+def _find_header(log: Path, is_wanted: Callable[[int, int], bool]) -> int | None:
     with log.open("rb") as file:
         start = 0
         while block := file.read(_BLOCK):
-            place = _find_in_block(block, is_wanted)
-            if place is not None:
-                return start + place
+            offset = _find_in_block(block, is_wanted)
+            if offset is not None:
+                return start + offset
             start += len(block)
     return None
 
 
 def _find_in_block(block: bytes, is_wanted: Callable[[int, int], bool]) -> int | None:
-    place, last = 0, len(block) - _HEADER.size
-    while place <= last:
-        _, length, kind = _HEADER.unpack_from(block, place)
+    offset, last = 0, len(block) - _HEADER.size
+    while offset <= last:
+        _, length, kind = _HEADER.unpack_from(block, offset)
         if is_wanted(length, kind):
-            return place
-        place += _HEADER.size + length  # a corrupt length may overshoot the block; RocksDB then skips the rest too
+            return offset
+        offset += _HEADER.size + length  # a corrupt length may overshoot the block; RocksDB then skips the rest too
     return None

@@ -19,7 +19,7 @@ class SignalRules(Struct, frozen=True):
     survived: tuple[int, ...] = ()
 
 
-def _there_are(*names: str) -> tuple[int, ...]:
+def _available_signals(*names: str) -> tuple[int, ...]:
     """Return the named signals, skipping any that this platform does not have."""
     return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
 
@@ -27,5 +27,5 @@ def _there_are(*names: str) -> tuple[int, ...]:
 TIKV_SIGNALS = SignalRules({signal.SIGTERM: 0, signal.SIGINT: 0, signal.SIGHUP: 0})
 PD_SIGNALS = SignalRules(
     {signal.SIGTERM: 0, signal.SIGINT: 1, signal.SIGHUP: 1, signal.SIGQUIT: 1},
-    _there_are("SIGUSR2", "SIGALRM", "SIGVTALRM", "SIGPROF", "SIGIO", "SIGPWR", "SIGXCPU", "SIGRTMAX"),
+    _available_signals("SIGUSR2", "SIGALRM", "SIGVTALRM", "SIGPROF", "SIGIO", "SIGPWR", "SIGXCPU", "SIGRTMAX"),
 )

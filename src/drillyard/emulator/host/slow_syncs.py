@@ -19,7 +19,7 @@ from drillyard.system import environment
 MAX_TTL_S = 3600.0
 
 
-class Delay(Struct, frozen=True, forbid_unknown_fields=True):
+class SyncDelayRequest(Struct, frozen=True, forbid_unknown_fields=True):
     delay_ms: float  # 0 clears the delay
     ttl_s: float = 0.0
     not_after: float = math.inf  # Unix time at which this request expires; a paused member may read it late
@@ -36,9 +36,9 @@ class _TimedSync:
         self._began = environment.monotonic()
         self._ended: float | None = None
         storage.write(Batch())
-        storage.when_durable(self._end)
+        storage.when_durable(self._on_durable)
 
-    def _end(self) -> None:
+    def _on_durable(self) -> None:
         self._ended = environment.monotonic()
 
     @property
@@ -56,26 +56,26 @@ class SlowSyncs:
         self._timed: _TimedSync | None = None
         self._timer: asyncio.TimerHandle | None = None
 
-    def delay(self, delay: Delay) -> None:
+    def set_delay(self, delay: SyncDelayRequest) -> None:
         """Replace the current delay and restart its TTL."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         if delay.delay_ms:
-            self._timer = asyncio.get_running_loop().call_later(delay.ttl_s, self.delay, Delay(0))
+            self._timer = asyncio.get_running_loop().call_later(delay.ttl_s, self.set_delay, SyncDelayRequest(0))
         if delay.delay_ms != self._delay_ms:
             self._delay_ms = delay.delay_ms
             self._storage.delay_syncs(delay.delay_ms / 1000)
             self._timed = _TimedSync(self._storage) if delay.delay_ms else None
 
-    async def answer(self, request: HttpRequest) -> HttpResponse:
+    async def handle_request(self, request: HttpRequest) -> HttpResponse:
         """Set the delay on PUT, and respond with the configured and measured delay."""
         if request.method == "PUT":
             try:
-                delay = convert(parse_json(request.body, "the body", endless=True), Delay)
+                delay = convert(parse_json(request.body, "the body", endless=True), SyncDelayRequest)
             except (ValueError, ValidationError) as error:
                 return error_response(str(error), 400)
             if environment.now() > delay.not_after:
                 return error_response("the request has expired: not_after is in the past", 409)
-            self.delay(delay)
+            self.set_delay(delay)
         return json_response({"delay_ms": self._delay_ms, "measured_ms": self._timed.took_ms if self._timed else 0.0})

@@ -21,7 +21,7 @@ from drillyard.system import environment
 MAX_TTL_S = 3600.0
 
 
-class Limit(Struct, frozen=True, forbid_unknown_fields=True):
+class SpaceLimitRequest(Struct, frozen=True, forbid_unknown_fields=True):
     limit_bytes: int | None  # None clears the limit
     ttl_s: float = 0.0
     not_after: float = math.inf  # Unix time at which this request expires; a paused member may read it late
@@ -35,32 +35,32 @@ class Limit(Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError(f"ttl_s must be above 0 and at most {MAX_TTL_S:.0f}")
 
 
-class Space:
+class DiskSpaceLimiter:
     """Controls the disk space limit of one store."""
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
         self._timer: asyncio.TimerHandle | None = None
 
-    def limit(self, limit: Limit) -> None:
+    def set_limit(self, limit: SpaceLimitRequest) -> None:
         """Replace the current limit and restart its TTL."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         self._storage.limit_bytes = limit.limit_bytes
         if limit.limit_bytes is not None:
-            self._timer = asyncio.get_running_loop().call_later(limit.ttl_s, self.limit, Limit(None))
+            self._timer = asyncio.get_running_loop().call_later(limit.ttl_s, self.set_limit, SpaceLimitRequest(None))
 
-    async def answer(self, request: HttpRequest) -> HttpResponse:
+    async def handle_request(self, request: HttpRequest) -> HttpResponse:
         """Set the limit on PUT, and respond with the current limit and disk usage."""
         if request.method == "PUT":
             try:
-                limit = convert(parse_json(request.body, "the body", endless=True), Limit)
+                limit = convert(parse_json(request.body, "the body", endless=True), SpaceLimitRequest)
             except (ValueError, ValidationError) as error:
                 return error_response(str(error), 400)
             if environment.now() > limit.not_after:
                 return error_response("the request has expired: not_after is in the past", 409)
-            self.limit(limit)
+            self.set_limit(limit)
         storage = self._storage
         used, available = storage.used_bytes, storage.available
         return json_response({"limit_bytes": storage.limit_bytes, "used_bytes": used, "available_bytes": available})

@@ -40,47 +40,47 @@ import rocksdict
 from msgspec import Struct
 
 from drillyard.emulator.host import raft_codec
-from drillyard.emulator.host.cursors import Cursor, Pair, Range, StorageSnapshot, TooManyMarks
+from drillyard.emulator.host.cursors import Cursor, CursorRange, Pair, StorageSnapshot, TooManyTombstones
 from drillyard.emulator.host.data_directory import (
     DataDirectory,
     Kind,
     StorageFailed,
+    StorageOpenError,
     StorageProblem,
-    StorageRefused,
-    failure_of,
     free_bytes,
-    refusal_of,
+    to_open_error,
+    to_storage_failure,
 )
-from drillyard.emulator.host.rocksdb_logs import find_conflict, find_end, intact_length
+from drillyard.emulator.host.rocksdb_logs import find_recyclable_header, find_truncation_offset, intact_length
 from drillyard.emulator.raft.types import HardState, LogEntry, Ready
 from drillyard.system import environment
 
 __all__ = [
     "Batch",
+    "FsyncRequest",
     "LoadedLog",
-    "Order",
     "RaftLog",
     "Storage",
     "StorageFailed",
+    "StorageOpenError",
     "StorageOptions",
     "StorageProblem",
-    "StorageRefused",
     "StorageSnapshot",
-    "TooManyMarks",
+    "TooManyTombstones",
 ]
 
 SLOW_SYNC_S = 1.0  # the threshold at which etcd warns about a slow fsync
 _DATABASE = "db"
 _SNAPSHOTS = "snap"  # real TiKV counts all files in this directory against its capacity
 _MIB = 1 << 20
-_FEW_MARKS = 64
-_MOST_MARKS = 16_384  # consecutive tombstones that a scan on the event loop may skip (takes 2 to 6 ms)
-_MOST_MARKS_BACK = 4_096  # skipping a tombstone costs four times as much in a reverse scan
+_CACHED_CURSOR_MAX_TOMBSTONES = 64
+_MAX_TOMBSTONES = 16_384  # consecutive tombstones that a scan on the event loop may skip (takes 2 to 6 ms)
+_MAX_TOMBSTONES_REVERSE = 4_096  # skipping a tombstone costs four times as much in a reverse scan
 _SPACE_AGE_S = 0.05  # how long the amount of free space is cached
-_NOTE_AGE_S = 0.1  # how often the last synced sequence number is saved
-_TABLES_S = 1.0  # interval for polling the MANIFEST after a sync, longer than RocksDB takes to write an SST file
+_SAVE_INTERVAL_S = 0.1  # how often the last synced sequence number is saved
+_MANIFEST_POLL_S = 1.0  # interval for polling the MANIFEST after a sync, longer than RocksDB takes to write an SST file
 
-Order = tuple[int, list[Callable[[], None]]]
+FsyncRequest = tuple[int, list[Callable[[], None]]]
 Value = TypeVar("Value")
 
 
@@ -97,7 +97,7 @@ class StorageOptions(Struct, frozen=True):
 
 
 class LoadedLog(Struct, frozen=True):
-    """A Raft group's persisted log and hard state, used to build a `Restored`."""
+    """A Raft group's persisted log and hard state, used to build a `RestoredRaftState`."""
 
     hard_state: HardState
     entries: tuple[LogEntry, ...]
@@ -136,13 +136,13 @@ class Storage:
         self.found_format = directory.found_format  # the on-disk format before any upgrade
         self._directory = directory
         self._database = database
-        self._own = own  # RocksDB's options object, which holds the statistics
+        self._db_options = own  # RocksDB's options object, which holds the statistics
         self._cache = cache
         self._cache_bytes = options.cache_bytes
         self._options = options
         self._failure: StorageFailed | None = None
         self._closed = False
-        self._home = threading.get_ident()
+        self._loop_thread_id = threading.get_ident()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._manifest: Path | None = None
         self._manifest_length = 0  # the MANIFEST length last recorded as durable
@@ -155,23 +155,23 @@ class Storage:
         self._sync_began: float | None = None  # start time of the sync in progress
         # Injected sync delay: (seconds, event that interrupts the wait).
         self._delay: tuple[float, threading.Event] | None = None
-        self._orders: SimpleQueue[Order | None] = SimpleQueue()
+        self._sync_requests: SimpleQueue[FsyncRequest | None] = SimpleQueue()
         self._synced = 0  # RocksDB sequence number that the last sync made durable
-        self._noted = 0  # the value of `_synced` last saved to the data directory
-        self._noted_at = 0.0  # when `_noted` was saved
+        self._saved_sequence = 0  # the value of `_build_sync_response` last saved to the data directory
+        self._saved_at = 0.0  # when `_saved_sequence` was saved
         self._available = (0, 0.0)  # cached (free bytes, time of measurement)
         self._limit_bytes: int | None = None
         self._cursor: Cursor | None = None  # reused by all scans until the next write
-        self._patience = 1  # multiplier for the tombstone limit, raised when compaction does not help
-        self._clearing: asyncio.Task[None] | None = None
+        self._tombstone_limit_factor = 1  # multiplier for the tombstone limit, raised when compaction does not help
+        self._compaction_task: asyncio.Task[None] | None = None
         self._compactor: ThreadPoolExecutor | None = None
         self._start_syncer()
 
     @classmethod
     def open(cls, path: Path | str, kind: Kind, options: StorageOptions = StorageOptions()) -> Self:
-        """Open the storage at `path`, or raise `StorageRefused` and leave the directory unchanged."""
+        """Open the storage at `path`, or raise `StorageOpenError` and leave the directory unchanged."""
         directory = DataDirectory(Path(path))
-        directory.claim(kind, 2 * options.memtable_bytes)  # opening needs space to flush the WAL to SST files
+        directory.acquire(kind, 2 * options.memtable_bytes)  # opening needs space to flush the WAL to SST files
         try:
             _check_manifest(directory)
             cache = rocksdict.Cache(options.cache_bytes)
@@ -180,8 +180,8 @@ class Storage:
             try:
                 directory.check_synced(database.latest_sequence_number())
                 directory.finish_upgrade()
-                directory.keep_reserve(options.reserve_bytes, options.low_water_bytes)
-            except StorageRefused:
+                directory.ensure_reserve_file(options.reserve_bytes, options.low_water_bytes)
+            except StorageOpenError:
                 database.close()
                 raise
         except BaseException:
@@ -208,7 +208,7 @@ class Storage:
         try:
             value: bytes | None = self._database.get(key)
         except Exception as error:  # rocksdict raises bare Exception
-            self._give_up(error)
+            self._fail_and_raise(error)
         return value
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
@@ -216,7 +216,7 @@ class Storage:
         try:
             values: list[bytes | None] = self._database.get(keys)
         except Exception as error:  # rocksdict raises bare Exception
-            self._give_up(error)
+            self._fail_and_raise(error)
         return values
 
     def scan(
@@ -231,57 +231,61 @@ class Storage:
     ) -> list[Pair]:
         """Return up to `limit` pairs in [start, end), descending if `reverse`. An `end` of None is unbounded.
 
-        With `may_stop`, raise `TooManyMarks` instead of blocking the event loop on a long run of tombstones.
+        With `may_stop`, raise `TooManyTombstones` instead of blocking the event loop on a long run of tombstones.
         """
         self._ensure_alive()
-        wanted = Range(start, end, limit, reverse)
+        wanted = CursorRange(start, end, limit, reverse)
         try:
             if self._cursor is None:
-                self._cursor = Cursor(self._database, None, _FEW_MARKS)
+                self._cursor = Cursor(self._database, None, _CACHED_CURSOR_MAX_TOMBSTONES)
             try:
                 return self._cursor.read(wanted, keys_only=keys_only)
-            except TooManyMarks:
+            except TooManyTombstones:
                 # The tombstones may lie after the range. A bounded cursor avoids them, but costs more to create.
-                cursor = Cursor(self._database, end, self._most_marks(reverse) if may_stop else 0)
+                cursor = Cursor(self._database, end, self._tombstone_limit(reverse) if may_stop else 0)
                 return cursor.read(wanted, keys_only=keys_only)
-        except TooManyMarks:
+        except TooManyTombstones:
             raise
         except Exception as error:  # rocksdict raises bare Exception
-            self._give_up(error)
+            self._fail_and_raise(error)
 
     def view(self, end: bytes | None = None, *, reverse: bool = False, may_stop: bool = False) -> StorageSnapshot:
         """Return a snapshot for reading keys below `end`. See `scan` for `may_stop`."""
         self._ensure_alive()
         try:
-            return StorageSnapshot(self._database, self._give_up, end, self._most_marks(reverse) if may_stop else 0)
+            return StorageSnapshot(
+                self._database, self._fail_and_raise, end, self._tombstone_limit(reverse) if may_stop else 0
+            )
         except Exception as error:  # rocksdict raises bare Exception
-            self._give_up(error)
+            self._fail_and_raise(error)
 
-    def _most_marks(self, reverse: bool) -> int:
-        return (_MOST_MARKS_BACK if reverse else _MOST_MARKS) * self._patience
+    def _tombstone_limit(self, reverse: bool) -> int:
+        return (_MAX_TOMBSTONES_REVERSE if reverse else _MAX_TOMBSTONES) * self._tombstone_limit_factor
 
-    async def past_marks(self, read: Callable[..., Awaitable[Value]], *arguments: object) -> Value:
+    async def read_with_compaction(self, read: Callable[..., Awaitable[Value]], *arguments: object) -> Value:
         """Return the result of `read`. Whenever it hits too many tombstones, compact that range and retry."""
         while True:
             try:
                 return await read(*arguments)
-            except TooManyMarks as marks:
-                if self._clearing is None:  # run one compaction at a time, since it may unblock other readers too
-                    self._clearing = asyncio.get_running_loop().create_task(self._clear(marks))
-                await asyncio.shield(self._clearing)
+            except TooManyTombstones as marks:
+                if (
+                    self._compaction_task is None
+                ):  # run one compaction at a time, since it may unblock other readers too
+                    self._compaction_task = asyncio.get_running_loop().create_task(self._compact_tombstones(marks))
+                await asyncio.shield(self._compaction_task)
 
-    async def _clear(self, marks: TooManyMarks) -> None:
+    async def _compact_tombstones(self, marks: TooManyTombstones) -> None:
         try:
             await self.compact(marks.start, marks.end)
             try:
                 # Check with the stricter limit of reverse scans, because those can also read forwards.
                 with contextlib.closing(self.view(marks.end, reverse=True, may_stop=True)) as view:
                     view.scan(marks.start, marks.end, 1, reverse=marks.reverse)
-                self._patience = 1
-            except TooManyMarks:  # an open snapshot pins the tombstones, so raise the limit for the retry
-                self._patience *= 4
+                self._tombstone_limit_factor = 1
+            except TooManyTombstones:  # an open snapshot pins the tombstones, so raise the limit for the retry
+                self._tombstone_limit_factor *= 4
         finally:
-            self._clearing = None
+            self._compaction_task = None
 
     async def compact(self, start: bytes | None = None, end: bytes | None = None) -> None:
         """Compact a key range on a worker thread, without holding the GIL."""
@@ -310,7 +314,7 @@ class Storage:
         try:
             self._database.write(batch.raw)
         except Exception as error:  # rocksdict raises bare Exception
-            self._give_up(error)
+            self._fail_and_raise(error)
         self.changes += 1
         self._cursor = None
         if not lazily:
@@ -328,9 +332,9 @@ class Storage:
         self._waiting.append(call)
         if len(self._waiting) == 1 and not self._is_syncing:
             # Defer the sync, so that all writes in this loop iteration share it.
-            loop.call_soon(self._hand_over)
+            loop.call_soon(self._sync_pending_writes)
 
-    async def durable(self) -> None:
+    async def wait_durable(self) -> None:
         """Wait until all batches written so far are durable. Raises `StorageFailed` if the storage fails first."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._futures[future] = None
@@ -344,9 +348,9 @@ class Storage:
         written = self._written
         try:
             self._sync_once()
-            self._note()
+            self._save_sync_position()
         except Exception as error:  # rocksdict raises bare Exception
-            self._give_up(error)
+            self._fail_and_raise(error)
         self._durable = max(self._durable, written)
 
     def delay_syncs(self, delay_s: float) -> None:
@@ -373,7 +377,7 @@ class Storage:
         """Free space in bytes, cached for `_SPACE_AGE_S`."""
         now = environment.monotonic()
         if now - self._available[1] > _SPACE_AGE_S:
-            taken = _bytes_in(self._directory.path / _SNAPSHOTS)
+            taken = _directory_size(self._directory.path / _SNAPSHOTS)
             capacity = self.capacity - taken if taken or self._options.capacity_bytes else None
             limits = [limit for limit in (capacity, self._limit_bytes) if limit is not None]
             free = self._free_bytes()
@@ -392,7 +396,7 @@ class Storage:
 
     @property
     def used_bytes(self) -> int:
-        return _bytes_in(self._directory.path / _DATABASE)
+        return _directory_size(self._directory.path / _DATABASE)
 
     def _disk_bytes(self) -> int:
         space = os.statvfs(self._directory.path)
@@ -413,9 +417,9 @@ class Storage:
 
     def statistics(self) -> str:
         """Return RocksDB's statistics, one per line, or "" unless `has_statistics` is set."""
-        return self._own.get_statistics() or ""
+        return self._db_options.get_statistics() or ""
 
-    def number(self, name: str) -> int:
+    def int_property(self, name: str) -> int:
         """Return the value of an integer RocksDB property."""
         self._ensure_alive()
         return int(self._database.property_int_value(name) or self._database.property_value(name) or 0)
@@ -435,13 +439,13 @@ class Storage:
             return
         self._closed = True
         self._cursor = None
-        self._end_syncer()
+        self._stop_syncer()
         if self._compactor is not None:
             self._compactor.shutdown()
         try:
             if self._failure is None:
                 self._sync_once()
-                self._note()
+                self._save_sync_position()
                 self._database.close()
             else:
                 # RocksDB's final flush will fail too, with the error that was already reported.
@@ -456,20 +460,20 @@ class Storage:
         if self._closed:
             raise RuntimeError("the storage is closed")
 
-    def _give_up(self, error: Exception) -> NoReturn:
+    def _fail_and_raise(self, error: Exception) -> NoReturn:
         raise self._fail(error) from error
 
     def _fail(self, error: Exception) -> StorageFailed:
         """Mark the storage as failed. Safe to call from any thread; callbacks run on the event loop's thread."""
         if self._failure is None:
-            self._failure = failure_of(error, self._directory.path)
-            if threading.get_ident() == self._home:
-                self._announce(self._failure)
+            self._failure = to_storage_failure(error, self._directory.path)
+            if threading.get_ident() == self._loop_thread_id:
+                self._notify_failure(self._failure)
             else:
-                self._call_in_loop(self._announce, self._failure)
+                self._call_in_loop(self._notify_failure, self._failure)
         return self._failure
 
-    def _announce(self, failure: StorageFailed) -> None:
+    def _notify_failure(self, failure: StorageFailed) -> None:
         self._waiting.clear()
         for future in tuple(self._futures):
             if not future.done():
@@ -479,23 +483,23 @@ class Storage:
     # Group commit: the loop submits all waiting callbacks to the syncer thread as one request, and waits for that
     # request to complete before submitting the next.
 
-    def _hand_over(self) -> None:
+    def _sync_pending_writes(self) -> None:
         if self._is_syncing or not self._waiting or self._failure is not None or self._closed:
             return
         self._is_syncing = True
-        self._order_sync((self._written, self._waiting))
+        self._submit_sync((self._written, self._waiting))
         self._waiting = []
 
     def _start_syncer(self) -> None:
         self._syncer = threading.Thread(target=self._sync_forever, name="storage-sync", daemon=True)
         self._syncer.start()
 
-    def _order_sync(self, order: Order) -> None:
-        self._orders.put(order)
+    def _submit_sync(self, order: FsyncRequest) -> None:
+        self._sync_requests.put(order)
 
-    def _end_syncer(self) -> None:
+    def _stop_syncer(self) -> None:
         self.delay_syncs(0)
-        self._orders.put(None)
+        self._sync_requests.put(None)
         self._syncer.join()
 
     def _sync_forever(self) -> None:
@@ -505,28 +509,28 @@ class Storage:
         and reacquiring it from a busy event loop would delay the notification.
         """
         try:
-            while (order := self._next_order()) is not None:
+            while (order := self._next_sync_request()) is not None:
                 began = self._sync_began = time.monotonic()
                 if (delay := self._delay) is not None:
                     delay[1].wait(delay[0])
                 self._sync_once()
-                self._call_in_loop(self._report, time.monotonic() - began, *order)
+                self._call_in_loop(self._on_sync_done, time.monotonic() - began, *order)
         except Exception as error:  # rocksdict raises bare Exception
             self._fail(error)
 
-    def _next_order(self) -> Order | None:
+    def _next_sync_request(self) -> FsyncRequest | None:
         """Wait for the next sync request. While idle, save the synced sequence number and the MANIFEST's length."""
-        if self._noted != self._synced:
-            due_s = self._noted_at + _NOTE_AGE_S - time.monotonic()
+        if self._saved_sequence != self._synced:
+            due_s = self._saved_at + _SAVE_INTERVAL_S - time.monotonic()
             with contextlib.suppress(Empty):
-                return self._orders.get(timeout=max(0.0, due_s))
-            self._note()
+                return self._sync_requests.get(timeout=max(0.0, due_s))
+            self._save_sync_position()
             is_growing = True
             while is_growing:
                 with contextlib.suppress(Empty):
-                    return self._orders.get(timeout=_TABLES_S)
-                is_growing = self._note_manifest()
-        return self._orders.get()
+                    return self._sync_requests.get(timeout=_MANIFEST_POLL_S)
+                is_growing = self._sync_manifest()
+        return self._sync_requests.get()
 
     def _call_in_loop(self, call: Callable[..., object], *arguments: object) -> None:
         if self._loop is None:  # no loop is known yet; the next call to the storage will raise the failure
@@ -534,14 +538,14 @@ class Storage:
         with contextlib.suppress(RuntimeError):  # the loop is already closed
             self._loop.call_soon_threadsafe(call, *arguments)
 
-    def _report(self, took_s: float, written: int, calls: list[Callable[[], None]]) -> None:
+    def _on_sync_done(self, took_s: float, written: int, calls: list[Callable[[], None]]) -> None:
         self._sync_began = None
         self.on_sync(took_s)
         if took_s >= SLOW_SYNC_S:
             self.on_slow_sync(took_s)
-        self._take_report(written, calls)
+        self._run_durable_callbacks(written, calls)
 
-    def _take_report(self, written: int, calls: list[Callable[[], None]]) -> None:
+    def _run_durable_callbacks(self, written: int, calls: list[Callable[[], None]]) -> None:
         self._is_syncing = False
         if self._failure is not None or self._closed:
             return
@@ -550,36 +554,38 @@ class Storage:
         for call in calls:
             self._loop.call_soon(call)  # scheduled separately, so that an exception does not skip the others
         if self._waiting:
-            self._loop.call_soon(self._hand_over)  # runs after the callbacks, so their writes share the next sync
+            self._loop.call_soon(
+                self._sync_pending_writes
+            )  # runs after the callbacks, so their writes share the next sync
 
     def _sync_once(self) -> None:
         """Fsync the WAL, from either thread. Positions are read first, so that the fsync is sure to cover them."""
         sequence = self._database.latest_sequence_number()
         observer = self._options.on_synced
-        lengths = _log_lengths(self._directory.path / _DATABASE) if observer is not None else {}
+        lengths = _wal_sizes(self._directory.path / _DATABASE) if observer is not None else {}
         self._database.flush_wal(True)
         if observer is not None:
             observer(lengths)
         self._synced = sequence
 
-    def _note(self) -> None:
-        self._directory.note_synced(self._synced)
-        self._note_manifest()
-        self._noted, self._noted_at = self._synced, time.monotonic()
+    def _save_sync_position(self) -> None:
+        self._directory.save_synced_sequence(self._synced)
+        self._sync_manifest()
+        self._saved_sequence, self._saved_at = self._synced, time.monotonic()
 
-    def _note_manifest(self) -> bool:
+    def _sync_manifest(self) -> bool:
         """If the MANIFEST has grown, fsync it, record its new length and return True.
 
         The MANIFEST grows with every flush and compaction.
         """
         if self._manifest is None or not self._manifest.exists():  # RocksDB may switch to a new MANIFEST
-            self._manifest = _manifest_of(self._directory.path / _DATABASE)
+            self._manifest = _current_manifest(self._directory.path / _DATABASE)
         with self._manifest.open("rb") as file:
             length = os.fstat(file.fileno()).st_size
             if length == self._manifest_length:
                 return False
             os.fsync(file.fileno())
-        self._directory.note_manifest(_number_of(self._manifest), length)
+        self._directory.save_manifest_position(_manifest_number(self._manifest), length)
         self._manifest_length = length
         return True
 
@@ -661,7 +667,7 @@ def _ignore(event: object) -> None:
     """Default callback that does nothing. Failures are not lost, because the failing call also raises."""
 
 
-def _log_lengths(database: Path) -> dict[str, int]:
+def _wal_sizes(database: Path) -> dict[str, int]:
     lengths = {}
     for file in os.scandir(database):
         if file.name.endswith(".log"):
@@ -670,7 +676,7 @@ def _log_lengths(database: Path) -> dict[str, int]:
     return lengths
 
 
-def _manifest_of(database: Path) -> Path:
+def _current_manifest(database: Path) -> Path:
     """Return the path of the active MANIFEST. Raises ValueError if the CURRENT file does not point to one."""
     name = (database / "CURRENT").read_text(encoding="ascii").strip()
     if not name.startswith("MANIFEST-"):
@@ -678,51 +684,51 @@ def _manifest_of(database: Path) -> Path:
     return database / name
 
 
-def _number_of(manifest: Path) -> int:
+def _manifest_number(manifest: Path) -> int:
     return int(manifest.name.partition("-")[2])
 
 
 def _check_manifest(directory: DataDirectory) -> None:
     """Reject a database whose MANIFEST has lost durable records. RocksDB would open it with SST files missing."""
-    noted, database = directory.noted_manifest(), directory.path / _DATABASE
+    noted, database = directory.load_manifest_position(), directory.path / _DATABASE
     if noted is None:
         return
     try:
-        manifest = _manifest_of(database)
-        number, (noted_number, length) = _number_of(manifest), noted
+        manifest = _current_manifest(database)
+        number, (noted_number, length) = _manifest_number(manifest), noted
         if number < noted_number or (number == noted_number and intact_length(manifest) < length):
             raise ValueError(f"{manifest.name} is damaged")
     except (OSError, ValueError) as error:  # also covers missing files and decoding errors
         damage = ValueError(str(error)) if isinstance(error, FileNotFoundError) else error
-        raise refusal_of(damage, directory.path) from error
+        raise to_open_error(damage, directory.path) from error
 
 
 def _open_database(path: Path, own: Any) -> Any:
-    _disarm(path)
+    _handle_log_corruption(path)
     try:
         return rocksdict.Rdict(str(path / _DATABASE), own)
     except Exception as error:  # rocksdict raises bare Exception
-        raise refusal_of(error, path) from error
+        raise to_open_error(error, path) from error
 
 
-def _disarm(path: Path) -> None:
+def _handle_log_corruption(path: Path) -> None:
     """Handle log corruption that RocksDB would hang on or overlook, before opening the database.
 
     A damaged WAL is truncated where the damage starts and all later WALs are emptied, so that no write is recovered
     without the writes before it. `Storage.open` then checks whether acknowledged writes were lost. A damaged MANIFEST
-    raises `StorageRefused`.
+    raises `StorageOpenError`.
     """
     try:
         is_cut = False
         for log in sorted((path / _DATABASE).glob("*.log")):  # names are zero-padded, so this is numeric order
-            if (place := 0 if is_cut else find_end(log)) is not None:
+            if (place := 0 if is_cut else find_truncation_offset(log)) is not None:
                 os.truncate(log, place)
                 is_cut = True
         for manifest in (path / _DATABASE).glob("MANIFEST-*"):
-            if find_conflict(manifest) is not None:
+            if find_recyclable_header(manifest) is not None:
                 raise ValueError(f"the manifest {manifest.name} is damaged")
     except (OSError, ValueError) as error:
-        raise refusal_of(error, path) from error
+        raise to_open_error(error, path) from error
 
 
 def _database_options(options: StorageOptions, cache: Any) -> Any:
@@ -748,7 +754,7 @@ def _database_options(options: StorageOptions, cache: Any) -> Any:
     return database
 
 
-def _bytes_in(directory: Path) -> int:
+def _directory_size(directory: Path) -> int:
     used = 0
     with contextlib.suppress(FileNotFoundError), os.scandir(directory) as files:
         for file in files:

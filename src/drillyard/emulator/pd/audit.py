@@ -74,19 +74,19 @@ _LABELS = {  # PD 8.1's service label for each audited route
 _PARAMETER = re.compile(r"\{\w+\}")
 
 
-def label_of(route: HttpRoute) -> str:
+def service_label(route: HttpRoute) -> str:
     """Return the route's audit service label, or "" if the route is not audited."""
     return _LABELS.get(f"{route.method} {_PARAMETER.sub('*', route.pattern.removeprefix(V1))}", "")
 
 
-def origin_of(request: HttpRequest) -> tuple[str, str]:
+def client_address(request: HttpRequest) -> tuple[str, str]:
     """Return the original client's host and port, even if another member forwarded the request."""
     host, port = (request.headers.get(f"x-forwarded-{part}", "").partition(",")[0].strip() for part in ("for", "port"))
     return (host, port) if host else request.client
 
 
-def service_info(label: str, request: HttpRequest) -> str:
-    host, port = origin_of(request)
+def format_service_info(label: str, request: HttpRequest) -> str:
+    host, port = client_address(request)
     fields = {
         "ServiceLabel": label,
         "Method": f"HTTP/{request.version}/{request.method}:{request.path}",

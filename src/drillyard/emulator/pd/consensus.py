@@ -24,7 +24,7 @@ from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.replication import Replication, SnapshotPolicy
 from drillyard.emulator.raft import Raft
-from drillyard.emulator.raft.configuration import electors
+from drillyard.emulator.raft.configuration import all_voters
 from drillyard.emulator.raft.types import (
     Configuration,
     ConfigurationChange,
@@ -33,12 +33,12 @@ from drillyard.emulator.raft.types import (
     Message,
     MessageKind,
     ProposalDropped,
-    ProtocolBroken,
+    RaftInvariantError,
     RaftNotLeader,
     RaftOptions,
     RaftRole,
     Ready,
-    Restored,
+    RestoredRaftState,
     SnapshotMeta,
 )
 from drillyard.wire import drillpb
@@ -46,18 +46,18 @@ from drillyard.wire.rpc import MAX_MESSAGE
 
 GROUP = 0
 SNAPSHOT_EVERY = 1000
-LOG_KEPT = 200
+RETAINED_LOG_ENTRIES = 200
 CHUNK_BYTES = 1 << 19
 MAX_COMMAND_BYTES = MAX_MESSAGE - (2 << 20)  # an entry too large to send would block all later entries
 BOOT_CAMPAIGN_EVERY_S = 0.03
 RESIGN_S = 1.0
 RESEND_LARGE_S = 3.0
-CLAIMS = frozenset(
+LEADERSHIP_MESSAGE_KINDS = frozenset(
     (MessageKind.PRE_VOTE, MessageKind.VOTE, MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT)
 )
 
 
-class MemberConfig(Struct, frozen=True):
+class PdRaftConfig(Struct, frozen=True):
     """A PD member's Raft configuration: its ID, the initial members and the timing options."""
 
     member_id: int
@@ -68,7 +68,7 @@ class MemberConfig(Struct, frozen=True):
 
 
 class Consensus:
-    def __init__(self, config: MemberConfig, storage: Storage, random_below: Callable[[int], int], log: Logger) -> None:
+    def __init__(self, config: PdRaftConfig, storage: Storage, random_below: Callable[[int], int], log: Logger) -> None:
         self._config = config
         self._storage = storage
         self._log = log
@@ -79,18 +79,20 @@ class Consensus:
         self._raft = Raft(config.member_id, restored, config.options, random_below)
         self._elections = PdElectionLog(log, config.member_id)
         self._raft.on_election = self._elections.write
-        self._replication = Replication(self._raft, (meta, cluster), SnapshotPolicy(SNAPSHOT_EVERY, LOG_KEPT), self)
+        self._replication = Replication(
+            self._raft, (meta, cluster), SnapshotPolicy(SNAPSHOT_EVERY, RETAINED_LOG_ENTRIES), self
+        )
         self.is_new = self._raft.last_index == 0
         self._transport: Transport | None = None
-        self._gathering: list[asyncio.Future[None]] = []
-        self._pump_wanted = False
+        self._pending_confirmations: list[asyncio.Future[None]] = []
+        self._ready_scheduled = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._last_contact_at: dict[int, float] = {}
-        self._asked_at: dict[int, float] = {}  # member ID -> send time of the unacknowledged heartbeat
+        self._heartbeat_sent_at: dict[int, float] = {}  # member ID -> send time of the unacknowledged heartbeat
         # member ID -> (term, index) and send time of the last large append
         self._large_appends: dict[int, tuple[tuple[int, int], float]] = {}
         self._closed = False
-        self._hand_over_ended = asyncio.Event()
+        self._transfer_finished = asyncio.Event()
         self._has_had_leader = asyncio.Event()
         self.on_change: Callable[[], None] = lambda: None  # called when the role, leader or term changes
         self.on_apply: Callable[[], None] = lambda: None
@@ -109,7 +111,7 @@ class Consensus:
         return self._replication.cluster
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         return self._raft.role is RaftRole.LEADER
 
     @property
@@ -124,9 +126,9 @@ class Consensus:
     @property
     def voters(self) -> frozenset[int]:
         """The IDs of the voting members, as of the last locally applied entry."""
-        return electors(self._raft.configuration)
+        return all_voters(self._raft.configuration)
 
-    def active(self) -> frozenset[int]:
+    def active_members(self) -> frozenset[int]:
         """Return this member and the voters it has heard from within the election timeout.
 
         The result is only meaningful on the leader.
@@ -146,7 +148,7 @@ class Consensus:
     def submit(self, command: drillpb.PdCommand) -> asyncio.Future[CommandOutcome]:
         """Propose a command and return a future for its outcome.
 
-        The future may fail with `RaftNotLeader`, `ProposalDropped` or `Undetermined`.
+        The future may fail with `RaftNotLeader`, `ProposalDropped` or `UndeterminedOutcome`.
         """
         return self._submit(command, None)
 
@@ -155,36 +157,36 @@ class Consensus:
         return self._submit(command, ConfigurationChange((change,)))
 
     def _submit(self, command: drillpb.PdCommand, change: ConfigurationChange | None) -> asyncio.Future[CommandOutcome]:
-        answer: asyncio.Future[CommandOutcome] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[CommandOutcome] = asyncio.get_running_loop().create_future()
         data = command.SerializeToString()
         try:
             if len(data) > MAX_COMMAND_BYTES:
                 raise ProposalDropped(f"request is too large: {len(data)} bytes, the limit is {MAX_COMMAND_BYTES}")
-            self._replication.propose(data, change, partial(_settle, answer))
+            self._replication.propose(data, change, partial(_resolve_future, future))
         except ProposalDropped as error:
-            _settle(answer, error)
-        return answer
+            _resolve_future(future, error)
+        return future
 
-    async def confirm(self) -> None:
+    async def confirm_leadership(self) -> None:
         """Wait until a quorum confirms that this member was the leader at some point after the call.
 
         Raises `RaftNotLeader` if leadership cannot be confirmed.
         """
-        if not self.leads:
+        if not self.is_leader:
             raise RaftNotLeader(self.leader)
-        answer: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        if not self._gathering:
-            asyncio.get_running_loop().call_soon(self._ask_confirmation)
-        self._gathering.append(answer)
-        await answer
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if not self._pending_confirmations:
+            asyncio.get_running_loop().call_soon(self._request_confirmation)
+        self._pending_confirmations.append(future)
+        await future
 
     # ---- lifecycle ----
 
     def start(self, transport: Transport) -> None:
         self._transport = transport
-        self._spawn(self._tick())
+        self._spawn(self._tick_loop())
         if self._config.is_first:
-            self._spawn(self._campaign())
+            self._spawn(self._campaign_at_startup())
         self.wake()
 
     async def resign(self) -> None:
@@ -197,11 +199,11 @@ class Consensus:
         loop = asyncio.get_running_loop()
         end = loop.time() + RESIGN_S
         for _, member_id in sorted(matches, reverse=True):
-            if self.leads and member_id in self.active() - {self._config.member_id}:
+            if self.is_leader and member_id in self.active_members() - {self._config.member_id}:
                 with contextlib.suppress(ProposalDropped):
-                    await self.hand_over(member_id, end - loop.time())
+                    await self.transfer_leadership(member_id, end - loop.time())
 
-    async def hand_over(self, member_id: int, within_s: float) -> bool:
+    async def transfer_leadership(self, member_id: int, within_s: float) -> bool:
         """Transfer leadership to another member and return True on success.
 
         Returns False if the transfer times out or the target is unreachable. Raises `ProposalDropped` if Raft rejects
@@ -209,44 +211,48 @@ class Consensus:
         """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(within_s):
-                await self._end_of_sync()
-                self._hand_over_ended.clear()
+                await self._wait_for_slow_fsync()
+                self._transfer_finished.clear()
                 self._raft.transfer_leader(member_id)
                 self.wake()
-                await self._hand_over_ended.wait()
-        return not self.leads
+                await self._transfer_finished.wait()
+        return not self.is_leader
 
-    async def _end_of_sync(self) -> None:
+    async def _wait_for_slow_fsync(self) -> None:
         """Wait for a slow fsync to finish, because etcd handles no requests while it is blocked on the disk."""
         while self._storage.syncing_s > SLOW_SYNC_S:  # noqa: ASYNC110
             await asyncio.sleep(self._config.tick_s)
 
-    def retire(self) -> None:
+    def stop_raft(self) -> None:
         """Stop sending and receiving Raft messages. The member's state remains readable."""
         if not self._closed:
             self._closed = True
             for task in self._tasks:
                 task.cancel()
             self._replication.close()
-            self._confirm_all(self._gathering, False)
+            self._resolve_confirmations(self._pending_confirmations, False)
 
     def close(self) -> None:
-        self.retire()
+        self.stop_raft()
 
     def deliver(self, envelope: bytes, state: bytes = b"") -> None:
         """Handle a Raft message from another member. `state` is the snapshot data, if any."""
         if self._closed:
             return
         message = raft_codec.unpack_message(envelope)
-        if message.kind in CLAIMS and message.sender in self.cluster.removed_members and message.sender != self.leader:
+        if (
+            message.kind in LEADERSHIP_MESSAGE_KINDS
+            and message.sender in self.cluster.removed_members
+            and message.sender != self.leader
+        ):
             return  # forcibly removed members may still be running as a separate Raft group
         now = asyncio.get_running_loop().time()
         self._last_contact_at[message.sender] = now
-        if message.kind is MessageKind.HEARTBEAT_REPLY and message.sender in self._asked_at:
-            self.on_round_trip(message.sender, now - self._asked_at.pop(message.sender))
+        if message.kind is MessageKind.HEARTBEAT_REPLY and message.sender in self._heartbeat_sent_at:
+            self.on_round_trip(message.sender, now - self._heartbeat_sent_at.pop(message.sender))
         try:
             self._replication.step(message, state)
-        except ProtocolBroken as error:
+        except RaftInvariantError as error:
             self.on_broken(error)
 
     async def deliver_snapshot(self, envelope: bytes, chunks: AsyncIterator[bytes]) -> None:
@@ -256,15 +262,15 @@ class Consensus:
     def report_unreachable(self, member_id: int) -> None:
         if not self._closed:
             self._last_contact_at.pop(member_id, None)
-            self._asked_at.pop(member_id, None)
+            self._heartbeat_sent_at.pop(member_id, None)
             if member_id == self._raft.transferee:
-                self._hand_over_ended.set()
+                self._transfer_finished.set()
             self._raft.report_unreachable(member_id)
             self.wake()
 
     # ---- timers ----
 
-    async def _tick(self) -> None:
+    async def _tick_loop(self) -> None:
         """Advance the Raft clock once per heartbeat interval.
 
         Ticks missed while the process was paused are not replayed, because they would trigger an election
@@ -284,7 +290,7 @@ class Consensus:
                 self._raft.tick()
             self.wake()
 
-    async def _campaign(self) -> None:
+    async def _campaign_at_startup(self) -> None:
         """Campaign repeatedly at startup until a leader is elected, since the other members may not be listening yet.
 
         A member that already has a log stops after one election timeout, when the other members start to campaign
@@ -304,13 +310,13 @@ class Consensus:
     # ---- Raft Ready loop ----
 
     def wake(self) -> None:
-        if not self._pump_wanted and not self._closed:
-            self._pump_wanted = True
-            asyncio.get_running_loop().call_soon(self._pump)
+        if not self._ready_scheduled and not self._closed:
+            self._ready_scheduled = True
+            asyncio.get_running_loop().call_soon(self._process_ready)
 
-    def _pump(self) -> None:
-        self._pump_wanted = False
-        self._replication.pump()
+    def _process_ready(self) -> None:
+        self._ready_scheduled = False
+        self._replication.process_ready()
 
     # ---- I/O callbacks for `Replication` ----
 
@@ -321,7 +327,7 @@ class Consensus:
         self._raft_log.compact(self._batch, upto)
 
     def put_snapshot(self, meta: SnapshotMeta, cluster: ClusterState, *, is_installed: bool) -> None:
-        (snapshots.replace if is_installed else snapshots.keep)(self._batch, meta, cluster)
+        (snapshots.replace if is_installed else snapshots.save)(self._batch, meta, cluster)
 
     def end_batch(self) -> None:
         batch, self._batch = self._batch, Batch()
@@ -334,19 +340,19 @@ class Consensus:
         if outcome.ticket:
             self.on_outcome(outcome)
 
-    def advanced(self) -> None:
+    def state_advanced(self) -> None:
         self.on_apply()
 
-    def installed(self, meta: SnapshotMeta) -> None:
+    def snapshot_installed(self, meta: SnapshotMeta) -> None:
         self._log.info("installed a snapshot from another member", index=meta.index, term=meta.term)
         self.on_install()
 
     def role_changed(self) -> None:
         self._elections.on_leader(self.leader, self.term)
-        gathering, self._gathering = self._gathering, []
-        self._confirm_all(gathering, False)
-        if not self.leads:
-            self._hand_over_ended.set()
+        gathering, self._pending_confirmations = self._pending_confirmations, []
+        self._resolve_confirmations(gathering, False)
+        if not self.is_leader:
+            self._transfer_finished.set()
         if self.leader:
             self._has_had_leader.set()
         self.on_change()
@@ -354,11 +360,11 @@ class Consensus:
     def send(self, message: Message) -> None:
         assert self._transport is not None
         if message.kind is MessageKind.HEARTBEAT:
-            self._asked_at.setdefault(message.to, asyncio.get_running_loop().time())
-        if not (message.entries and self._repeats_large_append(message)):
+            self._heartbeat_sent_at.setdefault(message.to, asyncio.get_running_loop().time())
+        if not (message.entries and self._is_duplicate_large_append(message)):
             self._transport.send(message.to, raft_codec.pack_message(message))
 
-    def _repeats_large_append(self, message: Message) -> bool:
+    def _is_duplicate_large_append(self, message: Message) -> bool:
         """True if the message repeats a large append that was sent recently.
 
         Raft resends a probe on every heartbeat. Resending a large probe that often would delay heartbeats enough to
@@ -378,19 +384,19 @@ class Consensus:
 
     # ---- leadership confirmation ----
 
-    def _ask_confirmation(self) -> None:
-        answers, self._gathering = self._gathering, []
+    def _request_confirmation(self) -> None:
+        answers, self._pending_confirmations = self._pending_confirmations, []
         if answers and not self._closed:
-            self._replication.confirm(partial(self._confirm_all, answers))
+            self._replication.confirm_leadership(partial(self._resolve_confirmations, answers))
 
-    def _confirm_all(self, answers: list[asyncio.Future[None]], leads: bool) -> None:
+    def _resolve_confirmations(self, answers: list[asyncio.Future[None]], leads: bool) -> None:
         for answer in answers:
             if answer.done():
                 continue
             if leads:
                 answer.set_result(None)
             else:
-                _settle(answer, RaftNotLeader(self.leader))
+                _resolve_future(answer, RaftNotLeader(self.leader))
 
     # ---- sending snapshots ----
 
@@ -410,12 +416,12 @@ class Consensus:
 
     # ---- restoring state from disk ----
 
-    def _restore(self) -> tuple[SnapshotMeta, ClusterState, Restored]:
+    def _restore(self) -> tuple[SnapshotMeta, ClusterState, RestoredRaftState]:
         loaded = self._raft_log.load()
-        nothing = SnapshotMeta(0, 0, Configuration(frozenset(self._config.first_members))), ClusterState()
-        meta, cluster = snapshots.load(self._storage) or nothing
-        self._remember_introductions(loaded.entries)
-        restored = Restored(
+        empty_snapshot = SnapshotMeta(0, 0, Configuration(frozenset(self._config.first_members))), ClusterState()
+        meta, cluster = snapshots.load(self._storage) or empty_snapshot
+        self._collect_member_records(loaded.entries)
+        restored = RestoredRaftState(
             configuration=meta.configuration,
             hard_state=loaded.hard_state,
             snapshot_index=loaded.snapshot_index,
@@ -425,7 +431,7 @@ class Consensus:
         )
         return meta, cluster, restored
 
-    def _remember_introductions(self, entries: tuple[LogEntry, ...]) -> None:
+    def _collect_member_records(self, entries: tuple[LogEntry, ...]) -> None:
         """Collect the member records published in the log, including those in uncommitted entries.
 
         Even an uncommitted record shows which data directory the member started with.
@@ -445,7 +451,7 @@ def _raise(error: Exception) -> None:
     raise error
 
 
-def _settle(answer: asyncio.Future[Any], outcome: object) -> None:
+def _resolve_future(answer: asyncio.Future[Any], outcome: object) -> None:
     if answer.done():
         return
     if isinstance(outcome, Exception):

@@ -14,8 +14,8 @@ from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.raft_codec import MalformedRecord
 from drillyard.emulator.host.storage import Batch, Storage
 from drillyard.emulator.pd.consensus import Consensus
-from drillyard.emulator.pd.upkeep import SWEEP_VERSIONS
-from drillyard.emulator.placement.etcd.quota import WRITE_BYTES, DatabaseFile, bytes_in_use, quota_of
+from drillyard.emulator.pd.upkeep import SWEEP_BATCH_SIZE
+from drillyard.emulator.placement.etcd.quota import WRITE_OVERHEAD_BYTES, DatabaseFile, bytes_in_use, effective_quota
 from drillyard.emulator.placement.etcd.store import EtcdStore
 from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.wire import drillpb
@@ -23,15 +23,15 @@ from drillyard.wire import drillpb
 FILE_KEY = b"pd/database"
 
 
-class Database:
+class EtcdDatabase:
     def __init__(self, consensus: Consensus, storage: Storage, configured_bytes: int, log: Logger) -> None:
-        self.quota_bytes = quota_of(configured_bytes)
+        self.quota_bytes = effective_quota(configured_bytes)
         self._consensus = consensus
         self._storage = storage
         self._log = log
-        self._file = _load(storage)
+        self._file = _load_size_record(storage)
         self._alarms = frozenset(consensus.cluster.etcd.alarms)  # the alarm state that was last logged
-        self._raising: asyncio.Future[CommandOutcome] | None = None
+        self._alarm_proposal: asyncio.Future[CommandOutcome] | None = None
 
     @property
     def _store(self) -> EtcdStore:
@@ -46,37 +46,39 @@ class Database:
         return min(bytes_in_use(self._store), self.size_bytes)
 
     def has_room(self, data_bytes: int) -> bool:
-        return self.size_bytes + WRITE_BYTES + data_bytes < self.quota_bytes
+        return self.size_bytes + WRITE_OVERHEAD_BYTES + data_bytes < self.quota_bytes
 
-    def check(self) -> None:
+    def check_quota(self) -> None:
         """Update the database size and raise the NOSPACE alarm if the leader's database is full.
 
         Call this after every batch of applied entries, before compacted versions are freed.
         """
         consensus = self._consensus
-        self._keep(self._file.before_sweep(self._store))
+        self._persist_size(self._file.before_sweep(self._store))
         self._log_alarms(frozenset(consensus.cluster.etcd.alarms))
-        is_raising = self._raising is not None and not self._raising.done()
-        if consensus.leads and not self._alarms and not is_raising and not self.has_room(0):
+        is_raising = self._alarm_proposal is not None and not self._alarm_proposal.done()
+        if consensus.is_leader and not self._alarms and not is_raising and not self.has_room(0):
             self._log.warn("message exceeded backend quota; raising alarm", **{"quota-size-bytes": self.quota_bytes})
-            self._raising = consensus.submit(drillpb.PdCommand(etcd=drillpb.EtcdCommand(raise_alarm=consensus.leader)))
+            self._alarm_proposal = consensus.submit(
+                drillpb.PdCommand(etcd=drillpb.EtcdCommand(raise_alarm=consensus.leader))
+            )
 
     async def defragment(self) -> None:
         """Release the database's free pages. This is a local operation and needs no quorum."""
         self._log.info("starting defragment")
-        self._log.info("defragmenting", **self._sizes())
-        while self._store.has_leftovers:
-            self._store.sweep(SWEEP_VERSIONS)
+        self._log.info("defragmenting", **self._size_log_fields())
+        while self._store.needs_sweep:
+            self._store.sweep(SWEEP_BATCH_SIZE)
             await asyncio.sleep(0)
-        self._keep(DatabaseFile.defragmented(self._store))
-        await self._storage.durable()
-        self._log.info("defragmented", **self._sizes())
+        self._persist_size(DatabaseFile.defragmented(self._store))
+        await self._storage.wait_durable()
+        self._log.info("defragmented", **self._size_log_fields())
         self._log.info("finished defragment")
 
-    def _sizes(self) -> dict[str, int]:
+    def _size_log_fields(self) -> dict[str, int]:
         return {"current-db-size-bytes": self.size_bytes, "current-db-size-in-use-bytes": self.in_use_bytes}
 
-    def _keep(self, file: DatabaseFile) -> None:
+    def _persist_size(self, file: DatabaseFile) -> None:
         if file != self._file:
             self._file = file
             batch = Batch()
@@ -91,7 +93,7 @@ class Database:
         self._alarms = alarms
 
 
-def _load(storage: Storage) -> DatabaseFile:
+def _load_size_record(storage: Storage) -> DatabaseFile:
     record = storage.get(FILE_KEY)
     try:
         return DatabaseFile() if record is None else msgspec.msgpack.decode(record, type=DatabaseFile)

@@ -1,7 +1,7 @@
 """A minimal HTTP client for forwarding requests to the PD leader and pinging other members.
 
 Each request has its own connection and an overall timeout, so a paused or dead member cannot block other requests.
-All failures raise `Unanswered`.
+All failures raise `MemberUnreachable`.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ import h11
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.wire import tls
 
-MAX_ANSWER = 256 << 20
-_HOP = {"connection", "content-length", "date", "keep-alive", "transfer-encoding"}
+MAX_RESPONSE_BYTES = 256 << 20
+_HOP_BY_HOP_HEADERS = {"connection", "content-length", "date", "keep-alive", "transfer-encoding"}
 
 
-class Unanswered(Exception):
+class MemberUnreachable(Exception):
     """The other member was unreachable or did not respond in time."""
 
 
-async def ask(address: tuple[str, int], request: HttpRequest, within_s: float) -> HttpResponse:
+async def send_request(address: tuple[str, int], request: HttpRequest, within_s: float) -> HttpResponse:
     """Send a request to the member at `address` and return the response."""
     try:
         async with asyncio.timeout(within_s):
@@ -32,12 +32,12 @@ async def ask(address: tuple[str, int], request: HttpRequest, within_s: float) -
             finally:
                 writer.close()
     except (OSError, TimeoutError, h11.ProtocolError) as error:
-        raise Unanswered(f"{address[0]}:{address[1]}: {error or type(error).__name__}") from error
+        raise MemberUnreachable(f"{address[0]}:{address[1]}: {error or type(error).__name__}") from error
 
 
 async def _exchange(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, request: HttpRequest) -> HttpResponse:
     connection = h11.Connection(h11.CLIENT)
-    headers = [(name, value) for name, value in request.headers.items() if name.lower() not in _HOP]
+    headers = [(name, value) for name, value in request.headers.items() if name.lower() not in _HOP_BY_HOP_HEADERS]
     headers += [("Connection", "close"), ("Content-Length", str(len(request.body)))]
     head = h11.Request(method=request.method, target=request.target, headers=headers)
     parts = (head, h11.Data(data=request.body), h11.EndOfMessage())
@@ -55,16 +55,20 @@ async def _exchange(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, 
             response = event
         elif isinstance(event, h11.Data):
             body += event.data
-            if len(body) > MAX_ANSWER:
+            if len(body) > MAX_RESPONSE_BYTES:
                 raise h11.RemoteProtocolError("the response is too large")
         elif isinstance(event, h11.EndOfMessage) and response is not None:
-            return _answer_of(response, bytes(body))
+            return _to_http_response(response, bytes(body))
         elif isinstance(event, h11.ConnectionClosed):
             raise h11.RemoteProtocolError("the connection was closed before the response was complete")
 
 
-def _answer_of(response: h11.Response, body: bytes) -> HttpResponse:
+def _to_http_response(response: h11.Response, body: bytes) -> HttpResponse:
     pairs = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in response.headers.raw_items()]
     kind = next((value for name, value in pairs if name.lower() == "content-type"), "")
-    kept = [(name, value) for name, value in pairs if name.lower() not in _HOP and name.lower() != "content-type"]
+    kept = [
+        (name, value)
+        for name, value in pairs
+        if name.lower() not in _HOP_BY_HOP_HEADERS and name.lower() != "content-type"
+    ]
     return HttpResponse(response.status_code, body, kind, tuple(kept))

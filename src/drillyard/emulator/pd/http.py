@@ -21,18 +21,18 @@ from drillyard.emulator.host.http import HttpRequest, HttpResponse, Router, erro
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.metrics import CONTENT_TYPE, Registry
 from drillyard.emulator.pd import audit
-from drillyard.emulator.pd.forward import Unanswered, ask
+from drillyard.emulator.pd.forward import MemberUnreachable, send_request
 from drillyard.emulator.pd.member import PdMember, split_url
-from drillyard.emulator.pd.routes.administration import AdminRoutes, is_audited
+from drillyard.emulator.pd.routes.administration import AdminRoutes, is_audit_enabled
 from drillyard.emulator.pd.routes.answers import (
     NOT_BOOTSTRAPPED,
-    Answer,
     ClusterHandler,
     Handler,
+    HandlerResult,
     HttpRefused,
     HttpRoute,
-    Routes,
-    answer_json,
+    RouteGroup,
+    json_response,
 )
 from drillyard.emulator.pd.routes.configuration import ConfigRoutes
 from drillyard.emulator.pd.routes.hotspots import HotspotRoutes
@@ -51,8 +51,8 @@ from drillyard.emulator.pd.routes.stores import StoreRoutes
 from drillyard.emulator.version import ETCD_VERSION
 from drillyard.wire.rpc import MAX_MESSAGE, Handlers
 
-FORWARD_S = 10.0
-LATE_ANSWER_S = 0.3
+FORWARD_TIMEOUT_S = 10.0
+LEADER_CHANGE_GRACE_S = 0.3
 CORS = (
     ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
     ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
@@ -67,30 +67,30 @@ class PdRouter(Router):
         """Return the body size limit for a path. etcd gateway paths get the gRPC limit plus base64 overhead."""
         return MAX_MESSAGE * 4 // 3 if target.startswith((b"/v3/", b"/v3beta/")) else super().max_body(target)
 
-    async def answer(self, request: HttpRequest) -> HttpResponse:
-        response = HttpResponse() if request.method == "OPTIONS" else await self._answer(request)
+    async def dispatch(self, request: HttpRequest) -> HttpResponse:
+        response = HttpResponse() if request.method == "OPTIONS" else await self._dispatch_or_redirect(request)
         own = [header for header in response.headers if not header[0].lower().startswith("access-control-")]
         return replace(response, headers=(*CORS, *own))
 
-    async def _answer(self, request: HttpRequest) -> HttpResponse:
+    async def _dispatch_or_redirect(self, request: HttpRequest) -> HttpResponse:
         """Dispatch the request, or redirect it if its path has empty, `.` or `..` segments (//pd/api/v1/health)."""
         path, mark, query = request.target.partition("?")
-        clean = _clean(path)
+        clean = _normalise_path(path)
         if clean == path or not path.startswith("/"):
-            return await super().answer(request)
+            return await super().dispatch(request)
         link = f'<a href="{html.escape(clean)}{mark}{html.escape(query)}">Moved Permanently</a>.\n\n'
         body = link.encode() if request.method in ("GET", "HEAD") else b""
         return HttpResponse(301, body, "text/html; charset=utf-8", (("Location", f"{clean}{mark}{query}"),))
 
 
-async def _ask_etcd(etcd: Callable[[], Handlers], request: HttpRequest) -> HttpResponse:
+async def _serve_etcd_gateway(etcd: Callable[[], Handlers], request: HttpRequest) -> HttpResponse:
     """Pass a request to etcd's JSON gateway, which is imported on first use."""
-    from drillyard.emulator.pd.services.etcd_gateway import answer
+    from drillyard.emulator.pd.services.etcd_gateway import handle_gateway_request
 
-    return await answer(etcd(), "/".join(request.params.values()), request)
+    return await handle_gateway_request(etcd(), "/".join(request.params.values()), request)
 
 
-def _clean(path: str) -> str:
+def _normalise_path(path: str) -> str:
     """Remove empty, `.` and `..` segments from a path, as Go's HTTP router does."""
     kept: list[str] = []
     for part in path.split("/"):
@@ -106,7 +106,7 @@ class PdHttp:
         self._member = member
         self._log = log
         self._metrics = metrics
-        self._route_groups: tuple[Routes, ...] = (
+        self._route_groups: tuple[RouteGroup, ...] = (
             MemberRoutes(member, started_s),
             ConfigRoutes(member),
             StoreRoutes(member),
@@ -124,46 +124,52 @@ class PdHttp:
             ResourceGroupRoutes(member),
         )
 
-    def router(self, hosts: tuple[str, ...], etcd: Callable[[], Handlers] = dict) -> Router:
+    def build_router(self, hosts: tuple[str, ...], etcd: Callable[[], Handlers] = dict) -> Router:
         """Build the HTTP router. `etcd` returns the gRPC handlers that etcd's JSON gateway calls."""
         router = PdRouter(hosts)
         for depth in range(1, 4):
             path = "/".join(f"{{part{place}}}" for place in range(depth))
             for version in ("v3", "v3beta"):
-                router.add("POST", f"/{version}/{path}", partial(_ask_etcd, etcd))
+                router.add("POST", f"/{version}/{path}", partial(_serve_etcd_gateway, etcd))
         router.add("GET", "/metrics", self._get_metrics)
-        router.add("GET", "/health", self._get_quorum)
+        router.add("GET", "/health", self._get_etcd_health)
         router.add("GET", "/version", self._get_etcd_version)
         for group in self._route_groups:
             for route in group.routes():
-                router.add(route.method, route.pattern, self._led(self._handler_of(route), audit.label_of(route)))
+                router.add(
+                    route.method,
+                    route.pattern,
+                    self._with_leader_forwarding(self._route_handler(route), audit.service_label(route)),
+                )
         return router
 
-    def _handler_of(self, route: HttpRoute) -> Handler:
+    def _route_handler(self, route: HttpRoute) -> Handler:
         if route.handler is not None:
             return route.handler
         assert route.cluster_handler is not None
-        return self._bootstrapped(route.cluster_handler)
+        return self._require_bootstrap(route.cluster_handler)
 
     # ---- forwarding to the leader ----
 
-    def _led(self, handler: Handler, audit_label: str) -> Callable[[HttpRequest], Awaitable[HttpResponse]]:
+    def _with_leader_forwarding(
+        self, handler: Handler, audit_label: str
+    ) -> Callable[[HttpRequest], Awaitable[HttpResponse]]:
         """Wrap a handler so that followers forward requests to the leader, unless the client allows a follower read."""
 
-        async def answer(request: HttpRequest) -> HttpResponse:
+        async def handle(request: HttpRequest) -> HttpResponse:
             member = self._member
             may_follow = request.method in ("GET", "HEAD") and "pd-allow-follower-handle" in request.headers
             if member.leadership is None and not may_follow:
                 return await self._forward(request)
-            if audit_label and is_audited(member.consensus.cluster.settings):
-                self._log.info("audit log", **{"service-info": audit.service_info(audit_label, request)})
+            if audit_label and is_audit_enabled(member.consensus.cluster.settings):
+                self._log.info("audit log", **{"service-info": audit.format_service_info(audit_label, request)})
             try:
                 answered = handler(request)
                 return answered if isinstance(answered, HttpResponse) else await answered
             except HttpRefused as refused:
                 return refused.response
 
-        return answer
+        return handle
 
     async def _forward(self, request: HttpRequest) -> HttpResponse:
         member = self._member
@@ -172,36 +178,38 @@ class PdHttp:
             return error_response("no leader", 503)
         if "pd-redirector" in request.headers:
             return error_response("[PD:apiutil:ErrRedirectToNotLeader]redirect to not leader", 500)
-        host, port = audit.origin_of(request)
+        host, port = audit.client_address(request)
         added = {"pd-redirector": member.options.name, "x-forwarded-for": host, "x-forwarded-port": port}
-        passed_on = replace(request, headers={**request.headers, **added})
-        asking = asyncio.ensure_future(ask(split_url(leader.client_urls[0]), passed_on, FORWARD_S))
-        losing = asyncio.ensure_future(self._until_led_by_another(leader.id))
+        forwarded_request = replace(request, headers={**request.headers, **added})
+        forwarding = asyncio.ensure_future(
+            send_request(split_url(leader.client_urls[0]), forwarded_request, FORWARD_TIMEOUT_S)
+        )
+        leader_change = asyncio.ensure_future(self._wait_for_leader_change(leader.id))
         try:
-            await asyncio.wait({asking, losing}, return_when=asyncio.FIRST_COMPLETED)
-            if not asking.done():  # this request may itself have caused the leader change
-                await asyncio.wait({asking}, timeout=LATE_ANSWER_S)
-            if asking.done():
-                return asking.result()
-        except Unanswered:
+            await asyncio.wait({forwarding, leader_change}, return_when=asyncio.FIRST_COMPLETED)
+            if not forwarding.done():  # this request may itself have caused the leader change
+                await asyncio.wait({forwarding}, timeout=LEADER_CHANGE_GRACE_S)
+            if forwarding.done():
+                return forwarding.result()
+        except MemberUnreachable:
             pass
         finally:
-            asking.cancel()
-            losing.cancel()
+            forwarding.cancel()
+            leader_change.cancel()
         return error_response("[PD:apiutil:ErrRedirect]redirect failed", 500)
 
-    async def _until_led_by_another(self, leader_id: int) -> None:
+    async def _wait_for_leader_change(self, leader_id: int) -> None:
         while (leader := self._member.leader()) is not None and leader.id == leader_id:
             await self._member.changed.wait()
 
-    def _bootstrapped(self, handler: ClusterHandler) -> Handler:
-        def answer(request: HttpRequest) -> Answer:
+    def _require_bootstrap(self, handler: ClusterHandler) -> Handler:
+        def handle(request: HttpRequest) -> HandlerResult:
             leadership = self._member.leadership
             if leadership is None or not self._member.consensus.cluster.bootstrapped:
-                return answer_json(NOT_BOOTSTRAPPED, 500)
+                return json_response(NOT_BOOTSTRAPPED, 500)
             return handler(request, leadership)
 
-        return answer
+        return handle
 
     # ---- endpoints served locally ----
 
@@ -213,7 +221,7 @@ class PdHttp:
         body = f'{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{minor}.0"}}'
         return HttpResponse(200, body.encode(), "application/json")
 
-    async def _get_quorum(self, request: HttpRequest) -> HttpResponse:
+    async def _get_etcd_health(self, request: HttpRequest) -> HttpResponse:
         """Serve etcd's /health endpoint. A member is healthy if it has a leader and no alarm is active."""
         is_healthy = self._member.consensus.leader != 0 and not self._member.consensus.cluster.etcd.alarms
         body = b'{"health":"true"}' if is_healthy else b'{"health":"false"}'

@@ -24,7 +24,7 @@ from google.protobuf.message import DecodeError
 
 from drillyard.emulator.host import flags
 from drillyard.emulator.host.logs import Logger
-from drillyard.emulator.host.member import NamedStop
+from drillyard.emulator.host.member import FatalServerError
 from drillyard.emulator.host.raft_codec import MalformedRecord
 from drillyard.emulator.host.storage import Batch, Storage
 from drillyard.emulator.pd.member import PdMemberIdentity, split_url
@@ -37,62 +37,66 @@ from drillyard.wire.rpc import Channel, RpcError
 from drillyard.wire.services import MEMBERS, PD
 
 IDENTITY_KEY = b"pd/identity"
-JOIN_S = 10.0  # same timeout as real PD
-CALL_S = 2.0
+JOIN_TIMEOUT_S = 10.0  # same timeout as real PD
+RPC_TIMEOUT_S = 2.0
 RETRY_S = 0.1
 
 
 def check_url(flag: str, url: str) -> None:
     scheme, separator, address = url.partition("://")
     if not separator or scheme not in ("http", "https") or "," in url:
-        flags.refuse(f"{flag} {url!r} is invalid", "use a single URL such as http://127.0.0.1:2379")
+        flags.raise_bad_flag(f"{flag} {url!r} is invalid", "use a single URL such as http://127.0.0.1:2379")
     try:
-        flags.address(address.rstrip("/"))
+        flags.parse_address(address.rstrip("/"))
     except ValueError as error:
-        flags.refuse(f"{flag} {url!r} is invalid", str(error))
+        flags.raise_bad_flag(f"{flag} {url!r} is invalid", str(error))
 
 
-def initial_members(text: str) -> dict[str, str]:
+def parse_initial_cluster(text: str) -> dict[str, str]:
     """Parse `--initial-cluster` into an ordered mapping from member name to peer URL."""
     members: dict[str, str] = {}
     for part in text.split(","):
         name, equals, url = part.strip().partition("=")
         if not equals or not name:
-            flags.refuse(f"--initial-cluster {text!r} is invalid", "use the format pd0=http://127.0.0.1:2380,pd1=...")
+            flags.raise_bad_flag(
+                f"--initial-cluster {text!r} is invalid", "use the format pd0=http://127.0.0.1:2380,pd1=..."
+            )
         check_url("--initial-cluster", url)
         if name in members or url in members.values():
-            flags.refuse(f"--initial-cluster lists {part.strip()} twice", "give each member a unique name and URL")
+            flags.raise_bad_flag(
+                f"--initial-cluster lists {part.strip()} twice", "give each member a unique name and URL"
+            )
         members[name] = url
     return members
 
 
-def member_id_of(peer_url: str, token: str) -> int:
+def derive_member_id(peer_url: str, token: str) -> int:
     """Derive a member ID as real PD does, from the first 8 bytes of the SHA-1 of the peer URL and token."""
     digest = hashlib.sha1(f"{peer_url}{token}".encode(), usedforsecurity=False).digest()
     return int.from_bytes(digest[:8], "big")
 
 
-def group_id_of(member_ids: Sequence[int]) -> int:
+def derive_group_id(member_ids: Sequence[int]) -> int:
     text = b"".join(member_id.to_bytes(8, "big") for member_id in sorted(member_ids))
     return int.from_bytes(hashlib.sha1(text, usedforsecurity=False).digest()[:8], "big")
 
 
-async def identity_of(options: PdOptions, storage: Storage, log: Logger) -> PdMemberIdentity:
+async def resolve_identity(options: PdOptions, storage: Storage, log: Logger) -> PdMemberIdentity:
     """Load or create this member's identity. A new member started with `--join` joins the cluster first."""
-    kept = _kept(storage)
+    kept = _load_identity(storage)
     if kept is not None and not kept.has_asked:
         if options.force_new_cluster and not kept.was_forced:
             kept.was_forced = True
-            _keep(storage, kept)
+            _persist_identity(storage, kept)
         if kept.joined_to or options.join or kept.was_forced:
-            return _known(options, kept)
-        return _founder(options, kept)
+            return _identity_from_record(options, kept)
+        return _founder_identity(options, kept)
     if options.join:
-        return await _joined(options, storage, log, kept or _draft(options, storage))
-    return _founder(options, _found(options, storage))
+        return await _join_cluster(options, storage, log, kept or _create_join_record(options, storage))
+    return _founder_identity(options, _create_founder_record(options, storage))
 
 
-def _kept(storage: Storage) -> drillpb.PdIdentity | None:
+def _load_identity(storage: Storage) -> drillpb.PdIdentity | None:
     record = storage.get(IDENTITY_KEY)
     if record is None:
         return None
@@ -102,7 +106,7 @@ def _kept(storage: Storage) -> drillpb.PdIdentity | None:
         raise MalformedRecord("cannot decode the member identity record") from error
 
 
-def _keep(storage: Storage, record: drillpb.PdIdentity) -> drillpb.PdIdentity:
+def _persist_identity(storage: Storage, record: drillpb.PdIdentity) -> drillpb.PdIdentity:
     batch = Batch()
     batch.put(IDENTITY_KEY, record.SerializeToString())
     storage.write(batch)
@@ -113,86 +117,90 @@ def _keep(storage: Storage, record: drillpb.PdIdentity) -> drillpb.PdIdentity:
 # ---- founding members ----
 
 
-def _founders(options: PdOptions) -> dict[int, drillpb.PdMember]:
+def _founding_members(options: PdOptions) -> dict[int, drillpb.PdMember]:
     token = options.initial_cluster_token
     return {
-        member_id_of(url, token): drillpb.PdMember(id=member_id_of(url, token), name=name, peer_urls=[url])
-        for name, url in initial_members(options.initial_cluster).items()
+        derive_member_id(url, token): drillpb.PdMember(id=derive_member_id(url, token), name=name, peer_urls=[url])
+        for name, url in parse_initial_cluster(options.initial_cluster).items()
     }
 
 
 def _own_id(options: PdOptions) -> int:
-    return next(member_id for member_id, record in _founders(options).items() if record.name == options.name)
+    return next(member_id for member_id, record in _founding_members(options).items() if record.name == options.name)
 
 
-def _found(options: PdOptions, storage: Storage) -> drillpb.PdIdentity:
-    founders = _founders(options)
+def _create_founder_record(options: PdOptions, storage: Storage) -> drillpb.PdIdentity:
+    founders = _founding_members(options)
     record = drillpb.PdIdentity(
         member_id=_own_id(options),
         name=options.name,
         incarnation=environment.random().getrandbits(63),
-        group_id=group_id_of(tuple(founders)),
+        group_id=derive_group_id(tuple(founders)),
         first_members={each.name: member_id for member_id, each in founders.items()},
     )
-    return _keep(storage, record)
+    return _persist_identity(storage, record)
 
 
-def _founder(options: PdOptions, kept: drillpb.PdIdentity) -> PdMemberIdentity:
+def _founder_identity(options: PdOptions, kept: drillpb.PdIdentity) -> PdMemberIdentity:
     """Return a founding member's identity, after checking that its flags match the persisted record."""
-    founders, own_id = _founders(options), _own_id(options)
-    if (kept.member_id, kept.group_id) != (own_id, group_id_of(tuple(founders))):
+    founders, own_id = _founding_members(options), _own_id(options)
+    if (kept.member_id, kept.group_id) != (own_id, derive_group_id(tuple(founders))):
         members = ", ".join(sorted(kept.first_members))
-        raise NamedStop(
+        raise FatalServerError(
             f"{options.data_dir} belongs to member {kept.name} ({kept.member_id}) in cluster [{members}], but the "
             f"flags specify {options.name} ({own_id}) in [{', '.join(each.name for each in founders.values())}]",
             "use the member's original --name, --initial-cluster and peer URLs, or an empty --data-dir",
         )
-    return PdMemberIdentity(_own(options, kept), kept.group_id, founders)
+    return PdMemberIdentity(_build_member_record(options, kept), kept.group_id, founders)
 
 
 # ---- joining members ----
 
 
-def _known(options: PdOptions, kept: drillpb.PdIdentity) -> PdMemberIdentity:
+def _identity_from_record(options: PdOptions, kept: drillpb.PdIdentity) -> PdMemberIdentity:
     """Build an existing member's identity from its persisted record. Only the URLs come from the flags."""
     if kept.name != options.name:
-        raise NamedStop(
+        raise FatalServerError(
             f"{options.data_dir} belongs to member {kept.name}, but --name is {options.name}",
             "use the member's original --name, or an empty --data-dir",
         )
     first = sorted(kept.first_members.items())
     founders = {member_id: drillpb.PdMember(id=member_id, name=name) for name, member_id in first}
-    return PdMemberIdentity(_own(options, kept), kept.group_id, founders, {each.id: each for each in kept.joined_to})
+    return PdMemberIdentity(
+        _build_member_record(options, kept), kept.group_id, founders, {each.id: each for each in kept.joined_to}
+    )
 
 
-def _draft(options: PdOptions, storage: Storage) -> drillpb.PdIdentity:
+def _create_join_record(options: PdOptions, storage: Storage) -> drillpb.PdIdentity:
     incarnation = environment.random().getrandbits(63)
-    member_id = member_id_of(
+    member_id = derive_member_id(
         options.advertise_peer_urls, f"{options.initial_cluster_token}{environment.now_ns()}{incarnation}"
     )
     record = drillpb.PdIdentity(member_id=member_id, name=options.name, incarnation=incarnation, has_asked=True)
-    return _keep(storage, record)
+    return _persist_identity(storage, record)
 
 
-async def _joined(options: PdOptions, storage: Storage, log: Logger, draft: drillpb.PdIdentity) -> PdMemberIdentity:
+async def _join_cluster(
+    options: PdOptions, storage: Storage, log: Logger, draft: drillpb.PdIdentity
+) -> PdMemberIdentity:
     endpoints = options.join.split(",")
     if options.advertise_client_urls in endpoints:
-        raise NamedStop("join self is forbidden", "point --join at another member of the running cluster")
+        raise FatalServerError("join self is forbidden", "point --join at another member of the running cluster")
     if draft.name != options.name:
-        raise NamedStop(
+        raise FatalServerError(
             f"{options.data_dir} holds an unfinished attempt to join as {draft.name}, but --name is {options.name}",
             "use the member's original --name, or an empty --data-dir",
         )
-    request = drillpb.JoinRequest(member=_own(options, draft))
+    request = drillpb.JoinRequest(member=_build_member_record(options, draft))
     log.info("joining a cluster", endpoints=options.join, member_id=draft.member_id)
-    answer = await _ask_to_join(endpoints, request)
+    answer = await _join_via_leader(endpoints, request)
     if answer.refusal:
         fix = (
             "restore the member's data directory, or use a different --name"
             if answer.refusal == SAME_NAME
-            else _FIX_JOIN
+            else _JOIN_HINT
         )
-        raise NamedStop(answer.refusal, fix)
+        raise FatalServerError(answer.refusal, fix)
     record = drillpb.PdIdentity(
         member_id=draft.member_id,
         name=draft.name,
@@ -201,35 +209,35 @@ async def _joined(options: PdOptions, storage: Storage, log: Logger, draft: dril
         first_members={each.name: each.id for each in answer.founders},
         joined_to=answer.members,
     )
-    return _known(options, _keep(storage, record))
+    return _identity_from_record(options, _persist_identity(storage, record))
 
 
-_FIX_JOIN = "check that PD's /members and /health APIs show every member as healthy, then restart this member"
+_JOIN_HINT = "check that PD's /members and /health APIs show every member as healthy, then restart this member"
 
 
-async def _ask_to_join(endpoints: Sequence[str], request: drillpb.JoinRequest) -> drillpb.JoinResponse:
-    """Find the leader and send it the join request. Raises `NamedStop` if no leader responds in time."""
+async def _join_via_leader(endpoints: Sequence[str], request: drillpb.JoinRequest) -> drillpb.JoinResponse:
+    """Find the leader and send it the join request. Raises `FatalServerError` if no leader responds in time."""
     loop = asyncio.get_running_loop()
-    deadline, trouble = loop.time() + JOIN_S, "no member reported a leader"
+    deadline, last_error = loop.time() + JOIN_TIMEOUT_S, "no member reported a leader"
     while loop.time() < deadline:
-        leaders = [await _leader_at(endpoint) for endpoint in endpoints]
+        leaders = [await _query_leader_url(endpoint) for endpoint in endpoints]
         for url in dict.fromkeys(url for url in leaders if url):
             try:
-                return await _call(url, request)
+                return await _send_join_request(url, request)
             except RpcError as error:
-                trouble = str(error)
+                last_error = str(error)
         await asyncio.sleep(RETRY_S)
-    raise NamedStop(
-        f"cannot join the cluster at {','.join(endpoints)}: context deadline exceeded ({trouble})",
+    raise FatalServerError(
+        f"cannot join the cluster at {','.join(endpoints)}: context deadline exceeded ({last_error})",
         "set --join to the client URLs of running members that have a leader",
     )
 
 
-async def _leader_at(endpoint: str) -> str:
+async def _query_leader_url(endpoint: str) -> str:
     """Query an endpoint for the leader's client URL. Return "" if the query fails or there is no leader."""
     channel = Channel(*split_url(endpoint))
     try:
-        answer = await channel.unary(PD.GetMembers, pdpb.GetMembersRequest(), timeout_s=CALL_S)
+        answer = await channel.unary(PD.GetMembers, pdpb.GetMembersRequest(), timeout_s=RPC_TIMEOUT_S)
     except RpcError:
         return ""
     finally:
@@ -237,15 +245,15 @@ async def _leader_at(endpoint: str) -> str:
     return answer.leader.client_urls[0] if answer.leader.client_urls else ""
 
 
-async def _call(url: str, request: drillpb.JoinRequest) -> drillpb.JoinResponse:
+async def _send_join_request(url: str, request: drillpb.JoinRequest) -> drillpb.JoinResponse:
     channel = Channel(*split_url(url))
     try:
-        return await channel.unary(MEMBERS.Join, request, timeout_s=JOIN_S)
+        return await channel.unary(MEMBERS.Join, request, timeout_s=JOIN_TIMEOUT_S)
     finally:
         channel.close()
 
 
-def _own(options: PdOptions, record: drillpb.PdIdentity) -> drillpb.PdMember:
+def _build_member_record(options: PdOptions, record: drillpb.PdIdentity) -> drillpb.PdMember:
     """Build the record that this member publishes to the cluster."""
     return drillpb.PdMember(
         id=record.member_id,

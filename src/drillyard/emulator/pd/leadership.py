@@ -20,7 +20,7 @@ from msgspec import Struct, field
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.pd import time_lines
 from drillyard.emulator.pd.consensus import Consensus
-from drillyard.emulator.pd.upkeep import Upkeep
+from drillyard.emulator.pd.upkeep import EtcdMaintenance
 from drillyard.emulator.placement.config import CurrentSettings
 from drillyard.emulator.placement.coordinator import (
     ID_WINDOW,
@@ -30,24 +30,24 @@ from drillyard.emulator.placement.coordinator import (
     CoordinatorOutput,
     LeadershipStart,
     Proposal,
-    first_command,
-    start_of,
+    build_lead_command,
+    read_leadership_start,
 )
-from drillyard.emulator.placement.departures import Departures
-from drillyard.emulator.placement.events import Events
-from drillyard.emulator.placement.hotspots import HotPeers
+from drillyard.emulator.placement.departures import StoreRemovalTracker
+from drillyard.emulator.placement.events import PdEventCounters
+from drillyard.emulator.placement.hotspots import HotPeerCache
 from drillyard.emulator.placement.outcomes import CommandOutcome, CommandRefused, Refusal
 from drillyard.emulator.placement.placement import Placement
-from drillyard.emulator.placement.reports import Reports
-from drillyard.emulator.placement.timestamps import Oracle, Stamp
+from drillyard.emulator.placement.reports import HeartbeatCache
+from drillyard.emulator.placement.timestamps import TimestampOracle, TsoTimestamp
 from drillyard.emulator.raft.types import RaftNotLeader
 from drillyard.wire import drillpb, metapb, pdpb
 
 TSO_RESERVE_MS = 1000
 JET_LAG_MS = 150
 TICK_S = 0.2
-UPDATES_A_TICK = 4  # real PD checks its clock every 50 ms
-STORE_STREAM_RESPONSES = 1024  # maximum queued responses per store, as in real PD
+TSO_UPDATES_PER_TICK = 4  # real PD checks its clock every 50 ms
+STORE_STREAM_CAPACITY = 1024  # maximum queued responses per store, as in real PD
 
 
 class WallClock(Struct, frozen=True):
@@ -67,7 +67,7 @@ class MemberContext(Struct, frozen=True):
     settings: CurrentSettings
     clock: WallClock
     log: Logger
-    events: Events = field(default_factory=Events)
+    events: PdEventCounters = field(default_factory=PdEventCounters)
 
 
 class StoreStream:
@@ -78,7 +78,7 @@ class StoreStream:
     """
 
     def __init__(self) -> None:
-        self.queue: asyncio.Queue[pdpb.RegionHeartbeatResponse] = asyncio.Queue(STORE_STREAM_RESPONSES)
+        self.queue: asyncio.Queue[pdpb.RegionHeartbeatResponse] = asyncio.Queue(STORE_STREAM_CAPACITY)
 
     def put(self, response: pdpb.RegionHeartbeatResponse) -> bool:
         """Enqueue a response. Return False if the queue is full."""
@@ -97,29 +97,29 @@ class PdLeadership:
         self.events = self.coordinator.events = context.events
         self.events.timestamps["save"] += 1  # the leader's first log entry saved a timestamp bound
         self.ended = asyncio.Event()
-        self.upkeep = Upkeep(consensus, context.settings.options, self.clock.now_ns)
+        self.upkeep = EtcdMaintenance(consensus, context.settings.options, self.clock.now_ns)
         # called to step down when NOSPACE prevents saving the timestamp bound
         self.on_no_space: Callable[[], None] = lambda: None
         self._log = context.log
-        self._log_ids(start.ids[1])
-        self._oracle = Oracle(start.first_ms, start.bound_ms)
-        self._more_ids: asyncio.Future[CommandOutcome] | None = None
-        self._more_time: asyncio.Future[CommandOutcome] | None = None
+        self._log_id_range(start.ids[1])
+        self._oracle = TimestampOracle(start.first_ms, start.bound_ms)
+        self._id_range_proposal: asyncio.Future[CommandOutcome] | None = None
+        self._tso_bound_proposal: asyncio.Future[CommandOutcome] | None = None
         self._store_streams: dict[int, StoreStream] = {}
         self._tick_soon = asyncio.Event()
-        self._ticking = asyncio.get_running_loop().create_task(self._tick())
-        self._ticking.add_done_callback(_raise_alarm)
+        self._tick_task = asyncio.get_running_loop().create_task(self._tick_loop())
+        self._tick_task.add_done_callback(_report_tick_crash)
 
     @property
-    def reports(self) -> Reports:
+    def reports(self) -> HeartbeatCache:
         return self.coordinator.reports
 
     @property
-    def hot(self) -> dict[str, HotPeers]:
+    def hot_peers(self) -> dict[str, HotPeerCache]:
         return {"write": self.coordinator.written, "read": self.coordinator.read}
 
     @property
-    def departures(self) -> Departures:
+    def departures(self) -> StoreRemovalTracker:
         return self.coordinator.departures
 
     @property
@@ -128,16 +128,16 @@ class PdLeadership:
 
     def end(self) -> None:
         self.ended.set()
-        self._ticking.cancel()
+        self._tick_task.cancel()
 
-    def _see_that_it_goes_on(self) -> None:
+    def _raise_if_ended(self) -> None:
         """Raise `RaftNotLeader` if this leadership term has ended, even if the member has since been re-elected."""
         if self.ended.is_set():
             raise RaftNotLeader(self.consensus.leader)
 
     # ---- coordinator output ----
 
-    def carry_out(self) -> None:
+    def flush_output(self) -> None:
         """Process the coordinator's pending log lines, proposals and store messages.
 
         Call this after any call that may have changed the coordinator's state.
@@ -148,44 +148,44 @@ class PdLeadership:
         for proposal in output.proposals:
             answer = self.consensus.submit(proposal.command)
             if proposal.command.HasField("allot_ids"):
-                self._more_ids = answer
-            answer.add_done_callback(partial(self._settle, proposal))
+                self._id_range_proposal = answer
+            answer.add_done_callback(partial(self._on_proposal_done, proposal))
         for send in output.sends:
             if (store_stream := self._store_streams.get(send.store_id)) is not None:
                 status = "ok" if store_stream.put(send.response) else "err"
-                self.events.message(self.consensus.cluster.stores.get(send.store_id), "push", status)
+                self.events.count_message(self.consensus.cluster.stores.get(send.store_id), "push", status)
         if output.wants_tick:
             self._tick_soon.set()
 
-    def _settle(self, proposal: Proposal, answer: asyncio.Future[CommandOutcome]) -> None:
-        if answer is self._more_ids:
-            self._more_ids = None
+    def _on_proposal_done(self, proposal: Proposal, answer: asyncio.Future[CommandOutcome]) -> None:
+        if answer is self._id_range_proposal:
+            self._id_range_proposal = None
         if answer.exception() is not None:
             # Losing leadership closes the heartbeat streams, so the stores will report again to the next leader.
-            self.coordinator.drop(proposal)
+            self.coordinator.on_proposal_dropped(proposal)
         elif not self.ended.is_set():
             if proposal.command.HasField("allot_ids"):
-                self._log_ids(answer.result().value)
-            self.coordinator.settle(proposal, answer.result(), self.clock.now_ns())
-            self.carry_out()
+                self._log_id_range(answer.result().value)
+            self.coordinator.on_proposal_applied(proposal, answer.result(), self.clock.now_ns())
+            self.flush_output()
 
     # ---- ids ----
 
-    async def ids(self, count: int) -> list[int]:
+    async def allocate_ids(self, count: int) -> list[int]:
         """Allocate `count` unique IDs in increasing order. IDs are never reused."""
         taken: list[int] = []
         while len(taken) < count:
-            self._see_that_it_goes_on()
-            if fresh := self.coordinator.take_id():
+            self._raise_if_ended()
+            if fresh := self.coordinator.allocate_id():
                 taken.append(fresh)
                 continue
-            self.carry_out()
-            if self._more_ids is not None:
-                await _settled(self._more_ids)
-        self.carry_out()
+            self.flush_output()
+            if self._id_range_proposal is not None:
+                await _wait_for_shared_future(self._id_range_proposal)
+        self.flush_output()
         return taken
 
-    def _log_ids(self, end: int) -> None:
+    def _log_id_range(self, end: int) -> None:
         """Log a newly reserved ID range. The PD recovery procedure reads the highest ID from this log line."""
         window = {"new-end": end - 1, "new-base": end - 1 - ID_WINDOW}
         self._log.info("idAllocator allocates a new id", **window, label="idalloc", **{"check-curr-end": True})
@@ -196,50 +196,50 @@ class PdLeadership:
     def last_physical_ms(self) -> int:
         return self._oracle.physical_ms
 
-    async def timestamp(self, count: int) -> Stamp:
-        await self.consensus.confirm()
+    async def allocate_timestamp(self, count: int) -> TsoTimestamp:
+        await self.consensus.confirm_leadership()
         while True:
-            self._see_that_it_goes_on()
+            self._raise_if_ended()
             now_ms = self.clock.now_ms()
-            stamp = self._oracle.grant(count, now_ms)
+            stamp = self._oracle.allocate(count, now_ms)
             if stamp is None:
-                await _settled(self._raise_bound(now_ms))
+                await _wait_for_shared_future(self._extend_tso_bound(now_ms))
                 continue
-            if stamp.physical <= now_ms and self._oracle.is_short(now_ms, TSO_RESERVE_MS):
-                self._raise_bound(now_ms)
+            if stamp.physical <= now_ms and self._oracle.is_near_bound(now_ms, TSO_RESERVE_MS):
+                self._extend_tso_bound(now_ms)
             return stamp
 
-    async def reset_timestamp(self, stamp: Stamp, most_ms: int) -> str:
+    async def reset_timestamp(self, stamp: TsoTimestamp, most_ms: int) -> str:
         """Advance the allocator to a client-supplied timestamp, for example after a restore.
 
         Returns an error message, or "" on success.
         """
-        await self.consensus.confirm()
-        refusal = self._oracle.refusal(stamp, self.clock.now_ms(), most_ms)
+        await self.consensus.confirm_leadership()
+        refusal = self._oracle.find_reset_error(stamp, self.clock.now_ms(), most_ms)
         if not refusal:
             bound_ms = stamp.physical + TSO_WINDOW_MS
             outcome = await self.consensus.submit(drillpb.PdCommand(raise_bound_ms=bound_ms))
             if outcome.refusal is not None:
                 return outcome.refusal.message
             self._oracle.raise_bound(outcome.value)
-            self._oracle.go_on_from(stamp)
+            self._oracle.advance_past(stamp)
         return refusal
 
-    def _raise_bound(self, now_ms: int) -> asyncio.Future[CommandOutcome]:
-        if self._more_time is None:
-            bound_ms = self._oracle.wanted_bound(now_ms, TSO_WINDOW_MS)
-            self._more_time = self.consensus.submit(drillpb.PdCommand(raise_bound_ms=bound_ms))
-            self._more_time.add_done_callback(partial(self._take_bound, now_ms))
-        return self._more_time
+    def _extend_tso_bound(self, now_ms: int) -> asyncio.Future[CommandOutcome]:
+        if self._tso_bound_proposal is None:
+            bound_ms = self._oracle.next_bound(now_ms, TSO_WINDOW_MS)
+            self._tso_bound_proposal = self.consensus.submit(drillpb.PdCommand(raise_bound_ms=bound_ms))
+            self._tso_bound_proposal.add_done_callback(partial(self._on_tso_bound_saved, now_ms))
+        return self._tso_bound_proposal
 
-    def _take_bound(self, asked_ms: int, answer: asyncio.Future[CommandOutcome]) -> None:
+    def _on_tso_bound_saved(self, asked_ms: int, answer: asyncio.Future[CommandOutcome]) -> None:
         """Handle the result of saving a new timestamp upper bound.
 
         Real PD's physical time does not advance during the save, so a slow save is logged as a clock offset.
         """
-        self._more_time = None
+        self._tso_bound_proposal = None
         if (lag_ms := self.clock.now_ms() - asked_ms) > JET_LAG_MS:
-            time_lines.log_lag(self._log, lag_ms)
+            time_lines.log_clock_offset(self._log, lag_ms)
         if answer.exception() is not None:
             return
         if answer.result().refusal is None:
@@ -250,7 +250,7 @@ class PdLeadership:
             time_lines.log_no_space(self._log, self.settings.options.name)
             self.on_no_space()
 
-    def _follow_clock(self) -> None:
+    def _update_physical_time(self) -> None:
         """Advance the physical time and save the timestamp bound in the background.
 
         Real PD does this continuously. The emulator does it only when the effect is observable, which is during a
@@ -258,30 +258,30 @@ class PdLeadership:
         """
         now_ms = self.clock.now_ms()
         if self._oracle.physical_ms - now_ms > TSO_WINDOW_MS:  # a smaller gap is normal after a leader change
-            self.events.timestamps["system_time_slow"] += UPDATES_A_TICK
+            self.events.timestamps["system_time_slow"] += TSO_UPDATES_PER_TICK
         if (self.clock.offset_ns() or self.consensus.cluster.etcd.alarms) and not self._oracle.advance(now_ms):
-            self._raise_bound(now_ms)
+            self._extend_tso_bound(now_ms)
 
     # ---- stores ----
 
-    def state_of(self, store: metapb.Store) -> str:
-        return self.coordinator.state_of(store, self.clock.now_ns())
+    def store_state(self, store: metapb.Store) -> str:
+        return self.coordinator.store_state(store, self.clock.now_ns())
 
     def on_store_heartbeat(self, stats: pdpb.StoreStats) -> Refusal | None:
         """Process a store heartbeat. Return the reason if it is rejected, otherwise None."""
         refusal = self.coordinator.on_store_heartbeat(stats, self.clock.now_ns())
-        self.carry_out()
+        self.flush_output()
         return refusal
 
     def recovery_plan(self, request: pdpb.StoreHeartbeatRequest) -> pdpb.RecoveryPlan | None:
         plan = self.coordinator.recovery_plan(request, self.clock.now_ns())
-        self.carry_out()
+        self.flush_output()
         return plan
 
-    def bind(self, store_id: int, store_stream: StoreStream) -> None:
+    def bind_stream(self, store_id: int, store_stream: StoreStream) -> None:
         """Route the store's messages to this stream, and acknowledge its heartbeat with an empty response."""
         self._store_streams[store_id] = store_stream
-        self.events.heartbeat(self.consensus.cluster.stores.get(store_id), "bind")
+        self.events.count_heartbeat(self.consensus.cluster.stores.get(store_id), "bind")
         greeting = pdpb.RegionHeartbeatResponse()
         greeting.header.cluster_id = self.consensus.cluster.cluster_id
         store_stream.put(greeting)
@@ -289,9 +289,9 @@ class PdLeadership:
     def count_keep_alive(self, store_stream: StoreStream) -> None:
         for store_id, bound in self._store_streams.items():
             if bound is store_stream:
-                self.events.message(self.consensus.cluster.stores.get(store_id), "keepalive")
+                self.events.count_message(self.consensus.cluster.stores.get(store_id), "keepalive")
 
-    def unbind(self, store_stream: StoreStream) -> None:
+    def unbind_stream(self, store_stream: StoreStream) -> None:
         for store_id in [each for each, bound in self._store_streams.items() if bound is store_stream]:
             del self._store_streams[store_id]
 
@@ -300,12 +300,12 @@ class PdLeadership:
     def on_region_heartbeat(self, request: pdpb.RegionHeartbeatRequest) -> None:
         """Process a region heartbeat and send any resulting scheduling steps to the region leader's store.
 
-        The caller must first register that store's stream with `bind`.
+        The caller must first register that store's stream with `bind_stream`.
         """
         self.coordinator.on_region_heartbeat(request, self.clock.now_ns())
-        self.carry_out()
+        self.flush_output()
 
-    async def _tick(self) -> None:
+    async def _tick_loop(self) -> None:
         """Run the leader's periodic work, yielding to the event loop between batches."""
         while True:
             with contextlib.suppress(TimeoutError):
@@ -313,34 +313,34 @@ class PdLeadership:
                     await self._tick_soon.wait()
             self._tick_soon.clear()
             self.upkeep.tick()
-            self._follow_clock()
+            self._update_physical_time()
             while self.coordinator.tick(self.clock.now_ns()):
-                self.carry_out()
+                self.flush_output()
                 await asyncio.sleep(0)  # yield to the event loop
-            self.carry_out()
+            self.flush_output()
 
 
-async def _settled(answer: asyncio.Future[CommandOutcome]) -> None:
+async def _wait_for_shared_future(answer: asyncio.Future[CommandOutcome]) -> None:
     """Wait for a shared future and its done callbacks. Cancelling the wait does not cancel the future."""
     await asyncio.shield(answer)
     await asyncio.sleep(0)  # let the done callbacks run, or the caller would spin on the completed future
 
 
-def _raise_alarm(task: asyncio.Task[None]) -> None:
+def _report_tick_crash(task: asyncio.Task[None]) -> None:
     """Report a crash of the tick task. Otherwise the leader would look healthy but never schedule again."""
     if not task.cancelled() and (error := task.exception()) is not None:
         task.get_loop().call_exception_handler({"message": "region scheduling crashed", "exception": error})
 
 
-async def begin(consensus: Consensus, clock: WallClock, candidate: Candidate) -> LeadershipStart:
+async def begin_leadership(consensus: Consensus, clock: WallClock, candidate: Candidate) -> LeadershipStart:
     """Commit the log entry that makes this member the PD leader.
 
     Raises an exception if the entry is rejected or the member loses Raft leadership.
     """
     term = consensus.term
-    outcome = await consensus.submit(first_command(candidate, term, clock.now_ms()))
+    outcome = await consensus.submit(build_lead_command(candidate, term, clock.now_ms()))
     if consensus.term != term:
         raise RaftNotLeader(consensus.leader)
     if outcome.refusal is not None:
         raise CommandRefused(outcome.refusal)
-    return start_of(outcome, consensus.cluster)
+    return read_leadership_start(outcome, consensus.cluster)

@@ -22,16 +22,29 @@ from msgspec import Struct, field
 
 from drillyard.emulator.pd import time_lines
 from drillyard.emulator.pd.consensus import Consensus
-from drillyard.emulator.pd.database import Database
-from drillyard.emulator.pd.leadership import JET_LAG_MS, TICK_S, MemberContext, PdLeadership, WallClock, begin
-from drillyard.emulator.pd.upkeep import Upkeep
+from drillyard.emulator.pd.database import EtcdDatabase
+from drillyard.emulator.pd.leadership import (
+    JET_LAG_MS,
+    TICK_S,
+    MemberContext,
+    PdLeadership,
+    WallClock,
+    begin_leadership,
+)
+from drillyard.emulator.pd.upkeep import EtcdMaintenance
 from drillyard.emulator.placement import etcd_keys
 from drillyard.emulator.placement.coordinator import Candidate, LeadershipStart
-from drillyard.emulator.placement.events import Events
-from drillyard.emulator.placement.membership import REMOVED, Membership, join_mistake, removal_mistake, successor
+from drillyard.emulator.placement.events import PdEventCounters
+from drillyard.emulator.placement.membership import (
+    REMOVED,
+    Membership,
+    find_join_error,
+    find_preferred_leader,
+    find_removal_error,
+)
 from drillyard.emulator.placement.outcomes import CommandRefused
-from drillyard.emulator.placement.published import number_at
-from drillyard.emulator.placement.replication import Undetermined
+from drillyard.emulator.placement.published import read_uint64
+from drillyard.emulator.placement.replication import UndeterminedOutcome
 from drillyard.emulator.raft.types import ChangeKind, MemberChange, ProposalDropped
 from drillyard.wire import drillpb, pdpb
 from drillyard.wire.rpc import Channel, RpcError, Status
@@ -39,11 +52,11 @@ from drillyard.wire.services import MEMBERS
 
 INTRODUCE_EVERY_S = 0.1
 INTRODUCE_TIMEOUT_S = 1.0
-MEET_EVERY_S = 0.02
-ASK_EVERY_S = 1.0
-LEAVE_S = 0.5
-HAND_OVER_S = 5.0
-CAMPAIGN_TICKS = 5  # ticks between log lines about a failing campaign
+QUORUM_POLL_INTERVAL_S = 0.02
+LEADERLESS_POLL_INTERVAL_S = 1.0
+REMOVAL_GRACE_S = 0.5
+LEADER_TRANSFER_TIMEOUT_S = 5.0
+CAMPAIGN_LOG_INTERVAL_TICKS = 5  # ticks between log lines about a failing campaign
 NO_LEADER = "[PD:member:ErrEtcdLeaderNotFound]etcd leader not found"
 
 
@@ -66,7 +79,7 @@ class PdMemberIdentity(Struct, frozen=True):
 
 class PdMember:
     def __init__(
-        self, identity: PdMemberIdentity, consensus: Consensus, database: Database, context: MemberContext
+        self, identity: PdMemberIdentity, consensus: Consensus, database: EtcdDatabase, context: MemberContext
     ) -> None:
         self.database = database
         self.identity = identity
@@ -74,7 +87,7 @@ class PdMember:
         self.settings = context.settings
         self.options = context.settings.options
         self.leadership: PdLeadership | None = None
-        self.upkeep: Upkeep | None = None  # set only while this member is the etcd leader
+        self.upkeep: EtcdMaintenance | None = None  # set only while this member is the etcd leader
         self.changed = asyncio.Event()  # set, then replaced, whenever the known leader may have changed
         self.applied = asyncio.Event()  # set, then replaced, after each batch of applied entries
         self.on_applied: list[Callable[[], None]] = []
@@ -85,33 +98,33 @@ class PdMember:
         self._log = context.log
         self._fresh_cluster_id = 0
         self._read_cluster_id = 0
-        self._taking_over: asyncio.Task[None] | None = None
-        self._introducing: asyncio.Task[None] | None = None
+        self._campaign_task: asyncio.Task[None] | None = None
+        self._publish_task: asyncio.Task[None] | None = None
         self._seen_leader = 0
         self._seen_term = 0  # term of the latest PD leader campaign, successful or not
-        self._asking: asyncio.Task[None] | None = None
-        self._watching: asyncio.Task[None] | None = None
+        self._poll_task: asyncio.Task[None] | None = None
+        self._priority_task: asyncio.Task[None] | None = None
         self._last_leader: drillpb.PdMember | None = None
         self.is_removed = False
 
     def start(self, fresh_cluster_id: int) -> None:
         self._fresh_cluster_id = fresh_cluster_id
-        self.consensus.on_change = self._on_change
+        self.consensus.on_change = self._on_role_change
         self.consensus.on_apply = self._on_apply
         loop = asyncio.get_running_loop()
-        self._introducing = loop.create_task(self._introduce_until_known())
-        self._watching = loop.create_task(self._watch_priorities())
-        self._asking = loop.create_task(self._ask_while_leaderless())
+        self._publish_task = loop.create_task(self._publish_own_record())
+        self._priority_task = loop.create_task(self._watch_priorities())
+        self._poll_task = loop.create_task(self._poll_while_leaderless())
 
     def close(self) -> None:
         self._lose_leadership()
-        for task in (self._introducing, self._asking, self._watching):
+        for task in (self._publish_task, self._poll_task, self._priority_task):
             if task is not None:
                 task.cancel()
         self.consensus.close()
 
     @property
-    def events(self) -> Events:
+    def events(self) -> PdEventCounters:
         return self._context.events
 
     @property
@@ -130,7 +143,7 @@ class PdMember:
             self.events.jumps_back += 1
             time_lines.log_jump_back(self._log, now_ms - by_ms)
         elif self.leadership and (lag_ms := min(by_ms, now_ms - self.leadership.last_physical_ms)) > JET_LAG_MS:
-            time_lines.log_lag(self._log, lag_ms)
+            time_lines.log_clock_offset(self._log, lag_ms)
 
     # ---- member and leader lookup ----
 
@@ -144,23 +157,23 @@ class PdMember:
         if self._read_cluster_id or not consensus.leader:
             return
         if cluster.lead.term == consensus.term and consensus.applied >= consensus.commit:
-            self._read_cluster_id = number_at(cluster.etcd.store, etcd_keys.CLUSTER_ID) or cluster.cluster_id
+            self._read_cluster_id = read_uint64(cluster.etcd.store, etcd_keys.CLUSTER_ID) or cluster.cluster_id
             self._log.info("init cluster id", **{"cluster-id": self._read_cluster_id})
 
-    def records(self) -> list[drillpb.PdMember]:
+    def member_records(self) -> list[drillpb.PdMember]:
         """Return the latest known record of each member, sorted by ID."""
         cluster = self.consensus.cluster
         known = {**self.identity.first, **self.identity.joined_to, **self.consensus.introduced, **cluster.members}
         return [known[member_id] for member_id in sorted(known) if member_id not in cluster.removed_members]
 
-    def address_of(self, member_id: int) -> str | None:
+    def peer_address(self, member_id: int) -> str | None:
         """Return a member's peer address as host:port, or None if it is unknown."""
-        urls = [record.peer_urls for record in self.records() if record.id == member_id]
+        urls = [record.peer_urls for record in self.member_records() if record.id == member_id]
         return urls[0][0].rpartition("//")[2].rstrip("/") if urls and urls[0] else None
 
     def membership(self) -> Membership:
         consensus = self.consensus
-        return Membership(consensus.voters, consensus.active(), self.identity.record.id)
+        return Membership(consensus.voters, consensus.active_members(), self.identity.record.id)
 
     def leader(self) -> drillpb.PdMember | None:
         """Return the PD leader, or None until an elected member's first entry has been applied locally."""
@@ -169,82 +182,82 @@ class PdMember:
             return self._last_leader  # a removed member no longer hears about leader changes
         if not leadership.member_id or (consensus.leader, consensus.term) != (leadership.member_id, leadership.term):
             return None
-        if consensus.leads and self.leadership is None:
+        if consensus.is_leader and self.leadership is None:
             return None
-        return next((each for each in self.records() if each.id == leadership.member_id), None)
+        return next((each for each in self.member_records() if each.id == leadership.member_id), None)
 
     def etcd_leader(self) -> drillpb.PdMember | None:
         """Return the etcd (Raft) leader, which is also the PD leader unless an alarm is active."""
         consensus = self.consensus
         if self.is_removed:
             return self._last_leader
-        if consensus.term != consensus.cluster.lead.term or (consensus.leads and self.upkeep is None):
+        if consensus.term != consensus.cluster.lead.term or (consensus.is_leader and self.upkeep is None):
             return None
-        return next((each for each in self.records() if each.id == consensus.leader), None)
+        return next((each for each in self.member_records() if each.id == consensus.leader), None)
 
     # ---- leadership ----
 
-    def _on_change(self) -> None:
+    def _on_role_change(self) -> None:
         self._read_cluster_id_once()
         if self.leadership is not None and self.consensus.term == self.consensus.cluster.lead.term:
             self._log.info("no longer a leader because lease has expired, pd leader will step down")
         elif self.leadership is not None:
             self._log.info("etcd leader changed, resigns pd leadership", **{"old-pd-leader-name": self.options.name})
-        if self.leadership is not None or self._taking_over is not None:
+        if self.leadership is not None or self._campaign_task is not None:
             self._lose_leadership()
-        if self.consensus.leads:
-            self._taking_over = asyncio.get_running_loop().create_task(self._take_over())
-        if self.consensus.leader == 0 and self._asking is None:
-            self._asking = asyncio.get_running_loop().create_task(self._ask_while_leaderless())
-        self._notify_changed()
+        if self.consensus.is_leader:
+            self._campaign_task = asyncio.get_running_loop().create_task(self._become_leader())
+        if self.consensus.leader == 0 and self._poll_task is None:
+            self._poll_task = asyncio.get_running_loop().create_task(self._poll_while_leaderless())
+        self._notify_leader_change()
 
     def _on_apply(self) -> None:
         self._read_cluster_id_once()
         if self.identity.record.id in self.consensus.cluster.removed_members:
-            self._leave()
+            self._on_removed()
         leader = self.leader()
         leader_id = leader.id if leader is not None else 0
         if (leader_id, self.consensus.cluster.lead.term) != (self._seen_leader, self._seen_term):
-            self._notify_changed()
+            self._notify_leader_change()
         self.applied.set()
         self.applied = asyncio.Event()
         for notify in self.on_applied:
             notify()
 
-    def _notify_changed(self) -> None:
+    def _notify_leader_change(self) -> None:
         leader = self.leader()
         leader_id = leader.id if leader is not None else 0
         if leader_id != self._seen_leader:
-            self._log_change(leader)
+            self._log_leader_change(leader)
         self._seen_leader, self._seen_term = leader_id, self.consensus.cluster.lead.term
         if leader is not None and leader_id != self.identity.record.id:
             self._last_leader = leader
         self.changed.set()
         self.changed = asyncio.Event()
 
-    def _log_change(self, leader: drillpb.PdMember | None) -> None:
+    def _log_leader_change(self, leader: drillpb.PdMember | None) -> None:
         if self._seen_leader not in (0, self.identity.record.id):
             self._log.info("pd leader has changed, try to re-campaign a pd leader")
         if leader is not None and leader.id != self.identity.record.id:
             described = str(to_pdpb(leader)).replace(": ", ":").replace("\n", " ")
             self._log.info("start to watch pd leader", **{"pd-leader": described})
 
-    async def _take_over(self) -> None:
+    async def _become_leader(self) -> None:
         """Become the PD leader after winning the Raft election."""
         name = {"campaign-leader-name": self.options.name}
         try:
             start = await self._campaign(name)
-        except (ProposalDropped, Undetermined) as error:
+        except (ProposalDropped, UndeterminedOutcome) as error:
             self._log.error("campaign PD leader meets error due to etcd error", **name, error=str(error))
             return
         self.leadership = PdLeadership(self.consensus, self._context, start)
         self.leadership.on_no_space = self._step_down
         self.upkeep = self.leadership.upkeep
-        self._taking_over = None
+        self._campaign_task = None
         self._log.info("campaign PD leader ok", **name)
-        time_lines.log_start(self._log, start, self.clock.now_ms())
+        time_lines.log_timestamp_sync(self._log, start, self.clock.now_ms())
         self._log.info("PD leader is ready to serve", **{"leader-name": self.options.name})
-        self._notify_changed()
+        self._notify_leader_change()
 
     async def _campaign(self, name: dict[str, str]) -> LeadershipStart:
         """Campaign for PD leadership, retrying while an etcd alarm or a leader transfer blocks the attempt."""
@@ -252,20 +265,20 @@ class PdMember:
             self._log.info("start to campaign PD leader", **name)
             candidate = Candidate(self.identity.record.id, self._fresh_cluster_id, self._read_cluster_id)
             try:
-                return await begin(self.consensus, self.clock, candidate)
+                return await begin_leadership(self.consensus, self.clock, candidate)
             except CommandRefused as refused:
-                await self._outlast_alarm(name, f"[PD:etcd:ErrEtcdGrantLease]{refused}: {refused}")
+                await self._wait_for_alarm_to_clear(name, f"[PD:etcd:ErrEtcdGrantLease]{refused}: {refused}")
             except ProposalDropped:
-                if not self.consensus.leads:
+                if not self.consensus.is_leader:
                     raise
                 await asyncio.sleep(TICK_S)  # a leader transfer is in progress, but it may fail
 
-    async def _outlast_alarm(self, name: dict[str, str], error: str) -> None:
+    async def _wait_for_alarm_to_clear(self, name: dict[str, str], error: str) -> None:
         """Act as the etcd leader, but not the PD leader, until the alarm is cleared."""
-        upkeep = self.upkeep = self.upkeep or Upkeep(self.consensus, self.options, self.clock.now_ns)
-        self._notify_changed()
+        upkeep = self.upkeep = self.upkeep or EtcdMaintenance(self.consensus, self.options, self.clock.now_ns)
+        self._notify_leader_change()
         for turn in count():
-            if turn % CAMPAIGN_TICKS == 0:
+            if turn % CAMPAIGN_LOG_INTERVAL_TICKS == 0:
                 self._log.error("campaign PD leader meets error due to etcd error", **name, error=error)
             await asyncio.sleep(TICK_S)
             if not self.consensus.cluster.etcd.alarms:
@@ -281,54 +294,54 @@ class PdMember:
         assert self.leadership is not None
         self.leadership.end()
         self.leadership = None
-        self._taking_over = asyncio.get_running_loop().create_task(self._take_over())
-        self._notify_changed()
+        self._campaign_task = asyncio.get_running_loop().create_task(self._become_leader())
+        self._notify_leader_change()
 
     def _lose_leadership(self) -> None:
         self.upkeep = None
-        if self._taking_over is not None:
-            self._taking_over.cancel()
-            self._taking_over = None
+        if self._campaign_task is not None:
+            self._campaign_task.cancel()
+            self._campaign_task = None
         if self.leadership is not None:
             self.leadership.end()
             self.leadership = None
 
     # ---- introductions ----
 
-    async def introduce(self, request: drillpb.IntroduceRequest) -> drillpb.IntroduceResponse:
+    async def handle_introduction(self, request: drillpb.IntroduceRequest) -> drillpb.IntroduceResponse:
         """Handle another member's Introduce request and return the record stored for that member.
 
         If this member is the leader, it first stores the record from the request.
         """
         if request.group_id == self.identity.group_id and self._is_removed(request.member.id):
             return drillpb.IntroduceResponse(is_removed=True)
-        if request.group_id != self.identity.group_id or not self._is_one_of_us(request.member.id):
+        if request.group_id != self.identity.group_id or not self._is_cluster_member(request.member.id):
             raise RpcError(
                 Status.FAILED_PRECONDITION,
                 f"{request.member.name} was started with a different --initial-cluster from {self.options.name}, "
                 f"which has {self.options.initial_cluster}",
             )
         self.on_contact(request.member.id)
-        known = self._known(request.member.id)
+        known = self._find_record(request.member.id)
         is_other = known is not None and known.incarnation != request.member.incarnation
         if self.leadership is not None and known != request.member and not is_other:
-            await self._record(request.member)
-            known = self._known(request.member.id)
+            await self._publish_record(request.member)
+            known = self._find_record(request.member.id)
         return drillpb.IntroduceResponse(known=known, leads=self.leadership is not None)
 
     def _is_removed(self, member_id: int) -> bool:
         return member_id in self.consensus.cluster.removed_members
 
-    def _is_one_of_us(self, member_id: int) -> bool:
-        return any(record.id == member_id for record in self.records()) or member_id in self.consensus.voters
+    def _is_cluster_member(self, member_id: int) -> bool:
+        return any(record.id == member_id for record in self.member_records()) or member_id in self.consensus.voters
 
-    def _known(self, member_id: int) -> drillpb.PdMember | None:
+    def _find_record(self, member_id: int) -> drillpb.PdMember | None:
         return self.consensus.cluster.members.get(member_id) or self.consensus.introduced.get(member_id)
 
-    async def _record(self, record: drillpb.PdMember) -> None:
+    async def _publish_record(self, record: drillpb.PdMember) -> None:
         try:
             await self.consensus.submit(drillpb.PdCommand(publish=record))
-        except (ProposalDropped, Undetermined) as error:
+        except (ProposalDropped, UndeterminedOutcome) as error:
             raise RpcError(Status.UNAVAILABLE, str(error)) from error
 
     async def wait_for_quorum(self) -> None:
@@ -346,32 +359,32 @@ class PdMember:
                 if isinstance(answer, RpcError) and answer.status is Status.FAILED_PRECONDITION:
                     raise MemberRefused(f"{answer.message}; start all members with the same --initial-cluster")
                 if isinstance(answer, drillpb.IntroduceResponse):
-                    self._refuse_double(answer)
+                    self._check_incarnation(answer)
                     answered.add(member_id)
             if len(answered) >= quorum:
                 return
             if not is_logged:
                 is_logged = True
                 self._log.info("this member is new and is waiting for a quorum to start", quorum=quorum)
-            await asyncio.sleep(MEET_EVERY_S)
+            await asyncio.sleep(QUORUM_POLL_INTERVAL_S)
 
     async def announce(self, but: Collection[int] = ()) -> dict[int, drillpb.IntroduceResponse | BaseException]:
         """Announce this member to all peers except the IDs in `but`. Return each peer's response or error."""
         silent = {self.identity.record.id, *but}
-        others = [each for each in self.records() if each.id not in silent and each.peer_urls]
-        answers = await asyncio.gather(*(self._call(other) for other in others), return_exceptions=True)
+        others = [each for each in self.member_records() if each.id not in silent and each.peer_urls]
+        answers = await asyncio.gather(*(self._send_introduction(other) for other in others), return_exceptions=True)
         if any(isinstance(answer, drillpb.IntroduceResponse) and answer.is_removed for answer in answers):
-            self._leave()
+            self._on_removed()
         return {other.id: answer for other, answer in zip(others, answers, strict=True)}
 
-    def _refuse_double(self, answer: drillpb.IntroduceResponse) -> None:
+    def _check_incarnation(self, answer: drillpb.IntroduceResponse) -> None:
         if answer.known.id and answer.known.incarnation != self.identity.record.incarnation:
             raise MemberRefused(
                 f"member {self.options.name} ({answer.known.id}) has already been part of this cluster with another "
                 f"data directory, not {self.options.data_dir}; restore the original, which holds its Raft votes"
             )
 
-    async def _call(self, other: drillpb.PdMember) -> drillpb.IntroduceResponse:
+    async def _send_introduction(self, other: drillpb.PdMember) -> drillpb.IntroduceResponse:
         host, port = split_url(other.peer_urls[0])
         channel = Channel(host, port)
         request = drillpb.IntroduceRequest(group_id=self.identity.group_id, member=self.identity.record)
@@ -389,33 +402,35 @@ class PdMember:
         new = request.member
         if self._is_removed(new.id):
             return drillpb.JoinResponse(refusal=REMOVED)
-        if mistake := join_mistake(self.membership(), new, self.records()):
+        if mistake := find_join_error(self.membership(), new, self.member_records()):
             return drillpb.JoinResponse(refusal=mistake)
         if new.id not in self.consensus.voters:
             self._log.info("adding a member", name=new.name, member_id=new.id, peer_urls=",".join(new.peer_urls))
-            await self._change(MemberChange(ChangeKind.ADD_VOTER, new.id), drillpb.PdCommand(publish=new))
+            await self._change_membership(MemberChange(ChangeKind.ADD_VOTER, new.id), drillpb.PdCommand(publish=new))
         return drillpb.JoinResponse(
             group_id=self.identity.group_id,
             member_id=new.id,
-            members=self.records(),
+            members=self.member_records(),
             founders=self.identity.first.values(),
         )
 
     async def remove(self, member_id: int) -> str:
         """Remove a member from the cluster. Return an error message, or "" on success."""
-        if mistake := removal_mistake(self.membership(), member_id):
+        if mistake := find_removal_error(self.membership(), member_id):
             return mistake
         self._log.info("removing a member", member_id=member_id)
-        await self._change(MemberChange(ChangeKind.REMOVE, member_id), drillpb.PdCommand(remove_member=member_id))
+        await self._change_membership(
+            MemberChange(ChangeKind.REMOVE, member_id), drillpb.PdCommand(remove_member=member_id)
+        )
         return ""
 
-    async def _change(self, change: MemberChange, command: drillpb.PdCommand) -> None:
+    async def _change_membership(self, change: MemberChange, command: drillpb.PdCommand) -> None:
         try:
             await self.consensus.change_members(change, command)
-        except (ProposalDropped, Undetermined) as error:
+        except (ProposalDropped, UndeterminedOutcome) as error:
             raise RpcError(Status.UNAVAILABLE, str(error)) from error
 
-    def _leave(self) -> None:
+    def _on_removed(self) -> None:
         """Handle this member's own removal. Like real PD, the process stays up but idle, so it can be inspected."""
         if self.is_removed:
             return
@@ -424,48 +439,50 @@ class PdMember:
         self._log.warn("this member has been removed from the cluster and is now inactive")
         # Keep Raft running briefly, because a removed leader must still tell the others that the removal is
         # committed.
-        asyncio.get_running_loop().call_later(LEAVE_S, self.consensus.retire)
-        self._notify_changed()
+        asyncio.get_running_loop().call_later(REMOVAL_GRACE_S, self.consensus.stop_raft)
+        self._notify_leader_change()
 
-    async def _ask_while_leaderless(self) -> None:
+    async def _poll_while_leaderless(self) -> None:
         """Poll the other members while there is no leader.
 
         A member that was removed while it was down receives no Raft messages, so it can only find out by polling.
         """
         while self.consensus.leader == 0 and not self.is_removed:
-            await asyncio.sleep(ASK_EVERY_S)
+            await asyncio.sleep(LEADERLESS_POLL_INTERVAL_S)
             if self.consensus.leader == 0:
                 if self.cluster_id:  # having no leader is normal in a new cluster
                     self._log.error("failed to pass pre-check, check pd leader later", error=NO_LEADER)
                 await self.announce()
-        self._asking = None
+        self._poll_task = None
 
     async def _watch_priorities(self) -> None:
         """Periodically check for a member with a higher leader priority and transfer leadership to it."""
         while True:
             await asyncio.sleep(self.options.priority_check_s)
             chosen = (
-                successor(self.consensus.cluster.priorities, self.membership()) if self.leadership is not None else 0
+                find_preferred_leader(self.consensus.cluster.priorities, self.membership())
+                if self.leadership is not None
+                else 0
             )
             if chosen:
                 self._log.info("transfer leader to a member of higher priority", to=chosen)
                 with contextlib.suppress(ProposalDropped):
-                    await self.consensus.hand_over(chosen, HAND_OVER_S)
+                    await self.consensus.transfer_leadership(chosen, LEADER_TRANSFER_TIMEOUT_S)
 
     # ---- publishing this member's record ----
 
-    async def _introduce_until_known(self) -> None:
+    async def _publish_own_record(self) -> None:
         """Publish this member's record until the replicated copy matches. The URLs may change across restarts."""
         record = self.identity.record
         while not self.is_removed and self.consensus.cluster.members.get(record.id) != record:
             known = self.consensus.cluster.members.get(record.id)
             try:
                 if known is not None:
-                    self._refuse_double(drillpb.IntroduceResponse(known=known))
+                    self._check_incarnation(drillpb.IntroduceResponse(known=known))
                 if self.leadership is not None:
-                    await self._record(record)
+                    await self._publish_record(record)
                 elif (leader := self.leader()) is not None:
-                    self._refuse_double(await self._call(leader))
+                    self._check_incarnation(await self._send_introduction(leader))
                     await asyncio.sleep(INTRODUCE_EVERY_S)  # give the entry time to be applied locally
                 else:
                     await self.changed.wait()

@@ -10,23 +10,23 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from drillyard.emulator.host.metrics import Counter, Gauge, MetricFamily, Registry, cores, memory_quota
-from drillyard.emulator.pd.database import Database
+from drillyard.emulator.host.metrics import Counter, Gauge, MetricFamily, Registry, cpu_count, memory_quota
+from drillyard.emulator.pd.database import EtcdDatabase
 from drillyard.emulator.pd.leadership import PdLeadership
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.settings_metrics import SettingsMetrics
-from drillyard.emulator.placement.cluster import UNHEALTHY_AFTER_NS, state_name
-from drillyard.emulator.placement.cluster_view import NEW_CLUSTER_REGIONS, NEW_CLUSTER_SPACE, fullness
-from drillyard.emulator.placement.events import Events
+from drillyard.emulator.placement.cluster import UNHEALTHY_AFTER_NS, store_state_name
+from drillyard.emulator.placement.cluster_view import NEW_CLUSTER_REGIONS, NEW_CLUSTER_SPACE, region_score_v2
+from drillyard.emulator.placement.events import PdEventCounters
 from drillyard.emulator.placement.reports import StoreReport
-from drillyard.emulator.placement.views import CHECKS, checked
+from drillyard.emulator.placement.views import REGION_CHECKS, regions_matching_check
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH
 from drillyard.system import environment
 from drillyard.wire import metapb
 from drillyard.wire.rpc import Handlers, RpcError
 
 SLOW_SCORE = 80
-STORE = ("address", "store")
+STORE_LABELS = ("address", "store")
 
 
 class PdMetrics:
@@ -35,26 +35,29 @@ class PdMetrics:
         gauge, counter, histogram = registry.gauge, registry.counter, registry.histogram
         self._cluster = gauge("pd_cluster_status", "Status of the cluster.", ("type",))
         self._regions = gauge("pd_regions_status", "Status of the regions.", ("type",))
-        self._stores = gauge("pd_scheduler_store_status", "Store status.", (*STORE, "type"))
-        self._hotspots = gauge("pd_hotspot_status", "Status of the hotspot.", (*STORE, "type"))
-        self._progress = gauge("pd_cluster_progress", "Progress of a store's removal.", (*STORE, "action"))
-        self._speed = gauge("pd_cluster_speed", "Speed of a store's removal in MiB/s.", (*STORE, "action"))
-        self._eta = gauge("pd_cluster_eta", "Estimated seconds until a store is removed.", (*STORE, "action"))
+        self._stores = gauge("pd_scheduler_store_status", "Store status.", (*STORE_LABELS, "type"))
+        self._hotspots = gauge("pd_hotspot_status", "Status of the hotspot.", (*STORE_LABELS, "type"))
+        self._progress = gauge("pd_cluster_progress", "Progress of a store's removal.", (*STORE_LABELS, "action"))
+        self._speed = gauge("pd_cluster_speed", "Speed of a store's removal in MiB/s.", (*STORE_LABELS, "action"))
+        self._eta = gauge("pd_cluster_eta", "Estimated seconds until a store is removed.", (*STORE_LABELS, "action"))
         self._tso = gauge("pd_cluster_tso", "Record of tso metadata.", ("dc", "group", "type"))
         self._ids = gauge("pd_cluster_id", "Record of id allocator.", ("type",))
-        self._leading = gauge("etcd_server_is_leader", "Whether or not this member is a leader.").labels()
-        self._led = gauge("etcd_server_has_leader", "Whether or not a leader exists.").labels()
+        self._is_leader = gauge("etcd_server_is_leader", "Whether or not this member is a leader.").labels()
+        self._has_leader = gauge("etcd_server_has_leader", "Whether or not a leader exists.").labels()
         self._role = gauge("service_member_role", "Whether this member leads the service.", ("service",)).labels("PD")
         self._terms = gauge("pd_server_etcd_state", "Etcd raft states.", ("type",))
         self._operators = counter("pd_schedule_operators_count", "Counter of schedule operators.", ("type", "event"))
-        self._spent = histogram(
-            "pd_schedule_finish_operators_duration_seconds", "Duration of finished operators.", ("type",), _MINUTES
+        self._operator_durations = histogram(
+            "pd_schedule_finish_operators_duration_seconds",
+            "Duration of finished operators.",
+            ("type",),
+            _OPERATOR_DURATION_BUCKETS,
         )
         self._heartbeats = counter(
-            "pd_scheduler_region_heartbeat", "Counter of region heartbeats.", (*STORE, "type", "status")
+            "pd_scheduler_region_heartbeat", "Counter of region heartbeats.", (*STORE_LABELS, "type", "status")
         )
         self._messages = counter(
-            "pd_hbstream_region_message", "Counter of messages to stores.", (*STORE, "type", "status")
+            "pd_hbstream_region_message", "Counter of messages to stores.", (*STORE_LABELS, "type", "status")
         )
         self._tso_events = counter("pd_tso_events", "Counter of tso events.", ("dc", "group", "type"))
         self._tso_gap = gauge(
@@ -69,24 +72,24 @@ class PdMetrics:
         )
         info = gauge("pd_server_info", "Indicate the pd server info.", ("version", "hash"))
         info.labels(f"v{EMULATED_VERSION}", GIT_HASH).set(1)
-        gauge("pd_service_maxprocs", "Number of usable CPUs.").labels().set(cores())
+        gauge("pd_service_maxprocs", "Number of usable CPUs.").labels().set(cpu_count())
         gauge("pd_service_memory_quota_bytes", "Memory quota in bytes.").labels().set(memory_quota())
         self._settings_metrics = SettingsMetrics(registry)
         registry.before_render(self._update)
 
-    def answered(self, member_id: int, seconds: float) -> None:
+    def observe_round_trip(self, member_id: int, seconds: float) -> None:
         """Record the round-trip time of a heartbeat to another member."""
         self._round_trips.labels(f"{member_id:x}").observe(seconds)
 
     def _update(self) -> None:
         member, consensus = self._member, self._member.consensus
-        self._leading.set(int(consensus.leads))
-        self._led.set(int(consensus.leader != 0))
+        self._is_leader.set(int(consensus.is_leader))
+        self._has_leader.set(int(consensus.leader != 0))
         self._role.set(int(member.leadership is not None))
         self._terms.labels("term").set(consensus.term)
         self._terms.labels("appliedIndex").set(consensus.applied)
         self._terms.labels("committedIndex").set(consensus.commit)
-        self._count(member.events)
+        self._update_counters(member.events)
         for family in (
             *(self._cluster, self._regions, self._stores, self._hotspots, self._progress, self._speed, self._eta),
             *(self._tso, self._tso_gap, self._ids),
@@ -106,12 +109,12 @@ class PdMetrics:
             self._update_regions(member.leadership)
             self._update_hotspots(member.leadership)
 
-    def _count(self, events: Events) -> None:
+    def _update_counters(self, events: PdEventCounters) -> None:
         self._jumps_back.value = events.jumps_back
         for (kind, event), number in events.operators.items():
             self._operators.labels(kind, event).value = number
         for kind, seconds in events.finished_s:
-            self._spent.labels(kind).observe(seconds)
+            self._operator_durations.labels(kind).observe(seconds)
         events.finished_s.clear()
         for (address, store_id, status), number in events.heartbeats.items():
             self._heartbeats.labels(address, store_id, "report", status).value = number
@@ -132,13 +135,13 @@ class PdMetrics:
         totals = reports.totals(cluster)
         for store_id, store in sorted(cluster.stores.items()):
             report, total = reports.stores.get(store_id), totals[store_id]
-            state = self._state_of(store, leadership)
+            state = self._store_state_label(store, leadership)
             states[state] += 1
             nodes[metapb.NodeState.Name(store.node_state).lower()] += 1
             if state == "tombstone":
                 continue  # tombstones contribute only to the state counts
-            states["low_space"] += state != "down" and self._is_low(report, total.regions)
-            capacity, available, used = _space(report)
+            states["low_space"] += state != "down" and self._is_low_on_space(report, total.regions)
+            capacity, available, used = _disk_space(report)
             sums["storage_capacity"] += capacity
             sums["storage_size"] += used
             sums["region_count"] += total.regions
@@ -151,7 +154,8 @@ class PdMetrics:
                 "leader_size": total.leader_size,
                 "learner_count": total.learners,
                 "region_count": total.regions,
-                "region_score": fullness(capacity, available, total.region_size) / max(profile.region_weight, 1e-6),
+                "region_score": region_score_v2(capacity, available, total.region_size)
+                / max(profile.region_weight, 1e-6),
                 "region_size": total.region_size,
                 "store_available": available,
                 "store_capacity": capacity,
@@ -159,19 +163,19 @@ class PdMetrics:
             }
             for name, value in own.items():
                 self._stores.labels(store.address, store_id, name).set(value)
-        _fill(self._cluster, {f"store_{name}_count": value for name, value in {**states, **nodes}.items()})
-        _fill(self._cluster, {**sums, "witness_count": 0})
+        _set_gauges(self._cluster, {f"store_{name}_count": value for name, value in {**states, **nodes}.items()})
+        _set_gauges(self._cluster, {**sums, "witness_count": 0})
         for store_id, progress in leadership.departures.progress().items():
             labels = (cluster.stores[store_id].address, store_id, "removing")
             self._progress.labels(*labels).set(progress.fraction)
             self._speed.labels(*labels).set(progress.speed)
             self._eta.labels(*labels).set(progress.left_s)
 
-    def _state_of(self, store: metapb.Store, leadership: PdLeadership) -> str:
+    def _store_state_label(self, store: metapb.Store, leadership: PdLeadership) -> str:
         """Return the store's state label for metrics. If several states apply, the worst is used."""
         heartbeat_ns, now_ns = leadership.reports.last_heartbeat_ns(store), leadership.clock.now_ns()
         with_heartbeat = metapb.Store(state=store.state, last_heartbeat=heartbeat_ns)
-        state = state_name(with_heartbeat, now_ns, self._member.settings.down_after_ns()).lower()
+        state = store_state_name(with_heartbeat, now_ns, self._member.settings.down_after_ns()).lower()
         if state == "disconnected" and now_ns - heartbeat_ns > UNHEALTHY_AFTER_NS:
             return "unhealth"
         report = leadership.reports.stores.get(store.id)
@@ -179,32 +183,32 @@ class PdMetrics:
             return "slow"
         return state
 
-    def _is_low(self, report: StoreReport | None, regions: int) -> bool:
+    def _is_low_on_space(self, report: StoreReport | None, regions: int) -> bool:
         """True if the store is low on space. Stores with few regions are exempt if several gigabytes are free."""
-        capacity, available, _ = _space(report)
+        capacity, available, _ = _disk_space(report)
         if not capacity or (regions < NEW_CLUSTER_REGIONS and available > NEW_CLUSTER_SPACE):
             return False
-        return available / capacity < 1 - self._member.settings.placing().low_space_ratio
+        return available / capacity < 1 - self._member.settings.placement_settings().low_space_ratio
 
     # ---- regions ----
 
     def _update_regions(self, leadership: PdLeadership) -> None:
         replicas = self._member.settings.replicas()
         regions = list(leadership.consensus.cluster.regions)
-        for name in CHECKS:
-            number = len(checked(name, leadership.consensus.cluster, leadership.reports, replicas))
+        for name in REGION_CHECKS:
+            number = len(regions_matching_check(name, leadership.consensus.cluster, leadership.reports, replicas))
             self._regions.labels(f"{name}-region-count" if name.endswith("-peer") else f"{name}-count").set(number)
         leaving = {
             store.id for store in leadership.consensus.cluster.stores.values() if store.node_state == metapb.Removing
         }
         offline = sum(1 for meta in regions if any(peer.store_id in leaving for peer in meta.peers))
-        _fill(self._regions, {"offline-peer-region-count": offline, "witness-leader-region-count": 0})
+        _set_gauges(self._regions, {"offline-peer-region-count": offline, "witness-leader-region-count": 0})
 
     def _update_hotspots(self, leadership: PdLeadership) -> None:
-        hits = self._member.settings.placing().hot_region_cache_hits_threshold
+        hits = self._member.settings.placement_settings().hot_region_cache_hits_threshold
         stores = leadership.consensus.cluster.stores
         for kind, participle in (("write", "written"), ("read", "read")):
-            for store_id, peers in leadership.hot[kind].hot(hits).items():
+            for store_id, peers in leadership.hot_peers[kind].hot_peers_by_store(hits).items():
                 if (store := stores.get(store_id)) is None:
                     continue
                 for role, chosen in (("peer", peers), ("leader", [peer for peer in peers if peer.is_leader])):
@@ -217,10 +221,32 @@ class PdMetrics:
                         self._hotspots.labels(store.address, store_id, name).set(value)
 
 
-_MINUTES = (0.5, 1, 2, 4, 8, 16, 20, 40, 60, 90, 120, 180, 240, 300, 480, 600, 720, 900, 1200, 1800, 3600)
+_OPERATOR_DURATION_BUCKETS = (
+    0.5,
+    1,
+    2,
+    4,
+    8,
+    16,
+    20,
+    40,
+    60,
+    90,
+    120,
+    180,
+    240,
+    300,
+    480,
+    600,
+    720,
+    900,
+    1200,
+    1800,
+    3600,
+)
 
 
-def add_sizes(registry: Registry, database: Database, quota_bytes: int) -> None:
+def register_database_metrics(registry: Registry, database: EtcdDatabase, quota_bytes: int) -> None:
     """Register etcd's database size and quota gauges. `quota_bytes` is the value in PD's configuration."""
     size = registry.gauge("etcd_mvcc_db_total_size_in_bytes", "Database size, including free pages.").labels()
     size.read_from(lambda: database.size_bytes)
@@ -242,18 +268,20 @@ class CallMetrics:
             "grpc_server_handling_seconds", "How long RPCs took on the server.", labels
         )
 
-    def counted(self, handlers: Handlers) -> Handlers:
+    def instrument(self, handlers: Handlers) -> Handlers:
         """Wrap each handler so that it records call metrics."""
         kinds = {"UNARY": "unary", "CLIENT_STREAM": "client_stream", "SERVER_STREAM": "server_stream"}
         return {
-            method: self._wrapped((kinds.get(method.kind.name, "bidi_stream"), method.service, method.name), handle)
+            method: self._instrument_handler(
+                (kinds.get(method.kind.name, "bidi_stream"), method.service, method.name), handle
+            )
             for method, handle in handlers.items()
         }
 
-    def _wrapped(
+    def _instrument_handler(
         self, names: tuple[str, str, str], handle: Callable[[Any], Awaitable[Any]]
     ) -> Callable[[Any], Awaitable[Any]]:
-        start, end = self._started.labels(*names), _Codes(self._handled, names)
+        start, end = self._started.labels(*names), _StatusCodeCounters(self._handled, names)
         took, now = self._durations.labels(*names).observe, environment.monotonic
 
         async def call(request: Any) -> Any:
@@ -262,7 +290,7 @@ class CallMetrics:
             try:
                 answer = await handle(request)
             except RpcError as error:
-                end.count(_code(error))
+                end.count(_status_code_name(error))
                 took(now() - began)
                 raise
             end.count("OK")
@@ -272,7 +300,7 @@ class CallMetrics:
         return call
 
 
-class _Codes:
+class _StatusCodeCounters:
     """Counts the completed calls to one gRPC method by status code."""
 
     def __init__(self, family: MetricFamily[Counter], names: tuple[str, str, str]) -> None:
@@ -285,17 +313,17 @@ class _Codes:
         self._by_code[code].inc()
 
 
-def _code(error: RpcError) -> str:
+def _status_code_name(error: RpcError) -> str:
     return "".join(part.capitalize() for part in error.status.name.split("_"))
 
 
-def _space(report: StoreReport | None) -> tuple[int, int, int]:
+def _disk_space(report: StoreReport | None) -> tuple[int, int, int]:
     """Return a store's capacity, available space and used space in bytes."""
     if report is None:
         return 0, 0, 0
     return report.stats.capacity, report.stats.available, report.stats.used_size
 
 
-def _fill(family: MetricFamily[Gauge], values: dict[str, int]) -> None:
+def _set_gauges(family: MetricFamily[Gauge], values: dict[str, int]) -> None:
     for name, value in values.items():
         family.labels(name).set(value)

@@ -34,7 +34,7 @@ def force_new_group(storage: Storage, identity: PdMemberIdentity, log: Logger) -
     for member_id in sorted({*identity.first, *identity.joined_to, *cluster.members} - {own_id}):
         cluster.apply(drillpb.PdCommand(remove_member=member_id).SerializeToString())
     batch = Batch()
-    snapshots.keep(batch, SnapshotMeta(index, term, alone), cluster)
+    snapshots.save(batch, SnapshotMeta(index, term, alone), cluster)
     raft_log.compact(batch, index)
     storage.write(batch)
     storage.sync()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from drillyard.emulator.host.election_limit import ElectionLimit
+from drillyard.emulator.host.election_limit import ElectionLogLimiter
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.peers import PeerAttempt, PeerObserver
 from drillyard.emulator.raft.events import ElectionEvent, ElectionStep
@@ -28,13 +28,15 @@ class PdElectionLog:
     def __init__(self, log: Logger, member_id: int) -> None:
         self._log = log
         self._id = f"{member_id:x}"
-        self._limit = ElectionLimit(log)
+        self._limit = ElectionLogLimiter(log)
         self._leader = 0
 
     def write(self, event: ElectionEvent) -> None:
-        if self._limit.admits(0, event):
+        if self._limit.should_log(0, event):
             write = self._log.warn if event.step is ElectionStep.QUORUM_LOST else self._log.info
-            for text in _own_step(event) if event.message is None else _received(event, event.message):
+            for text in (
+                _format_local_event(event) if event.message is None else _format_message_event(event, event.message)
+            ):
                 write(f"{self._id} {text}")
 
     def on_leader(self, leader: int, term: int) -> None:
@@ -48,7 +50,7 @@ class PdElectionLog:
         self._log.info(f"raft.node: {self._id} {change} at term {term}")
 
 
-def _own_step(event: ElectionEvent) -> list[str]:
+def _format_local_event(event: ElectionEvent) -> list[str]:
     if event.step is ElectionStep.NEW_ROLE:
         return [f"became {event.role.value} at term {event.term}"]
     if event.step is ElectionStep.STARTED:
@@ -57,10 +59,10 @@ def _own_step(event: ElectionEvent) -> list[str]:
         return ["stepped down to follower since quorum is not active"]
     kind = MESSAGE_TYPES[MessageKind.VOTE if event.role is RaftRole.CANDIDATE else MessageKind.PRE_VOTE]
     position = f"[logterm: {event.log_term}, index: {event.log_index}]"
-    return [f"{position} sent {kind} request to {other:x} at term {event.term}" for other in event.others]
+    return [f"{position} sent {kind} request to {other:x} at term {event.term}" for other in event.other_voters]
 
 
-def _received(event: ElectionEvent, message: Message) -> list[str]:
+def _format_message_event(event: ElectionEvent, message: Message) -> list[str]:
     kind, sender, term = MESSAGE_TYPES[message.kind], f"{message.sender:x}", event.term
     if event.step is ElectionStep.VOTE_RECEIVED:
         return [
@@ -90,12 +92,14 @@ class PdConnectionLog(PeerObserver):
     def connected(self, attempt: PeerAttempt) -> None:
         self._failing_since.pop(attempt.member, None)
         self._log.info("peer became active", **{"peer-id": f"{attempt.member:x}"})
-        self._log.warn("established TCP streaming connection with remote peer", **self._stream("writer", attempt))
+        self._log.warn(
+            "established TCP streaming connection with remote peer", **self._stream_log_fields("writer", attempt)
+        )
 
     def lost(self, attempt: PeerAttempt, reason: str) -> None:
         peer = {"peer-id": f"{attempt.member:x}"}
         self._log.warn(
-            "lost TCP streaming connection with remote peer", **self._stream("reader", attempt), error=reason
+            "lost TCP streaming connection with remote peer", **self._stream_log_fields("reader", attempt), error=reason
         )
         self._log.warn("peer became inactive (message send to peer failed)", **peer, error=reason)
 
@@ -106,6 +110,6 @@ class PdConnectionLog(PeerObserver):
             peer = {"round-tripper-name": "ROUND_TRIPPER_RAFT_MESSAGE", "remote-peer-id": f"{attempt.member:x}"}
             self._log.warn("prober detected unhealthy status", **peer, error=reason)
 
-    def _stream(self, end: str, attempt: PeerAttempt) -> dict[str, str]:
+    def _stream_log_fields(self, end: str, attempt: PeerAttempt) -> dict[str, str]:
         ids = {"local-member-id": self._id, "remote-peer-id": f"{attempt.member:x}"}
         return {f"stream-{end}-type": "stream Message", **ids}

@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from drillyard.emulator.pd.leadership import PdLeadership
 from drillyard.emulator.placement.requests import OperatorApi
 
-SCATTER_SLICE = 50  # regions per batch; a batch takes about 5 ms
+SCATTER_BATCH_SIZE = 50  # regions per batch; a batch takes about 5 ms
 MAX_RETRIES = 10
-MAX_PAUSE_S = 10.0
+MAX_BACKOFF_S = 10.0
 SPLIT_CHECK_S = 0.1
 SPLIT_CHECKS = 600
 
@@ -25,14 +25,14 @@ async def scatter(leadership: PdLeadership, region_ids: Sequence[int], group: st
     OperatorApi.at(leadership.placement, leadership.clock.now_ns()).check_scatter(left)
     for attempt in range(min(retries, MAX_RETRIES) + 1):
         asked, left = left, []
-        for start in range(0, len(asked), SCATTER_SLICE):
+        for start in range(0, len(asked), SCATTER_BATCH_SIZE):
             operator_api = OperatorApi.at(leadership.placement, leadership.clock.now_ns())
-            left += operator_api.scatter_all(asked[start : start + SCATTER_SLICE], group)
-            leadership.carry_out()
+            left += operator_api.scatter_all(asked[start : start + SCATTER_BATCH_SIZE], group)
+            leadership.flush_output()
             await asyncio.sleep(0)
         if not left or leadership.ended.is_set():
             break
-        await asyncio.sleep(min(0.1 * 2**attempt, MAX_PAUSE_S))
+        await asyncio.sleep(min(0.1 * 2**attempt, MAX_BACKOFF_S))
     return left
 
 
@@ -43,22 +43,22 @@ async def split(leadership: PdLeadership, keys: Sequence[bytes], retries: int) -
     """
     regions = leadership.consensus.cluster.regions
 
-    def begins(key: bytes) -> bool:
+    def is_region_start(key: bytes) -> bool:
         region = regions.find(key)
         return region is not None and region.start_key == key
 
     left = set(keys)
     for attempt in range(min(retries, MAX_RETRIES) + 1):
         started = OperatorApi.at(leadership.placement, leadership.clock.now_ns()).split_at(sorted(left))
-        leadership.carry_out()
+        leadership.flush_output()
         awaited = {key for keys in started.values() for key in keys}
         for _ in range(SPLIT_CHECKS):
-            left -= {key for key in left if begins(key)}
+            left -= {key for key in left if is_region_start(key)}
             if not awaited & left or leadership.ended.is_set():
                 break
             await asyncio.sleep(SPLIT_CHECK_S)
         if not left or leadership.ended.is_set():
             break
-        await asyncio.sleep(min(0.1 * 2**attempt, MAX_PAUSE_S))
+        await asyncio.sleep(min(0.1 * 2**attempt, MAX_BACKOFF_S))
     found = {region.id for key in set(keys) - left if (region := regions.find(key))}
     return (100 - len(left) * 100 // len(keys) if keys else 0), sorted(found)

@@ -21,139 +21,139 @@ from msgspec import Struct
 
 from drillyard.emulator.host import flags
 from drillyard.emulator.host.clock_offset import ClockOffset
-from drillyard.emulator.host.config_files import Configured, load_config
+from drillyard.emulator.host.config_files import LoadedConfig, load_config
 from drillyard.emulator.host.flags import BadFlag, Flag, Key
 from drillyard.emulator.host.http import ANY_HOST
 from drillyard.emulator.host.logs import Logger, open_log
-from drillyard.emulator.host.member import NamedStop, ServerProcess, leave, run, secured
+from drillyard.emulator.host.member import FatalServerError, ServerProcess, enable_tls, exit_process, run
 from drillyard.emulator.host.peers import Transport
 from drillyard.emulator.host.raft_codec import MalformedRecord
 from drillyard.emulator.host.signals import PD_SIGNALS
 from drillyard.emulator.host.slow_syncs import SlowSyncs
-from drillyard.emulator.host.storage import Storage, StorageFailed, StorageOptions, StorageRefused
-from drillyard.emulator.pd.consensus import Consensus, MemberConfig
-from drillyard.emulator.pd.database import Database
+from drillyard.emulator.host.storage import Storage, StorageFailed, StorageOpenError, StorageOptions
+from drillyard.emulator.pd.consensus import Consensus, PdRaftConfig
+from drillyard.emulator.pd.database import EtcdDatabase
 from drillyard.emulator.pd.grpc import PdService
 from drillyard.emulator.pd.http import PdHttp
-from drillyard.emulator.pd.identity import check_url, identity_of, initial_members
+from drillyard.emulator.pd.identity import check_url, parse_initial_cluster, resolve_identity
 from drillyard.emulator.pd.leadership import MemberContext, WallClock
 from drillyard.emulator.pd.member import MemberRefused, PdMember, PdMemberIdentity, split_url
-from drillyard.emulator.pd.metrics import CallMetrics, PdMetrics, add_sizes
+from drillyard.emulator.pd.metrics import CallMetrics, PdMetrics, register_database_metrics
 from drillyard.emulator.pd.new_group import force_new_group
-from drillyard.emulator.pd.proposals import Proposals
+from drillyard.emulator.pd.proposals import ProposalForwarder
 from drillyard.emulator.pd.raft_lines import PdConnectionLog
-from drillyard.emulator.pd.services import late_services
-from drillyard.emulator.pd.upkeep import Sweeper
+from drillyard.emulator.pd.services import lazy_services
+from drillyard.emulator.pd.upkeep import CompactionSweeper
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.config import (
     MAX_REQUEST_BYTES,
     QUOTA_BYTES,
     CurrentSettings,
     PdOptions,
-    section,
+    render_section,
     temporary_settings,
 )
-from drillyard.emulator.placement.sections import DEPRECATED, ITEMS, SettingRefused, mistake_in
-from drillyard.emulator.placement.settings import READERS, SECOND_NS, PlacementSettings, changed_placing
+from drillyard.emulator.placement.sections import CONFIG_FIELDS, DEPRECATED, SettingRefused, find_section_error
+from drillyard.emulator.placement.settings import SECOND_NS, SETTING_PARSERS, PlacementSettings, override_settings
 from drillyard.emulator.raft.types import RaftOptions
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH
 from drillyard.system import environment
-from drillyard.system.release import exit_under_other_keeper
+from drillyard.system.release import exit_on_release_mismatch
 from drillyard.wire.controls import CLOCK, SYNCS
 from drillyard.wire.services import MEMBERS
 from drillyard.wire.tls import TlsFiles
 
 PROGRAM = "pd-server"
 KNOWN_KEYS = Path(__file__).with_name("known_keys.txt")
-LOST_DATA = "keep the directory for the post-mortem, and rebuild the cluster from the healthy members"
-HEARTBEATS_TO_ELECTION = 5  # heartbeats per election timeout, the same as in a region's Raft group
+DATA_LOSS_HINT = "keep the directory for the post-mortem, and rebuild the cluster from the healthy members"
+HEARTBEATS_PER_ELECTION_TIMEOUT = 5  # heartbeats per election timeout, the same as in a region's Raft group
 STORAGE = StorageOptions(memtable_bytes=4 << 20, cache_bytes=2 << 20, reserve_bytes=16 << 20)
-ALL_DIGITS = 127  # PD's value for flow-round-by-digit when trace-region-flow is false
+MAX_FLOW_ROUND_DIGITS = 127  # PD's value for flow-round-by-digit when trace-region-flow is false
 LOG_LEVELS = ("debug", "info", "warn", "error", "fatal")
 FLAGS = (
-    Flag("name", "", flags.text, "human-readable name of this member"),
-    Flag("data-dir", "", flags.text, "path of the data directory (default ./default.NAME)"),
-    Flag("client-urls", "http://127.0.0.1:2379", flags.text, "URL to serve clients on"),
-    Flag("advertise-client-urls", "", flags.text, "URL that clients use (default: client-urls)"),
-    Flag("peer-urls", "http://127.0.0.1:2380", flags.text, "URL to serve the other members on"),
-    Flag("advertise-peer-urls", "", flags.text, "URL that the other members use (default: peer-urls)"),
-    Flag("initial-cluster", "", flags.text, "initial members: NAME=PEER-URL,... (default: only this member)"),
-    Flag("join", "", flags.text, "comma-separated client URLs of a running cluster to join"),
+    Flag("name", "", flags.parse_string, "human-readable name of this member"),
+    Flag("data-dir", "", flags.parse_string, "path of the data directory (default ./default.NAME)"),
+    Flag("client-urls", "http://127.0.0.1:2379", flags.parse_string, "URL to serve clients on"),
+    Flag("advertise-client-urls", "", flags.parse_string, "URL that clients use (default: client-urls)"),
+    Flag("peer-urls", "http://127.0.0.1:2380", flags.parse_string, "URL to serve the other members on"),
+    Flag("advertise-peer-urls", "", flags.parse_string, "URL that the other members use (default: peer-urls)"),
+    Flag("initial-cluster", "", flags.parse_string, "initial members: NAME=PEER-URL,... (default: only this member)"),
+    Flag("join", "", flags.parse_string, "comma-separated client URLs of a running cluster to join"),
     Flag("force-new-cluster", False, None, "start a new single-member cluster from this member's data"),
-    Flag("config", "", flags.text, "path of a TOML configuration file"),
+    Flag("config", "", flags.parse_string, "path of a TOML configuration file"),
     Flag("config-check", False, None, "check the configuration and exit"),
-    Flag("metrics-addr", "", flags.text, "accepted for compatibility and ignored"),
-    Flag("cacert", "", flags.text, "path of the TLS CA certificate"),
-    Flag("cert", "", flags.text, "path of this member's certificate"),
-    Flag("key", "", flags.text, "path of the certificate's private key"),
-    Flag("log-file", "", flags.text, "path of the log file (default: stderr)"),
+    Flag("metrics-addr", "", flags.parse_string, "accepted for compatibility and ignored"),
+    Flag("cacert", "", flags.parse_string, "path of the TLS CA certificate"),
+    Flag("cert", "", flags.parse_string, "path of this member's certificate"),
+    Flag("key", "", flags.parse_string, "path of the certificate's private key"),
+    Flag("log-file", "", flags.parse_string, "path of the log file (default: stderr)"),
     Flag("L", None, flags.one_of(*LOG_LEVELS), "log level", short="L", aliases=("log-level",)),
     Flag("version", False, None, "print the version and exit", short="V"),
     Flag("help", False, None, "print this help and exit", short="h"),
 )
 KEYS = (
-    Key("name", "", flags.text),
-    Key("data-dir", "", flags.text),
-    Key("client-urls", "", flags.text),
-    Key("advertise-client-urls", "", flags.text),
-    Key("peer-urls", "", flags.text),
-    Key("advertise-peer-urls", "", flags.text),
-    Key("initial-cluster", "", flags.text),
-    Key("join", "", flags.text),
-    Key("LeaderPriorityCheckInterval", 60.0, flags.positive(flags.duration)),
-    Key("initial-cluster-token", "pd-cluster", flags.text),
-    Key("lease", 3, flags.positive(flags.integer)),
-    Key("max-request-bytes", 0, flags.integer),
-    Key("quota-backend-bytes", QUOTA_BYTES, flags.size),
-    Key("tick-interval", 0.5, flags.positive(flags.duration)),
-    Key("election-interval", 3.0, flags.positive(flags.duration)),
-    Key("heartbeat-interval", 0.0, flags.duration),
-    Key("security.cacert-path", "", flags.text),
-    Key("security.cert-path", "", flags.text),
-    Key("security.key-path", "", flags.text),
+    Key("name", "", flags.parse_string),
+    Key("data-dir", "", flags.parse_string),
+    Key("client-urls", "", flags.parse_string),
+    Key("advertise-client-urls", "", flags.parse_string),
+    Key("peer-urls", "", flags.parse_string),
+    Key("advertise-peer-urls", "", flags.parse_string),
+    Key("initial-cluster", "", flags.parse_string),
+    Key("join", "", flags.parse_string),
+    Key("LeaderPriorityCheckInterval", 60.0, flags.positive(flags.parse_duration)),
+    Key("initial-cluster-token", "pd-cluster", flags.parse_string),
+    Key("lease", 3, flags.positive(flags.parse_int)),
+    Key("max-request-bytes", 0, flags.parse_int),
+    Key("quota-backend-bytes", QUOTA_BYTES, flags.parse_size),
+    Key("tick-interval", 0.5, flags.positive(flags.parse_duration)),
+    Key("election-interval", 3.0, flags.positive(flags.parse_duration)),
+    Key("heartbeat-interval", 0.0, flags.parse_duration),
+    Key("security.cacert-path", "", flags.parse_string),
+    Key("security.cert-path", "", flags.parse_string),
+    Key("security.key-path", "", flags.parse_string),
     Key("log.level", "info", flags.one_of(*LOG_LEVELS)),
-    Key("log.file.filename", "", flags.text),
-    *(Key(name, None, read) for name, read in READERS.items()),
-    Key("keyspace.pre-alloc", (), flags.texts),
+    Key("log.file.filename", "", flags.parse_string),
+    *(Key(name, None, read) for name, read in SETTING_PARSERS.items()),
+    Key("keyspace.pre-alloc", (), flags.parse_string_list),
 )
 
 
-def options_of(arguments: Sequence[str]) -> PdOptions | None:
+def parse_options(arguments: Sequence[str]) -> PdOptions | None:
     """Parse the command line and configuration file. Raises `BadFlag` if either is invalid.
 
     Returns None after handling `--help`, `--version` or `--config-check`.
     """
     given = flags.parse_flags(FLAGS, arguments)
     if given["help"]:
-        sys.stdout.write(flags.usage(PROGRAM, FLAGS))
+        sys.stdout.write(flags.format_usage(PROGRAM, FLAGS))
         return None
     if given["version"]:
         sys.stdout.write(f"Release Version: v{EMULATED_VERSION}\nEdition: Emulated\nGit Commit Hash: {GIT_HASH}\n")
         return None
     defaults = {key.name: key.default for key in KEYS}
-    file = load_config(given["config"], KEYS, KNOWN_KEYS) if given["config"] else Configured(defaults)
-    config = file.values | _from_deprecated(file)
+    file = load_config(given["config"], KEYS, KNOWN_KEYS) if given["config"] else LoadedConfig(defaults)
+    config = file.values | _translate_deprecated_keys(file)
     if given["config-check"]:
         sys.stdout.write("".join(f"no effect here: {name}\n" for name in file.without_effect))
         sys.stdout.write("config check successful\n")
         return None
     given_flags = {flag for argument in arguments if (flag := argument.lstrip("-").partition("=")[0])}
 
-    def choose(name: str) -> Any:
+    def resolve_option(name: str) -> Any:
         """Return an option's value. An explicit flag overrides the file, and the file overrides the default."""
         return given[name] if name in given_flags or not config[name] else config[name]
 
-    name = choose("name") or f"pd-{os.uname().nodename}"
-    client, peer = choose("client-urls"), choose("peer-urls")
-    advertised_peer = choose("advertise-peer-urls") or peer
+    name = resolve_option("name") or f"pd-{os.uname().nodename}"
+    client, peer = resolve_option("client-urls"), resolve_option("peer-urls")
+    advertised_peer = resolve_option("advertise-peer-urls") or peer
     options = PdOptions(
         name=name,
-        data_dir=choose("data-dir") or f"default.{name}",
+        data_dir=resolve_option("data-dir") or f"default.{name}",
         client_urls=client,
-        advertise_client_urls=choose("advertise-client-urls") or client,
+        advertise_client_urls=resolve_option("advertise-client-urls") or client,
         peer_urls=peer,
         advertise_peer_urls=advertised_peer,
-        initial_cluster=choose("initial-cluster") or f"{name}={advertised_peer}",
+        initial_cluster=resolve_option("initial-cluster") or f"{name}={advertised_peer}",
         initial_cluster_token=config["initial-cluster-token"],
         cacert_path=given["cacert"] or config["security.cacert-path"],
         cert_path=given["cert"] or config["security.cert-path"],
@@ -164,44 +164,44 @@ def options_of(arguments: Sequence[str]) -> PdOptions | None:
         tick_ns=round(config["tick-interval"] * SECOND_NS),
         election_ns=round(config["election-interval"] * SECOND_NS),
         heartbeat_ns=round(config["heartbeat-interval"] * SECOND_NS),
-        placing=changed_placing(
-            PlacementSettings(), {name: config[name] for name in READERS if config[name] is not None}
+        placing=override_settings(
+            PlacementSettings(), {name: config[name] for name in SETTING_PARSERS if config[name] is not None}
         ),
         keyspaces=config["keyspace.pre-alloc"],
-        join=choose("join"),
+        join=resolve_option("join"),
         force_new_cluster=given["force-new-cluster"],
         without_effect=file.without_effect,
-        shown=_shown(file.others),
+        shown=_format_ignored_settings(file.others),
         max_request_bytes=max(0, config["max-request-bytes"]) or MAX_REQUEST_BYTES,
         quota_bytes=config["quota-backend-bytes"],
         priority_check_s=config["LeaderPriorityCheckInterval"],
     )
-    if options.join and choose("initial-cluster"):
-        flags.refuse("-initial-cluster and -join can not be provided at the same time", "use only one of them")
-    _check(options)
+    if options.join and resolve_option("initial-cluster"):
+        flags.raise_bad_flag("-initial-cluster and -join can not be provided at the same time", "use only one of them")
+    _check_options(options)
     return options
 
 
-def _from_deprecated(file: Configured) -> dict[str, Any]:
+def _translate_deprecated_keys(file: LoadedConfig) -> dict[str, Any]:
     """Translate deprecated `disable-*` keys to `enable-*` keys, and reject a file in which they conflict."""
     found = {}
     for name in DEPRECATED:
         old, new = f"schedule.{name}", f"schedule.{name.replace('disable-', 'enable-')}"
-        if old not in file.others or new not in READERS:
+        if old not in file.others or new not in SETTING_PARSERS:
             continue
         if file.values[new] == file.others[old]:
-            flags.refuse(f"config item {new} and {old}(deprecated) are conflict", f"remove {old}")
+            flags.raise_bad_flag(f"config item {new} and {old}(deprecated) are conflict", f"remove {old}")
         found[new] = not file.others[old] if file.values[new] is None else file.values[new]
     return found
 
 
-def _shown(others: Mapping[str, Any]) -> dict[str, Any]:
+def _format_ignored_settings(others: Mapping[str, Any]) -> dict[str, Any]:
     """Format the configuration keys that the emulator ignores, so that GET /config can still report them."""
     shown = {}
     for name, value in others.items():
         if name.partition(".")[2] in (*DEPRECATED, "trace-region-flow"):
             continue
-        item = ITEMS.get(name)
+        item = CONFIG_FIELDS.get(name)
         if item is None:
             shown[name] = value
             continue
@@ -210,11 +210,11 @@ def _shown(others: Mapping[str, Any]) -> dict[str, Any]:
         elif item.type == "list":
             value = ",".join(value)
         try:
-            shown[name] = item.read(value)
+            shown[name] = item.parse(value)
         except SettingRefused as refused:
-            flags.refuse(f"{name}: {refused}", "correct it in the configuration file")
+            flags.raise_bad_flag(f"{name}: {refused}", "correct it in the configuration file")
     if others.get("pd-server.trace-region-flow") is False:
-        shown.setdefault("pd-server.flow-round-by-digit", ALL_DIGITS)
+        shown.setdefault("pd-server.flow-round-by-digit", MAX_FLOW_ROUND_DIGITS)
     return shown
 
 
@@ -223,11 +223,11 @@ def _check_sections(options: PdOptions) -> None:
     settings = CurrentSettings(options, dict)
     urls = frozenset((options.advertise_client_urls,))
     for name in ("schedule", "replication", "pd-server", "keyspace"):
-        if mistake := mistake_in(name, section(name, settings, ClusterState()), urls):
-            flags.refuse(f"invalid configuration: {mistake}", f"correct [{name}] in the configuration file")
+        if mistake := find_section_error(name, render_section(name, settings, ClusterState()), urls):
+            flags.raise_bad_flag(f"invalid configuration: {mistake}", f"correct [{name}] in the configuration file")
 
 
-def _check(options: PdOptions) -> None:
+def _check_options(options: PdOptions) -> None:
     _check_sections(options)
     for flag, url in (
         ("--client-urls", options.client_urls),
@@ -238,20 +238,20 @@ def _check(options: PdOptions) -> None:
         check_url(flag, url)
     for endpoint in options.join.split(",") if options.join else ():
         check_url("--join", endpoint)
-    members = initial_members(options.initial_cluster)
+    members = parse_initial_cluster(options.initial_cluster)
     _check_schemes(options, tuple(members.values()))
     if members.get(options.name) is None:
-        flags.refuse(
+        flags.raise_bad_flag(
             f"--initial-cluster {options.initial_cluster} has no member {options.name}", "add it, or fix --name"
         )
     if members[options.name] != options.advertise_peer_urls:
-        flags.refuse(
+        flags.raise_bad_flag(
             f"--initial-cluster has {options.name} at {members[options.name]}, but --advertise-peer-urls is "
             f"{options.advertise_peer_urls}",
             "use the same URL in both flags",
         )
     if options.election_ns < 2 * options.tick_ns:
-        flags.refuse("election-interval is shorter than two ticks", "make it five to ten times tick-interval")
+        flags.raise_bad_flag("election-interval is shorter than two ticks", "make it five to ten times tick-interval")
 
 
 def _check_schemes(options: PdOptions, members: Sequence[str]) -> None:
@@ -259,21 +259,23 @@ def _check_schemes(options: PdOptions, members: Sequence[str]) -> None:
     own = (options.client_urls, options.advertise_client_urls, options.peer_urls, options.advertise_peer_urls)
     others = tuple(options.join.split(",")) if options.join else members
     if len({url.partition("://")[0] for url in (*own, *others)}) > 1:
-        flags.refuse("some URLs are http:// and some https://", "use https:// for all of them, or for none")
+        flags.raise_bad_flag("some URLs are http:// and some https://", "use https:// for all of them, or for none")
     if options.client_urls.startswith("https://") and not (
         options.cacert_path and options.cert_path and options.key_path
     ):
-        flags.refuse(
+        flags.raise_bad_flag(
             f"--client-urls {options.client_urls} needs a certificate",
             "set security.cacert-path, cert-path and key-path in the config file, or pass --cacert, --cert and --key",
         )
 
 
-def member_config(options: PdOptions, identity: PdMemberIdentity) -> MemberConfig:
+def build_raft_config(options: PdOptions, identity: PdMemberIdentity) -> PdRaftConfig:
     election_ticks = max(2, options.election_ns // options.tick_ns)
-    heartbeat_ticks = max(1, options.heartbeat_ns // options.tick_ns or election_ticks // HEARTBEATS_TO_ELECTION)
+    heartbeat_ticks = max(
+        1, options.heartbeat_ns // options.tick_ns or election_ticks // HEARTBEATS_PER_ELECTION_TIMEOUT
+    )
     is_first_founder = not identity.joined_to and next(iter(identity.first), 0) == identity.record.id
-    return MemberConfig(
+    return PdRaftConfig(
         member_id=identity.record.id,
         first_members=tuple(identity.first),
         is_first=options.force_new_cluster or is_first_founder,
@@ -296,84 +298,84 @@ class PdServer(Struct, frozen=True):
         log.info("PD", release_version=f"v{EMULATED_VERSION}", edition="Emulated", git_hash=GIT_HASH)
         log.info("PD config", name=options.name, initial_cluster=options.initial_cluster, data_dir=options.data_dir)
         if options.client_urls.startswith("https://"):
-            shell.context = secured(TlsFiles(options.cacert_path, options.cert_path, options.key_path), log)
+            shell.context = enable_tls(TlsFiles(options.cacert_path, options.cert_path, options.key_path), log)
         try:
             storage = shell.open_storage(options.data_dir, "pd", STORAGE)
-        except StorageRefused as refused:
-            raise NamedStop(refused.reason, refused.fix) from refused
-        storage.on_failure = lambda error: shell.fail(_named(error))
+        except StorageOpenError as refused:
+            raise FatalServerError(refused.reason, refused.fix) from refused
+        storage.on_failure = lambda error: shell.fail(_to_fatal_error(error))
         storage.on_slow_sync = log.slow_sync
-        shell.controls.add(SYNCS, SlowSyncs(storage).answer)
+        shell.controls.add(SYNCS, SlowSyncs(storage).handle_request)
         try:
             await self._serve(shell, storage)
         except MalformedRecord as error:
-            raise NamedStop(f"{options.data_dir} is corrupted: {error}", LOST_DATA) from error
+            raise FatalServerError(f"{options.data_dir} is corrupted: {error}", DATA_LOSS_HINT) from error
         finally:
             storage.close()
 
     async def _serve(self, shell: ServerProcess, storage: Storage) -> None:
         options, log = self.options, self.log
-        identity = await identity_of(options, storage, log)
+        identity = await resolve_identity(options, storage, log)
         if options.force_new_cluster:
             force_new_group(storage, identity, log)
-        consensus = Consensus(member_config(options, identity), storage, environment.random().randrange, log)
+        consensus = Consensus(build_raft_config(options, identity), storage, environment.random().randrange, log)
         consensus.on_broken = lambda error: shell.fail(
-            NamedStop(
-                f"the data in {options.data_dir} is inconsistent with the rest of the cluster: {error}", LOST_DATA
+            FatalServerError(
+                f"the data in {options.data_dir} is inconsistent with the rest of the cluster: {error}", DATA_LOSS_HINT
             )
         )
         settings = CurrentSettings(
             options, lambda: consensus.cluster.settings, lambda: temporary_settings(consensus.cluster)
         )
-        database = Database(consensus, storage, options.quota_bytes, log)
+        database = EtcdDatabase(consensus, storage, options.quota_bytes, log)
         offset = ClockOffset(log)
         clock = WallClock(environment.now_ns, offset.offset_ns)
         member = PdMember(identity, consensus, database, MemberContext(settings, clock, log))
         offset.on_jump = member.on_clock_jump
-        shell.controls.add(CLOCK, offset.answer)
-        member.on_refused = lambda refused: shell.fail(NamedStop(str(refused)))
+        shell.controls.add(CLOCK, offset.handle_request)
+        member.on_refused = lambda refused: shell.fail(FatalServerError(str(refused)))
 
         async def resolve(member_id: int) -> str | None:
-            return member.address_of(member_id)
+            return member.peer_address(member_id)
 
-        proposals, sweeper = Proposals(member), Sweeper(consensus)
-        member.on_applied += [database.check, sweeper.check]
+        proposals, sweeper = ProposalForwarder(member), CompactionSweeper(consensus)
+        member.on_applied += [database.check_quota, sweeper.schedule_sweep]
         transport = Transport(resolve, consensus.report_unreachable, log)
         transport.observer = PdConnectionLog(log, identity.record.id)
         member.on_contact = transport.retry_now
         peer_handlers = {
             **transport.handlers(consensus.deliver_snapshot),
-            MEMBERS.Introduce: member.introduce,
+            MEMBERS.Introduce: member.handle_introduction,
             **proposals.handlers(),
         }
         calls = CallMetrics(shell.metrics)
-        client_handlers = calls.counted({**PdService(member).handlers(), MEMBERS.Join: member.join})
+        client_handlers = calls.instrument({**PdService(member).handlers(), MEMBERS.Join: member.join})
         metrics = PdMetrics(member, shell.metrics)
-        add_sizes(shell.metrics, database, options.quota_bytes)
-        storage.on_sync, consensus.on_round_trip = metrics.synced, metrics.answered
-        consensus.on_tick = shell.lag.note
+        register_database_metrics(shell.metrics, database, options.quota_bytes)
+        storage.on_sync, consensus.on_round_trip = metrics.synced, metrics.observe_round_trip
+        consensus.on_tick = shell.lag.record
         http = PdHttp(member, shell.metrics, int(environment.now()), log)
         client_host, client_port = split_url(options.client_urls)
         peer_host, peer_port = split_url(options.peer_urls)
         is_everywhere = client_host in ("0.0.0.0", "::")  # noqa: S104
         hosts = (split_url(options.advertise_client_urls)[0], *([ANY_HOST] if is_everywhere else []))
-        late = late_services(member, proposals, calls)
+        late = lazy_services(member, proposals, calls)
         etcd = cache(late["etcdserverpb.KV"])
-        clients = await shell.listen(client_host, client_port, client_handlers, http.router(hosts, etcd), late)
-        peers, raft = None, transport.receiver(consensus.deliver)
+        clients = await shell.listen(client_host, client_port, client_handlers, http.build_router(hosts, etcd), late)
+        peers, raft = None, transport.receiver_factory(consensus.deliver)
         try:
             # A new founding member must serve introductions while it waits for a quorum, before Raft starts.
             if consensus.is_new and not identity.joined_to:
                 peers = await shell.listen(peer_host, peer_port, peer_handlers, raft=raft)
-                await _meet(member)
-            transport.identify(identity.group_id, identity.record.id)
+                await _wait_for_quorum(member)
+            transport.set_identity(identity.group_id, identity.record.id)
             member.start(fresh_cluster_id=(int(environment.now()) << 32) + environment.random().getrandbits(32))
             consensus.start(transport)
             # A restarted member applies its own log before it starts listening to peers.
             peers = peers or await shell.listen(peer_host, peer_port, peer_handlers, raft=raft)
             shell.spawn(member.announce(), "greeting")
             log.info("server is started", client_urls=options.client_urls, peer_urls=options.peer_urls)
-            await shell.until_stopped()
+            await shell.wait_until_stopped()
         finally:
             await consensus.resign()
             member.close()
@@ -384,20 +386,20 @@ class PdServer(Struct, frozen=True):
             await transport.close()
 
 
-async def _meet(member: PdMember) -> None:
+async def _wait_for_quorum(member: PdMember) -> None:
     try:
         await member.wait_for_quorum()
     except MemberRefused as refused:
-        raise NamedStop(str(refused)) from refused
+        raise FatalServerError(str(refused)) from refused
 
 
-def _named(error: Exception) -> Exception:
-    return NamedStop(error.reason, error.fix) if isinstance(error, StorageFailed) else error
+def _to_fatal_error(error: Exception) -> Exception:
+    return FatalServerError(error.reason, error.fix) if isinstance(error, StorageFailed) else error
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     try:
-        options = options_of(sys.argv[1:] if arguments is None else arguments)
+        options = parse_options(sys.argv[1:] if arguments is None else arguments)
     except BadFlag as error:
         sys.stderr.write(f"{PROGRAM}: {error}\n")
         return 2
@@ -408,5 +410,5 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    exit_under_other_keeper()
-    leave(main())
+    exit_on_release_mismatch()
+    exit_process(main())

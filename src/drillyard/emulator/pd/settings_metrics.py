@@ -19,7 +19,7 @@ SETTINGS = (  # the settings in real PD's pd_config_status metric that the emula
     *("enable_make_up_replica", "enable_remove_down_replica"),
     *("enable_remove_extra_replica", "enable_replace_offline_replica"),
 )
-OTHER_NAMES = {"enable_make_up_replica": "enable-makeup-replica", "most_merged_keys": "max-merge-region-keys"}
+LABEL_OVERRIDES = {"enable_make_up_replica": "enable-makeup-replica", "most_merged_keys": "max-merge-region-keys"}
 
 
 class SettingsMetrics:
@@ -36,10 +36,12 @@ class SettingsMetrics:
             family.clear()
 
     def update(self, leadership: PdLeadership) -> None:
-        cluster, placing = leadership.consensus.cluster, leadership.settings.placing()
+        cluster, placing = leadership.consensus.cluster, leadership.settings.placement_settings()
         self._cluster.labels(f"cluster{cluster.cluster_id}").set(0)
         for field in SETTINGS:
-            self._settings.labels(OTHER_NAMES.get(field, field.replace("_", "-"))).set(float(getattr(placing, field)))
+            self._settings.labels(LABEL_OVERRIDES.get(field, field.replace("_", "-"))).set(
+                float(getattr(placing, field))
+            )
         found: Counter[str] = Counter()
         for store_id, store in sorted(cluster.stores.items()):
             if store.state == metapb.Tombstone:
@@ -53,5 +55,5 @@ class SettingsMetrics:
             self._labels.labels("label", name).set(count)
         schedulers = leadership.placement.schedulers
         for name in schedulers.all:
-            is_paused = schedulers.pause_of(name, leadership.clock.now_ns()) is not None
+            is_paused = schedulers.active_pause(name, leadership.clock.now_ns()) is not None
             self._schedulers.labels(name, "allow").set(int(not is_paused))

@@ -22,8 +22,8 @@ from drillyard.wire import drillpb
 STATE_KEY = b"pd/snapshot"
 RECORDS = b"pd/etcd/"
 RECORDS_END = b"pd/etcd0"
-_PLACE = struct.Struct(">QI")
-_READ_AT_ONCE = 1000
+_VERSION_KEY_FORMAT = struct.Struct(">QI")
+_SCAN_BATCH_SIZE = 1000
 
 
 def load(storage: Storage) -> tuple[SnapshotMeta, ClusterState] | None:
@@ -33,7 +33,7 @@ def load(storage: Storage) -> tuple[SnapshotMeta, ClusterState] | None:
     try:
         kept = drillpb.PdSnapshot.FromString(record)
         start = RECORDS
-        while pairs := storage.scan(start, RECORDS_END, _READ_AT_ONCE):
+        while pairs := storage.scan(start, RECORDS_END, _SCAN_BATCH_SIZE):
             kept.state.etcd.records.extend(drillpb.EtcdRecord.FromString(value) for _, value in pairs)
             start = pairs[-1][0] + b"\0"
     except DecodeError as error:
@@ -41,13 +41,13 @@ def load(storage: Storage) -> tuple[SnapshotMeta, ClusterState] | None:
     return raft_codec.unpack_meta(kept.meta), ClusterState.from_message(kept.state)
 
 
-def keep(batch: Batch, meta: SnapshotMeta, cluster: ClusterState) -> None:
+def save(batch: Batch, meta: SnapshotMeta, cluster: ClusterState) -> None:
     """Add a snapshot of the local state to `batch`, writing only the etcd versions changed since the last snapshot."""
     changes = cluster.etcd.store.take_changes()
     for version in changes.forgotten:
-        batch.delete(_key_of(version))
+        batch.delete(_version_key(version))
     for version in changes.added:
-        batch.put(_key_of(version), pack_record(version).SerializeToString())
+        batch.put(_version_key(version), pack_record(version).SerializeToString())
     _put_state(batch, meta, cluster)
 
 
@@ -55,7 +55,7 @@ def replace(batch: Batch, meta: SnapshotMeta, cluster: ClusterState) -> None:
     """Add a snapshot received from another member to `batch`, replacing all previous state."""
     batch.delete_range(RECORDS, RECORDS_END)
     for version in cluster.etcd.store.versions():
-        batch.put(_key_of(version), pack_record(version).SerializeToString())
+        batch.put(_version_key(version), pack_record(version).SerializeToString())
     _put_state(batch, meta, cluster)
 
 
@@ -64,5 +64,5 @@ def _put_state(batch: Batch, meta: SnapshotMeta, cluster: ClusterState) -> None:
     batch.put(STATE_KEY, record.SerializeToString())
 
 
-def _key_of(version: KeyValue) -> bytes:
-    return RECORDS + _PLACE.pack(version.mod_revision, version.place)
+def _version_key(version: KeyValue) -> bytes:
+    return RECORDS + _VERSION_KEY_FORMAT.pack(version.mod_revision, version.place)

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Mapping
 from msgspec import Struct
 
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView, StoreView
-from drillyard.emulator.placement.operators import CannotBuild, OperatorKind, PlacementOperator
+from drillyard.emulator.placement.operators import OperatorBuildError, OperatorKind, PlacementOperator
 from drillyard.emulator.placement.steps import (
     AddLearner,
     DemoteVoter,
@@ -44,21 +44,21 @@ class BuildContext(Struct, frozen=True):
     may_lead: Callable[[StoreView], bool]
 
 
-class Builder:
+class OperatorBuilder:
     def __init__(self, desc: str, region: RegionView, tools: BuildContext, *, may_be_joint: bool = False) -> None:
         if all(peer.id != region.leader.id for peer in region.peers):
-            raise CannotBuild("cannot build operator for region with no leader")
+            raise OperatorBuildError("cannot build operator for region with no leader")
         if region.is_joint and not may_be_joint:
-            raise CannotBuild("cannot build operator for region which is in joint state")
+            raise OperatorBuildError("cannot build operator for region which is in joint state")
         self._desc = desc
         self._region = region
-        self._tools = tools
+        self._context = tools
         self._origin: Peers = {peer.store_id: peer for peer in region.peers}
         self._target: Peers = dict(self._origin)
-        self._unhealthy = {peer.store_id for peer in region.peers if not region.is_sound(peer)}
+        self._unhealthy = {peer.store_id for peer in region.peers if not region.is_peer_healthy(peer)}
         self._leader = region.leader.store_id  # the leader's store after the steps planned so far
-        self._wanted_leader = 0
-        self._leaders: tuple[int, ...] = ()
+        self._target_leader = 0
+        self._leader_candidates: tuple[int, ...] = ()
         self._followers: frozenset[int] = frozenset()
         self._is_forced = False
         self._is_light = False
@@ -67,55 +67,55 @@ class Builder:
 
     # ---- describing the changes ----
 
-    def add(self, store_id: int, role: metapb.PeerRole = metapb.Voter) -> Builder:
+    def add_peer(self, store_id: int, role: metapb.PeerRole = metapb.Voter) -> OperatorBuilder:
         if store_id in self._target:
-            raise CannotBuild(f"cannot add peer to {store_id}: already have peer {self._target[store_id].id}")
+            raise OperatorBuildError(f"cannot add peer to {store_id}: already have peer {self._target[store_id].id}")
         self._target[store_id] = metapb.Peer(store_id=store_id, role=role)
         return self
 
-    def remove(self, store_id: int) -> Builder:
+    def remove_peer(self, store_id: int) -> OperatorBuilder:
         if store_id not in self._target:
-            raise CannotBuild(f"cannot remove peer from {store_id}: not found")
+            raise OperatorBuildError(f"cannot remove peer from {store_id}: not found")
         del self._target[store_id]
         return self
 
-    def promote(self, store_id: int) -> Builder:
+    def promote_learner(self, store_id: int) -> OperatorBuilder:
         peer = self._target.get(store_id)
         if peer is None:
-            raise CannotBuild(f"cannot promote peer {store_id}: not found")
+            raise OperatorBuildError(f"cannot promote peer {store_id}: not found")
         if peer.role != metapb.Learner:
-            raise CannotBuild(f"cannot promote peer {store_id}: is not learner")
+            raise OperatorBuildError(f"cannot promote peer {store_id}: is not learner")
         if store_id in self._unhealthy:
-            raise CannotBuild(f"cannot promote peer {store_id}: unhealthy")
-        self._target[store_id] = _as(peer, metapb.Voter)
+            raise OperatorBuildError(f"cannot promote peer {store_id}: unhealthy")
+        self._target[store_id] = _with_role(peer, metapb.Voter)
         return self
 
-    def lead(self, store_id: int, *others: int, is_forced: bool = False) -> Builder:
+    def set_leader(self, store_id: int, *others: int, is_forced: bool = False) -> OperatorBuilder:
         """Set the store that should lead the region after the change.
 
         `others` lists acceptable alternatives. With `is_forced`, the store's state is not checked.
         """
         peer = self._target.get(store_id)
         if peer is None:
-            raise CannotBuild(f"cannot transfer leader to {store_id}: not found")
+            raise OperatorBuildError(f"cannot transfer leader to {store_id}: not found")
         if peer.role == metapb.Learner:
-            raise CannotBuild(f"cannot transfer leader to {store_id}: not voter")
+            raise OperatorBuildError(f"cannot transfer leader to {store_id}: not voter")
         if store_id in self._unhealthy:
-            raise CannotBuild(f"cannot transfer leader to {store_id}: unhealthy")
-        self._wanted_leader, self._leaders, self._is_forced = store_id, tuple(sorted(others)), is_forced
+            raise OperatorBuildError(f"cannot transfer leader to {store_id}: unhealthy")
+        self._target_leader, self._leader_candidates, self._is_forced = store_id, tuple(sorted(others)), is_forced
         return self
 
-    def place(self, roles: Mapping[int, metapb.PeerRole]) -> Builder:
+    def set_peers(self, roles: Mapping[int, metapb.PeerRole]) -> OperatorBuilder:
         """Replace the target peers with `roles`, which maps store ids to peer roles."""
         self._target = {store_id: metapb.Peer(store_id=store_id, role=role) for store_id, role in roles.items()}
         return self
 
-    def follow(self, store_ids: Iterable[int]) -> Builder:
+    def set_followers(self, store_ids: Iterable[int]) -> OperatorBuilder:
         """Exclude these stores when choosing the leader."""
         self._followers = frozenset(store_ids)
         return self
 
-    def lightly(self) -> Builder:
+    def skip_store_limits(self) -> OperatorBuilder:
         """Exempt the added peers from the store limits."""
         self._is_light = True
         return self
@@ -130,64 +130,73 @@ class Builder:
     def plan(self, kind: OperatorKind) -> tuple[list[OperatorStep], str, OperatorKind]:
         """Return the steps, their summary in PD's format, and `kind` with the flags for those steps added."""
         if not any(peer.role != metapb.Learner for peer in self._target.values()):
-            raise CannotBuild("cannot create operator: target peers have no voter")
+            raise OperatorBuildError("cannot create operator: target peers have no voter")
         removed = {each: peer for each, peer in self._origin.items() if each not in self._target}
-        added = {each: self._fresh(peer) for each, peer in self._target.items() if each not in self._origin}
+        added = {each: self._allocate_peer(peer) for each, peer in self._target.items() if each not in self._origin}
         kept = [each for each in sorted(self._origin) if each in self._target]
-        promoted = {each: self._kept(each) for each in kept if self._turns(each, from_learner=True)}
-        demoted = {each: self._kept(each) for each in kept if self._turns(each, from_learner=False)}
-        if self._wanted_leader not in self._target or self._target[self._wanted_leader].role == metapb.Learner:
-            self._wanted_leader = 0
-        if self._wanted_leader and not self._may_lead(self._wanted_leader, is_forced=self._is_forced):
-            raise CannotBuild("cannot create operator: target leader is not allowed")
-        brief = self._brief(added, removed, promoted, demoted)
+        promoted = {
+            each: self._peer_with_target_role(each) for each in kept if self._changes_role(each, from_learner=True)
+        }
+        demoted = {
+            each: self._peer_with_target_role(each) for each in kept if self._changes_role(each, from_learner=False)
+        }
+        if self._target_leader not in self._target or self._target[self._target_leader].role == metapb.Learner:
+            self._target_leader = 0
+        if self._target_leader and not self._may_lead(self._target_leader, is_forced=self._is_forced):
+            raise OperatorBuildError("cannot create operator: target leader is not allowed")
+        brief = self._format_summary(added, removed, promoted, demoted)
         changes = len(added) + len(removed) + len(promoted)
         is_single = changes <= 1 and not demoted and not (len(removed) == 1 and len(self._target) == 1)
         if self._uses_joint and not is_single:
-            kind = self._jointly(kind, added, removed, (promoted, demoted))
+            kind = self._plan_joint_steps(kind, added, removed, (promoted, demoted))
         else:
-            kind = self._singly(kind, added, removed, (promoted, demoted))
+            kind = self._plan_simple_steps(kind, added, removed, (promoted, demoted))
         if not self._steps:
-            raise CannotBuild("no operator step is built")
+            raise OperatorBuildError("no operator step is built")
         return self._steps, brief, kind
 
-    def _fresh(self, peer: metapb.Peer) -> metapb.Peer:
-        peer_id = self._tools.take_id()
+    def _allocate_peer(self, peer: metapb.Peer) -> metapb.Peer:
+        peer_id = self._context.take_id()
         if not peer_id:
-            raise CannotBuild("no id is available for a new peer")
+            raise OperatorBuildError("no id is available for a new peer")
         return metapb.Peer(id=peer_id, store_id=peer.store_id, role=peer.role)
 
-    def _kept(self, store_id: int) -> metapb.Peer:
-        return _as(self._origin[store_id], self._target[store_id].role)
+    def _peer_with_target_role(self, store_id: int) -> metapb.Peer:
+        return _with_role(self._origin[store_id], self._target[store_id].role)
 
-    def _turns(self, store_id: int, *, from_learner: bool) -> bool:
+    def _changes_role(self, store_id: int, *, from_learner: bool) -> bool:
         was, becomes = self._origin[store_id].role == metapb.Learner, self._target[store_id].role == metapb.Learner
         return was != becomes and was == from_learner
 
-    def _brief(self, added: Peers, removed: Peers, promoted: Peers, demoted: Peers) -> str:
+    def _format_summary(self, added: Peers, removed: Peers, promoted: Peers, demoted: Peers) -> str:
         if added and removed:
-            return f"mv {'light ' if self._is_light else ''}peer: store {_ids(removed)} to {_ids(added)}"
+            return (
+                f"mv {'light ' if self._is_light else ''}peer: store {_format_store_ids(removed)} to "
+                f"{_format_store_ids(added)}"
+            )
         if added:
-            return f"add peer: store {_ids(added)}"
+            return f"add peer: store {_format_store_ids(added)}"
         if removed and promoted:  # the real PD also swaps the two stores in this text
-            return f"promote peer: store {_ids(removed)}, rm peer: store {_ids(promoted)}"
+            return f"promote peer: store {_format_store_ids(removed)}, rm peer: store {_format_store_ids(promoted)}"
         if removed and demoted:
-            return f"demote peer: store {_ids(demoted)}, rm peer: store {_ids(removed)}"
+            return f"demote peer: store {_format_store_ids(demoted)}, rm peer: store {_format_store_ids(removed)}"
         if removed:
-            return f"rm peer: store {_ids(removed)}"
+            return f"rm peer: store {_format_store_ids(removed)}"
         if promoted:
-            return f"promote peer: store {_ids(promoted)}"
+            return f"promote peer: store {_format_store_ids(promoted)}"
         if demoted:
-            return f"demote peer: store {_ids(demoted)}"
-        if self._leaders:
-            shown = " ".join(str(each) for each in self._leaders)
-            compatible = f"or to {self._wanted_leader} (for compatibility)"
+            return f"demote peer: store {_format_store_ids(demoted)}"
+        if self._leader_candidates:
+            shown = " ".join(str(each) for each in self._leader_candidates)
+            compatible = f"or to {self._target_leader} (for compatibility)"
             return f"evict leader: from store {self._leader} to one in [{shown}], {compatible}"
-        return f"transfer leader: store {self._leader} to {self._wanted_leader}"
+        return f"transfer leader: store {self._leader} to {self._target_leader}"
 
     # ---- with joint consensus ----
 
-    def _jointly(self, kind: OperatorKind, added: Peers, removed: Peers, turned: tuple[Peers, Peers]) -> OperatorKind:
+    def _plan_joint_steps(
+        self, kind: OperatorKind, added: Peers, removed: Peers, turned: tuple[Peers, Peers]
+    ) -> OperatorKind:
         promoted, demoted = dict(turned[0]), dict(turned[1])
         for store_id in sorted(added):
             peer = added[store_id]
@@ -197,22 +206,22 @@ class Builder:
             kind |= OperatorKind.REGION
         leader = self._choose_leader(promoted)
         if not leader:
-            raise CannotBuild("no valid leader")
+            raise OperatorBuildError("no valid leader")
         demoted |= {store_id: peer for store_id, peer in removed.items() if peer.role != metapb.Learner}
-        enter = EnterJoint(*_halves(promoted, demoted))
+        enter = EnterJoint(*_build_role_changes(promoted, demoted))
         was_voter = leader in self._origin and self._origin[leader].role != metapb.Learner
         stays = self._leader in self._target and self._target[self._leader].role != metapb.Learner
         moves = leader != self._leader
         if moves and was_voter:
-            self._transfer(leader)
+            self._add_leader_transfer(leader)
         if enter.size:
             self._steps.append(enter)
         if moves and not was_voter and not stays:
-            self._transfer(leader)  # the old and new leaders are both voters only in the joint state
+            self._add_leader_transfer(leader)  # the old and new leaders are both voters only in the joint state
         if enter.size > 1:
             self._steps.append(LeaveJoint(enter.promoted, enter.demoted))
         if moves and not was_voter and stays:
-            self._transfer(leader)
+            self._add_leader_transfer(leader)
         if moves:
             kind |= OperatorKind.LEADER
         for store_id in sorted(removed):
@@ -222,7 +231,9 @@ class Builder:
 
     # ---- without joint consensus ----
 
-    def _singly(self, kind: OperatorKind, added: Peers, removed: Peers, turned: tuple[Peers, Peers]) -> OperatorKind:
+    def _plan_simple_steps(
+        self, kind: OperatorKind, added: Peers, removed: Peers, turned: tuple[Peers, Peers]
+    ) -> OperatorKind:
         promoted, demoted = turned
         for store_id in sorted(added):
             peer = added[store_id]
@@ -233,31 +244,31 @@ class Builder:
         self._steps += [PromoteLearner(store_id, peer.id) for store_id, peer in sorted(promoted.items())]
         leader = self._choose_leader({**added, **promoted})
         if leader and leader != self._leader:
-            self._transfer(leader)
+            self._add_leader_transfer(leader)
             kind |= OperatorKind.LEADER
         if self._leader in removed or self._leader in demoted:
-            raise CannotBuild("fail to build operator: plan is empty, maybe no valid leader")
+            raise OperatorBuildError("fail to build operator: plan is empty, maybe no valid leader")
         for store_id in sorted(removed):
             self._steps.append(RemovePeer(store_id, removed[store_id].id))
             kind |= OperatorKind.REGION
         for store_id, peer in sorted(demoted.items()):
             # A simple conf change cannot demote a voter, so remove the peer and add a new learner on its store.
-            learner = self._fresh(peer)
+            learner = self._allocate_peer(peer)
             self._steps += [RemovePeer(store_id, peer.id), AddLearner(store_id, learner.id, self._is_light)]
             kind |= OperatorKind.REGION
         return kind
 
     # ---- leaders ----
 
-    def _transfer(self, target: int) -> None:
-        self._steps.append(TransferLeaderStep(self._leader, target, self._leaders))
+    def _add_leader_transfer(self, target: int) -> None:
+        self._steps.append(TransferLeaderStep(self._leader, target, self._leader_candidates))
         self._leader = target
 
     def _may_lead(self, store_id: int, *, is_forced: bool) -> bool:
         if store_id == self._leader:
             return True
-        store = self._tools.cluster_view.store(store_id)
-        return store is not None and (is_forced or self._tools.may_lead(store))
+        store = self._context.cluster_view.store(store_id)
+        return store is not None and (is_forced or self._context.may_lead(store))
 
     def _choose_leader(self, fresh: Peers) -> int:
         """Return the store that should lead after the change, or 0 if no store can.
@@ -265,8 +276,8 @@ class Builder:
         An explicitly requested leader wins. Otherwise, prefer stores that are Up, then the current leader, then
         existing voters.
         """
-        if self._wanted_leader:
-            return self._wanted_leader
+        if self._target_leader:
+            return self._target_leader
         able = [
             store_id
             for store_id, peer in sorted(self._target.items())
@@ -275,42 +286,46 @@ class Builder:
             and self._may_lead(store_id, is_forced=self._is_forced)
         ]
 
-        def merit(store_id: int) -> tuple[bool, bool, bool]:
-            store = self._tools.cluster_view.store(store_id)
+        def rank(store_id: int) -> tuple[bool, bool, bool]:
+            store = self._context.cluster_view.store(store_id)
             return store is not None and store.is_up, store_id == self._leader, store_id not in fresh
 
-        return max(able, key=merit, default=0)
+        return max(able, key=rank, default=0)
 
 
-def leave_joint(region: RegionView, tools: BuildContext) -> PlacementOperator:
+def build_leave_joint_operator(region: RegionView, tools: BuildContext) -> PlacementOperator:
     """Build a scheduling operator that takes a region out of an abandoned joint state."""
     promoted = {peer.store_id: peer for peer in region.peers if peer.role == metapb.IncomingVoter}
     demoted = {peer.store_id: peer for peer in region.peers if peer.role == metapb.DemotingVoter}
     steps: list[OperatorStep] = []
     kind = OperatorKind.NONE
-    if (now := region.on(region.leader.store_id)) is None or now.role == metapb.DemotingVoter:
+    if (now := region.peer_on(region.leader.store_id)) is None or now.role == metapb.DemotingVoter:
         able = [peer for peer in region.peers if peer.role in (metapb.Voter, metapb.IncomingVoter)]
         stores = {peer.store_id: tools.cluster_view.store(peer.store_id) for peer in able}
         merit = [(store is not None and tools.may_lead(store), -store_id) for store_id, store in stores.items()]
         if not merit:
-            raise CannotBuild("no target leader")
+            raise OperatorBuildError("no target leader")
         steps.append(TransferLeaderStep(region.leader.store_id, -max(merit)[1]))
         kind |= OperatorKind.LEADER
-    steps.append(LeaveJoint(*_halves(promoted, demoted)))
-    brief = f"promote peer: store {_ids(promoted)}" if promoted else f"demote peer: store {_ids(demoted)}"
+    steps.append(LeaveJoint(*_build_role_changes(promoted, demoted)))
+    brief = (
+        f"promote peer: store {_format_store_ids(promoted)}"
+        if promoted
+        else f"demote peer: store {_format_store_ids(demoted)}"
+    )
     return PlacementOperator("leave-joint-state", brief, region.id, region.epoch, kind, region.size, tuple(steps))
 
 
-def _halves(promoted: Peers, demoted: Peers) -> tuple[tuple[PromoteLearner, ...], tuple[DemoteVoter, ...]]:
+def _build_role_changes(promoted: Peers, demoted: Peers) -> tuple[tuple[PromoteLearner, ...], tuple[DemoteVoter, ...]]:
     return (
         tuple(PromoteLearner(store_id, peer.id) for store_id, peer in sorted(promoted.items())),
         tuple(DemoteVoter(store_id, peer.id) for store_id, peer in sorted(demoted.items())),
     )
 
 
-def _as(peer: metapb.Peer, role: metapb.PeerRole) -> metapb.Peer:
+def _with_role(peer: metapb.Peer, role: metapb.PeerRole) -> metapb.Peer:
     return metapb.Peer(id=peer.id, store_id=peer.store_id, role=role)
 
 
-def _ids(peers: Iterable[int]) -> str:
+def _format_store_ids(peers: Iterable[int]) -> str:
     return f"[{' '.join(str(each) for each in peers)}]"

@@ -23,15 +23,15 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from drillyard.emulator.placement.builder import BuildContext, Builder, leave_joint
+from drillyard.emulator.placement.builder import BuildContext, OperatorBuilder, build_leave_joint_operator
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView
-from drillyard.emulator.placement.fit import Chooser, Fit, fit, is_replicated
+from drillyard.emulator.placement.fit import RuleFit, StoreSelector, fit_region, is_replicated
 from drillyard.emulator.placement.operators import (
-    CannotBuild,
+    OperatorBuildError,
     OperatorKind,
     OperatorPriority,
     PlacementOperator,
-    merge_operators,
+    build_merge_operators,
 )
 from drillyard.wire import keys, metapb
 
@@ -45,17 +45,17 @@ class RegionCheck(Struct, frozen=True):
 
     region: RegionView
     cluster_view: ClusterView
-    chooser: Chooser
+    chooser: StoreSelector
     tools: BuildContext
 
-    def build(self, desc: str) -> Builder:
-        return Builder(desc, self.region, self.tools)
+    def new_builder(self, desc: str) -> OperatorBuilder:
+        return OperatorBuilder(desc, self.region, self.tools)
 
 
-def joint_state(check: RegionCheck) -> PlacementOperator | None:
+def check_joint_state(check: RegionCheck) -> PlacementOperator | None:
     if not check.region.is_joint:
         return None
-    operator = leave_joint(check.region, check.tools)
+    operator = build_leave_joint_operator(check.region, check.tools)
     operator.level = OperatorPriority.HIGH
     return operator
 
@@ -68,86 +68,98 @@ class ReplicaChecker:
         self._leaders_sent: dict[int, int] = {}
 
     def check(self, check: RegionCheck) -> PlacementOperator | None:
-        counted = fit(check.region, check.cluster_view)
+        counted = fit_region(check.region, check.cluster_view)
         placing = check.cluster_view.placing
         by_rules = placing.enable_placement_rules
         needs = (
-            (by_rules or placing.enable_remove_extra_replica, self._give_up_orphans),
-            (by_rules or placing.enable_make_up_replica, self._make_up),
-            (by_rules or placing.enable_remove_down_replica, self._replace_down),
-            (by_rules or placing.enable_replace_offline_replica, self._replace_offline),
-            (True, self._promote),
-            (by_rules or placing.enable_location_replacement, self._improve),
+            (by_rules or placing.enable_remove_extra_replica, self._remove_orphan_peer),
+            (by_rules or placing.enable_make_up_replica, self._add_missing_peer),
+            (by_rules or placing.enable_remove_down_replica, self._replace_down_peer),
+            (by_rules or placing.enable_replace_offline_replica, self._replace_offline_peer),
+            (True, self._promote_learner),
+            (by_rules or placing.enable_location_replacement, self._improve_location),
         )
         for is_on, need in needs:
-            if is_on and (operator := _try(need, check, counted)) is not None:
+            if is_on and (operator := _try_check(need, check, counted)) is not None:
                 return operator
         return None
 
     # ---- extra peers ----
 
-    def _give_up_orphans(self, check: RegionCheck, counted: Fit) -> PlacementOperator | None:
+    def _remove_orphan_peer(self, check: RegionCheck, counted: RuleFit) -> PlacementOperator | None:
         region, cluster_view = check.region, check.cluster_view
         if not counted.orphans:
             return None
-        sick = [peer for peer in counted.peers if not region.is_sound(peer) or _is_cut_off(peer, cluster_view)]
+        sick = [
+            peer
+            for peer in counted.peers
+            if not region.is_peer_healthy(peer) or _is_store_disconnected(peer, cluster_view)
+        ]
         name = "remove-orphan-peer" if cluster_view.placing.enable_placement_rules else "remove-extra-replica"
         if counted.is_satisfied and not sick:
-            return check.build(name).remove(counted.orphans[0].store_id).build(OperatorKind.NONE)
+            return check.new_builder(name).remove_peer(counted.orphans[0].store_id).build(OperatorKind.NONE)
         for peer in sick if counted.is_satisfied else ():
-            if (operator := self._swap(check, counted, peer)) is not None:
+            if (operator := self._replace_with_orphan(check, counted, peer)) is not None:
                 return operator
         if len(counted.orphans) < 2:
             return None
-        unsound = [peer for peer in counted.orphans if not region.is_sound(peer)]
+        unsound = [peer for peer in counted.orphans if not region.is_peer_healthy(peer)]
         if unsound:
-            return check.build("remove-unhealthy-orphan-peer").remove(unsound[0].store_id).build(OperatorKind.NONE)
+            return (
+                check.new_builder("remove-unhealthy-orphan-peer")
+                .remove_peer(unsound[0].store_id)
+                .build(OperatorKind.NONE)
+            )
         if len(region.meta.peers) > counted.count:
-            lost = [peer for peer in counted.orphans if _is_cut_off(peer, cluster_view)]
-            return check.build(name).remove((lost or counted.orphans[1:])[0].store_id).build(OperatorKind.NONE)
+            lost = [peer for peer in counted.orphans if _is_store_disconnected(peer, cluster_view)]
+            return (
+                check.new_builder(name).remove_peer((lost or counted.orphans[1:])[0].store_id).build(OperatorKind.NONE)
+            )
         return None
 
-    def _swap(self, check: RegionCheck, counted: Fit, sick: metapb.Peer) -> PlacementOperator | None:
+    def _replace_with_orphan(self, check: RegionCheck, counted: RuleFit, sick: metapb.Peer) -> PlacementOperator | None:
         """If the peer `sick` is on a disconnected store, replace it with a healthy orphan (surplus) peer."""
-        if not _is_cut_off(sick, check.cluster_view):
+        if not _is_store_disconnected(sick, check.cluster_view):
             return None
         for orphan in counted.orphans:
-            if not check.region.is_sound(orphan) or _is_cut_off(orphan, check.cluster_view):
+            if not check.region.is_peer_healthy(orphan) or _is_store_disconnected(orphan, check.cluster_view):
                 continue
             if orphan.role == metapb.Learner:
-                builder = check.build("replace-down-peer-with-orphan-peer").promote(orphan.store_id)
-                return builder.remove(sick.store_id).build(OperatorKind.NONE)
-            return check.build("remove-replaced-orphan-peer").remove(sick.store_id).build(OperatorKind.NONE)
+                builder = check.new_builder("replace-down-peer-with-orphan-peer").promote_learner(orphan.store_id)
+                return builder.remove_peer(sick.store_id).build(OperatorKind.NONE)
+            return check.new_builder("remove-replaced-orphan-peer").remove_peer(sick.store_id).build(OperatorKind.NONE)
         return None
 
     # ---- missing peers ----
 
-    def _make_up(self, check: RegionCheck, counted: Fit) -> PlacementOperator | None:
+    def _add_missing_peer(self, check: RegionCheck, counted: RuleFit) -> PlacementOperator | None:
         if len(counted.peers) >= counted.count:
             return None
         others = [check.cluster_view.stores[peer.store_id] for peer in counted.peers]
-        store = check.chooser.to_add(check.region, others)
+        store = check.chooser.select_store_to_add(check.region, others)
         if store is None:
             return None
         name = "add-rule-peer" if check.cluster_view.placing.enable_placement_rules else "make-up-replica"
-        return _high(check.build(name).add(store.id).build(OperatorKind.REPLICA))
+        return _set_high_priority(check.new_builder(name).add_peer(store.id).build(OperatorKind.REPLICA))
 
     # ---- peers on Down or Offline stores ----
 
-    def _replace_down(self, check: RegionCheck, counted: Fit) -> PlacementOperator | None:
+    def _replace_down_peer(self, check: RegionCheck, counted: RuleFit) -> PlacementOperator | None:
         for peer in counted.peers:
             if peer.id in check.region.down and check.cluster_view.stores[peer.store_id].is_down:
-                return self._replace(check, counted, peer, "down")
+                return self._replace_peer(check, counted, peer, "down")
         return None
 
-    def _replace_offline(self, check: RegionCheck, counted: Fit) -> PlacementOperator | None:
+    def _replace_offline_peer(self, check: RegionCheck, counted: RuleFit) -> PlacementOperator | None:
         for peer in counted.peers:
             if check.cluster_view.stores[peer.store_id].is_offline:
-                return self._replace(check, counted, peer, "offline")
+                return self._replace_peer(check, counted, peer, "offline")
         return None
 
-    def _replace(self, check: RegionCheck, counted: Fit, peer: metapb.Peer, why: str) -> PlacementOperator | None:
-        store = check.chooser.to_replace(check.region, counted, peer)
+    def _replace_peer(
+        self, check: RegionCheck, counted: RuleFit, peer: metapb.Peer, why: str
+    ) -> PlacementOperator | None:
+        store = check.chooser.select_replacement_store(check.region, counted, peer)
         if store is None:
             return None
         by_rules = check.cluster_view.placing.enable_placement_rules
@@ -157,11 +169,11 @@ class ReplicaChecker:
             if by_rules
             else (f"replace-{why}-replica",) * 2
         )
-        builder = check.build(names[bool(leader)]).remove(peer.store_id).add(store.id, peer.role)
+        builder = check.new_builder(names[bool(leader)]).remove_peer(peer.store_id).add_peer(store.id, peer.role)
         if leader:
-            builder.lead(leader)
+            builder.set_leader(leader)
             self._leaders_sent[leader] = self._leaders_sent.get(leader, 0) + 1
-        return _high(builder.build(OperatorKind.REPLICA))
+        return _set_high_priority(builder.build(OperatorKind.REPLICA))
 
     def _next_leader(self, check: RegionCheck, peer: metapb.Peer) -> int:
         """Return the eligible store that has received the fewest leaders so far, or 0 if no store is eligible."""
@@ -170,7 +182,7 @@ class ReplicaChecker:
             for other in check.region.peers
             if other.id != peer.id
             and other.role != metapb.Learner
-            and check.region.is_sound(other)
+            and check.region.is_peer_healthy(other)
             and (store := check.cluster_view.store(other.store_id)) is not None
             and check.chooser.may_lead(store)
         ]
@@ -178,18 +190,23 @@ class ReplicaChecker:
 
     # ---- peers with the wrong role or location ----
 
-    def _promote(self, check: RegionCheck, counted: Fit) -> PlacementOperator | None:
+    def _promote_learner(self, check: RegionCheck, counted: RuleFit) -> PlacementOperator | None:
         name = "fix-peer-role" if check.cluster_view.placing.enable_placement_rules else "promote-learner"
-        for peer in counted.loose:
-            return check.build(name).promote(peer.store_id).build(OperatorKind.NONE)
+        for peer in counted.learners:
+            return check.new_builder(name).promote_learner(peer.store_id).build(OperatorKind.NONE)
         return None
 
-    def _improve(self, check: RegionCheck, counted: Fit) -> PlacementOperator | None:
-        move = check.chooser.to_improve(check.region, counted)
+    def _improve_location(self, check: RegionCheck, counted: RuleFit) -> PlacementOperator | None:
+        move = check.chooser.find_better_location(check.region, counted)
         if move is None:
             return None
         worse, better = move
-        return check.build("move-to-better-location").remove(worse.id).add(better.id).build(OperatorKind.REPLICA)
+        return (
+            check.new_builder("move-to-better-location")
+            .remove_peer(worse.id)
+            .add_peer(better.id)
+            .build(OperatorKind.REPLICA)
+        )
 
 
 class MergeChecker:
@@ -213,36 +230,44 @@ class MergeChecker:
     def check(self, check: RegionCheck) -> tuple[PlacementOperator, PlacementOperator] | None:
         region, cluster_view = check.region, check.cluster_view
         placing = cluster_view.placing
-        if cluster_view.now_ns - self._began_ns < placing.split_merge_interval or self._is_fresh(region, cluster_view):
+        if cluster_view.now_ns - self._began_ns < placing.split_merge_interval or self._was_recently_split(
+            region, cluster_view
+        ):
             return None
-        if region.size > placing.max_merge_region_size or region.keys > placing.most_merged_keys:
+        if region.size > placing.max_merge_region_size or region.keys > placing.merge_key_limit:
             return None
         if not region.is_healthy or not is_replicated(region, cluster_view) or cluster_view.is_hot(region.id):
             return None
-        target = self._target(check)
+        target = self._choose_target(check)
         if target is None or target.size > MAX_TARGET_MIB:
             return None
         if target.size + region.size >= MAX_REGION_MIB or target.keys + region.keys >= MAX_REGION_KEYS:
             return None
-        return merge("merge-region", check, target, OperatorKind.MERGE)
+        return plan_merge("merge-region", check, target, OperatorKind.MERGE)
 
-    def _target(self, check: RegionCheck) -> RegionView | None:
+    def _choose_target(self, check: RegionCheck) -> RegionView | None:
         """Return the smaller eligible neighbour to merge into. The next region wins a tie."""
-        following = check.cluster_view.after(check.region)
-        best = following if self._is_fit(check, following) else None
+        following = check.cluster_view.next_region(check.region)
+        best = following if self._is_valid_target(check, following) else None
         if not check.cluster_view.placing.enable_one_way_merge:
-            previous = check.cluster_view.before(check.region)
-            if previous is not None and self._is_fit(check, previous) and (best is None or previous.size < best.size):
+            previous = check.cluster_view.previous_region(check.region)
+            if (
+                previous is not None
+                and self._is_valid_target(check, previous)
+                and (best is None or previous.size < best.size)
+            ):
                 best = previous
         return best
 
-    def _is_fit(self, check: RegionCheck, neighbour: RegionView | None) -> bool:
+    def _is_valid_target(self, check: RegionCheck, neighbour: RegionView | None) -> bool:
         cluster_view = check.cluster_view
-        if neighbour is None or self._is_fresh(neighbour, cluster_view) or not neighbour.is_healthy:
+        if neighbour is None or self._was_recently_split(neighbour, cluster_view) or not neighbour.is_healthy:
             return False
         if cluster_view.is_hot(neighbour.id):
             return False
-        if not cluster_view.placing.enable_cross_table_merge and _table(neighbour) != _table(check.region):
+        if not cluster_view.placing.enable_cross_table_merge and _table_prefix(neighbour) != _table_prefix(
+            check.region
+        ):
             return False
         for store_id in neighbour.stores - check.region.stores:
             store = cluster_view.store(store_id)
@@ -250,7 +275,7 @@ class MergeChecker:
                 return False  # the merge would move a peer to a store that is being drained
         return is_replicated(neighbour, cluster_view)
 
-    def _is_fresh(self, region: RegionView, cluster_view: ClusterView) -> bool:
+    def _was_recently_split(self, region: RegionView, cluster_view: ClusterView) -> bool:
         split_ns = self._split_ns.get(region.id)
         if split_ns is None:
             return False
@@ -260,7 +285,7 @@ class MergeChecker:
         return False
 
 
-def merge(
+def plan_merge(
     desc: str, check: RegionCheck, target: RegionView, kind: OperatorKind
 ) -> tuple[PlacementOperator, PlacementOperator]:
     """Build the pair of scheduling operators that merge a region into its neighbour `target`.
@@ -270,34 +295,34 @@ def merge(
     source = check.region
     roles = {peer.store_id: peer.role for peer in target.peers}
     if {peer.store_id: peer.role for peer in source.peers} == roles:
-        return merge_operators(desc, source, target, kind, ())
+        return build_merge_operators(desc, source, target, kind, ())
     if source.is_joint or target.is_joint:
-        raise CannotBuild("cannot merge regions which are in joint state")
-    steps, _, kind = check.build("").place(roles).plan(kind)
-    return merge_operators(desc, source, target, kind, steps)
+        raise OperatorBuildError("cannot merge regions which are in joint state")
+    steps, _, kind = check.new_builder("").set_peers(roles).plan(kind)
+    return build_merge_operators(desc, source, target, kind, steps)
 
 
-def _try(
-    need: Callable[[RegionCheck, Fit], PlacementOperator | None], check: RegionCheck, counted: Fit
+def _try_check(
+    need: Callable[[RegionCheck, RuleFit], PlacementOperator | None], check: RegionCheck, counted: RuleFit
 ) -> PlacementOperator | None:
-    """Run one replica check, returning None on `CannotBuild` so that the remaining checks still run."""
+    """Run one replica check, returning None on `OperatorBuildError` so that the remaining checks still run."""
     try:
         return need(check, counted)
-    except CannotBuild:
+    except OperatorBuildError:
         return None
 
 
-def _high(operator: PlacementOperator) -> PlacementOperator:
+def _set_high_priority(operator: PlacementOperator) -> PlacementOperator:
     operator.level = max(operator.level, OperatorPriority.HIGH)
     return operator
 
 
-def _is_cut_off(peer: metapb.Peer, cluster_view: ClusterView) -> bool:
+def _is_store_disconnected(peer: metapb.Peer, cluster_view: ClusterView) -> bool:
     store = cluster_view.store(peer.store_id)
     return store is None or store.is_disconnected
 
 
-def _table(region: RegionView) -> bytes:
+def _table_prefix(region: RegionView) -> bytes:
     """Return the TiDB table prefix of the region's start key, or empty bytes if it is not a table key."""
     try:
         plain, _ = keys.decode(region.meta.start_key)

@@ -26,12 +26,12 @@ from drillyard.emulator.placement.etcd_keys import NO_KEYSPACE
 from drillyard.emulator.placement.keyspaces import KeyspaceRefused, Keyspaces
 from drillyard.emulator.placement.outcomes import DONE, CommandOutcome, Refusal, refuse
 from drillyard.emulator.placement.published import (
-    CHANGING,
-    first_records_of,
-    number_at,
-    publish,
-    publish_bound,
-    records_of,
+    MIRRORED_COMMANDS,
+    build_records,
+    build_write_once_records,
+    publish_records,
+    publish_timestamp_bound,
+    read_uint64,
 )
 from drillyard.emulator.placement.safe_points import BadSafePoint, SafePoints, ServiceSafePoint
 from drillyard.emulator.placement.stores import StoreRecords, parse_version
@@ -70,7 +70,7 @@ class RegionTree:
         region = self._by_id[self._ids[place]]
         return region if not region.end_key or key < region.end_key else None
 
-    def before(self, key: bytes) -> metapb.Region | None:
+    def previous_region(self, key: bytes) -> metapb.Region | None:
         """Return the left neighbour of the region that contains `key`, or None."""
         region = self.find(key)
         if region is None or not region.start_key:
@@ -81,7 +81,7 @@ class RegionTree:
         previous = self._by_id[self._ids[place]]
         return previous if previous.end_key == region.start_key else None
 
-    def after(self, region: metapb.Region) -> metapb.Region | None:
+    def next_region(self, region: metapb.Region) -> metapb.Region | None:
         """Return the right neighbour of `region`, or None."""
         if not region.end_key:
             return None
@@ -101,25 +101,25 @@ class RegionTree:
             place += 1
         return found
 
-    def staleness(self, region: metapb.Region) -> str:
+    def staleness_error(self, region: metapb.Region) -> str:
         """Return PD's "region is stale" error if the tree has newer metadata, or an empty string otherwise."""
         version = region.region_epoch.version
         newer = [other for other in self.overlapping(region) if other.region_epoch.version > version]
         known = self._by_id.get(region.id)
-        if known is not None and is_older(region.region_epoch, known.region_epoch) and not _is_recreated(region):
+        if known is not None and is_epoch_older(region.region_epoch, known.region_epoch) and not _is_recreated(region):
             newer.insert(0, known)
-        return f"region is stale: region {describe(region)} origin {describe(newer[0])}" if newer else ""
+        return f"region is stale: region {describe_region(region)} origin {describe_region(newer[0])}" if newer else ""
 
     def put(self, region: metapb.Region) -> str:
         """Insert or update a region, and remove the regions that it overlaps.
 
         Return an error message if the region is stale, or an empty string on success.
         """
-        if stale := self.staleness(region):
+        if stale := self.staleness_error(region):
             return stale
         for other in self.overlapping(region):
             self._remove(other)
-        self.forget(region.id)
+        self.discard(region.id)
         place = bisect_left(self._starts, region.start_key)
         self._starts.insert(place, region.start_key)
         self._ids.insert(place, region.id)
@@ -127,7 +127,7 @@ class RegionTree:
         self.peers.update(peer.store_id for peer in region.peers)
         return ""
 
-    def forget(self, region_id: int) -> None:
+    def discard(self, region_id: int) -> None:
         if (known := self._by_id.get(region_id)) is not None:
             self._remove(known)
 
@@ -148,9 +148,9 @@ class ClusterState:
         self.members: dict[int, drillpb.PdMember] = {}
         self.removed_members: set[int] = set()
         self.etcd = EtcdState()
-        self._begin_cluster(0)
+        self._reset_cluster(0)
 
-    def _begin_cluster(self, cluster_id: int) -> None:
+    def _reset_cluster(self, cluster_id: int) -> None:
         """Reset all the state that belongs to one cluster id."""
         self.cluster_id = cluster_id  # 0 until the first leader assigns it
         self.ids_end = 1
@@ -169,9 +169,9 @@ class ClusterState:
         kind = command.WhichOneof("kind")
         if kind is None:
             return DONE
-        deleted = self._deleted_stores() if kind in CHANGING else set()
+        deleted = self._deleted_stores() if kind in MIRRORED_COMMANDS else set()
         outcome: CommandOutcome = getattr(self, f"_{kind}")(getattr(command, kind))
-        if kind in CHANGING and self.etcd.has_begun:
+        if kind in MIRRORED_COMMANDS and self.etcd.has_begun:
             self._publish_keys(deleted - {command.put_store.id})
         self.etcd.store.commit()
         return replace(outcome, ticket=command.ticket) if command.ticket else outcome
@@ -185,10 +185,10 @@ class ClusterState:
         """
         if self.etcd.alarms:
             self.lead = drillpb.PdLead(term=lead.term, reads_keys=self.lead.reads_keys)
-            self.etcd.store.delete(EtcdRange.of(etcd_keys.leader(self.cluster_id), b""))
+            self.etcd.store.delete(EtcdRange.from_request(etcd_keys.leader(self.cluster_id), b""))
             return refuse(NO_SPACE)
         if self.lead.reads_keys:
-            self._read_keys(lead)
+            self._load_from_etcd(lead)
         self.lead = lead
         self.cluster_id = self.cluster_id or lead.cluster_id
         saved_ms, first = self.bound_ms, max(lead.now_ms, self.bound_ms)
@@ -199,7 +199,7 @@ class ClusterState:
             self.etcd.store.put(*etcd_keys.RESOURCE_CONTROLLER)
             if self.bootstrapped:
                 self.keyspaces.add_default(self.bootstrapped_at_ns // 10**9)
-            self.etcd.begin()
+            self.etcd.reset_revisions()
         return CommandOutcome(first, answer=saved_ms)
 
     def _publish(self, member: drillpb.PdMember) -> CommandOutcome:
@@ -230,7 +230,7 @@ class ClusterState:
             return refuse(NO_SPACE)
         self.bound_ms = max(self.bound_ms, bound_ms)
         if self.lead.reads_keys:
-            publish_bound(self.etcd.store, self.cluster_id, self.bound_ms)
+            publish_timestamp_bound(self.etcd.store, self.cluster_id, self.bound_ms)
         return CommandOutcome(self.bound_ms)
 
     def _bootstrap(self, request: drillpb.PdBootstrap) -> CommandOutcome:
@@ -238,8 +238,8 @@ class ClusterState:
             return CommandOutcome(refusal=Refusal(pdpb.ALREADY_BOOTSTRAPPED, ALREADY_BOOTSTRAPPED))
         self.bootstrapped = True
         self.bootstrapped_at_ns = request.now_ns
-        self.store_records.take(request.store)
-        self._raise_version()
+        self.store_records.upsert(request.store)
+        self._update_cluster_version()
         self.keyspaces.add_default(request.now_ns // 10**9)
         self.regions.put(request.region)
         return DONE
@@ -248,45 +248,45 @@ class ClusterState:
         if not self.bootstrapped:
             return CommandOutcome(refusal=Refusal(pdpb.NOT_BOOTSTRAPPED, NOT_BOOTSTRAPPED))
         outcome = self.store_records.put(store, self.cluster_version)
-        self._raise_version()
+        self._update_cluster_version()
         return outcome
 
     def _store_beat(self, beat: drillpb.PdStoreBeat) -> CommandOutcome:
-        return self.store_records.beat(beat.store_id, beat.at_ns)
+        return self.store_records.record_heartbeat(beat.store_id, beat.at_ns)
 
     def _remove_store(self, removal: drillpb.PdStoreRemoval) -> CommandOutcome:
         return self.store_records.remove(removal)
 
     def _raise_store(self, store_id: int) -> CommandOutcome:
-        return self.store_records.rise(store_id)
+        return self.store_records.cancel_removal(store_id)
 
     def _bury_store(self, store_id: int) -> CommandOutcome:
         outcome = self.store_records.tombstone(store_id, self.regions.peers[store_id])
-        self._raise_version()
+        self._update_cluster_version()
         return outcome
 
     def _bury_failed_store(self, store_id: int) -> CommandOutcome:
-        outcome = self.store_records.give_up(store_id)
-        self._raise_version()
+        outcome = self.store_records.force_tombstone(store_id)
+        self._update_cluster_version()
         return outcome
 
     def _forget_store(self, store_id: int) -> CommandOutcome:
-        return self.store_records.forget(store_id, self.regions.peers[store_id])
+        return self.store_records.delete_tombstone(store_id, self.regions.peers[store_id])
 
     def _label_store(self, wanted: drillpb.PdStoreLabels) -> CommandOutcome:
-        return self.store_records.label(wanted)
+        return self.store_records.set_labels(wanted)
 
     def _weigh_store(self, wanted: drillpb.PdStoreWeight) -> CommandOutcome:
-        return self.store_records.weigh(wanted)
+        return self.store_records.set_weight(wanted)
 
     def _limit_store(self, wanted: drillpb.PdStoreLimit) -> CommandOutcome:
-        return self.store_records.limit(wanted)
+        return self.store_records.set_limit(wanted)
 
     def _cluster_version(self, version: str) -> CommandOutcome:
         self.cluster_version = version
         return DONE
 
-    def _raise_version(self) -> None:
+    def _update_cluster_version(self) -> None:
         """Raise the cluster version to the lowest store version. It is never lowered automatically."""
         lowest, text = self.store_records.lowest_version()
         if lowest > (parse_version(self.cluster_version) or (0, 0, 0)):
@@ -298,14 +298,14 @@ class ClusterState:
         return refuse(stale) if stale else CommandOutcome(covered=covered)
 
     def _forget_region(self, region_id: int) -> CommandOutcome:
-        self.regions.forget(region_id)
+        self.regions.discard(region_id)
         return DONE
 
     def _safe_point(self, target: int) -> CommandOutcome:
         return CommandOutcome(self.safe_points().raise_gc(target))
 
     def _service_safe_point(self, wanted: drillpb.PdServiceSafePoint) -> CommandOutcome:
-        lowest = self.safe_points().update_service(ServiceSafePoint.of(wanted), wanted.now_s)
+        lowest = self.safe_points().update_service(ServiceSafePoint.from_message(wanted), wanted.now_s)
         return CommandOutcome(lowest.safe_point, answer=lowest)
 
     def _remove_service_safe_point(self, service_id: str) -> CommandOutcome:
@@ -345,7 +345,7 @@ class ClusterState:
         before = [store.get(key) for key in keys]
         answer = self.etcd.apply(command)
         if self.lead.reads_keys and before != [store.get(key) for key in keys]:
-            self._read_limits()
+            self._load_id_and_timestamp_bounds()
         return CommandOutcome(answer=answer)
 
     # ---- PD's own etcd keys, which tools such as pd-recover also write ----
@@ -353,7 +353,7 @@ class ClusterState:
     def _publish_keys(self, left_out: set[int]) -> None:
         """Write PD's state to its etcd keys, omitting the stores in `left_out`."""
         store, reads_keys = self.etcd.store, self.lead.reads_keys
-        records = records_of(
+        records = build_records(
             self.cluster_id,
             self.ids_end - 1 if reads_keys else self.ids_end,
             self.members.get(self.lead.member_id),
@@ -361,35 +361,35 @@ class ClusterState:
             (each for each in self.stores.values() if each.id not in left_out),
         )
         if reads_keys:
-            records |= first_records_of(store, self.cluster_id, self.bootstrapped)
-        publish(store, self.cluster_id, records)
+            records |= build_write_once_records(store, self.cluster_id, self.bootstrapped)
+        publish_records(store, self.cluster_id, records)
 
     def _deleted_stores(self) -> set[int]:
         """Return the ids of the stores that PD still knows although a client has deleted their etcd keys."""
         known = self.stores if self.lead.reads_keys else ()
         return {each for each in known if self.etcd.store.get(etcd_keys.store(self.cluster_id, each)) is None}
 
-    def _read_limits(self) -> None:
-        if (highest := number_at(self.etcd.store, etcd_keys.alloc_id(self.cluster_id))) is not None:
+    def _load_id_and_timestamp_bounds(self) -> None:
+        if (highest := read_uint64(self.etcd.store, etcd_keys.alloc_id(self.cluster_id))) is not None:
             self.ids_end = highest + 1
-        if (bound_ns := number_at(self.etcd.store, etcd_keys.timestamp(self.cluster_id))) is not None:
+        if (bound_ns := read_uint64(self.etcd.store, etcd_keys.timestamp(self.cluster_id))) is not None:
             self.bound_ms = bound_ns // 10**6
 
-    def _read_keys(self, lead: drillpb.PdLead) -> None:
+    def _load_from_etcd(self, lead: drillpb.PdLead) -> None:
         """Reload PD's state from its etcd keys when a new leader takes over.
 
         A changed cluster id takes effect only if the new leader's process started after the id was written.
         """
         store = self.etcd.store
-        written_id = number_at(store, etcd_keys.CLUSTER_ID)
+        written_id = read_uint64(store, etcd_keys.CLUSTER_ID)
         if written_id and written_id != self.cluster_id and lead.read_cluster_id in (0, written_id):
-            self._begin_cluster(written_id)
-            self._read_limits()
+            self._reset_cluster(written_id)
+            self._load_id_and_timestamp_bounds()
         for store_id in sorted(self._deleted_stores()):
             self.store_records.drop(store_id)
         if not self.bootstrapped and store.get(etcd_keys.cluster(self.cluster_id)) is not None:
             self.bootstrapped = True
-            self.bootstrapped_at_ns = number_at(store, etcd_keys.bootstrap_time(self.cluster_id)) or 0
+            self.bootstrapped_at_ns = read_uint64(store, etcd_keys.bootstrap_time(self.cluster_id)) or 0
             self.keyspaces.add_default(lead.now_ms // 1000)
 
     # ---- accessors and serialisation ----
@@ -448,12 +448,12 @@ class ClusterState:
         if state.safe_point:
             cluster._safe_point(state.safe_point)
         for each in state.service_safe_points:
-            cluster.safe_points().put_service(ServiceSafePoint.of(each))
+            cluster.safe_points().put_service(ServiceSafePoint.from_message(each))
         cluster.etcd.store.commit()
         return cluster
 
 
-def state_name(store: metapb.Store, now_ns: int, down_after_ns: int) -> str:
+def store_state_name(store: metapb.Store, now_ns: int, down_after_ns: int) -> str:
     """Return the store state that PD displays, such as Up or Disconnected.
 
     An Up store that has never sent a heartbeat has a heartbeat time of 0, so it is shown as Down.
@@ -466,12 +466,12 @@ def state_name(store: metapb.Store, now_ns: int, down_after_ns: int) -> str:
     return "Disconnected" if silence_ns > DISCONNECTED_AFTER_NS else "Up"
 
 
-def is_older(epoch: metapb.RegionEpoch, than: metapb.RegionEpoch) -> bool:
+def is_epoch_older(epoch: metapb.RegionEpoch, than: metapb.RegionEpoch) -> bool:
     """True if `epoch` has a lower version or a lower conf_ver than the other epoch."""
     return epoch.version < than.version or epoch.conf_ver < than.conf_ver
 
 
-def describe(region: metapb.Region) -> str:
+def describe_region(region: metapb.Region) -> str:
     epoch = region.region_epoch
     return (
         f"{{id: {region.id}, range: [{region.start_key.hex().upper()}, {region.end_key.hex().upper()}), "
@@ -479,7 +479,7 @@ def describe(region: metapb.Region) -> str:
     )
 
 
-def bootstrap_mistake(request: pdpb.BootstrapRequest, cluster_id: int) -> str:
+def find_bootstrap_error(request: pdpb.BootstrapRequest, cluster_id: int) -> str:
     """Return PD's error message for an invalid bootstrap request, or an empty string if the request is valid."""
     store, region = request.store, request.region
     if not request.HasField("store"):

@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator, Mapping
 from msgspec import Struct, field
 
 from drillyard.emulator.placement.cluster import DISCONNECTED_AFTER_NS, UNHEALTHY_AFTER_NS, ClusterState
-from drillyard.emulator.placement.region_labels import is_fixed
-from drillyard.emulator.placement.reports import Reports, StoreRegions
+from drillyard.emulator.placement.region_labels import is_scheduling_denied
+from drillyard.emulator.placement.reports import HeartbeatCache, StoreRegions
 from drillyard.emulator.placement.settings import SECOND_NS, PlacementSettings
 from drillyard.wire import metapb
 
@@ -24,10 +24,10 @@ GIB = float(1 << 30)
 # A store with fewer regions than this and more than NEW_CLUSTER_SPACE bytes free is never low on space.
 NEW_CLUSTER_REGIONS = 100
 NEW_CLUSTER_SPACE = 8 << 30
-DEFAULT_LIMIT = 15.0  # default store limit, in peer additions or removals per minute
+DEFAULT_STORE_LIMIT = 15.0  # default store limit, in peer additions or removals per minute
 LOW_SPACE_RATIO = 0.8
 MIN_WEIGHT = 1e-6
-JOINT = (metapb.IncomingVoter, metapb.DemotingVoter)
+JOINT_ROLES = (metapb.IncomingVoter, metapb.DemotingVoter)
 
 
 class RegionView(Struct, frozen=True):
@@ -59,25 +59,25 @@ class RegionView(Struct, frozen=True):
 
     @property
     def is_joint(self) -> bool:
-        return any(peer.role in JOINT for peer in self.meta.peers)
+        return any(peer.role in JOINT_ROLES for peer in self.meta.peers)
 
     @property
     def is_healthy(self) -> bool:
         return not self.pending and not self.down
 
-    def on(self, store_id: int) -> metapb.Peer | None:
+    def peer_on(self, store_id: int) -> metapb.Peer | None:
         return next((peer for peer in self.meta.peers if peer.store_id == store_id), None)
 
     def voter_on(self, store_id: int) -> metapb.Peer | None:
         """Return the voter on this store, or None. Incoming and demoting voters are included."""
-        peer = self.on(store_id)
+        peer = self.peer_on(store_id)
         return None if peer is None or peer.role == metapb.Learner else peer
 
     def learner_on(self, store_id: int) -> metapb.Peer | None:
-        peer = self.on(store_id)
+        peer = self.peer_on(store_id)
         return peer if peer is not None and peer.role == metapb.Learner else None
 
-    def is_sound(self, peer: metapb.Peer) -> bool:
+    def is_peer_healthy(self, peer: metapb.Peer) -> bool:
         return peer.id not in self.pending and peer.id not in self.down
 
 
@@ -101,8 +101,8 @@ class StoreView(Struct, frozen=True):
     snapshots: int = 0  # number of snapshots being sent or being received, whichever is larger
     leader_weight: float = 1.0
     region_weight: float = 1.0
-    add_limit: float = DEFAULT_LIMIT
-    remove_limit: float = DEFAULT_LIMIT
+    add_limit: float = DEFAULT_STORE_LIMIT
+    remove_limit: float = DEFAULT_STORE_LIMIT
 
     @property
     def is_up(self) -> bool:
@@ -146,10 +146,12 @@ class StoreView(Struct, frozen=True):
         which with small regions makes a store appear fuller as peers leave it.
         """
         size = max(0.0, self.region_size + delta)
-        return fullness(self.capacity, self.available, size, low_space_ratio) / max(self.region_weight, MIN_WEIGHT)
+        return region_score_v2(self.capacity, self.available, size, low_space_ratio) / max(
+            self.region_weight, MIN_WEIGHT
+        )
 
 
-def fullness(capacity: int, available: int, size_mib: float, low_space_ratio: float = LOW_SPACE_RATIO) -> float:
+def region_score_v2(capacity: int, available: int, size_mib: float, low_space_ratio: float = LOW_SPACE_RATIO) -> float:
     """Compute PD's v2 region score, which grows with the data size and rises sharply when space runs low."""
     whole, free = capacity / GIB, available / GIB
     low = max(50.0, whole * (1 - low_space_ratio))
@@ -163,7 +165,7 @@ def fullness(capacity: int, available: int, size_mib: float, low_space_ratio: fl
 class ClusterView:
     """A point-in-time view of all stores and regions."""
 
-    def __init__(self, cluster: ClusterState, reports: Reports, placing: PlacementSettings, now_ns: int) -> None:
+    def __init__(self, cluster: ClusterState, reports: HeartbeatCache, placing: PlacementSettings, now_ns: int) -> None:
         self.placing = placing
         self.now_ns = now_ns
         self._cluster = cluster
@@ -179,7 +181,9 @@ class ClusterView:
         """All stores except tombstones, sorted by id."""
         if self._stores is None:
             known = sorted(self._cluster.stores.items())
-            self._stores = {store_id: self._view(store) for store_id, store in known if store.state != metapb.Tombstone}
+            self._stores = {
+                store_id: self._build_store_view(store) for store_id, store in known if store.state != metapb.Tombstone
+            }
         return self._stores
 
     def store(self, store_id: int) -> StoreView | None:
@@ -189,7 +193,7 @@ class ClusterView:
         store = self._cluster.stores.get(store_id)
         return store is not None and store.state == metapb.Tombstone
 
-    def _view(self, store: metapb.Store) -> StoreView:
+    def _build_store_view(self, store: metapb.Store) -> StoreView:
         reports = self._reports
         held = reports.held.get(store.id) or StoreRegions()
         report = reports.stores.get(store.id)
@@ -225,13 +229,13 @@ class ClusterView:
 
     def region(self, region_id: int) -> RegionView | None:
         meta = self._cluster.regions.get(region_id)
-        return None if meta is None else self.view_of(meta)
+        return None if meta is None else self.build_region_view(meta)
 
     def is_gone(self, region_id: int) -> bool:
         """True if the region no longer exists, as opposed to merely having no known leader."""
         return self._cluster.regions.get(region_id) is None
 
-    def view_of(self, meta: metapb.Region) -> RegionView | None:
+    def build_region_view(self, meta: metapb.Region) -> RegionView | None:
         """Combine a region's metadata with its last heartbeat. Return None if its leader is unknown."""
         leader = self._reports.leader_of(meta)
         if leader is None:
@@ -244,39 +248,39 @@ class ClusterView:
 
     def find(self, key: bytes) -> RegionView | None:
         meta = self._cluster.regions.find(key)
-        return None if meta is None else self.view_of(meta)
+        return None if meta is None else self.build_region_view(meta)
 
-    def before(self, region: RegionView) -> RegionView | None:
-        meta = self._cluster.regions.before(region.meta.start_key)
-        return None if meta is None else self.view_of(meta)
+    def previous_region(self, region: RegionView) -> RegionView | None:
+        meta = self._cluster.regions.previous_region(region.meta.start_key)
+        return None if meta is None else self.build_region_view(meta)
 
-    def after(self, region: RegionView) -> RegionView | None:
-        meta = self._cluster.regions.after(region.meta)
-        return None if meta is None else self.view_of(meta)
+    def next_region(self, region: RegionView) -> RegionView | None:
+        meta = self._cluster.regions.next_region(region.meta)
+        return None if meta is None else self.build_region_view(meta)
 
-    def within(self, start: bytes, end: bytes) -> list[RegionView]:
+    def regions_in_range(self, start: bytes, end: bytes) -> list[RegionView]:
         """Return the regions that overlap [start, end), skipping any whose leader is unknown."""
-        views = (self.view_of(meta) for meta in self._cluster.regions.scan(start, end, 0))
+        views = (self.build_region_view(meta) for meta in self._cluster.regions.scan(start, end, 0))
         return [view for view in views if view is not None]
 
-    def led_by(self, store_id: int) -> list[int]:
+    def leader_region_ids(self, store_id: int) -> list[int]:
         """Return the ids of the regions whose leader is on this store, in heartbeat order."""
         held = self._reports.held.get(store_id)
         return list(held.led) if held is not None else []
 
-    def followed_by(self, store_id: int) -> list[int]:
+    def follower_region_ids(self, store_id: int) -> list[int]:
         """Return the ids of the regions that have a voting follower on this store."""
         held = self._reports.held.get(store_id)
         return list(held.followed) if held is not None else []
 
-    def pending_on(self, store_id: int) -> list[int]:
+    def pending_region_ids(self, store_id: int) -> list[int]:
         held = self._reports.held.get(store_id)
         return list(held.pending) if held is not None else []
 
-    def is_fixed(self, region_id: int) -> bool:
+    def is_scheduling_denied(self, region_id: int) -> bool:
         """True if the region has the label `schedule=deny`, which exempts it from schedulers and merges."""
         meta = self._cluster.regions.get(region_id)
-        return meta is not None and is_fixed(self._cluster.settings, meta, self.now_ns // SECOND_NS)
+        return meta is not None and is_scheduling_denied(self._cluster.settings, meta, self.now_ns // SECOND_NS)
 
     def is_hot(self, region_id: int) -> bool:
         """True if the region has sustained heavy read or write traffic."""

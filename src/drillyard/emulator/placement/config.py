@@ -19,29 +19,29 @@ from msgspec.structs import replace
 
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.etcd.store import EtcdRange
-from drillyard.emulator.placement.etcd_keys import TEMPORARY
-from drillyard.emulator.placement.rules import KEPT_AS, RuleBook
-from drillyard.emulator.placement.scheduler_settings import kind_of, payload
-from drillyard.emulator.placement.schedulers import DEFAULTS, existing
-from drillyard.emulator.placement.sections import ITEMS
+from drillyard.emulator.placement.etcd_keys import TTL_CONFIG_PREFIX
+from drillyard.emulator.placement.rules import PLACEMENT_RULES_KEY, PlacementRuleSet
+from drillyard.emulator.placement.scheduler_settings import scheduler_kind, schedulers_payload
+from drillyard.emulator.placement.schedulers import DEFAULT_SCHEDULERS, configured_schedulers
+from drillyard.emulator.placement.sections import CONFIG_FIELDS
 from drillyard.emulator.placement.settings import (
-    READERS,
     SECOND_NS,
+    SETTING_PARSERS,
     PlacementSettings,
-    duration,
+    apply_replicated_settings,
+    format_go_duration,
     parse_duration,
-    placing_of,
 )
-from drillyard.emulator.placement.views import byte_size
+from drillyard.emulator.placement.views import format_byte_size
 from drillyard.wire import metapb
 
 Json = Any
 # Configuration sections that are replicated, and so are the same on every member.
-AGREED_ON = {name.partition(".")[0] for name in ITEMS} | {"cluster-version", "label-property"}
+REPLICATED_SECTIONS = {name.partition(".")[0] for name in CONFIG_FIELDS} | {"cluster-version", "label-property"}
 # Configuration file keys that have a different name in the `/config` response.
-OTHER_NAMES = {"enable-prevote": "PreVote", "auto-compaction-retention": "auto-compaction-retention-v2"}
+RENAMED_FILE_KEYS = {"enable-prevote": "PreVote", "auto-compaction-retention": "auto-compaction-retention-v2"}
 # Settings that `/config` omits when they have these values.
-LEFT_OUT: Mapping[str, tuple[Json, ...]] = {
+OMITTED_VALUES: Mapping[str, tuple[Json, ...]] = {
     "halt-scheduling": ("false",),
     "trace-region-flow": ("false",),
     "max-movable-hot-peer-size": (0,),
@@ -49,7 +49,7 @@ LEFT_OUT: Mapping[str, tuple[Json, ...]] = {
 }
 LABEL_PROPERTY = "label-property"  # key of the label properties in the replicated settings
 # Scheduler types that cannot be derived from the scheduler's name.
-TYPES = {"balance-hot-region-scheduler": "hot-region"}
+SCHEDULER_TYPES = {"balance-hot-region-scheduler": "hot-region"}
 MAX_REQUEST_BYTES = 150 << 20  # etcd's request size limit, as configured by PD
 QUOTA_BYTES = 8 << 30
 
@@ -97,21 +97,28 @@ class CurrentSettings:
     ) -> None:
         self.options = options
         self.log_level = options.log_level  # per member, not replicated
-        self._changed = changed
-        self._temporary = temporary
-        self._seen: tuple[tuple[str, str], ...] = ()
-        self._placing = options.placing
+        self._get_replicated = changed
+        self._get_temporary = temporary
+        self._cached_overrides: tuple[tuple[str, str], ...] = ()
+        self._cached_settings = options.placing
 
-    def placing(self) -> PlacementSettings:
-        changed = (*self._changed().items(), *self._overriding())
-        if changed != self._seen:
-            self._seen, self._placing = changed, self._ruled(placing_of(self.options.placing, dict(changed)))
-        return self._placing
+    def placement_settings(self) -> PlacementSettings:
+        changed = (*self._get_replicated().items(), *self._temporary_overrides())
+        if changed != self._cached_overrides:
+            self._cached_overrides, self._cached_settings = (
+                changed,
+                self._apply_placement_rule(apply_replicated_settings(self.options.placing, dict(changed))),
+            )
+        return self._cached_settings
 
-    def _ruled(self, placing: PlacementSettings) -> PlacementSettings:
+    def _apply_placement_rule(self, placing: PlacementSettings) -> PlacementSettings:
         """Override the replication settings with the placement rule, if the emulator schedules by that rule."""
-        kept = self._changed()
-        rule = RuleBook.of(kept, placing).alone if KEPT_AS in kept and placing.enable_placement_rules else None
+        kept = self._get_replicated()
+        rule = (
+            PlacementRuleSet.from_settings(kept, placing).sole_voter_rule
+            if PLACEMENT_RULES_KEY in kept and placing.enable_placement_rules
+            else None
+        )
         if rule is None:
             return placing
         return replace(
@@ -122,46 +129,50 @@ class CurrentSettings:
             constraints=tuple(rule.get("label_constraints", ())),
         )
 
-    def agreed(self) -> PlacementSettings:
+    def persistent_settings(self) -> PlacementSettings:
         """Return the settings as `/config` reports them, without temporary (TTL) overrides."""
-        return placing_of(self.options.placing, dict(self._changed()))
+        return apply_replicated_settings(self.options.placing, dict(self._get_replicated()))
 
     def is_temporary(self, name: str) -> bool:
-        return name in self._temporary()
+        return name in self._get_temporary()
 
-    def _overriding(self) -> list[tuple[str, str]]:
+    def _temporary_overrides(self) -> list[tuple[str, str]]:
         """Return the temporary (TTL) settings, which override all others. As in PD, invalid values are skipped."""
         found = []
-        for name, text in self._temporary().items():
+        for name, text in self._get_temporary().items():
             with suppress(KeyError, ValueError):
-                READERS[name](json.loads(text))
+                SETTING_PARSERS[name](json.loads(text))
                 found.append((name, text))
         return found
 
-    def shown(self, section: str, usual: Json) -> Json:
+    def with_configured_values(self, section: str, usual: Json) -> Json:
         """Return a `/config` section: the values in `usual`, updated with those set in the file or by clients."""
         prefix = f"{section}."
-        kept = {name: json.loads(text) for name, text in self._changed().items() if name in ITEMS}
+        kept = {name: json.loads(text) for name, text in self._get_replicated().items() if name in CONFIG_FIELDS}
         values = {**self.options.shown, **kept}
         own = {
             name.removeprefix(prefix): value
             for name, value in values.items()
-            if name.startswith(prefix) and name in ITEMS and name not in READERS
+            if name.startswith(prefix) and name in CONFIG_FIELDS and name not in SETTING_PARSERS
         }
         changed = usual | {name: value for name, value in own.items() if "." not in name}
-        return {name: value for name, value in changed.items() if name not in LEFT_OUT or value not in LEFT_OUT[name]}
+        return {
+            name: value
+            for name, value in changed.items()
+            if name not in OMITTED_VALUES or value not in OMITTED_VALUES[name]
+        }
 
     def down_after_ns(self) -> int:
-        return self.placing().max_store_down_time
+        return self.placement_settings().max_store_down_time
 
     def replicas(self) -> int:
-        return self.placing().max_replicas
+        return self.placement_settings().max_replicas
 
 
 # ---- the /config response ----
 
 
-def _text(is_on: bool) -> str:
+def _format_bool(is_on: bool) -> str:
     return "true" if is_on else "false"
 
 
@@ -172,35 +183,35 @@ def store_limits(cluster: ClusterState) -> dict[int, Json]:
     return {each.store_id: {"add-peer": each.add_peer, "remove-peer": each.remove_peer} for each in profiles}
 
 
-def schedulers(cluster: ClusterState) -> Json:
+def render_schedulers(cluster: ClusterState) -> Json:
     """Return the `schedulers-v2` list: the default and added schedulers, with their arguments.
 
     A default scheduler that was removed is listed as disabled.
     """
-    there = existing(cluster.settings)
+    there = configured_schedulers(cluster.settings)
     shown = []
-    for name in dict.fromkeys((*DEFAULTS, *there)):
-        kind = TYPES.get(name, kind_of(name).removesuffix("-scheduler"))
+    for name in dict.fromkeys((*DEFAULT_SCHEDULERS, *there)):
+        kind = SCHEDULER_TYPES.get(name, scheduler_kind(name).removesuffix("-scheduler"))
         state = there.get(name) or {}
         stores = state.get("args") or list(state.get("store-id-ranges", {})) or None
         shown.append({"type": kind, "args": stores, "disable": name not in there, "args-payload": ""})
     return shown
 
 
-def schedule(settings: CurrentSettings, cluster: ClusterState) -> Json:
+def schedule_section(settings: CurrentSettings, cluster: ClusterState) -> Json:
     limits = {str(store_id): limit for store_id, limit in store_limits(cluster).items()}
-    now = settings.agreed()
+    now = settings.persistent_settings()
     document = {
         "max-snapshot-count": now.max_snapshot_count,
         "max-pending-peer-count": now.max_pending_peer_count,
         "max-merge-region-size": now.max_merge_region_size,
-        "max-merge-region-keys": now.most_merged_keys,
-        "split-merge-interval": duration(now.split_merge_interval),
+        "max-merge-region-keys": now.merge_key_limit,
+        "split-merge-interval": format_go_duration(now.split_merge_interval),
         "switch-witness-interval": "1h0m0s",
-        "enable-one-way-merge": _text(now.enable_one_way_merge),
-        "enable-cross-table-merge": _text(now.enable_cross_table_merge),
-        "patrol-region-interval": duration(now.patrol_region_interval),
-        "max-store-down-time": duration(now.max_store_down_time),
+        "enable-one-way-merge": _format_bool(now.enable_one_way_merge),
+        "enable-cross-table-merge": _format_bool(now.enable_cross_table_merge),
+        "patrol-region-interval": format_go_duration(now.patrol_region_interval),
+        "max-store-down-time": format_go_duration(now.max_store_down_time),
         "max-store-preparing-time": "48h0m0s",
         "leader-schedule-limit": now.leader_schedule_limit,
         "leader-schedule-policy": now.leader_schedule_policy,
@@ -216,16 +227,16 @@ def schedule(settings: CurrentSettings, cluster: ClusterState) -> Json:
         "high-space-ratio": 0.7,
         "region-score-formula-version": "v2",
         "scheduler-max-waiting-operator": 5,
-        "enable-remove-down-replica": _text(now.enable_remove_down_replica),
-        "enable-replace-offline-replica": _text(now.enable_replace_offline_replica),
-        "enable-make-up-replica": _text(now.enable_make_up_replica),
-        "enable-remove-extra-replica": _text(now.enable_remove_extra_replica),
-        "enable-location-replacement": _text(now.enable_location_replacement),
+        "enable-remove-down-replica": _format_bool(now.enable_remove_down_replica),
+        "enable-replace-offline-replica": _format_bool(now.enable_replace_offline_replica),
+        "enable-make-up-replica": _format_bool(now.enable_make_up_replica),
+        "enable-remove-extra-replica": _format_bool(now.enable_remove_extra_replica),
+        "enable-location-replacement": _format_bool(now.enable_location_replacement),
         "enable-debug-metrics": "false",
-        "enable-joint-consensus": _text(now.enable_joint_consensus),
+        "enable-joint-consensus": _format_bool(now.enable_joint_consensus),
         "enable-tikv-split-region": "true",
         "enable-heartbeat-breakdown-metrics": "true",
-        "schedulers-v2": schedulers(cluster),
+        "schedulers-v2": render_schedulers(cluster),
         "schedulers-payload": None,
         "hot-regions-write-interval": "10m0s",
         "hot-regions-reserved-days": 7,
@@ -234,41 +245,49 @@ def schedule(settings: CurrentSettings, cluster: ClusterState) -> Json:
         "enable-witness": "false",
         "slow-store-evicting-affected-store-ratio-threshold": 0.3,
         "store-limit-version": "v1",
-        "halt-scheduling": _text(now.halt_scheduling),
+        "halt-scheduling": _format_bool(now.halt_scheduling),
     }
-    return settings.shown("schedule", document)
+    return settings.with_configured_values("schedule", document)
 
 
-def replication(settings: CurrentSettings) -> Json:
-    now = settings.agreed()
+def replication_section(settings: CurrentSettings) -> Json:
+    now = settings.persistent_settings()
     document = {
         "max-replicas": now.max_replicas,
         "location-labels": ",".join(now.location_labels),
-        "strictly-match-label": _text(now.strictly_match_label),
-        "enable-placement-rules": _text(now.enable_placement_rules),
+        "strictly-match-label": _format_bool(now.strictly_match_label),
+        "enable-placement-rules": _format_bool(now.enable_placement_rules),
         "enable-placement-rules-cache": "false",
         "isolation-level": now.isolation_level,
     }
-    return settings.shown("replication", document)
+    return settings.with_configured_values("replication", document)
 
 
-def replication_mode(settings: CurrentSettings) -> Json:
-    mode = settings.shown("replication-mode", _REPLICATION_MODE)
-    return mode | {"dr-auto-sync": settings.shown("replication-mode.dr-auto-sync", mode["dr-auto-sync"])}
+def replication_mode_section(settings: CurrentSettings) -> Json:
+    mode = settings.with_configured_values("replication-mode", _REPLICATION_MODE)
+    return mode | {
+        "dr-auto-sync": settings.with_configured_values("replication-mode.dr-auto-sync", mode["dr-auto-sync"])
+    }
 
 
-def keyspace(settings: CurrentSettings) -> Json:
-    return settings.shown("keyspace", {"pre-alloc": list(settings.options.keyspaces) or None} | _KEYSPACE)
+def keyspace_section(settings: CurrentSettings) -> Json:
+    return settings.with_configured_values(
+        "keyspace", {"pre-alloc": list(settings.options.keyspaces) or None} | _KEYSPACE
+    )
 
 
-def section(name: str, settings: CurrentSettings, cluster: ClusterState) -> Json:
+def render_section(name: str, settings: CurrentSettings, cluster: ClusterState) -> Json:
     """Return the named `/config` section, which must be a section that can be changed at run time."""
     if name == "schedule":
-        return schedule(settings, cluster)
-    made = {"replication": replication, "replication-mode": replication_mode, "keyspace": keyspace}
+        return schedule_section(settings, cluster)
+    made = {
+        "replication": replication_section,
+        "replication-mode": replication_mode_section,
+        "keyspace": keyspace_section,
+    }
     if name in made:
         return made[name](settings)
-    return settings.shown(name, {"pd-server": _PD_SERVER, "micro-service": _MICRO_SERVICE}[name])
+    return settings.with_configured_values(name, {"pd-server": _PD_SERVER, "micro-service": _MICRO_SERVICE}[name])
 
 
 def label_properties(cluster: ClusterState) -> Json:
@@ -276,7 +295,7 @@ def label_properties(cluster: ClusterState) -> Json:
     return json.loads(cluster.settings.get(LABEL_PROPERTY, "{}"))
 
 
-def first_label_properties(options: PdOptions) -> Json:
+def initial_label_properties(options: PdOptions) -> Json:
     """Return the label properties set in the configuration file."""
     prefix = f"{LABEL_PROPERTY}."
     return {name.removeprefix(prefix): value for name, value in options.shown.items() if name.startswith(prefix)}
@@ -284,11 +303,13 @@ def first_label_properties(options: PdOptions) -> Json:
 
 def temporary_settings(cluster: ClusterState) -> dict[str, str]:
     """Return the temporary (TTL) settings by full name. Each is an etcd key that expires with its lease."""
-    pairs = cluster.etcd.store.range(EtcdRange(TEMPORARY, TEMPORARY[:-1] + b"0"))
-    return {one.key[len(TEMPORARY) :].decode(errors="replace"): one.value.decode(errors="replace") for one in pairs}
+    pairs = cluster.etcd.store.range(EtcdRange(TTL_CONFIG_PREFIX, TTL_CONFIG_PREFIX[:-1] + b"0"))
+    return {
+        one.key[len(TTL_CONFIG_PREFIX) :].decode(errors="replace"): one.value.decode(errors="replace") for one in pairs
+    }
 
 
-def rejecting_leaders(cluster: ClusterState) -> frozenset[int]:
+def stores_rejecting_leaders(cluster: ClusterState) -> frozenset[int]:
     """Return the ids of the stores that have a label with the `reject-leader` property."""
     labels = [(each["key"], each["value"]) for each in label_properties(cluster).get("reject-leader", [])]
     if not labels:
@@ -387,7 +408,7 @@ def _log_section(settings: CurrentSettings) -> Json:
     }
 
 
-def document(settings: CurrentSettings, cluster: ClusterState) -> Json:
+def render_config(settings: CurrentSettings, cluster: ClusterState) -> Json:
     """Build the full `/config` response."""
     options = settings.options
     shown = {
@@ -411,36 +432,40 @@ def document(settings: CurrentSettings, cluster: ClusterState) -> Json:
         "tso-update-physical-interval": "50ms",
         "enable-local-tso": False,
         "metric": {"job": options.name, "address": "", "interval": "15s"},
-        "schedule": schedule(settings, cluster)
-        | {"schedulers-payload": payload(existing(cluster.settings)) if cluster.bootstrapped else {}},
-        "replication": replication(settings),
-        "pd-server": section("pd-server", settings, cluster),
+        "schedule": schedule_section(settings, cluster)
+        | {
+            "schedulers-payload": schedulers_payload(configured_schedulers(cluster.settings))
+            if cluster.bootstrapped
+            else {}
+        },
+        "replication": replication_section(settings),
+        "pd-server": render_section("pd-server", settings, cluster),
         "cluster-version": cluster.cluster_version,
         "labels": {},
-        "quota-backend-bytes": byte_size(options.quota_bytes),
+        "quota-backend-bytes": format_byte_size(options.quota_bytes),
         "auto-compaction-mode": "periodic",
         "auto-compaction-retention-v2": "1h",
-        "TickInterval": duration(options.tick_ns),
-        "ElectionInterval": duration(options.election_ns),
+        "TickInterval": format_go_duration(options.tick_ns),
+        "ElectionInterval": format_go_duration(options.election_ns),
         "PreVote": True,
         "max-request-bytes": options.max_request_bytes,
         "security": _SECURITY
         | {"cacert-path": options.cacert_path, "cert-path": options.cert_path, "key-path": options.key_path},
-        "label-property": label_properties(cluster) or first_label_properties(options),
+        "label-property": label_properties(cluster) or initial_label_properties(options),
         "WarningMsgs": None,
         "DisableStrictReconfigCheck": False,
         "HeartbeatStreamBindInterval": "1m0s",
-        "LeaderPriorityCheckInterval": duration(round(options.priority_check_s * SECOND_NS)),
+        "LeaderPriorityCheckInterval": format_go_duration(round(options.priority_check_s * SECOND_NS)),
         "dashboard": _DASHBOARD,
-        "replication-mode": replication_mode(settings),
-        "keyspace": keyspace(settings),
-        "micro-service": section("micro-service", settings, cluster),
+        "replication-mode": replication_mode_section(settings),
+        "keyspace": keyspace_section(settings),
+        "micro-service": render_section("micro-service", settings, cluster),
         "controller": _CONTROLLER,
     }
     elsewhere = {
-        OTHER_NAMES.get(name, name): value
+        RENAMED_FILE_KEYS.get(name, name): value
         for name, value in options.shown.items()
-        if name.partition(".")[0] not in AGREED_ON
+        if name.partition(".")[0] not in REPLICATED_SECTIONS
     }
     return _with_file_values(shown, elsewhere)
 
@@ -452,17 +477,17 @@ def _with_file_values(shown: Json, values: Mapping[str, Json]) -> Json:
         if rest and isinstance(shown.get(table), dict):
             shown = shown | {table: _with_file_values(shown[table], {rest: value})}
         elif not rest and (table in shown or not shown):
-            shown = shown | {table: _in_form_of(shown.get(table), value)}
+            shown = shown | {table: _format_like_default(shown.get(table), value)}
     return shown
 
 
-def _in_form_of(usual: Json, value: Json) -> Json:
+def _format_like_default(usual: Json, value: Json) -> Json:
     """Format `value` as PD would for a setting whose default is `usual`.
 
     Some booleans become strings, and durations are normalised to Go's format.
     """
     if isinstance(usual, str) and isinstance(value, bool):
-        return _text(value)
+        return _format_bool(value)
     if isinstance(usual, str) and isinstance(value, str) and (span := parse_duration(value)) is not None:
-        return duration(span)
+        return format_go_duration(span)
     return value

@@ -26,19 +26,19 @@ from drillyard.emulator.placement.operators import (
     OperatorState,
     PlacementOperator,
 )
-from drillyard.emulator.placement.steps import ADD_PEER, COST, SECOND_NS, Influence, OperatorStep, StoreChange
+from drillyard.emulator.placement.steps import ADD_PEER, COST, SECOND_NS, OperatorInfluence, OperatorStep, StoreChange
 from drillyard.wire import pdpb
 
-BRISK_PUSH_NS = 2 * SECOND_NS
+FAST_PUSH_NS = 2 * SECOND_NS
 SLOW_PUSH_NS = 5 * SECOND_NS
 RECORDS_KEPT = 100
-RECORDS_NS = 600 * SECOND_NS
+RECORD_RETENTION_NS = 600 * SECOND_NS
 UNLIMITED = 1e8
 # Heartbeats lag, so an operator that finishes within this time keeps influencing store scores for this long.
-JUST_DONE_NS = 10 * SECOND_NS
+RECENTLY_FINISHED_NS = 10 * SECOND_NS
 
 
-class Tokens(Struct):
+class StoreTokenBucket(Struct):
     """Token bucket for a store's add-peer or remove-peer limit.
 
     The bucket starts full. Its capacity is one second's worth of tokens, but at least enough for one move.
@@ -47,7 +47,7 @@ class Tokens(Struct):
     level: float = 0.0
     at_ns: int = -1
 
-    def fill(self, limit: float, now_ns: int) -> float:
+    def refill(self, limit: float, now_ns: int) -> float:
         rate = limit / 60 * COST
         most = max(float(COST), rate)
         if self.at_ns < 0:
@@ -62,23 +62,23 @@ class StoreLimits:
     """The add-peer and remove-peer token buckets of all stores."""
 
     def __init__(self) -> None:
-        self._tokens: dict[tuple[int, str], Tokens] = {}
+        self._buckets: dict[tuple[int, str], StoreTokenBucket] = {}
 
     def allows(self, store: StoreView, kind: str, cost: int, now_ns: int) -> bool:
         limit = store.add_limit if kind == ADD_PEER else store.remove_limit
-        return self._of(store.id, kind).fill(limit, now_ns) >= cost
+        return self._get_bucket(store.id, kind).refill(limit, now_ns) >= cost
 
     def take(self, store: StoreView, kind: str, cost: int, now_ns: int) -> None:
         """Take `cost` tokens if they are available. An urgent operator that exceeds the limit incurs no debt."""
         if self.allows(store, kind, cost, now_ns):
-            tokens = self._of(store.id, kind)
+            tokens = self._get_bucket(store.id, kind)
             tokens.level = max(0.0, tokens.level - cost)
 
-    def _of(self, store_id: int, kind: str) -> Tokens:
-        return self._tokens.setdefault((store_id, kind), Tokens())
+    def _get_bucket(self, store_id: int, kind: str) -> StoreTokenBucket:
+        return self._buckets.setdefault((store_id, kind), StoreTokenBucket())
 
 
-class Dispatch(Struct, frozen=True):
+class StepDispatch(Struct, frozen=True):
     """An operator step to send to a region's leader."""
 
     region: RegionView
@@ -90,19 +90,19 @@ class Dispatch(Struct, frozen=True):
 class OperatorChanges(Struct):
     """The controller's pending output: steps to send, and started or ended operators to log."""
 
-    dispatches: list[Dispatch] = field(default_factory=list)
+    dispatches: list[StepDispatch] = field(default_factory=list)
     added: list[PlacementOperator] = field(default_factory=list)
     ended: list[PlacementOperator] = field(default_factory=list)
 
 
-class Controller:
+class OperatorController:
     def __init__(self) -> None:
         self.running: dict[int, PlacementOperator] = {}
         self.records: deque[PlacementOperator] = deque()
         self.limits = StoreLimits()
         self._counts: Counter[OperatorKind] = Counter()
         self._changes = OperatorChanges()
-        self._just_done: deque[tuple[int, Influence]] = deque()
+        self._recently_finished: deque[tuple[int, OperatorInfluence]] = deque()
 
     def take_changes(self) -> OperatorChanges:
         taken, self._changes = self._changes, OperatorChanges()
@@ -112,11 +112,11 @@ class Controller:
         """Return the number of running operators that count towards the schedule limit for `kind`."""
         return self._counts[kind]
 
-    def status_of(self, region_id: int, now_ns: int) -> PlacementOperator | None:
+    def latest_operator(self, region_id: int, now_ns: int) -> PlacementOperator | None:
         """Return the region's running operator, or else its most recent operator in the history."""
         if (running := self.running.get(region_id)) is not None:
             return running
-        self._forget_old(now_ns)
+        self._prune_records(now_ns)
         return next((each for each in reversed(self.records) if each.region_id == region_id), None)
 
     # ---- admitting operators ----
@@ -126,7 +126,7 @@ class Controller:
         now_ns = cluster_view.now_ns
         for each in operators:
             each.created_ns = each.created_ns or now_ns
-        reason = self._objection(cluster_view, operators)
+        reason = self._rejection_reason(cluster_view, operators)
         if reason:
             for each in operators:
                 self._end_operator(each, OperatorState.CANCELED, reason, now_ns)
@@ -135,7 +135,7 @@ class Controller:
             self._start(each, cluster_view)
         return True
 
-    def _objection(self, cluster_view: ClusterView, operators: tuple[PlacementOperator, ...]) -> str:
+    def _rejection_reason(self, cluster_view: ClusterView, operators: tuple[PlacementOperator, ...]) -> str:
         if not self._fits_limits(cluster_view, operators):
             return CancelReason.EXCEED_STORE_LIMIT
         for each in operators:
@@ -152,7 +152,7 @@ class Controller:
     def _fits_limits(self, cluster_view: ClusterView, operators: tuple[PlacementOperator, ...]) -> bool:
         if operators[0].level is OperatorPriority.URGENT:
             return True
-        for store_id, change in self._costs(cluster_view, operators).items():
+        for store_id, change in self._store_costs(cluster_view, operators).items():
             store = cluster_view.store(store_id)
             for kind, cost in change.costs.items() if store is not None else ():
                 assert store is not None
@@ -160,11 +160,13 @@ class Controller:
                     return False
         return True
 
-    def _costs(self, cluster_view: ClusterView, operators: tuple[PlacementOperator, ...]) -> dict[int, StoreChange]:
-        influence = Influence()
+    def _store_costs(
+        self, cluster_view: ClusterView, operators: tuple[PlacementOperator, ...]
+    ) -> dict[int, StoreChange]:
+        influence = OperatorInfluence()
         for each in operators:
             if (region := cluster_view.region(each.region_id)) is not None:
-                each.total(influence, region)
+                each.add_total_influence(influence, region)
         return influence.stores
 
     def _start(self, operator: PlacementOperator, cluster_view: ClusterView) -> None:
@@ -175,7 +177,7 @@ class Controller:
         self.running[operator.region_id] = operator
         self._counts[operator.counted_as] += 1
         self._changes.added.append(operator)
-        for store_id, change in self._costs(cluster_view, (operator,)).items():
+        for store_id, change in self._store_costs(cluster_view, (operator,)).items():
             store = cluster_view.store(store_id)
             for kind, cost in change.costs.items() if store is not None else ():
                 assert store is not None
@@ -194,18 +196,18 @@ class Controller:
         step = operator.advance(region, now_ns)
         if step is None:
             self._finish(operator, region, now_ns)
-        elif operator.is_late(now_ns):
+        elif operator.has_timed_out(now_ns):
             self._remove(operator, OperatorState.TIMEOUT, CancelReason.TIMEOUT, now_ns)
-        elif reason := self._staleness(operator, step, region, cluster_view):
+        elif reason := self._stale_reason(operator, step, region, cluster_view):
             self._remove(operator, OperatorState.CANCELED, reason, now_ns)
         else:
-            operator.next_push_ns = now_ns + (BRISK_PUSH_NS if step.is_brisk else SLOW_PUSH_NS)
-            self._changes.dispatches.append(Dispatch(region, step, step.order(region), source))
+            operator.next_push_ns = now_ns + (FAST_PUSH_NS if step.is_brisk else SLOW_PUSH_NS)
+            self._changes.dispatches.append(StepDispatch(region, step, step.build_command(region), source))
 
-    def _staleness(
+    def _stale_reason(
         self, operator: PlacementOperator, step: OperatorStep, region: RegionView, cluster_view: ClusterView
     ) -> str:
-        if step.hindrance(region, cluster_view.stores):
+        if step.failure_reason(region, cluster_view.stores):
             return CancelReason.STALE_STATUS
         if operator.is_merge and region.epoch[0] > operator.epoch[0]:
             return CancelReason.EPOCH_NOT_MATCH  # the key range has changed since the merge was planned
@@ -213,7 +215,7 @@ class Controller:
             return CancelReason.EPOCH_NOT_MATCH
         return ""
 
-    def push(self, cluster_view: ClusterView) -> None:
+    def resend_due_steps(self, cluster_view: ClusterView) -> None:
         """Resend the steps that are due, and end operators that have timed out or whose region no longer exists."""
         for operator in list(self.running.values()):
             if self.running.get(operator.region_id) is not operator:
@@ -221,13 +223,13 @@ class Controller:
             region = cluster_view.region(operator.region_id)
             if region is None:
                 if cluster_view.is_gone(operator.region_id):
-                    self._disappear(operator, cluster_view.now_ns)
-                elif operator.is_late(cluster_view.now_ns):
+                    self._cancel_for_missing_region(operator, cluster_view.now_ns)
+                elif operator.has_timed_out(cluster_view.now_ns):
                     self._remove(operator, OperatorState.TIMEOUT, CancelReason.TIMEOUT, cluster_view.now_ns)
             elif cluster_view.now_ns >= operator.next_push_ns:
                 self.dispatch(region, cluster_view, "active push")
 
-    def _disappear(self, operator: PlacementOperator, now_ns: int) -> None:
+    def _cancel_for_missing_region(self, operator: PlacementOperator, now_ns: int) -> None:
         """Cancel an operator whose region no longer exists.
 
         A successful merge removes its source region, so the target region's operator is left running to report the
@@ -251,11 +253,11 @@ class Controller:
             self.cancel(region_id, reason, now_ns)
 
     def _finish(self, operator: PlacementOperator, region: RegionView, now_ns: int) -> None:
-        if now_ns - operator.started_ns < JUST_DONE_NS:
-            influence = Influence()
-            operator.total(influence, region)
-            self._just_done.append((now_ns, influence))
-        self._forget_done(now_ns)
+        if now_ns - operator.started_ns < RECENTLY_FINISHED_NS:
+            influence = OperatorInfluence()
+            operator.add_total_influence(influence, region)
+            self._recently_finished.append((now_ns, influence))
+        self._prune_recently_finished(now_ns)
         self._remove(operator, OperatorState.SUCCESS, "", now_ns)
 
     def _remove(
@@ -282,33 +284,33 @@ class Controller:
         operator.status, operator.reason, operator.ended_ns = status, reason, now_ns
         self.records.append(operator)
         self._changes.ended.append(operator)
-        self._forget_old(now_ns)
+        self._prune_records(now_ns)
 
-    def _forget_old(self, now_ns: int) -> None:
-        while len(self.records) > RECORDS_KEPT and now_ns - self.records[0].ended_ns > RECORDS_NS:
+    def _prune_records(self, now_ns: int) -> None:
+        while len(self.records) > RECORDS_KEPT and now_ns - self.records[0].ended_ns > RECORD_RETENTION_NS:
             self.records.popleft()
         while len(self.records) > 100 * RECORDS_KEPT:
             self.records.popleft()
 
     # ---- influence ----
 
-    def influence(self, cluster_view: ClusterView, *, with_done: bool = False) -> Influence:
+    def influence(self, cluster_view: ClusterView, *, with_done: bool = False) -> OperatorInfluence:
         """Return the changes that running operators have yet to make to each store.
 
         With `with_done`, also include recently finished operators, which store scores may not reflect yet.
         """
-        influence = Influence()
+        influence = OperatorInfluence()
         for operator in self.running.values():
             if (region := cluster_view.region(operator.region_id)) is not None:
-                operator.remaining(influence, region)
-        self._forget_done(cluster_view.now_ns)
-        for _, done in self._just_done if with_done else ():
+                operator.add_remaining_influence(influence, region)
+        self._prune_recently_finished(cluster_view.now_ns)
+        for _, done in self._recently_finished if with_done else ():
             for store_id, change in done.stores.items():
-                total = influence.on(store_id)
+                total = influence.for_store(store_id)
                 total.regions += change.regions
                 total.region_size += change.region_size
         return influence
 
-    def _forget_done(self, now_ns: int) -> None:
-        while self._just_done and now_ns - self._just_done[0][0] > JUST_DONE_NS:
-            self._just_done.popleft()
+    def _prune_recently_finished(self, now_ns: int) -> None:
+        while self._recently_finished and now_ns - self._recently_finished[0][0] > RECENTLY_FINISHED_NS:
+            self._recently_finished.popleft()

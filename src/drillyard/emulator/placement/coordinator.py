@@ -21,30 +21,30 @@ from typing import Any
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from drillyard.emulator.placement.cluster import ClusterState, state_name
-from drillyard.emulator.placement.config import LABEL_PROPERTY, CurrentSettings, first_label_properties
-from drillyard.emulator.placement.departures import Departures
-from drillyard.emulator.placement.events import Events
-from drillyard.emulator.placement.hotspots import READ, WRITE, Flow, HotPeers
+from drillyard.emulator.placement.cluster import ClusterState, store_state_name
+from drillyard.emulator.placement.config import LABEL_PROPERTY, CurrentSettings, initial_label_properties
+from drillyard.emulator.placement.departures import StoreRemovalTracker
+from drillyard.emulator.placement.events import PdEventCounters
+from drillyard.emulator.placement.hotspots import READ, WRITE, HotPeerCache, TrafficReport
 from drillyard.emulator.placement.operators import OperatorState, PlacementOperator
 from drillyard.emulator.placement.outcomes import CommandOutcome, Refusal
 from drillyard.emulator.placement.placement import Placement
-from drillyard.emulator.placement.recovery.aftermath import in_the_way
+from drillyard.emulator.placement.recovery.aftermath import find_conflicting_regions
 from drillyard.emulator.placement.recovery.stages import UnsafeRecovery
-from drillyard.emulator.placement.reports import Reports
+from drillyard.emulator.placement.reports import HeartbeatCache
 from drillyard.emulator.placement.schedulers import STATE_PREFIX
-from drillyard.emulator.placement.sections import ITEMS
-from drillyard.emulator.placement.settings import PlacementSettings, unkept
-from drillyard.emulator.placement.views import operator as operator_text
+from drillyard.emulator.placement.sections import CONFIG_FIELDS
+from drillyard.emulator.placement.settings import PlacementSettings, unpersisted_settings
+from drillyard.emulator.placement.views import format_operator as operator_text
 from drillyard.wire import drillpb, metapb, pdpb
 
 ID_WINDOW = 1000
 ID_RESERVE = 100  # request the next id window when only this many ids remain
 TSO_WINDOW_MS = 3000
 CHECK_EVERY_NS = 5 * 10**8
-BEAT_PERSIST_NS = 5 * 10**9  # maximum lag between a store's last heartbeat and its persisted heartbeat time
+HEARTBEAT_PERSIST_NS = 5 * 10**9  # maximum lag between a store's last heartbeat and its persisted heartbeat time
 # A heartbeat time that lags by more than this is persisted early, in the same batch as another store's.
-BEAT_ALONG_NS = BEAT_PERSIST_NS // 2
+HEARTBEAT_PIGGYBACK_NS = HEARTBEAT_PERSIST_NS // 2
 
 
 class Candidate(Struct, frozen=True):
@@ -64,7 +64,7 @@ class LeadershipStart(Struct, frozen=True):
     saved_ms: int  # the timestamp bound saved by the previous leader
 
 
-def first_command(candidate: Candidate, term: int, now_ms: int) -> drillpb.PdCommand:
+def build_lead_command(candidate: Candidate, term: int, now_ms: int) -> drillpb.PdCommand:
     """Build the first command that a new PD leader proposes.
 
     Once this command is applied, all earlier entries have been applied too, and the leader may serve requests.
@@ -83,7 +83,7 @@ def first_command(candidate: Candidate, term: int, now_ms: int) -> drillpb.PdCom
     return drillpb.PdCommand(lead=lead)
 
 
-def start_of(outcome: CommandOutcome, cluster: ClusterState) -> LeadershipStart:
+def read_leadership_start(outcome: CommandOutcome, cluster: ClusterState) -> LeadershipStart:
     """Return the timestamps and ids reserved by a leader's first command. Call right after that command is applied."""
     window = (cluster.ids_end - ID_WINDOW, cluster.ids_end)
     return LeadershipStart(outcome.value, outcome.value + TSO_WINDOW_MS, window, outcome.answer)
@@ -92,7 +92,8 @@ def start_of(outcome: CommandOutcome, cluster: ClusterState) -> LeadershipStart:
 class Proposal(Struct, frozen=True):
     """A command to propose to Raft.
 
-    The driver must report back by calling `settle` with the outcome, or `drop` if the outcome is unknown.
+    The driver must report back by calling `on_proposal_applied` with the outcome, or `on_proposal_dropped` if the
+    outcome is unknown.
     """
 
     command: drillpb.PdCommand
@@ -106,7 +107,7 @@ class StoreResponse(Struct, frozen=True):
     response: pdpb.RegionHeartbeatResponse
 
 
-class CoordinatorNote(Struct, frozen=True):
+class CoordinatorLogMessage(Struct, frozen=True):
     """A message for PD's log file."""
 
     message: str
@@ -119,7 +120,7 @@ class CoordinatorOutput(Struct):
 
     proposals: list[Proposal] = field(default_factory=list)
     sends: list[StoreResponse] = field(default_factory=list)
-    notes: list[CoordinatorNote] = field(default_factory=list)
+    notes: list[CoordinatorLogMessage] = field(default_factory=list)
     wants_tick: bool = False  # tick immediately instead of waiting for the timer
 
 
@@ -127,88 +128,88 @@ class Coordinator:
     def __init__(self, cluster: ClusterState, settings: CurrentSettings, ids: tuple[int, int]) -> None:
         self.cluster = cluster
         self.settings = settings
-        self.reports = Reports()
-        self.placement = Placement(cluster, self.reports, self._placing, self.take_id)
+        self.reports = HeartbeatCache()
+        self.placement = Placement(cluster, self.reports, self._placement_settings, self.allocate_id)
         self.recovery: UnsafeRecovery | None = None  # the current or most recent recovery
-        self._stages_noted = 0
-        self.departures = Departures()
-        self.events = Events()
+        self._stages_logged = 0
+        self.departures = StoreRemovalTracker()
+        self.events = PdEventCounters()
         self._checked_ns = 0
-        self._has_kept_settings = False
-        self.written, self.read = HotPeers(WRITE), HotPeers(READ)
-        self.placement.flows.watch(self.written, self.read)
+        self._has_persisted_settings = False
+        self.written, self.read = HotPeerCache(WRITE), HotPeerCache(READ)
+        self.placement.flows.set_statistics(self.written, self.read)
         self._next_id, self._ids_end = ids
-        self._is_widening = False
-        self._under_way: Counter[int] = Counter()  # region id -> number of heartbeat proposals in flight
-        self._beats: dict[int, int] = {}  # store id -> last heartbeat time proposed to Raft
+        self._is_requesting_ids = False
+        self._heartbeats_in_flight: Counter[int] = Counter()  # region id -> number of heartbeat proposals in flight
+        self._proposed_heartbeat_ns: dict[int, int] = {}  # store id -> last heartbeat time proposed to Raft
         self._output = CoordinatorOutput()
 
     def take_output(self) -> CoordinatorOutput:
         """Return and clear the pending output. Call this after every call to the coordinator or its `placement`."""
         self._take_operator_changes()
         self._take_scheduler_changes()
-        self._take_recovery_stages()
+        self._log_recovery_stages()
         taken, self._output = self._output, CoordinatorOutput()
         return taken
 
     # ---- commands ----
 
-    def settle(self, proposal: Proposal, outcome: CommandOutcome, now_ns: int) -> None:
+    def on_proposal_applied(self, proposal: Proposal, outcome: CommandOutcome, now_ns: int) -> None:
         """Handle the outcome of a proposal that has been applied."""
         if proposal.command.HasField("allot_ids"):
-            self._take_window(outcome.value)
+            self._accept_id_window(outcome.value)
         if proposal.command.HasField("forget_region"):
-            self.reports.forget(proposal.command.forget_region)
+            self.reports.remove_region(proposal.command.forget_region)
         if proposal.heartbeat is None:
             return
-        self._leave_log(proposal.heartbeat)
+        self._finish_heartbeat_proposal(proposal.heartbeat)
         if outcome.refusal is not None:
-            self._refuse(proposal.heartbeat, outcome.refusal.message)
+            self._reject_heartbeat(proposal.heartbeat, outcome.refusal.message)
             return
         for region_id in outcome.covered:
-            self.reports.forget(region_id)
+            self.reports.remove_region(region_id)
         self._apply_heartbeat(proposal.heartbeat, now_ns)
 
-    def drop(self, proposal: Proposal) -> None:
+    def on_proposal_dropped(self, proposal: Proposal) -> None:
         """Clean up after a proposal that was lost, or whose outcome is unknown, because of a leader change."""
         if proposal.command.HasField("allot_ids"):
-            self._is_widening = False
+            self._is_requesting_ids = False
         if proposal.heartbeat is not None:
-            self._leave_log(proposal.heartbeat)
+            self._finish_heartbeat_proposal(proposal.heartbeat)
 
-    def _leave_log(self, heartbeat: pdpb.RegionHeartbeatRequest) -> None:
+    def _finish_heartbeat_proposal(self, heartbeat: pdpb.RegionHeartbeatRequest) -> None:
         region_id = heartbeat.region.id
-        self._under_way[region_id] -= 1
-        if not self._under_way[region_id]:
-            del self._under_way[region_id]
+        self._heartbeats_in_flight[region_id] -= 1
+        if not self._heartbeats_in_flight[region_id]:
+            del self._heartbeats_in_flight[region_id]
 
     # ---- ids ----
 
-    def take_id(self) -> int:
+    def allocate_id(self) -> int:
         """Allocate a cluster-unique id, or return 0 if the reserved ids have run out."""
         if self._ids_end - self._next_id <= ID_RESERVE:
-            self.widen_ids()
+            self.request_id_window()
         if self._next_id == self._ids_end:
             return 0
         self._next_id += 1
         return self._next_id - 1
 
-    def widen_ids(self) -> None:
-        if not self._is_widening:
-            self._is_widening = True
+    def request_id_window(self) -> None:
+        if not self._is_requesting_ids:
+            self._is_requesting_ids = True
             self._output.proposals.append(Proposal(drillpb.PdCommand(allot_ids=ID_WINDOW)))
 
-    def _take_window(self, end: int) -> None:
-        self._is_widening = False
+    def _accept_id_window(self, end: int) -> None:
+        self._is_requesting_ids = False
         if self._ids_end != end - ID_WINDOW:
             self._next_id = end - ID_WINDOW  # the windows are not contiguous, so skip the rest of the old window
         self._ids_end = end
 
     # ---- stores ----
 
-    def state_of(self, store: metapb.Store, now_ns: int) -> str:
+    def store_state(self, store: metapb.Store, now_ns: int) -> str:
         with_heartbeat = metapb.Store(state=store.state, last_heartbeat=self.reports.last_heartbeat_ns(store))
-        return state_name(with_heartbeat, now_ns, self.settings.down_after_ns())
+        return store_state_name(with_heartbeat, now_ns, self.settings.down_after_ns())
 
     def on_store_heartbeat(self, stats: pdpb.StoreStats, now_ns: int) -> Refusal | None:
         """Process a store heartbeat. Return the error if the store is unknown or a tombstone."""
@@ -217,26 +218,26 @@ class Coordinator:
             return Refusal(pdpb.UNKNOWN, f"store {stats.store_id} not found")
         if store.state == metapb.Tombstone:
             return Refusal(pdpb.STORE_TOMBSTONE, "store is tombstone")
-        if store.id not in self.reports.stores or self.state_of(store, now_ns) != "Up":
-            self._note("store is up", store_id=store.id, store_address=store.address)
+        if store.id not in self.reports.stores or self.store_state(store, now_ns) != "Up":
+            self._log("store is up", store_id=store.id, store_address=store.address)
             self._output.wants_tick = True
         self.reports.on_store_heartbeat(stats, now_ns)
         self._record_reads(stats, now_ns)
-        if now_ns - self._kept_beat_ns(store) > BEAT_PERSIST_NS:
-            self._keep_beats()
+        if now_ns - self._persisted_heartbeat_ns(store) > HEARTBEAT_PERSIST_NS:
+            self._persist_heartbeat_times()
         return None
 
-    def _keep_beats(self) -> None:
+    def _persist_heartbeat_times(self) -> None:
         """Persist the heartbeat times of all stores in one batch, because Raft round trips are expensive."""
         for store in self.cluster.stores.values():
             heartbeat_ns = self.reports.last_heartbeat_ns(store)
-            if heartbeat_ns - self._kept_beat_ns(store) > BEAT_ALONG_NS:
-                self._beats[store.id] = heartbeat_ns
+            if heartbeat_ns - self._persisted_heartbeat_ns(store) > HEARTBEAT_PIGGYBACK_NS:
+                self._proposed_heartbeat_ns[store.id] = heartbeat_ns
                 beat = drillpb.PdStoreBeat(store_id=store.id, at_ns=heartbeat_ns)
                 self._output.proposals.append(Proposal(drillpb.PdCommand(store_beat=beat)))
 
-    def _kept_beat_ns(self, store: metapb.Store) -> int:
-        return max(store.last_heartbeat, self._beats.get(store.id, 0))
+    def _persisted_heartbeat_ns(self, store: metapb.Store) -> int:
+        return max(store.last_heartbeat, self._proposed_heartbeat_ns.get(store.id, 0))
 
     def _record_reads(self, stats: pdpb.StoreStats, now_ns: int) -> None:
         span = stats.interval.end_timestamp - stats.interval.start_timestamp
@@ -244,7 +245,7 @@ class Coordinator:
             region = self.cluster.regions.get(each.region_id)
             report = self.reports.regions.get(each.region_id)
             if region is not None and report is not None:
-                flow = Flow(each.read_bytes, each.read_keys, span, now_ns)
+                flow = TrafficReport(each.read_bytes, each.read_keys, span, now_ns)
                 self.read.on_heartbeat(region, report.leader, stats.store_id, flow)
 
     # ---- unsafe recovery ----
@@ -253,8 +254,8 @@ class Coordinator:
     def is_recovering(self) -> bool:
         return self.recovery is not None and self.recovery.is_running
 
-    def _placing(self) -> PlacementSettings:
-        placing = self.settings.placing()
+    def _placement_settings(self) -> PlacementSettings:
+        placing = self.settings.placement_settings()
         return replace(placing, halt_scheduling=True) if self.is_recovering else placing
 
     def begin_recovery(self, failed: Set[int], timeout_s: int, now_ns: int) -> None:
@@ -265,7 +266,7 @@ class Coordinator:
         """
         stores = self.cluster.stores.values()
         alive = [store.id for store in stores if store.state != metapb.Tombstone and not store.physically_destroyed]
-        self.recovery, self._stages_noted = UnsafeRecovery(failed, alive, self.take_id, now_ns, timeout_s), 0
+        self.recovery, self._stages_logged = UnsafeRecovery(failed, alive, self.allocate_id, now_ns, timeout_s), 0
 
     def recovery_plan(self, request: pdpb.StoreHeartbeatRequest, now_ns: int) -> pdpb.RecoveryPlan | None:
         """Process the recovery report in a store heartbeat, and return the plan to send back, if any."""
@@ -274,15 +275,15 @@ class Coordinator:
         report = request.store_report if request.HasField("store_report") else None
         plan = self.recovery.on_heartbeat(request.stats.store_id, report, now_ns)
         if self.recovery.result is not None:
-            for region_id in in_the_way(self.recovery.result, self.cluster.regions, self.reports):
+            for region_id in find_conflicting_regions(self.recovery.result, self.cluster.regions, self.reports):
                 self._output.proposals.append(Proposal(drillpb.PdCommand(forget_region=region_id)))
         return plan
 
-    def _take_recovery_stages(self) -> None:
+    def _log_recovery_stages(self) -> None:
         if self.recovery is not None:
-            for stage in self.recovery.history[self._stages_noted :]:
-                self._note(json.dumps(stage, separators=(",", ":")))
-            self._stages_noted = len(self.recovery.history)
+            for stage in self.recovery.history[self._stages_logged :]:
+                self._log(json.dumps(stage, separators=(",", ":")))
+            self._stages_logged = len(self.recovery.history)
 
     # ---- regions ----
 
@@ -292,35 +293,35 @@ class Coordinator:
         While an earlier heartbeat for the region is in flight, later heartbeats also go through Raft. Otherwise the
         older data would be applied last.
         """
-        self.events.heartbeat(self.cluster.stores.get(request.leader.store_id), "recv")
+        self.events.count_heartbeat(self.cluster.stores.get(request.leader.store_id), "recv")
         regions = self.cluster.regions
-        if regions.get(request.region.id) == request.region and not self._under_way[request.region.id]:
+        if regions.get(request.region.id) == request.region and not self._heartbeats_in_flight[request.region.id]:
             self._apply_heartbeat(request, now_ns)
-        elif stale := regions.staleness(request.region):
-            self._refuse(request, stale)
+        elif stale := regions.staleness_error(request.region):
+            self._reject_heartbeat(request, stale)
         else:
-            self._under_way[request.region.id] += 1
+            self._heartbeats_in_flight[request.region.id] += 1
             self._output.proposals.append(Proposal(drillpb.PdCommand(put_region=request.region), request))
 
     def _apply_heartbeat(self, request: pdpb.RegionHeartbeatRequest, now_ns: int) -> None:
         if self.reports.is_outdated(request):
-            self._refuse(request, f"region is stale: term {request.term} of region {request.region.id}")
+            self._reject_heartbeat(request, f"region is stale: term {request.term} of region {request.region.id}")
             return
-        self.events.heartbeat(self.cluster.stores.get(request.leader.store_id), "ok")
+        self.events.count_heartbeat(self.cluster.stores.get(request.leader.store_id), "ok")
         self.reports.on_region_heartbeat(request)
         span = request.interval.end_timestamp - request.interval.start_timestamp
-        flow = Flow(request.bytes_written, request.keys_written, span, now_ns)
+        flow = TrafficReport(request.bytes_written, request.keys_written, span, now_ns)
         for peer in request.region.peers:
             self.written.on_heartbeat(request.region, request.leader, peer.store_id, flow)
         self.placement.on_heartbeat(request.region.id, now_ns)
 
-    def _refuse(self, request: pdpb.RegionHeartbeatRequest, message: str) -> None:
+    def _reject_heartbeat(self, request: pdpb.RegionHeartbeatRequest, message: str) -> None:
         response = pdpb.RegionHeartbeatResponse(target_peer=request.leader)
         response.header.error.CopyFrom(pdpb.Error(type=pdpb.UNKNOWN, message=message))
-        self.events.heartbeat(self.cluster.stores.get(request.leader.store_id), "err")
+        self.events.count_heartbeat(self.cluster.stores.get(request.leader.store_id), "err")
         self._send(request.leader.store_id, response)
         fields = {"region_id": request.region.id, "error": message}
-        self._output.notes.append(CoordinatorNote("region heartbeat refused", fields, is_warning=True))
+        self._output.notes.append(CoordinatorLogMessage("region heartbeat refused", fields, is_warning=True))
 
     # ---- periodic work ----
 
@@ -337,22 +338,24 @@ class Coordinator:
     def _check_cluster(self, now_ns: int) -> None:
         """Drop stale region statistics, check the stores being removed and persist the initial settings."""
         if len(self.reports.regions) > len(self.cluster.regions):
-            self.reports.keep_only(self.cluster)
+            self.reports.prune_regions(self.cluster)
         for hot in (self.written, self.read):
-            hot.keep(self.cluster.regions.get, now_ns)
+            hot.prune(self.cluster.regions.get, now_ns)
         for command in self.departures.check(self.cluster, self.reports, now_ns):
             self._output.proposals.append(Proposal(command))
-        if self.cluster.bootstrapped and not self._has_kept_settings:
-            self._keep_settings()
+        if self.cluster.bootstrapped and not self._has_persisted_settings:
+            self._persist_initial_settings()
 
-    def _keep_settings(self) -> None:
+    def _persist_initial_settings(self) -> None:
         """Persist the first leader's settings. As in the real PD, they override later configuration files."""
-        self._has_kept_settings = True
+        self._has_persisted_settings = True
         options, kept = self.settings.options, self.cluster.settings
-        first = unkept(options.placing, kept) | {
-            name: json.dumps(value) for name, value in options.shown.items() if name in ITEMS and name not in kept
+        first = unpersisted_settings(options.placing, kept) | {
+            name: json.dumps(value)
+            for name, value in options.shown.items()
+            if name in CONFIG_FIELDS and name not in kept
         }
-        if LABEL_PROPERTY not in kept and (labels := first_label_properties(options)):
+        if LABEL_PROPERTY not in kept and (labels := initial_label_properties(options)):
             first[LABEL_PROPERTY] = json.dumps(labels)
         if first:
             settings = [drillpb.PdSetting(key=name, value=value) for name, value in first.items()]
@@ -363,7 +366,7 @@ class Coordinator:
 
     def _take_scheduler_changes(self) -> None:
         for change in self.placement.schedulers.take_changes():
-            self._note(change.message, store_id=change.store_id)
+            self._log(change.message, store_id=change.store_id)
             setting = drillpb.PdSetting(key=f"{STATE_PREFIX}{change.name}", value=json.dumps(change.args))
             self._output.proposals.append(Proposal(drillpb.PdCommand(setting=setting)))
 
@@ -371,11 +374,11 @@ class Coordinator:
         changes = self.placement.controller.take_changes()
         for operator in changes.added:
             self.events.operators[operator.desc, "create"] += 1
-            self._note("add operator", region_id=operator.region_id, operator=operator_text(operator))
+            self._log("add operator", region_id=operator.region_id, operator=operator_text(operator))
         for operator in changes.ended:
-            self._note_end(operator)
+            self._record_operator_end(operator)
         for each in changes.dispatches:
-            self._note("send schedule command", region_id=each.region.id, step=each.step.text, source=each.source)
+            self._log("send schedule command", region_id=each.region.id, step=each.step.text, source=each.source)
             if each.order is not None:
                 response = pdpb.RegionHeartbeatResponse(
                     region_id=each.region.id, region_epoch=each.region.meta.region_epoch, target_peer=each.region.leader
@@ -383,35 +386,35 @@ class Coordinator:
                 response.MergeFrom(each.order)
                 self._send(each.region.leader.store_id, response)
 
-    def _note_end(self, operator: PlacementOperator) -> None:
+    def _record_operator_end(self, operator: PlacementOperator) -> None:
         if not operator.started_ns:
             return  # the operator was rejected before it started
         if operator.status is OperatorState.SUCCESS:
             spent_s = (operator.ended_ns - operator.started_ns) / 10**9
             self.events.operator_finished(operator.desc, spent_s)
         else:
-            self.events.operators[operator.desc, _EVENTS[operator.status]] += 1
+            self.events.operators[operator.desc, _END_METRIC_EVENTS[operator.status]] += 1
         fields = {"region_id": operator.region_id, "operator": operator_text(operator)}
         if operator.reason:
             fields["reason"] = operator.reason
-        self._note(_ENDS[operator.status], **fields)
+        self._log(_END_LOG_MESSAGES[operator.status], **fields)
 
     def _send(self, store_id: int, response: pdpb.RegionHeartbeatResponse) -> None:
         response.header.cluster_id = self.cluster.cluster_id
         self._output.sends.append(StoreResponse(store_id, response))
 
-    def _note(self, message: str, **fields: Any) -> None:
-        self._output.notes.append(CoordinatorNote(message, fields))
+    def _log(self, message: str, **fields: Any) -> None:
+        self._output.notes.append(CoordinatorLogMessage(message, fields))
 
 
-_ENDS = {
+_END_LOG_MESSAGES = {
     OperatorState.SUCCESS: "operator finish",
     OperatorState.CANCELED: "operator canceled",
     OperatorState.REPLACED: "replace old operator",
     OperatorState.TIMEOUT: "operator timeout",
     OperatorState.EXPIRED: "operator expired",
 }
-_EVENTS = {
+_END_METRIC_EVENTS = {
     OperatorState.CANCELED: "cancel",
     OperatorState.REPLACED: "replace",
     OperatorState.TIMEOUT: "timeout",

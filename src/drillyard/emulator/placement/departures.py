@@ -16,12 +16,12 @@ from collections import deque
 from msgspec import Struct, field
 
 from drillyard.emulator.placement.cluster import ClusterState
-from drillyard.emulator.placement.reports import Reports
+from drillyard.emulator.placement.reports import HeartbeatCache
 from drillyard.emulator.placement.stores import TOMBSTONE_KEPT_NS
 from drillyard.wire import drillpb, metapb
 
 CHECK_EVERY_NS = 10 * 10**9
-WINDOW = 61  # number of samples, covering ten minutes
+WINDOW_SAMPLES = 61  # number of samples, covering ten minutes
 FOREVER_S = sys.float_info.max
 
 
@@ -33,9 +33,9 @@ class RemovalProgress(Struct, frozen=True):
     left_s: float
 
 
-class _History(Struct):
+class _SizeHistory(Struct):
     total: float
-    sizes: deque[float] = field(default_factory=lambda: deque(maxlen=WINDOW))
+    sizes: deque[float] = field(default_factory=lambda: deque(maxlen=WINDOW_SAMPLES))
 
     def progress(self) -> RemovalProgress:
         remaining = self.sizes[-1]
@@ -45,16 +45,16 @@ class _History(Struct):
         return RemovalProgress(fraction, speed, remaining / speed if speed else FOREVER_S)
 
 
-class Departures:
+class StoreRemovalTracker:
     def __init__(self) -> None:
-        self._histories: dict[int, _History] = {}
+        self._histories: dict[int, _SizeHistory] = {}
         self._check_at_ns = 0
 
     def progress(self) -> dict[int, RemovalProgress]:
         """Return the progress of each store that is being removed."""
         return {store_id: history.progress() for store_id, history in sorted(self._histories.items())}
 
-    def check(self, cluster: ClusterState, reports: Reports, now_ns: int) -> list[drillpb.PdCommand]:
+    def check(self, cluster: ClusterState, reports: HeartbeatCache, now_ns: int) -> list[drillpb.PdCommand]:
         """Update the removal progress and, if a check is due, return commands that tombstone or delete empty stores."""
         leaving = {store.id for store in cluster.stores.values() if store.state == metapb.Offline}
         for store_id in self._histories.keys() - leaving:
@@ -62,11 +62,11 @@ class Departures:
         is_due = now_ns >= self._check_at_ns
         if not is_due and leaving <= self._histories.keys():
             return []
-        sizes = _sizes(cluster, reports) if leaving else {}  # expensive: scans all regions
+        sizes = _region_size_by_store(cluster, reports) if leaving else {}  # expensive: scans all regions
         for store_id in leaving:
             size = float(sizes.get(store_id, 0))
             if store_id not in self._histories:
-                self._histories[store_id] = _History(size, deque([size], maxlen=WINDOW))
+                self._histories[store_id] = _SizeHistory(size, deque([size], maxlen=WINDOW_SAMPLES))
             elif is_due:
                 history = self._histories[store_id]
                 history.total = max(history.total, size)
@@ -74,10 +74,10 @@ class Departures:
         if not is_due:
             return []
         self._check_at_ns = now_ns + CHECK_EVERY_NS
-        return _commands(cluster, reports, now_ns)
+        return _build_removal_commands(cluster, reports, now_ns)
 
 
-def _commands(cluster: ClusterState, reports: Reports, now_ns: int) -> list[drillpb.PdCommand]:
+def _build_removal_commands(cluster: ClusterState, reports: HeartbeatCache, now_ns: int) -> list[drillpb.PdCommand]:
     commands = []
     for store_id, store in sorted(cluster.stores.items()):
         if cluster.regions.peers[store_id]:
@@ -89,5 +89,5 @@ def _commands(cluster: ClusterState, reports: Reports, now_ns: int) -> list[dril
     return commands
 
 
-def _sizes(cluster: ClusterState, reports: Reports) -> dict[int, int]:
+def _region_size_by_store(cluster: ClusterState, reports: HeartbeatCache) -> dict[int, int]:
     return {store_id: total.region_size for store_id, total in reports.totals(cluster).items()}

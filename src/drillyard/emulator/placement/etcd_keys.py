@@ -6,9 +6,9 @@ Key names and value formats match the real PD, because tools and clients read so
 from __future__ import annotations
 
 NO_KEYSPACE = 0xFFFFFFFF  # keyspace id for clients that do not use keyspaces
-MOST_KEYSPACES = 1 << 24
+MAX_KEYSPACES = 1 << 24
 TIDB_KEYSPACES = b"/keyspaces/tidb/"
-TEMPORARY = b"/config/ttl/"  # prefix for temporary settings, set with `ttlSecond`
+TTL_CONFIG_PREFIX = b"/config/ttl/"  # prefix for temporary settings, set with `ttlSecond`
 RESOURCE_GROUPS = b"resource_group/settings/"
 # (key, value). The value is a serialised resource_manager.ResourceGroup with medium priority and no limit.
 DEFAULT_RESOURCE_GROUP = (
@@ -95,12 +95,12 @@ def gc_safe_point(cluster_id: int, keyspace_id: int) -> bytes:
 
 
 def txn_safe_point(keyspace_id: int) -> bytes:
-    return f"{_tidb(keyspace_id)}/store/gcworker/saved_safe_point".encode()
+    return f"{_tidb_prefix(keyspace_id)}/store/gcworker/saved_safe_point".encode()
 
 
 def min_start_ts(keyspace_id: int) -> bytes:
     """Return the key prefix under which older TiDB versions record their oldest transaction's start timestamp."""
-    return f"{_tidb(keyspace_id)}/server/minstartts/".encode()
+    return f"{_tidb_prefix(keyspace_id)}/server/minstartts/".encode()
 
 
 def barriers(cluster_id: int, keyspace_id: int) -> bytes:
@@ -113,5 +113,5 @@ def global_barriers(cluster_id: int) -> bytes:
     return f"{root(cluster_id)}/gc/global_gc_barriers/".encode()
 
 
-def _tidb(keyspace_id: int) -> str:
+def _tidb_prefix(keyspace_id: int) -> str:
     return "/tidb" if keyspace_id == NO_KEYSPACE else f"/keyspaces/tidb/{keyspace_id}/tidb"

@@ -13,7 +13,7 @@ from msgspec import Struct, field
 from drillyard.wire import metapb
 
 
-class Events(Struct):
+class PdEventCounters(Struct):
     operators: Counter[tuple[str, str]] = field(default_factory=Counter)  # keyed by (type, event)
     # (operator type, duration) pairs, drained on each metrics scrape
     finished_s: list[tuple[str, float]] = field(default_factory=list)
@@ -25,11 +25,11 @@ class Events(Struct):
     timestamps: Counter[str] = field(default_factory=lambda: Counter({"save": 0, "system_time_slow": 0}))
     jumps_back: int = 0  # number of times the system clock jumped backwards
 
-    def heartbeat(self, store: metapb.Store | None, status: str) -> None:
+    def count_heartbeat(self, store: metapb.Store | None, status: str) -> None:
         if store is not None:
             self.heartbeats[store.address, store.id, status] += 1
 
-    def message(self, store: metapb.Store | None, kind: str, status: str = "ok") -> None:
+    def count_message(self, store: metapb.Store | None, kind: str, status: str = "ok") -> None:
         """Count a message sent on a store's heartbeat stream. `status` is "err" if sending failed."""
         if store is not None:
             self.messages[store.address, store.id, kind, status] += 1

@@ -18,15 +18,15 @@ from msgspec import Struct
 
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView, StoreView
 from drillyard.emulator.placement.controller import StoreLimits
-from drillyard.emulator.placement.rules import matches
+from drillyard.emulator.placement.rules import matches_constraints
 from drillyard.emulator.placement.settings import PlacementSettings
-from drillyard.emulator.placement.steps import ADD_PEER, COST, REMOVE_PEER, Influence
+from drillyard.emulator.placement.steps import ADD_PEER, COST, REMOVE_PEER, OperatorInfluence
 from drillyard.wire import metapb
 
 LABEL_BASE = 100
 
 
-class Fit(Struct, frozen=True):
+class RuleFit(Struct, frozen=True):
     """A region's peers, divided into those that match the placement rule and the surplus (orphans)."""
 
     count: int
@@ -35,56 +35,58 @@ class Fit(Struct, frozen=True):
 
     @property
     def is_satisfied(self) -> bool:
-        return len(self.peers) == self.count and not self.loose
+        return len(self.peers) == self.count and not self.learners
 
     @property
-    def loose(self) -> list[metapb.Peer]:
+    def learners(self) -> list[metapb.Peer]:
         """The matched peers that are still learners and need to be promoted."""
         return [peer for peer in self.peers if peer.role == metapb.Learner]
 
 
-def fit(region: RegionView, cluster_view: ClusterView) -> Fit:
+def fit_region(region: RegionView, cluster_view: ClusterView) -> RuleFit:
     """Select up to `max-replicas` peers that best satisfy the placement rule, and mark the rest as orphans.
 
     The selection prefers voters, then better isolation, then healthier peers, then older peers.
     """
     count = cluster_view.placing.max_replicas
-    known = [peer for peer in region.peers if _may_hold(cluster_view.store(peer.store_id), cluster_view.placing)]
-    known.sort(key=lambda peer: (-_health(region, peer), peer.id))
+    known = [
+        peer for peer in region.peers if _rule_allows_store(cluster_view.store(peer.store_id), cluster_view.placing)
+    ]
+    known.sort(key=lambda peer: (-_health_rank(region, peer), peer.id))
     lost = tuple(peer for peer in region.peers if peer not in known)
     if len(known) <= count:
-        return Fit(count, tuple(known), lost)
+        return RuleFit(count, tuple(known), lost)
     best: tuple[metapb.Peer, ...] = ()
     merit: tuple[int, float] | None = None
     for chosen in combinations(known, count):
         voters = sum(1 for peer in chosen if peer.role != metapb.Learner)
-        value = (voters, isolation([cluster_view.stores[peer.store_id] for peer in chosen], cluster_view))
+        value = (voters, isolation_score([cluster_view.stores[peer.store_id] for peer in chosen], cluster_view))
         if merit is None or value > merit:
             best, merit = chosen, value
     ids = {peer.id for peer in best}
-    return Fit(count, best, (*lost, *(peer for peer in known if peer.id not in ids)))
+    return RuleFit(count, best, (*lost, *(peer for peer in known if peer.id not in ids)))
 
 
-def _may_hold(store: StoreView | None, placing: PlacementSettings) -> bool:
+def _rule_allows_store(store: StoreView | None, placing: PlacementSettings) -> bool:
     """True if the store exists and the placement rule allows peers on it."""
     if store is None or not placing.enable_placement_rules:
         return store is not None
-    return matches(store.labels, placing.constraints)
+    return matches_constraints(store.labels, placing.constraints)
 
 
 def is_replicated(region: RegionView, cluster_view: ClusterView) -> bool:
-    found = fit(region, cluster_view)
+    found = fit_region(region, cluster_view)
     return found.is_satisfied and not found.orphans
 
 
-def _health(region: RegionView, peer: metapb.Peer) -> int:
+def _health_rank(region: RegionView, peer: metapb.Peer) -> int:
     return 0 if peer.id in region.down else 1 if peer.id in region.pending else 2
 
 
 # ---- location isolation ----
 
 
-def difference(one: StoreView, other: StoreView, labels: Sequence[str]) -> int:
+def first_differing_label(one: StoreView, other: StoreView, labels: Sequence[str]) -> int:
     """Return the index of the first label on which the two stores differ, or -1 if there is no difference."""
     for place, label in enumerate(labels):
         mine, yours = one.labels.get(label, ""), other.labels.get(label, "")
@@ -93,26 +95,28 @@ def difference(one: StoreView, other: StoreView, labels: Sequence[str]) -> int:
     return -1
 
 
-def distinctness(store: StoreView, others: Iterable[StoreView], labels: Sequence[str]) -> float:
+def distinct_score(store: StoreView, others: Iterable[StoreView], labels: Sequence[str]) -> float:
     """Score how well `store` is isolated from `others`. Higher is better."""
-    places = (difference(store, other, labels) for other in others if other.id != store.id)
+    places = (first_differing_label(store, other, labels) for other in others if other.id != store.id)
     return sum(float(LABEL_BASE ** (len(labels) - place - 1)) for place in places if place >= 0)
 
 
-def isolation(stores: Sequence[StoreView], cluster_view: ClusterView) -> float:
+def isolation_score(stores: Sequence[StoreView], cluster_view: ClusterView) -> float:
     labels = cluster_view.placing.location_labels
     if not labels:
         return 0.0
-    return sum(distinctness(store, stores[place + 1 :], labels) for place, store in enumerate(stores))
+    return sum(distinct_score(store, stores[place + 1 :], labels) for place, store in enumerate(stores))
 
 
 # ---- choosing a store ----
 
 
-class Chooser:
+class StoreSelector:
     """Selects source and target stores for a region's peers, based on one cluster view."""
 
-    def __init__(self, cluster_view: ClusterView, limits: StoreLimits, influence: Callable[[], Influence]) -> None:
+    def __init__(
+        self, cluster_view: ClusterView, limits: StoreLimits, influence: Callable[[], OperatorInfluence]
+    ) -> None:
         self.cluster_view = cluster_view
         self.unled: frozenset[int] = frozenset()  # stores barred from receiving leaders by a scheduler or label
         self._limits = limits
@@ -128,17 +132,17 @@ class Chooser:
     def may_lead(self, store: StoreView) -> bool:
         return store.is_usable and store.id not in self.unled
 
-    def may_stay(self, store: StoreView) -> bool:
+    def can_hold_peers(self, store: StoreView) -> bool:
         """True if the store meets the long-term conditions for holding peers: state, labels and free space."""
         return (
             store.is_up
-            and _may_hold(store, self.cluster_view.placing)
+            and _rule_allows_store(store, self.cluster_view.placing)
             and store.has_reported
             and not store.is_down
             and not store.is_low_on_space(self.cluster_view.placing.low_space_ratio)
         )
 
-    def may_take(self, store: StoreView) -> bool:
+    def can_add_peer_now(self, store: StoreView) -> bool:
         """True if the store's current load and store limit allow adding a peer."""
         placing = self.cluster_view.placing
         return (
@@ -148,7 +152,7 @@ class Chooser:
             and self._limits.allows(store, ADD_PEER, COST, self.cluster_view.now_ns)
         )
 
-    def may_give(self, store: StoreView) -> bool:
+    def can_remove_peer_now(self, store: StoreView) -> bool:
         """True if the store's current load and store limit allow removing a peer."""
         return (
             not store.is_busy
@@ -156,7 +160,9 @@ class Chooser:
             and self._limits.allows(store, REMOVE_PEER, COST, self.cluster_view.now_ns)
         )
 
-    def to_add(self, region: RegionView, others: Sequence[StoreView], better_than: float = -1.0) -> StoreView | None:
+    def select_store_to_add(
+        self, region: RegionView, others: Sequence[StoreView], better_than: float = -1.0
+    ) -> StoreView | None:
         """Return the best store for a new peer, or None if no store is available.
 
         `others` are the stores of the remaining peers. The new store's isolation score must exceed `better_than`.
@@ -167,38 +173,40 @@ class Chooser:
         lasting = [
             store
             for store in self.cluster_view.stores.values()
-            if store.id not in held and self.may_stay(store) and self._is_isolated(store, others)
+            if store.id not in held and self.can_hold_peers(store) and self._is_isolated(store, others)
         ]
-        apart = [(distinctness(store, others, labels), store) for store in lasting]
+        apart = [(distinct_score(store, others, labels), store) for store in lasting]
         furthest = max((distance for distance, _ in apart), default=0.0)
         if furthest <= better_than:
             return None
-        best = [store for distance, store in apart if distance == furthest and self.may_take(store)]
+        best = [store for distance, store in apart if distance == furthest and self.can_add_peer_now(store)]
         return min(best, key=self.score, default=None)
 
-    def to_replace(self, region: RegionView, counted: Fit, peer: metapb.Peer) -> StoreView | None:
-        return self.to_add(region, [store for store in self._stores(counted) if store.id != peer.store_id])
+    def select_replacement_store(self, region: RegionView, counted: RuleFit, peer: metapb.Peer) -> StoreView | None:
+        return self.select_store_to_add(
+            region, [store for store in self._matched_stores(counted) if store.id != peer.store_id]
+        )
 
-    def to_improve(self, region: RegionView, counted: Fit) -> tuple[StoreView, StoreView] | None:
+    def find_better_location(self, region: RegionView, counted: RuleFit) -> tuple[StoreView, StoreView] | None:
         """Return the (source, target) stores of a move that improves the region's isolation, or None."""
         labels = self.cluster_view.placing.location_labels
-        stores = self._stores(counted) if labels else []
-        giving = [store for store in stores if self.may_give(store)]
+        stores = self._matched_stores(counted) if labels else []
+        giving = [store for store in stores if self.can_remove_peer_now(store)]
         if not giving:
             return None
         worst = min(
-            giving, key=lambda store: (distinctness(store, stores, labels), *(-each for each in self.score(store)))
+            giving, key=lambda store: (distinct_score(store, stores, labels), *(-each for each in self.score(store)))
         )
         others = [store for store in stores if store.id != worst.id]
-        better = self.to_add(region, others, distinctness(worst, others, labels))
+        better = self.select_store_to_add(region, others, distinct_score(worst, others, labels))
         return None if better is None else (worst, better)
 
-    def keeps_place(self, region: RegionView, source: StoreView, target: StoreView) -> bool:
+    def preserves_isolation(self, region: RegionView, source: StoreView, target: StoreView) -> bool:
         """True if moving a peer from `source` to `target` does not reduce the region's isolation."""
         labels = self.cluster_view.placing.location_labels
         known = (self.cluster_view.store(store_id) for store_id in region.stores)
         others = [store for store in known if store is not None and store.id != source.id]
-        is_far = distinctness(target, others, labels) >= distinctness(source, others, labels)
+        is_far = distinct_score(target, others, labels) >= distinct_score(source, others, labels)
         return is_far and self._is_isolated(target, others)
 
     def _is_isolated(self, store: StoreView, others: Sequence[StoreView]) -> bool:
@@ -208,7 +216,7 @@ class Chooser:
         if level not in labels:
             return True
         wanted = labels.index(level) + 1
-        return all(difference(store, other, labels[:wanted]) >= 0 for other in others)
+        return all(first_differing_label(store, other, labels[:wanted]) >= 0 for other in others)
 
-    def _stores(self, counted: Fit) -> list[StoreView]:
+    def _matched_stores(self, counted: RuleFit) -> list[StoreView]:
         return [self.cluster_view.stores[peer.store_id] for peer in counted.peers]

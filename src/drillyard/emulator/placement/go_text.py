@@ -18,11 +18,11 @@ def go_text(message: Message | None) -> str:
     for field, value in message.ListFields():
         is_list = isinstance(value, Iterable) and not isinstance(value, str | bytes)
         values = value if is_list else [value]
-        shown += [f"{field.name}:{_value(field, each)} " for each in values]
+        shown += [f"{field.name}:{_format_value(field, each)} " for each in values]
     return "".join(shown)
 
 
-def _value(field: FieldDescriptor, value: Any) -> str:
+def _format_value(field: FieldDescriptor, value: Any) -> str:
     if field.type == FieldDescriptor.TYPE_MESSAGE:
         return f"<{go_text(value)}>"
     if field.enum_type is not None:

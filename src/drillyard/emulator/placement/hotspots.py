@@ -21,13 +21,13 @@ from msgspec import Struct, field
 
 from drillyard.wire import metapb
 
-TOP = 60  # once a store has this many hot peers, its thresholds follow the coldest of its top N peers
+TOP_N = 60  # once a store has this many hot peers, its thresholds follow the coldest of its top N peers
 TOP_RATIO = 0.8
 SAMPLES = 5
 SHORTEST_REPORT_S = 3
-SAMPLES_MISSED = 3
+MAX_MISSED_SAMPLES = 3
 # As in PD, thresholds are cached for this long, because computing them scans all of a store's hot peers.
-THRESHOLD_NS = 8 * 10**9
+THRESHOLD_CACHE_NS = 8 * 10**9
 
 
 class HotspotKind(Struct, frozen=True):
@@ -44,7 +44,7 @@ WRITE = HotspotKind("write", 60, 1 << 10, 32, 2)
 READ = HotspotKind("read", 10, 8 << 10, 128, 12)
 
 
-class Flow(Struct, frozen=True):
+class TrafficReport(Struct, frozen=True):
     """The traffic reported in one heartbeat."""
 
     bytes: int
@@ -74,7 +74,7 @@ class HotPeer(Struct):
     def key_rate(self) -> float:
         return median(sample[1] for sample in self._samples) if self._samples else 0.0
 
-    def add(self, flow: Flow, sample_s: int) -> tuple[float, float] | None:
+    def add(self, flow: TrafficReport, sample_s: int) -> tuple[float, float] | None:
         """Add reported traffic to the current sample. Return (byte rate, key rate) if the sample is now complete."""
         self.last_report_ns = flow.now_ns
         self._bytes += flow.bytes
@@ -88,15 +88,17 @@ class HotPeer(Struct):
         return sample
 
 
-class HotPeers:
+class HotPeerCache:
     """Tracks hot peers for either reads or writes."""
 
     def __init__(self, kind: HotspotKind) -> None:
         self.kind = kind
         self._peers: dict[int, dict[int, HotPeer]] = {}  # store id -> region id -> peer
-        self._made: dict[int, tuple[int, tuple[float, float]]] = {}  # store id -> (time computed, thresholds)
+        self._cached_thresholds: dict[
+            int, tuple[int, tuple[float, float]]
+        ] = {}  # store id -> (time computed, thresholds)
 
-    def on_heartbeat(self, region: metapb.Region, leader: metapb.Peer, store_id: int, flow: Flow) -> None:
+    def on_heartbeat(self, region: metapb.Region, leader: metapb.Peer, store_id: int, flow: TrafficReport) -> None:
         """Record the traffic of the region's peer on the given store."""
         if flow.seconds < SHORTEST_REPORT_S:
             return
@@ -106,14 +108,14 @@ class HotPeers:
         stores = tuple(each.store_id for each in region.peers)
         if peer is None:
             rates = (flow.bytes / flow.seconds, flow.keys / flow.seconds)
-            if not _reaches(rates, thresholds):
+            if not _reaches_threshold(rates, thresholds):
                 return
             peer = peers[region.id] = HotPeer(store_id, region.id, leader.store_id == store_id, stores)
         peer.is_leader, peer.stores = leader.store_id == store_id, stores
         sample = peer.add(flow, self.kind.sample_s)
         if sample is None:
             return
-        if _reaches(sample, thresholds):
+        if _reaches_threshold(sample, thresholds):
             peer.degree += 1
             peer.patience = self.kind.patience if peer.degree == 1 else min(peer.patience + 1, self.kind.patience)
         else:
@@ -122,9 +124,9 @@ class HotPeers:
             if peer.patience <= 0:
                 del peers[region.id]
 
-    def keep(self, region_of: Callable[[int], metapb.Region | None], now_ns: int) -> None:
-        """Drop peers that no longer exist or have not been reported for `SAMPLES_MISSED` sample periods."""
-        oldest_ns = now_ns - SAMPLES_MISSED * self.kind.sample_s * 10**9
+    def prune(self, region_of: Callable[[int], metapb.Region | None], now_ns: int) -> None:
+        """Drop peers that no longer exist or have not been reported for `MAX_MISSED_SAMPLES` sample periods."""
+        oldest_ns = now_ns - MAX_MISSED_SAMPLES * self.kind.sample_s * 10**9
         for store_id, peers in self._peers.items():
             for region_id, peer in list(peers.items()):
                 region = region_of(region_id)
@@ -132,7 +134,7 @@ class HotPeers:
                 if not is_there or peer.last_report_ns < oldest_ns:
                     del peers[region_id]
 
-    def hot(self, hits: int) -> dict[int, list[HotPeer]]:
+    def hot_peers_by_store(self, hits: int) -> dict[int, list[HotPeer]]:
         """Return each store's currently hot peers, hottest first. A peer must have been hot for `hits` minutes."""
         least = hits * (WRITE.sample_s // self.kind.sample_s)
         return {
@@ -145,19 +147,19 @@ class HotPeers:
 
     def _thresholds(self, store_id: int, now_ns: int) -> tuple[float, float]:
         peers = self._peers.get(store_id, {}).values()
-        if len(peers) < TOP:
+        if len(peers) < TOP_N:
             return self.kind.bytes, self.kind.keys
-        made_ns, thresholds = self._made.get(store_id, (now_ns - THRESHOLD_NS, (0.0, 0.0)))
-        if now_ns - made_ns < THRESHOLD_NS:
+        made_ns, thresholds = self._cached_thresholds.get(store_id, (now_ns - THRESHOLD_CACHE_NS, (0.0, 0.0)))
+        if now_ns - made_ns < THRESHOLD_CACHE_NS:
             return thresholds
         rates = (sorted(peer.byte_rate for peer in peers), sorted(peer.key_rate for peer in peers))
         thresholds = (
-            max(self.kind.bytes, TOP_RATIO * rates[0][-TOP]),
-            max(self.kind.keys, TOP_RATIO * rates[1][-TOP]),
+            max(self.kind.bytes, TOP_RATIO * rates[0][-TOP_N]),
+            max(self.kind.keys, TOP_RATIO * rates[1][-TOP_N]),
         )
-        self._made[store_id] = now_ns, thresholds
+        self._cached_thresholds[store_id] = now_ns, thresholds
         return thresholds
 
 
-def _reaches(rates: tuple[float, float], thresholds: tuple[float, float]) -> bool:
+def _reaches_threshold(rates: tuple[float, float], thresholds: tuple[float, float]) -> bool:
     return rates[0] >= thresholds[0] or rates[1] >= thresholds[1]

@@ -16,11 +16,11 @@ from drillyard.wire import drillpb
 from drillyard.wire.keys import encode
 
 DEFAULT = "DEFAULT"
-LAST_ID = etcd_keys.MOST_KEYSPACES - 1
+LAST_ID = etcd_keys.MAX_KEYSPACES - 1
 STATES = ("ENABLED", "DISABLED", "ARCHIVED", "TOMBSTONE")
 NOT_FOUND = "keyspace does not exist"
 EXISTS = "keyspace already exists"
-_NEXT = {0: (0, 1), 1: (0, 1, 2), 2: (2, 3), 3: (3,)}  # allowed state transitions, as indexes into STATES
+_STATE_TRANSITIONS = {0: (0, 1), 1: (0, 1, 2), 2: (2, 3), 3: (3,)}  # allowed state transitions, as indexes into STATES
 _NAME = re.compile(r"[-A-Za-z0-9_]+")
 
 
@@ -37,7 +37,7 @@ class Keyspaces:
         if command.is_new:
             config = {entry.key: entry.value for entry in command.config}
             return self._create(command.name, config, command.now_s)
-        keyspace = self.named(command.name)
+        keyspace = self.get_by_name(command.name)
         if command.HasField("state"):
             self._set_state(keyspace, command.state, command.now_s)
         for entry in command.config:
@@ -51,12 +51,12 @@ class Keyspaces:
 
     def get(self, keyspace_id: int) -> drillpb.PdKeyspace:
         kept = self._store.get(etcd_keys.keyspace(self._cluster_id, keyspace_id))
-        keyspace = None if kept is None else _decoded(kept)
+        keyspace = None if kept is None else _decode_keyspace(kept)
         if keyspace is None:
             raise KeyspaceRefused(NOT_FOUND)
         return keyspace
 
-    def named(self, name: str) -> drillpb.PdKeyspace:
+    def get_by_name(self, name: str) -> drillpb.PdKeyspace:
         kept = self._store.get(etcd_keys.keyspace_id(self._cluster_id, name))
         if kept is None or not kept.value.isdigit():
             raise KeyspaceRefused(NOT_FOUND)
@@ -68,7 +68,7 @@ class Keyspaces:
             raise KeyspaceRefused(f"startID of the scan {start_id} exceeds spaceID Max {LAST_ID}")
         end = etcd_keys.keyspaces(self._cluster_id)[:-1] + b"0"
         kept = self._store.range(EtcdRange(etcd_keys.keyspace(self._cluster_id, start_id), end), limit)
-        return [keyspace for each in kept if (keyspace := _decoded(each)) is not None]
+        return [keyspace for each in kept if (keyspace := _decode_keyspace(each)) is not None]
 
     # ---- writing ----
 
@@ -96,7 +96,7 @@ class Keyspaces:
     def _set_state(keyspace: drillpb.PdKeyspace, state: int, now_s: int) -> None:
         if keyspace.id == 0:
             raise KeyspaceRefused("cannot modify default keyspace's state")
-        if state not in _NEXT.get(keyspace.state, ()):
+        if state not in _STATE_TRANSITIONS.get(keyspace.state, ()):
             names = [STATES[each] if each < len(STATES) else str(each) for each in (keyspace.state, state)]
             raise KeyspaceRefused(f"cannot change keyspace state from {names[0]} to {names[1]}")
         if state != keyspace.state:
@@ -115,7 +115,7 @@ def key_ranges(keyspace_id: int) -> list[tuple[bytes, bytes]]:
     return [(encode(first.to_bytes(4, "big")), encode((first + 1).to_bytes(4, "big"))) for first in firsts]
 
 
-def _decoded(kept: KeyValue) -> drillpb.PdKeyspace | None:
+def _decode_keyspace(kept: KeyValue) -> drillpb.PdKeyspace | None:
     """Decode a keyspace record, or return None if it is malformed (etcd clients can write arbitrary values)."""
     try:
         return drillpb.PdKeyspace.FromString(kept.value)

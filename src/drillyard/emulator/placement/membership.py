@@ -15,12 +15,12 @@ from msgspec import Struct
 from drillyard.wire import drillpb
 
 UNHEALTHY = "etcdserver: unhealthy cluster"
-NOT_ENOUGH = "etcdserver: re-configuration failed due to not enough started members"
+NOT_ENOUGH_MEMBERS = "etcdserver: re-configuration failed due to not enough started members"
 NO_MEMBER = "etcdserver: member not found"
 SAME_ADDRESS = "etcdserver: Peer URLs already exists"
 SAME_NAME = "missing data or join a duplicated pd"
 REMOVED = "this member was removed from the cluster"
-INCOMPLETE = "a joining member needs an id, a name, and peer URLs with a scheme, host and port"
+INCOMPLETE_MEMBER = "a joining member needs an id, a name, and peer URLs with a scheme, host and port"
 
 
 class Membership(Struct, frozen=True):
@@ -35,21 +35,21 @@ class Membership(Struct, frozen=True):
         return len(self.voters) // 2 + 1
 
 
-def removal_mistake(membership: Membership, member_id: int) -> str:
+def find_removal_error(membership: Membership, member_id: int) -> str:
     """Return an error message if the member cannot be removed now, or an empty string if it can."""
     if member_id not in membership.voters:
         return NO_MEMBER
     if len(membership.voters) == 1:
-        return NOT_ENOUGH
+        return NOT_ENOUGH_MEMBERS
     if member_id not in membership.active:
         return ""
     return UNHEALTHY if len(membership.active) - 1 < 1 + (len(membership.voters) - 1) // 2 else ""
 
 
-def join_mistake(membership: Membership, new: drillpb.PdMember, known: Iterable[drillpb.PdMember]) -> str:
+def find_join_error(membership: Membership, new: drillpb.PdMember, known: Iterable[drillpb.PdMember]) -> str:
     """Return an error message if the member cannot join now, or an empty string if it can or already has."""
     if not (new.id and new.name and new.peer_urls and all(map(_is_url, new.peer_urls))):
-        return INCOMPLETE  # such a member could never respond, but would still count towards the quorum
+        return INCOMPLETE_MEMBER  # such a member could never respond, but would still count towards the quorum
     for member in known:
         if member.id == new.id and member.incarnation == new.incarnation:
             return ""
@@ -68,7 +68,7 @@ def _is_url(text: str) -> bool:
         return False
 
 
-def successor(priorities: Mapping[int, int], membership: Membership) -> int:
+def find_preferred_leader(priorities: Mapping[int, int], membership: Membership) -> int:
     """Return the active member with the highest leader priority if it outranks the current leader, or else 0."""
     best = max(sorted(membership.active), key=lambda member_id: priorities.get(member_id, 0))
     return best if priorities.get(best, 0) > priorities.get(membership.leader, 0) else 0

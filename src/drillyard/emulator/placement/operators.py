@@ -14,7 +14,7 @@ from enum import IntEnum, IntFlag, StrEnum
 from msgspec import Struct, field
 
 from drillyard.emulator.placement.cluster_view import RegionView
-from drillyard.emulator.placement.steps import Influence, MergeRegion, OperatorStep, SplitRegion
+from drillyard.emulator.placement.steps import MergeRegion, OperatorInfluence, OperatorStep, SplitRegion
 from drillyard.wire import pdpb
 
 SECOND_NS = 10**9
@@ -63,11 +63,11 @@ class OperatorState(IntEnum):
     TIMEOUT = 6
 
     @property
-    def on_the_wire(self) -> pdpb.OperatorStatus:
-        return _ON_THE_WIRE[self]
+    def proto_status(self) -> pdpb.OperatorStatus:
+        return _PROTO_STATUSES[self]
 
 
-_ON_THE_WIRE = {
+_PROTO_STATUSES = {
     OperatorState.STARTED: pdpb.RUNNING,
     OperatorState.SUCCESS: pdpb.SUCCESS,
     OperatorState.CANCELED: pdpb.CANCEL,
@@ -126,7 +126,7 @@ class PlacementOperator(Struct, eq=False):
         return isinstance(self.steps[-1], MergeRegion)
 
     @property
-    def age_ns(self) -> int:
+    def duration_ns(self) -> int:
         """The operator's running time. If it did not succeed, this is measured from its last finished step."""
         since = self.started_ns or self.created_ns
         if self.status is not OperatorState.SUCCESS and self.finished_ns:
@@ -144,28 +144,28 @@ class PlacementOperator(Struct, eq=False):
         """Return how much this operator's steps, including the current step, have increased the region's conf_ver."""
         return sum(step.conf_changes(region) for step in self.steps[: self.current + 1])
 
-    def is_late(self, now_ns: int) -> bool:
+    def has_timed_out(self, now_ns: int) -> bool:
         return now_ns - self.started_ns > self.timeout_ns
 
-    def remaining(self, influence: Influence, region: RegionView) -> None:
+    def add_remaining_influence(self, influence: OperatorInfluence, region: RegionView) -> None:
         for step in self.steps[self.current :]:
             if not step.is_finished(region):
-                step.influence(influence, region)
+                step.add_influence(influence, region)
 
-    def total(self, influence: Influence, region: RegionView) -> None:
+    def add_total_influence(self, influence: OperatorInfluence, region: RegionView) -> None:
         for step in self.steps:
-            step.influence(influence, region)
+            step.add_influence(influence, region)
 
 
-class CannotBuild(Exception):
+class OperatorBuildError(Exception):
     """The requested scheduling operator cannot be built. The message follows the real PD's."""
 
 
-def split_operator(
+def build_split_operator(
     desc: str, region: RegionView, kind: OperatorKind, policy: pdpb.CheckPolicy, keys: Sequence[bytes]
 ) -> PlacementOperator:
     if region.is_joint:
-        raise CannotBuild("cannot split region which is in joint state")
+        raise OperatorBuildError("cannot split region which is in joint state")
     brief = f"split: region {region.id} use policy {pdpb.CheckPolicy.Name(policy)}"
     if keys:
         brief += f" and keys [{' '.join(key.hex().upper() for key in keys)}]"
@@ -173,7 +173,7 @@ def split_operator(
     return PlacementOperator(desc, brief, region.id, region.epoch, kind | OperatorKind.SPLIT, region.size, (step,))
 
 
-def merge_operators(
+def build_merge_operators(
     desc: str, source: RegionView, target: RegionView, kind: OperatorKind, align: Sequence[OperatorStep]
 ) -> tuple[PlacementOperator, PlacementOperator]:
     """Build the source and target operators for a merge.
@@ -181,7 +181,7 @@ def merge_operators(
     The steps in `align` run first, and move the source region's peers to the target region's stores.
     """
     if source.is_joint or target.is_joint:
-        raise CannotBuild("cannot merge regions which are in joint state")
+        raise OperatorBuildError("cannot merge regions which are in joint state")
     brief = f"merge: region {source.id} to {target.id}"
     active = MergeRegion(source.meta, target.meta, is_passive=False)
     passive = MergeRegion(source.meta, target.meta, is_passive=True)

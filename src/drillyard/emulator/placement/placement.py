@@ -22,24 +22,24 @@ from collections import deque
 from collections.abc import Callable
 
 from drillyard.emulator.placement.builder import BuildContext
-from drillyard.emulator.placement.checkers import MergeChecker, RegionCheck, ReplicaChecker, joint_state
+from drillyard.emulator.placement.checkers import MergeChecker, RegionCheck, ReplicaChecker, check_joint_state
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView
-from drillyard.emulator.placement.config import rejecting_leaders
-from drillyard.emulator.placement.controller import Controller
-from drillyard.emulator.placement.fit import Chooser
-from drillyard.emulator.placement.hot_balance import Flows
-from drillyard.emulator.placement.operators import CannotBuild, OperatorKind, PlacementOperator
-from drillyard.emulator.placement.reports import Reports
+from drillyard.emulator.placement.config import stores_rejecting_leaders
+from drillyard.emulator.placement.controller import OperatorController
+from drillyard.emulator.placement.fit import StoreSelector
+from drillyard.emulator.placement.hot_balance import HotRegionBalancer
+from drillyard.emulator.placement.operators import OperatorBuildError, OperatorKind, PlacementOperator
+from drillyard.emulator.placement.reports import HeartbeatCache
 from drillyard.emulator.placement.scatter import Scatterer
 from drillyard.emulator.placement.schedulers import SchedulerContext, Schedulers, SchedulerStatus
 from drillyard.emulator.placement.settings import PlacementSettings
-from drillyard.emulator.placement.steps import SECOND_NS, Influence
+from drillyard.emulator.placement.steps import SECOND_NS, OperatorInfluence
 from drillyard.emulator.random_numbers import RandomNumbers
 
 PATROL_BATCH = 20  # regions checked per patrol round
-REPORTED_PART = 0.8
-COLLECT_NS = 300 * SECOND_NS
+MIN_REPORTED_FRACTION = 0.8
+PREPARE_TIMEOUT_NS = 300 * SECOND_NS
 CHECKERS = ("learner", "replica", "rule", "split", "merge", "joint-state")
 
 
@@ -49,25 +49,25 @@ class Placement:
     def __init__(
         self,
         cluster: ClusterState,
-        reports: Reports,
+        reports: HeartbeatCache,
         placing: Callable[[], PlacementSettings],
         take_id: Callable[[], int],
     ) -> None:
-        self.controller = Controller()
+        self.controller = OperatorController()
         self.schedulers = Schedulers()
         self.scatterer = Scatterer()
         self._cluster = cluster
         self._reports = reports
-        self._placing = placing
+        self._get_settings = placing
         self._take_id = take_id
-        self._random_below = RandomNumbers(cluster.lead.term)
-        self.flows = Flows()
-        self._replicas = ReplicaChecker()
+        self._random = RandomNumbers(cluster.lead.term)
+        self.flows = HotRegionBalancer()
+        self._replica_checker = ReplicaChecker()
         self._merges: MergeChecker | None = None
         self._began_ns = 0
         self._is_prepared = False
-        self._duties: deque[str] = deque()  # tasks left in this round: "push", "patrol", then each scheduler
-        self._cursor = b""
+        self._pending_tasks: deque[str] = deque()  # tasks left in this round: "push", "patrol", then each scheduler
+        self._patrol_cursor = b""
         self._patrolled_ns = 0
         self._paused: dict[str, int] = {}  # checker name -> end of the pause
 
@@ -79,29 +79,29 @@ class Placement:
         region = cluster_view.region(region_id)
         if region is not None:
             self.controller.dispatch(region, cluster_view, "heartbeat")
-            self._check(region, cluster_view)
+            self._check_region(region, cluster_view)
 
     def tick(self, now_ns: int) -> bool:
         """Run the next task of the scheduling round. Return True if more tasks are ready to run."""
-        if not self._duties:
-            self.schedulers.follow(self._cluster.settings)
-            self._duties.extend(("push", "patrol", *self.schedulers.all))
-        duty = self._duties.popleft()
+        if not self._pending_tasks:
+            self.schedulers.sync_with_settings(self._cluster.settings)
+            self._pending_tasks.extend(("push", "patrol", *self.schedulers.all))
+        duty = self._pending_tasks.popleft()
         cluster_view = self.cluster_view(now_ns)
         if duty == "push":
-            self.controller.push(cluster_view)
+            self.controller.resend_due_steps(cluster_view)
             if not self.is_prepared(now_ns) or cluster_view.placing.halt_scheduling:
-                self._duties.clear()
+                self._pending_tasks.clear()
         elif duty != "patrol":
-            self.schedulers.run(duty, self._scene(cluster_view))
+            self.schedulers.run(duty, self._new_scheduler_context(cluster_view))
         elif now_ns - self._patrolled_ns >= cluster_view.placing.patrol_region_interval:
             self._patrolled_ns = now_ns
             self._patrol(cluster_view)
-        return bool(self._duties)
+        return bool(self._pending_tasks)
 
     def record_split(self, region_ids: list[int], now_ns: int) -> None:
         """Record a split so that these regions (the original and the new ones) are not merged again too soon."""
-        self._merge_checker(now_ns).record_split(region_ids, now_ns, self._placing().split_merge_interval)
+        self._merge_checker(now_ns).record_split(region_ids, now_ns, self._get_settings().split_merge_interval)
 
     def pause_checker(self, name: str, now_ns: int, delay_s: int) -> None:
         """Pause a checker for `delay_s` seconds. A delay of 0 resumes it."""
@@ -112,12 +112,12 @@ class Placement:
 
     # ---- queries for the API handlers ----
 
-    def condition_of(self, name: str, now_ns: int) -> SchedulerStatus | None:
+    def scheduler_status(self, name: str, now_ns: int) -> SchedulerStatus | None:
         """Return a scheduler's diagnostic status, or None if it has not run yet."""
         scheduler = self.schedulers.all.get(name)
         if scheduler is None:
             return SchedulerStatus.DISABLED
-        if self.schedulers.pause_of(name, now_ns) is not None:
+        if self.schedulers.active_pause(name, now_ns) is not None:
             return SchedulerStatus.PAUSED
         if not scheduler.is_allowed(self.cluster_view(now_ns).placing, self.controller):
             return SchedulerStatus.PENDING
@@ -126,20 +126,22 @@ class Placement:
         return SchedulerStatus.SCHEDULING if scheduler.has_scheduled else SchedulerStatus.NORMAL
 
     def cluster_view(self, now_ns: int) -> ClusterView:
-        cluster_view = ClusterView(self._cluster, self._reports, self._placing(), now_ns)
-        cluster_view.hot_regions = lambda: self.flows.regions(cluster_view.placing.hot_region_cache_hits_threshold)
+        cluster_view = ClusterView(self._cluster, self._reports, self._get_settings(), now_ns)
+        cluster_view.hot_regions = lambda: self.flows.hot_region_ids(
+            cluster_view.placing.hot_region_cache_hits_threshold
+        )
         return cluster_view
 
-    def check_of(self, region: RegionView, cluster_view: ClusterView) -> RegionCheck:
-        chooser = self._chooser(cluster_view)
+    def new_region_check(self, region: RegionView, cluster_view: ClusterView) -> RegionCheck:
+        chooser = self._new_store_selector(cluster_view)
         return RegionCheck(region, cluster_view, chooser, BuildContext(cluster_view, self._take_id, chooser.may_lead))
 
     def is_prepared(self, now_ns: int) -> bool:
         if not self._is_prepared:
             self._merge_checker(now_ns)
             reported, known = len(self._reports.regions), len(self._cluster.regions)
-            has_reported = known > 0 and reported >= REPORTED_PART * known
-            self._is_prepared = has_reported or now_ns - self._began_ns > COLLECT_NS
+            has_reported = known > 0 and reported >= MIN_REPORTED_FRACTION * known
+            self._is_prepared = has_reported or now_ns - self._began_ns > PREPARE_TIMEOUT_NS
         return self._is_prepared
 
     # ---- internals ----
@@ -149,56 +151,56 @@ class Placement:
             self._merges, self._began_ns = MergeChecker(now_ns), now_ns
         return self._merges
 
-    def _chooser(self, cluster_view: ClusterView) -> Chooser:
-        made: list[Influence] = []
+    def _new_store_selector(self, cluster_view: ClusterView) -> StoreSelector:
+        made: list[OperatorInfluence] = []
 
-        def influence() -> Influence:
+        def influence() -> OperatorInfluence:
             if not made:
                 made.append(self.controller.influence(cluster_view))
             return made[0]
 
-        chooser = Chooser(cluster_view, self.controller.limits, influence)
-        chooser.unled = self.schedulers.unled() | rejecting_leaders(self._cluster)
+        chooser = StoreSelector(cluster_view, self.controller.limits, influence)
+        chooser.unled = self.schedulers.leader_transfer_blocked_stores() | stores_rejecting_leaders(self._cluster)
         return chooser
 
-    def _scene(self, cluster_view: ClusterView) -> SchedulerContext:
-        chooser = self._chooser(cluster_view)
+    def _new_scheduler_context(self, cluster_view: ClusterView) -> SchedulerContext:
+        chooser = self._new_store_selector(cluster_view)
         tools = BuildContext(cluster_view, self._take_id, chooser.may_lead)
-        below, rejecting = self._random_below.below, rejecting_leaders(self._cluster)
+        below, rejecting = self._random.below, stores_rejecting_leaders(self._cluster)
         return SchedulerContext(cluster_view, self.controller, chooser, tools, below, self.flows, rejecting)
 
     def _patrol(self, cluster_view: ClusterView) -> None:
-        batch = self._cluster.regions.scan(self._cursor, b"", PATROL_BATCH)
+        batch = self._cluster.regions.scan(self._patrol_cursor, b"", PATROL_BATCH)
         for meta in batch:
-            if (region := cluster_view.view_of(meta)) is not None:
-                self._check(region, cluster_view)
-        self._cursor = batch[-1].end_key if len(batch) == PATROL_BATCH else b""
+            if (region := cluster_view.build_region_view(meta)) is not None:
+                self._check_region(region, cluster_view)
+        self._patrol_cursor = batch[-1].end_key if len(batch) == PATROL_BATCH else b""
 
-    def _check(self, region: RegionView, cluster_view: ClusterView) -> None:
+    def _check_region(self, region: RegionView, cluster_view: ClusterView) -> None:
         """Run the checkers on a region that has no running operator, and start any operators that they create."""
         if region.id in self.controller.running or not self.is_prepared(cluster_view.now_ns):
             return
         if cluster_view.placing.halt_scheduling:
             return
-        operators = self._wanted(self.check_of(region, cluster_view))
+        operators = self._run_checkers(self.new_region_check(region, cluster_view))
         if operators:
             self.controller.add(cluster_view, *operators)
 
-    def _wanted(self, check: RegionCheck) -> tuple[PlacementOperator, ...]:
+    def _run_checkers(self, check: RegionCheck) -> tuple[PlacementOperator, ...]:
         placing, now_ns = check.cluster_view.placing, check.cluster_view.now_ns
-        if not self.is_checker_paused("joint-state", now_ns) and (operator := joint_state(check)) is not None:
+        if not self.is_checker_paused("joint-state", now_ns) and (operator := check_joint_state(check)) is not None:
             return (operator,)
         name = "rule" if placing.enable_placement_rules else "replica"
-        if not self.is_checker_paused(name, now_ns) and (operator := self._replicas.check(check)) is not None:
+        if not self.is_checker_paused(name, now_ns) and (operator := self._replica_checker.check(check)) is not None:
             is_allowed = self.controller.count(OperatorKind.REPLICA) < placing.replica_schedule_limit
             return (operator,) if is_allowed else ()
         if (
             self.is_checker_paused("merge", now_ns)
-            or check.cluster_view.is_fixed(check.region.id)
+            or check.cluster_view.is_scheduling_denied(check.region.id)
             or self.controller.count(OperatorKind.MERGE) >= placing.merge_schedule_limit
         ):
             return ()
         try:
             return self._merge_checker(now_ns).check(check) or ()
-        except CannotBuild:
+        except OperatorBuildError:
             return ()

@@ -14,7 +14,7 @@ from drillyard.emulator.placement.etcd.store import EtcdRange, EtcdStore
 from drillyard.wire import drillpb, metapb, pdpb
 
 # Commands after which the mirrored etcd keys may need updating.
-CHANGING = frozenset(
+MIRRORED_COMMANDS = frozenset(
     (
         "lead",
         "publish",
@@ -32,7 +32,7 @@ CHANGING = frozenset(
 )
 
 
-def publish(store: EtcdStore, cluster_id: int, wanted: Mapping[bytes, bytes]) -> None:
+def publish_records(store: EtcdStore, cluster_id: int, wanted: Mapping[bytes, bytes]) -> None:
     """Write the new and changed records in `wanted`, and delete the keys of stores that it does not include."""
     for key, value in wanted.items():
         known = store.get(key)
@@ -41,10 +41,10 @@ def publish(store: EtcdStore, cluster_id: int, wanted: Mapping[bytes, bytes]) ->
     prefix = etcd_keys.stores(cluster_id)
     for known in store.range(EtcdRange(prefix, prefix[:-1] + b"0")):
         if known.key not in wanted:
-            store.delete(EtcdRange.of(known.key, b""))
+            store.delete(EtcdRange.from_request(known.key, b""))
 
 
-def records_of(
+def build_records(
     cluster_id: int,
     ids_end: int,
     leader: drillpb.PdMember | None,
@@ -52,8 +52,8 @@ def records_of(
     stores: Iterable[metapb.Store],
 ) -> dict[bytes, bytes]:
     records = {
-        etcd_keys.CLUSTER_ID: _number(cluster_id),
-        etcd_keys.alloc_id(cluster_id): _number(ids_end),
+        etcd_keys.CLUSTER_ID: _encode_uint64(cluster_id),
+        etcd_keys.alloc_id(cluster_id): _encode_uint64(ids_end),
     }
     if leader is not None:
         member = pdpb.Member(
@@ -61,25 +61,25 @@ def records_of(
         )
         records[etcd_keys.leader(cluster_id)] = member.SerializeToString()
     if bootstrapped_at_ns is not None:
-        records[etcd_keys.bootstrap_time(cluster_id)] = _number(bootstrapped_at_ns)
+        records[etcd_keys.bootstrap_time(cluster_id)] = _encode_uint64(bootstrapped_at_ns)
     for each in stores:
         records[etcd_keys.store(cluster_id, each.id)] = each.SerializeToString(deterministic=True)
     return records
 
 
-def first_records_of(store: EtcdStore, cluster_id: int, is_bootstrapped: bool) -> dict[bytes, bytes]:
+def build_write_once_records(store: EtcdStore, cluster_id: int, is_bootstrapped: bool) -> dict[bytes, bytes]:
     """Return the records that PD creates but never overwrites, using the existing value where there is one."""
-    records = {etcd_keys.CLUSTER_ID: _number(cluster_id)}
+    records = {etcd_keys.CLUSTER_ID: _encode_uint64(cluster_id)}
     if is_bootstrapped:
         records[etcd_keys.cluster(cluster_id)] = metapb.Cluster(id=cluster_id).SerializeToString()
     return {key: value if (known := store.get(key)) is None else known.value for key, value in records.items()}
 
 
-def publish_bound(store: EtcdStore, cluster_id: int, bound_ms: int) -> None:
-    store.put(etcd_keys.timestamp(cluster_id), _number(min(bound_ms * 10**6, (1 << 64) - 1)))
+def publish_timestamp_bound(store: EtcdStore, cluster_id: int, bound_ms: int) -> None:
+    store.put(etcd_keys.timestamp(cluster_id), _encode_uint64(min(bound_ms * 10**6, (1 << 64) - 1)))
 
 
-def number_at(store: EtcdStore, key: bytes) -> int | None:
+def read_uint64(store: EtcdStore, key: bytes) -> int | None:
     """Read an eight-byte integer from etcd. Return 0 if the key is missing, or None if the value is invalid."""
     known = store.get(key)
     if known is None:
@@ -88,5 +88,5 @@ def number_at(store: EtcdStore, key: bytes) -> int | None:
     return number if len(known.value) == 8 and number < 1 << 63 else None
 
 
-def _number(value: int) -> bytes:
+def _encode_uint64(value: int) -> bytes:
     return value.to_bytes(8, "big")

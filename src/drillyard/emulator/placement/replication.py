@@ -3,8 +3,8 @@
 This module does no I/O, so the server (`consensus`) and the simulation can share it.
 
 A command succeeds only after a quorum has persisted it and this member has applied it. If the member loses leadership
-before the outcome is known, the command fails with `Undetermined`. Leadership is confirmed with a read index round,
-which shows that the member was still the leader after the request arrived.
+before the outcome is known, the command fails with `UndeterminedOutcome`. Leadership is confirmed with a read index
+round, which shows that the member was still the leader after the request arrived.
 
 The whole state is held in memory. A restart rebuilds it from the latest snapshot and the log on disk.
 """
@@ -35,19 +35,19 @@ from drillyard.emulator.raft.types import (
 from drillyard.wire import drillpb
 
 
-class Undetermined(Exception):
+class UndeterminedOutcome(Exception):
     """The command may or may not take effect, because leadership was lost while it was in flight."""
 
 
-Settled = Callable[[CommandOutcome | RaftNotLeader | Undetermined], None]
-Confirmed = Callable[[bool], None]
+ProposalCallback = Callable[[CommandOutcome | RaftNotLeader | UndeterminedOutcome], None]
+LeadershipCallback = Callable[[bool], None]
 
 
 class ReplicationHost(Protocol):
     """The disk, network and event loop interface that `Replication` uses. Tests provide a simulated implementation."""
 
     def wake(self) -> None:
-        """Schedule a call to `pump`."""
+        """Schedule a call to `process_ready`."""
 
     # Disk writes, which are batched until `end_batch`:
     def put_log(self, ready: Ready) -> None: ...
@@ -64,10 +64,10 @@ class ReplicationHost(Protocol):
 
     # Notifications:
     def entry_applied(self, entry: LogEntry, outcome: CommandOutcome) -> None: ...
-    def advanced(self) -> None:
+    def state_advanced(self) -> None:
         """Called after entries have been applied or a snapshot has been installed."""
 
-    def installed(self, meta: SnapshotMeta) -> None: ...
+    def snapshot_installed(self, meta: SnapshotMeta) -> None: ...
     def role_changed(self) -> None:
         """Called when this member's role, the leader or the term changes."""
 
@@ -90,31 +90,31 @@ class Replication:
         self.cluster = state[1]
         self._snapshot = state[0]
         self.policy = policy
-        self._surroundings = surroundings
-        self._proposals: dict[int, tuple[int, Settled]] = {}  # log index -> (term, callback)
-        self._confirmations: dict[bytes, Confirmed] = {}
+        self._host = surroundings
+        self._proposals: dict[int, tuple[int, ProposalCallback]] = {}  # log index -> (term, callback)
+        self._confirmations: dict[bytes, LeadershipCallback] = {}
         self._confirmed: list[tuple[int, bytes]] = []  # confirmed reads waiting for their read index to be applied
         self._rounds = 0
-        self._incoming: dict[tuple[int, int], bytes] = {}  # (index, term) -> received snapshot data
-        self._seen = (raft.role, raft.leader, raft.term)
+        self._incoming_snapshots: dict[tuple[int, int], bytes] = {}  # (index, term) -> received snapshot data
+        self._last_role_state = (raft.role, raft.leader, raft.term)
         self._is_closed = False
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         return self.raft.role is RaftRole.LEADER
 
     # ---- inputs ----
 
-    def propose(self, data: bytes, change: ConfigurationChange | None, settled: Settled) -> None:
+    def propose(self, data: bytes, change: ConfigurationChange | None, settled: ProposalCallback) -> None:
         """Propose a command, and call `settled` with its outcome.
 
         Raise `ProposalDropped` if Raft does not accept it.
         """
         term, index = self.raft.propose(data) if change is None else self.raft.propose_change(change, data)
         self._proposals[index] = (term, settled)
-        self._surroundings.wake()
+        self._host.wake()
 
-    def confirm(self, confirmed: Confirmed) -> None:
+    def confirm_leadership(self, confirmed: LeadershipCallback) -> None:
         """Confirm leadership with a read index round, then call `confirmed` with the result.
 
         True means that this member was the leader at some point after this call.
@@ -127,18 +127,18 @@ class Replication:
             confirmed(False)
             return
         self._confirmations[context] = confirmed
-        self._surroundings.wake()
+        self._host.wake()
 
     def step(self, message: Message, state: bytes = b"") -> None:
         """Handle a Raft message from another member. For a snapshot message, `state` is the serialised state."""
         if message.snapshot is not None:
-            self._incoming[message.snapshot.index, message.snapshot.term] = state
+            self._incoming_snapshots[message.snapshot.index, message.snapshot.term] = state
         self.raft.step(message)
-        self._surroundings.wake()
+        self._host.wake()
 
     def report_snapshot(self, member_id: int, has_arrived: bool) -> None:
         self.raft.report_snapshot(member_id, has_arrived)
-        self._surroundings.wake()
+        self._host.wake()
 
     def close(self) -> None:
         """Stop taking part in Raft and fail all pending requests. The state remains readable."""
@@ -147,66 +147,66 @@ class Replication:
 
     # ---- the Raft Ready loop ----
 
-    def pump(self) -> None:
+    def process_ready(self) -> None:
         """Process all pending Raft `Ready` batches, and notify the host of any role change."""
         while not self._is_closed and self.raft.has_ready():
-            self._carry_out(self.raft.ready())
-        self._incoming.clear()  # discard the data of snapshots that Raft ignored
+            self._handle_ready(self.raft.ready())
+        self._incoming_snapshots.clear()  # discard the data of snapshots that Raft ignored
         seen = (self.raft.role, self.raft.leader, self.raft.term)
-        if seen != self._seen:
-            if not self.leads or seen[2] != self._seen[2]:
+        if seen != self._last_role_state:
+            if not self.is_leader or seen[2] != self._last_role_state[2]:
                 self._fail_all()
-            self._seen = seen
-            self._surroundings.role_changed()
+            self._last_role_state = seen
+            self._host.role_changed()
 
-    def _carry_out(self, ready: Ready) -> None:
-        surroundings = self._surroundings
+    def _handle_ready(self, ready: Ready) -> None:
+        surroundings = self._host
         if ready.must_persist:
             if ready.snapshot is not None:
-                self._install(ready.snapshot)
+                self._install_snapshot(ready.snapshot)
             surroundings.put_log(ready)
             surroundings.end_batch()
         for message in ready.messages:
             self._send(message)
         if ready.waits_for_disk:
-            surroundings.when_durable(partial(self._persisted, ready))
+            surroundings.when_durable(partial(self._on_persisted, ready))
         for entry in ready.committed:
             self._apply(entry)
         if ready.committed:
             self.raft.applied_to(ready.committed[-1].index)
             self._compact(is_due=any(entry.change is not None for entry in ready.committed))
-            surroundings.advanced()
+            surroundings.state_advanced()
         self._confirmed.extend((read.index, read.context) for read in ready.reads)
-        self._answer_confirmed()
+        self._resolve_applied_reads()
         for context in ready.aborted_reads:
-            self._answer(context, False)
+            self._resolve_confirmation(context, False)
 
-    def _persisted(self, ready: Ready) -> None:
+    def _on_persisted(self, ready: Ready) -> None:
         if self._is_closed:
             return
         self.raft.persisted(ready.number)
         for message in ready.deferred:
             self._send(message)
-        self._surroundings.wake()
+        self._host.wake()
 
     def _apply(self, entry: LogEntry) -> None:
         if entry.change is not None:
             self.raft.apply_change(entry.change)
         outcome = self.cluster.apply(entry.data) if entry.data else CommandOutcome()
-        self._surroundings.entry_applied(entry, outcome)
+        self._host.entry_applied(entry, outcome)
         term, settled = self._proposals.pop(entry.index, (0, None))
         if settled is not None:
             # A different term means that another leader overwrote the entry, so the command was never applied.
             settled(outcome if term == entry.term else RaftNotLeader(self.raft.leader))
 
-    def _answer_confirmed(self) -> None:
+    def _resolve_applied_reads(self) -> None:
         ripe = [context for index, context in self._confirmed if index <= self.raft.applied]
         if ripe:
             self._confirmed = [each for each in self._confirmed if each[0] > self.raft.applied]
             for context in ripe:
-                self._answer(context, True)
+                self._resolve_confirmation(context, True)
 
-    def _answer(self, context: bytes, leads: bool) -> None:
+    def _resolve_confirmation(self, context: bytes, leads: bool) -> None:
         confirmed = self._confirmations.pop(context, None)
         if confirmed is not None:
             confirmed(leads)
@@ -214,7 +214,7 @@ class Replication:
     def _fail_all(self) -> None:
         proposals, self._proposals = self._proposals, {}
         for _, settled in proposals.values():
-            settled(Undetermined("leadership was lost before the command's outcome was known"))
+            settled(UndeterminedOutcome("leadership was lost before the command's outcome was known"))
         confirmations, self._confirmations, self._confirmed = self._confirmations, {}, []
         for confirmed in confirmations.values():
             confirmed(False)
@@ -223,18 +223,20 @@ class Replication:
 
     def _send(self, message: Message) -> None:
         if message.kind is not MessageKind.SNAPSHOT:
-            self._surroundings.send(message)
+            self._host.send(message)
             return
         # Capture the metadata and the state together, so that both refer to the same log index.
         complete = replace(message, snapshot=self.raft.snapshot_meta())
-        self._surroundings.send_snapshot(complete, self.cluster.to_message().SerializeToString())
+        self._host.send_snapshot(complete, self.cluster.to_message().SerializeToString())
 
-    def _install(self, meta: SnapshotMeta) -> None:
-        self.cluster = ClusterState.from_message(drillpb.PdState.FromString(self._incoming[meta.index, meta.term]))
+    def _install_snapshot(self, meta: SnapshotMeta) -> None:
+        self.cluster = ClusterState.from_message(
+            drillpb.PdState.FromString(self._incoming_snapshots[meta.index, meta.term])
+        )
         self._snapshot = meta
-        self._surroundings.put_snapshot(meta, self.cluster, is_installed=True)
-        self._surroundings.installed(meta)
-        self._surroundings.advanced()
+        self._host.put_snapshot(meta, self.cluster, is_installed=True)
+        self._host.snapshot_installed(meta)
+        self._host.state_advanced()
 
     def _compact(self, *, is_due: bool) -> None:
         """Write a snapshot and truncate the log in one batch, if the policy or `is_due` requires it.
@@ -246,9 +248,9 @@ class Replication:
         if not (is_due or is_large) and self.raft.applied - self._snapshot.index < self.policy.snapshot_every:
             return
         self._snapshot = self.raft.snapshot_meta()
-        self._surroundings.put_snapshot(self._snapshot, self.cluster, is_installed=False)
+        self._host.put_snapshot(self._snapshot, self.cluster, is_installed=False)
         upto = self._snapshot.index - (0 if is_large else self.policy.log_kept)
         if upto >= self.raft.first_index:
-            self._surroundings.compact_log(upto)
+            self._host.compact_log(upto)
             self.raft.compact(upto)
-        self._surroundings.end_batch()
+        self._host.end_batch()

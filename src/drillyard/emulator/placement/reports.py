@@ -55,7 +55,7 @@ class StoreRegions(Struct):
     leader_size: int = 0
 
 
-class Reports:
+class HeartbeatCache:
     def __init__(self) -> None:
         self.stores: dict[int, StoreReport] = {}
         self.min_resolved_ts = 0  # cluster-wide minimum; never decreases during a leader's term
@@ -81,21 +81,21 @@ class Reports:
         size = max(1, request.approximate_size // MIB)
         if not request.approximate_size and known is not None:
             size = known.size_mib
-        self.forget(request.region.id)
+        self.remove_region(request.region.id)
         self.regions[request.region.id] = RegionHeartbeat(request, size)
-        self._count(self.regions[request.region.id], 1)
+        self._update_store_totals(self.regions[request.region.id], 1)
 
-    def forget(self, region_id: int) -> None:
+    def remove_region(self, region_id: int) -> None:
         """Remove a region's heartbeat from the cache and from the per-store totals."""
         if (report := self.regions.pop(region_id, None)) is not None:
-            self._count(report, -1)
+            self._update_store_totals(report, -1)
 
-    def keep_only(self, cluster: ClusterState) -> None:
+    def prune_regions(self, cluster: ClusterState) -> None:
         """Drop the heartbeats of regions that are no longer in the replicated state."""
         for region_id in [each for each in self.regions if cluster.regions.get(each) is None]:
-            self.forget(region_id)
+            self.remove_region(region_id)
 
-    def _count(self, report: RegionHeartbeat, sign: int) -> None:
+    def _update_store_totals(self, report: RegionHeartbeat, sign: int) -> None:
         """Add a region to its stores' totals (`sign` is 1), or subtract it (`sign` is -1)."""
         region_id, size = report.request.region.id, sign * report.size_mib
         self._size += size

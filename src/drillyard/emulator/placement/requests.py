@@ -12,13 +12,18 @@ from typing import Any
 
 from msgspec import Struct
 
-from drillyard.emulator.placement.builder import Builder
-from drillyard.emulator.placement.checkers import RegionCheck, merge
+from drillyard.emulator.placement.builder import OperatorBuilder
+from drillyard.emulator.placement.checkers import RegionCheck, plan_merge
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView
 from drillyard.emulator.placement.fit import is_replicated
-from drillyard.emulator.placement.operators import CannotBuild, OperatorKind, PlacementOperator, split_operator
+from drillyard.emulator.placement.operators import (
+    OperatorBuildError,
+    OperatorKind,
+    PlacementOperator,
+    build_split_operator,
+)
 from drillyard.emulator.placement.placement import Placement
-from drillyard.emulator.placement.scatter import summary
+from drillyard.emulator.placement.scatter import success_percentage
 from drillyard.wire import metapb, pdpb
 from drillyard.wire.keys import from_hex
 
@@ -62,7 +67,7 @@ class OperatorApi(Struct, frozen=True):
             raise OperatorRefused("unknown operator", 400)
         try:
             return handler(self, wanted)
-        except CannotBuild as error:
+        except OperatorBuildError as error:
             raise OperatorRefused(str(error)) from error
 
     # ---- shared validation and lookups ----
@@ -73,17 +78,17 @@ class OperatorApi(Struct, frozen=True):
             raise OperatorRefused(f"[PD:region:ErrRegionNotFound]region {region_id} not found")
         return region
 
-    def check(self, region: RegionView) -> RegionCheck:
-        return self.placement.check_of(region, self.cluster_view)
+    def new_region_check(self, region: RegionView) -> RegionCheck:
+        return self.placement.new_region_check(region, self.cluster_view)
 
-    def build(self, desc: str, region: RegionView, *, may_be_joint: bool = False) -> Builder:
-        return Builder(desc, region, self.check(region).tools, may_be_joint=may_be_joint)
+    def new_builder(self, desc: str, region: RegionView, *, may_be_joint: bool = False) -> OperatorBuilder:
+        return OperatorBuilder(desc, region, self.new_region_check(region).tools, may_be_joint=may_be_joint)
 
     def start(self, *operators: PlacementOperator) -> None:
         if not self.placement.controller.add(self.cluster_view, *operators):
             raise OperatorRefused(CANNOT_ADD)
 
-    def see_to_store(self, store_id: int) -> None:
+    def validate_target_store(self, store_id: int) -> None:
         """Raise `OperatorRefused` if the target store is a tombstone, unknown or unhealthy."""
         if self.cluster_view.is_tombstone(store_id):
             raise OperatorRefused(f"[PD:core:ErrStoreRemoved]store {store_id} has been removed")
@@ -96,17 +101,17 @@ class OperatorApi(Struct, frozen=True):
     # ---- leaders and peers ----
 
     def transfer_leader(self, wanted: Mapping[str, Json]) -> None:
-        region_id = _whole(wanted, "region_id", "missing region id")
-        store_id = _whole(wanted, "to_store_id", "missing store id to transfer leader to")
+        region_id = _read_uint(wanted, "region_id", "missing region id")
+        store_id = _read_uint(wanted, "to_store_id", "missing store id to transfer leader to")
         region = self.region(region_id)
         if region.voter_on(store_id) is None:
             raise OperatorRefused(f"region has no voter in store {store_id}")
-        builder = self.build("admin-transfer-leader", region, may_be_joint=True)
-        self.start(builder.lead(store_id).build(OperatorKind.ADMIN))
+        builder = self.new_builder("admin-transfer-leader", region, may_be_joint=True)
+        self.start(builder.set_leader(store_id).build(OperatorKind.ADMIN))
 
     def transfer_region(self, wanted: Mapping[str, Json]) -> None:
-        region_id = _whole(wanted, "region_id", "missing region id")
-        stores = _wholes(wanted.get("to_store_ids"), "invalid store ids to transfer region to")
+        region_id = _read_uint(wanted, "region_id", "missing region id")
+        stores = _read_uint_list(wanted.get("to_store_ids"), "invalid store ids to transfer region to")
         if not stores:
             raise OperatorRefused("missing store ids to transfer region to", 400)
         given = wanted.get("peer_roles")
@@ -117,7 +122,7 @@ class OperatorApi(Struct, frozen=True):
         ):
             raise OperatorRefused("transfer region without peer role is not supported when placement rules enabled")
         for store_id in stores:
-            self.see_to_store(store_id)
+            self.validate_target_store(store_id)
         by_store = {store_id: str(role or "voter") for store_id, role in zip(stores, roles, strict=True)}
         if unknown := [role for role in by_store.values() if role not in ROLES]:
             raise OperatorRefused(f"invalid peer role {unknown[0]}")
@@ -126,24 +131,27 @@ class OperatorApi(Struct, frozen=True):
             raise OperatorRefused("region cannot have multiple leaders")
         if not leaders and "voter" not in by_store.values():
             raise OperatorRefused("region need at least 1 voter or leader")
-        builder = self.build("admin-move-region", region)
-        builder.place({store_id: ROLES[role] for store_id, role in by_store.items()})
-        builder.follow(store_id for store_id, role in by_store.items() if role == "follower")
+        builder = self.new_builder("admin-move-region", region)
+        builder.set_peers({store_id: ROLES[role] for store_id, role in by_store.items()})
+        builder.set_followers(store_id for store_id, role in by_store.items() if role == "follower")
         if leaders:
-            builder.lead(leaders[0])
+            builder.set_leader(leaders[0])
         self.start(builder.build(OperatorKind.ADMIN))
 
     def transfer_peer(self, wanted: Mapping[str, Json]) -> None:
-        region_id = _whole(wanted, "region_id", "missing region id")
-        source = _whole(wanted, "from_store_id", "invalid store id to transfer peer from")
-        target = _whole(wanted, "to_store_id", "invalid store id to transfer peer to")
+        region_id = _read_uint(wanted, "region_id", "missing region id")
+        source = _read_uint(wanted, "from_store_id", "invalid store id to transfer peer from")
+        target = _read_uint(wanted, "to_store_id", "invalid store id to transfer peer to")
         region = self.region(region_id)
-        peer = region.on(source)
+        peer = region.peer_on(source)
         if peer is None:
             raise OperatorRefused(f"region has no peer in store {source}")
-        self.see_to_store(target)
+        self.validate_target_store(target)
         self.start(
-            self.build("admin-move-peer", region).remove(source).add(target, peer.role).build(OperatorKind.ADMIN)
+            self.new_builder("admin-move-peer", region)
+            .remove_peer(source)
+            .add_peer(target, peer.role)
+            .build(OperatorKind.ADMIN)
         )
 
     def add_peer(self, wanted: Mapping[str, Json]) -> None:
@@ -153,27 +161,27 @@ class OperatorApi(Struct, frozen=True):
         self._add_peer(wanted, "admin-add-learner", metapb.Learner)
 
     def _add_peer(self, wanted: Mapping[str, Json], desc: str, role: metapb.PeerRole) -> None:
-        region_id = _whole(wanted, "region_id", "missing region id")
-        store_id = _whole(wanted, "store_id", "invalid store id to transfer peer to")
+        region_id = _read_uint(wanted, "region_id", "missing region id")
+        store_id = _read_uint(wanted, "store_id", "invalid store id to transfer peer to")
         region = self.region(region_id)
-        if region.on(store_id) is not None:
+        if region.peer_on(store_id) is not None:
             raise OperatorRefused(f"region already has peer in store {store_id}")
-        self.see_to_store(store_id)
-        self.start(self.build(desc, region).add(store_id, role).build(OperatorKind.ADMIN))
+        self.validate_target_store(store_id)
+        self.start(self.new_builder(desc, region).add_peer(store_id, role).build(OperatorKind.ADMIN))
 
     def remove_peer(self, wanted: Mapping[str, Json]) -> None:
-        region_id = _whole(wanted, "region_id", "missing region id")
-        store_id = _whole(wanted, "store_id", "invalid store id to transfer peer to")
+        region_id = _read_uint(wanted, "region_id", "missing region id")
+        store_id = _read_uint(wanted, "store_id", "invalid store id to transfer peer to")
         region = self.region(region_id)
-        if region.on(store_id) is None:
+        if region.peer_on(store_id) is None:
             raise OperatorRefused(f"region has no peer in store {store_id}")
-        self.start(self.build("admin-remove-peer", region).remove(store_id).build(OperatorKind.ADMIN))
+        self.start(self.new_builder("admin-remove-peer", region).remove_peer(store_id).build(OperatorKind.ADMIN))
 
     # ---- merge, split and scatter ----
 
     def merge_region(self, wanted: Mapping[str, Json]) -> None:
-        source = self.region(_whole(wanted, "source_region_id", "missing region id"))
-        target = self.region(_whole(wanted, "target_region_id", "invalid target region id to merge to"))
+        source = self.region(_read_uint(wanted, "source_region_id", "missing region id"))
+        target = self.region(_read_uint(wanted, "target_region_id", "invalid target region id to merge to"))
         for region in (source, target):
             if not region.is_healthy or not is_replicated(region, self.cluster_view):
                 raise OperatorRefused(f"[PD:region:ErrRegionAbnormalPeer]region {region.id} has abnormal peer")
@@ -181,10 +189,10 @@ class OperatorApi(Struct, frozen=True):
         precedes = source.meta.end_key == target.meta.start_key and source.meta.end_key
         if not follows and not precedes:
             raise OperatorRefused("[PD:region:ErrRegionNotAdjacent]two regions are not adjacent")
-        self.start(*merge("admin-merge-region", self.check(source), target, OperatorKind.ADMIN))
+        self.start(*plan_merge("admin-merge-region", self.new_region_check(source), target, OperatorKind.ADMIN))
 
     def split_region(self, wanted: Mapping[str, Json]) -> None:
-        region_id = _whole(wanted, "region_id", "missing region id")
+        region_id = _read_uint(wanted, "region_id", "missing region id")
         policy = wanted.get("policy")
         if not isinstance(policy, str):
             raise OperatorRefused("missing split policy", 400)
@@ -201,33 +209,33 @@ class OperatorApi(Struct, frozen=True):
                 keys.append(from_hex(text))
             except ValueError as error:
                 raise OperatorRefused(f"split key {text} is not in hex format") from error
-        self.start(split_operator("admin-split-region", region, OperatorKind.ADMIN, chosen, keys))
+        self.start(build_split_operator("admin-split-region", region, OperatorKind.ADMIN, chosen, keys))
 
     def scatter_region(self, wanted: Mapping[str, Json]) -> None:
-        region = self.region(_whole(wanted, "region_id", "missing region id"))
+        region = self.region(_read_uint(wanted, "region_id", "missing region id"))
         if self.cluster_view.is_hot(region.id):
             raise OperatorRefused(f"region {region.id} is a hot region")
-        self.scatter(region, _text(wanted, "group"))
+        self.scatter(region, _read_string(wanted, "group"))
 
     def scatter_regions(self, wanted: Mapping[str, Json]) -> Json:
-        start, end = _text(wanted, "start_key"), _text(wanted, "end_key")
+        start, end = _read_string(wanted, "start_key"), _read_string(wanted, "end_key")
         if start and end:
             try:
-                within = self.cluster_view.within(from_hex(start), from_hex(end))
+                within = self.cluster_view.regions_in_range(from_hex(start), from_hex(end))
             except ValueError as error:
                 return {"processed-percentage": 0, "error": f"encoding/hex: {error}"}
             region_ids: Sequence[int] = [region.id for region in within]
         else:
-            region_ids = _wholes(wanted.get("region_ids"), "region_ids is invalid")
+            region_ids = _read_uint_list(wanted.get("region_ids"), "region_ids is invalid")
         try:
             self.check_scatter(region_ids)
-            failed = self.scatter_all(region_ids, _text(wanted, "group"))
+            failed = self.scatter_all(region_ids, _read_string(wanted, "group"))
         except OperatorRefused as refused:
             return {"processed-percentage": 0, "error": refused.message}
-        return {"processed-percentage": summary(len(region_ids) - len(failed), len(failed)), "error": ""}
+        return {"processed-percentage": success_percentage(len(region_ids) - len(failed), len(failed)), "error": ""}
 
     def scatter(self, region: RegionView, group: str) -> None:
-        operator = self.placement.scatterer.scatter(self.check(region), group)
+        operator = self.placement.scatterer.scatter(self.new_region_check(region), group)
         if operator is not None:
             self.start(operator)
 
@@ -247,7 +255,7 @@ class OperatorApi(Struct, frozen=True):
                 if region is None:
                     raise OperatorRefused(f"failed to find region {region_id}")
                 self.scatter(region, group)
-            except (OperatorRefused, CannotBuild):
+            except (OperatorRefused, OperatorBuildError):
                 failed.append(region_id)
         return failed
 
@@ -260,11 +268,11 @@ class OperatorApi(Struct, frozen=True):
                 by_region.setdefault(found.id, []).append(key)
         for region_id, mine in list(by_region.items()):
             try:
-                operator = split_operator(
+                operator = build_split_operator(
                     "region-splitter", self.region(region_id), OperatorKind.NONE, pdpb.USEKEY, mine
                 )
                 self.start(operator)
-            except (OperatorRefused, CannotBuild):
+            except (OperatorRefused, OperatorBuildError):
                 del by_region[region_id]
         return by_region
 
@@ -283,7 +291,7 @@ HANDLERS: dict[str, Callable[[OperatorApi, Mapping[str, Json]], Json]] = {
 }
 
 
-def _whole(wanted: Mapping[str, Json], key: str, missing: str) -> int:
+def _read_uint(wanted: Mapping[str, Json], key: str, missing: str) -> int:
     """Read an unsigned 64-bit integer from a request body, truncating any fraction."""
     value = wanted.get(key)
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value < 1 << 64:
@@ -291,12 +299,12 @@ def _whole(wanted: Mapping[str, Json], key: str, missing: str) -> int:
     return int(value)
 
 
-def _wholes(value: Json, invalid: str) -> list[int]:
+def _read_uint_list(value: Json, invalid: str) -> list[int]:
     if not isinstance(value, list):
         raise OperatorRefused(invalid, 400)
-    return [_whole({"": each}, "", invalid) for each in value]
+    return [_read_uint({"": each}, "", invalid) for each in value]
 
 
-def _text(wanted: Mapping[str, Json], key: str) -> str:
+def _read_string(wanted: Mapping[str, Json], key: str) -> str:
     value = wanted.get(key)
     return value if isinstance(value, str) else ""

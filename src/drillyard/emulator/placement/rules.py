@@ -16,20 +16,20 @@ from typing import Any
 
 from msgspec import Struct
 
-from drillyard.emulator.placement.sections import SettingLocation
+from drillyard.emulator.placement.sections import GoConfigField
 from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.wire import keys
 
 Json = Any
-KEPT_AS = "placement-rules"  # key in the replicated settings
+PLACEMENT_RULES_KEY = "placement-rules"  # key in the replicated settings
 GROUP, RULE = "pd", "default"
-OPERATIONS = ("in", "notIn", "exists", "notExists")
-EXCLUSIVE = ("engine", "exclusive")  # a store with one of these labels matches only rules that mention the label
-CONTENT = "[PD:placement:ErrRuleContent]invalid rule content,"
-BUILD = "[PD:placement:ErrBuildRuleList]build rule list failed,"
-ROLES = ("leader", "voter")  # roles that can lead; every key range needs at least one
+CONSTRAINT_OPS = ("in", "notIn", "exists", "notExists")
+EXCLUSIVE_LABELS = ("engine", "exclusive")  # a store with one of these labels matches only rules that mention the label
+CONTENT_ERROR_PREFIX = "[PD:placement:ErrRuleContent]invalid rule content,"
+BUILD_ERROR_PREFIX = "[PD:placement:ErrBuildRuleList]build rule list failed,"
+LEADER_ELIGIBLE_ROLES = ("leader", "voter")  # roles that can lead; every key range needs at least one
 # Fields of the default rule that are derived from the replication settings.
-MADE = ("count", "location_labels", "isolation_level")
+DERIVED_FIELDS = ("count", "location_labels", "isolation_level")
 NOT_ONLY_DEFAULT = (
     "cannot update MaxReplicas, LocationLabels or IsolationLevel when placement rules feature is enabled and not only "
     "default rule exists, please update rule instead"
@@ -38,7 +38,7 @@ NOT_CONSISTENT = (
     "cannot to update replication config, the default rules do not consistent with replication config, please update "
     "rule instead"
 )
-Name = tuple[str, str]  # (group id, rule id)
+RuleKey = tuple[str, str]  # (group id, rule id)
 
 
 class RuleRefused(Exception):
@@ -64,16 +64,31 @@ FIELDS = {
     "location_labels": "[]string",
     "isolation_level": "string",
 }
-USUAL: Json = {"group_id": "", "id": "", "start_key": "", "end_key": "", "role": "", "is_witness": False, "count": 0}
-ORDER = (*list(FIELDS)[:9], "label_constraints", "location_labels", "isolation_level", "version", "create_timestamp")
+FIELD_DEFAULTS: Json = {
+    "group_id": "",
+    "id": "",
+    "start_key": "",
+    "end_key": "",
+    "role": "",
+    "is_witness": False,
+    "count": 0,
+}
+FIELD_ORDER = (
+    *list(FIELDS)[:9],
+    "label_constraints",
+    "location_labels",
+    "isolation_level",
+    "version",
+    "create_timestamp",
+)
 
 
-def read_rule(given: Mapping[str, Json]) -> Json:
+def parse_placement_rule(given: Mapping[str, Json]) -> Json:
     """Parse a placement rule into PD's output format. Raise `SettingRefused` if a field has the wrong type."""
-    rule = dict(USUAL)
+    rule = dict(FIELD_DEFAULTS)
     for name, kind in FIELDS.items():
         if given.get(name) is not None:
-            rule[name] = SettingLocation("Rule", name, kind).read(given[name])
+            rule[name] = GoConfigField("Rule", name, kind).parse(given[name])
     rule |= {name: given[name] for name in ("version", "create_timestamp") if type(given.get(name)) is int}
     constraints = given.get("label_constraints")
     if isinstance(constraints, list) and constraints:
@@ -82,28 +97,28 @@ def read_rule(given: Mapping[str, Json]) -> Json:
             for each in constraints
             if isinstance(each, dict)
         ]
-    return _ordered(rule)
+    return _normalise_rule(rule)
 
 
-def _ordered(rule: Json) -> Json:
+def _normalise_rule(rule: Json) -> Json:
     """Return the rule with its fields in PD's order and empty optional fields omitted."""
-    return {name: rule[name] for name in ORDER if name in rule and (name in USUAL or rule[name])}
+    return {name: rule[name] for name in FIELD_ORDER if name in rule and (name in FIELD_DEFAULTS or rule[name])}
 
 
-def mistake_in(rule: Json, key_type: str, stores: Sequence[Mapping[str, str]], replicas: int) -> str:
+def find_rule_error(rule: Json, key_type: str, stores: Sequence[Mapping[str, str]], replicas: int) -> str:
     """Return PD's error message for an invalid rule, or an empty string. `stores` holds each store's labels."""
     for name in ("start_key", "end_key"):
         if not re.fullmatch("([0-9a-fA-F]{2})*", rule[name]):
             return f"[PD:hex:ErrHexDecodingString]decode string {rule[name]} error"
     start, end = (bytes.fromhex(rule[name]) for name in ("start_key", "end_key"))
     if end and end <= start:
-        return f"{CONTENT} endKey should be greater than startKey"
+        return f"{CONTENT_ERROR_PREFIX} endKey should be greater than startKey"
     for name, key in (("start", start), ("end", end)):
-        if key and key_type in ("table", "txn") and (mistake := _encoding_mistake(key)):
-            return f"{CONTENT} {name} key should be encoded in {key_type} mode: {mistake}"
+        if key and key_type in ("table", "txn") and (mistake := _find_key_encoding_error(key)):
+            return f"{CONTENT_ERROR_PREFIX} {name} key should be encoded in {key_type} mode: {mistake}"
     role, count = rule["role"], rule["count"]
     constraints = rule.get("label_constraints", [])
-    unknown = next((each.get("op", "") for each in constraints if each.get("op") not in OPERATIONS), None)
+    unknown = next((each.get("op", "") for each in constraints if each.get("op") not in CONSTRAINT_OPS), None)
     rules = (
         (rule["group_id"], "group ID should not be empty"),
         (rule["id"], "ID should not be empty"),
@@ -113,14 +128,14 @@ def mistake_in(rule: Json, key_type: str, stores: Sequence[Mapping[str, str]], r
         (not rule["is_witness"] or count <= replicas // 2, f"define too many witness by count {count}"),
         (unknown is None, f"invalid op {unknown}"),
         (
-            not stores or any(matches(labels, constraints) for labels in stores),
+            not stores or any(matches_constraints(labels, constraints) for labels in stores),
             f"rule '{rule['id']}' from rule group '{rule['group_id']}' can not match any store",
         ),
     )
-    return next((f"{CONTENT} {text}" for holds, text in rules if not holds), "")
+    return next((f"{CONTENT_ERROR_PREFIX} {text}" for holds, text in rules if not holds), "")
 
 
-def _encoding_mistake(key: bytes) -> str:
+def _find_key_encoding_error(key: bytes) -> str:
     if len(key) <= keys.GROUP:
         return "insufficient bytes to decode value"
     try:
@@ -130,16 +145,16 @@ def _encoding_mistake(key: bytes) -> str:
     return ""
 
 
-def matches(labels: Mapping[str, str], constraints: Iterable[Json]) -> bool:
+def matches_constraints(labels: Mapping[str, str], constraints: Iterable[Json]) -> bool:
     """True if a store with these labels satisfies a rule's label constraints."""
     wanted = list(constraints)
     named = {each.get("key") for each in wanted}
-    if any((key.startswith("$") or key in EXCLUSIVE) and key not in named for key in labels):
+    if any((key.startswith("$") or key in EXCLUSIVE_LABELS) and key not in named for key in labels):
         return False
-    return all(_matches(labels.get(each.get("key", ""), ""), each) for each in wanted)
+    return all(_matches_constraint(labels.get(each.get("key", ""), ""), each) for each in wanted)
 
 
-def _matches(value: str, constraint: Json) -> bool:
+def _matches_constraint(value: str, constraint: Json) -> bool:
     named = value in constraint.get("values", [])
     return {
         "in": bool(value) and named,
@@ -152,15 +167,15 @@ def _matches(value: str, constraint: Json) -> bool:
 # ---- the rule set ----
 
 
-class RuleBook(Struct):
+class PlacementRuleSet(Struct):
     """All placement rules and rule groups. The set is validated as a whole after each change and stored as JSON."""
 
-    rules: dict[Name, Json]
+    rules: dict[RuleKey, Json]
     groups: dict[str, Json]  # only groups that have rules or that set `index` or `override`
 
     @classmethod
-    def of(cls, settings: Mapping[str, str], placing: PlacementSettings) -> RuleBook:
-        kept = settings.get(KEPT_AS)
+    def from_settings(cls, settings: Mapping[str, str], placing: PlacementSettings) -> PlacementRuleSet:
+        kept = settings.get(PLACEMENT_RULES_KEY)
         if kept is None:
             return cls({(GROUP, RULE): default_rule(placing)}, {GROUP: {"id": GROUP}})
         stored = json.loads(kept)
@@ -172,14 +187,14 @@ class RuleBook(Struct):
 
     # ---- queries ----
 
-    def _place(self, rule: Json) -> tuple[int, str, int, str]:
+    def _sort_key(self, rule: Json) -> tuple[int, str, int, str]:
         group = self.groups.get(rule["group_id"], {})
         return group.get("index", 0), rule["group_id"], rule.get("index", 0), rule["id"]
 
     def sorted(self, rules: Iterable[Json] | None = None) -> list[Json]:
-        return sorted(self.rules.values() if rules is None else rules, key=self._place)
+        return sorted(self.rules.values() if rules is None else rules, key=self._sort_key)
 
-    def of_group(self, group: str) -> list[Json]:
+    def rules_in_group(self, group: str) -> list[Json]:
         return self.sorted(rule for rule in self.rules.values() if rule["group_id"] == group)
 
     def all_groups(self) -> list[Json]:
@@ -192,13 +207,13 @@ class RuleBook(Struct):
             "group_id": name,
             "group_index": group.get("index", 0),
             "group_override": group.get("override", False),
-            "rules": (self.of_group(name) if name in self.groups else []) or None,
+            "rules": (self.rules_in_group(name) if name in self.groups else []) or None,
         }
 
-    def at(self, key: bytes) -> list[Json]:
-        return self.sorted(rule for rule in self.rules.values() if _covers(rule, key))
+    def rules_for_key(self, key: bytes) -> list[Json]:
+        return self.sorted(rule for rule in self.rules.values() if _covers_key(rule, key))
 
-    def applied(self, rules: Sequence[Json]) -> list[Json]:
+    def effective_rules(self, rules: Sequence[Json]) -> list[Json]:
         """Filter a sorted list of rules, dropping any that a later rule or group overrides."""
         counted: list[Json] = []
         first = 0
@@ -211,18 +226,18 @@ class RuleBook(Struct):
                 first = place
         return [*counted, *rules[first:]]
 
-    def applied_to(self, start: bytes, end: bytes) -> list[Json] | None:
+    def rules_for_range(self, start: bytes, end: bytes) -> list[Json] | None:
         """Return the effective rules for a key range, or None if the range crosses a rule boundary."""
-        if any(start < cut and (not end or cut < end) for cut in self._cuts()):
+        if any(start < cut and (not end or cut < end) for cut in self._boundary_keys()):
             return None
-        return self.applied(self.at(start))
+        return self.effective_rules(self.rules_for_key(start))
 
-    def _cuts(self) -> list[bytes]:
+    def _boundary_keys(self) -> list[bytes]:
         ends = {bytes.fromhex(rule[name]) for rule in self.rules.values() for name in ("start_key", "end_key")}
         return sorted(ends | {b""})
 
     @property
-    def alone(self) -> Json:
+    def sole_voter_rule(self) -> Json:
         """The rule that the emulator schedules by, or None unless there is exactly one rule, for voters on all keys."""
         rule = next(iter(self.rules.values())) if len(self.rules) == 1 else None
         is_plain = rule is not None and rule["role"] == "voter" and not rule["start_key"] and not rule["end_key"]
@@ -230,39 +245,42 @@ class RuleBook(Struct):
 
     # ---- changes ----
 
-    def changed(self, change: Callable[[RuleBook], None], now_s: int) -> RuleBook:
+    def with_change(self, change: Callable[[PlacementRuleSet], None], now_s: int) -> PlacementRuleSet:
         """Return a copy with `change` applied. Raise `RuleRefused` if a key range would have no rule or no voter."""
-        wanted = RuleBook(dict(self.rules), dict(self.groups))
+        wanted = PlacementRuleSet(dict(self.rules), dict(self.groups))
         change(wanted)
-        rules: dict[Name, Json] = {}
+        rules: dict[RuleKey, Json] = {}
         for name, given in wanted.rules.items():
-            known, rule = self.rules.get(name), _ordered(given)
+            known, rule = self.rules.get(name), _normalise_rule(given)
             if known is None:
                 rule = rule | {"version": 0, "create_timestamp": now_s}
             elif rule != known:
                 since = known.get("create_timestamp", 0)
                 rule = rule | {"version": known.get("version", 0) + 1, "create_timestamp": since}
-            rules[name] = _ordered(rule)
+            rules[name] = _normalise_rule(rule)
         used = {group for group, _ in rules}
         groups = {name: group for name, group in wanted.groups.items() if len(group) > 1}
-        made = RuleBook(rules, groups | {name: {"id": name} for name in sorted(used) if name not in groups})
-        made._check()
+        made = PlacementRuleSet(rules, groups | {name: {"id": name} for name in sorted(used) if name not in groups})
+        made._validate()
         return made
 
-    def _check(self) -> None:
+    def _validate(self) -> None:
         if not self.rules:
-            raise RuleRefused(f"{BUILD} no rule left", 500)
-        cuts = self._cuts()
+            raise RuleRefused(f"{BUILD_ERROR_PREFIX} no rule left", 500)
+        cuts = self._boundary_keys()
         for start, end in zip(cuts, [*cuts[1:], b""], strict=True):
             place = f"for range {{{start.hex().upper()}, {end.hex().upper()}}}"
-            rules = self.at(start)
+            rules = self.rules_for_key(start)
             if not rules:
-                raise RuleRefused(f"{BUILD} no rule {place}", 500)
-            counts = {role: sum(r["count"] for r in self.applied(rules) if r["role"] == role) for role in ROLES}
+                raise RuleRefused(f"{BUILD_ERROR_PREFIX} no rule {place}", 500)
+            counts = {
+                role: sum(r["count"] for r in self.effective_rules(rules) if r["role"] == role)
+                for role in LEADER_ELIGIBLE_ROLES
+            }
             if counts["leader"] > 1:
-                raise RuleRefused(f"{BUILD} multiple leader replicas {place}", 500)
+                raise RuleRefused(f"{BUILD_ERROR_PREFIX} multiple leader replicas {place}", 500)
             if sum(counts.values()) < 1:
-                raise RuleRefused(f"{BUILD} needs at least one leader or voter {place}", 500)
+                raise RuleRefused(f"{BUILD_ERROR_PREFIX} needs at least one leader or voter {place}", 500)
 
     def put(self, rule: Json) -> None:
         self.rules[rule["group_id"], rule["id"]] = rule
@@ -281,15 +299,15 @@ class RuleBook(Struct):
         self.groups = {name: group for name, group in self.groups.items() if not is_dropped(name)}
 
 
-def _covers(rule: Json, key: bytes) -> bool:
+def _covers_key(rule: Json, key: bytes) -> bool:
     start, end = bytes.fromhex(rule["start_key"]), bytes.fromhex(rule["end_key"])
     return start <= key and (not end or key < end)
 
 
 def default_rule(placing: PlacementSettings) -> Json:
     """Build the default placement rule from the replication settings."""
-    return _ordered(
-        USUAL
+    return _normalise_rule(
+        FIELD_DEFAULTS
         | {"group_id": GROUP, "id": RULE, "role": "voter", "count": placing.max_replicas}
         | {"location_labels": list(placing.location_labels), "isolation_level": placing.isolation_level}
     )
@@ -298,7 +316,7 @@ def default_rule(placing: PlacementSettings) -> Json:
 # ---- keeping the default rule in sync with the replication settings ----
 
 
-def replication_mistake(book: RuleBook, before: PlacementSettings, after: PlacementSettings) -> str:
+def find_replication_change_error(book: PlacementRuleSet, before: PlacementSettings, after: PlacementSettings) -> str:
     """Return PD's error message if the replication settings cannot be changed, or an empty string if they can.
 
     A change that affects the default rule is allowed only while that rule still matches the old settings.
@@ -309,11 +327,11 @@ def replication_mistake(book: RuleBook, before: PlacementSettings, after: Placem
     if rule is None or rule["start_key"] or rule["end_key"]:
         return NOT_ONLY_DEFAULT
     own = default_rule(before)
-    return "" if all(rule.get(field) == own.get(field) for field in MADE) else NOT_CONSISTENT
+    return "" if all(rule.get(field) == own.get(field) for field in DERIVED_FIELDS) else NOT_CONSISTENT
 
 
-def following(book: RuleBook, after: PlacementSettings) -> RuleBook:
+def sync_default_rule(book: PlacementRuleSet, after: PlacementSettings) -> PlacementRuleSet:
     """Return a copy of the rule set with the default rule updated to match the new settings."""
     made = default_rule(after)
-    rule = book.rules[GROUP, RULE] | {field: made.get(field) for field in MADE}
-    return book.changed(lambda wanted: wanted.put(rule), now_s=0)
+    rule = book.rules[GROUP, RULE] | {field: made.get(field) for field in DERIVED_FIELDS}
+    return book.with_change(lambda wanted: wanted.put(rule), now_s=0)

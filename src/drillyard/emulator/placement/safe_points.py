@@ -40,7 +40,7 @@ class ServiceSafePoint(Struct, frozen=True):
     safe_point: int = 0
 
     @classmethod
-    def of(cls, wanted: drillpb.PdServiceSafePoint) -> ServiceSafePoint:
+    def from_message(cls, wanted: drillpb.PdServiceSafePoint) -> ServiceSafePoint:
         return cls(wanted.service_id, wanted.expires_s, wanted.safe_point)
 
     @property
@@ -49,8 +49,8 @@ class ServiceSafePoint(Struct, frozen=True):
         at = self.expired_at
         until = "<nil>" if at == FOREVER_S else f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M:%S} +0000 UTC"
         return (
-            f"GCBarrier {{ BarrierID: {quoted(self.service_id)}, BarrierTS: {self.safe_point}, "
-            f"ExpirationTime: {quoted(until)} }}"
+            f"GCBarrier {{ BarrierID: {json_quote(self.service_id)}, BarrierTS: {self.safe_point}, "
+            f"ExpirationTime: {json_quote(until)} }}"
         )
 
 
@@ -71,7 +71,7 @@ class SafePoints:
         self._keyspace_id = keyspace_id
         self._gc_key = etcd_keys.gc_safe_point(cluster_id, keyspace_id)
         self._txn_key = etcd_keys.txn_safe_point(keyspace_id)
-        self._services = etcd_keys.barriers(cluster_id, keyspace_id)
+        self._service_prefix = etcd_keys.barriers(cluster_id, keyspace_id)
 
     def apply(self, command: drillpb.PdGcCommand) -> SafePointAdvance | ServiceSafePoint | None:
         """Apply a GC command. If it is invalid, raise `BadSafePoint` without changing anything."""
@@ -81,17 +81,17 @@ class SafePoints:
             case "advance_gc":
                 return self.advance_gc(command.advance_gc)
             case "set_barrier":
-                return self.set_barrier(ServiceSafePoint.of(command.set_barrier))
+                return self.set_barrier(ServiceSafePoint.from_message(command.set_barrier))
             case "delete_barrier":
                 return self.delete_barrier(command.delete_barrier)
             case "set_global_barrier":
-                return self.set_global_barrier(ServiceSafePoint.of(command.set_global_barrier))
+                return self.set_global_barrier(ServiceSafePoint.from_message(command.set_global_barrier))
             case "delete_global_barrier":
                 return self.delete_global_barrier(command.delete_global_barrier)
             case "raise_gc":
                 return SafePointAdvance(self.gc, self.raise_gc(command.raise_gc))
             case "update_service":
-                return self.update_service(ServiceSafePoint.of(command.update_service), command.now_s)
+                return self.update_service(ServiceSafePoint.from_message(command.update_service), command.now_s)
             case _:
                 return None
 
@@ -99,9 +99,9 @@ class SafePoints:
 
     @property
     def gc(self) -> int:
-        value = self._value(self._gc_key)
+        value = self._read_value(self._gc_key)
         if self._keyspace_id != NO_KEYSPACE:
-            found = _decoded(value, _KeyspaceSafePoint)
+            found = _decode_json(value, _KeyspaceSafePoint)
             return found.safe_point if found is not None else 0
         try:
             return int(value, 16)
@@ -111,19 +111,22 @@ class SafePoints:
     @property
     def txn(self) -> int:
         """The transaction safe point. It is never below the GC safe point, since collected versions cannot be read."""
-        return max(_number(self._value(self._txn_key)), self.gc)
+        return max(_parse_decimal(self._read_value(self._txn_key)), self.gc)
 
     @property
     def services(self) -> list[ServiceSafePoint]:
         """All service safe points, including expired ones, sorted by service id."""
-        found = [_decoded(each.value, ServiceSafePoint) for each in self._store.range(_below(self._services))]
+        found = [
+            _decode_json(each.value, ServiceSafePoint)
+            for each in self._store.range(_prefix_range(self._service_prefix))
+        ]
         return [each for each in found if each is not None]
 
     @property
     def barriers(self) -> list[ServiceSafePoint]:
         return [each for each in self.services if each.service_id != GC_WORKER]
 
-    def _value(self, key: bytes) -> bytes:
+    def _read_value(self, key: bytes) -> bytes:
         kept = self._store.get(key)
         return b"" if kept is None else kept.value
 
@@ -141,21 +144,21 @@ class SafePoints:
         A safe point below the current minimum is ignored. The first call also registers "gc_worker" at 0, so nothing
         is collected until the garbage collector advances it.
         """
-        if self._store.get(self._services + GC_WORKER.encode()) is None:
+        if self._store.get(self._service_prefix + GC_WORKER.encode()) is None:
             self.put_service(ServiceSafePoint(GC_WORKER))
         for service in self.services:
             if service.expired_at < now_s:
                 self.remove_service(service.service_id)
         if wanted.expired_at <= now_s:
             self.remove_service(wanted.service_id)
-        elif wanted.safe_point >= self._lowest().safe_point:
+        elif wanted.safe_point >= self._min_service_safe_point().safe_point:
             self.put_service(wanted)
-        return self._lowest()
+        return self._min_service_safe_point()
 
     def remove_service(self, service_id: str) -> None:
-        self._store.delete(EtcdRange.of(self._services + service_id.encode(), b""))
+        self._store.delete(EtcdRange.from_request(self._service_prefix + service_id.encode(), b""))
 
-    def _lowest(self) -> ServiceSafePoint:
+    def _min_service_safe_point(self) -> ServiceSafePoint:
         return min(self.services, key=lambda each: each.safe_point, default=ServiceSafePoint(GC_WORKER))
 
     # ---- PD 9.0 API ----
@@ -175,9 +178,9 @@ class SafePoints:
             elif barrier.safe_point < lowest:
                 lowest, blocker = barrier.safe_point, barrier.text
         prefix = etcd_keys.min_start_ts(self._keyspace_id)
-        for kept in self._store.range(_below(prefix)):
-            if 0 < (start_ts := _number(kept.value)) < lowest:
-                owner = quoted(kept.key[len(prefix) :].decode("utf-8", "replace"))
+        for kept in self._store.range(_prefix_range(prefix)):
+            if 0 < (start_ts := _parse_decimal(kept.value)) < lowest:
+                owner = json_quote(kept.key[len(prefix) :].decode("utf-8", "replace"))
                 lowest, blocker = start_ts, f"TiDBMinStartTS {{ Key: {owner}, MinStartTS: {max(known, start_ts)} }}"
         for each in self.global_barriers:
             if each.expired_at < now_s:
@@ -186,7 +189,7 @@ class SafePoints:
                 lowest, blocker = each.safe_point, f"Global{each.text}"
         new = max(known, lowest)
         self._store.put(self._txn_key, str(new).encode())
-        if self._store.get(self._services + GC_WORKER.encode()) is not None:
+        if self._store.get(self._service_prefix + GC_WORKER.encode()) is not None:
             self.put_service(ServiceSafePoint(GC_WORKER, safe_point=new))
         return SafePointAdvance(known, new, blocker)
 
@@ -226,14 +229,14 @@ class SafePoints:
         self._store.put(self._gc_key, text)
 
     def put_service(self, service: ServiceSafePoint) -> None:
-        self._store.put(self._services + service.service_id.encode(), msgspec.json.encode(service))
+        self._store.put(self._service_prefix + service.service_id.encode(), msgspec.json.encode(service))
 
     # ---- global barriers, which apply to all keyspaces ----
 
     @property
     def global_barriers(self) -> list[ServiceSafePoint]:
-        kept = self._store.range(_below(etcd_keys.global_barriers(self._cluster_id)))
-        found = [_decoded(each.value, _GlobalBarrier) for each in kept]
+        kept = self._store.range(_prefix_range(etcd_keys.global_barriers(self._cluster_id)))
+        found = [_decode_json(each.value, _GlobalBarrier) for each in kept]
         return [
             ServiceSafePoint(each.barrier_id, each.expiration_time or FOREVER_S, each.barrier_ts)
             for each in found
@@ -254,7 +257,7 @@ class SafePoints:
 
     def delete_global_barrier(self, barrier_id: str) -> ServiceSafePoint | None:
         found = next((each for each in self.global_barriers if each.service_id == barrier_id), None)
-        self._store.delete(EtcdRange.of(self._global_key(barrier_id), b""))
+        self._store.delete(EtcdRange.from_request(self._global_key(barrier_id), b""))
         return found
 
     def _global_key(self, barrier_id: str) -> bytes:
@@ -263,10 +266,10 @@ class SafePoints:
     def _txn_safe_points(self) -> Iterator[tuple[str, int]]:
         """Yield (keyspace description, transaction safe point) for the shared and per-keyspace safe points."""
         yield "<null_keyspace>", SafePoints(self._store, self._cluster_id).txn
-        for each in self._store.range(_below(etcd_keys.TIDB_KEYSPACES)):
-            keyspace_id = _number(each.key[len(etcd_keys.TIDB_KEYSPACES) :].partition(b"/")[0])
+        for each in self._store.range(_prefix_range(etcd_keys.TIDB_KEYSPACES)):
+            keyspace_id = _parse_decimal(each.key[len(etcd_keys.TIDB_KEYSPACES) :].partition(b"/")[0])
             if each.key == etcd_keys.txn_safe_point(keyspace_id):
-                yield f"{{ id: {keyspace_id} }}", _number(each.value)
+                yield f"{{ id: {keyspace_id} }}", _parse_decimal(each.value)
 
 
 class _KeyspaceSafePoint(Struct, frozen=True):
@@ -282,19 +285,19 @@ class _GlobalBarrier(Struct, frozen=True):
     expiration_time: int
 
 
-def quoted(text: str) -> str:
+def json_quote(text: str) -> str:
     return msgspec.json.encode(text).decode()
 
 
-def _below(prefix: bytes) -> EtcdRange:
+def _prefix_range(prefix: bytes) -> EtcdRange:
     return EtcdRange(prefix, prefix[:-1] + bytes([prefix[-1] + 1]))
 
 
-def _number(text: bytes) -> int:
+def _parse_decimal(text: bytes) -> int:
     return int(text) if text.isdigit() else 0
 
 
-def _decoded(value: bytes, kind: type[Kept]) -> Kept | None:
+def _decode_json(value: bytes, kind: type[Kept]) -> Kept | None:
     """Decode JSON as `kind`, or return None if it is malformed (etcd clients can write arbitrary values)."""
     try:
         return msgspec.json.decode(value, type=kind)

@@ -11,18 +11,18 @@ from collections import Counter
 
 from msgspec import Struct, field
 
-from drillyard.emulator.placement.builder import Builder
+from drillyard.emulator.placement.builder import OperatorBuilder
 from drillyard.emulator.placement.checkers import RegionCheck
 from drillyard.emulator.placement.cluster_view import StoreView
 from drillyard.emulator.placement.fit import is_replicated
-from drillyard.emulator.placement.operators import CannotBuild, OperatorKind, OperatorPriority, PlacementOperator
+from drillyard.emulator.placement.operators import OperatorBuildError, OperatorKind, OperatorPriority, PlacementOperator
 from drillyard.emulator.placement.steps import SECOND_NS
 from drillyard.wire import metapb
 
-GROUP_NS = 180 * SECOND_NS
+GROUP_TTL_NS = 180 * SECOND_NS
 
 
-class Group(Struct):
+class ScatterGroup(Struct):
     """Counts how often each store has been picked for a peer or a leader within one scatter group."""
 
     used_ns: int
@@ -32,64 +32,72 @@ class Group(Struct):
 
 class Scatterer:
     def __init__(self) -> None:
-        self._groups: dict[str, Group] = {}
+        self._groups: dict[str, ScatterGroup] = {}
 
     def scatter(self, check: RegionCheck, name: str) -> PlacementOperator | None:
         """Build a scheduling operator that scatters the region, or return None if nothing needs to move.
 
-        Raise `CannotBuild` if the region is hot, is not fully replicated or has no eligible leader.
+        Raise `OperatorBuildError` if the region is hot, is not fully replicated or has no eligible leader.
         """
         region, cluster_view = check.region, check.cluster_view
         if not is_replicated(region, cluster_view):
-            raise CannotBuild(f"region {region.id} is not fully replicated")
+            raise OperatorBuildError(f"region {region.id} is not fully replicated")
         if cluster_view.is_hot(region.id):
-            raise CannotBuild(f"region {region.id} is hot")
-        group = self._group(name, cluster_view.now_ns)
-        roles, leaders = self._choose(check, group)
+            raise OperatorBuildError(f"region {region.id} is hot")
+        group = self._get_group(name, cluster_view.now_ns)
+        roles, leaders = self._choose_stores(check, group)
         if not leaders:
-            raise CannotBuild(f"no target leader store found, region: {region.id}")
+            raise OperatorBuildError(f"no target leader store found, region: {region.id}")
         leader = min(leaders, key=lambda store_id: (group.leaders[store_id], store_id))
         group.peers.update(roles.keys())
         group.leaders[leader] += 1
         if roles.keys() == region.stores and leader == region.leader.store_id:
             return None
-        builder = Builder("scatter-region", region, check.tools).place(roles).lightly()
-        operator = builder.lead(leader, is_forced=True).build(OperatorKind.ADMIN)
+        builder = OperatorBuilder("scatter-region", region, check.tools).set_peers(roles).skip_store_limits()
+        operator = builder.set_leader(leader, is_forced=True).build(OperatorKind.ADMIN)
         operator.level = OperatorPriority.HIGH
         return operator
 
-    def _group(self, name: str, now_ns: int) -> Group:
-        self._groups = {key: each for key, each in self._groups.items() if now_ns - each.used_ns < GROUP_NS}
-        group = self._groups.setdefault(name, Group(now_ns))
+    def _get_group(self, name: str, now_ns: int) -> ScatterGroup:
+        self._groups = {key: each for key, each in self._groups.items() if now_ns - each.used_ns < GROUP_TTL_NS}
+        group = self._groups.setdefault(name, ScatterGroup(now_ns))
         group.used_ns = now_ns
         return group
 
-    def _choose(self, check: RegionCheck, group: Group) -> tuple[dict[int, metapb.PeerRole], list[int]]:
+    def _choose_stores(self, check: RegionCheck, group: ScatterGroup) -> tuple[dict[int, metapb.PeerRole], list[int]]:
         """Return the target peer roles by store id, and the stores that are eligible to lead."""
         roles: dict[int, metapb.PeerRole] = {}
         for peer in sorted(check.region.peers, key=lambda peer: peer.store_id):
-            roles[self._place(check, group, peer, frozenset(roles))] = peer.role
+            roles[self._choose_peer_store(check, group, peer, frozenset(roles))] = peer.role
         leaders = [store_id for store_id, role in roles.items() if role == metapb.Voter]
         return roles, [each for each in leaders if self._may_lead(check, each)]
 
     def _may_lead(self, check: RegionCheck, store_id: int) -> bool:
-        peer, store = check.region.on(store_id), check.cluster_view.store(store_id)
-        return store is not None and store.is_usable and (peer is None or check.region.is_sound(peer))
+        peer, store = check.region.peer_on(store_id), check.cluster_view.store(store_id)
+        return store is not None and store.is_usable and (peer is None or check.region.is_peer_healthy(peer))
 
-    def _place(self, check: RegionCheck, group: Group, peer: metapb.Peer, taken: frozenset[int]) -> int:
+    def _choose_peer_store(
+        self, check: RegionCheck, group: ScatterGroup, peer: metapb.Peer, taken: frozenset[int]
+    ) -> int:
         """Return the eligible store that has been picked least often. The peer's current store wins a tie."""
         held = check.region.stores
         stores = check.cluster_view.stores
         source = stores[peer.store_id]
-        free = [each for each in stores.values() if each.id not in held | taken and self._is_fit(check, source, each)]
+        free = [
+            each
+            for each in stores.values()
+            if each.id not in held | taken and self._is_valid_target(check, source, each)
+        ]
         return min([source, *free], key=lambda store: (group.peers[store.id], store.id != source.id, store.id)).id
 
-    def _is_fit(self, check: RegionCheck, source: StoreView, store: StoreView) -> bool:
+    def _is_valid_target(self, check: RegionCheck, source: StoreView, store: StoreView) -> bool:
         return (
-            store.is_usable and check.chooser.may_stay(store) and check.chooser.keeps_place(check.region, source, store)
+            store.is_usable
+            and check.chooser.can_hold_peers(store)
+            and check.chooser.preserves_isolation(check.region, source, store)
         )
 
 
-def summary(done: int, failed: int) -> int:
+def success_percentage(done: int, failed: int) -> int:
     """Return the percentage of regions that were scattered successfully."""
     return 100 if not failed else 100 - 100 * failed // (done + failed)

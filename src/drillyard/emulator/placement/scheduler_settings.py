@@ -10,18 +10,18 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from drillyard.emulator.placement.sections import SettingLocation, SettingRefused
+from drillyard.emulator.placement.sections import GoConfigField, SettingRefused
 
 Json = Any
 ALL_KEYS = {"start-key": "", "end-key": ""}
 LEADER_BATCH = 4
 MAX_BATCH = 10
 ROLES = ["leader", "follower", "learner"]
-WRONG = "[PD:scheduler:ErrSchedulerConfig]wrong scheduler config"
-EXISTED = "[PD:scheduler:ErrSchedulerExisted]scheduler existed"
+CONFIG_ERROR_PREFIX = "[PD:scheduler:ErrSchedulerConfig]wrong scheduler config"
+SCHEDULER_EXISTS_ERROR = "[PD:scheduler:ErrSchedulerExisted]scheduler existed"
 SCATTER_RANGE = "scatter-range"
-PER_STORE = ("evict-leader-scheduler", "grant-leader-scheduler")
-HOT_REGION: Json = {
+PER_STORE_SCHEDULERS = ("evict-leader-scheduler", "grant-leader-scheduler")
+HOT_REGION_DEFAULTS: Json = {
     "min-hot-byte-rate": 100,
     "min-hot-key-rate": 10,
     "min-hot-query-rate": 10,
@@ -46,11 +46,11 @@ HOT_REGION: Json = {
     "history-sample-duration": "5m0s",
     "history-sample-interval": "30s",
 }
-_BATCH: Json = {"ranges": [ALL_KEYS], "batch": LEADER_BATCH}
-USUAL: Mapping[str, Json] = {
-    "balance-leader-scheduler": _BATCH,
-    "balance-witness-scheduler": _BATCH,
-    "balance-hot-region-scheduler": HOT_REGION,
+_BATCH_DEFAULTS: Json = {"ranges": [ALL_KEYS], "batch": LEADER_BATCH}
+DEFAULT_SETTINGS: Mapping[str, Json] = {
+    "balance-leader-scheduler": _BATCH_DEFAULTS,
+    "balance-witness-scheduler": _BATCH_DEFAULTS,
+    "balance-hot-region-scheduler": HOT_REGION_DEFAULTS,
     "evict-slow-store-scheduler": {"recovery-duration": 600, "evict-stores": []},
     "evict-slow-trend-scheduler": {"recovery-duration": 600, "evict-by-trend-stores": []},
     "shuffle-region-scheduler": {"ranges": [ALL_KEYS], "roles": ROLES},
@@ -60,19 +60,24 @@ USUAL: Mapping[str, Json] = {
     SCATTER_RANGE: {"range-name": "", "start-key": "", "end-key": ""},
 }
 WITHOUT_SETTINGS = ("transfer-witness-leader-scheduler",)
-SILENT = ("balance-region-scheduler", "label-scheduler", "random-merge-scheduler", "shuffle-leader-scheduler")
+WITH_HIDDEN_SETTINGS = (
+    "balance-region-scheduler",
+    "label-scheduler",
+    "random-merge-scheduler",
+    "shuffle-leader-scheduler",
+)
 
 
-def _items(structure: str, by_type: Mapping[str, str]) -> dict[str, SettingLocation]:
-    return {name: SettingLocation(structure, name, kind) for kind, names in by_type.items() for name in names.split()}
+def _build_fields(structure: str, by_type: Mapping[str, str]) -> dict[str, GoConfigField]:
+    return {name: GoConfigField(structure, name, kind) for kind, names in by_type.items() for name in names.split()}
 
 
 # Setting types for the schedulers that accept partial updates, keyed by scheduler name.
-TYPED: Mapping[str, Mapping[str, SettingLocation]] = {
-    "balance-leader-scheduler": _items("balanceLeaderSchedulerConfig", {"int": "batch"}),
-    "balance-witness-scheduler": _items("balanceWitnessSchedulerConfig", {"int": "batch"}),
-    "split-bucket-scheduler": _items("splitBucketSchedulerConfig", {"int": "degree", "uint64": "split-limit"}),
-    "balance-hot-region-scheduler": _items(
+PATCHABLE_FIELDS: Mapping[str, Mapping[str, GoConfigField]] = {
+    "balance-leader-scheduler": _build_fields("balanceLeaderSchedulerConfig", {"int": "batch"}),
+    "balance-witness-scheduler": _build_fields("balanceWitnessSchedulerConfig", {"int": "batch"}),
+    "split-bucket-scheduler": _build_fields("splitBucketSchedulerConfig", {"int": "degree", "uint64": "split-limit"}),
+    "balance-hot-region-scheduler": _build_fields(
         "hotRegionSchedulerConfig",
         {
             "int": "max-zombie-rounds max-peer-number",
@@ -88,68 +93,68 @@ TYPED: Mapping[str, Mapping[str, SettingLocation]] = {
 }
 
 
-def kind_of(name: str) -> str:
+def scheduler_kind(name: str) -> str:
     """Return the scheduler's kind. This is its name, except that all `scatter-range-*` schedulers share one kind."""
     return SCATTER_RANGE if name.startswith(f"{SCATTER_RANGE}-") else name
 
 
-def stored(name: str, args: Json) -> Json:
+def settings_with_defaults(name: str, args: Json) -> Json:
     """Return a scheduler's full settings, including defaults, in the format that PD stores."""
-    kind = kind_of(name)
+    kind = scheduler_kind(name)
     if kind in WITHOUT_SETTINGS:
         return None
-    usual = USUAL.get(kind, {} if kind in PER_STORE else {"name": name, "ranges": [ALL_KEYS]})
+    usual = DEFAULT_SETTINGS.get(kind, {} if kind in PER_STORE_SCHEDULERS else {"name": name, "ranges": [ALL_KEYS]})
     return usual | {key: value for key, value in args.items() if key != "args"}
 
 
-def shown(name: str, args: Json) -> Json:
+def visible_settings(name: str, args: Json) -> Json:
     """Return the settings that the scheduler's config endpoint reports, or None if it reports none."""
-    if name in (*SILENT, *WITHOUT_SETTINGS):
+    if name in (*WITH_HIDDEN_SETTINGS, *WITHOUT_SETTINGS):
         return None
-    now = stored(name, args)
+    now = settings_with_defaults(name, args)
     if name == "balance-hot-region-scheduler" and now["forbid-rw-type"] == "none":
         return {key: value for key, value in now.items() if key != "forbid-rw-type"}
     if name == "shuffle-region-scheduler":
         return now["roles"]
     if name == "split-bucket-scheduler":
         return now | {"split-limit": 0}  # the real PD always reports 0 here
-    # Evicted stores are listed only by `payload`.
+    # Evicted stores are listed only by `schedulers_payload`.
     return {key: None if key.startswith("evict-") else value for key, value in now.items()}
 
 
-def payload(states: Mapping[str, Json]) -> Json:
+def schedulers_payload(states: Mapping[str, Json]) -> Json:
     """Return the settings of all schedulers, for the `schedulers-payload` field of `/config`."""
-    return {name: _sorted(stored(name, args)) for name, args in sorted(states.items())}
+    return {name: _sort_keys(settings_with_defaults(name, args)) for name, args in sorted(states.items())}
 
 
-def _sorted(value: Json) -> Json:
+def _sort_keys(value: Json) -> Json:
     if isinstance(value, dict):
-        return {key: _sorted(each) for key, each in sorted(value.items())}
-    return [_sorted(each) for each in value] if isinstance(value, list) else value
+        return {key: _sort_keys(each) for key, each in sorted(value.items())}
+    return [_sort_keys(each) for each in value] if isinstance(value, list) else value
 
 
 # ---- changes ----
 
 
-def changed(name: str, args: Json, wanted: Mapping[str, Json]) -> Json:
-    """Return `args` with a partial update applied. The scheduler must be listed in `TYPED`.
+def patch_settings(name: str, args: Json, wanted: Mapping[str, Json]) -> Json:
+    """Return `args` with a partial update applied. The scheduler must be listed in `PATCHABLE_FIELDS`.
 
     Raise `SettingRefused` with PD's message if a value has the wrong type.
     """
-    items = TYPED[name]
-    changes = {key: items[key].read(value) for key, value in wanted.items() if key in items and value is not None}
+    items = PATCHABLE_FIELDS[name]
+    changes = {key: items[key].parse(value) for key, value in wanted.items() if key in items and value is not None}
     return args | changes
 
 
-def mistake_in(name: str, now: Mapping[str, Json]) -> str:
+def find_settings_error(name: str, now: Mapping[str, Json]) -> str:
     """Return PD's error message for invalid scheduler settings, or an empty string if they are valid."""
     if "batch" in now and not 1 <= now["batch"] <= MAX_BATCH:
         return "invalid batch size which should be an integer between 1 and 10"
     if name != "balance-hot-region-scheduler":
         return ""
     for key in ("read-priorities", "write-leader-priorities", "write-peer-priorities"):
-        if mistake := _priorities_mistake(now[key]):
-            return f"{WRONG} {mistake}"
+        if mistake := _find_priorities_error(now[key]):
+            return f"{CONFIG_ERROR_PREFIX} {mistake}"
     rules = (
         (
             "query" not in now["write-peer-priorities"],
@@ -159,10 +164,10 @@ def mistake_in(name: str, now: Mapping[str, Json]) -> str:
         (now["forbid-rw-type"] in ("", "none", "read", "write"), "invalid forbid-rw-type"),
         (0.01 <= now["split-thresholds"] <= 1, "invalid split-thresholds, should be in range [0.01, 1.0]"),
     )
-    return next((f"{WRONG} {text}" for holds, text in rules if not holds), "")
+    return next((f"{CONFIG_ERROR_PREFIX} {text}" for holds, text in rules if not holds), "")
 
 
-def _priorities_mistake(priorities: list[str]) -> str:
+def _find_priorities_error(priorities: list[str]) -> str:
     if any(each not in ("byte", "key", "query") for each in priorities):
         return "invalid scheduling dimensions"
     if len(set(priorities)) != len(priorities):
@@ -170,42 +175,45 @@ def _priorities_mistake(priorities: list[str]) -> str:
     return "priorities should have at least 2 dimensions" if len(priorities) == 1 else ""
 
 
-def replaced(name: str, args: Json, wanted: Mapping[str, Json]) -> Json:
+def replace_settings(name: str, args: Json, wanted: Mapping[str, Json]) -> Json:
     """Return the updated `args` of a scheduler whose settings are replaced as a whole.
 
     On invalid input, raise `SettingRefused` with the HTTP status in its `kind` attribute.
     """
-    return WHOLE[kind_of(name)](args, wanted)
+    return REPLACE_HANDLERS[scheduler_kind(name)](args, wanted)
 
 
-def _recovery(args: Json, wanted: Mapping[str, Json]) -> Json:
+def _set_recovery_duration(args: Json, wanted: Mapping[str, Json]) -> Json:
     span = wanted.get("recovery-duration")
     if isinstance(span, bool) or not isinstance(span, int | float) or span < 0:
         raise SettingRefused("invalid argument for 'recovery-duration'", "500")
     return args | {"recovery-duration": int(span)}
 
 
-def _hot_limit(args: Json, wanted: Mapping[str, Json]) -> Json:
+def _set_hot_region_limit(args: Json, wanted: Mapping[str, Json]) -> Json:
     limit = wanted.get("limit")
     if isinstance(limit, bool) or not isinstance(limit, int | float) or limit < 0:
         raise SettingRefused("invalid limit", "400")
     return args | {"limit": int(limit)}
 
 
-def _scattered(args: Json, wanted: Mapping[str, Json]) -> Json:
+def _set_scatter_range(args: Json, wanted: Mapping[str, Json]) -> Json:
     """Update a scatter-range scheduler's keys. The range name is part of the scheduler's name, so it cannot change."""
     given = {key: value for key, value in wanted.items() if key in ("start-key", "end-key") and isinstance(value, str)}
     return args | given
 
 
-def _granted(args: Json, wanted: Mapping[str, Json]) -> Json:
+def _set_granted_stores(args: Json, wanted: Mapping[str, Json]) -> Json:
     leader, stores = wanted.get("store-leader-id"), wanted.get("store-id")
     if not isinstance(leader, str) or not isinstance(stores, str):
-        raise SettingRefused(f"{WRONG} id", "400")
-    return args | {"store-id": [_id(each) for each in stores.split(",")], "store-leader-id": _id(leader)}
+        raise SettingRefused(f"{CONFIG_ERROR_PREFIX} id", "400")
+    return args | {
+        "store-id": [_parse_store_id(each) for each in stores.split(",")],
+        "store-leader-id": _parse_store_id(leader),
+    }
 
 
-def _id(text: str) -> int:
+def _parse_store_id(text: str) -> int:
     is_number = text.isascii() and text.isdigit()
     if not is_number or len(text) > 100 or int(text) >= 1 << 64:
         cause = f'strconv.ParseUint: parsing "{text}": {"value out of range" if is_number else "invalid syntax"}'
@@ -213,19 +221,19 @@ def _id(text: str) -> int:
     return int(text)
 
 
-WHOLE: Mapping[str, Callable[[Json, Mapping[str, Json]], Json]] = {
-    "evict-slow-store-scheduler": _recovery,
-    "evict-slow-trend-scheduler": _recovery,
-    "shuffle-hot-region-scheduler": _hot_limit,
-    "grant-hot-region-scheduler": _granted,
-    SCATTER_RANGE: _scattered,
+REPLACE_HANDLERS: Mapping[str, Callable[[Json, Mapping[str, Json]], Json]] = {
+    "evict-slow-store-scheduler": _set_recovery_duration,
+    "evict-slow-trend-scheduler": _set_recovery_duration,
+    "shuffle-hot-region-scheduler": _set_hot_region_limit,
+    "grant-hot-region-scheduler": _set_granted_stores,
+    SCATTER_RANGE: _set_scatter_range,
 }
 
 
 # ---- new schedulers ----
 
 
-def made(name: str, wanted: Mapping[str, Json]) -> tuple[str, Json]:
+def parse_new_scheduler(name: str, wanted: Mapping[str, Json]) -> tuple[str, Json]:
     """Parse a request to add a scheduler, and return the scheduler's name and initial settings.
 
     On invalid input, raise `SettingRefused` with the HTTP status in its `kind` attribute.
@@ -237,14 +245,14 @@ def made(name: str, wanted: Mapping[str, Json]) -> tuple[str, Json]:
                 raise SettingRefused(missing, "500")
         words = [wanted["start_key"], wanted["end_key"], wanted["range_name"]]
         if not words[2]:
-            raise SettingRefused(f"{WRONG} range name", "500")
+            raise SettingRefused(f"{CONFIG_ERROR_PREFIX} range name", "500")
         own = {"range-name": words[2], "start-key": words[0], "end-key": words[1]}
         return f"{SCATTER_RANGE}-{words[2]}", own | {"args": words}
     if name == "grant-hot-region-scheduler":
         for key, missing in (("store-leader-id", "missing leader id"), ("store-id", "missing store id")):
             if not isinstance(wanted.get(key), str):
                 raise SettingRefused(missing, "400")
-        return name, _granted({"args": [wanted["store-leader-id"], wanted["store-id"]]}, wanted)
+        return name, _set_granted_stores({"args": [wanted["store-leader-id"], wanted["store-id"]]}, wanted)
     if name == "shuffle-hot-region-scheduler":
         limit = wanted.get("limit")
         number = int(limit) if isinstance(limit, int | float) and not isinstance(limit, bool) and limit >= 0 else 1

@@ -19,24 +19,24 @@ from typing import Any
 
 from msgspec import Struct
 
-from drillyard.emulator.placement.builder import BuildContext, Builder
+from drillyard.emulator.placement.builder import BuildContext, OperatorBuilder
 from drillyard.emulator.placement.cluster_view import NEW_CLUSTER_REGIONS, ClusterView, RegionView, StoreView
-from drillyard.emulator.placement.controller import Controller
-from drillyard.emulator.placement.fit import Chooser, is_replicated
-from drillyard.emulator.placement.hot_balance import AllowedMoves, Flows
-from drillyard.emulator.placement.operators import CannotBuild, OperatorKind, OperatorPriority, PlacementOperator
-from drillyard.emulator.placement.scheduler_settings import LEADER_BATCH, stored
+from drillyard.emulator.placement.controller import OperatorController
+from drillyard.emulator.placement.fit import StoreSelector, is_replicated
+from drillyard.emulator.placement.hot_balance import AllowedMoves, HotRegionBalancer
+from drillyard.emulator.placement.operators import OperatorBuildError, OperatorKind, OperatorPriority, PlacementOperator
+from drillyard.emulator.placement.scheduler_settings import LEADER_BATCH, settings_with_defaults
 from drillyard.emulator.placement.settings import PlacementSettings
-from drillyard.emulator.placement.steps import SECOND_NS, Influence
+from drillyard.emulator.placement.steps import SECOND_NS, OperatorInfluence
 from drillyard.wire import metapb
 
 MIN_INTERVAL_NS = 10**7
 MAX_INTERVAL_NS = 5 * SECOND_NS
-GROWTH = 1.3
-TRIES = 10  # maximum number of candidate regions per store
+BACKOFF_FACTOR = 1.3
+MAX_CANDIDATE_REGIONS = 10  # maximum number of candidate regions per store
 EVICT_BATCH = 3
 LEADER_TOLERANCE = 5.0
-AMPLIFIED = 5  # weight given to moves in flight when balancing regions
+INFLUENCE_MULTIPLIER = 5  # weight given to moves in flight when balancing regions
 SLOW_SCORE, EVICTED_SCORE, RECOVERED_SCORE = 80, 100, 1
 STATE_PREFIX = "scheduler."
 Json = Any
@@ -46,18 +46,20 @@ class SchedulerContext(Struct, frozen=True):
     """The inputs for one scheduler run. `random_below(n)` returns a random integer in [0, n)."""
 
     cluster_view: ClusterView
-    controller: Controller
-    chooser: Chooser
+    controller: OperatorController
+    chooser: StoreSelector
     tools: BuildContext
     random_below: Callable[[int], int]
-    flows: Flows
+    flows: HotRegionBalancer
     rejecting: frozenset[int]  # the stores whose labels forbid leaders
 
-    def pick(self, region_ids: Sequence[int]) -> list[RegionView]:
-        """Pick up to `TRIES` random regions that have no running operator and are not in a joint state."""
+    def pick_regions(self, region_ids: Sequence[int]) -> list[RegionView]:
+        """Pick up to `MAX_CANDIDATE_REGIONS` random regions that have no running operator and are not in a joint
+        state.
+        """
         left = list(region_ids)
         picked: list[RegionView] = []
-        while left and len(picked) < TRIES:
+        while left and len(picked) < MAX_CANDIDATE_REGIONS:
             region_id = left.pop(self.random_below(len(left)))
             region = self.cluster_view.region(region_id)
             if region is not None and region_id not in self.controller.running and not region.is_joint:
@@ -68,7 +70,7 @@ class SchedulerContext(Struct, frozen=True):
         left = list(stores)
         return [left.pop(self.random_below(len(left))) for _ in range(len(left))]
 
-    def may_give_leaders(self, store: StoreView) -> bool:
+    def can_transfer_leaders_from(self, store: StoreView) -> bool:
         return not store.is_down and not store.is_disconnected and store.id not in self.chooser.unled
 
 
@@ -114,7 +116,7 @@ class Scheduler:
     def type(self) -> str:
         return self.name.removesuffix("-scheduler")
 
-    def unled(self) -> frozenset[int]:
+    def leader_transfer_blocked_stores(self) -> frozenset[int]:
         """Return the stores that other schedulers must not transfer leaders to or from."""
         return frozenset()
 
@@ -123,7 +125,7 @@ class Scheduler:
             context.cluster_view.placing, context.controller
         )
 
-    def is_allowed(self, placing: PlacementSettings, controller: Controller) -> bool:
+    def is_allowed(self, placing: PlacementSettings, controller: OperatorController) -> bool:
         """True if the number of running operators of this scheduler's kind is below the schedule limit."""
         limit: int = getattr(placing, self.limit)
         return controller.count(self.kind) < limit
@@ -132,26 +134,35 @@ class Scheduler:
         """Run the scheduler and return the operators that it creates. Back off if there are none."""
         try:
             operators = self.schedule(context)
-        except CannotBuild:
+        except OperatorBuildError:
             operators = []
         self.has_run, self.has_scheduled = True, bool(operators)
-        self.interval_ns = MIN_INTERVAL_NS if operators else min(int(self.interval_ns * GROWTH), MAX_INTERVAL_NS)
+        self.interval_ns = (
+            MIN_INTERVAL_NS if operators else min(int(self.interval_ns * BACKOFF_FACTOR), MAX_INTERVAL_NS)
+        )
         self.next_ns = context.cluster_view.now_ns + self.interval_ns
         return operators
 
     def schedule(self, context: SchedulerContext) -> list[PlacementOperator]:
         raise NotImplementedError
 
-    def transfer(
+    def build_leader_transfer(
         self, context: SchedulerContext, region: RegionView, target: int, *others: int, forced: bool = False
     ) -> PlacementOperator:
-        builder = Builder(self.type, region, context.tools).lead(target, *others, is_forced=forced)
+        builder = OperatorBuilder(self.type, region, context.tools).set_leader(target, *others, is_forced=forced)
         return builder.build(self.kind)
 
-    def move(self, context: SchedulerContext, region: RegionView, source: int, target: int) -> PlacementOperator:
-        peer = region.on(source)
+    def build_peer_move(
+        self, context: SchedulerContext, region: RegionView, source: int, target: int
+    ) -> PlacementOperator:
+        peer = region.peer_on(source)
         assert peer is not None
-        return Builder(self.type, region, context.tools).remove(source).add(target, peer.role).build(self.kind)
+        return (
+            OperatorBuilder(self.type, region, context.tools)
+            .remove_peer(source)
+            .add_peer(target, peer.role)
+            .build(self.kind)
+        )
 
 
 # ---- balance ----
@@ -160,7 +171,7 @@ class Scheduler:
 class StoreComparison:
     """Compares the balance scores of stores, allowing for a tolerance and for moves in flight."""
 
-    def __init__(self, cluster_view: ClusterView, influence: Influence, by_leaders: bool) -> None:
+    def __init__(self, cluster_view: ClusterView, influence: OperatorInfluence, by_leaders: bool) -> None:
         self.cluster_view = cluster_view
         self.influence = influence
         self.by_leaders = by_leaders
@@ -177,17 +188,17 @@ class StoreComparison:
     def score(self, store: StoreView, delta: int | None = None) -> float:
         placing = self.cluster_view.placing
         if self.by_leaders:
-            change = self._coming(store) if delta is None else delta
+            change = self._pending_change(store) if delta is None else delta
             return store.leader_score(placing.leader_schedule_policy, change)
-        return store.region_score(placing.low_space_ratio, self._coming(store) if delta is None else delta)
+        return store.region_score(placing.low_space_ratio, self._pending_change(store) if delta is None else delta)
 
     def should_move(self, source: StoreView, target: StoreView) -> bool:
-        amplified = 1 if self.by_leaders else AMPLIFIED
-        leaving = -abs(self._coming(source)) * amplified - self.tolerance
-        arriving = abs(self._coming(target)) * amplified + self.tolerance
+        amplified = 1 if self.by_leaders else INFLUENCE_MULTIPLIER
+        leaving = -abs(self._pending_change(source)) * amplified - self.tolerance
+        arriving = abs(self._pending_change(target)) * amplified + self.tolerance
         return self.score(source, leaving) > self.score(target, arriving)
 
-    def _coming(self, store: StoreView) -> int:
+    def _pending_change(self, store: StoreView) -> int:
         change = self.influence.stores.get(store.id)
         if change is None:
             return 0
@@ -198,56 +209,59 @@ class StoreComparison:
 
 class BalanceLeader(Scheduler):
     def schedule(self, context: SchedulerContext) -> list[PlacementOperator]:
-        scales = StoreComparison(
+        comparison = StoreComparison(
             context.cluster_view, context.controller.influence(context.cluster_view), by_leaders=True
         )
         made: list[PlacementOperator] = []
         while (
             len(made) < self.args.get("batch", LEADER_BATCH)
-            and (operator := self._one(context, scales, made)) is not None
+            and (operator := self._next_transfer(context, comparison, made)) is not None
         ):
             made.append(operator)
             region = context.cluster_view.region(operator.region_id)
             assert region is not None
-            operator.total(scales.influence, region)
+            operator.add_total_influence(comparison.influence, region)
         return made
 
-    def _one(
+    def _next_transfer(
         self, context: SchedulerContext, scales: StoreComparison, made: list[PlacementOperator]
     ) -> PlacementOperator | None:
         """Build one leader transfer, trying first to unload the busiest stores and then to fill the least busy."""
         used = {each.region_id for each in made}
         stores = sorted(context.cluster_view.stores.values(), key=scales.score)
-        givers = [each for each in reversed(stores) if context.may_give_leaders(each)]
+        givers = [each for each in reversed(stores) if context.can_transfer_leaders_from(each)]
         takers = [each for each in stores if context.chooser.may_lead(each)]
         if not any(scales.should_move(giver, taker) for giver in givers for taker in takers):
             return None
         for store in givers:
-            for region in context.pick(context.cluster_view.led_by(store.id)):
-                if region.id not in used and (operator := self._out(context, scales, store, region)) is not None:
+            for region in context.pick_regions(context.cluster_view.leader_region_ids(store.id)):
+                if (
+                    region.id not in used
+                    and (operator := self._transfer_leader_out(context, scales, store, region)) is not None
+                ):
                     return operator
         for store in takers:
-            for region in context.pick(context.cluster_view.followed_by(store.id)):
+            for region in context.pick_regions(context.cluster_view.follower_region_ids(store.id)):
                 source = context.cluster_view.store(region.leader.store_id)
-                if source is None or region.id in used or not self._is_fit(context, region):
+                if source is None or region.id in used or not self._is_movable(context, region):
                     continue
-                if context.may_give_leaders(source) and scales.should_move(source, store):
-                    return self.transfer(context, region, store.id)
+                if context.can_transfer_leaders_from(source) and scales.should_move(source, store):
+                    return self.build_leader_transfer(context, region, store.id)
         return None
 
-    def _out(
+    def _transfer_leader_out(
         self, context: SchedulerContext, scales: StoreComparison, source: StoreView, region: RegionView
     ) -> PlacementOperator | None:
-        if not self._is_fit(context, region):
+        if not self._is_movable(context, region):
             return None
         followers = [context.cluster_view.store(peer.store_id) for peer in region.peers if peer.role == metapb.Voter]
         targets = [store for store in followers if store is not None and store.id != source.id]
         for target in sorted((store for store in targets if context.chooser.may_lead(store)), key=scales.score):
             if scales.should_move(source, target):
-                return self.transfer(context, region, target.id)
+                return self.build_leader_transfer(context, region, target.id)
         return None
 
-    def _is_fit(self, context: SchedulerContext, region: RegionView) -> bool:
+    def _is_movable(self, context: SchedulerContext, region: RegionView) -> bool:
         return region.is_healthy and not context.cluster_view.is_hot(region.id)
 
 
@@ -257,29 +271,33 @@ class BalanceRegion(Scheduler):
 
     def schedule(self, context: SchedulerContext) -> list[PlacementOperator]:
         cluster_view = context.cluster_view
-        scales = StoreComparison(
+        comparison = StoreComparison(
             cluster_view, context.controller.influence(cluster_view, with_done=True), by_leaders=False
         )
-        stores = sorted(cluster_view.stores.values(), key=scales.score, reverse=True)
+        stores = sorted(cluster_view.stores.values(), key=comparison.score, reverse=True)
         for place, source in enumerate(stores[:-1]):
-            if not context.chooser.may_give(source):
+            if not context.chooser.can_remove_peer_now(source):
                 continue
-            targets = [store for store in reversed(stores[place + 1 :]) if context.chooser.may_take(store)]
+            targets = [store for store in reversed(stores[place + 1 :]) if context.chooser.can_add_peer_now(store)]
             targets = [
-                store for store in targets if context.chooser.may_stay(store) and scales.should_move(source, store)
+                store
+                for store in targets
+                if context.chooser.can_hold_peers(store) and comparison.should_move(source, store)
             ]
-            if targets and (operator := self._from(context, source, targets)) is not None:
+            if targets and (operator := self._move_peer_from(context, source, targets)) is not None:
                 return [operator]
         return []
 
-    def _from(self, context: SchedulerContext, source: StoreView, targets: list[StoreView]) -> PlacementOperator | None:
+    def _move_peer_from(
+        self, context: SchedulerContext, source: StoreView, targets: list[StoreView]
+    ) -> PlacementOperator | None:
         """Build an operator that moves a peer off `source`, preferring pending peers, then followers, then leaders."""
         cluster_view = context.cluster_view
-        pending = [each for each in context.pick(cluster_view.pending_on(source.id)) if not each.down]
+        pending = [each for each in context.pick_regions(cluster_view.pending_region_ids(source.id)) if not each.down]
         sound = [
             region
-            for ids in (cluster_view.followed_by(source.id), cluster_view.led_by(source.id))
-            for region in context.pick(ids)
+            for ids in (cluster_view.follower_region_ids(source.id), cluster_view.leader_region_ids(source.id))
+            for region in context.pick_regions(ids)
             if region.is_healthy
         ]
         for region in [*pending, *sound]:
@@ -287,8 +305,8 @@ class BalanceRegion(Scheduler):
             if not is_worth_it or context.cluster_view.is_hot(region.id) or not is_replicated(region, cluster_view):
                 continue
             for target in targets:
-                if target.id not in region.stores and context.chooser.keeps_place(region, source, target):
-                    return self.move(context, region, source.id, target.id)
+                if target.id not in region.stores and context.chooser.preserves_isolation(region, source, target):
+                    return self.build_peer_move(context, region, source.id, target.id)
         return None
 
 
@@ -300,37 +318,43 @@ class BalanceHotRegion(Scheduler):
 
     def schedule(self, context: SchedulerContext) -> list[PlacementOperator]:
         kinds = ("write", "read")
-        move = context.flows.relief(kinds[context.random_below(2)], context.cluster_view, self._freedom(context))
+        move = context.flows.plan_move(
+            kinds[context.random_below(2)], context.cluster_view, self._allowed_moves(context)
+        )
         if move is None or move.region_id in context.controller.running:
             return []
         region = context.cluster_view.region(move.region_id)
-        peer = region.on(move.source) if region is not None else None
+        peer = region.peer_on(move.source) if region is not None else None
         if region is None or peer is None or not region.is_healthy or not is_replicated(region, context.cluster_view):
             return []
         if move.is_transfer:
             name = f"transfer-hot-{move.kind}-leader"
-            builder = Builder(name, region, context.tools).lead(move.target)
+            builder = OperatorBuilder(name, region, context.tools).set_leader(move.target)
         else:
             is_led = move.kind == "read" and region.leader.id == peer.id
             name = f"move-hot-{move.kind}-{'leader' if is_led else 'peer'}"
-            builder = Builder(name, region, context.tools).remove(move.source).add(move.target, peer.role)
+            builder = (
+                OperatorBuilder(name, region, context.tools).remove_peer(move.source).add_peer(move.target, peer.role)
+            )
             if is_led:
-                builder.lead(move.target)
+                builder.set_leader(move.target)
         operator = builder.build(self.kind)
         operator.level = OperatorPriority.HIGH
-        context.flows.note(move, context.cluster_view.now_ns)
+        context.flows.record_move(move, context.cluster_view.now_ns)
         return [operator]
 
-    def _freedom(self, context: SchedulerContext) -> AllowedMoves:
+    def _allowed_moves(self, context: SchedulerContext) -> AllowedMoves:
         chooser = context.chooser
 
         def may_transfer(region: RegionView, source: StoreView, target: StoreView) -> bool:
             peer = region.voter_on(target.id)
-            return peer is not None and region.is_sound(peer) and chooser.may_lead(target)
+            return peer is not None and region.is_peer_healthy(peer) and chooser.may_lead(target)
 
         def may_move(region: RegionView, source: StoreView, target: StoreView) -> bool:
-            is_free = target.id not in region.stores and chooser.may_stay(target) and chooser.may_take(target)
-            return is_free and chooser.keeps_place(region, source, target)
+            is_free = (
+                target.id not in region.stores and chooser.can_hold_peers(target) and chooser.can_add_peer_now(target)
+            )
+            return is_free and chooser.preserves_isolation(region, source, target)
 
         return AllowedMoves(may_transfer, may_move)
 
@@ -338,51 +362,55 @@ class BalanceHotRegion(Scheduler):
 # ---- evicting and granting leaders ----
 
 
-def _stores_of(args: Mapping[str, Json]) -> list[int]:
+def _configured_store_ids(args: Mapping[str, Json]) -> list[int]:
     return sorted(int(each) for each in args.get("store-id-ranges", {}))
 
 
-def _evict(scheduler: Scheduler, context: SchedulerContext, store_ids: Sequence[int]) -> list[PlacementOperator]:
+def _evict_leaders(
+    scheduler: Scheduler, context: SchedulerContext, store_ids: Sequence[int]
+) -> list[PlacementOperator]:
     made: dict[int, PlacementOperator] = {}
     for store_id in store_ids:
-        regions = context.pick(context.cluster_view.led_by(store_id))
+        regions = context.pick_regions(context.cluster_view.leader_region_ids(store_id))
         for region in [
             *(each for each in regions if each.is_healthy),
             *(each for each in regions if not each.is_healthy),
         ]:
             followers = [peer for peer in region.peers if peer.role == metapb.Voter and peer.store_id != store_id]
-            sound = [peer.store_id for peer in followers if region.is_sound(peer)]
+            sound = [peer.store_id for peer in followers if region.is_peer_healthy(peer)]
             able = [
                 each
                 for each in sound
                 if (store := context.cluster_view.store(each)) and context.chooser.may_lead(store)
             ]
             if able and region.id not in made and len(made) < EVICT_BATCH:
-                operator = scheduler.transfer(context, region, able[context.random_below(len(able))], *able)
+                operator = scheduler.build_leader_transfer(
+                    context, region, able[context.random_below(len(able))], *able
+                )
                 operator.level = OperatorPriority.URGENT
                 made[region.id] = operator
     return list(made.values())
 
 
 class EvictLeader(Scheduler):
-    def unled(self) -> frozenset[int]:
-        return frozenset(_stores_of(self.args))
+    def leader_transfer_blocked_stores(self) -> frozenset[int]:
+        return frozenset(_configured_store_ids(self.args))
 
     def schedule(self, context: SchedulerContext) -> list[PlacementOperator]:
-        return _evict(self, context, _stores_of(self.args))
+        return _evict_leaders(self, context, _configured_store_ids(self.args))
 
 
 class GrantLeader(Scheduler):
-    def unled(self) -> frozenset[int]:
-        return frozenset(_stores_of(self.args))
+    def leader_transfer_blocked_stores(self) -> frozenset[int]:
+        return frozenset(_configured_store_ids(self.args))
 
     def schedule(self, context: SchedulerContext) -> list[PlacementOperator]:
         made: list[PlacementOperator] = []
-        for store_id in _stores_of(self.args):
-            for region in context.pick(context.cluster_view.followed_by(store_id))[:1]:
-                peer = region.on(store_id)
-                if peer is not None and region.is_sound(peer) and peer.role == metapb.Voter:
-                    made.append(self.transfer(context, region, store_id, forced=True))
+        for store_id in _configured_store_ids(self.args):
+            for region in context.pick_regions(context.cluster_view.follower_region_ids(store_id))[:1]:
+                peer = region.peer_on(store_id)
+                if peer is not None and region.is_peer_healthy(peer) and peer.role == metapb.Voter:
+                    made.append(self.build_leader_transfer(context, region, store_id, forced=True))
         return made
 
 
@@ -395,15 +423,15 @@ class EvictSlowStore(Scheduler):
 
     def __init__(self, name: str, args: Mapping[str, Json]) -> None:
         super().__init__(name, args)
-        settings = stored(name, args)
+        settings = settings_with_defaults(name, args)
         self._evicted: list[int] = settings["evict-stores"]
         self._recovery_ns: int = settings["recovery-duration"] * SECOND_NS
         self._since_ns: int | None = None
 
-    def unled(self) -> frozenset[int]:
+    def leader_transfer_blocked_stores(self) -> frozenset[int]:
         return frozenset(self._evicted)
 
-    def is_allowed(self, placing: PlacementSettings, controller: Controller) -> bool:
+    def is_allowed(self, placing: PlacementSettings, controller: OperatorController) -> bool:
         return not self._evicted or super().is_allowed(placing, controller)
 
     def schedule(self, context: SchedulerContext) -> list[PlacementOperator]:
@@ -411,20 +439,20 @@ class EvictSlowStore(Scheduler):
         if not self._evicted:
             slow = [store_id for store_id, score in scores.items() if score >= SLOW_SCORE]
             if len(slow) == 1 and scores[slow[0]] >= EVICTED_SCORE:
-                self._want(slow, "detected slow store, start to evict leaders", slow[0])
+                self._propose_evicted_stores(slow, "detected slow store, start to evict leaders", slow[0])
             return []
         if self._since_ns is None:
             self._since_ns = view.now_ns
         store_id, is_due = self._evicted[0], view.now_ns - self._since_ns >= self._recovery_ns
         if view.store(store_id) is None:
-            self._want([], "slow store has been removed", store_id)
+            self._propose_evicted_stores([], "slow store has been removed", store_id)
         elif is_due and scores.get(store_id, EVICTED_SCORE) <= RECOVERED_SCORE:
-            self._want([], "slow store has been recovered", store_id)
+            self._propose_evicted_stores([], "slow store has been recovered", store_id)
         else:
-            return _evict(self, context, self._evicted)
+            return _evict_leaders(self, context, self._evicted)
         return []
 
-    def _want(self, evicted: list[int], message: str, store_id: int) -> None:
+    def _propose_evicted_stores(self, evicted: list[int], message: str, store_id: int) -> None:
         self.change = SchedulerChange(self.name, {**self.args, "evict-stores": evicted}, message, store_id)
 
 
@@ -436,9 +464,9 @@ class ShuffleLeader(Scheduler):
         for store in context.shuffled(
             [each for each in context.cluster_view.stores.values() if context.chooser.may_lead(each)]
         ):
-            for region in context.pick(context.cluster_view.followed_by(store.id)):
+            for region in context.pick_regions(context.cluster_view.follower_region_ids(store.id)):
                 if region.is_healthy:
-                    return [self.transfer(context, region, store.id)]
+                    return [self.build_leader_transfer(context, region, store.id)]
         return []
 
 
@@ -449,16 +477,18 @@ class ShuffleRegion(Scheduler):
     def schedule(self, context: SchedulerContext) -> list[PlacementOperator]:
         cluster_view = context.cluster_view
         for source in context.shuffled(
-            [each for each in cluster_view.stores.values() if context.chooser.may_give(each)]
+            [each for each in cluster_view.stores.values() if context.chooser.can_remove_peer_now(each)]
         ):
-            for region in context.pick([*cluster_view.followed_by(source.id), *cluster_view.led_by(source.id)]):
+            for region in context.pick_regions(
+                [*cluster_view.follower_region_ids(source.id), *cluster_view.leader_region_ids(source.id)]
+            ):
                 if not region.is_healthy or not is_replicated(region, cluster_view):
                     continue
                 for target in context.shuffled(
                     [each for each in cluster_view.stores.values() if each.id not in region.stores]
                 ):
-                    if context.chooser.may_stay(target) and context.chooser.may_take(target):
-                        return [self.move(context, region, source.id, target.id)]
+                    if context.chooser.can_hold_peers(target) and context.chooser.can_add_peer_now(target):
+                        return [self.build_peer_move(context, region, source.id, target.id)]
         return []
 
 
@@ -466,19 +496,19 @@ class RejectLeader(Scheduler):
     """Moves leaders off the stores whose labels have the property `reject-leader`."""
 
     def schedule(self, context: SchedulerContext) -> list[PlacementOperator]:
-        return _evict(self, context, sorted(context.rejecting))[:1]
+        return _evict_leaders(self, context, sorted(context.rejecting))[:1]
 
 
 # ---- scheduler registry ----
 
 
-DEFAULTS = (
+DEFAULT_SCHEDULERS = (
     "balance-region-scheduler",
     "balance-leader-scheduler",
     "balance-hot-region-scheduler",
     "evict-slow-store-scheduler",
 )
-KINDS: dict[str, type[Scheduler]] = {
+SCHEDULER_CLASSES: dict[str, type[Scheduler]] = {
     "balance-region-scheduler": BalanceRegion,
     "balance-leader-scheduler": BalanceLeader,
     "evict-slow-store-scheduler": EvictSlowStore,
@@ -492,7 +522,7 @@ KINDS: dict[str, type[Scheduler]] = {
 
 
 # Real PD schedulers that can be added but have no effect in the emulator.
-WITHOUT_EFFECT = frozenset(
+NO_OP_SCHEDULERS = frozenset(
     (
         "balance-witness-scheduler",
         "transfer-witness-leader-scheduler",
@@ -506,9 +536,9 @@ WITHOUT_EFFECT = frozenset(
 )
 
 
-def existing(settings: Mapping[str, str]) -> dict[str, Json]:
+def configured_schedulers(settings: Mapping[str, str]) -> dict[str, Json]:
     """Return the configured schedulers' arguments by name: the remaining defaults first, then any added schedulers."""
-    states: dict[str, Json] = {name: {} for name in DEFAULTS}
+    states: dict[str, Json] = {name: {} for name in DEFAULT_SCHEDULERS}
     for key, text in settings.items():
         if key.startswith(STATE_PREFIX):
             name, args = key.removeprefix(STATE_PREFIX), json.loads(text)
@@ -525,25 +555,25 @@ class Schedulers:
     def __init__(self) -> None:
         self.all: dict[str, Scheduler] = {}
         self._paused: dict[str, tuple[int, int]] = {}  # scheduler name -> (start, end) of the pause
-        self._seen: dict[str, Json] | None = None
+        self._last_settings: dict[str, Json] | None = None
         self._changes: list[SchedulerChange] = []
 
-    def follow(self, settings: Mapping[str, str]) -> None:
-        states = existing(settings)
-        if states == self._seen:
+    def sync_with_settings(self, settings: Mapping[str, str]) -> None:
+        states = configured_schedulers(settings)
+        if states == self._last_settings:
             return
-        self._seen = states
+        self._last_settings = states
         former, self.all = self.all, {}
         for name, args in states.items():
             known = former.get(name)
             if known is not None and known.args == args and known.change is None:
                 self.all[name] = known
-            elif (kind := KINDS.get(name)) is not None:
+            elif (kind := SCHEDULER_CLASSES.get(name)) is not None:
                 self.all[name] = kind(name, args)
         self._paused = {name: span for name, span in self._paused.items() if name in states}
 
-    def unled(self) -> frozenset[int]:
-        return frozenset().union(*(each.unled() for each in self.all.values()))
+    def leader_transfer_blocked_stores(self) -> frozenset[int]:
+        return frozenset().union(*(each.leader_transfer_blocked_stores() for each in self.all.values()))
 
     def take_changes(self) -> list[SchedulerChange]:
         taken, self._changes = self._changes, []
@@ -553,7 +583,7 @@ class Schedulers:
         """Pause a scheduler for `delay_s` seconds. A delay of 0 resumes it."""
         self._paused[name] = (now_ns, now_ns + delay_s * SECOND_NS)
 
-    def pause_of(self, name: str, now_ns: int) -> tuple[int, int] | None:
+    def active_pause(self, name: str, now_ns: int) -> tuple[int, int] | None:
         span = self._paused.get(name)
         return span if span is not None and now_ns < span[1] else None
 
@@ -563,12 +593,12 @@ class Schedulers:
         if (
             scheduler is None
             or scheduler.change is not None
-            or self.pause_of(name, context.cluster_view.now_ns) is not None
+            or self.active_pause(name, context.cluster_view.now_ns) is not None
             or not scheduler.is_due(context)
         ):
             return
         for operator in scheduler.run(context):
-            if context.cluster_view.is_fixed(operator.region_id):
+            if context.cluster_view.is_scheduling_denied(operator.region_id):
                 continue
             context.controller.add(context.cluster_view, operator)
         if scheduler.change is not None:

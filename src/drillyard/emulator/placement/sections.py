@@ -14,12 +14,12 @@ from typing import Any
 
 from msgspec import Struct
 
-from drillyard.emulator.placement.settings import SECOND_NS, duration, parse_duration
+from drillyard.emulator.placement.settings import SECOND_NS, format_go_duration, parse_duration
 
 Json = Any
 LABEL_FORMAT = "^[$]?[A-Za-z0-9]([-A-Za-z0-9_./]*[A-Za-z0-9])?$"
-WRONG_TAG = "json: invalid use of ,string struct tag, trying to unmarshal"
-KINDS = ((bool, "bool"), (str, "string"), (list, "array"), (dict, "object"))
+STRING_TAG_ERROR = "json: invalid use of ,string struct tag, trying to unmarshal"
+JSON_TYPE_NAMES = ((bool, "bool"), (str, "string"), (list, "array"), (dict, "object"))
 
 
 class SettingRefused(Exception):
@@ -36,21 +36,21 @@ class SettingRefused(Exception):
 
 def json_kind(value: Json) -> str:
     """Return the name that Go's JSON decoder uses for the value's type."""
-    return next((name for known, name in KINDS if isinstance(value, known)), "number")
+    return next((name for known, name in JSON_TYPE_NAMES if isinstance(value, known)), "number")
 
 
-class SettingLocation(Struct, frozen=True):
+class GoConfigField(Struct, frozen=True):
     """The Go struct, field name and type of a setting in PD's source, used for validation and error messages."""
 
     structure: str
     name: str
     type: str
 
-    def read(self, value: Json) -> Json:
+    def parse(self, value: Json) -> Json:
         """Validate a value and return it in the format that `/config` reports."""
-        return READERS[self.type](self, value)
+        return TYPE_PARSERS[self.type](self, value)
 
-    def refusal(self, value: Json) -> SettingRefused:
+    def type_error(self, value: Json) -> SettingRefused:
         kind = json_kind(value)
         shown = f"number {json.dumps(value)}" if kind == "number" and self.type != "string" else kind
         text = f"json: cannot unmarshal {shown} into Go struct field {self.structure}.{self.name} of type {self.type}"
@@ -60,64 +60,64 @@ class SettingLocation(Struct, frozen=True):
 # ---- parsers for each type ----
 
 
-def _whole(item: SettingLocation, value: Json) -> int:
+def _parse_int(item: GoConfigField, value: Json) -> int:
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     low, end = (0, 1 << 64) if item.type == "uint64" else (-1 << 63, 1 << 63)
     if isinstance(value, bool) or not isinstance(value, int) or not low <= value < end:
-        raise item.refusal(value)
+        raise item.type_error(value)
     return value
 
 
-def _number(item: SettingLocation, value: Json) -> float:
+def _parse_float(item: GoConfigField, value: Json) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float):
-        raise item.refusal(value)
+        raise item.type_error(value)
     return value
 
 
-def _text(item: SettingLocation, value: Json) -> str:
+def _parse_string(item: GoConfigField, value: Json) -> str:
     if not isinstance(value, str):
-        raise item.refusal(value)
+        raise item.type_error(value)
     return value
 
 
-def _flag(item: SettingLocation, value: Json) -> bool:
+def _parse_bool(item: GoConfigField, value: Json) -> bool:
     if not isinstance(value, bool):
-        raise item.refusal(value)
+        raise item.type_error(value)
     return value
 
 
-def _quoted_flag(item: SettingLocation, value: Json) -> str:
+def _parse_quoted_bool(item: GoConfigField, value: Json) -> str:
     """Accept only the strings "true" and "false", as PD does for most boolean settings."""
     if not isinstance(value, str):
-        raise SettingRefused(f"{WRONG_TAG} unquoted value into bool")
+        raise SettingRefused(f"{STRING_TAG_ERROR} unquoted value into bool")
     if value not in ("true", "false"):
-        raise SettingRefused(f"{WRONG_TAG} {json.dumps(value)} into bool")
+        raise SettingRefused(f"{STRING_TAG_ERROR} {json.dumps(value)} into bool")
     return value
 
 
-def _span(item: SettingLocation, value: Json) -> str:
+def _normalise_duration(item: GoConfigField, value: Json) -> str:
     if not isinstance(value, str):
         raise SettingRefused("invalid syntax")
-    return duration(read_duration(value))
+    return format_go_duration(parse_go_duration(value))
 
 
-def _list(item: SettingLocation, value: Json) -> str:
+def _parse_comma_list(item: GoConfigField, value: Json) -> str:
     if not isinstance(value, str):
         raise SettingRefused("invalid syntax")
     return value
 
 
-def _texts(item: SettingLocation, value: Json) -> list[str]:
+def _parse_string_list(item: GoConfigField, value: Json) -> list[str]:
     if not isinstance(value, list):
-        raise item.refusal(value)
+        raise item.type_error(value)
     for each in value:
         if not isinstance(each, str):
-            raise SettingLocation(item.structure, item.name, "string").refusal(each)
+            raise GoConfigField(item.structure, item.name, "string").type_error(each)
     return value
 
 
-def read_duration(text: str) -> int:
+def parse_go_duration(text: str) -> int:
     """Parse a Go duration into nanoseconds. Raise `SettingRefused` with Go's message if it is invalid."""
     sign, rest = (-1, text[1:]) if text.startswith("-") else (1, text.removeprefix("+"))
     if rest == "0":
@@ -135,17 +135,17 @@ def read_duration(text: str) -> int:
     return sign * sum(spans)
 
 
-READERS: Mapping[str, Callable[[SettingLocation, Json], Json]] = {
-    "uint64": _whole,
-    "int64": _whole,
-    "int": _whole,
-    "float64": _number,
-    "string": _text,
-    "bool": _flag,
-    "flag": _quoted_flag,
-    "duration": _span,
-    "list": _list,
-    "[]string": _texts,
+TYPE_PARSERS: Mapping[str, Callable[[GoConfigField, Json], Json]] = {
+    "uint64": _parse_int,
+    "int64": _parse_int,
+    "int": _parse_int,
+    "float64": _parse_float,
+    "string": _parse_string,
+    "bool": _parse_bool,
+    "flag": _parse_quoted_bool,
+    "duration": _normalise_duration,
+    "list": _parse_comma_list,
+    "[]string": _parse_string_list,
 }
 
 # ---- settings by section ----
@@ -190,22 +190,24 @@ _DR_AUTO_SYNC = {
 }
 
 
-def _items(section: str, structure: str, by_type: Mapping[str, str], within: str = "") -> dict[str, SettingLocation]:
+def _build_fields(
+    section: str, structure: str, by_type: Mapping[str, str], within: str = ""
+) -> dict[str, GoConfigField]:
     return {
-        f"{section}.{name}": SettingLocation(structure, f"{within}{name}", kind)
+        f"{section}.{name}": GoConfigField(structure, f"{within}{name}", kind)
         for kind, names in by_type.items()
         for name in names.split()
     }
 
 
-ITEMS: Mapping[str, SettingLocation] = {
-    **_items("schedule", "ScheduleConfig", _SCHEDULE),
-    **_items("replication", "ReplicationConfig", _REPLICATION),
-    **_items("pd-server", "PDServerConfig", _SERVER),
-    **_items("replication-mode", "ReplicationModeConfig", {"string": "replication-mode"}),
-    **_items("replication-mode.dr-auto-sync", "ReplicationModeConfig", _DR_AUTO_SYNC, "dr-auto-sync."),
-    **_items("keyspace", "KeyspaceConfig", _KEYSPACE),
-    **_items("micro-service", "MicroServiceConfig", {"flag": "enable-scheduling-fallback"}),
+CONFIG_FIELDS: Mapping[str, GoConfigField] = {
+    **_build_fields("schedule", "ScheduleConfig", _SCHEDULE),
+    **_build_fields("replication", "ReplicationConfig", _REPLICATION),
+    **_build_fields("pd-server", "PDServerConfig", _SERVER),
+    **_build_fields("replication-mode", "ReplicationModeConfig", {"string": "replication-mode"}),
+    **_build_fields("replication-mode.dr-auto-sync", "ReplicationModeConfig", _DR_AUTO_SYNC, "dr-auto-sync."),
+    **_build_fields("keyspace", "KeyspaceConfig", _KEYSPACE),
+    **_build_fields("micro-service", "MicroServiceConfig", {"flag": "enable-scheduling-fallback"}),
 }
 DEPRECATED = (
     "disable-raft-learner",
@@ -216,7 +218,7 @@ DEPRECATED = (
     "disable-location-replacement",
     "store-balance-rate",
 )
-TEMPORARY = {
+TTL_SETTINGS = {
     f"schedule.{name}"
     for name in (
         *("max-snapshot-count", "max-merge-region-size", "max-pending-peer-count", "max-merge-region-keys"),
@@ -227,21 +229,21 @@ TEMPORARY = {
 } | {"default-add-peer", "default-remove-peer"}
 
 
-def may_be_temporary(key: str) -> bool:
+def supports_ttl(key: str) -> bool:
     """True if the setting can be set with a TTL."""
-    return key in TEMPORARY or key.startswith(("add-peer-", "remove-peer-"))
+    return key in TTL_SETTINGS or key.startswith(("add-peer-", "remove-peer-"))
 
 
 # ---- section validation ----
 
 
-def mistake_in(section: str, now: Mapping[str, Json], urls: frozenset[str] = frozenset()) -> str:
+def find_section_error(section: str, now: Mapping[str, Json], urls: frozenset[str] = frozenset()) -> str:
     """Return PD's error message for an invalid section, or an empty string. `urls` are the members' client URLs."""
-    check = CHECKS.get(section)
+    check = SECTION_VALIDATORS.get(section)
     return "" if check is None else check(now, urls)
 
 
-def _schedule_mistake(now: Mapping[str, Json], _: frozenset[str]) -> str:
+def _find_schedule_error(now: Mapping[str, Json], _: frozenset[str]) -> str:
     low, high = now["low-space-ratio"], now["high-space-ratio"]
     policy = now["leader-schedule-policy"]
     rules = (
@@ -259,7 +261,7 @@ def _schedule_mistake(now: Mapping[str, Json], _: frozenset[str]) -> str:
     return next((text for holds, text in rules if not holds), "")
 
 
-def _replication_mistake(now: Mapping[str, Json], _: frozenset[str]) -> str:
+def _find_replication_error(now: Mapping[str, Json], _: frozenset[str]) -> str:
     labels = now["location-labels"].split(",") if now["location-labels"] else []
     for label in labels:
         if not re.fullmatch(LABEL_FORMAT, label):
@@ -271,7 +273,7 @@ def _replication_mistake(now: Mapping[str, Json], _: frozenset[str]) -> str:
     return ""
 
 
-def _server_mistake(now: Mapping[str, Json], urls: frozenset[str]) -> str:
+def _find_server_error(now: Mapping[str, Json], urls: frozenset[str]) -> str:
     address = now["dashboard-address"]
     if address not in ("auto", "none", *urls):
         return f"{address} is not the client url of any member"
@@ -289,7 +291,7 @@ def _server_mistake(now: Mapping[str, Json], urls: frozenset[str]) -> str:
     )
 
 
-def _mode_mistake(now: Mapping[str, Json], _: frozenset[str]) -> str:
+def _find_replication_mode_error(now: Mapping[str, Json], _: frozenset[str]) -> str:
     mode = now["replication-mode"]
     named = mode.lower().replace("_", "-")
     if named == "dr-auto-sync":
@@ -297,8 +299,8 @@ def _mode_mistake(now: Mapping[str, Json], _: frozenset[str]) -> str:
     return "" if named == "majority" else f"invalid replication mode: {mode}"
 
 
-def _keyspace_mistake(now: Mapping[str, Json], _: frozenset[str]) -> str:
-    interval, most = (read_duration(now[f"{name}"]) for name in _KEYSPACE["duration"].split()[::-1])
+def _find_keyspace_error(now: Mapping[str, Json], _: frozenset[str]) -> str:
+    interval, most = (parse_go_duration(now[f"{name}"]) for name in _KEYSPACE["duration"].split()[::-1])
     if not SECOND_NS // 1000 <= interval <= SECOND_NS // 10:
         return "[keyspace] check-region-split-interval should between 1ms and 100ms"
     if interval >= most:
@@ -306,10 +308,10 @@ def _keyspace_mistake(now: Mapping[str, Json], _: frozenset[str]) -> str:
     return ""
 
 
-CHECKS: Mapping[str, Callable[[Mapping[str, Json], frozenset[str]], str]] = {
-    "schedule": _schedule_mistake,
-    "replication": _replication_mistake,
-    "pd-server": _server_mistake,
-    "replication-mode": _mode_mistake,
-    "keyspace": _keyspace_mistake,
+SECTION_VALIDATORS: Mapping[str, Callable[[Mapping[str, Json], frozenset[str]], str]] = {
+    "schedule": _find_schedule_error,
+    "replication": _find_replication_error,
+    "pd-server": _find_server_error,
+    "replication-mode": _find_replication_mode_error,
+    "keyspace": _find_keyspace_error,
 }

@@ -17,9 +17,9 @@ from msgspec.structs import replace
 
 Json = Any
 SECOND_NS = 10**9
-KEYS_OF_A_MIB = 10_000
-LEGAL_LEVELS = ("fatal", "error", "warn", "warning", "debug", "info")
-_SPAN = re.compile(r"(\d+(?:\.\d+)?)(ns|us|µs|ms|s|m|h|d)")
+KEYS_PER_MIB = 10_000
+VALID_LOG_LEVELS = ("fatal", "error", "warn", "warning", "debug", "info")
+_DURATION_PART = re.compile(r"(\d+(?:\.\d+)?)(ns|us|µs|ms|s|m|h|d)")
 _UNITS_NS = {
     "ns": 1,
     "us": 10**3,
@@ -35,27 +35,27 @@ _LABEL = re.compile(r"[$]?[A-Za-z0-9]([-A-Za-z0-9_./]*[A-Za-z0-9])?")
 
 def parse_duration(text: str) -> int | None:
     """Parse a duration such as 1h30m, 10s or 100ms into nanoseconds. Return None if it is invalid."""
-    parts = _SPAN.findall(text)
+    parts = _DURATION_PART.findall(text)
     if not parts or "".join(number + unit for number, unit in parts) != text:
         return None
     return round(sum(float(number) * _UNITS_NS[unit] for number, unit in parts))
 
 
-def duration(nanoseconds: int) -> str:
+def format_go_duration(nanoseconds: int) -> str:
     """Format a duration as Go does, for example 10m0s, 1m20.5s, 500ms or 0s."""
     if nanoseconds == 0:
         return "0s"
     sign, rest = ("-", -nanoseconds) if nanoseconds < 0 else ("", nanoseconds)
     for unit, size in (("ns", 1), ("\u00b5s", 10**3), ("ms", 10**6)):
         if rest < size * 1000:
-            return f"{sign}{_fraction(rest, size)}{unit}"
+            return f"{sign}{_format_decimal(rest, size)}{unit}"
     minutes, rest = divmod(rest, 60 * 10**9)
     hours, minutes = divmod(minutes, 60)
     text = f"{hours}h{minutes}m" if hours else f"{minutes}m" if minutes else ""
-    return f"{sign}{text}{_fraction(rest, 10**9)}s"
+    return f"{sign}{text}{_format_decimal(rest, 10**9)}s"
 
 
-def _fraction(value: int, size: int) -> str:
+def _format_decimal(value: int, size: int) -> str:
     whole, part = divmod(value, size)
     digits = len(str(size)) - 1
     return f"{whole}.{part:0{digits}d}".rstrip("0").rstrip(".") if part else str(whole)
@@ -64,7 +64,7 @@ def _fraction(value: int, size: int) -> str:
 # ---- parsers: each converts a JSON value or raises ValueError ----
 
 
-def _count(value: Json) -> int:
+def _parse_count(value: Json) -> int:
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value < 1 << 64:
@@ -72,32 +72,32 @@ def _count(value: Json) -> int:
     return value
 
 
-def _replicas(value: Json) -> int:
-    if _count(value) < 1:
+def _parse_replica_count(value: Json) -> int:
+    if _parse_count(value) < 1:
         raise ValueError("expected at least 1 replica")
     return int(value)
 
 
-def _ratio(value: Json) -> float:
+def _parse_ratio(value: Json) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= 1:
         raise ValueError("expected a number from 0 to 1")
     return float(value)
 
 
-def _amount(value: Json) -> float:
+def _parse_non_negative(value: Json) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not value >= 0:
         raise ValueError("expected a non-negative number")
     return float(value)
 
 
-def _span(value: Json) -> int:
+def _parse_signed_duration(value: Json) -> int:
     span = parse_duration(value.removeprefix("-")) if isinstance(value, str) else None
     if span is None:
         raise ValueError("expected a duration such as 10s or 1h30m")
     return -span if value.startswith("-") else span
 
 
-def _flag(value: Json) -> bool:
+def _parse_bool(value: Json) -> bool:
     """Parse a JSON boolean or the string "true" or "false". PD stores strings, but clients send both forms."""
     if isinstance(value, bool):
         return value
@@ -106,20 +106,20 @@ def _flag(value: Json) -> bool:
     return bool(value == "true")
 
 
-def _labels(value: Json) -> tuple[str, ...]:
+def _parse_label_names(value: Json) -> tuple[str, ...]:
     names = value.split(",") if isinstance(value, str) and value else value or []
     if not isinstance(names, list) or not all(isinstance(each, str) and _LABEL.fullmatch(each) for each in names):
         raise ValueError("expected comma-separated label names")
     return tuple(names)
 
 
-def _label(value: Json) -> str:
+def _parse_label_name(value: Json) -> str:
     if value != "" and (not isinstance(value, str) or not _LABEL.fullmatch(value)):
         raise ValueError("expected a label name")
     return str(value)
 
 
-def _policy(value: Json) -> str:
+def _parse_leader_policy(value: Json) -> str:
     if value not in ("count", "size"):
         raise ValueError('expected "count" or "size"')
     return str(value)
@@ -161,25 +161,25 @@ class PlacementSettings(Struct, frozen=True):
     constraints: tuple[Json, ...] = ()  # store label constraints from the placement rule
 
     @property
-    def most_merged_keys(self) -> int:
-        return self.max_merge_region_keys or self.max_merge_region_size * KEYS_OF_A_MIB
+    def merge_key_limit(self) -> int:
+        return self.max_merge_region_keys or self.max_merge_region_size * KEYS_PER_MIB
 
 
-_READERS: Mapping[type, Callable[[Json], Any]] = {bool: _flag, int: _count, str: _label}
-_SPECIAL: Mapping[str, Callable[[Json], Any]] = {
-    "max-replicas": _replicas,
-    "location-labels": _labels,
-    "split-merge-interval": _span,
-    "patrol-region-interval": _span,
-    "max-store-down-time": _span,
-    "leader-schedule-policy": _policy,
-    "tolerant-size-ratio": _amount,
-    "low-space-ratio": _ratio,
+_PARSERS_BY_TYPE: Mapping[type, Callable[[Json], Any]] = {bool: _parse_bool, int: _parse_count, str: _parse_label_name}
+_PARSERS_BY_NAME: Mapping[str, Callable[[Json], Any]] = {
+    "max-replicas": _parse_replica_count,
+    "location-labels": _parse_label_names,
+    "split-merge-interval": _parse_signed_duration,
+    "patrol-region-interval": _parse_signed_duration,
+    "max-store-down-time": _parse_signed_duration,
+    "leader-schedule-policy": _parse_leader_policy,
+    "tolerant-size-ratio": _parse_non_negative,
+    "low-space-ratio": _parse_ratio,
 }
 _REPLICATION = ("max-replicas", "location-labels", "strictly-match-label", "isolation-level", "enable-placement-rules")
 
 
-def _items() -> dict[str, Callable[[Json], Any]]:
+def _build_parsers() -> dict[str, Callable[[Json], Any]]:
     """Return the parser for each setting, keyed by full name."""
     items: dict[str, Callable[[Json], Any]] = {}
     usual = PlacementSettings()
@@ -188,35 +188,35 @@ def _items() -> dict[str, Callable[[Json], Any]]:
             continue
         name = field.replace("_", "-")
         section = "replication" if name in _REPLICATION else "schedule"
-        items[f"{section}.{name}"] = _SPECIAL.get(name) or _READERS[type(getattr(usual, field))]
+        items[f"{section}.{name}"] = _PARSERS_BY_NAME.get(name) or _PARSERS_BY_TYPE[type(getattr(usual, field))]
     return items
 
 
-READERS = _items()
+SETTING_PARSERS = _build_parsers()
 
 
-def placing_of(first: PlacementSettings, kept: Mapping[str, str]) -> PlacementSettings:
+def apply_replicated_settings(first: PlacementSettings, kept: Mapping[str, str]) -> PlacementSettings:
     """Return the startup settings `first`, overridden by the replicated settings `kept`."""
-    return changed_placing(
-        first, {name: READERS[name](json.loads(text)) for name, text in kept.items() if name in READERS}
+    return override_settings(
+        first, {name: SETTING_PARSERS[name](json.loads(text)) for name, text in kept.items() if name in SETTING_PARSERS}
     )
 
 
-def changed_placing(placing: PlacementSettings, values: Mapping[str, Any]) -> PlacementSettings:
+def override_settings(placing: PlacementSettings, values: Mapping[str, Any]) -> PlacementSettings:
     """Return a copy of the settings with `values` applied. The values are already parsed and keyed by full name."""
-    return replace(placing, **{_field(name): value for name, value in values.items()})
+    return replace(placing, **{_field_name(name): value for name, value in values.items()})
 
 
-def unkept(placing: PlacementSettings, kept: Mapping[str, str]) -> dict[str, str]:
+def unpersisted_settings(placing: PlacementSettings, kept: Mapping[str, str]) -> dict[str, str]:
     """Return the settings that are missing from the replicated state, serialised for storage."""
-    return {name: json.dumps(_written(name, placing)) for name in READERS if name not in kept}
+    return {name: json.dumps(_to_json_value(name, placing)) for name in SETTING_PARSERS if name not in kept}
 
 
-def _written(name: str, placing: PlacementSettings) -> Json:
+def _to_json_value(name: str, placing: PlacementSettings) -> Json:
     """Return a setting's value in a JSON form that its parser accepts."""
-    value = getattr(placing, _field(name))
-    return f"{value}ns" if READERS[name] is _span else value
+    value = getattr(placing, _field_name(name))
+    return f"{value}ns" if SETTING_PARSERS[name] is _parse_signed_duration else value
 
 
-def _field(name: str) -> str:
+def _field_name(name: str) -> str:
     return name.partition(".")[2].replace("-", "_")

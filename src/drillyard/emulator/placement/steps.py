@@ -2,7 +2,7 @@
 
 Steps are immutable. PD resends a step until a region heartbeat shows that it is finished. Resending is safe, because
 a store executes a step only if the region's epoch matches the epoch sent with it. If a step becomes impossible,
-`hindrance` returns the reason and the operator is cancelled.
+`failure_reason` returns the reason and the operator is cancelled.
 
 `conf_changes` returns how much a step has increased the region's conf_ver. If conf_ver has grown by more than the
 operator's steps explain, something else has changed the region and the operator is stale.
@@ -21,11 +21,11 @@ from drillyard.emulator.placement.cluster_view import RegionView, StoreView
 from drillyard.wire import eraftpb, metapb, pdpb
 
 SECOND_NS = 10**9
-FAST_NS = 60 * SECOND_NS
-SLOW_NS = 600 * SECOND_NS
+FAST_STEP_TIMEOUT_NS = 60 * SECOND_NS
+SLOW_STEP_TIMEOUT_NS = 600 * SECOND_NS
 FAST_S_PER_MIB = 0.6
 SLOW_S_PER_MIB = 6
-SMALL_MIB = 20  # moving a region up to this size costs SMALL_COST store limit tokens instead of COST
+SMALL_REGION_MIB = 20  # moving a region up to this size costs SMALL_COST store limit tokens instead of COST
 COST = 1000
 SMALL_COST = 200
 ADD_PEER = "add-peer"
@@ -43,29 +43,29 @@ class StoreChange(Struct):
     costs: dict[str, int] = field(default_factory=dict)
 
 
-class Influence:
+class OperatorInfluence:
     """The combined effect of scheduling operator steps on each store."""
 
     def __init__(self) -> None:
         self.stores: dict[int, StoreChange] = {}
 
-    def on(self, store_id: int) -> StoreChange:
+    def for_store(self, store_id: int) -> StoreChange:
         return self.stores.setdefault(store_id, StoreChange())
 
-    def cost(self, store_id: int, kind: str, size: int) -> None:
+    def add_cost(self, store_id: int, kind: str, size: int) -> None:
         """Add the store limit cost of moving a region of `size` MiB. Empty regions are free."""
-        price = COST if size > SMALL_MIB else SMALL_COST if size > 1 else 0
+        price = COST if size > SMALL_REGION_MIB else SMALL_COST if size > 1 else 0
         if price:
-            costs = self.on(store_id).costs
+            costs = self.for_store(store_id).costs
             costs[kind] = costs.get(kind, 0) + price
 
 
-def fast_ns(size: int) -> int:
-    return max(FAST_NS, int(FAST_S_PER_MIB * size) * SECOND_NS)
+def fast_step_timeout_ns(size: int) -> int:
+    return max(FAST_STEP_TIMEOUT_NS, int(FAST_S_PER_MIB * size) * SECOND_NS)
 
 
-def slow_ns(size: int) -> int:
-    return max(SLOW_NS, SLOW_S_PER_MIB * size * SECOND_NS)
+def slow_step_timeout_ns(size: int) -> int:
+    return max(SLOW_STEP_TIMEOUT_NS, SLOW_S_PER_MIB * size * SECOND_NS)
 
 
 class OperatorStep(Struct, frozen=True):
@@ -80,19 +80,19 @@ class OperatorStep(Struct, frozen=True):
     def is_finished(self, region: RegionView) -> bool:
         raise NotImplementedError
 
-    def hindrance(self, region: RegionView, stores: Stores) -> str:
+    def failure_reason(self, region: RegionView, stores: Stores) -> str:
         return ""
 
     def conf_changes(self, region: RegionView) -> int:
         return 0
 
-    def influence(self, influence: Influence, region: RegionView) -> None:
+    def add_influence(self, influence: OperatorInfluence, region: RegionView) -> None:
         return None
 
     def timeout_ns(self, size: int) -> int:
-        return fast_ns(size)
+        return fast_step_timeout_ns(size)
 
-    def order(self, region: RegionView) -> pdpb.RegionHeartbeatResponse | None:
+    def build_command(self, region: RegionView) -> pdpb.RegionHeartbeatResponse | None:
         """Return the command for the region's leader, or None if there is nothing to send now.
 
         The caller fills in the region id, epoch and target peer.
@@ -104,16 +104,16 @@ def change_peers(changes: Sequence[pdpb.ChangePeer]) -> pdpb.RegionHeartbeatResp
     return pdpb.RegionHeartbeatResponse(change_peer_v2=pdpb.ChangePeerV2(changes=changes))
 
 
-def _node(kind: eraftpb.ConfChangeType, peer_id: int, store_id: int) -> pdpb.ChangePeer:
+def _build_peer_change(kind: eraftpb.ConfChangeType, peer_id: int, store_id: int) -> pdpb.ChangePeer:
     role = metapb.Learner if kind == eraftpb.AddLearnerNode else metapb.Voter
     return pdpb.ChangePeer(change_type=kind, peer=metapb.Peer(id=peer_id, store_id=store_id, role=role))
 
 
-def _is(peer: metapb.Peer | None, peer_id: int) -> bool:
+def _has_peer_id(peer: metapb.Peer | None, peer_id: int) -> bool:
     return peer is not None and peer.id == peer_id
 
 
-def _missing(stores: Stores, store_id: int) -> str:
+def _find_target_store_error(stores: Stores, store_id: int) -> str:
     store = stores.get(store_id)
     if store is None:
         return "target store does not exist"
@@ -131,33 +131,33 @@ class AddLearner(OperatorStep, frozen=True):
 
     def is_finished(self, region: RegionView) -> bool:
         peer = region.learner_on(self.store_id)
-        return _is(peer, self.peer_id) and self.peer_id not in region.pending
+        return _has_peer_id(peer, self.peer_id) and self.peer_id not in region.pending
 
-    def hindrance(self, region: RegionView, stores: Stores) -> str:
-        if missing := _missing(stores, self.store_id):
+    def failure_reason(self, region: RegionView, stores: Stores) -> str:
+        if missing := _find_target_store_error(stores, self.store_id):
             return missing
-        peer = region.on(self.store_id)
+        peer = region.peer_on(self.store_id)
         if peer is not None and peer.id != self.peer_id:
             return f"peer {peer.id} has already existed in store {self.store_id}"
         return ""
 
     def conf_changes(self, region: RegionView) -> int:
-        return int(_is(region.on(self.store_id), self.peer_id))
+        return int(_has_peer_id(region.peer_on(self.store_id), self.peer_id))
 
-    def influence(self, influence: Influence, region: RegionView) -> None:
-        change = influence.on(self.store_id)
+    def add_influence(self, influence: OperatorInfluence, region: RegionView) -> None:
+        change = influence.for_store(self.store_id)
         change.regions += 1
         change.region_size += region.size
         if not self.is_light:
-            influence.cost(self.store_id, ADD_PEER, region.size)
+            influence.add_cost(self.store_id, ADD_PEER, region.size)
 
     def timeout_ns(self, size: int) -> int:
-        return slow_ns(size)
+        return slow_step_timeout_ns(size)
 
-    def order(self, region: RegionView) -> pdpb.RegionHeartbeatResponse | None:
-        if region.on(self.store_id) is not None:
+    def build_command(self, region: RegionView) -> pdpb.RegionHeartbeatResponse | None:
+        if region.peer_on(self.store_id) is not None:
             return None  # the learner has been added but is still catching up
-        return change_peers([_node(eraftpb.AddLearnerNode, self.peer_id, self.store_id)])
+        return change_peers([_build_peer_change(eraftpb.AddLearnerNode, self.peer_id, self.store_id)])
 
 
 class PromoteLearner(OperatorStep, frozen=True):
@@ -171,21 +171,21 @@ class PromoteLearner(OperatorStep, frozen=True):
         return f"promote learner peer {self.peer_id} on store {self.store_id} to voter"
 
     def is_finished(self, region: RegionView) -> bool:
-        peer = region.on(self.store_id)
+        peer = region.peer_on(self.store_id)
         return peer is not None and peer.id == self.peer_id and peer.role == metapb.Voter
 
-    def hindrance(self, region: RegionView, stores: Stores) -> str:
-        return "" if _is(region.on(self.store_id), self.peer_id) else "peer does not exist"
+    def failure_reason(self, region: RegionView, stores: Stores) -> str:
+        return "" if _has_peer_id(region.peer_on(self.store_id), self.peer_id) else "peer does not exist"
 
     def conf_changes(self, region: RegionView) -> int:
         return int(self.is_finished(region))
 
-    def order(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
+    def build_command(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
         return change_peers([self.change])
 
     @property
     def change(self) -> pdpb.ChangePeer:
-        return _node(eraftpb.AddNode, self.peer_id, self.store_id)
+        return _build_peer_change(eraftpb.AddNode, self.peer_id, self.store_id)
 
 
 class DemoteVoter(Struct, frozen=True):
@@ -200,7 +200,7 @@ class DemoteVoter(Struct, frozen=True):
 
     @property
     def change(self) -> pdpb.ChangePeer:
-        return _node(eraftpb.AddLearnerNode, self.peer_id, self.store_id)
+        return _build_peer_change(eraftpb.AddLearnerNode, self.peer_id, self.store_id)
 
 
 class JointChange(OperatorStep, frozen=True):
@@ -221,12 +221,12 @@ class JointChange(OperatorStep, frozen=True):
         return len(self.promoted) + len(self.demoted)
 
     def timeout_ns(self, size: int) -> int:
-        return fast_ns(size) * (self.size + 1)
+        return fast_step_timeout_ns(size) * (self.size + 1)
 
     def conf_changes(self, region: RegionView) -> int:
-        done = all(self._is_promoted(region.on(each.store_id), each.peer_id) for each in self.promoted)
+        done = all(self._is_promoted(region.peer_on(each.store_id), each.peer_id) for each in self.promoted)
         for each in self.demoted:
-            peer = region.on(each.store_id)  # the peer may have been removed after its demotion
+            peer = region.peer_on(each.store_id)  # the peer may have been removed after its demotion
             done = done and (peer is None or self._is_demoted(peer, each.peer_id))
         return self.size if done else 0
 
@@ -236,9 +236,9 @@ class JointChange(OperatorStep, frozen=True):
     def _is_demoted(self, peer: metapb.Peer | None, peer_id: int) -> bool:
         raise NotImplementedError
 
-    def hindrance(self, region: RegionView, stores: Stores) -> str:
-        roles = [(region.on(each.store_id), each.peer_id, metapb.IncomingVoter) for each in self.promoted]
-        roles += [(region.on(each.store_id), each.peer_id, metapb.DemotingVoter) for each in self.demoted]
+    def failure_reason(self, region: RegionView, stores: Stores) -> str:
+        roles = [(region.peer_on(each.store_id), each.peer_id, metapb.IncomingVoter) for each in self.promoted]
+        roles += [(region.peer_on(each.store_id), each.peer_id, metapb.DemotingVoter) for each in self.demoted]
         inside = outside = 0
         for peer, peer_id, joint in roles:
             if peer is None or peer.id != peer_id:
@@ -259,8 +259,8 @@ class EnterJoint(JointChange, frozen=True):
     prefix = "use joint consensus"
 
     def is_finished(self, region: RegionView) -> bool:
-        return all(self._is_promoted(region.on(each.store_id), each.peer_id) for each in self.promoted) and all(
-            self._is_demoted(region.on(each.store_id), each.peer_id) for each in self.demoted
+        return all(self._is_promoted(region.peer_on(each.store_id), each.peer_id) for each in self.promoted) and all(
+            self._is_demoted(region.peer_on(each.store_id), each.peer_id) for each in self.demoted
         )
 
     def _is_promoted(self, peer: metapb.Peer | None, peer_id: int) -> bool:
@@ -269,7 +269,7 @@ class EnterJoint(JointChange, frozen=True):
     def _is_demoted(self, peer: metapb.Peer | None, peer_id: int) -> bool:
         return peer is not None and peer.id == peer_id and peer.role in (metapb.Learner, metapb.DemotingVoter)
 
-    def order(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
+    def build_command(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
         return change_peers([*(each.change for each in self.promoted), *(each.change for each in self.demoted)])
 
 
@@ -277,8 +277,8 @@ class LeaveJoint(JointChange, frozen=True):
     prefix = "leave joint state"
 
     def is_finished(self, region: RegionView) -> bool:
-        promoted = all(self._is_promoted(region.on(each.store_id), each.peer_id) for each in self.promoted)
-        demoted = all(self._is_demoted(region.on(each.store_id), each.peer_id) for each in self.demoted)
+        promoted = all(self._is_promoted(region.peer_on(each.store_id), each.peer_id) for each in self.promoted)
+        demoted = all(self._is_demoted(region.peer_on(each.store_id), each.peer_id) for each in self.demoted)
         return promoted and demoted and not region.is_joint
 
     def _is_promoted(self, peer: metapb.Peer | None, peer_id: int) -> bool:
@@ -287,13 +287,13 @@ class LeaveJoint(JointChange, frozen=True):
     def _is_demoted(self, peer: metapb.Peer | None, peer_id: int) -> bool:
         return peer is not None and peer.id == peer_id and peer.role == metapb.Learner
 
-    def hindrance(self, region: RegionView, stores: Stores) -> str:
-        leader = region.on(region.leader.store_id)
+    def failure_reason(self, region: RegionView, stores: Stores) -> str:
+        leader = region.peer_on(region.leader.store_id)
         if leader is not None and leader.role == metapb.DemotingVoter:
             return "cannot demote leader peer"
-        return JointChange.hindrance(self, region, stores)
+        return JointChange.failure_reason(self, region, stores)
 
-    def order(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
+    def build_command(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
         return change_peers([])
 
 
@@ -307,23 +307,23 @@ class RemovePeer(OperatorStep, frozen=True):
         return f"remove peer on store {self.store_id}"
 
     def is_finished(self, region: RegionView) -> bool:
-        return region.on(self.store_id) is None
+        return region.peer_on(self.store_id) is None
 
-    def hindrance(self, region: RegionView, stores: Stores) -> str:
+    def failure_reason(self, region: RegionView, stores: Stores) -> str:
         return "cannot remove leader peer" if region.leader.store_id == self.store_id else ""
 
     def conf_changes(self, region: RegionView) -> int:
-        return int(not _is(region.on(self.store_id), self.peer_id))
+        return int(not _has_peer_id(region.peer_on(self.store_id), self.peer_id))
 
-    def influence(self, influence: Influence, region: RegionView) -> None:
-        change = influence.on(self.store_id)
+    def add_influence(self, influence: OperatorInfluence, region: RegionView) -> None:
+        change = influence.for_store(self.store_id)
         change.regions -= 1
         change.region_size -= region.size
         if not self.is_light:
-            influence.cost(self.store_id, REMOVE_PEER, region.size)
+            influence.add_cost(self.store_id, REMOVE_PEER, region.size)
 
-    def order(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
-        return change_peers([pdpb.ChangePeer(change_type=eraftpb.RemoveNode, peer=region.on(self.store_id))])
+    def build_command(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
+        return change_peers([pdpb.ChangePeer(change_type=eraftpb.RemoveNode, peer=region.peer_on(self.store_id))])
 
 
 class TransferLeaderStep(OperatorStep, frozen=True):
@@ -342,23 +342,23 @@ class TransferLeaderStep(OperatorStep, frozen=True):
     def is_finished(self, region: RegionView) -> bool:
         return region.leader.store_id in (self.target, *self.targets)
 
-    def hindrance(self, region: RegionView, stores: Stores) -> str:
-        if region.on(self.target) is None:
+    def failure_reason(self, region: RegionView, stores: Stores) -> str:
+        if region.peer_on(self.target) is None:
             return "peer does not existed"
         if region.voter_on(self.target) is None:
             return "peer already is a learner"
-        return min(_missing(stores, each) for each in (*self.targets, self.target))
+        return min(_find_target_store_error(stores, each) for each in (*self.targets, self.target))
 
-    def influence(self, influence: Influence, region: RegionView) -> None:
-        source, target = influence.on(self.source), influence.on(self.target)
+    def add_influence(self, influence: OperatorInfluence, region: RegionView) -> None:
+        source, target = influence.for_store(self.source), influence.for_store(self.target)
         source.leaders -= 1
         source.leader_size -= region.size
         target.leaders += 1
         target.leader_size += region.size
 
-    def order(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
-        peers = [peer for store_id in self.targets if (peer := region.on(store_id)) is not None]
-        transfer = pdpb.TransferLeader(peer=region.on(self.target), peers=peers)
+    def build_command(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
+        peers = [peer for store_id in self.targets if (peer := region.peer_on(store_id)) is not None]
+        transfer = pdpb.TransferLeader(peer=region.peer_on(self.target), peers=peers)
         return pdpb.RegionHeartbeatResponse(transfer_leader=transfer)
 
 
@@ -377,13 +377,13 @@ class SplitRegion(OperatorStep, frozen=True):
     def is_finished(self, region: RegionView) -> bool:
         return (region.meta.start_key, region.meta.end_key) != (self.start, self.end)
 
-    def influence(self, influence: Influence, region: RegionView) -> None:
+    def add_influence(self, influence: OperatorInfluence, region: RegionView) -> None:
         for peer in region.peers:
-            change = influence.on(peer.store_id)
+            change = influence.for_store(peer.store_id)
             change.regions += 1
             change.leaders += peer.id == region.leader.id
 
-    def order(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
+    def build_command(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
         split = pdpb.SplitRegion(policy=self.policy, keys=self.keys)
         return pdpb.RegionHeartbeatResponse(split_region=split)
 
@@ -407,15 +407,15 @@ class MergeRegion(OperatorStep, frozen=True):
         before = (self.target.start_key, self.target.end_key)
         return self.is_passive and (region.meta.start_key, region.meta.end_key) != before
 
-    def influence(self, influence: Influence, region: RegionView) -> None:
+    def add_influence(self, influence: OperatorInfluence, region: RegionView) -> None:
         if self.is_passive:
             for peer in region.peers:
-                change = influence.on(peer.store_id)
+                change = influence.for_store(peer.store_id)
                 change.regions -= 1
                 change.leaders -= peer.id == region.leader.id
 
     def timeout_ns(self, size: int) -> int:
-        return fast_ns(size) * 10
+        return fast_step_timeout_ns(size) * 10
 
-    def order(self, region: RegionView) -> pdpb.RegionHeartbeatResponse | None:
+    def build_command(self, region: RegionView) -> pdpb.RegionHeartbeatResponse | None:
         return None if self.is_passive else pdpb.RegionHeartbeatResponse(merge=pdpb.Merge(target=self.target))

@@ -19,7 +19,7 @@ from drillyard.emulator.placement.go_text import go_text
 from drillyard.emulator.placement.outcomes import DONE, CommandOutcome, Refusal, refuse
 from drillyard.wire import drillpb, metapb, pdpb
 
-NORMAL_RATE = 15.0  # default store limit, in peer additions or removals per minute
+DEFAULT_STORE_LIMIT = 15.0  # default store limit, in peer additions or removals per minute
 UNLIMITED_RATE = 1e8
 TOMBSTONE_KEPT_NS = 30 * 24 * 3600 * 10**9
 Version = tuple[int, int, int]
@@ -37,7 +37,11 @@ class StoreRecords:
 
     def profile(self, store_id: int) -> drillpb.PdStoreProfile:
         return self._profiles.get(store_id) or drillpb.PdStoreProfile(
-            store_id=store_id, leader_weight=1, region_weight=1, add_peer=NORMAL_RATE, remove_peer=NORMAL_RATE
+            store_id=store_id,
+            leader_weight=1,
+            region_weight=1,
+            add_peer=DEFAULT_STORE_LIMIT,
+            remove_peer=DEFAULT_STORE_LIMIT,
         )
 
     def profiles(self) -> list[drillpb.PdStoreProfile]:
@@ -70,12 +74,12 @@ class StoreRecords:
         if not is_compatible(parse_version(cluster_version) or (0, 0, 0), version):
             return refuse(f"version should compatible with version  {cluster_version}, got {store.version}")
         for other in self.metas.values():
-            if other.id != store.id and other.address == store.address and _holds_its_address(other):
+            if other.id != store.id and other.address == store.address and _reserves_address(other):
                 return refuse(f"duplicated store address: {go_text(store)}, already registered by {go_text(other)}")
-        self.take(store)
+        self.upsert(store)
         return DONE
 
-    def take(self, store: metapb.Store) -> None:
+    def upsert(self, store: metapb.Store) -> None:
         """Insert or update a store's record without validation, preserving the fields that PD manages."""
         known = self.metas.get(store.id)
         taken = metapb.Store()
@@ -91,7 +95,7 @@ class StoreRecords:
             taken.labels.extend(labels)
         self.metas[store.id] = taken
 
-    def beat(self, store_id: int, at_ns: int) -> CommandOutcome:
+    def record_heartbeat(self, store_id: int, at_ns: int) -> CommandOutcome:
         store = self.metas.get(store_id)
         if store is None:
             return refuse(f"store {store_id} not found")
@@ -112,7 +116,7 @@ class StoreRecords:
         if store.state == metapb.Tombstone:
             return refuse(f"[PD:core:ErrStoreRemoved]store {store.id} has been removed")
         if store.physically_destroyed:
-            return _destroyed(store.id)
+            return _store_destroyed_error(store.id)
         if store.state == metapb.Up and not removal.physically_destroyed:
             left = sum(1 for each in self.metas.values() if each.state == metapb.Up) - 1
             if left < removal.replicas:
@@ -129,7 +133,7 @@ class StoreRecords:
         self._profiles[store.id] = profile
         return DONE
 
-    def rise(self, store_id: int) -> CommandOutcome:
+    def cancel_removal(self, store_id: int) -> CommandOutcome:
         """Cancel a store's removal, changing it from Offline back to Up."""
         store = self.metas.get(store_id)
         if store is None:
@@ -137,7 +141,7 @@ class StoreRecords:
         if store.state == metapb.Tombstone:
             return refuse(f"[PD:core:ErrStoreRemoved]store {store_id} has been removed")
         if store.physically_destroyed:
-            return _destroyed(store_id)
+            return _store_destroyed_error(store_id)
         if store.state == metapb.Offline:
             store.state, store.node_state = metapb.Up, metapb.Serving
             profile = self.profile(store_id)
@@ -156,9 +160,9 @@ class StoreRecords:
             return refuse("[PD:cluster:ErrStoreIsUp]store is still up, please remove store gracefully")
         if regions:
             return refuse(f"store {store_id} still holds {regions} regions")
-        return self.give_up(store_id)
+        return self.force_tombstone(store_id)
 
-    def give_up(self, store_id: int) -> CommandOutcome:
+    def force_tombstone(self, store_id: int) -> CommandOutcome:
         """Turn a store into a tombstone even if it still holds regions, as unsafe recovery requires."""
         store = self.metas.get(store_id)
         if store is None:
@@ -167,7 +171,7 @@ class StoreRecords:
         self._profiles.pop(store_id, None)
         return DONE
 
-    def forget(self, store_id: int, regions: int) -> CommandOutcome:
+    def delete_tombstone(self, store_id: int, regions: int) -> CommandOutcome:
         """Delete a tombstone's record, unless a region still has a peer on that store."""
         store = self.metas.get(store_id)
         if store is not None and store.state == metapb.Tombstone:
@@ -183,7 +187,7 @@ class StoreRecords:
 
     # ---- labels, weights and limits ----
 
-    def label(self, wanted: drillpb.PdStoreLabels) -> CommandOutcome:
+    def set_labels(self, wanted: drillpb.PdStoreLabels) -> CommandOutcome:
         store = self.metas.get(wanted.store_id)
         if store is None:
             return refuse(f"[PD:cluster:ErrInvalidStoreID]invalid store id {wanted.store_id}, not found")
@@ -191,7 +195,7 @@ class StoreRecords:
         store.labels.extend(wanted.labels)
         return DONE
 
-    def weigh(self, wanted: drillpb.PdStoreWeight) -> CommandOutcome:
+    def set_weight(self, wanted: drillpb.PdStoreWeight) -> CommandOutcome:
         if wanted.store_id not in self.metas:
             return _no_such_store(wanted.store_id)
         profile = self.profile(wanted.store_id)
@@ -199,7 +203,7 @@ class StoreRecords:
         self._profiles[wanted.store_id] = profile
         return DONE
 
-    def limit(self, wanted: drillpb.PdStoreLimit) -> CommandOutcome:
+    def set_limit(self, wanted: drillpb.PdStoreLimit) -> CommandOutcome:
         if wanted.store_id not in self.metas:
             return _no_such_store(wanted.store_id)
         profile = self.profile(wanted.store_id)
@@ -222,7 +226,7 @@ def merged_labels(known: Iterable[metapb.StoreLabel], new: Iterable[metapb.Store
     return [label for label in merged.values() if label.value]
 
 
-def label_mistake(labels: Iterable[metapb.StoreLabel]) -> str:
+def find_label_format_error(labels: Iterable[metapb.StoreLabel]) -> str:
     """Return PD's error message for the first malformed label, or an empty string if all are valid."""
     for label in labels:
         for text, form in ((label.key, _LABEL_KEY), (label.value, _LABEL_VALUE)):
@@ -231,7 +235,7 @@ def label_mistake(labels: Iterable[metapb.StoreLabel]) -> str:
     return ""
 
 
-def strict_mistake(labels: Sequence[metapb.StoreLabel], location_labels: Sequence[str]) -> str:
+def find_strict_label_error(labels: Sequence[metapb.StoreLabel], location_labels: Sequence[str]) -> str:
     """Return PD's error message if the labels violate `strictly-match-label`, or an empty string otherwise."""
     given = {label.key.lower(): label.value for label in labels}
     for key in location_labels:
@@ -265,9 +269,9 @@ def _no_such_store(store_id: int) -> CommandOutcome:
     return refuse(f"[PD:core:ErrStoreNotFound]store {store_id} not found")
 
 
-def _destroyed(store_id: int) -> CommandOutcome:
+def _store_destroyed_error(store_id: int) -> CommandOutcome:
     return refuse(f"[PD:core:ErrStoreDestroyed]store {store_id} has been physically destroyed")
 
 
-def _holds_its_address(store: metapb.Store) -> bool:
+def _reserves_address(store: metapb.Store) -> bool:
     return store.state != metapb.Tombstone and not store.physically_destroyed

@@ -16,14 +16,14 @@ LOGICAL_BITS = 18
 LOGICAL_END = 1 << LOGICAL_BITS
 
 
-class Stamp(Struct, frozen=True):
+class TsoTimestamp(Struct, frozen=True):
     """A TSO timestamp. A batch is represented by its last timestamp."""
 
     physical: int
     logical: int
 
 
-class Oracle:
+class TimestampOracle:
     """Allocates timestamps during one PD leader's term."""
 
     def __init__(self, start_ms: int, bound_ms: int) -> None:
@@ -42,8 +42,8 @@ class Oracle:
     def raise_bound(self, bound_ms: int) -> None:
         self._bound_ms = max(self._bound_ms, bound_ms)
 
-    def grant(self, count: int, now_ms: int) -> Stamp | None:
-        """Allocate `count` timestamps and return the last, or None if the bound must be raised (see `wanted_bound`)."""
+    def allocate(self, count: int, now_ms: int) -> TsoTimestamp | None:
+        """Allocate `count` timestamps and return the last, or None if the bound must be raised (see `next_bound`)."""
         if not 0 < count < LOGICAL_END:
             raise ValueError(f"a batch holds 1 to {LOGICAL_END - 1} timestamps, not {count}")
         physical, logical = self._physical, self._logical
@@ -54,33 +54,33 @@ class Oracle:
         if physical >= self._bound_ms:
             return None
         self._physical, self._logical = physical, logical + count
-        return Stamp(self._physical, self._logical)
+        return TsoTimestamp(self._physical, self._logical)
 
     def advance(self, now_ms: int) -> bool:
         """Advance the physical time to `now_ms` without allocating. Return False if the bound must be raised first."""
         if now_ms >= self._bound_ms:
             return False
-        self.go_on_from(Stamp(now_ms, 0))
+        self.advance_past(TsoTimestamp(now_ms, 0))
         return True
 
-    def refusal(self, stamp: Stamp, now_ms: int, most_ms: int) -> str:
+    def find_reset_error(self, stamp: TsoTimestamp, now_ms: int, most_ms: int) -> str:
         """Return PD's error message if the oracle cannot be reset to `stamp`, or an empty string if it can."""
-        now = Stamp(max(self._physical, now_ms), self._logical if self._physical >= now_ms else 0)
+        now = TsoTimestamp(max(self._physical, now_ms), self._logical if self._physical >= now_ms else 0)
         if stamp.physical < now.physical:
             return "the specified ts is smaller than now"
         if stamp.physical == now.physical and stamp.logical <= now.logical:
             return "the specified counter is smaller than now"
         return "the specified ts is too larger than now" if stamp.physical - now.physical >= most_ms else ""
 
-    def go_on_from(self, stamp: Stamp) -> None:
+    def advance_past(self, stamp: TsoTimestamp) -> None:
         """Ensure that future timestamps are greater than `stamp`, which must be below the upper bound."""
         if (stamp.physical, stamp.logical) > (self._physical, self._logical):
             self._physical, self._logical = stamp.physical, stamp.logical
 
-    def wanted_bound(self, now_ms: int, window_ms: int) -> int:
+    def next_bound(self, now_ms: int, window_ms: int) -> int:
         """Return the upper bound that would allow allocation for another `window_ms`."""
         return max(self._physical + 1, now_ms) + window_ms
 
-    def is_short(self, now_ms: int, reserve_ms: int) -> bool:
+    def is_near_bound(self, now_ms: int, reserve_ms: int) -> bool:
         """True if the current time is within `reserve_ms` of the upper bound."""
         return max(self._physical, now_ms) + reserve_ms >= self._bound_ms

@@ -11,11 +11,11 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from drillyard.emulator.placement.cluster import ClusterState, state_name
-from drillyard.emulator.placement.cluster_view import fullness
+from drillyard.emulator.placement.cluster import ClusterState, store_state_name
+from drillyard.emulator.placement.cluster_view import region_score_v2
 from drillyard.emulator.placement.operators import OperatorState, PlacementOperator
-from drillyard.emulator.placement.reports import RegionHeartbeat, Reports, StoreTotals
-from drillyard.emulator.placement.settings import duration
+from drillyard.emulator.placement.reports import HeartbeatCache, RegionHeartbeat, StoreTotals
+from drillyard.emulator.placement.settings import format_go_duration
 from drillyard.wire import drillpb, metapb, pdpb
 
 Json = Any
@@ -34,22 +34,22 @@ ZERO_TIME = "0001-01-01T00:00:00Z"
 def go_json(value: Json, *, indent: int = 2) -> bytes:
     """Encode JSON as Go does. Indented output ends with a newline, and compact output does not."""
     separators = (",", ": ") if indent else (",", ":")
-    text = json.dumps(_plain(value), indent=indent or None, ensure_ascii=False, separators=separators)
+    text = json.dumps(_whole_floats_to_ints(value), indent=indent or None, ensure_ascii=False, separators=separators)
     for character in "<>&\u2028\u2029":
         text = text.replace(character, f"\\u{ord(character):04x}")
     return (text + "\n" if indent else text).encode()
 
 
-def _plain(value: Json) -> Json:
+def _whole_floats_to_ints(value: Json) -> Json:
     """Recursively convert whole floats to integers, because Go writes 1.0 as 1."""
     if isinstance(value, float) and value.is_integer() and abs(value) < 1e21:
         return int(value)
     if isinstance(value, dict):
-        return {key: _plain(each) for key, each in value.items()}
-    return [_plain(each) for each in value] if isinstance(value, list) else value
+        return {key: _whole_floats_to_ints(each) for key, each in value.items()}
+    return [_whole_floats_to_ints(each) for each in value] if isinstance(value, list) else value
 
 
-def byte_size(size: int) -> str:
+def format_byte_size(size: int) -> str:
     """Format a size with up to four significant digits and a binary unit, such as 100GiB or 79.12MiB."""
     value, units = float(size), iter(("B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"))
     unit = next(units)
@@ -58,14 +58,14 @@ def byte_size(size: int) -> str:
     return f"{value:.4g}{unit}"
 
 
-def timestamp(nanoseconds: int) -> str:
+def format_rfc3339(nanoseconds: int) -> str:
     """Format a Unix time as RFC 3339, without trailing zeros in the fraction."""
     seconds, part = divmod(nanoseconds, 10**9)
     text = (EPOCH + timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%S")
     return text + (f".{part:09d}".rstrip("0") if part else "") + "Z"
 
 
-def go_time(nanoseconds: int) -> str:
+def format_go_time(nanoseconds: int) -> str:
     """Format a Unix time in Go's default format, as used in scheduling operator descriptions."""
     seconds, part = divmod(nanoseconds, 10**9)
     text = (EPOCH + timedelta(seconds=seconds)).strftime("%Y-%m-%d %H:%M:%S")
@@ -75,7 +75,7 @@ def go_time(nanoseconds: int) -> str:
 # ---- members ----
 
 
-def member(record: drillpb.PdMember, priority: int = 0) -> Json:
+def render_member(record: drillpb.PdMember, priority: int = 0) -> Json:
     fields: dict[str, Json] = {"name": record.name, "member_id": record.id}
     fields["peer_urls"] = list(record.peer_urls)
     if record.client_urls:
@@ -88,20 +88,20 @@ def member(record: drillpb.PdMember, priority: int = 0) -> Json:
     return fields
 
 
-def members(records: list[drillpb.PdMember], cluster: ClusterState, leader: drillpb.PdMember | None) -> Json:
-    shown = [member(each, cluster.priorities.get(each.id, 0)) for each in records]
+def render_members(records: list[drillpb.PdMember], cluster: ClusterState, leader: drillpb.PdMember | None) -> Json:
+    shown = [render_member(each, cluster.priorities.get(each.id, 0)) for each in records]
     view: dict[str, Json] = {"header": {"cluster_id": cluster.cluster_id}, "members": shown}
     if leader is not None:
-        view |= {"leader": member(leader), "etcd_leader": member(leader)}
+        view |= {"leader": render_member(leader), "etcd_leader": render_member(leader)}
     return view
 
 
-def leader(record: drillpb.PdMember) -> Json:
-    view = member(record)
+def render_leader(record: drillpb.PdMember) -> Json:
+    view = render_member(record)
     return {key: view[key] for key in ("name", "member_id", "peer_urls", "client_urls") if key in view}
 
 
-def health(records: list[drillpb.PdMember], healthy: set[int]) -> Json:
+def render_health(records: list[drillpb.PdMember], healthy: set[int]) -> Json:
     return [
         {
             "name": each.name,
@@ -116,7 +116,7 @@ def health(records: list[drillpb.PdMember], healthy: set[int]) -> Json:
 # ---- stores ----
 
 
-def store_meta(store: metapb.Store, last_heartbeat_ns: int, name: str) -> Json:
+def render_store_meta(store: metapb.Store, last_heartbeat_ns: int, name: str) -> Json:
     """Render a store's metadata, omitting zero values as Go's `omitempty` does."""
     fields: dict[str, Json] = {
         "id": store.id,
@@ -136,36 +136,37 @@ def store_meta(store: metapb.Store, last_heartbeat_ns: int, name: str) -> Json:
     return {key: value for key, value in fields.items() if value} | {"state_name": name}
 
 
-class StoreViews:
+class StoreRenderer:
     """Renders stores for the HTTP API as of one point in time."""
 
-    def __init__(self, cluster: ClusterState, reports: Reports, now_ns: int, down_after_ns: int) -> None:
+    def __init__(self, cluster: ClusterState, reports: HeartbeatCache, now_ns: int, down_after_ns: int) -> None:
         self._cluster = cluster
         self._reports = reports
         self._now_ns = now_ns
         self._down_after_ns = down_after_ns
         self._totals = reports.totals(cluster)
 
-    def state_of(self, store: metapb.Store) -> str:
+    def store_state(self, store: metapb.Store) -> str:
         with_heartbeat = metapb.Store(state=store.state, last_heartbeat=self._reports.last_heartbeat_ns(store))
-        return state_name(with_heartbeat, self._now_ns, self._down_after_ns)
+        return store_state_name(with_heartbeat, self._now_ns, self._down_after_ns)
 
-    def _status(self, store: metapb.Store, heartbeat_ns: int) -> Json:
+    def _render_status(self, store: metapb.Store, heartbeat_ns: int) -> Json:
         report, totals = self._reports.stores.get(store.id), self._totals[store.id]
         profile = self._cluster.store_records.profile(store.id)
         stats = report.stats if report is not None else None
         capacity, available = (stats.capacity, stats.available) if stats is not None else (0, 0)
         status: dict[str, Json] = {
-            "capacity": byte_size(capacity),
-            "available": byte_size(available),
-            "used_size": byte_size(stats.used_size if stats is not None else 0),
+            "capacity": format_byte_size(capacity),
+            "available": format_byte_size(available),
+            "used_size": format_byte_size(stats.used_size if stats is not None else 0),
             "leader_count": totals.leaders,
             "leader_weight": profile.leader_weight,
             "leader_score": totals.leaders / max(profile.leader_weight, MIN_WEIGHT),
             "leader_size": totals.leader_size,
             "region_count": totals.regions,
             "region_weight": profile.region_weight,
-            "region_score": fullness(capacity, available, totals.region_size) / max(profile.region_weight, MIN_WEIGHT),
+            "region_score": region_score_v2(capacity, available, totals.region_size)
+            / max(profile.region_weight, MIN_WEIGHT),
             "region_size": totals.region_size,
         }
         if totals.learners:
@@ -174,25 +175,25 @@ class StoreViews:
             for key in ("slow_score", "sending_snap_count", "receiving_snap_count", "is_busy"):
                 if value := getattr(stats, key):
                     status[key] = value
-        status["start_ts"] = timestamp(store.start_timestamp * 10**9)
-        status["last_heartbeat_ts"] = timestamp(heartbeat_ns)
+        status["start_ts"] = format_rfc3339(store.start_timestamp * 10**9)
+        status["last_heartbeat_ts"] = format_rfc3339(heartbeat_ns)
         uptime_ns = heartbeat_ns - store.start_timestamp * 10**9
         if uptime_ns > 0:
-            status["uptime"] = duration(uptime_ns)
+            status["uptime"] = format_go_duration(uptime_ns)
         return status
 
-    def one(self, store: metapb.Store) -> Json:
+    def render_store(self, store: metapb.Store) -> Json:
         heartbeat_ns = self._reports.last_heartbeat_ns(store)
         return {
-            "store": store_meta(store, heartbeat_ns, self.state_of(store)),
-            "status": self._status(store, heartbeat_ns),
+            "store": render_store_meta(store, heartbeat_ns, self.store_state(store)),
+            "status": self._render_status(store, heartbeat_ns),
         }
 
-    def all(self, states: set[int] | None = None) -> Json:
+    def render_stores(self, states: set[int] | None = None) -> Json:
         """Render the stores in `states` (0 Up, 1 Offline, 2 Tombstone). By default, only tombstones are omitted."""
         wanted = {int(metapb.Up), int(metapb.Offline)} if states is None else states
         stores = [store for _, store in sorted(self._cluster.stores.items()) if int(store.state) in wanted]
-        return {"count": len(stores), "stores": [self.one(store) for store in stores]}
+        return {"count": len(stores), "stores": [self.render_store(store) for store in stores]}
 
 
 # ---- regions ----
@@ -202,7 +203,7 @@ def hex_key(key: bytes) -> str:
     return key.hex().upper()
 
 
-def peer(record: metapb.Peer) -> Json:
+def render_peer(record: metapb.Peer) -> Json:
     fields: dict[str, Json] = {"role_name": metapb.PeerRole.Name(record.role)}
     if record.role == metapb.Learner:
         fields["is_learner"] = True
@@ -227,17 +228,17 @@ NO_REGION: Json = {
 }
 
 
-def region(meta: metapb.Region, report: RegionHeartbeat | None, leader_peer: metapb.Peer | None) -> Json:
+def render_region(meta: metapb.Region, report: RegionHeartbeat | None, leader_peer: metapb.Peer | None) -> Json:
     epoch = {key: value for key in ("conf_ver", "version") if (value := getattr(meta.region_epoch, key))}
     view: dict[str, Json] = {"id": meta.id, "start_key": hex_key(meta.start_key), "end_key": hex_key(meta.end_key)}
-    view |= {"epoch": epoch, "peers": [peer(each) for each in meta.peers]}
-    view["leader"] = {"role_name": ""} if leader_peer is None else peer(leader_peer)
+    view |= {"epoch": epoch, "peers": [render_peer(each) for each in meta.peers]}
+    view["leader"] = {"role_name": ""} if leader_peer is None else render_peer(leader_peer)
     if report is not None and report.request.down_peers:
         view["down_peers"] = [
-            {"peer": peer(stats.peer), "down_seconds": stats.down_seconds} for stats in report.request.down_peers
+            {"peer": render_peer(stats.peer), "down_seconds": stats.down_seconds} for stats in report.request.down_peers
         ]
     if report is not None and report.request.pending_peers:
-        view["pending_peers"] = [peer(each) for each in report.request.pending_peers]
+        view["pending_peers"] = [render_peer(each) for each in report.request.pending_peers]
     request = report.request if report is not None else None
     view["cpu_usage"] = request.cpu_usage if request is not None else 0
     view["written_bytes"] = request.bytes_written if request is not None else 0
@@ -249,12 +250,12 @@ def region(meta: metapb.Region, report: RegionHeartbeat | None, leader_peer: met
     return view
 
 
-def regions(views: list[Json]) -> Json:
+def render_regions(views: list[Json]) -> Json:
     return {"count": len(views), "regions": views}
 
 
 # Filters for the `regions/check/<name>` endpoints. They apply only to regions that have sent a heartbeat.
-CHECKS: Mapping[str, Callable[[metapb.Region, RegionHeartbeat, int], bool]] = {
+REGION_CHECKS: Mapping[str, Callable[[metapb.Region, RegionHeartbeat, int], bool]] = {
     "miss-peer": lambda meta, report, replicas: len(meta.peers) < replicas,
     "extra-peer": lambda meta, report, replicas: len(meta.peers) > replicas,
     "pending-peer": lambda meta, report, replicas: bool(report.request.pending_peers),
@@ -266,9 +267,11 @@ CHECKS: Mapping[str, Callable[[metapb.Region, RegionHeartbeat, int], bool]] = {
 }
 
 
-def checked(kind: str, cluster: ClusterState, reports: Reports, replicas: int) -> list[metapb.Region]:
+def regions_matching_check(
+    kind: str, cluster: ClusterState, reports: HeartbeatCache, replicas: int
+) -> list[metapb.Region]:
     """Return the regions listed by `regions/check/<kind>`."""
-    check = CHECKS[kind]
+    check = REGION_CHECKS[kind]
     known = [(meta, reports.regions.get(meta.id)) for meta in cluster.regions]
     return [meta for meta, report in known if report is not None and check(meta, report, replicas)]
 
@@ -290,7 +293,7 @@ NO_STATISTICS: Json = {
 }
 
 
-def statistics(cluster: ClusterState, reports: Reports, regions: Sequence[metapb.Region]) -> Json:
+def render_region_stats(cluster: ClusterState, reports: HeartbeatCache, regions: Sequence[metapb.Region]) -> Json:
     """Build the `stats/region` response for these regions. A region with no heartbeat counts as empty."""
     totals = {store_id: total for store_id, total in sorted(reports.totals(cluster, regions).items()) if total.regions}
     known = [reports.regions[each.id] for each in regions if each.id in reports.regions]
@@ -314,21 +317,22 @@ def statistics(cluster: ClusterState, reports: Reports, regions: Sequence[metapb
     }
 
 
-def operator(shown: PlacementOperator) -> str:
+def format_operator(shown: PlacementOperator) -> str:
     """Format a scheduling operator on one line, as PD does."""
     steps = ", ".join(f"{place}:{{{step.text}}}" for place, step in enumerate(shown.steps))
     version, conf_ver = shown.epoch
-    started = go_time(shown.started_ns) if shown.started_ns else "0001-01-01 00:00:00 +0000 UTC"
+    started = format_go_time(shown.started_ns) if shown.started_ns else "0001-01-01 00:00:00 +0000 UTC"
     text = (
         f"{shown.desc} {{{shown.brief}}} (kind:{shown.kind.text}, region:{shown.region_id}({version}, {conf_ver}), "
-        f"createAt:{go_time(shown.created_ns)}, startAt:{started}, currentStep:{shown.current}, size:{shown.size}, "
-        f"steps:[{steps}], timeout:[{duration(shown.timeout_ns)}])"
+        f"createAt:{format_go_time(shown.created_ns)}, startAt:{started}, currentStep:{shown.current}, "
+        f"size:{shown.size}, "
+        f"steps:[{steps}], timeout:[{format_go_duration(shown.timeout_ns)}])"
     )
     ends = {OperatorState.SUCCESS: " finished", OperatorState.TIMEOUT: " timeout"}
     return text + ends.get(shown.status, "")
 
 
-def operator_object(shown: PlacementOperator) -> Json:
+def render_operator(shown: PlacementOperator) -> Json:
     """Render a scheduling operator as a JSON object."""
     version, conf_ver = shown.epoch
     return {
@@ -337,15 +341,18 @@ def operator_object(shown: PlacementOperator) -> Json:
         "region_id": shown.region_id,
         "region_epoch": {"conf_ver": conf_ver, "version": version},
         "kind": int(shown.kind),
-        "timeout": duration(shown.timeout_ns),
+        "timeout": format_go_duration(shown.timeout_ns),
         "status": int(shown.status),
     }
 
 
-def operator_status(shown: PlacementOperator) -> str:
+def format_operator_status(shown: PlacementOperator) -> str:
     """Format a scheduling operator together with its status."""
-    return f"status: {pdpb.OperatorStatus.Name(shown.status.on_the_wire)}, operator: {operator(shown)}"
+    return f"status: {pdpb.OperatorStatus.Name(shown.status.proto_status)}, operator: {format_operator(shown)}"
 
 
-def operator_record(done: PlacementOperator) -> str:
-    return f"{operator(done)} (finishAt:{go_time(done.ended_ns)}, duration:{duration(done.age_ns)})"
+def format_operator_record(done: PlacementOperator) -> str:
+    return (
+        f"{format_operator(done)} (finishAt:{format_go_time(done.ended_ns)}, "
+        f"duration:{format_go_duration(done.duration_ns)})"
+    )

@@ -6,7 +6,7 @@ types.
 
 from __future__ import annotations
 
-from drillyard.emulator.raft.configuration import electors, is_joint, members
+from drillyard.emulator.raft.configuration import all_voters, is_joint, members
 from drillyard.emulator.raft.core import Raft
 from drillyard.emulator.raft.progress import Progress, ProgressState
 from drillyard.emulator.raft.types import (
@@ -19,13 +19,13 @@ from drillyard.emulator.raft.types import (
     Message,
     MessageKind,
     ProposalDropped,
-    ProtocolBroken,
+    RaftInvariantError,
     RaftNotLeader,
     RaftOptions,
     RaftRole,
     ReadState,
     Ready,
-    Restored,
+    RestoredRaftState,
     SnapshotMeta,
 )
 
@@ -41,16 +41,16 @@ __all__ = [
     "Progress",
     "ProgressState",
     "ProposalDropped",
-    "ProtocolBroken",
     "Raft",
+    "RaftInvariantError",
     "RaftNotLeader",
     "RaftOptions",
     "RaftRole",
     "ReadState",
     "Ready",
-    "Restored",
+    "RestoredRaftState",
     "SnapshotMeta",
-    "electors",
+    "all_voters",
     "is_joint",
     "members",
 ]

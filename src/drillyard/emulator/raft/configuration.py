@@ -29,7 +29,7 @@ class VoteResult(Enum):
     OPEN = "open"
 
 
-def electors(configuration: Configuration) -> frozenset[int]:
+def all_voters(configuration: Configuration) -> frozenset[int]:
     """Return all voters, including the outgoing voters of a joint configuration."""
     return configuration.voters | configuration.outgoing
 
@@ -43,7 +43,7 @@ def is_joint(configuration: Configuration) -> bool:
     return bool(configuration.outgoing)
 
 
-def surviving(configuration: Configuration, failed: frozenset[int], node: int) -> Configuration:
+def exclude_failed_voters(configuration: Configuration, failed: frozenset[int], node: int) -> Configuration:
     """Return the configuration that `node` uses for quorums as a force leader.
 
     The `failed` voters are left out, and `node` counts as a voter even if it is a learner.
@@ -55,7 +55,7 @@ def surviving(configuration: Configuration, failed: frozenset[int], node: int) -
     return Configuration((configuration.voters - failed) | own, outgoing=outgoing)
 
 
-def agreed(configuration: Configuration, value_of: Callable[[int], int]) -> int:
+def quorum_value(configuration: Configuration, value_of: Callable[[int], int]) -> int:
     """Return the highest value that a quorum has reached, where voter `n` has reached `value_of(n)`.
 
     For match indices, the result is the highest index that may be committed. For acknowledged read batches, it is the
@@ -74,16 +74,16 @@ def has_quorum(configuration: Configuration, nodes: Container[int]) -> bool:
     )
 
 
-def tally(configuration: Configuration, votes: Mapping[int, bool]) -> VoteResult:
+def tally_votes(configuration: Configuration, votes: Mapping[int, bool]) -> VoteResult:
     """Count the votes. An election is lost as soon as a quorum is no longer possible."""
     granted = {node for node, vote in votes.items() if vote}
     if has_quorum(configuration, granted):
         return VoteResult.WON
-    possible = {node for node in electors(configuration) if votes.get(node, True)}
+    possible = {node for node in all_voters(configuration) if votes.get(node, True)}
     return VoteResult.OPEN if has_quorum(configuration, possible) else VoteResult.LOST
 
 
-def changed(configuration: Configuration, change: ConfigurationChange) -> Configuration:
+def apply_configuration_change(configuration: Configuration, change: ConfigurationChange) -> Configuration:
     """Return the configuration that results from `change`, or raise ValueError if the change is invalid."""
     if not change.changes:
         return _leave_joint(configuration)

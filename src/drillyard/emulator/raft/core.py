@@ -28,7 +28,7 @@ previous change is committed.
 **Leases.** A node that acknowledges a read batch promises not to vote for another node for `promise_ticks`, except
 during a leader transfer. The I/O layer, which has a clock, may then let the leader serve reads locally for a shorter
 period than that (`may_lease`). A restarted node may still be bound by a promise from before the restart
-(`Restored.promised`).
+(`RestoredRaftState.promised`).
 
 **Force leader.** When a majority of voters is permanently lost, the I/O layer can mark them as failed (`set_failed`).
 This node then needs only a majority of the remaining voters to win elections and commit. This gives up Raft's safety
@@ -42,7 +42,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from drillyard.emulator.raft.configuration import VoteResult, changed, electors, is_joint, surviving, tally
+from drillyard.emulator.raft.configuration import (
+    VoteResult,
+    all_voters,
+    apply_configuration_change,
+    exclude_failed_voters,
+    is_joint,
+    tally_votes,
+)
 from drillyard.emulator.raft.events import ElectionEvent, ElectionStep
 from drillyard.emulator.raft.leadership import Leadership
 from drillyard.emulator.raft.log import EntryLog
@@ -54,13 +61,13 @@ from drillyard.emulator.raft.types import (
     LogEntry,
     Message,
     MessageKind,
-    ProtocolBroken,
+    RaftInvariantError,
     RaftNotLeader,
     RaftOptions,
     RaftRole,
     ReadState,
     Ready,
-    Restored,
+    RestoredRaftState,
     SnapshotMeta,
 )
 
@@ -74,28 +81,28 @@ class Raft:
     """
 
     __slots__ = (
-        "_aborted",
+        "_aborted_reads",
         "_deferred",
+        "_delivered_index",
         "_elapsed",
-        "_given",
         "_handlers",
         "_installing",
         "_leadership",
         "_log",
         "_messages",
-        "_number",
         "_options",
-        "_own_vote_in",
-        "_promised",
+        "_promised_ticks",
         "_random_below",
         "_reads",
+        "_ready_number",
         "_reported_leader",
         "_reported_role",
+        "_self_vote_ready_number",
         "_snapshot",
         "_timeout",
         "_vote",
         "_votes",
-        "_written",
+        "_written_hard_state",
         "applied",
         "configuration",
         "failed",
@@ -107,7 +114,9 @@ class Raft:
         "term",
     )
 
-    def __init__(self, node: int, restored: Restored, options: RaftOptions, random_below: Callable[[int], int]) -> None:
+    def __init__(
+        self, node: int, restored: RestoredRaftState, options: RaftOptions, random_below: Callable[[int], int]
+    ) -> None:
         state = restored.hard_state
         self.node = node
         self.on_election: Callable[[ElectionEvent], None] | None = None
@@ -123,21 +132,21 @@ class Raft:
         self._random_below = random_below
         self._vote = state.vote
         self._votes: dict[int, bool] = {}
-        self._own_vote_in = 0  # number of the Ready that persists this candidate's vote for itself
+        self._self_vote_ready_number = 0  # number of the Ready that persists this candidate's vote for itself
         self._leadership: Leadership | None = None
         self._elapsed = 0  # ticks since the leader's last message, or since the last election began
         self._timeout = 0
-        self._promised = restored.promised  # ticks until this node may vote for a new leader
-        self._draw_timeout()
+        self._promised_ticks = restored.promised  # ticks until this node may vote for a new leader
+        self._randomise_election_timeout()
         self._messages: list[Message] = []
         self._deferred: list[Message] = []
         self._reads: list[ReadState] = []
-        self._aborted: list[bytes] = []
+        self._aborted_reads: list[bytes] = []
         self._snapshot: SnapshotMeta | None = None  # to be returned in the next Ready
         self._installing: tuple[int, int] | None = None  # (Ready, index) of a snapshot that is not yet durable
-        self._given = self.applied  # index of the last entry returned in `Ready.committed`
-        self._number = restored.number
-        self._written = state
+        self._delivered_index = self.applied  # index of the last entry returned in `Ready.committed`
+        self._ready_number = restored.number
+        self._written_hard_state = state
         self._reported_role = self.role
         self._reported_leader = self.leader
         self._handlers: dict[MessageKind, Callable[[Message], None]] = {
@@ -191,14 +200,14 @@ class Raft:
         return HardState(self.term, self._vote, self._log.commit)
 
     @property
-    def promised(self) -> int:
+    def promised_ticks(self) -> int:
         """The number of ticks until this node may vote for a new leader."""
-        return self._promised
+        return self._promised_ticks
 
     @property
-    def number(self) -> int:
+    def ready_number(self) -> int:
         """The sequence number of the most recent Ready."""
-        return self._number
+        return self._ready_number
 
     def term_at(self, index: int) -> int | None:
         return self._log.term_at(index)
@@ -237,7 +246,7 @@ class Raft:
         """
         term = self._log.term_at(self.applied)
         if term is None:
-            raise ProtocolBroken(f"entry {self.applied} is applied, but a newer snapshot is being installed")
+            raise RaftInvariantError(f"entry {self.applied} is applied, but a newer snapshot is being installed")
         return SnapshotMeta(self.applied, term, self.configuration)
 
     def reconfigure(self, options: RaftOptions) -> None:
@@ -250,8 +259,8 @@ class Raft:
 
     def campaign(self) -> None:
         """Start an election without waiting for the election timeout."""
-        if self.role is not RaftRole.LEADER and self._may_campaign() and not self._promised:
-            self._seek_pre_votes()
+        if self.role is not RaftRole.LEADER and self._may_campaign() and not self._promised_ticks:
+            self._start_pre_vote()
 
     def set_failed(self, nodes: frozenset[int]) -> None:
         """Step down and campaign as a force leader, excluding `nodes` from the quorum.
@@ -259,7 +268,7 @@ class Raft:
         An empty set or a restart restores the normal quorum.
         """
         self.failed = nodes
-        self._follow(self.term, 0)
+        self._become_follower(self.term, 0)
         self.campaign()
 
     def propose(self, data: bytes, *, is_urgent: bool = True) -> tuple[int, int]:
@@ -269,37 +278,37 @@ class Raft:
         a different term. Unless `is_urgent` is set, followers learn of the commit only with the next append or
         heartbeat.
         """
-        entry = self._lead().propose(data, is_urgent=is_urgent)
+        entry = self._require_leadership().propose(data, is_urgent=is_urgent)
         return entry.term, entry.index
 
     def propose_change(self, change: ConfigurationChange, data: bytes = b"") -> tuple[int, int]:
-        entry = self._lead().propose_change(change, data, self.applied)
+        entry = self._require_leadership().propose_change(change, data, self.applied)
         return entry.term, entry.index
 
     def apply_change(self, change: ConfigurationChange) -> Configuration:
         """Apply a committed membership change. To reject the change instead, skip this call on every node."""
         try:
-            self.configuration = changed(self.configuration, change)
+            self.configuration = apply_configuration_change(self.configuration, change)
         except ValueError as reason:  # the leader validated the change against this same configuration
-            raise ProtocolBroken(f"a committed membership change is invalid: {reason}") from None
-        has_vote = self.node in electors(self._deciders())
+            raise RaftInvariantError(f"a committed membership change is invalid: {reason}") from None
+        has_vote = self.node in all_voters(self._quorum_configuration())
         if self._leadership is not None:
-            self._leadership.adopt(self.configuration)
+            self._leadership.switch_configuration(self.configuration)
             if not has_vote:
                 self._leadership.flush()  # announce the commit so that the remaining voters elect a leader
-                self._follow(self.term, 0)
+                self._become_follower(self.term, 0)
         elif not has_vote and self.role is not RaftRole.FOLLOWER:
-            self._follow(self.term, 0)
+            self._become_follower(self.term, 0)
         return self.configuration
 
     def read_index(self, context: bytes) -> None:
         """Request a linearizable read. `context` is returned later in `Ready.reads` or `Ready.aborted_reads`."""
-        self._lead().read(context)
+        self._require_leadership().read(context)
 
-    def announce(self, index: int) -> None:
+    def announce_commit(self, index: int) -> None:
         """If this node leads, notify the followers as soon as the entries up to `index` are committed."""
         if self._leadership is not None:
-            self._leadership.announce(index)
+            self._leadership.announce_commit(index)
 
     @property
     def may_lease(self) -> bool:
@@ -311,16 +320,16 @@ class Raft:
         return self._leadership is not None and not self._leadership.has_handed_over
 
     @property
-    def is_reading(self) -> bool:
+    def has_read_in_flight(self) -> bool:
         """True if a read batch is in flight, so that new reads must wait for the next batch."""
-        return self._leadership is not None and self._leadership.is_reading
+        return self._leadership is not None and self._leadership.has_read_in_flight
 
     def transfer_leader(self, to: int) -> None:
         """Transfer leadership to node `to`.
 
         Proposals are rejected until the transfer completes or an election timeout passes.
         """
-        self._lead().transfer(to)
+        self._require_leadership().transfer(to)
 
     def report_unreachable(self, node: int) -> None:
         """Report that a message to `node` was lost."""
@@ -342,8 +351,8 @@ class Raft:
         if not fresh:
             return
         before = fresh[0].index - 1
-        if not log.accept(before, log.term_at(before) or 0, fresh):
-            raise ProtocolBroken(f"committed entries begin at {before + 1}, but this log ends at {log.last_index}")
+        if not log.maybe_append(before, log.term_at(before) or 0, fresh):
+            raise RaftInvariantError(f"committed entries begin at {before + 1}, but this log ends at {log.last_index}")
         log.commit_to(fresh[-1].index)
 
     def compact(self, index: int) -> None:
@@ -352,7 +361,7 @@ class Raft:
             raise ValueError(f"entry {index} is not applied yet: the applied index is {self.applied}")
         self._log.compact(index)
 
-    def _lead(self) -> Leadership:
+    def _require_leadership(self) -> Leadership:
         if self._leadership is None:
             raise RaftNotLeader(self.leader)
         return self._leadership
@@ -360,25 +369,25 @@ class Raft:
     # ---- time --------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        if self._promised:
-            self._promised -= 1
+        if self._promised_ticks:
+            self._promised_ticks -= 1
         if self._leadership is not None:
             if not self._leadership.tick():
-                self._report(ElectionStep.QUORUM_LOST)
-                self._follow(self.term, 0)
+                self._emit_election_event(ElectionStep.QUORUM_LOST)
+                self._become_follower(self.term, 0)
             return
         self._elapsed += 1
-        if self._elapsed >= self._timeout and not self._promised:
+        if self._elapsed >= self._timeout and not self._promised_ticks:
             if self._may_campaign():
-                self._seek_pre_votes()
+                self._start_pre_vote()
             else:
                 self._elapsed = 0
                 self.leader = 0
 
     @property
-    def is_impatient(self) -> bool:
+    def times_out_next_tick(self) -> bool:
         """True if the election timeout expires on the next tick."""
-        return self._leadership is None and self._elapsed + 1 >= self._timeout and self._promised <= 1
+        return self._leadership is None and self._elapsed + 1 >= self._timeout and self._promised_ticks <= 1
 
     def resume(self, silence: int) -> None:
         """Resume after a period without ticks. `silence` is the number of ticks since the leader's last message.
@@ -390,9 +399,9 @@ class Raft:
         else:
             self._elapsed = max(self._elapsed, silence)
 
-    def age_promise(self, ticks: int) -> None:
+    def shorten_lease_promise(self, ticks: int) -> None:
         """Shorten the lease promise by `ticks`, which are known to have elapsed without calls to `tick`."""
-        self._promised = max(0, self._promised - ticks)
+        self._promised_ticks = max(0, self._promised_ticks - ticks)
 
     def suspect_leader(self, patience: int) -> None:
         """Treat the leader as dead: accept vote requests from now on, and campaign after `patience` ticks."""
@@ -400,88 +409,88 @@ class Raft:
             self._elapsed = max(self._elapsed, self._options.election_ticks)
             self._timeout = self._elapsed + max(1, patience)
 
-    def _draw_timeout(self) -> None:
+    def _randomise_election_timeout(self) -> None:
         """Pick a random election timeout, which makes split votes unlikely."""
         self._timeout = self._options.election_ticks + self._random_below(self._options.election_ticks)
 
     # ---- roles -------------------------------------------------------------------------------------------------
 
-    def _report(self, step: ElectionStep, message: Message | None = None) -> None:
+    def _emit_election_event(self, step: ElectionStep, message: Message | None = None) -> None:
         if self.on_election is not None:
             state = (self.node, self.role, self.term, self._vote, self._log.last_term, self._log.last_index)
             votes = tuple([granted for voter, granted in self._votes.items() if voter != self.node])
-            lease_ticks = max(self._promised, self._options.election_ticks - self._elapsed)
-            self.on_election(ElectionEvent(step, message, *state, electors(self.configuration), votes, lease_ticks))
+            lease_ticks = max(self._promised_ticks, self._options.election_ticks - self._elapsed)
+            self.on_election(ElectionEvent(step, message, *state, all_voters(self.configuration), votes, lease_ticks))
 
-    def _follow(self, term: int, leader: int) -> None:
+    def _become_follower(self, term: int, leader: int) -> None:
         is_change = term != self.term or self.role is not RaftRole.FOLLOWER
         if term != self.term:
             self.term, self._vote = term, 0
         if self._leadership is not None:
             self._reads += self._leadership.confirmed
-            self._aborted += self._leadership.abandon_reads()
+            self._aborted_reads += self._leadership.unconfirmed_reads()
             self._leadership = None
         self.role, self.is_leader = RaftRole.FOLLOWER, False
         self.leader = leader
         self._elapsed = 0
-        self._draw_timeout()
+        self._randomise_election_timeout()
         if is_change:
-            self._report(ElectionStep.NEW_ROLE)
+            self._emit_election_event(ElectionStep.NEW_ROLE)
 
-    def _deciders(self) -> Configuration:
-        return surviving(self.configuration, self.failed, self.node)
+    def _quorum_configuration(self) -> Configuration:
+        return exclude_failed_voters(self.configuration, self.failed, self.node)
 
     def _may_campaign(self) -> bool:
         """True if this node is a voter with no pending snapshot and no committed but unapplied membership change."""
         return (
-            self.node in electors(self._deciders())
+            self.node in all_voters(self._quorum_configuration())
             and self._snapshot is None
             and self._installing is None
             and not self._log.has_change(self.applied + 1, self._log.commit)
         )
 
-    def _seek_pre_votes(self) -> None:
+    def _start_pre_vote(self) -> None:
         """Start a pre-vote for the next term, without incrementing the current term."""
-        self._report(ElectionStep.STARTED)
+        self._emit_election_event(ElectionStep.STARTED)
         if self.failed:  # a force leader skips the pre-vote, where a rival that cannot win might take precedence
-            self._seek_votes(forced=False)
+            self._start_election(forced=False)
             return
-        self._stand(RaftRole.PRE_CANDIDATE)
-        self._ask_for_votes(MessageKind.PRE_VOTE, self.term + 1, forced=False)
+        self._become_candidate(RaftRole.PRE_CANDIDATE)
+        self._request_votes(MessageKind.PRE_VOTE, self.term + 1, forced=False)
         self._count_vote(self.node, granted=True)
 
-    def _seek_votes(self, *, forced: bool) -> None:
+    def _start_election(self, *, forced: bool) -> None:
         """Start a new term and request votes. This node's own vote counts only once it is durable."""
         self.term += 1
         self._vote = self.node
-        self._own_vote_in = 0
-        self._stand(RaftRole.CANDIDATE)
-        self._ask_for_votes(MessageKind.VOTE, self.term, forced=forced)
+        self._self_vote_ready_number = 0
+        self._become_candidate(RaftRole.CANDIDATE)
+        self._request_votes(MessageKind.VOTE, self.term, forced=forced)
 
-    def _stand(self, role: RaftRole) -> None:
+    def _become_candidate(self, role: RaftRole) -> None:
         self.role = role
         self.leader = 0
         self._votes = {}
         self._elapsed = 0
-        self._draw_timeout()
-        self._report(ElectionStep.NEW_ROLE)
+        self._randomise_election_timeout()
+        self._emit_election_event(ElectionStep.NEW_ROLE)
 
-    def _ask_for_votes(self, kind: MessageKind, term: int, *, forced: bool) -> None:
+    def _request_votes(self, kind: MessageKind, term: int, *, forced: bool) -> None:
         index, log_term = self._log.last_index, self._log.last_term
-        for node in electors(self.configuration):
+        for node in all_voters(self.configuration):
             if node != self.node:
                 self._messages.append(Message(kind, self.node, node, term, index, log_term, forced=forced))
-        if len(electors(self.configuration)) > 1:
-            self._report(ElectionStep.VOTES_REQUESTED)
+        if len(all_voters(self.configuration)) > 1:
+            self._emit_election_event(ElectionStep.VOTES_REQUESTED)
 
     def _count_vote(self, voter: int, *, granted: bool) -> None:
         self._votes.setdefault(voter, granted)
-        outcome = tally(self._deciders(), self._votes)
+        outcome = tally_votes(self._quorum_configuration(), self._votes)
         if outcome is VoteResult.LOST:
-            self._follow(self.term, 0)
+            self._become_follower(self.term, 0)
         elif outcome is VoteResult.WON and self.node in self._votes:
             if self.role is RaftRole.PRE_CANDIDATE:
-                self._seek_votes(forced=False)
+                self._start_election(forced=False)
             else:
                 self._become_leader()
 
@@ -489,11 +498,11 @@ class Raft:
         self.role, self.is_leader = RaftRole.LEADER, True
         self.leader = self.node
         self._elapsed = 0
-        self._leadership = Leadership((self.node, self.term), self._log, self._options, self._messages_out)
-        self._leadership.take_over(self.configuration, self.failed)
-        self._report(ElectionStep.NEW_ROLE)
+        self._leadership = Leadership((self.node, self.term), self._log, self._options, self._queue_message)
+        self._leadership.start_term(self.configuration, self.failed)
+        self._emit_election_event(ElectionStep.NEW_ROLE)
 
-    def _messages_out(self, message: Message) -> None:
+    def _queue_message(self, message: Message) -> None:
         self._messages.append(message)
 
     # ---- messages ----------------------------------------------------------------------------------------------
@@ -503,55 +512,55 @@ class Raft:
         if message.sender in self.failed:
             return
         if message.term > self.term:
-            if not self._meet_newer_term(message):
+            if not self._handle_higher_term(message):
                 return
         elif message.term < self.term:
-            self._answer_older_term(message)
+            self._reject_stale_term(message)
             return
         self._handlers[message.kind](message)
 
-    def _meet_newer_term(self, message: Message) -> bool:
+    def _handle_higher_term(self, message: Message) -> bool:
         """Become a follower in the message's higher term. Return False if the message must be ignored instead.
 
         Pre-vote requests and granted pre-votes leave the term unchanged.
         """
         kind = message.kind
         if kind in (MessageKind.VOTE, MessageKind.PRE_VOTE):
-            if not message.forced and (self._promised or self._has_recent_leader()):
-                self._report(ElectionStep.VOTE_IGNORED, message)
+            if not message.forced and (self._promised_ticks or self._has_recent_leader()):
+                self._emit_election_event(ElectionStep.VOTE_IGNORED, message)
                 return False
             if kind is MessageKind.PRE_VOTE:
                 return True
         elif kind is MessageKind.PRE_VOTE_REPLY and not message.reject:
             return True  # a granted pre-vote carries the proposed term, not the sender's term
-        self._report(ElectionStep.HIGHER_TERM, message)
-        self._follow(message.term, message.sender if kind in _FROM_LEADER else 0)
+        self._emit_election_event(ElectionStep.HIGHER_TERM, message)
+        self._become_follower(message.term, message.sender if kind in _FROM_LEADER else 0)
         return True
 
     def _has_recent_leader(self) -> bool:
         return self.leader != 0 and self._elapsed < self._options.election_ticks
 
-    def _answer_older_term(self, message: Message) -> None:
+    def _reject_stale_term(self, message: Message) -> None:
         """Reject a stale leader or pre-candidate with the current term, which it might otherwise never learn."""
         if message.kind in _FROM_LEADER:
             self._messages.append(Message(MessageKind.APPEND_REPLY, self.node, message.sender, self.term, reject=True))
         elif message.kind is MessageKind.PRE_VOTE:
-            self._report(ElectionStep.VOTE_REJECTED, message)
-            self._refuse_vote(MessageKind.PRE_VOTE_REPLY, message.sender)
+            self._emit_election_event(ElectionStep.VOTE_REJECTED, message)
+            self._reject_vote(MessageKind.PRE_VOTE_REPLY, message.sender)
 
     def _on_vote_request(self, message: Message) -> None:
-        if self._promised and not message.forced:
-            self._report(ElectionStep.VOTE_IGNORED, message)
+        if self._promised_ticks and not message.forced:
+            self._emit_election_event(ElectionStep.VOTE_IGNORED, message)
             return
         is_real = message.kind is MessageKind.VOTE
         is_free = self._vote == message.sender or (self._vote == 0 and self.leader == 0)
         if not is_real:
-            is_free = (is_free or message.term > self.term) and not self._goes_before(message)
+            is_free = (is_free or message.term > self.term) and not self._wins_pre_vote_tie(message)
         is_granted = is_free and self._log.is_up_to_date(message.index, message.log_term)
         kind = MessageKind.VOTE_REPLY if is_real else MessageKind.PRE_VOTE_REPLY
-        self._report(ElectionStep.VOTE_CAST if is_granted else ElectionStep.VOTE_REJECTED, message)
+        self._emit_election_event(ElectionStep.VOTE_CAST if is_granted else ElectionStep.VOTE_REJECTED, message)
         if not is_granted:
-            self._refuse_vote(kind, message.sender)
+            self._reject_vote(kind, message.sender)
         elif not is_real:
             self._messages.append(Message(kind, self.node, message.sender, message.term))
         else:
@@ -559,7 +568,7 @@ class Raft:
             self._elapsed = 0
             self._deferred.append(Message(kind, self.node, message.sender, self.term))
 
-    def _goes_before(self, rival: Message) -> bool:
+    def _wins_pre_vote_tie(self, rival: Message) -> bool:
         """True if this node takes precedence over a rival that started a pre-vote at the same time.
 
         If both became candidates, they would split the vote, so the higher node ID wins when the logs are equal. This
@@ -569,15 +578,15 @@ class Raft:
         is_equal = (rival.index, rival.log_term) == (self._log.last_index, self._log.last_term)
         return is_fresh and is_equal and self.node > rival.sender
 
-    def _refuse_vote(self, kind: MessageKind, candidate: int) -> None:
-        """Send a vote rejection that carries this node's commit index (see `_learn_commit`)."""
+    def _reject_vote(self, kind: MessageKind, candidate: int) -> None:
+        """Send a vote rejection that carries this node's commit index (see `_commit_from_vote_rejection`)."""
         commit = self._log.commit
         log_term = self._log.term_at(commit) or 0
         self._messages.append(
             Message(kind, self.node, candidate, self.term, log_term=log_term, commit=commit, reject=True)
         )
 
-    def _learn_commit(self, message: Message) -> None:
+    def _commit_from_vote_rejection(self, message: Message) -> None:
         """Adopt the commit index from a vote rejection, if the local log contains that entry.
 
         Without this, a group can get stuck after a membership change. Suppose that the leader removes itself and
@@ -589,11 +598,11 @@ class Raft:
         if message.commit > log.commit and message.log_term and log.term_at(message.commit) == message.log_term:
             log.commit_to(message.commit)
             if self.role is not RaftRole.FOLLOWER and not self._may_campaign():
-                self._follow(self.term, 0)
+                self._become_follower(self.term, 0)
 
     def _on_vote_reply(self, message: Message) -> None:
         if message.reject and self._leadership is None:
-            self._learn_commit(message)
+            self._commit_from_vote_rejection(message)
         if message.kind is MessageKind.VOTE_REPLY:
             if self.role is RaftRole.CANDIDATE:
                 self._count_reply(message)
@@ -602,14 +611,14 @@ class Raft:
 
     def _count_reply(self, reply: Message) -> None:
         granted = self._votes.setdefault(reply.sender, not reply.reject)
-        self._report(ElectionStep.VOTE_RECEIVED, reply)
+        self._emit_election_event(ElectionStep.VOTE_RECEIVED, reply)
         self._count_vote(reply.sender, granted=granted)
 
     def _on_leader_contact(self, leader: int) -> None:
         if self.is_leader or self.leader not in (0, leader):
-            raise ProtocolBroken(f"term {self.term} has two leaders: {self.leader} and {leader}")
+            raise RaftInvariantError(f"term {self.term} has two leaders: {self.leader} and {leader}")
         if self.leader != leader or self.role is not RaftRole.FOLLOWER:
-            self._follow(self.term, leader)
+            self._become_follower(self.term, leader)
         self._elapsed = 0
 
     def _on_append(self, message: Message) -> None:
@@ -617,12 +626,12 @@ class Raft:
         log = self._log
         if message.index < log.commit:  # entries up to `commit` always match, and may have been compacted
             self._acknowledge(message.sender, log.commit)
-        elif log.accept(message.index, message.log_term, message.entries):
+        elif log.maybe_append(message.index, message.log_term, message.entries):
             last = message.index + len(message.entries)
             log.commit_to(min(message.commit, last))
             self._acknowledge(message.sender, last)
         else:
-            hint_index, hint_term = log.last_not_after(message.index, message.log_term)
+            hint_index, hint_term = log.find_conflict_by_term(message.index, message.log_term)
             self._messages.append(
                 Message(
                     MessageKind.APPEND_REPLY,
@@ -643,7 +652,7 @@ class Raft:
         self._on_leader_contact(message.sender)
         self._log.commit_to(message.commit)
         if message.context:
-            self._promised = self._options.promise_ticks
+            self._promised_ticks = self._options.promise_ticks
         self._messages.append(
             Message(MessageKind.HEARTBEAT_REPLY, self.node, message.sender, self.term, context=message.context)
         )
@@ -663,14 +672,14 @@ class Raft:
             log.restore(meta.index, meta.term)
             self.configuration = meta.configuration
             self._snapshot = meta
-            self._given = meta.index
+            self._delivered_index = meta.index
         self._acknowledge(message.sender, meta.index)
 
     def _on_timeout_now(self, message: Message) -> None:
         if self.role is RaftRole.FOLLOWER and self._may_campaign():
-            self._report(ElectionStep.HANDED_OVER, message)
-            self._report(ElectionStep.STARTED)
-            self._seek_votes(forced=True)
+            self._emit_election_event(ElectionStep.HANDED_OVER, message)
+            self._emit_election_event(ElectionStep.STARTED)
+            self._start_election(forced=True)
 
     def _on_append_reply(self, message: Message) -> None:
         if self._leadership is not None:
@@ -687,7 +696,7 @@ class Raft:
 
         As long as this is called once per heartbeat interval, `tick` sends no heartbeats of its own.
         """
-        return self._lead().take_heartbeats()
+        return self._require_leadership().take_heartbeats()
 
     def accept_heartbeat(self, message: Message, *, promises: bool) -> bool:
         """Process a plain heartbeat from the current leader, leaving the response to the caller.
@@ -700,17 +709,17 @@ class Raft:
         self._elapsed = 0
         self._log.commit_to(message.commit)
         if promises:
-            self._promised = self._options.promise_ticks
+            self._promised_ticks = self._options.promise_ticks
         return True
 
     def on_heartbeat_accepted(self, node: int) -> None:
         """Record that `node` has acknowledged a batched heartbeat from this leader in the current term."""
-        self._lead().on_heartbeat_reply(node)
+        self._require_leadership().on_heartbeat_reply(node)
 
     @property
-    def knows_commit(self) -> bool:
+    def has_committed_in_term(self) -> bool:
         """True if this node is the leader and has committed an entry in its current term."""
-        return self._leadership is not None and self._leadership.knows_commit()
+        return self._leadership is not None and self._leadership.has_committed_in_term()
 
     # ---- the Ready interface -----------------------------------------------------------------------------------
 
@@ -720,21 +729,21 @@ class Raft:
         return bool(
             self._messages
             or self._deferred
-            or (self._given < log.commit and self._given < log.stable)
+            or (self._delivered_index < log.commit and self._delivered_index < log.stable)
             or log.unsaved <= log.last_index
             or self._snapshot is not None
-            or (self._leadership is not None and self._leadership.has_due())
+            or (self._leadership is not None and self._leadership.has_pending_work())
             or self._reads
-            or self._aborted
+            or self._aborted_reads
             or self._reported_leader != self.leader
             or self._reported_role is not self.role
-            or self._written.term != self.term
-            or self._written.vote != self._vote
+            or self._written_hard_state.term != self.term
+            or self._written_hard_state.vote != self._vote
         )
 
     def ready(self) -> Ready:
         """Return all pending work. May be called again before the previous Ready is durable or applied."""
-        self._number += 1
+        self._ready_number += 1
         if self._leadership is not None:
             self._leadership.flush()
             self._reads += self._leadership.confirmed
@@ -743,33 +752,37 @@ class Raft:
         entries = self._log.take_unsaved()
         hard_state = self._hard_state_to_write(writes_anyway=bool(entries) or snapshot is not None)
         if hard_state is not None or entries or snapshot is not None:
-            self._log.mark(self._number)
+            self._log.record_write_batch(self._ready_number)
         if snapshot is not None:
-            self._installing = (self._number, snapshot.index)
-        if not self.leader and self.role is RaftRole.CANDIDATE and not self._own_vote_in:
-            self._own_vote_in = self._number
-        if self._deferred and not self._log.awaits_disk:  # no write is in flight, so there is no need to defer
+            self._installing = (self._ready_number, snapshot.index)
+        if not self.leader and self.role is RaftRole.CANDIDATE and not self._self_vote_ready_number:
+            self._self_vote_ready_number = self._ready_number
+        if self._deferred and not self._log.has_pending_writes:  # no write is in flight, so there is no need to defer
             self._messages += self._deferred
             self._deferred = []
         self._reported_role, self._reported_leader = self.role, self.leader
-        return self._take(hard_state, snapshot, entries)
+        return self._build_ready(hard_state, snapshot, entries)
 
-    def _may_give(self) -> int:
+    def _max_applicable_index(self) -> int:
         """Return the highest index that may be applied, which must be both committed and persisted locally.
 
         This ensures that a node's applied state is never ahead of its log after a restart.
         """
         return min(self._log.commit, self._log.stable)
 
-    def _take(
+    def _build_ready(
         self, hard_state: HardState | None, snapshot: SnapshotMeta | None, entries: tuple[LogEntry, ...]
     ) -> Ready:
         log = self._log
-        end = self._may_give()
-        committed = log.slice(self._given + 1, end, self._options.max_committed_bytes) if self._given < end else ()
-        self._given += len(committed)
+        end = self._max_applicable_index()
+        committed = (
+            log.slice(self._delivered_index + 1, end, self._options.max_committed_bytes)
+            if self._delivered_index < end
+            else ()
+        )
+        self._delivered_index += len(committed)
         ready = Ready(
-            self._number,
+            self._ready_number,
             hard_state,
             snapshot,
             entries,
@@ -777,23 +790,23 @@ class Raft:
             tuple(self._deferred),
             committed,
             tuple(self._reads),
-            tuple(self._aborted),
+            tuple(self._aborted_reads),
             self.leader,
             self.role,
         )
-        self._messages, self._deferred, self._reads, self._aborted = [], [], [], []
+        self._messages, self._deferred, self._reads, self._aborted_reads = [], [], [], []
         return ready
 
     def _hard_state_to_write(self, *, writes_anyway: bool) -> HardState | None:
-        written, commit = self._written, self._log.commit
+        written, commit = self._written_hard_state, self._log.commit
         if (
             written.term == self.term
             and written.vote == self._vote
             and not (writes_anyway and written.commit != commit)
         ):
             return None
-        self._written = HardState(self.term, self._vote, commit)
-        return self._written
+        self._written_hard_state = HardState(self.term, self._vote, commit)
+        return self._written_hard_state
 
     def persisted(self, number: int) -> None:
         """Record that the writes of every Ready up to `number` are durable."""
@@ -803,11 +816,13 @@ class Raft:
             self._installing = None
         if self._leadership is not None:
             self._leadership.on_persisted()
-        elif not self.leader and self.role is RaftRole.CANDIDATE and 0 < self._own_vote_in <= number:
+        elif not self.leader and self.role is RaftRole.CANDIDATE and 0 < self._self_vote_ready_number <= number:
             self._count_vote(self.node, granted=True)
 
     def applied_to(self, index: int) -> None:
         """Record that every committed entry up to `index` has been applied."""
-        if index > self._given:
-            raise ValueError(f"entry {index} has not been delivered in a Ready: the last delivered is {self._given}")
+        if index > self._delivered_index:
+            raise ValueError(
+                f"entry {index} has not been delivered in a Ready: the last delivered is {self._delivered_index}"
+            )
         self.applied = max(self.applied, index)

@@ -39,7 +39,7 @@ class ElectionEvent(Struct, frozen=True):
     lease_ticks: int  # ticks until the node stops ignoring vote requests
 
     @property
-    def others(self) -> list[int]:
+    def other_voters(self) -> list[int]:
         return sorted(self.electors - {self.node})
 
     @property

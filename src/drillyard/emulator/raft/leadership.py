@@ -26,7 +26,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from drillyard.emulator.raft.configuration import agreed, changed, electors, has_quorum, members, surviving
+from drillyard.emulator.raft.configuration import (
+    all_voters,
+    apply_configuration_change,
+    exclude_failed_voters,
+    has_quorum,
+    members,
+    quorum_value,
+)
 from drillyard.emulator.raft.log import EntryLog
 from drillyard.emulator.raft.progress import Progress, ProgressState
 from drillyard.emulator.raft.types import (
@@ -48,20 +55,20 @@ class Leadership:
         "_batch",
         "_change_index",
         "_configuration",
-        "_deciders",
-        "_due",
         "_failed",
         "_heartbeat_elapsed",
         "_log",
+        "_needs_flush",
         "_node",
         "_options",
+        "_quorum_configuration",
         "_quorum_elapsed",
         "_read_batch",
         "_send",
         "_term",
         "_transfer_elapsed",
-        "_urgent",
-        "_waiting",
+        "_urgent_index",
+        "_waiting_reads",
         "confirmed",
         "has_handed_over",
         "progress",
@@ -75,27 +82,27 @@ class Leadership:
         self._log = log
         self._options = options
         self._send = send
-        self._configuration = self._deciders = Configuration()
+        self._configuration = self._quorum_configuration = Configuration()
         self._failed: frozenset[int] = frozenset()
         self.progress: dict[int, Progress] = {}
         self.transferee = 0
         self.has_handed_over = False  # TIMEOUT_NOW was sent, so its recipient may campaign at any time
         self.confirmed: list[ReadState] = []  # reads that may be served; drained by `Raft.ready`
-        self._waiting: list[bytes] = []  # reads that are waiting for the next batch
+        self._waiting_reads: list[bytes] = []  # reads that are waiting for the next batch
         self._batch: tuple[int, list[bytes]] | None = None  # the read batch in flight: (read index, contexts)
         self._read_batch = 0  # the number of the latest batch
         self._change_index = log.last_index  # last entry that may be a membership change
-        self._urgent = log.last_index  # commits up to this index are announced to followers immediately
+        self._urgent_index = log.last_index  # commits up to this index are announced to followers immediately
         self._heartbeat_elapsed = self._quorum_elapsed = self._transfer_elapsed = 0
-        self._due = True
+        self._needs_flush = True
 
     def reconfigure(self, options: RaftOptions) -> None:
         self._options = options
 
-    def take_over(self, configuration: Configuration, failed: frozenset[int]) -> None:
+    def start_term(self, configuration: Configuration, failed: frozenset[int]) -> None:
         """Start the term by appending an empty entry, which allows entries from earlier terms to be committed."""
         self._failed = failed
-        self._adopt(configuration)
+        self._set_configuration(configuration)
         self._append(b"", None)
 
     # ---- proposals ---------------------------------------------------------------------------------------------
@@ -115,7 +122,7 @@ class Leadership:
         if self._change_index > applied:
             raise ProposalDropped(f"entry {self._change_index} may change the membership and is not applied yet")
         try:
-            changed(self._configuration, change)
+            apply_configuration_change(self._configuration, change)
         except ValueError as reason:
             raise ProposalDropped(str(reason)) from None
         entry = self._append(data, change)
@@ -126,36 +133,36 @@ class Leadership:
         entry = LogEntry(self._term, self._log.last_index + 1, data, change)
         self._log.append(entry)
         if is_urgent:
-            self._urgent = entry.index
-        self._due = True
+            self._urgent_index = entry.index
+        self._needs_flush = True
         return entry
 
     # ---- replication -------------------------------------------------------------------------------------------
 
-    def has_due(self) -> bool:
-        return self._due or bool(self.confirmed or (self._waiting and self._may_open_batch()))
+    def has_pending_work(self) -> bool:
+        return self._needs_flush or bool(self.confirmed or (self._waiting_reads and self._can_start_read_batch()))
 
     def flush(self) -> None:
         """Send pending appends and start the next read batch."""
-        if self._due:
-            self._due = False
+        if self._needs_flush:
+            self._needs_flush = False
             for progress in self.progress.values():
                 if progress.node != self._node:
-                    self._bring_up_to_date(progress)
-        if self._waiting:
-            self._open_batch()
+                    self._maybe_send_append(progress)
+        if self._waiting_reads:
+            self._start_read_batch()
 
-    def _bring_up_to_date(self, progress: Progress) -> None:
+    def _maybe_send_append(self, progress: Progress) -> None:
         """Send the follower at most one append, so that a large backlog does not monopolise this node."""
         last = self._log.last_index
         if progress.may_send() and (progress.next <= last or self._must_send_commit(progress)):
             self._send_append(progress)
             if progress.next <= last and progress.may_send():
-                self._due = True
+                self._needs_flush = True
 
     def _must_send_commit(self, progress: Progress) -> bool:
         """True if the follower needs the new commit index even if there are no entries to send."""
-        return progress.sent_commit < self._urgent and progress.sent_commit < self._log.commit
+        return progress.sent_commit < self._urgent_index and progress.sent_commit < self._log.commit
 
     def _send_append(self, progress: Progress) -> None:
         """Send the entries from `progress.next` onwards, or a snapshot if they have been compacted.
@@ -174,7 +181,7 @@ class Leadership:
         self._send(
             Message(MessageKind.APPEND, self._node, progress.node, self._term, before, before_term, log.commit, entries)
         )
-        progress.sent(before + len(entries), log.commit)
+        progress.record_sent(before + len(entries), log.commit)
 
     def _send_snapshot(self, progress: Progress) -> None:
         progress.begin_snapshot(self._log.first_index - 1)
@@ -183,10 +190,10 @@ class Leadership:
         else:
             progress.end_snapshot(ok=False)  # the follower may be down; retry when it responds to a heartbeat
 
-    def announce(self, index: int) -> None:
+    def announce_commit(self, index: int) -> None:
         """Notify the followers as soon as the entries up to `index` are committed."""
-        self._urgent = max(self._urgent, index)
-        self._due = True
+        self._urgent_index = max(self._urgent_index, index)
+        self._needs_flush = True
 
     def on_append_reply(self, message: Message) -> None:
         progress = self.progress.get(message.sender)
@@ -196,8 +203,8 @@ class Leadership:
         if message.reject:
             hint = message.hint_index
             if message.hint_term:
-                hint, _ = self._log.last_not_after(hint, message.hint_term)
-            if progress.refuse(message.index, hint):
+                hint, _ = self._log.find_conflict_by_term(hint, message.hint_term)
+            if progress.record_rejection(message.index, hint):
                 self._send_append(progress)
             return
         if not progress.acknowledge(message.index, self._log.first_index):
@@ -205,9 +212,9 @@ class Leadership:
         if progress.match > self._log.commit:
             self._advance_commit()
         if progress.next <= self._log.last_index or self._must_send_commit(progress):
-            self._due = True
+            self._needs_flush = True
         if progress.node == self.transferee:
-            self._hand_over(progress)
+            self._maybe_send_timeout_now(progress)
 
     def on_persisted(self) -> None:
         """Count the leader's newly persisted entries towards the quorum."""
@@ -223,16 +230,16 @@ class Leadership:
         Return True if the commit index advanced.
         """
         progress = self.progress
-        reached = agreed(self._deciders, lambda node: progress[node].match)
+        reached = quorum_value(self._quorum_configuration, lambda node: progress[node].match)
         if reached <= self._log.commit or self._log.term_at(reached) != self._term:
             return False
-        self._due = self._due or self._log.commit < self._urgent
+        self._needs_flush = self._needs_flush or self._log.commit < self._urgent_index
         self._log.commit_to(reached)
         return True
 
     def report_unreachable(self, node: int) -> None:
         if node in self.progress:
-            self.progress[node].lose()
+            self.progress[node].record_message_loss()
 
     def report_snapshot(self, node: int, ok: bool) -> None:
         if node in self.progress:
@@ -253,7 +260,7 @@ class Leadership:
             self.transferee = 0
         if self._quorum_elapsed >= self._options.election_ticks:
             self._quorum_elapsed = 0
-            if not self._reaches_quorum():
+            if not self._check_quorum():
                 return False
         if self._heartbeat_elapsed >= self._options.heartbeat_ticks:
             for heartbeat in self.take_heartbeats():
@@ -267,15 +274,15 @@ class Leadership:
         heartbeats = []
         for node, progress in self.progress.items():
             if node != self._node:
-                progress.answered = not progress.has_unanswered()
-                heartbeats.append(self._heartbeat(node))
+                progress.answered = not progress.has_unacknowledged_entries()
+                heartbeats.append(self._build_heartbeat(node))
         return heartbeats
 
     @property
     def is_settled(self) -> bool:
         """True if no read, transfer or append is pending and an entry from this term has been committed."""
-        nothing = not (self.transferee or self._waiting or self._batch or self.confirmed or self._due)
-        return nothing and self.knows_commit()
+        nothing = not (self.transferee or self._waiting_reads or self._batch or self.confirmed or self._needs_flush)
+        return nothing and self.has_committed_in_term()
 
     def resume(self) -> None:
         """Resume after a period without ticks: send heartbeats and give followers a full timeout to respond."""
@@ -284,19 +291,19 @@ class Leadership:
             progress.recent_active = True
             self._send_heartbeat(node)
 
-    def _reaches_quorum(self) -> bool:
+    def _check_quorum(self) -> bool:
         active = {self._node}
         for node, progress in self.progress.items():
             if progress.recent_active:
                 active.add(node)
             progress.recent_active = False
-        return has_quorum(self._deciders, active)
+        return has_quorum(self._quorum_configuration, active)
 
     def _send_heartbeat(self, node: int) -> None:
         if node != self._node:
-            self._send(self._heartbeat(node))
+            self._send(self._build_heartbeat(node))
 
-    def _heartbeat(self, node: int) -> Message:
+    def _build_heartbeat(self, node: int) -> Message:
         """Build a heartbeat for `node`.
 
         Every heartbeat carries the number of the read batch in flight, so a lost heartbeat needs no separate retry.
@@ -318,38 +325,42 @@ class Leadership:
             progress.probe_sent = False
             if progress.match < self._log.last_index or progress.sent_commit < self._log.commit:
                 self._send_append(progress)
-        elif not progress.answered and progress.state is ProgressState.REPLICATE and progress.has_unanswered():
+        elif (
+            not progress.answered
+            and progress.state is ProgressState.REPLICATE
+            and progress.has_unacknowledged_entries()
+        ):
             progress.answered = True  # retry at most once per heartbeat
             self._send_append(progress)  # appends are unacknowledged, so check whether any were lost
 
     # ---- reads -------------------------------------------------------------------------------------------------
 
     def read(self, context: bytes) -> None:
-        self._waiting.append(context)
+        self._waiting_reads.append(context)
 
     @property
-    def is_reading(self) -> bool:
+    def has_read_in_flight(self) -> bool:
         return self._batch is not None
 
-    def abandon_reads(self) -> list[bytes]:
+    def unconfirmed_reads(self) -> list[bytes]:
         """Return the contexts of all reads that have not been confirmed."""
-        return (self._batch[1] if self._batch else []) + self._waiting
+        return (self._batch[1] if self._batch else []) + self._waiting_reads
 
-    def knows_commit(self) -> bool:
+    def has_committed_in_term(self) -> bool:
         return self._log.term_at(self._log.commit) == self._term
 
-    def _may_open_batch(self) -> bool:
-        return bool(self._waiting) and self._batch is None and self.knows_commit()
+    def _can_start_read_batch(self) -> bool:
+        return bool(self._waiting_reads) and self._batch is None and self.has_committed_in_term()
 
-    def _open_batch(self) -> None:
-        if not self._may_open_batch():
+    def _start_read_batch(self) -> None:
+        if not self._can_start_read_batch():
             return
         self._read_batch += 1
-        self._batch = self._log.commit, self._waiting
-        self._waiting = []
+        self._batch = self._log.commit, self._waiting_reads
+        self._waiting_reads = []
         if self._node in self.progress:  # false once the leader has applied its own removal
             self.progress[self._node].acknowledged_reads = self._read_batch
-        for node in electors(self._configuration):
+        for node in all_voters(self._configuration):
             self._send_heartbeat(node)
         self._confirm_reads()
 
@@ -357,7 +368,7 @@ class Leadership:
         progress = self.progress
         if self._batch is None:
             return
-        if agreed(self._configuration, lambda node: progress[node].acknowledged_reads) >= self._read_batch:
+        if quorum_value(self._configuration, lambda node: progress[node].acknowledged_reads) >= self._read_batch:
             (index, contexts), self._batch = self._batch, None
             self.confirmed.extend(ReadState(context, index) for context in contexts)
 
@@ -365,7 +376,7 @@ class Leadership:
 
     def transfer(self, to: int) -> None:
         """Transfer leadership to node `to`: bring its log up to date, then send it TIMEOUT_NOW."""
-        if to not in electors(self._configuration):
+        if to not in all_voters(self._configuration):
             raise ProposalDropped(f"{to} has no vote: leadership cannot be transferred to it")
         if to == self._node:
             self.transferee = 0
@@ -373,29 +384,29 @@ class Leadership:
         if to != self.transferee:
             self.transferee = to
             self._transfer_elapsed = 0
-            self._hand_over(self.progress[to])
+            self._maybe_send_timeout_now(self.progress[to])
 
-    def _hand_over(self, progress: Progress) -> None:
+    def _maybe_send_timeout_now(self, progress: Progress) -> None:
         if progress.match == self._log.last_index:
             self.has_handed_over = True
             self._send(Message(MessageKind.TIMEOUT_NOW, self._node, progress.node, self._term))
         elif progress.may_send():
-            self._due = True
+            self._needs_flush = True
 
     # ---- membership --------------------------------------------------------------------------------------------
 
-    def adopt(self, configuration: Configuration) -> None:
+    def switch_configuration(self, configuration: Configuration) -> None:
         """Switch to a new configuration, then recheck commits and reads because the quorum may have shrunk."""
-        self._adopt(configuration)
-        if self.transferee not in electors(configuration):
+        self._set_configuration(configuration)
+        if self.transferee not in all_voters(configuration):
             self.transferee = 0
-        self._due = True
+        self._needs_flush = True
         self._advance_commit()
         self._confirm_reads()
 
-    def _adopt(self, configuration: Configuration) -> None:
+    def _set_configuration(self, configuration: Configuration) -> None:
         self._configuration = configuration
-        self._deciders = surviving(configuration, self._failed, self._node)
+        self._quorum_configuration = exclude_failed_voters(configuration, self._failed, self._node)
         staying = members(configuration)
         for node in [node for node in self.progress if node not in staying]:
             if self.progress[node].may_send() and node != self._node:

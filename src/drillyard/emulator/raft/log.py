@@ -14,7 +14,7 @@ The rest of the package relies on these invariants:
 - Terms never decrease along the log, so binary search can find the point where two logs diverge.
 - If two logs hold an entry with the same index and term, they are identical up to that entry (log matching). An append
   therefore carries the index and term of the preceding entry, and is rejected unless they match.
-- A committed entry is never overwritten. An attempt to do so raises `ProtocolBroken`.
+- A committed entry is never overwritten. An attempt to do so raises `RaftInvariantError`.
 
 Writes are asynchronous. Several batches may be in flight, and a later batch may overwrite entries from an earlier one.
 The log records the last index that each batch makes durable. Overwriting entries lowers this index for the earlier
@@ -27,49 +27,61 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
 
-from drillyard.emulator.raft.types import LogEntry, ProtocolBroken
+from drillyard.emulator.raft.types import LogEntry, RaftInvariantError
 
 ENTRY_OVERHEAD_BYTES = 64  # estimated object and encoding overhead per entry, counted towards size limits
 
 
-def size_of(entry: LogEntry) -> int:
+def entry_size(entry: LogEntry) -> int:
     return len(entry.data) + ENTRY_OVERHEAD_BYTES
 
 
 class EntryLog:
     """The uncompacted part of a Raft log. All indices are absolute log indices."""
 
-    __slots__ = ("_before", "_before_term", "_entries", "_marks", "bytes", "commit", "last_index", "stable", "unsaved")
+    __slots__ = (
+        "_compacted_index",
+        "_compacted_term",
+        "_entries",
+        "_pending_writes",
+        "bytes",
+        "commit",
+        "last_index",
+        "stable",
+        "unsaved",
+    )
 
     def __init__(self, before: int, before_term: int, entries: Sequence[LogEntry], commit: int) -> None:
-        self._before = before  # the last compacted index, and its term
-        self._before_term = before_term
+        self._compacted_index = before  # the last compacted index, and its term
+        self._compacted_term = before_term
         self._entries: list[LogEntry] = list(entries)
-        self._marks: deque[list[int]] = deque()  # in-flight writes, as [batch number, last index in the batch]
-        self.bytes = sum(map(size_of, self._entries))
+        self._pending_writes: deque[list[int]] = deque()  # in-flight writes, as [batch number, last index in the batch]
+        self.bytes = sum(map(entry_size, self._entries))
         self.commit = commit
         self.last_index = before + len(self._entries)
         self.stable = self.last_index
         self.unsaved = self.last_index + 1
         if commit < before or commit > self.last_index:
-            raise ProtocolBroken(f"the log spans {before}..{self.last_index}, yet {commit} is known to be committed")
+            raise RaftInvariantError(
+                f"the log spans {before}..{self.last_index}, yet {commit} is known to be committed"
+            )
 
     # ---- reading -----------------------------------------------------------------------------------------------
 
     @property
     def first_index(self) -> int:
-        return self._before + 1
+        return self._compacted_index + 1
 
     @property
     def last_term(self) -> int:
-        return self._entries[-1].term if self._entries else self._before_term
+        return self._entries[-1].term if self._entries else self._compacted_term
 
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry at `index`, or None if the entry is compacted or beyond the end of the log."""
-        place = index - self._before - 1
+        place = index - self._compacted_index - 1
         if 0 <= place < len(self._entries):
             return self._entries[place].term
-        return self._before_term if place == -1 else None
+        return self._compacted_term if place == -1 else None
 
     def is_up_to_date(self, index: int, term: int) -> bool:
         """True if a log that ends with (`index`, `term`) is at least as up to date as this log.
@@ -79,24 +91,24 @@ class EntryLog:
         """
         return (term, index) >= (self.last_term, self.last_index)
 
-    def last_not_after(self, index: int, term: int) -> tuple[int, int]:
+    def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
         """Return (index, term) of the last entry at or before `index` whose term is at most `term`.
 
         A follower sends the result as a hint when it rejects an append, and the leader repeats the search in its own
         log. Each round trip then skips whole terms instead of a single entry. The returned term is 0 if it is no
         longer known.
         """
-        end = min(index, self.last_index) - self._before
+        end = min(index, self.last_index) - self._compacted_index
         if end < 0:
             return index, 0
         place = bisect_right(self._entries, term, 0, end, key=_term_of)
         if place:
-            return self._before + place, self._entries[place - 1].term
-        return self._before, self._before_term if self._before_term <= term else 0
+            return self._compacted_index + place, self._entries[place - 1].term
+        return self._compacted_index, self._compacted_term if self._compacted_term <= term else 0
 
     def slice(self, start: int, end: int, max_bytes: int) -> tuple[LogEntry, ...]:
         """Return the entries from `start` to `end` inclusive, up to `max_bytes`. The first entry may exceed that."""
-        first, stop = start - self._before - 1, end - self._before
+        first, stop = start - self._compacted_index - 1, end - self._compacted_index
         if first >= stop:
             return ()
         entries = self._entries
@@ -110,7 +122,10 @@ class EntryLog:
 
     def has_change(self, start: int, end: int) -> bool:
         """True if the entries from `start` to `end` inclusive contain a membership change."""
-        return any(entry.change is not None for entry in self._entries[start - self._before - 1 : end - self._before])
+        return any(
+            entry.change is not None
+            for entry in self._entries[start - self._compacted_index - 1 : end - self._compacted_index]
+        )
 
     # ---- appending ---------------------------------------------------------------------------------------------
 
@@ -120,7 +135,7 @@ class EntryLog:
         self.last_index += 1
         self.bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
 
-    def accept(self, index: int, term: int, entries: tuple[LogEntry, ...]) -> bool:
+    def maybe_append(self, index: int, term: int, entries: tuple[LogEntry, ...]) -> bool:
         """Append the leader's `entries` after entry (`index`, `term`). Return False if this log lacks that entry.
 
         The log is truncated only on a conflict. A delayed or duplicated message may end before the log does, and
@@ -135,7 +150,7 @@ class EntryLog:
                 fresh += 1
             entries = entries[fresh:]
             if entries and entries[0].index <= last:
-                self._cut_from(entries[0].index)
+                self._truncate_from(entries[0].index)
         self._entries.extend(entries)
         self.last_index += len(entries)
         for entry in entries:
@@ -147,15 +162,17 @@ class EntryLog:
         if index <= self.commit:
             return False
         if index > self.last_index:
-            raise ProtocolBroken(f"entry {index} is committed, but this log ends at {self.last_index}: data was lost")
+            raise RaftInvariantError(
+                f"entry {index} is committed, but this log ends at {self.last_index}: data was lost"
+            )
         self.commit = index
         return True
 
-    def _cut_from(self, index: int) -> None:
+    def _truncate_from(self, index: int) -> None:
         if index <= self.commit:
-            raise ProtocolBroken(f"cannot overwrite entry {index}: entry {self.commit} is committed")
-        place = index - self._before - 1
-        self.bytes -= sum(map(size_of, self._entries[place:]))
+            raise RaftInvariantError(f"cannot overwrite entry {index}: entry {self.commit} is committed")
+        place = index - self._compacted_index - 1
+        self.bytes -= sum(map(entry_size, self._entries[place:]))
         del self._entries[place:]
         self.last_index = index - 1
         self._mark_unpersisted_from(index)
@@ -164,35 +181,35 @@ class EntryLog:
     # ---- persistence -------------------------------------------------------------------------------------------
 
     @property
-    def awaits_disk(self) -> bool:
+    def has_pending_writes(self) -> bool:
         """True if a write batch is still in flight."""
-        return bool(self._marks)
+        return bool(self._pending_writes)
 
     def take_unsaved(self) -> tuple[LogEntry, ...]:
         """Return the entries that have not been passed to the I/O layer yet, and advance `unsaved` past them."""
-        place = self.unsaved - self._before - 1
+        place = self.unsaved - self._compacted_index - 1
         self.unsaved = self.last_index + 1
         return tuple(self._entries[place:]) if place < len(self._entries) else ()
 
-    def mark(self, number: int) -> None:
+    def record_write_batch(self, number: int) -> None:
         """Record that all entries taken so far will be durable once write batch `number` is durable."""
-        self._marks.append([number, self.unsaved - 1])
+        self._pending_writes.append([number, self.unsaved - 1])
 
     def persisted(self, number: int) -> None:
         """Record that every write batch up to `number` is durable."""
-        while self._marks and self._marks[0][0] <= number:
-            self.stable = max(self.stable, self._marks.popleft()[1])
+        while self._pending_writes and self._pending_writes[0][0] <= number:
+            self.stable = max(self.stable, self._pending_writes.popleft()[1])
 
     def _mark_unpersisted_from(self, index: int) -> None:
         self.stable = min(self.stable, index - 1)
-        for mark in self._marks:
+        for mark in self._pending_writes:
             mark[1] = min(mark[1], index - 1)
 
     # ---- snapshots ---------------------------------------------------------------------------------------------
 
     def restore(self, index: int, term: int) -> None:
         """Reset the log to a snapshot at (`index`, `term`). The next write batch makes the snapshot durable."""
-        self._before, self._before_term = index, term
+        self._compacted_index, self._compacted_term = index, term
         self._entries = []
         self.last_index = index
         self.bytes = 0
@@ -202,13 +219,13 @@ class EntryLog:
 
     def compact(self, index: int) -> None:
         """Discard the entries up to and including `index`."""
-        if index <= self._before:
+        if index <= self._compacted_index:
             return
-        place = index - self._before
+        place = index - self._compacted_index
         term = self._entries[place - 1].term
-        self.bytes -= sum(map(size_of, self._entries[:place]))
+        self.bytes -= sum(map(entry_size, self._entries[:place]))
         del self._entries[:place]
-        self._before, self._before_term = index, term
+        self._compacted_index, self._compacted_term = index, term
 
 
 def _term_of(entry: LogEntry) -> int:

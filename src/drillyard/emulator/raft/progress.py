@@ -64,10 +64,10 @@ class Progress:
             return len(self._inflight) < self._window
         return self.state is _PROBE and not self.probe_sent
 
-    def has_unanswered(self) -> bool:
+    def has_unacknowledged_entries(self) -> bool:
         return self.next > self.match + 1
 
-    def sent(self, last: int, commit: int) -> None:
+    def record_sent(self, last: int, commit: int) -> None:
         """Record that an append ending at index `last` was sent. For an empty append, pass the preceding index."""
         self.sent_commit = commit
         if self.state is _PROBE:
@@ -94,11 +94,11 @@ class Progress:
         elif index < self.match:
             return False  # a stale response, unrelated to the probe or snapshot in flight
         elif self.state is _PROBE or self.match + 1 >= first_available:
-            self._enter(_REPLICATE, self.match + 1)
+            self._reset_state(_REPLICATE, self.match + 1)
             return True
         return has_advanced
 
-    def refuse(self, index: int, hint: int) -> bool:
+    def record_rejection(self, index: int, hint: int) -> bool:
         """Record that the follower rejected the append after `index`. Return False if the rejection is stale.
 
         `hint` is the highest index at which the two logs may still match.
@@ -106,7 +106,7 @@ class Progress:
         if self.state is _REPLICATE:
             if index <= self.match:
                 return False
-            self._enter(_PROBE, self.match + 1)
+            self._reset_state(_PROBE, self.match + 1)
             return True
         if self.state is _SNAPSHOT or index != self.next - 1:
             return False
@@ -114,14 +114,14 @@ class Progress:
         self.probe_sent = False
         return True
 
-    def lose(self) -> None:
+    def record_message_loss(self) -> None:
         """Go back to probing because a message to the follower was lost."""
         if self.state is _REPLICATE:
-            self._enter(_PROBE, self.match + 1)
+            self._reset_state(_PROBE, self.match + 1)
 
     def begin_snapshot(self, at_least: int) -> None:
         """Record that a snapshot is in flight whose index is `at_least` or higher."""
-        self._enter(_SNAPSHOT, self.next)
+        self._reset_state(_SNAPSHOT, self.next)
         self._snapshot_index = at_least
 
     def end_snapshot(self, ok: bool) -> None:
@@ -131,10 +131,10 @@ class Progress:
         """
         if self.state is _SNAPSHOT:
             reached = max(self.match, self._snapshot_index) if ok else self.match
-            self._enter(_PROBE, reached + 1)
+            self._reset_state(_PROBE, reached + 1)
             self.probe_sent = True
 
-    def _enter(self, state: ProgressState, next_index: int) -> None:
+    def _reset_state(self, state: ProgressState, next_index: int) -> None:
         self.state = state
         self.next = next_index
         self.probe_sent = False

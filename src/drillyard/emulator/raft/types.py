@@ -136,7 +136,7 @@ class Ready(Struct, frozen=True):
     5. Serve each of `reads` once its index has been applied, and fail `aborted_reads`.
 
     A new commit index alone does not trigger a write. It is included in `hard_state` with the next write. After a
-    restart, the core uses the larger of the persisted commit index and `Restored.applied`.
+    restart, the core uses the larger of the persisted commit index and `RestoredRaftState.applied`.
     """
 
     number: int
@@ -161,7 +161,7 @@ class Ready(Struct, frozen=True):
         return self.must_persist or bool(self.deferred)
 
 
-class Restored(Struct, frozen=True):
+class RestoredRaftState(Struct, frozen=True):
     """The persisted state that a node starts from. A new group needs only a configuration."""
 
     configuration: Configuration
@@ -198,7 +198,7 @@ class RaftOptions(Struct, frozen=True):
         return self.lease_ticks + self.heartbeat_ticks + 1 if self.lease_ticks else 0
 
 
-class ProtocolBroken(Exception):
+class RaftInvariantError(Exception):
     """A Raft invariant was violated, which means that data was lost or corrupted. The member must stop."""
 
 

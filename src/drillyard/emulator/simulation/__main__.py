@@ -20,13 +20,13 @@ from typing import Any
 
 from msgspec.structs import asdict
 
-from drillyard.emulator.simulation.clusters import ClientCall, Scale, Simulation, Violation
+from drillyard.emulator.simulation.clusters import ClientCall, Simulation, SimulationScale, Violation
 from drillyard.emulator.simulation.world import SECOND_US
 
 Json = dict[str, Any]
 
 
-def seeds_of(text: str) -> range:
+def parse_seed_range(text: str) -> range:
     """Parse a single seed such as `7`, or an inclusive range such as `3..9`."""
     text = text.strip()
     first, dots, last = text.partition("..")
@@ -35,7 +35,7 @@ def seeds_of(text: str) -> range:
     return range(int(first), int(last or first) + 1)
 
 
-def run(seed: int, scale: Scale | None = None, *, with_history: bool, with_log: bool) -> Json:
+def run(seed: int, scale: SimulationScale | None = None, *, with_history: bool, with_log: bool) -> Json:
     """Simulate one seed and return the result as a JSON object."""
     simulation = Simulation(seed, scale)
     document: Json = {"seed": seed}
@@ -51,7 +51,7 @@ def run(seed: int, scale: Scale | None = None, *, with_history: bool, with_log: 
         del document["history"]
         document["calls"] = len(history)
         if with_history:
-            document["history"] = [_call(call) for call in history]
+            document["history"] = [_call_to_json(call) for call in history]
     document["trace"] = simulation.world.trace
     document["virtual_us"] = simulation.world.now_us
     if with_log or not document["passed"]:
@@ -59,34 +59,34 @@ def run(seed: int, scale: Scale | None = None, *, with_history: bool, with_log: 
     return document
 
 
-def _call(call: ClientCall) -> list[object]:
+def _call_to_json(call: ClientCall) -> list[object]:
     """Convert a call to a list of its field values. Bytes are decoded, since simulated keys and values are ASCII."""
     return [value.decode() if isinstance(value, bytes) else value for value in asdict(call).values()]
 
 
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m drillyard.emulator.simulation")
-    parser.add_argument("--seeds", type=_wanted, required=True, metavar="A..B")
+    parser.add_argument("--seeds", type=_parse_seeds_argument, required=True, metavar="A..B")
     parser.add_argument("--stores", type=int, help="stores per cluster (default: chosen by the seed)")
     parser.add_argument("--history", action="store_true", help="include the history of client operations")
     parser.add_argument("--log", action="store_true", help="include a human-readable event log")
-    given = parser.parse_args(arguments)
+    options = parser.parse_args(arguments)
     gc.freeze()
     gc.disable()  # a run creates little cyclic garbage until it finishes, so collect only between seeds
-    is_sound = True
-    for seed in (seed for seeds in given.seeds for seed in seeds):
-        document = run(seed, Scale(stores=given.stores), with_history=given.history, with_log=given.log)
+    all_passed = True
+    for seed in (seed for seeds in options.seeds for seed in seeds):
+        document = run(seed, SimulationScale(stores=options.stores), with_history=options.history, with_log=options.log)
         gc.collect()
-        is_sound &= document["passed"]
+        all_passed &= document["passed"]
         try:
             print(json.dumps(document, separators=(",", ":")), flush=True)
         except BrokenPipeError:  # the reader has closed the pipe
             return 1
-    return 0 if is_sound else 1
+    return 0 if all_passed else 1
 
 
-def _wanted(text: str) -> Iterable[range]:
-    return map(seeds_of, sys.stdin) if text == "-" else (seeds_of(text),)
+def _parse_seeds_argument(text: str) -> Iterable[range]:
+    return map(parse_seed_range, sys.stdin) if text == "-" else (parse_seed_range(text),)
 
 
 if __name__ == "__main__":

@@ -52,8 +52,8 @@ class Server(Process):
         self.handlers: dict[Method[Any, Any], Handler] = {}
         self.callers: dict[int, Callable[[], None]] = {}  # call number -> callback that aborts the call
 
-    def end_life(self) -> None:
-        super().end_life()
+    def mark_stopped(self) -> None:
+        super().mark_stopped()
         self.handlers = {}
         callers, self.callers = self.callers, {}
         for break_off in callers.values():
@@ -96,11 +96,11 @@ class _Call:
         self._caller_life = caller.life
         self._server = server
         self._method = method
-        self._handling: list[asyncio.Task[Any]] = []
+        self._handler_tasks: list[asyncio.Task[Any]] = []
         self._server_life = 0
         calls.count += 1
         self._number = calls.count
-        self._answered: asyncio.Future[Any] = caller.loop.create_future()
+        self._response: asyncio.Future[Any] = caller.loop.create_future()
 
     async def run(self, request: Message, timeout_s: float) -> Any:
         self._send(request)
@@ -108,11 +108,11 @@ class _Call:
             timeout_s, self._fail, RpcError(Status.DEADLINE_EXCEEDED, f"no response after {timeout_s} s")
         )
         try:
-            return await self._answered
+            return await self._response
         finally:
             timer.cancel()
-            if not self._answered.done() or self._answered.cancelled() or self._answered.exception() is not None:
-                self._give_up()
+            if not self._response.done() or self._response.cancelled() or self._response.exception() is not None:
+                self._maybe_cancel_handler()
 
     # ---- request path ----
 
@@ -123,20 +123,20 @@ class _Call:
         copied.CopyFrom(request)
         fate = random.below(1000)
         if fate < faults.broken:
-            self._break_off("the connection broke")
+            self._abort("the connection broke")
             return
         fate -= faults.broken
         if 0 <= fate < faults.late:
-            world.after(self._draw_late_us(), partial(self._arrive, copied, is_ghost=True))
-            self._break_off("the connection broke")
+            world.schedule(self._random_delay_us(), partial(self._deliver_request, copied, is_ghost=True))
+            self._abort("the connection broke")
             return
         fate -= faults.late
         if 0 <= fate < faults.repeated:
-            world.after(self._draw_late_us(), partial(self._arrive, copied, is_ghost=True))
-        if not self._network.send(self._caller, self._server, partial(self._arrive, copied), once=True):
-            self._break_off("the server is unreachable")
+            world.schedule(self._random_delay_us(), partial(self._deliver_request, copied, is_ghost=True))
+        if not self._network.send(self._caller, self._server, partial(self._deliver_request, copied), once=True):
+            self._abort("the server is unreachable")
 
-    def _draw_late_us(self) -> int:
+    def _random_delay_us(self) -> int:
         """Return a random delay that is usually milliseconds and occasionally seconds."""
         random = self._world.random
         span = self._faults.latest_ms * MILLISECOND_US
@@ -144,17 +144,17 @@ class _Call:
             span //= 4
         return random.below(span) + 1
 
-    def _arrive(self, request: Message, *, is_ghost: bool = False) -> None:
+    def _deliver_request(self, request: Message, *, is_ghost: bool = False) -> None:
         """Deliver the request to the server. `is_ghost` marks a duplicate or late request that nobody awaits."""
         server = self._server
         if not server.is_up:
             if not is_ghost:
-                self._break_off("the server is down")
+                self._abort("the server is down")
             return
         if server.wakes_us > self._world.now_us:
-            server.put_off(partial(self._arrive, request, is_ghost=is_ghost))
+            server.defer_until_resumed(partial(self._deliver_request, request, is_ghost=is_ghost))
             return
-        server.loop.arrive(self._serve, request, is_ghost)
+        server.loop.post_event(self._serve, request, is_ghost)
 
     def _serve(self, request: Message, is_ghost: bool) -> None:
         server = self._server
@@ -162,18 +162,18 @@ class _Call:
         if handler is None:
             self._reply_error(RpcError(Status.UNAVAILABLE, f"{server} does not serve {self._method.name} yet"))
             return
-        task = server.loop.create_task(_awaited(handler(request)))
+        task = server.loop.create_task(_as_coroutine(handler(request)))
         if is_ghost:
             task.add_done_callback(partial(_on_task_done, server))
             return
-        self._handling.append(task)
+        self._handler_tasks.append(task)
         self._server_life = server.life
-        server.callers[self._number] = partial(self._break_off, "the server is down")
-        task.add_done_callback(self._handled)
+        server.callers[self._number] = partial(self._abort, "the server is down")
+        task.add_done_callback(self._on_handler_done)
 
     # ---- response path ----
 
-    def _handled(self, task: asyncio.Task[Any]) -> None:
+    def _on_handler_done(self, task: asyncio.Task[Any]) -> None:
         server = self._server
         server.callers.pop(self._number, None)
         if task.cancelled():
@@ -184,56 +184,56 @@ class _Call:
         elif error is not None:
             server.fail(error, f"{self._method.name} failed")
         elif self._world.random.happens(self._faults.unanswered):
-            self._break_off("the connection broke")
+            self._abort("the connection broke")
         else:
             answer = task.result()
-            if not self._network.send(server, self._caller, partial(self._take, answer), once=True):
-                self._break_off("the server cannot reach the caller")
+            if not self._network.send(server, self._caller, partial(self._deliver_response, answer), once=True):
+                self._abort("the server cannot reach the caller")
 
     def _reply_error(self, error: RpcError) -> None:
-        self._network.send(self._server, self._caller, partial(self._take_error, error), once=True)
+        self._network.send(self._server, self._caller, partial(self._deliver_error, error), once=True)
 
-    def _take(self, answer: Any) -> None:
-        if self._is_awaited:
+    def _deliver_response(self, answer: Any) -> None:
+        if self._is_caller_alive:
             self._calls.on_answer(self._caller, self._method)
-        if self._is_awaited:
-            self._caller.loop.arrive(self._settle, answer)
+        if self._is_caller_alive:
+            self._caller.loop.post_event(self._set_response, answer)
 
-    def _take_error(self, error: RpcError) -> None:
-        if self._is_awaited:
-            self._caller.loop.arrive(self._fail, error)
+    def _deliver_error(self, error: RpcError) -> None:
+        if self._is_caller_alive:
+            self._caller.loop.post_event(self._fail, error)
 
     @property
-    def _is_awaited(self) -> bool:
+    def _is_caller_alive(self) -> bool:
         return self._caller.life == self._caller_life
 
-    def _settle(self, answer: Any) -> None:
-        if not self._answered.done():
-            self._answered.set_result(answer)
+    def _set_response(self, answer: Any) -> None:
+        if not self._response.done():
+            self._response.set_result(answer)
 
     def _fail(self, error: RpcError) -> None:
-        if not self._answered.done():
-            self._answered.set_exception(error)
+        if not self._response.done():
+            self._response.set_exception(error)
 
-    def _break_off(self, why: str) -> None:
+    def _abort(self, why: str) -> None:
         """Abort the call. The caller either gets an error shortly, or gets nothing and times out."""
         world = self._world
         if not world.random.happens(self._faults.silent):
             error = RpcError(Status.UNAVAILABLE, why)
-            world.after(world.random.below(10 * MILLISECOND_US), partial(self._take_error, error))
+            world.schedule(world.random.below(10 * MILLISECOND_US), partial(self._deliver_error, error))
 
-    def _give_up(self) -> None:
-        if self._handling and self._world.random.happens(self._faults.cancelled):
-            self._world.after(self._world.random.below(10 * MILLISECOND_US), self._cancel)
+    def _maybe_cancel_handler(self) -> None:
+        if self._handler_tasks and self._world.random.happens(self._faults.cancelled):
+            self._world.schedule(self._world.random.below(10 * MILLISECOND_US), self._cancel)
 
     def _cancel(self) -> None:
         server = self._server
         if server.is_up and server.life == self._server_life:
-            for task in self._handling:
-                server.loop.arrive(task.cancel)
+            for task in self._handler_tasks:
+                server.loop.post_event(task.cancel)
 
 
-async def _awaited(handled: Awaitable[Any]) -> Any:
+async def _as_coroutine(handled: Awaitable[Any]) -> Any:
     return await handled
 
 

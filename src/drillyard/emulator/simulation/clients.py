@@ -23,9 +23,9 @@ from drillyard.emulator.store.commands import (
     Delete,
     DeleteRange,
     Put,
-    Swapped,
+    SwapResult,
     Write,
-    Written,
+    WriteApplied,
     unpack_peer,
 )
 from drillyard.emulator.store.errors import EpochNotMatch, NotLeader, RegionNotFound, StaleCommand
@@ -35,8 +35,8 @@ from drillyard.emulator.store.state import Pair, Span
 from drillyard.emulator.tikv.records import unpack_region
 
 KEYS = tuple(b"k%02d" % number for number in range(12))
-PATIENCE_US = 800 * MILLISECOND_US  # timeout for an operation, including its retries
-ANSWER_US = 300 * MILLISECOND_US  # timeout for a single attempt
+OPERATION_TIMEOUT_US = 800 * MILLISECOND_US  # timeout for an operation, including its retries
+ATTEMPT_TIMEOUT_US = 300 * MILLISECOND_US  # timeout for a single attempt
 KINDS = (
     "get",
     "get",
@@ -74,7 +74,7 @@ class ClientCall(Struct, frozen=True):
     previous: bytes | None = None
 
 
-class Task(Struct):
+class PendingOperation(Struct):
     """The operation that a client currently has in progress."""
 
     kind: str
@@ -92,7 +92,7 @@ class Task(Struct):
         return self.kind in ("get", "scan", "stamp")
 
 
-class AnswerKinds(Struct):
+class CompletedKinds(Struct):
     """The kinds of operation that a client has completed successfully since the set was last cleared."""
 
     kinds: set[str] = field(default_factory=set)
@@ -103,27 +103,27 @@ class SimulatedClient(SimulatedMember):
         super().__init__(f"client{number}", 30 + number, shared.world)
         self.number = number
         self.calls: list[ClientCall] = []
-        self.served = AnswerKinds()
+        self.served = CompletedKinds()
         self.count = 0
         self._shared = shared
         self._cache: list[tuple[Region, Peer]] = []
         self._pd = 1
-        self._task: Task | None = None
+        self._task: PendingOperation | None = None
         self._seen: dict[bytes, bytes | None] = {}  # the last value of each key that was read or written
-        self.begin_life()
+        self.mark_started()
 
     def start(self) -> None:
-        self.later(self.world.random.below(100 * MILLISECOND_US), self._begin)
+        self.call_later(self.world.random.below(100 * MILLISECOND_US), self._start_operation)
 
     # ---- operations ----
 
-    def _begin(self) -> None:
+    def _start_operation(self) -> None:
         random = self.world.random
         kind = random.pick(KINDS)
         if not self.world.is_busy:  # only run the kinds of operation that have not succeeded yet
             kind = next((each for each in ("put", "get", "stamp") if each not in self.served.kinds), "")
             if not kind:
-                self.later(500 * MILLISECOND_US, self._begin)
+                self.call_later(500 * MILLISECOND_US, self._start_operation)
                 return
         start = KEYS[random.below(self._shared.keys)]
         end = b""
@@ -133,72 +133,74 @@ class SimulatedClient(SimulatedMember):
         self.count += 1
         value = b"%d-%d" % (self.number, self.count) if kind in ("put", "swap", "batch") else None
         expected = self._seen.get(start) if kind == "swap" else None
-        self._task = Task(kind, start, end, value, expected, self.world.now_us, self._shared.witness.last_stamp)
-        self.world.note(f"{self} {kind} {start!r}")
-        self._try(self._task)
+        self._task = PendingOperation(
+            kind, start, end, value, expected, self.world.now_us, self._shared.witness.last_stamp
+        )
+        self.world.add_to_trace(f"{self} {kind} {start!r}")
+        self._start_attempt(self._task)
 
-    def _try(self, task: Task) -> None:
+    def _start_attempt(self, task: PendingOperation) -> None:
         if task is not self._task:
             return
-        if self.world.now_us - task.called_us > PATIENCE_US:
-            self._end(task, "failed")
+        if self.world.now_us - task.called_us > OPERATION_TIMEOUT_US:
+            self._record_and_finish(task, "failed")
             return
         task.tries += 1
         task.asked_us = self.world.now_us
         tries = task.tries
-        self.later(ANSWER_US, lambda: self._give_up(task, tries))
+        self.call_later(ATTEMPT_TIMEOUT_US, lambda: self._on_timeout(task, tries))
         if task.kind == "stamp":
-            self._ask_stamp(task)
+            self._request_timestamp(task)
             return
-        found = self._find(task.start)
+        found = self._find_cached_region(task.start)
         if found is None:
-            self._locate(task)
+            self._locate_region(task)
             return
         region, leader = found
         store = self._shared.store(leader.store_id)
         if store is None:
-            self._forget(region)
-            self._again(task)
+            self._invalidate_region(region)
+            self._schedule_retry(task)
             return
         context = Context(region.id, region.epoch.version, leader.id, leader.store_id)
-        self._ask(task, store, region, context)
+        self._send_to_store(task, store, region, context)
 
-    def _again(self, task: Task, soon: bool = True) -> None:
+    def _schedule_retry(self, task: PendingOperation, soon: bool = True) -> None:
         tries = task.tries  # skip this retry if a timeout starts another first, to avoid writing twice
 
-        def again() -> None:
+        def retry() -> None:
             if task.tries == tries:
-                self._try(task)
+                self._start_attempt(task)
 
-        self.later((2 if soon else 40) * MILLISECOND_US + self.world.random.below(5_000), again)
+        self.call_later((2 if soon else 40) * MILLISECOND_US + self.world.random.below(5_000), retry)
 
-    def _give_up(self, task: Task, tries: int) -> None:
+    def _on_timeout(self, task: PendingOperation, tries: int) -> None:
         """Handle an attempt's timeout: retry if that is safe, otherwise record an unknown outcome."""
         if task is not self._task or task.tries != tries:
             return
-        found = self._find(task.start)
+        found = self._find_cached_region(task.start)
         if found is not None:
-            self._forget(found[0])
+            self._invalidate_region(found[0])
         self._pd = self.world.random.pick(sorted(self._shared.pds))
         if task.is_read or task.asked_us < 0:
-            self._try(task)
+            self._start_attempt(task)
         else:
-            self._end(task, "unknown")
+            self._record_and_finish(task, "unknown")
 
-    def _end(self, task: Task, outcome: str) -> None:
+    def _record_and_finish(self, task: PendingOperation, outcome: str) -> None:
         """Finish an operation that returned no value, recording `outcome` for each of its keys."""
-        for key in self._keys(task):
+        for key in self._affected_keys(task):
             self._record(task, key, outcome)
         self._finish(task, outcome)
 
-    def _finish(self, task: Task, outcome: str) -> None:
+    def _finish(self, task: PendingOperation, outcome: str) -> None:
         self._task = None
-        self.world.note(f"{self} {task.kind} {outcome}")
+        self.world.add_to_trace(f"{self} {task.kind} {outcome}")
         if outcome == "ok":
             self.served.kinds.add("put" if task.kind == "batch" else task.kind)
-        self.later(self.world.random.below(100 * MILLISECOND_US), self._begin)
+        self.call_later(self.world.random.below(100 * MILLISECOND_US), self._start_operation)
 
-    def _keys(self, task: Task) -> tuple[bytes, ...]:
+    def _affected_keys(self, task: PendingOperation) -> tuple[bytes, ...]:
         if task.kind == "stamp":
             return ()
         if task.end:
@@ -206,7 +208,12 @@ class SimulatedClient(SimulatedMember):
         return (task.start,)
 
     def _record(
-        self, task: Task, key: bytes, outcome: str, read: bytes | None = None, swapped: Swapped | None = None
+        self,
+        task: PendingOperation,
+        key: bytes,
+        outcome: str,
+        read: bytes | None = None,
+        swapped: SwapResult | None = None,
     ) -> None:
         kinds = {"scan": "get", "range": "delete", "batch": "put"}
         value = read if task.is_read else task.value
@@ -228,7 +235,7 @@ class SimulatedClient(SimulatedMember):
 
     # ---- requests to stores ----
 
-    def _ask(self, task: Task, store: SimulatedStore, region: Region, context: Context) -> None:
+    def _send_to_store(self, task: PendingOperation, store: SimulatedStore, region: Region, context: Context) -> None:
         network, tries = self._shared.network, task.tries
         if region.end and (not task.end or task.end > region.end) and task.end:
             task.end = region.end  # a request covers only one region
@@ -240,26 +247,28 @@ class SimulatedClient(SimulatedMember):
                 return disk.scan(Span(low, high), 1000) if low != high or not high else []
 
             read = store.read
-            follower = self._follower(task, region, context)
+            follower = self._pick_follower(task, region, context)
             if follower is not None:
                 store, context = follower
-                read = store.read_following
-            network.ask(
+                read = store.follower_read
+            network.request(
                 self,
                 store,
                 lambda reply: read(context, take, reply),
-                lambda answer: self._answered(task, tries, region, answer),
+                lambda answer: self._on_store_response(task, tries, region, answer),
             )
             return
-        command = self._command(task, region)
-        network.ask(
+        command = self._build_command(task, region)
+        network.request(
             self,
             store,
             lambda reply: store.write(context, command, reply),
-            lambda answer: self._answered(task, tries, region, answer),
+            lambda answer: self._on_store_response(task, tries, region, answer),
         )
 
-    def _follower(self, task: Task, region: Region, context: Context) -> tuple[SimulatedStore, Context] | None:
+    def _pick_follower(
+        self, task: PendingOperation, region: Region, context: Context
+    ) -> tuple[SimulatedStore, Context] | None:
         """Pick a follower for about one read in three. Return None if the read should go to the leader."""
         others = [peer for peer in region.peers if peer.store_id != context.store_id]
         if task.called_us % 3 or task.tries > 1 or not others:
@@ -268,7 +277,7 @@ class SimulatedClient(SimulatedMember):
         store = self._shared.store(peer.store_id)
         return None if store is None else (store, replace(context, peer_id=peer.id, store_id=peer.store_id))
 
-    def _command(self, task: Task, region: Region) -> Write | CompareAndSwap:
+    def _build_command(self, task: PendingOperation, region: Region) -> Write | CompareAndSwap:
         value = task.value or b""
         if task.kind == "swap":
             return CompareAndSwap(task.start, task.expected, value)
@@ -282,90 +291,90 @@ class SimulatedClient(SimulatedMember):
             return Write(tuple(Put(key, value) for key in (task.start, *near)))
         return Write((Put(task.start, value),))
 
-    def _answered(self, task: Task, tries: int, region: Region, answer: object) -> None:
+    def _on_store_response(self, task: PendingOperation, tries: int, region: Region, answer: object) -> None:
         if task is not self._task or task.tries != tries:
             return
         if isinstance(answer, list):
             found = dict(answer)
-            for key in self._keys(task):
+            for key in self._affected_keys(task):
                 self._record(task, key, "ok", found.get(key))
             self._finish(task, "ok")
-        elif isinstance(answer, Written):
-            self._end(task, "ok")
-        elif isinstance(answer, Swapped):
+        elif isinstance(answer, WriteApplied):
+            self._record_and_finish(task, "ok")
+        elif isinstance(answer, SwapResult):
             self._record(task, task.start, "ok", swapped=answer)
             self._finish(task, "ok")
         elif isinstance(answer, StaleCommand | RegionNotFound) and not task.is_read:
-            self._forget(region)
-            self._end(task, "unknown")
+            self._invalidate_region(region)
+            self._record_and_finish(task, "unknown")
         else:
-            self._learn(region, answer)
-            self._again(task, soon=not isinstance(answer, NotLeader) or answer.leader is not None)
+            self._handle_region_error(region, answer)
+            self._schedule_retry(task, soon=not isinstance(answer, NotLeader) or answer.leader is not None)
 
     # ---- region cache ----
 
-    def _find(self, key: bytes) -> tuple[Region, Peer] | None:
+    def _find_cached_region(self, key: bytes) -> tuple[Region, Peer] | None:
         return next((found for found in self._cache if found[0].has_key(key)), None)
 
-    def _forget(self, region: Region) -> None:
+    def _invalidate_region(self, region: Region) -> None:
         self._cache = [found for found in self._cache if found[0].id != region.id]
 
-    def _keep(self, region: Region, leader: Peer) -> None:
+    def _cache_region(self, region: Region, leader: Peer) -> None:
         self._cache = [found for found in self._cache if not found[0].overlaps(region)]
         self._cache.append((region, leader))
 
-    def _learn(self, region: Region, error: object) -> None:
+    def _handle_region_error(self, region: Region, error: object) -> None:
         match error:
             case NotLeader(_, leader) if leader is not None:
-                self._keep(region, leader)
+                self._cache_region(region, leader)
             case EpochNotMatch(regions):
-                before = self._find(region.start)
+                before = self._find_cached_region(region.start)
                 store_id = before[1].store_id if before is not None else 0
-                self._forget(region)
+                self._invalidate_region(region)
                 for each in regions:
                     leader = each.peer_on(store_id) or (each.peers[0] if each.peers else None)
                     if leader is not None:
-                        self._keep(each, leader)
+                        self._cache_region(each, leader)
             case _:
-                self._forget(region)
+                self._invalidate_region(region)
 
     # ---- requests to PD ----
 
-    def _locate(self, task: Task) -> None:
+    def _locate_region(self, task: PendingOperation) -> None:
         tries = task.tries
         task.asked_us = -1  # this attempt has not reached a store, so it is safe to retry
 
-        def located(answer: PdReply) -> None:
-            self._on_pd_answer(answer)
+        def on_region(answer: PdReply) -> None:
+            self._update_pd_leader(answer)
             if task is not self._task or task.tries != tries:
                 return
             if answer.value is None or answer.value[1] is None:
-                self._again(task, soon=False)
+                self._schedule_retry(task, soon=False)
                 return
-            self._keep(unpack_region(answer.value[0]), unpack_peer(answer.value[1]))
-            self._again(task)
+            self._cache_region(unpack_region(answer.value[0]), unpack_peer(answer.value[1]))
+            self._schedule_retry(task)
 
         pd = self._shared.pds[self._pd]
-        self._shared.network.ask(self, pd, lambda reply: pd.locate(task.start, reply), located)
+        self._shared.network.request(self, pd, lambda reply: pd.locate_region(task.start, reply), on_region)
 
-    def _ask_stamp(self, task: Task) -> None:
+    def _request_timestamp(self, task: PendingOperation) -> None:
         tries = task.tries
 
-        def stamped(answer: PdReply) -> None:
-            self._on_pd_answer(answer)
+        def on_timestamp(answer: PdReply) -> None:
+            self._update_pd_leader(answer)
             if answer.value is not None:
-                self._shared.witness.received(answer.value)
+                self._shared.witness.record_received_timestamp(answer.value)
             if task is not self._task or task.tries != tries:
                 return
             if answer.value is None:
-                self._again(task, soon=False)
+                self._schedule_retry(task, soon=False)
             else:
                 self._finish(task, "ok")
 
         pd, count = self._shared.pds[self._pd], 1 + self.world.random.below(3)
         floor = task.floor = self._shared.witness.last_stamp
-        self._shared.network.ask(self, pd, lambda reply: pd.timestamp(count, floor, reply), stamped)
+        self._shared.network.request(self, pd, lambda reply: pd.timestamp(count, floor, reply), on_timestamp)
 
-    def _on_pd_answer(self, answer: PdReply) -> None:
+    def _update_pd_leader(self, answer: PdReply) -> None:
         if not answer.term:
             self._pd = answer.leader or self.world.random.pick(sorted(self._shared.pds))

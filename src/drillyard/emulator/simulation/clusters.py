@@ -22,10 +22,10 @@ from msgspec.structs import replace
 
 from drillyard.emulator.placement.config import PdOptions
 from drillyard.emulator.placement.settings import PlacementSettings
-from drillyard.emulator.raft.types import ProtocolBroken, RaftOptions
+from drillyard.emulator.raft.types import RaftInvariantError, RaftOptions
 from drillyard.emulator.simulation.clients import KEYS, ClientCall, SimulatedClient
 from drillyard.emulator.simulation.faults import KINDS, FaultInjector
-from drillyard.emulator.simulation.invariants import Witness
+from drillyard.emulator.simulation.invariants import ClusterInvariantChecker
 from drillyard.emulator.simulation.members import SimulatedCluster
 from drillyard.emulator.simulation.network import SimulatedNetwork
 from drillyard.emulator.simulation.pds import SimulatedPd
@@ -37,13 +37,13 @@ from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.split_keys import SplitLimits
 from drillyard.emulator.tikv.records import unpack_region
 
-__all__ = ["ClientCall", "Scale", "Simulation", "SimulationResult", "Violation", "simulate"]
+__all__ = ["ClientCall", "Simulation", "SimulationResult", "SimulationScale", "Violation", "simulate"]
 
 PDS = 3
-MEMBERS_SERVED = frozenset({"get", "put", "stamp"})
+REQUIRED_OPERATIONS = frozenset({"get", "put", "stamp"})
 
 
-class Scale(Struct, frozen=True):
+class SimulationScale(Struct, frozen=True):
     """The size and duration of a simulation. Fields left as None are chosen by the seed."""
 
     stores: int | None = None
@@ -77,14 +77,14 @@ class SimulationResult(Struct, frozen=True):
     lost_batches: int
 
 
-def simulate(seed: int, scale: Scale | None = None) -> SimulationResult:
+def simulate(seed: int, scale: SimulationScale | None = None) -> SimulationResult:
     """Simulate one seed. Any exception is annotated with the seed."""
     return Simulation(seed, scale).run()
 
 
 class Simulation:
-    def __init__(self, seed: int, scale: Scale | None = None) -> None:
-        self.scale = scale if scale is not None else Scale()
+    def __init__(self, seed: int, scale: SimulationScale | None = None) -> None:
+        self.scale = scale if scale is not None else SimulationScale()
         self.world = World(seed)
         self.shared = self._create_cluster()
         self._fault_rates = self.scale.fault_rates or self._draw_fault_rates()
@@ -100,20 +100,20 @@ class Simulation:
         try:
             try:
                 self._run_phases()
-            except ProtocolBroken as broken:
+            except RaftInvariantError as broken:
                 raise Violation("a member stopped itself", str(broken)) from broken
         except Exception as failure:
             seed, now_us = self.world.seed, self.world.now_us
             failure.add_note(f"seed {seed}, at {now_us / SECOND_US:.3f} s of virtual time")
             raise
-        return self._outcome()
+        return self._build_result()
 
     def _run_phases(self) -> None:
         world, scale = self.world, self.scale
         for pd in self.shared.pds.values():
             pd.start()
         for store in self.shared.stores:
-            world.after(world.random.below(300 * MILLISECOND_US), store.start)
+            world.schedule(world.random.below(300 * MILLISECOND_US), store.start)
         if not world.run(scale.startup_s * SECOND_US, self._has_started, TICK_US):
             raise Violation("liveness", "the cluster did not start, even without faults")
         for client in self.clients:
@@ -133,7 +133,7 @@ class Simulation:
             raise Violation("liveness", f"after {scale.healing_s} s without faults {self._why_not_converged()}")
         world.log("the cluster has converged")
 
-    def _outcome(self) -> SimulationResult:
+    def _build_result(self) -> SimulationResult:
         witness = self.shared.witness
         calls = sorted((call for client in self.clients for call in client.calls), key=lambda call: call.called_us)
         return SimulationResult(
@@ -144,7 +144,7 @@ class Simulation:
             self.world.events,
             self.shared.network.messages,
             len(self.shared.stores),
-            len(witness.tiles),
+            len(witness.current_regions),
             witness.elections,
             witness.splits,
             witness.merges,
@@ -182,7 +182,7 @@ class Simulation:
         pd_raft = RaftOptions(random.pick((4, 6, 10)), 2)
         keys = self.scale.keys or random.pick((2, len(KEYS), len(KEYS)))
         return SimulatedCluster(
-            self.world, SimulatedNetwork(self.world), Witness(), settings, pd_settings, pd_raft, keys
+            self.world, SimulatedNetwork(self.world), ClusterInvariantChecker(), settings, pd_settings, pd_raft, keys
         )
 
     def _draw_fault_rates(self) -> FaultRates:
@@ -221,7 +221,7 @@ class Simulation:
 
     def _why_not_converged(self) -> str:
         """Describe the first unmet convergence condition, or return "" if the cluster has converged."""
-        waiting = [str(client) for client in self.clients if not client.served.kinds >= MEMBERS_SERVED]
+        waiting = [str(client) for client in self.clients if not client.served.kinds >= REQUIRED_OPERATIONS]
         if waiting:
             return f"requests from {', '.join(waiting)} have not succeeded"
         pd_leader = self.shared.pd_leader()
@@ -230,10 +230,14 @@ class Simulation:
         if any(pd.raft.applied != pd_leader.raft.applied for pd in self.shared.pds.values()):
             return "the PDs have not all applied the same commands"
         regions = [unpack_region(meta) for meta in pd_leader.cluster.regions]
-        return self._missing_range(regions) or self._wrong_replica(regions) or self._leftover_replica(regions)
+        return (
+            self._find_range_gap(regions)
+            or self._find_replica_mismatch(regions)
+            or self._find_leftover_replica(regions)
+        )
 
     @staticmethod
-    def _missing_range(regions: list[Region]) -> str:
+    def _find_range_gap(regions: list[Region]) -> str:
         reached = b""
         for place, region in enumerate(regions):
             if region.start != reached or (not region.end and place + 1 < len(regions)):
@@ -241,7 +245,7 @@ class Simulation:
             reached = region.end
         return "" if regions and not reached else f"PD has no region at key {reached!r}"
 
-    def _wrong_replica(self, regions: list[Region]) -> str:
+    def _find_replica_mismatch(self, regions: list[Region]) -> str:
         full = min(self.shared.pd_settings.placing.max_replicas, len(self.shared.stores))
         for region in regions:
             if len(region.peers) != full or any(peer.role is not RegionPeerRole.VOTER for peer in region.peers):
@@ -256,12 +260,12 @@ class Simulation:
                 if replace(replica.region, absorbed=()) != region:
                     return f"{member} has {replica.region}, PD has {region}"
                 leaders += replica.is_leader
-                states.add((replica.raft.applied, member.pairs_of(region)))
+                states.add((replica.raft.applied, member.region_data(region)))
             if leaders != 1 or len(states) != 1:
                 return f"{region} has {leaders} leaders and {len(states)} distinct replica states"
         return ""
 
-    def _leftover_replica(self, regions: list[Region]) -> str:
+    def _find_leftover_replica(self, regions: list[Region]) -> str:
         known = {(peer.store_id, region.id) for region in regions for peer in region.peers}
         for member in self.shared.stores:
             if member.store is None:

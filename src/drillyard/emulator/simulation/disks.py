@@ -18,9 +18,9 @@ from typing import Any
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from drillyard.emulator.raft.types import Configuration, HardState, LogEntry, Ready, Restored
+from drillyard.emulator.raft.types import Configuration, HardState, LogEntry, Ready, RestoredRaftState
 from drillyard.emulator.simulation.world import Random, SimulatedMember
-from drillyard.emulator.store.messages import Merging
+from drillyard.emulator.store.messages import PendingMerge
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import FAMILIES, ColumnFamily, Pair, Span
 
@@ -36,7 +36,7 @@ class LogRecord(Struct, frozen=True):
     before_term: int = 0
     entries: tuple[LogEntry, ...] = ()
 
-    def staged(self, ready: Ready) -> LogRecord:
+    def with_ready(self, ready: Ready) -> LogRecord:
         hard_state = ready.hard_state or self.hard_state
         before, before_term, entries = self.before, self.before_term, self.entries
         if ready.snapshot is not None:
@@ -56,8 +56,8 @@ class LogRecord(Struct, frozen=True):
         kept = upto - self.before
         return replace(self, before=upto, before_term=self.entries[kept - 1].term, entries=self.entries[kept:])
 
-    def restored(self, configuration: Configuration, applied: int) -> Restored:
-        return Restored(configuration, self.hard_state, self.before, self.before_term, self.entries, applied)
+    def to_restored(self, configuration: Configuration, applied: int) -> RestoredRaftState:
+        return RestoredRaftState(configuration, self.hard_state, self.before, self.before_term, self.entries, applied)
 
 
 class SimulatedDisk:
@@ -68,7 +68,7 @@ class SimulatedDisk:
         self.wanted = 0  # sequence number of the last non-lazy batch
         self.synced = 0
         self._undo: deque[list[tuple[dict[Any, Any], Any, Any]]] = deque()
-        self._open: list[tuple[dict[Any, Any], Any, Any]] = []
+        self._current_batch: list[tuple[dict[Any, Any], Any, Any]] = []
 
     # ---- records ----
 
@@ -85,7 +85,7 @@ class SimulatedDisk:
     def erase(self, name: str, number: int) -> None:
         self._set(self.records, (name, number), _ABSENT)
 
-    def named(self, name: str) -> list[tuple[int, Any]]:
+    def records_named(self, name: str) -> list[tuple[int, Any]]:
         return sorted((key[1], value) for key, value in self.records.items() if key[0] == name)
 
     # ---- key-value pairs (the store's State interface) ----
@@ -114,7 +114,7 @@ class SimulatedDisk:
     # ---- replica records (the rest of the store's RegionBatch interface) ----
 
     def put_log(self, region_id: int, ready: Ready) -> None:
-        self.write("log", region_id, self.log(region_id).staged(ready))
+        self.write("log", region_id, self.log(region_id).with_ready(ready))
 
     def compact_log(self, region_id: int, upto: int) -> None:
         self.write("log", region_id, self.log(region_id).compacted(upto))
@@ -123,7 +123,7 @@ class SimulatedDisk:
         self.write("applied", region_id, index)
 
     def put_replica(
-        self, region: Region, peer_id: int, merging: Merging | None = None, *, is_installing: bool = False
+        self, region: Region, peer_id: int, merging: PendingMerge | None = None, *, is_installing: bool = False
     ) -> None:
         self.write("replica", region.id, (INSTALLING if is_installing else NORMAL, region, peer_id, merging))
 
@@ -135,7 +135,7 @@ class SimulatedDisk:
     # ---- batches ----
 
     def _set(self, where: dict[Any, Any], key: Any, value: object) -> None:
-        self._open.append((where, key, where.get(key, _ABSENT)))
+        self._current_batch.append((where, key, where.get(key, _ABSENT)))
         if value is _ABSENT:
             where.pop(key, None)
         else:
@@ -143,9 +143,9 @@ class SimulatedDisk:
 
     def end_batch(self, *, lazily: bool = False) -> None:
         """Finish the current batch. With `lazily`, the batch does not trigger a sync (see `Storage.write`)."""
-        if self._open:
-            self._undo.append(self._open)
-            self._open = []
+        if self._current_batch:
+            self._undo.append(self._current_batch)
+            self._current_batch = []
             self.written += 1
             if not lazily:
                 self.wanted = self.written
@@ -183,11 +183,11 @@ class Syncer:
     def when_durable(self, call: Callable[[], object]) -> None:
         """Queue `call` to run once all non-lazy batches written so far are durable.
 
-        Callbacks run in order. This does not start a sync; call `begin` for that.
+        Callbacks run in order. This does not start a sync; call `start_sync` for that.
         """
         self._waiting.append((self._disk.wanted, call))
 
-    def begin(self) -> None:
+    def start_sync(self) -> None:
         """Start one sync for all pending writes, and run the callbacks whose writes are already durable.
 
         If a sync is already running, the next one starts when it finishes.
@@ -197,16 +197,18 @@ class Syncer:
             if disk.wanted > disk.synced:
                 world = self._member.world
                 self._is_syncing = True
-                self._member.later(20 + world.random.below(world.fault_rates.sync_us), partial(self._end, disk.written))
+                self._member.call_later(
+                    20 + world.random.below(world.fault_rates.sync_us), partial(self._finish_sync, disk.written)
+                )
                 return
-            self._call(disk.synced)
+            self._run_callbacks(disk.synced)
 
-    def _end(self, upto: int) -> None:
+    def _finish_sync(self, upto: int) -> None:
         self._disk.make_durable(upto)
-        self._call(upto)
+        self._run_callbacks(upto)
         self._is_syncing = False
-        self.begin()
+        self.start_sync()
 
-    def _call(self, upto: int) -> None:
+    def _run_callbacks(self, upto: int) -> None:
         while self._waiting and self._waiting[0][0] <= upto:
             self._waiting.popleft()[1]()

@@ -34,7 +34,7 @@ class EventLoop(asyncio.AbstractEventLoop):
         self._world = process.world
         self._life = process.life
         self._ready: deque[asyncio.Handle] = deque()
-        self._arrived: list[asyncio.Handle] = []
+        self._external_events: list[asyncio.Handle] = []
         self._timers: list[tuple[int, int, asyncio.TimerHandle]] = []
         self._wakes_us = -1  # time of the next scheduled wake-up, or -1 if there is none
         self._is_running = False
@@ -59,7 +59,7 @@ class EventLoop(asyncio.AbstractEventLoop):
         handle = asyncio.Handle(callback, args, self, context)
         self._ready.append(handle)
         if not self._is_running:
-            self._plan(self._world.now_us)
+            self._schedule_wakeup(self._world.now_us)
         return handle
 
     def call_later(  # type: ignore[override]
@@ -74,7 +74,7 @@ class EventLoop(asyncio.AbstractEventLoop):
         due_us = int(when * SECOND_US) + 1  # round up, so that `time()` is past `when` once the timer fires
         heappush(self._timers, (due_us, self._world.random.below(1 << 32), handle))
         if not self._is_running:
-            self._plan(due_us)
+            self._schedule_wakeup(due_us)
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
@@ -102,20 +102,20 @@ class EventLoop(asyncio.AbstractEventLoop):
 
     # ---- methods called by the simulation ----
 
-    def arrive(self, callback: Callable[..., object], *args: Any) -> None:
+    def post_event(self, callback: Callable[..., object], *args: Any) -> None:
         """Schedule a callback for an external event, such as an incoming message or a completed sync."""
-        self._arrived.append(asyncio.Handle(callback, args, self, None))
+        self._external_events.append(asyncio.Handle(callback, args, self, None))
         if not self._is_running:
-            self._plan(self._world.now_us)
+            self._schedule_wakeup(self._world.now_us)
 
-    def _plan(self, at_us: int) -> None:
+    def _schedule_wakeup(self, at_us: int) -> None:
         if self.is_closed() or 0 <= self._wakes_us <= at_us:
             return
         self._wakes_us = at_us
         now_us = self._world.now_us
-        self._process.later(max(at_us - now_us, 0) + self._process.draw_busy_us(), self._turn)
+        self._process.call_later(max(at_us - now_us, 0) + self._process.random_loop_delay_us(), self._run_iterations)
 
-    def _turn(self) -> None:
+    def _run_iterations(self) -> None:
         """Run a random number of loop iterations without letting other members run in between.
 
         Each iteration runs the callbacks that were ready when it started.
@@ -125,8 +125,8 @@ class EventLoop(asyncio.AbstractEventLoop):
         if self._wakes_us < 0 or self._wakes_us > now_us:
             return  # an earlier wake-up has already done this work
         self._wakes_us = -1
-        if self._arrived:
-            arrived, self._arrived = self._arrived, []
+        if self._external_events:
+            arrived, self._external_events = self._external_events, []
             while len(arrived) > 1:
                 ready.append(arrived.pop(world.random.below(len(arrived))))
             ready.append(arrived[0])
@@ -148,16 +148,16 @@ class EventLoop(asyncio.AbstractEventLoop):
         self._process.raise_failure()
         while timers and timers[0][2]._cancelled:
             heappop(timers)
-        if ready or self._arrived:
-            self._plan(now_us)
+        if ready or self._external_events:
+            self._schedule_wakeup(now_us)
         elif timers:
-            self._plan(timers[0][0])
+            self._schedule_wakeup(timers[0][0])
 
 
-def forget(processes: Iterable[Process]) -> None:
+def close_processes(processes: Iterable[Process]) -> None:
     """Silently close all tasks that remain on the processes' loops when the simulation is over."""
     for process in processes:
-        process.end_life()
+        process.mark_stopped()
         for loop in (*process.past, process.loop):
             for task in asyncio.all_tasks(loop):
                 with contextlib.suppress(RuntimeError):  # the coroutine awaited something in a `finally` block
@@ -175,8 +175,8 @@ class Process(SimulatedMember):
         # `finally` blocks during the simulation.
         self.past: list[EventLoop] = []
 
-    def begin_life(self) -> None:
-        super().begin_life()
+    def mark_started(self) -> None:
+        super().mark_started()
         self.past.append(self.loop)
         self.loop = self._create_loop()
 
@@ -186,15 +186,15 @@ class Process(SimulatedMember):
     def run(self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
         """Run `work` as a task on the current loop. If the task raises, the simulation fails."""
         task = self.loop.create_task(work)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
         return task
 
-    def draw_busy_us(self) -> int:
+    def random_loop_delay_us(self) -> int:
         """Return a random delay before the loop runs the callbacks that are due."""
         world = self.world
         return world.random.below(world.fault_rates.turn_us + 1)
 
-    def _ended(self, task: asyncio.Task[Any]) -> None:
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         if not task.cancelled() and task.exception() is not None:
             self.fail(task.exception(), "a task failed")
 

@@ -43,7 +43,7 @@ class FaultInjector:
         self._world = shared.world
         self._clients = clients
         self._scheduler = RandomScheduler(shared, steps)
-        drawn = self._draw()
+        drawn = self._choose_fault_mix()
         self._kinds = drawn if wanted is None else tuple(getattr(self, f"_{name}") for name in wanted)
         self.crashes = 0
         self.lost_batches = 0
@@ -54,10 +54,10 @@ class FaultInjector:
         return self._scheduler.steps
 
     def start(self) -> None:
-        self._world.after(self._delay_us(), self._inject)
+        self._world.schedule(self._delay_us(), self._inject)
         self._scheduler.start()
 
-    def _draw(self) -> tuple[Callable[[], None], ...]:
+    def _choose_fault_mix(self) -> tuple[Callable[[], None], ...]:
         random = self._world.random
         kinds = (
             *(self._cut_in_two, self._isolate, self._cut_one_way, self._reconnect),
@@ -76,14 +76,14 @@ class FaultInjector:
         if not self._world.in_fault_phase:
             return
         self._world.random.pick(self._kinds)()
-        self._world.after(self._delay_us(), self._inject)
+        self._world.schedule(self._delay_us(), self._inject)
 
     def _on_failpoint(self, occasion: str, member: SimulatedMember) -> None:
         world = self._world
         if not world.in_fault_phase or not world.random.happens(world.fault_rates.failpoint):
             return
         delay_us = world.random.below(world.random.pick((1, 3_000, TICK_US)))
-        world.after(delay_us, lambda: self._inject_at_failpoint(occasion, member))
+        world.schedule(delay_us, lambda: self._inject_at_failpoint(occasion, member))
 
     def _inject_at_failpoint(self, occasion: str, member: SimulatedMember) -> None:
         if not self._world.in_fault_phase or not isinstance(member, SimulatedPd | SimulatedStore):
@@ -95,9 +95,9 @@ class FaultInjector:
         elif kind == 1:
             self._stall_one(member)
         elif kind == 2:
-            self._cut_around([member, *self._random_subset(self._clients)])
+            self._partition([member, *self._random_subset(self._clients)])
         else:
-            self._cut_around([member, *self._random_subset(self._all_members())])
+            self._partition([member, *self._random_subset(self._all_members())])
 
     # ---- network faults ----
 
@@ -110,26 +110,26 @@ class FaultInjector:
     def _random_subset(self, members: Sequence[SimulatedMember]) -> list[SimulatedMember]:
         return [member for member in members if self._world.random.happens(500)]
 
-    def _cut_around(self, side: list[SimulatedMember]) -> None:
+    def _partition(self, side: list[SimulatedMember]) -> None:
         network = self._shared.network
         network.reconnect()
         others = [member for member in self._all_members() if member not in side]
         network.cut(side, others)
         self._world.log(f"partitioned from the rest: {', '.join(map(str, side)) or 'nobody'}")
         if self._world.random.happens(800):
-            self._world.after((1 + self._world.random.below(22)) * TICK_US, self._reconnect)
+            self._world.schedule((1 + self._world.random.below(22)) * TICK_US, self._reconnect)
 
     def _cut_in_two(self) -> None:
-        self._cut_around([member for member in self._all_members() if self._world.random.happens(500)])
+        self._partition([member for member in self._all_members() if self._world.random.happens(500)])
 
     def _isolate(self) -> None:
-        self._cut_around([self._world.random.pick(self._servers()), *self._random_subset(self._clients)])
+        self._partition([self._world.random.pick(self._servers()), *self._random_subset(self._clients)])
 
     def _isolate_leader(self) -> None:
         """Isolate a leader together with some clients, which keep sending requests to it."""
         leader = self._random_leader()
         if leader is not None:
-            self._cut_around([leader, *self._random_subset(self._clients)])
+            self._partition([leader, *self._random_subset(self._clients)])
 
     def _strand_leader(self) -> None:
         """Start a leader transfer, then isolate the old leader with some clients before it learns the result."""
@@ -143,7 +143,7 @@ class FaultInjector:
             to = TransferLeader(self._world.random.pick(others))
             store.apply_step(RegionStep(replica.region.id, replica.region.epoch, replica.me.id, to))
             stranded = [store, *self._random_subset(self._clients)]
-            self._world.after(self._world.random.below(3 * MILLISECOND_US), partial(self._cut_around, stranded))
+            self._world.schedule(self._world.random.below(3 * MILLISECOND_US), partial(self._partition, stranded))
 
     def _cut_one_way(self) -> None:
         one, other = self._world.random.pick(self._servers()), self._world.random.pick(self._servers())
@@ -188,7 +188,7 @@ class FaultInjector:
         self.lost_batches += lost
         self._world.log(f"{member} crashes, {lost} batches are lost")
         if self._world.random.happens(850):
-            self._world.after(self._world.random.below(20) * TICK_US, lambda: self._start(member))
+            self._world.schedule(self._world.random.below(20) * TICK_US, lambda: self._start(member))
 
     def _start(self, member: Server) -> None:
         if not member.is_up:
@@ -243,23 +243,23 @@ class RandomScheduler:
         self._shared = shared
         self._kinds = kinds
         self._random = shared.world.random
-        self._known: list[tuple[Region, Peer]] = []  # recent (region, leader) pairs from PD, newest last
+        self._recent_regions: list[tuple[Region, Peer]] = []  # recent (region, leader) pairs from PD, newest last
         self._every_ms = shared.world.random.pick((80, 250, 1_000))
         self.steps = 0
 
     def start(self) -> None:
         world = self._shared.world
         if world.in_fault_phase:
-            self._act()
-            world.after((1 + self._random.below(2 * self._every_ms)) * MILLISECOND_US, self.start)
+            self._send_random_step()
+            world.schedule((1 + self._random.below(2 * self._every_ms)) * MILLISECOND_US, self.start)
 
-    def _act(self) -> None:
-        self._observe()
-        if not self._known:
+    def _send_random_step(self) -> None:
+        self._refresh_regions()
+        if not self._recent_regions:
             return
-        recent = self._known[-4:] if self._random.happens(900) else self._known
+        recent = self._recent_regions[-4:] if self._random.happens(900) else self._recent_regions
         region, leader = self._random.pick(recent)
-        action = self._action(region, leader)
+        action = self._random_action(region, leader)
         store = self._shared.store(leader.store_id)
         pd_leader = self._shared.pd_leader()
         if action is None or store is None or pd_leader is None:
@@ -267,13 +267,13 @@ class RandomScheduler:
         self.steps += 1
         step = RegionStep(region.id, region.epoch, leader.id, action)
         for _ in range(self._random.pick((1, 1, 1, 2))):
-            self._shared.network.send(pd_leader, store, partial(self._hand_over, store, step))
+            self._shared.network.send(pd_leader, store, partial(self._deliver_step, store, step))
 
     @staticmethod
-    def _hand_over(store: SimulatedStore, step: RegionStep) -> None:
+    def _deliver_step(store: SimulatedStore, step: RegionStep) -> None:
         store.apply_step(step)
 
-    def _observe(self) -> None:
+    def _refresh_regions(self) -> None:
         pd_leader = self._shared.pd_leader()
         if pd_leader is None or pd_leader.leader_state is None:
             return
@@ -281,13 +281,15 @@ class RandomScheduler:
         for meta in pd_leader.cluster.regions:
             leader = reports.leader_of(meta)
             if leader is not None:
-                self._known.append((unpack_region(meta), unpack_peer(leader)))
-        del self._known[:-40]
+                self._recent_regions.append((unpack_region(meta), unpack_peer(leader)))
+        del self._recent_regions[:-40]
 
-    def _action(self, region: Region, leader: Peer) -> ChangePeers | TransferLeader | Split | Merge | None:
+    def _random_action(self, region: Region, leader: Peer) -> ChangePeers | TransferLeader | Split | Merge | None:
         kind = self._random.pick(self._kinds)
         if kind == "merge":
-            near = [other for other, _ in self._known if other.id != region.id and _are_neighbours(region, other)]
+            near = [
+                other for other, _ in self._recent_regions if other.id != region.id and _are_neighbours(region, other)
+            ]
             return Merge(near[-1]) if near else None
         if region.is_joint and kind not in ("split", "transfer"):
             return ChangePeers(())
@@ -298,9 +300,9 @@ class RandomScheduler:
             return Split((self._random.pick(inside),)) if inside else None
         if kind == "transfer":
             return TransferLeader(self._random.pick(region.peers))
-        return self._change(kind, region, leader)
+        return self._random_peer_change(kind, region, leader)
 
-    def _change(self, kind: str, region: Region, leader: Peer) -> ChangePeers | None:
+    def _random_peer_change(self, kind: str, region: Region, leader: Peer) -> ChangePeers | None:
         others = [peer for peer in region.peers if peer.id != leader.id]
         learners = [peer for peer in others if peer.role is RegionPeerRole.LEARNER]
         if kind == "promote":
@@ -320,7 +322,7 @@ class RandomScheduler:
         held = {peer.store_id for peer in region.peers}
         free = [store.store_id for store in self._shared.stores if store.store_id and store.store_id not in held]
         pd_leader = self._shared.pd_leader()
-        ids = pd_leader.take_ids(1) if free and pd_leader is not None else ()
+        ids = pd_leader.allocate_ids(1) if free and pd_leader is not None else ()
         if not ids:
             return None
         peer = Peer(ids[0], self._random.pick(free), RegionPeerRole.LEARNER)

@@ -18,7 +18,7 @@ from drillyard.emulator.raft.types import (
     LogEntry,
     Message,
     ProposalDropped,
-    ProtocolBroken,
+    RaftInvariantError,
     RaftOptions,
     Ready,
     SnapshotMeta,
@@ -48,22 +48,22 @@ class GroupMember(SimulatedMember):
 
     def load(self, founders: Configuration, options: RaftOptions, policy: SnapshotPolicy) -> None:
         """Start the member from the state on its disk."""
-        self.begin_life()
+        self.mark_started()
         meta, cluster = SnapshotMeta(0, 0, founders), ClusterState()
         kept = self.disk.record("snapshot")
         if kept is not None:
             meta, state = kept
             cluster = ClusterState.from_message(drillpb.PdState.FromString(state))
-        restored = self.disk.log(GROUP).restored(meta.configuration, meta.index)
+        restored = self.disk.log(GROUP).to_restored(meta.configuration, meta.index)
         self.raft = self.core(self.number, restored, options, self.world.random.below)
         self.replication = Replication(self.raft, (meta, cluster), policy, self)
         self._syncer = Syncer(self, self.disk)
         self._is_woken = False
-        self.later(self.world.random.below(self._tick_us), self._tick)
+        self.call_later(self.world.random.below(self._tick_us), self._tick)
 
     def crash(self) -> int:
         """Crash the member and return the number of unsynced batches that were lost."""
-        self.end_life()
+        self.mark_stopped()
         return self.disk.cut_power(self.world.random)
 
     @property
@@ -71,7 +71,7 @@ class GroupMember(SimulatedMember):
         return self.replication.cluster
 
     def _tick(self) -> None:
-        self.later(self._tick_us - 500 + self.world.random.below(1000), self._tick)
+        self.call_later(self._tick_us - 500 + self.world.random.below(1000), self._tick)
         self.raft.tick()
         self.wake()
 
@@ -85,20 +85,20 @@ class GroupMember(SimulatedMember):
     def step(self, message: Message, state: bytes = b"") -> None:
         self.replication.step(message, state)
 
-    def _pump(self) -> None:
+    def _process_ready(self) -> None:
         self._is_woken = False
         try:
-            self.replication.pump()
-        except ProtocolBroken as broken:
+            self.replication.process_ready()
+        except RaftInvariantError as broken:
             raise Violation("a member stopped itself", f"{self}: {broken}") from broken
-        self._syncer.begin()
+        self._syncer.start_sync()
 
     # ---- callbacks from `Replication` ----
 
     def wake(self) -> None:
         if not self._is_woken and self.raft.has_ready():
             self._is_woken = True
-            self.soon(self._pump)
+            self.call_soon(self._process_ready)
 
     def put_log(self, ready: Ready) -> None:
         self.disk.put_log(GROUP, ready)
@@ -131,10 +131,10 @@ class GroupMember(SimulatedMember):
     def entry_applied(self, entry: LogEntry, outcome: CommandOutcome) -> None:
         """Hook for subclasses, called after an entry has been applied."""
 
-    def advanced(self) -> None:
+    def state_advanced(self) -> None:
         """Do nothing, because no simulated code waits for replication progress."""
 
-    def installed(self, meta: SnapshotMeta) -> None:
+    def snapshot_installed(self, meta: SnapshotMeta) -> None:
         self.world.log(f"{self} installs a PD snapshot at index {meta.index}")
 
     def role_changed(self) -> None:

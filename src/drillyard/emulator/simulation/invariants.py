@@ -27,17 +27,17 @@ from drillyard.emulator.simulation.world import Violation
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import Pair
 
-AGREEMENT_EVERY = 8  # comparing PD states is expensive, so only do it once per this many commands
+PD_COMPARISON_INTERVAL = 8  # comparing PD states is expensive, so only do it once per this many commands
 
 
-class Witness:
+class ClusterInvariantChecker:
     def __init__(self) -> None:
         self._leaders: dict[tuple[int, int], int] = {}  # (region id, term) -> leader's peer id
         self._ranges: dict[tuple[int, int], tuple[bytes, bytes]] = {}  # (region id, version) -> key range
-        self._tiles: dict[int, Region] = {}
+        self._current_regions: dict[int, Region] = {}
         self._newest: dict[int, Region] = {}  # region id -> the region with the highest conf_ver applied so far
-        self._left: set[int] = set()  # ids of peers that were removed from their region
-        self._homes: dict[int, tuple[int, int]] = {}  # peer id -> (region id, store id)
+        self._removed_peers: set[int] = set()  # ids of peers that were removed from their region
+        self._peer_locations: dict[int, tuple[int, int]] = {}  # peer id -> (region id, store id)
         self._states: dict[tuple[int, int], tuple[Region, tuple[Pair, ...]]] = {}  # keyed by (region id, index)
         self._dead: dict[tuple[int, int], int] = {}  # (store id, region id) -> highest destroyed peer id
         self._stamps: set[tuple[int, int]] = set()
@@ -51,7 +51,7 @@ class Witness:
 
     # ---- stores ----
 
-    def see_leader(self, region_id: int, term: int, peer_id: int) -> bool:
+    def check_leader(self, region_id: int, term: int, peer_id: int) -> bool:
         """Check that the region has no other leader in this term. Return True if the leader is new."""
         known = self._leaders.setdefault((region_id, term), peer_id)
         if known != peer_id:
@@ -61,13 +61,13 @@ class Witness:
         self.elections = len(self._leaders)
         return True
 
-    def see_regions(self, regions: tuple[Region, ...]) -> None:
+    def check_regions(self, regions: tuple[Region, ...]) -> None:
         """Check and record the regions that changed when a store applied one log entry."""
         is_new = False
         for region in regions:
             if not region.is_initialized:
                 continue
-            self._see_peers(region)
+            self._check_peers(region)
             bounds = (region.start, region.end)
             key = (region.id, region.epoch.version)
             known = self._ranges.setdefault(key, bounds)
@@ -75,47 +75,47 @@ class Witness:
                 raise Violation(
                     "one range a version", f"region {key} has the range {bounds} on one store and {known} on another"
                 )
-            newest = self._tiles.get(region.id)
+            newest = self._current_regions.get(region.id)
             if newest is None or newest.epoch.version < region.epoch.version:
-                is_new |= self._lay(region)
+                is_new |= self._record_range(region)
         if is_new:
             self.splits += len(regions) > 1
-            self._check_tiles()
+            self._check_key_coverage()
 
-    def _see_peers(self, region: Region) -> None:
+    def _check_peers(self, region: Region) -> None:
         newest = self._newest.get(region.id)
         if newest is not None and newest.epoch.conf_ver >= region.epoch.conf_ver:
             return
         self._newest[region.id] = region
         self.moves += 1
         if newest is not None:
-            self._left.update({peer.id for peer in newest.peers} - {peer.id for peer in region.peers})
+            self._removed_peers.update({peer.id for peer in newest.peers} - {peer.id for peer in region.peers})
         for peer in region.peers:
-            if peer.id in self._left:
+            if peer.id in self._removed_peers:
                 raise Violation("who left a region does not come back", f"{peer.id} is a peer of {region} again")
             home = (region.id, peer.store_id)
-            if self._homes.setdefault(peer.id, home) != home:
+            if self._peer_locations.setdefault(peer.id, home) != home:
                 raise Violation(
                     "a peer id names one replica",
-                    f"peer {peer.id} is at (region, store) {home} and also at {self._homes[peer.id]}",
+                    f"peer {peer.id} is at (region, store) {home} and also at {self._peer_locations[peer.id]}",
                 )
 
-    def _lay(self, region: Region) -> bool:
+    def _record_range(self, region: Region) -> bool:
         """Record a region's newest key range, replacing the older regions it overlaps. Return False if stale."""
-        covered = [tile for tile in self._tiles.values() if tile.id != region.id and tile.overlaps(region)]
+        covered = [tile for tile in self._current_regions.values() if tile.id != region.id and tile.overlaps(region)]
         if any(tile.epoch.version >= region.epoch.version for tile in covered):
-            if region.id in self._tiles:
+            if region.id in self._current_regions:
                 newer = max(covered, key=lambda tile: tile.epoch.version)
                 raise Violation("ranges tile the key space", f"{region} covers {newer}, which is not older")
             return False  # a lagging store reported a region that has since been merged or split
-        self.merges += bool(covered) and region.id in self._tiles
+        self.merges += bool(covered) and region.id in self._current_regions
         for tile in covered:
-            del self._tiles[tile.id]
-        self._tiles[region.id] = region
+            del self._current_regions[tile.id]
+        self._current_regions[region.id] = region
         return True
 
-    def _check_tiles(self) -> None:
-        tiles = sorted(self._tiles.values(), key=lambda tile: tile.start)
+    def _check_key_coverage(self) -> None:
+        tiles = sorted(self._current_regions.values(), key=lambda tile: tile.start)
         reached = b""
         for place, tile in enumerate(tiles):
             if tile.start != reached or (not tile.end and place + 1 < len(tiles)):
@@ -126,14 +126,14 @@ class Witness:
         if reached:
             raise Violation("ranges tile the key space", f"no region starts at key {reached!r}")
 
-    def see_store(self, store_id: int, regions: Iterable[Region]) -> None:
+    def check_no_overlap(self, store_id: int, regions: Iterable[Region]) -> None:
         """Check that a store's regions do not overlap. Called whenever one of their ranges changes."""
         ordered = sorted((region for region in regions if region.is_initialized), key=lambda region: region.start)
         for left, right in pairwise(ordered):
             if left.overlaps(right):
                 raise Violation("no overlap on a store", f"store {store_id} holds {left} and {right}")
 
-    def see_state(self, applied: int, region: Region, pairs: tuple[Pair, ...]) -> None:
+    def check_replica_state(self, applied: int, region: Region, pairs: tuple[Pair, ...]) -> None:
         known = self._states.setdefault((region.id, applied), (region, pairs))
         if known[0] != region:
             raise Violation(
@@ -143,36 +143,36 @@ class Witness:
             lost = set(known[1]) ^ set(pairs)
             raise Violation("equal replicas", f"region {region.id} differs after entry {applied} in {sorted(lost)}")
 
-    def see_written(self, store_id: int, region_id: int, peer_id: int) -> None:
+    def check_not_destroyed(self, store_id: int, region_id: int, peer_id: int) -> None:
         """Check that a peer that writes to disk was not destroyed earlier."""
         if peer_id <= self._dead.get((store_id, region_id), 0):
             raise Violation(
                 "a destroyed peer stays dead", f"peer {peer_id} of region {region_id} reappeared on store {store_id}"
             )
 
-    def see_condemned(self, region_id: int, peer_id: int) -> None:
+    def check_safe_to_destroy(self, region_id: int, peer_id: int) -> None:
         """Check that a peer that is about to be destroyed no longer belongs to its region."""
         newest = self._newest.get(region_id)
-        if newest is not None and region_id in self._tiles and newest.peer(peer_id) is not None:
+        if newest is not None and region_id in self._current_regions and newest.peer(peer_id) is not None:
             raise Violation("no living peer is destroyed", f"{peer_id} is still a peer of {newest}")
 
-    def see_destroyed(self, store_id: int, region_id: int, peer_id: int) -> None:
+    def record_destroyed(self, store_id: int, region_id: int, peer_id: int) -> None:
         """Record that a peer was destroyed and that its tombstone is durable."""
         key = (store_id, region_id)
         self._dead[key] = max(self._dead.get(key, 0), peer_id)
 
     @property
-    def tiles(self) -> dict[int, Region]:
-        return self._tiles
+    def current_regions(self) -> dict[int, Region]:
+        return self._current_regions
 
     # ---- PD ----
 
-    def see_id(self, given: int) -> None:
+    def check_unique_id(self, given: int) -> None:
         if given in self._ids:
             raise Violation("no id is given twice", f"id {given} was already allocated")
         self._ids.add(given)
 
-    def see_stamp(self, stamp: tuple[int, int], floor: tuple[int, int]) -> None:
+    def check_timestamp(self, stamp: tuple[int, int], floor: tuple[int, int]) -> None:
         """Check that a timestamp is unique and above `floor`, the highest one received before it was requested."""
         if stamp in self._stamps:
             raise Violation("timestamps rise", f"{stamp} was issued twice")
@@ -180,13 +180,13 @@ class Witness:
             raise Violation("timestamps rise", f"{stamp} was issued after {floor} had been received")
         self._stamps.add(stamp)
 
-    def received(self, stamp: tuple[int, int]) -> None:
+    def record_received_timestamp(self, stamp: tuple[int, int]) -> None:
         """Record that a client received a timestamp. All later requests must get a higher one."""
         self.last_stamp = max(self.last_stamp, stamp)
 
-    def see_pd(self, member: str, index: int, cluster: ClusterState) -> None:
+    def check_pd_state(self, member: str, index: int, cluster: ClusterState) -> None:
         """Check a PD member's state after it has applied the command at `index`."""
-        if index % AGREEMENT_EVERY == 0:
+        if index % PD_COMPARISON_INTERVAL == 0:
             state = cluster.to_message().SerializeToString()
             if self._pd_states.setdefault(index, state) != state:
                 raise Violation("PD's members agree", f"{member} differs after command {index}")

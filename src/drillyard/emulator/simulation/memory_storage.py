@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from drillyard.emulator.store.state import ColumnFamily, Pair, Span
-from drillyard.emulator.tikv.records import data_place, data_range, key_at
+from drillyard.emulator.tikv.records import data_range, from_storage_key, to_storage_key
 
 Value = TypeVar("Value")
 
@@ -45,7 +45,7 @@ class MemoryStorage:
         self.changes = 0  # number of writes so far
         self.views: dict[int, MemoryView] = {}
         self._values: dict[bytes, bytes] = {}
-        self._places: list[bytes] = []
+        self._sorted_keys: list[bytes] = []
 
     def get(self, place: bytes) -> bytes | None:
         return self._values.get(place)
@@ -53,13 +53,13 @@ class MemoryStorage:
     def scan(
         self, start: bytes, end: bytes | None, limit: int, *, reverse: bool = False, may_stop: bool = False
     ) -> list[Pair]:
-        places, values = self._places, self._values
+        places, values = self._sorted_keys, self._values
         first = bisect_left(places, start)
         last = len(places) if end is None else max(first, bisect_left(places, end))
         chosen = places[max(first, last - limit) : last][::-1] if reverse else places[first : min(last, first + limit)]
         return [(place, values[place]) for place in chosen]
 
-    async def past_marks(self, read: Callable[..., Awaitable[Value]], *arguments: object) -> Value:
+    async def read_with_compaction(self, read: Callable[..., Awaitable[Value]], *arguments: object) -> Value:
         """Call `read` once. This storage has no tombstones, so it never needs to compact and retry."""
         return await read(*arguments)
 
@@ -77,10 +77,10 @@ class MemoryStorage:
         if value is None:
             if before is not None:
                 del self._values[place]
-                del self._places[bisect_left(self._places, place)]
+                del self._sorted_keys[bisect_left(self._sorted_keys, place)]
             return
         if before is None:
-            insort(self._places, place)
+            insort(self._sorted_keys, place)
         self._values[place] = value
 
     def is_almost_full(self) -> bool:
@@ -94,17 +94,17 @@ class StoredPairs:
         self._storage = storage
 
     def get(self, key: bytes, family: ColumnFamily = ColumnFamily.DEFAULT) -> bytes | None:
-        return self._storage.get(data_place(key, family))
+        return self._storage.get(to_storage_key(key, family))
 
     def scan(self, span: Span, limit: int, reverse: bool = False) -> list[Pair]:
         pairs = self._storage.scan(*data_range(span), limit, reverse=reverse)
-        return [(key_at(place), value) for place, value in pairs]
+        return [(from_storage_key(place), value) for place, value in pairs]
 
     def put(self, key: bytes, value: bytes, family: ColumnFamily = ColumnFamily.DEFAULT) -> None:
-        self._storage.put(data_place(key, family), value)
+        self._storage.put(to_storage_key(key, family), value)
 
     def delete(self, key: bytes, family: ColumnFamily = ColumnFamily.DEFAULT) -> None:
-        self._storage.put(data_place(key, family), None)
+        self._storage.put(to_storage_key(key, family), None)
 
     def delete_range(self, span: Span) -> None:
         for place, _ in self._storage.scan(*data_range(span), 1 << 62):

@@ -14,7 +14,7 @@ from typing import Any
 
 from drillyard.emulator.simulation.world import MILLISECOND_US, SimulatedMember, World
 
-STRAGGLERS = 20
+STRAGGLER_DELAY_FACTOR = 20
 
 
 class SimulatedNetwork:
@@ -36,29 +36,29 @@ class SimulatedNetwork:
             return False
         if fault_rates.loss and random.happens(fault_rates.loss):
             return True
-        arrive = partial(self._arrive, link, to, call)
-        world.after(self._delay_us(), arrive)
+        arrive = partial(self._deliver, link, to, call)
+        world.schedule(self._delay_us(), arrive)
         if fault_rates.duplication and not once and random.happens(fault_rates.duplication):
-            world.after(self._delay_us(), arrive)
+            world.schedule(self._delay_us(), arrive)
         return True
 
     def _delay_us(self) -> int:
         fault_rates, random = self.world.fault_rates, self.world.random
         delay_us = 50 + random.below(fault_rates.delay_us)
         if fault_rates.straggling and random.happens(fault_rates.straggling):
-            delay_us *= STRAGGLERS
+            delay_us *= STRAGGLER_DELAY_FACTOR
         return delay_us
 
-    def _arrive(self, link: tuple[int, int], to: SimulatedMember, call: Callable[[], object]) -> None:
+    def _deliver(self, link: tuple[int, int], to: SimulatedMember, call: Callable[[], object]) -> None:
         if link in self._cut:
             return
         self.messages += 1
         if to.is_up and to.wakes_us <= self.world.now_us:
             call()
         else:
-            to.take(call)
+            to.deliver_event(call)
 
-    def ask(
+    def request(
         self,
         asker: SimulatedMember,
         asked: SimulatedMember,
@@ -71,12 +71,12 @@ class SimulatedNetwork:
         """
         life = asker.life
 
-        def settle(answer: Any) -> None:
+        def on_response(answer: Any) -> None:
             if asker.life == life:
                 answered(answer)
 
         def reply(answer: Any) -> None:
-            self.send(asked, asker, lambda: settle(answer), once=True)
+            self.send(asked, asker, lambda: on_response(answer), once=True)
 
         self.send(asker, asked, lambda: question(reply), once=True)
 
@@ -92,24 +92,24 @@ class SimulatedNetwork:
         link, back = (sender.address, to.address), (to.address, sender.address)
         lost = world.random.happens(3 * world.fault_rates.loss)
 
-        def end(ok: bool) -> None:
+        def report_result(ok: bool) -> None:
             if sender.life == life:
-                sender.take(lambda: done(ok))
+                sender.deliver_event(lambda: done(ok))
 
         def arrive() -> None:
             ok = not lost and to.is_up and link not in self._cut
             if not ok:
-                end(False)
+                report_result(False)
                 return
             self.messages += 1
 
-            def hand_over() -> None:
+            def deliver_payload() -> None:
                 taken = deliver()
-                world.after(self._delay_us(), lambda: end(taken and back not in self._cut))
+                world.schedule(self._delay_us(), lambda: report_result(taken and back not in self._cut))
 
-            to.take(hand_over)
+            to.deliver_event(deliver_payload)
 
-        world.after(2 * MILLISECOND_US + 3 * self._delay_us(), arrive)
+        world.schedule(2 * MILLISECOND_US + 3 * self._delay_us(), arrive)
 
     # ---- partitions ----
 

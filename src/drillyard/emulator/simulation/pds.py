@@ -21,12 +21,12 @@ from drillyard.emulator.placement.coordinator import (
     Candidate,
     Coordinator,
     Proposal,
-    first_command,
-    start_of,
+    build_lead_command,
+    read_leadership_start,
 )
 from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.replication import SnapshotPolicy
-from drillyard.emulator.placement.timestamps import Oracle
+from drillyard.emulator.placement.timestamps import TimestampOracle
 from drillyard.emulator.raft.types import Configuration, LogEntry, ProposalDropped, RaftRole
 from drillyard.emulator.simulation.group_members import GROUP, GroupMember
 from drillyard.emulator.simulation.shared_state import TICK_US, SharedState
@@ -55,7 +55,7 @@ Reply = Callable[[PdReply], None]
 class PdLeaderState:
     """State that a PD member only has while it is the leader."""
 
-    def __init__(self, coordinator: Coordinator, oracle: Oracle, term: int) -> None:
+    def __init__(self, coordinator: Coordinator, oracle: TimestampOracle, term: int) -> None:
         self.coordinator = coordinator
         self.oracle = oracle
         self.term = term
@@ -83,7 +83,7 @@ class SimulatedPd(GroupMember):
     def start(self) -> None:
         self.leader_state = None
         self.load(Configuration(frozenset(self._pds)), self._shared.pd_raft, POLICY)
-        self.later(self.world.random.below(PATROL_US), self._patrol)
+        self.call_later(self.world.random.below(PATROL_US), self._patrol)
         if self.number == 1 and not self.raft.last_index:
             self.raft.campaign()
             self.wake()
@@ -98,7 +98,7 @@ class SimulatedPd(GroupMember):
 
     # ---- requests from stores and clients ----
 
-    def _answer(self, value: Any = None, refusal: str = "") -> PdReply:
+    def _build_reply(self, value: Any = None, refusal: str = "") -> PdReply:
         if self.leader_state is None:
             return PdReply(0, self.raft.leader if self.raft.leader != self.number else 0)
         return PdReply(self.leader_state.term, self.number, value, refusal)
@@ -108,96 +108,96 @@ class SimulatedPd(GroupMember):
         if self.leader_state is not None:
             refusal = self.leader_state.coordinator.on_store_heartbeat(stats, self.now_ns)
             self._process_output()
-        reply(self._answer(refusal="" if refusal is None else refusal.message))
+        reply(self._build_reply(refusal="" if refusal is None else refusal.message))
 
     def on_region_heartbeat(self, request: pdpb.RegionHeartbeatRequest, reply: Reply) -> None:
         if self.leader_state is None or request.leader.store_id not in self.cluster.stores:
-            reply(self._answer(refusal="no such store"))
+            reply(self._build_reply(refusal="no such store"))
             return
         self.leader_state.coordinator.on_region_heartbeat(request, self.now_ns)
         self._process_output()
 
-    def give_ids(self, count: int, reply: Reply) -> None:
+    def on_alloc_ids(self, count: int, reply: Reply) -> None:
         """Reply with `count` new ids, or with an error if that many are not available yet."""
-        ids = self.take_ids(count)
-        reply(self._answer(ids, "" if ids else "no ids available"))
+        ids = self.allocate_ids(count)
+        reply(self._build_reply(ids, "" if ids else "no ids available"))
 
-    def take_ids(self, count: int) -> tuple[int, ...]:
+    def allocate_ids(self, count: int) -> tuple[int, ...]:
         leader_state = self.leader_state
         if leader_state is None:
             return ()
-        ids = tuple(leader_state.coordinator.take_id() for _ in range(count))
+        ids = tuple(leader_state.coordinator.allocate_id() for _ in range(count))
         self._process_output()
         for given in ids:
             if given:
-                self._shared.witness.see_id(given)
+                self._shared.witness.check_unique_id(given)
         return ids if all(ids) else ()
 
     def ask_split(self, region: metapb.Region, count: int, reply: Reply) -> None:
         """Allocate the ids for a split: one for each new region and one for each of its peers."""
-        if stale := self.cluster.regions.staleness(region):
-            reply(self._answer(refusal=stale))
+        if stale := self.cluster.regions.staleness_error(region):
+            reply(self._build_reply(refusal=stale))
             return
         width = 1 + len(region.peers)
-        ids = self.take_ids(count * width)
+        ids = self.allocate_ids(count * width)
         if self.leader_state is not None and ids:
             self.leader_state.coordinator.placement.record_split([region.id, *ids[::width]], self.now_ns)
-        reply(self._answer(ids, "" if ids else "no ids available"))
+        reply(self._build_reply(ids, "" if ids else "no ids available"))
 
     def is_bootstrapped(self, reply: Reply) -> None:
-        reply(self._answer(self.cluster.bootstrapped))
+        reply(self._build_reply(self.cluster.bootstrapped))
 
     def submit(self, command: drillpb.PdCommand, reply: Reply) -> None:
         """Propose a command to PD's replicated state, and reply with its outcome."""
         if self.leader_state is None:
-            reply(self._answer())
+            reply(self._build_reply())
             return
 
         def done(outcome: CommandOutcome | None) -> None:
             if outcome is not None:
                 refusal = outcome.refusal
-                reply(self._answer(outcome.value, "" if refusal is None else refusal.message))
+                reply(self._build_reply(outcome.value, "" if refusal is None else refusal.message))
 
         self._propose(command, done)
 
-    def locate(self, key: bytes, reply: Reply) -> None:
+    def locate_region(self, key: bytes, reply: Reply) -> None:
         """Reply with the region that contains `key`, and its leader if known."""
         found = None
         if self.leader_state is not None:
             region = self.cluster.regions.find(key)
             if region is not None:
                 found = (region, self.leader_state.coordinator.reports.leader_of(region))
-        reply(self._answer(found))
+        reply(self._build_reply(found))
 
-    def find(self, ids: tuple[int, ...], key: bytes, reply: Reply) -> None:
+    def find_regions(self, ids: tuple[int, ...], key: bytes, reply: Reply) -> None:
         """Reply with the known regions among `ids`, and the region that contains `key`."""
         regions = self.cluster.regions
         known = [found for region_id in ids if (found := regions.get(region_id)) is not None]
-        reply(self._answer((known, regions.find(key)) if self.leader_state is not None else None))
+        reply(self._build_reply((known, regions.find(key)) if self.leader_state is not None else None))
 
     def timestamp(self, count: int, floor: tuple[int, int], reply: Reply) -> None:
         leader_state = self.leader_state
         if leader_state is None:
-            reply(self._answer())
+            reply(self._build_reply())
             return
-        self._confirm(lambda: self._grant(leader_state, count, floor, reply))
+        self._confirm(lambda: self._grant_timestamp(leader_state, count, floor, reply))
 
-    def _grant(self, leader_state: PdLeaderState, count: int, floor: tuple[int, int], reply: Reply) -> None:
+    def _grant_timestamp(self, leader_state: PdLeaderState, count: int, floor: tuple[int, int], reply: Reply) -> None:
         if self.leader_state is not leader_state:
             return
         now_ms = self.now_ns // 10**6
-        stamp = leader_state.oracle.grant(count, now_ms)
+        stamp = leader_state.oracle.allocate(count, now_ms)
         if stamp is None:
-            leader_state.waiting.append(lambda: self._grant(leader_state, count, floor, reply))
-            self._raise_bound(leader_state, now_ms)
+            leader_state.waiting.append(lambda: self._grant_timestamp(leader_state, count, floor, reply))
+            self._raise_timestamp_bound(leader_state, now_ms)
             return
-        if leader_state.oracle.is_short(now_ms, TSO_RESERVE_MS):
-            self._raise_bound(leader_state, now_ms)
+        if leader_state.oracle.is_near_bound(now_ms, TSO_RESERVE_MS):
+            self._raise_timestamp_bound(leader_state, now_ms)
         value = (stamp.physical, stamp.logical)
-        self._shared.witness.see_stamp(value, floor)
-        reply(self._answer(value))
+        self._shared.witness.check_timestamp(value, floor)
+        reply(self._build_reply(value))
 
-    def _raise_bound(self, leader_state: PdLeaderState, now_ms: int) -> None:
+    def _raise_timestamp_bound(self, leader_state: PdLeaderState, now_ms: int) -> None:
         if leader_state.is_raising:
             return
         leader_state.is_raising = True
@@ -210,28 +210,30 @@ class SimulatedPd(GroupMember):
                 for call in waiting:
                     call()
 
-        bound_ms = leader_state.oracle.wanted_bound(now_ms, TSO_WINDOW_MS)
+        bound_ms = leader_state.oracle.next_bound(now_ms, TSO_WINDOW_MS)
         self._propose(drillpb.PdCommand(raise_bound_ms=bound_ms), done)
 
     # ---- leadership ----
 
     def role_changed(self) -> None:
-        if self.leader_state is not None and (not self.replication.leads or self.raft.term != self.leader_state.term):
+        if self.leader_state is not None and (
+            not self.replication.is_leader or self.raft.term != self.leader_state.term
+        ):
             self.world.log(f"{self} is no longer the PD leader")
             self.leader_state = None
-        if self.replication.leads and self.leader_state is None:
-            self._shared.witness.see_leader(GROUP, self.raft.term, self.number)
-            command = first_command(Candidate(self.number, CLUSTER_ID), self.raft.term, self.now_ns // 10**6)
+        if self.replication.is_leader and self.leader_state is None:
+            self._shared.witness.check_leader(GROUP, self.raft.term, self.number)
+            command = build_lead_command(Candidate(self.number, CLUSTER_ID), self.raft.term, self.now_ns // 10**6)
             self._propose(command, partial(self._begin_leadership, self.raft.term))
             self.world.failpoint("PD election", self)
 
     def _begin_leadership(self, term: int, outcome: CommandOutcome | None) -> None:
         if outcome is None or self.raft.term != term or self.raft.role is not RaftRole.LEADER:
             return
-        start = start_of(outcome, self.cluster)
+        start = read_leadership_start(outcome, self.cluster)
         settings = CurrentSettings(self._shared.pd_settings, lambda: self.cluster.settings)
         coordinator = Coordinator(self.cluster, settings, start.ids)
-        self.leader_state = PdLeaderState(coordinator, Oracle(start.first_ms, start.bound_ms), term)
+        self.leader_state = PdLeaderState(coordinator, TimestampOracle(start.first_ms, start.bound_ms), term)
         self.world.log(f"{self} leads PD in term {term}")
 
     def _patrol(self) -> None:
@@ -240,7 +242,7 @@ class SimulatedPd(GroupMember):
             if self.leader_state.coordinator.tick(self.now_ns):
                 delay_us = 1
             self._process_output()
-        self.later(delay_us, self._patrol)
+        self.call_later(delay_us, self._patrol)
 
     def _process_output(self) -> None:
         leader_state = self.leader_state
@@ -249,44 +251,46 @@ class SimulatedPd(GroupMember):
         output = leader_state.coordinator.take_output()
         for note in output.notes:
             if note.message != "send schedule command":
-                self.world.log(f"{self}: {note.message} {_words(note.fields)}")
+                self.world.log(f"{self}: {note.message} {_format_fields(note.fields)}")
         for proposal in output.proposals:
-            self._propose(proposal.command, partial(self._settle, leader_state, proposal))
+            self._propose(proposal.command, partial(self._on_proposal_done, leader_state, proposal))
         for send in output.sends:
             self._send_to_store(self, send.store_id, send.response)
         if output.wants_tick:
-            self.soon(self._tick_coordinator)
+            self.call_soon(self._tick_coordinator)
 
     def _tick_coordinator(self) -> None:
         if self.leader_state is not None:
             self.leader_state.coordinator.tick(self.now_ns)
             self._process_output()
 
-    def _settle(self, leader_state: PdLeaderState, proposal: Proposal, outcome: CommandOutcome | None) -> None:
+    def _on_proposal_done(
+        self, leader_state: PdLeaderState, proposal: Proposal, outcome: CommandOutcome | None
+    ) -> None:
         if outcome is None:
-            leader_state.coordinator.drop(proposal)
+            leader_state.coordinator.on_proposal_dropped(proposal)
         elif self.leader_state is leader_state:
-            leader_state.coordinator.settle(proposal, outcome, self.now_ns)
+            leader_state.coordinator.on_proposal_applied(proposal, outcome, self.now_ns)
             self._process_output()
 
     # ---- Raft replication ----
 
     def _propose(self, command: drillpb.PdCommand, done: Callable[[CommandOutcome | None], None]) -> None:
-        def settled(outcome: object) -> None:
+        def on_outcome(outcome: object) -> None:
             done(outcome if isinstance(outcome, CommandOutcome) else None)
 
         try:
-            self.replication.propose(command.SerializeToString(), None, settled)
+            self.replication.propose(command.SerializeToString(), None, on_outcome)
         except ProposalDropped:
             done(None)
 
     def _confirm(self, call: Callable[[], None]) -> None:
-        self.replication.confirm(lambda leads: call() if leads else None)
+        self.replication.confirm_leadership(lambda leads: call() if leads else None)
 
     def entry_applied(self, entry: LogEntry, outcome: CommandOutcome) -> None:
-        self._shared.witness.see_pd(self.name, entry.index, self.cluster)
+        self._shared.witness.check_pd_state(self.name, entry.index, self.cluster)
 
 
-def _words(fields: dict[str, Any]) -> str:
+def _format_fields(fields: dict[str, Any]) -> str:
     """Format log fields as name=value pairs, omitting the details of scheduling operators."""
     return " ".join(f"{name}={str(value).partition(' (kind:')[0]}" for name, value in fields.items())

@@ -10,7 +10,7 @@ from drillyard.emulator.raft import Configuration, LogEntry, Message, Raft, Snap
 from drillyard.emulator.simulation.world import Violation
 
 
-class RaftWitness:
+class RaftInvariantChecker:
     """Observes all nodes of a Raft group and checks Raft's safety properties."""
 
     def __init__(self) -> None:
@@ -18,7 +18,7 @@ class RaftWitness:
         self._votes: dict[tuple[int, int], int] = {}  # (term, voter) -> candidate
         # (index, term) -> (previous term, entry)
         self._entries: dict[tuple[int, int], tuple[int | None, LogEntry]] = {}
-        self._decided: dict[int, tuple[LogEntry, int]] = {}  # index -> (entry, term in which it was first applied)
+        self._committed: dict[int, tuple[LogEntry, int]] = {}  # index -> (entry, term in which it was first applied)
         self._configurations: dict[int, Configuration] = {}  # log index of a membership change -> its result
         self.last_decided = 0
 
@@ -26,7 +26,7 @@ class RaftWitness:
     def elections(self) -> int:
         return len(self._leaders)
 
-    def see_leader(self, raft: Raft) -> bool:
+    def check_leader(self, raft: Raft) -> bool:
         """Check election safety and leader completeness. Return True if the leader is new.
 
         Leader completeness means that the leader's log contains every entry committed in an earlier term.
@@ -38,19 +38,19 @@ class RaftWitness:
             return False
         self._leaders[raft.term] = raft.node
         for index in range(raft.first_index, self.last_decided + 1):
-            entry, by = self._decided.get(index, (None, raft.term))
+            entry, by = self._committed.get(index, (None, raft.term))
             if by < raft.term and entry is not None and raft.term_at(index) != entry.term:
                 raise Violation("leader completeness", f"{raft.node} leads term {raft.term} without {entry}")
         return True
 
-    def see_vote(self, message: Message) -> None:
+    def check_vote(self, message: Message) -> None:
         known = self._votes.setdefault((message.term, message.sender), message.to)
         if known != message.to:
             raise Violation(
                 "one vote a term", f"{message.sender} voted for both {known} and {message.to} in term {message.term}"
             )
 
-    def see_entries(self, raft: Raft, entries: tuple[LogEntry, ...]) -> None:
+    def check_log_matching(self, raft: Raft, entries: tuple[LogEntry, ...]) -> None:
         """Check log matching by induction: an (index, term) pair determines the entry and its predecessor's term."""
         before = raft.term_at(entries[0].index - 1)
         for entry in entries:
@@ -59,12 +59,12 @@ class RaftWitness:
                 raise Violation("log matching", f"{raft.node} has {entry}, but another node has {known}")
             before = entry.term
 
-    def see_installed(self, raft: Raft, snapshot: SnapshotMeta, applied: int) -> None:
+    def check_installed_snapshot(self, raft: Raft, snapshot: SnapshotMeta, applied: int) -> None:
         if snapshot.index < applied:
             raise Violation("state machine safety", f"{raft.node} went back from {applied} to {snapshot.index}")
 
-    def see_applied(self, raft: Raft, entry: LogEntry) -> None:
-        known, _ = self._decided.setdefault(entry.index, (entry, raft.term))
+    def check_applied_entry(self, raft: Raft, entry: LogEntry) -> None:
+        known, _ = self._committed.setdefault(entry.index, (entry, raft.term))
         if known != entry:
             raise Violation("state machine safety", f"{raft.node} applied {entry}, but another node applied {known}")
         self.last_decided = max(self.last_decided, entry.index)

@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from drillyard.emulator.placement.config import PdOptions
 from drillyard.emulator.raft.types import RaftOptions
-from drillyard.emulator.simulation.invariants import Witness
+from drillyard.emulator.simulation.invariants import ClusterInvariantChecker
 from drillyard.emulator.simulation.network import SimulatedNetwork
 from drillyard.emulator.simulation.world import World
 from drillyard.emulator.store.settings import StoreSettings
@@ -19,7 +19,7 @@ REGION_PERIOD_US = 2_000_000
 class SharedState(Struct):
     world: World
     network: SimulatedNetwork
-    witness: Witness
+    witness: ClusterInvariantChecker
     store_settings: StoreSettings
     pd_settings: PdOptions
     pd_raft: RaftOptions

@@ -79,18 +79,18 @@ class World:
         self.log_lines: list[tuple[int, str]] = []
         self.failpoint: Callable[[str, SimulatedMember], None] = lambda occasion, member: None
         self._trace = blake2b(digest_size=16)
-        self._plan: list[tuple[int, int, SimulatedMember | None, int, Callable[[], object]]] = []
-        self._planned = 0
+        self._event_queue: list[tuple[int, int, SimulatedMember | None, int, Callable[[], object]]] = []
+        self._scheduled_count = 0
 
     @property
     def events(self) -> int:
-        return self._planned - len(self._plan)
+        return self._scheduled_count - len(self._event_queue)
 
     @property
     def trace(self) -> str:
         return self._trace.hexdigest()
 
-    def after(
+    def schedule(
         self, delay_us: int, call: Callable[[], object], member: SimulatedMember | None = None, life: int = 0
     ) -> None:
         """Schedule `call` to run after `delay_us`.
@@ -98,32 +98,32 @@ class World:
         If `member` is given, the call is postponed while that member is stalled, and dropped if the member has
         crashed or restarted since (its `life` counter has changed).
         """
-        self._planned += 1
-        heappush(self._plan, (self.now_us + delay_us, self._planned, member, life, call))
+        self._scheduled_count += 1
+        heappush(self._event_queue, (self.now_us + delay_us, self._scheduled_count, member, life, call))
 
-    def note(self, text: str) -> None:
+    def add_to_trace(self, text: str) -> None:
         """Add an event to the trace hash without logging it."""
         self._trace.update(f"{self.now_us} {text}\n".encode())
 
     def log(self, text: str) -> None:
         """Add an event to both the trace hash and the log."""
-        self.note(text)
+        self.add_to_trace(text)
         if len(self.log_lines) < LOG_LINES_KEPT:
             self.log_lines.append((self.now_us, text))
 
     def run(self, until_us: int, is_enough: Callable[[], bool] | None = None, check_every_us: int = 0) -> bool:
         """Advance virtual time to `until_us`. Stop early and return True if `is_enough` returns True."""
         if is_enough is None:
-            self._pass(until_us)
+            self._advance_to(until_us)
             return False
         while not is_enough():
             if self.now_us >= until_us:
                 return False
-            self._pass(min(self.now_us + check_every_us, until_us))
+            self._advance_to(min(self.now_us + check_every_us, until_us))
         return True
 
-    def _pass(self, until_us: int) -> None:
-        plan = self._plan
+    def _advance_to(self, until_us: int) -> None:
+        plan = self._event_queue
         while plan and plan[0][0] <= until_us:
             self.now_us, _, member, life, call = heappop(plan)
             if member is None:
@@ -132,7 +132,7 @@ class World:
                 if member.wakes_us <= self.now_us:
                     call()
                 else:
-                    member.put_off(call)
+                    member.defer_until_resumed(call)
         self.now_us = until_us
 
 
@@ -150,12 +150,12 @@ class SimulatedMember:
     def __str__(self) -> str:
         return self.name
 
-    def begin_life(self) -> None:
+    def mark_started(self) -> None:
         self.life += 1
         self.is_up = True
         self.wakes_us = 0
 
-    def end_life(self) -> None:
+    def mark_stopped(self) -> None:
         self.life += 1
         self.is_up = False
         self.wakes_us = 0
@@ -163,23 +163,23 @@ class SimulatedMember:
     def stall(self, for_us: int) -> None:
         self.wakes_us = self.world.now_us + for_us
 
-    def later(self, delay_us: int, call: Callable[[], object]) -> None:
+    def call_later(self, delay_us: int, call: Callable[[], object]) -> None:
         """Schedule `call` after a delay. It is postponed while the member is stalled, and dropped on a crash."""
-        self.world.after(delay_us, call, self, self.life)
+        self.world.schedule(delay_us, call, self, self.life)
 
-    def soon(self, call: Callable[[], object]) -> None:
+    def call_soon(self, call: Callable[[], object]) -> None:
         world = self.world
-        world.after(world.random.below(world.fault_rates.turn_us + 1), call, self, self.life)
+        world.schedule(world.random.below(world.fault_rates.turn_us + 1), call, self, self.life)
 
-    def take(self, call: Callable[[], object]) -> None:
+    def deliver_event(self, call: Callable[[], object]) -> None:
         """Deliver an external event. It is postponed if the member is stalled, and dropped if the member is down."""
         if self.is_up:
             if self.wakes_us <= self.world.now_us:
                 call()
             else:
-                self.put_off(call)
+                self.defer_until_resumed(call)
 
-    def put_off(self, call: Callable[[], object]) -> None:
+    def defer_until_resumed(self, call: Callable[[], object]) -> None:
         """Postpone `call` until the stalled member resumes."""
         world = self.world
-        self.later(self.wakes_us - world.now_us + world.random.below(MILLISECOND_US), call)
+        self.call_later(self.wakes_us - world.now_us + world.random.below(MILLISECOND_US), call)

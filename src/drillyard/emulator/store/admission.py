@@ -21,11 +21,11 @@ from drillyard.emulator.store.pending_votes import PendingVotes
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.replica import Replica
 
-CANDIDATES = frozenset({MessageKind.VOTE, MessageKind.PRE_VOTE})
-CREATING_KINDS = CANDIDATES | {MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT}
+VOTE_REQUEST_KINDS = frozenset({MessageKind.VOTE, MessageKind.PRE_VOTE})
+REPLICA_CREATING_KINDS = VOTE_REQUEST_KINDS | {MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT}
 
 
-def is_removed(envelope: Envelope, replica: Replica) -> bool:
+def is_sender_removed(envelope: Envelope, replica: Replica) -> bool:
     """True if the sender has been removed from the region but has not learned of its removal.
 
     This relies on replicas with the same epoch having the same peer list.
@@ -49,12 +49,12 @@ def must_wait_for_split(envelope: Envelope, here: Mapping[int, Replica], votes: 
     if not any(region.overlaps(named) for region in regions):
         return False
     assert envelope.message is not None
-    if envelope.message.kind in CANDIDATES:
-        votes.keep(envelope)
+    if envelope.message.kind in VOTE_REQUEST_KINDS:
+        votes.add(envelope)
     return True
 
 
-def has_room_for(envelope: Envelope, here: Mapping[int, Replica], box: Outbox) -> bool:
+def can_accept_snapshot(envelope: Envelope, here: Mapping[int, Replica], box: Outbox) -> bool:
     wanted = envelope.region
     if wanted is None:
         return False
@@ -62,7 +62,7 @@ def has_room_for(envelope: Envelope, here: Mapping[int, Replica], box: Outbox) -
         if region_id == wanted.id:
             continue
         is_absorbed = region_id in wanted.absorbed
-        if is_absorbed and not other.is_installing and not other.awaits_install:
+        if is_absorbed and not other.is_installing and not other.has_pending_snapshot:
             continue
         if is_absorbed or (other.region.is_initialized and other.region.overlaps(wanted)):
             box.notes.append(f"region {wanted.id}: rejected a snapshot that overlaps region {region_id}")

@@ -17,14 +17,14 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Mapping
 
-from drillyard.emulator.store.region import scattered
+from drillyard.emulator.store.region import hash_region_id
 from drillyard.emulator.store.replica import Replica
 
-CAMPAIGNS_A_TICK = 40  # initial and maximum window; also the per-tick limit for elections that lack a quorum
-FEWEST = 4
+MAX_ELECTION_WINDOW = 40  # initial and maximum window; also the per-tick limit for elections that lack a quorum
+MIN_ELECTION_WINDOW = 4
 
 
-class Campaigns:
+class ElectionLimiter:
     """Decides which of a store's replicas may start an election.
 
     `reaches_quorum` returns True if a quorum of the replica's peers is on reachable stores.
@@ -33,10 +33,10 @@ class Campaigns:
     def __init__(self, store_id: int, reaches_quorum: Callable[[Replica], bool]) -> None:
         self._store_id = store_id
         self._reaches_quorum = reaches_quorum
-        self._window = CAMPAIGNS_A_TICK
-        self._narrowed = 0  # tick at which the window was last halved
-        self._open: dict[int, int] = {}  # region id -> tick at which its election started
-        self._last = (0, 0)  # (sort key, region id) of the last replica admitted
+        self._window = MAX_ELECTION_WINDOW
+        self._last_halved_tick = 0  # tick at which the window was last halved
+        self._in_progress: dict[int, int] = {}  # region id -> tick at which its election started
+        self._last_admitted = (0, 0)  # (sort key, region id) of the last replica admitted
         self._ticks = 0
 
     def admit(self, impatient: Mapping[int, Replica], here: Mapping[int, Replica], election_ticks: int) -> set[int]:
@@ -45,34 +45,34 @@ class Campaigns:
         `impatient` holds the replicas whose election timeout expires on their next tick.
         """
         self._ticks += 1
-        self._close(here, election_ticks)
+        self._release_finished(here, election_ticks)
         if not impatient:
             return set()
-        hopeful: list[int] = []
-        hopeless: list[int] = []
+        with_quorum: list[int] = []
+        without_quorum: list[int] = []
         for region_id, replica in impatient.items():
-            (hopeful if self._reaches_quorum(replica) else hopeless).append(region_id)
-        free = max(0, self._window - len(self._open))
-        admitted = self._next(hopeful, free)
-        self._open |= dict.fromkeys(admitted, self._ticks)
-        return {*admitted, *self._next(hopeless, CAMPAIGNS_A_TICK)}
+            (with_quorum if self._reaches_quorum(replica) else without_quorum).append(region_id)
+        free = max(0, self._window - len(self._in_progress))
+        admitted = self._pick_round_robin(with_quorum, free)
+        self._in_progress |= dict.fromkeys(admitted, self._ticks)
+        return {*admitted, *self._pick_round_robin(without_quorum, MAX_ELECTION_WINDOW)}
 
-    def _close(self, here: Mapping[int, Replica], election_ticks: int) -> None:
-        for region_id, since in tuple(self._open.items()):
+    def _release_finished(self, here: Mapping[int, Replica], election_ticks: int) -> None:
+        for region_id, since in tuple(self._in_progress.items()):
             replica = here.get(region_id)
             if replica is None or replica.rest.is_asleep or replica.raft.is_settled:
-                self._window = min(CAMPAIGNS_A_TICK, self._window + 1)
+                self._window = min(MAX_ELECTION_WINDOW, self._window + 1)
             elif self._ticks - since < 2 * election_ticks:
                 continue
-            elif self._ticks - self._narrowed >= election_ticks:
-                self._window, self._narrowed = max(FEWEST, self._window // 2), self._ticks
-            del self._open[region_id]
+            elif self._ticks - self._last_halved_tick >= election_ticks:
+                self._window, self._last_halved_tick = max(MIN_ELECTION_WINDOW, self._window // 2), self._ticks
+            del self._in_progress[region_id]
 
-    def _next(self, region_ids: list[int], count: int) -> list[int]:
+    def _pick_round_robin(self, region_ids: list[int], count: int) -> list[int]:
         if len(region_ids) <= count:
             return region_ids
-        turns = sorted((scattered(region_id, self._store_id), region_id) for region_id in region_ids)
-        first = bisect_right(turns, self._last)
+        turns = sorted((hash_region_id(region_id, self._store_id), region_id) for region_id in region_ids)
+        first = bisect_right(turns, self._last_admitted)
         turns = (turns[first:] + turns[:first])[:count]
-        self._last = turns[-1] if turns else self._last
+        self._last_admitted = turns[-1] if turns else self._last_admitted
         return [region_id for _, region_id in turns]

@@ -11,13 +11,13 @@ _POLYNOMIAL = 0xC96C5795D7870F42
 _ONES = (1 << 64) - 1
 
 
-def _row(byte: int) -> int:
+def _table_entry(byte: int) -> int:
     for _ in range(8):
         byte = byte >> 1 ^ (_POLYNOMIAL if byte & 1 else 0)
     return byte
 
 
-_TABLE = tuple(_row(byte) for byte in range(256))
+_TABLE = tuple(_table_entry(byte) for byte in range(256))
 
 
 class Crc64:

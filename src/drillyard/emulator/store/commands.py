@@ -19,7 +19,7 @@ from drillyard.emulator.store import expiry
 from drillyard.emulator.store.errors import EpochNotMatch, KeyNotInRegion, RegionError
 from drillyard.emulator.store.region import Epoch, Peer, PeerChange, Region, RegionPeerRole, SplitIds
 from drillyard.emulator.store.state import FAMILIES, ColumnFamily, Span, WritableState
-from drillyard.emulator.store.transactions import Transact, Transacted, TxnExecution
+from drillyard.emulator.store.transactions import TxnCommand, TxnCommandResult, TxnExecution
 from drillyard.wire import drillpb, metapb
 
 ROLES = {
@@ -34,7 +34,7 @@ DELETE = drillpb.Mutation.Kind.DELETE
 DELETE_RANGE = drillpb.Mutation.Kind.DELETE_RANGE
 EXPIRE = drillpb.Mutation.Kind.EXPIRE
 
-MEASURE_BYTES = 1 << 20
+REMEASURE_AFTER_BYTES = 1 << 20
 
 
 class Put(Struct, frozen=True):
@@ -74,7 +74,7 @@ class Write(Struct, frozen=True):
     mutations: tuple[Mutation, ...]
 
 
-class Lifetime(Struct, frozen=True):
+class TtlContext(Struct, frozen=True):
     """The current time and the new value's expiry time, for a command on a store with TTL enabled."""
 
     now_s: int
@@ -86,23 +86,23 @@ class CompareAndSwap(Struct, frozen=True):
     expected: bytes | None  # None means that the key must not exist
     value: bytes
     family: ColumnFamily = ColumnFamily.DEFAULT
-    lifetime: Lifetime | None = None  # None if TTL is disabled
+    lifetime: TtlContext | None = None  # None if TTL is disabled
 
 
-class Written(Struct, frozen=True):
+class WriteApplied(Struct, frozen=True):
     """The outcome of a command that was applied successfully."""
 
 
-class Swapped(Struct, frozen=True):
+class SwapResult(Struct, frozen=True):
     succeeded: bool
     previous: bytes | None
 
 
-Proposal = Write | CompareAndSwap | Transact
-WriteOutcome = Written | Swapped | Transacted | RegionError
+Proposal = Write | CompareAndSwap | TxnCommand
+WriteOutcome = WriteApplied | SwapResult | TxnCommandResult | RegionError
 
 
-class Growth(Struct):
+class RegionSizeEstimate(Struct):
     """A region's approximate size and write counters, updated from applied writes without reading any data."""
 
     written_bytes: int = 0
@@ -115,21 +115,21 @@ class Growth(Struct):
     @property
     def is_stale(self) -> bool:
         """True if the size should be measured again. The estimate drifts because overwrites count as new keys."""
-        return self.is_unknown or self.drift > max(MEASURE_BYTES, self.size // 2)
+        return self.is_unknown or self.drift > max(REMEASURE_AFTER_BYTES, self.size // 2)
 
-    def share(self, regions: int) -> None:
+    def divide_after_split(self, regions: int) -> None:
         """Update the estimate after a split, assuming that all resulting regions are the same size."""
         self.size //= regions
         self.keys //= regions
         self.is_unknown = True
 
-    def add(self, other: Growth) -> None:
+    def add(self, other: RegionSizeEstimate) -> None:
         """Add the estimate of a region that was merged into this region."""
         self.size += other.size
         self.keys += other.keys
         self.is_unknown = True
 
-    def count(self, key: bytes, value: bytes | None) -> None:
+    def record_write(self, key: bytes, value: bytes | None) -> None:
         weight = len(key) + len(value or b"")
         self.written_bytes += weight
         self.written_keys += 1
@@ -176,14 +176,14 @@ def unpack_region(packed: metapb.Region, absorbed: Iterable[int] = ()) -> Region
     )
 
 
-def first_foreign_key(command: Proposal, region: Region) -> bytes | None:
+def first_key_outside_region(command: Proposal, region: Region) -> bytes | None:
     """Return the command's first key that is outside the region, or None.
 
     Only the start key of a range deletion is checked, because its end is clipped to the region.
     """
     if isinstance(command, CompareAndSwap):
         return None if region.has_key(command.key) else command.key
-    if isinstance(command, Transact):
+    if isinstance(command, TxnCommand):
         return next((key for key in command.keys if not region.has_key(key)), None)
     for mutation in command.mutations:
         key = mutation.start if isinstance(mutation, DeleteRange) else mutation.key
@@ -192,12 +192,12 @@ def first_foreign_key(command: Proposal, region: Region) -> bytes | None:
     return None
 
 
-def needs_space(command: Proposal) -> bool:
+def needs_disk_space(command: Proposal) -> bool:
     """True if the command must be rejected when the disk is almost full.
 
     Only commands that acquire locks are rejected, because other commands may finish transactions or free space.
     """
-    if not isinstance(command, Transact):
+    if not isinstance(command, TxnCommand):
         return False
     if command.record.kind == drillpb.Transaction.PREWRITE:
         return not command.may_fill_disk
@@ -206,7 +206,7 @@ def needs_space(command: Proposal) -> bool:
 
 def encode_write(command: Proposal, region: Region) -> bytes:
     record = drillpb.Command(version=region.epoch.version, conf_ver=region.epoch.conf_ver)
-    if isinstance(command, Transact):
+    if isinstance(command, TxnCommand):
         record.transaction.CopyFrom(command.record)
         return record.SerializeToString()
     if isinstance(command, CompareAndSwap):
@@ -260,32 +260,36 @@ def decode_change(record: drillpb.Command) -> tuple[PeerChange, ...]:
     return tuple(PeerChange(ChangeKind(change.kind), unpack_peer(change.peer)) for change in record.change.changes)
 
 
-def apply_write(record: drillpb.Command, region: Region, state: WritableState, growth: Growth) -> WriteOutcome:
+def apply_write(
+    record: drillpb.Command, region: Region, state: WritableState, growth: RegionSizeEstimate
+) -> WriteOutcome:
     """Apply the command's mutations or compare-and-swap. Return a region error instead if the range has changed."""
     if record.version != region.epoch.version:
         return EpochNotMatch((region,))
     if mutations := record.mutations:
-        return _mutate(mutations[:], region, state, growth)  # slicing a protobuf field is faster than iterating
+        return _apply_mutations(
+            mutations[:], region, state, growth
+        )  # slicing a protobuf field is faster than iterating
     if record.HasField("swap"):
-        return _swap(record.swap, region, state, growth)
-    return Written()
+        return _compare_and_swap(record.swap, region, state, growth)
+    return WriteApplied()
 
 
-def judge(
+def start_txn_execution(
     record: drillpb.Command, region: Region, state: WritableState
 ) -> TxnExecution | EpochNotMatch | KeyNotInRegion:
     """Start executing a transaction command, or return a region error if the key range has changed."""
     if record.version != region.epoch.version:
         return EpochNotMatch((region,))
-    judgement = TxnExecution(record.transaction, state)
-    for key in judgement.keys:
+    execution = TxnExecution(record.transaction, state)
+    for key in execution.keys:
         if not region.has_key(key):
             return KeyNotInRegion(key, region)
-    return judgement
+    return execution
 
 
-def _mutate(
-    mutations: Iterable[drillpb.Mutation], region: Region, state: WritableState, growth: Growth
+def _apply_mutations(
+    mutations: Iterable[drillpb.Mutation], region: Region, state: WritableState, growth: RegionSizeEstimate
 ) -> WriteOutcome:
     # Read each field only once, because protobuf attribute access is slow.
     read = [(mutation.key, mutation.kind, mutation) for mutation in mutations]
@@ -295,58 +299,60 @@ def _mutate(
     for key, kind, mutation in read:
         if kind == PUT:
             value = mutation.value
-            state.put(key, value, _family(mutation.family))
-            growth.count(key, value)
+            state.put(key, value, _decode_family(mutation.family))
+            growth.record_write(key, value)
         elif kind == DELETE:
-            state.delete(key, _family(mutation.family))
-            growth.count(key, None)
+            state.delete(key, _decode_family(mutation.family))
+            growth.record_write(key, None)
         elif kind == EXPIRE:
-            _expire(mutation, state, growth)
+            _delete_if_expired(mutation, state, growth)
         else:
             _delete_range(mutation, region, state, growth)
-    return Written()
+    return WriteApplied()
 
 
-def _family(number: int) -> ColumnFamily:
+def _decode_family(number: int) -> ColumnFamily:
     return ColumnFamily(number) if number else FAMILIES[0]
 
 
-def _expire(mutation: drillpb.Mutation, state: WritableState, growth: Growth) -> None:
+def _delete_if_expired(mutation: drillpb.Mutation, state: WritableState, growth: RegionSizeEstimate) -> None:
     family = ColumnFamily(mutation.family)
     packed = state.get(mutation.key, family)
-    if packed is not None and _unexpired(packed, expiry.unpack_time(mutation.value)) is None:
+    if packed is not None and _unexpired_value(packed, expiry.unpack_time(mutation.value)) is None:
         state.delete(mutation.key, family)
-        growth.count(mutation.key, None)
+        growth.record_write(mutation.key, None)
 
 
-def _unexpired(packed: bytes | None, now_s: int) -> bytes | None:
+def _unexpired_value(packed: bytes | None, now_s: int) -> bytes | None:
     """Return the value without its expiry suffix, or None if it has expired.
 
     A value that has no suffix was written with TTL disabled and is returned unchanged.
     """
     try:
-        return expiry.living(packed, now_s)
+        return expiry.unexpired_value(packed, now_s)
     except ValueError:
         return packed
 
 
-def _delete_range(mutation: drillpb.Mutation, region: Region, state: WritableState, growth: Growth) -> None:
+def _delete_range(mutation: drillpb.Mutation, region: Region, state: WritableState, growth: RegionSizeEstimate) -> None:
     start, end = region.clip(mutation.key, mutation.value)
     if not end or start < end:
         state.delete_range(Span(start, end, ColumnFamily(mutation.family)))
         growth.is_unknown = True
 
 
-def _swap(swap: drillpb.CompareAndSwap, region: Region, state: WritableState, growth: Growth) -> WriteOutcome:
+def _compare_and_swap(
+    swap: drillpb.CompareAndSwap, region: Region, state: WritableState, growth: RegionSizeEstimate
+) -> WriteOutcome:
     if not region.has_key(swap.key):
         return KeyNotInRegion(swap.key, region)
     family = ColumnFamily(swap.family)
     previous, value = state.get(swap.key, family), swap.value
     if swap.HasField("now_s"):
-        previous, value = _unexpired(previous, swap.now_s), expiry.pack(value, swap.expires_s)
+        previous, value = _unexpired_value(previous, swap.now_s), expiry.pack(value, swap.expires_s)
     expected = swap.expected if swap.HasField("expected") else None
     if previous != expected:
-        return Swapped(False, previous)
+        return SwapResult(False, previous)
     state.put(swap.key, value, family)
-    growth.count(swap.key, value)
-    return Swapped(True, previous)
+    growth.record_write(swap.key, value)
+    return SwapResult(True, previous)

@@ -10,7 +10,7 @@ transaction or none of it, so the leader tracks two things:
 The region's previous leader may have served reads at higher timestamps. Before its first such prewrite, a new leader
 must therefore fetch a timestamp from PD, which is higher than any used so far. `is_synced` reports whether it has.
 
-Nothing here blocks. The I/O layer waits by registering a callback with `when_over`.
+Nothing here blocks. The I/O layer waits by registering a callback with `add_done_callback`.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from msgspec import Struct, field
 
 from drillyard.emulator.store.mvcc import MAX_TS
 
-KNOWN_COMMITS = 4096
+MAX_RECENT_COMMITS = 4096
 
 
-class InFlight(Struct, eq=False):
+class InFlightPrewrite(Struct, eq=False):
     """A prewrite that has been proposed but not yet applied."""
 
     keys: tuple[bytes, ...]  # encoded keys
@@ -32,10 +32,10 @@ class InFlight(Struct, eq=False):
     waiting: list[Callable[[], None]] = field(default_factory=list)
 
 
-class Concurrency:
+class ConcurrencyState:
     def __init__(self) -> None:
         self.read_ts = 0
-        self._by_key: dict[bytes, list[InFlight]] = {}
+        self._by_key: dict[bytes, list[InFlightPrewrite]] = {}
         self._synced: dict[int, object] = {}
         self._committed: dict[int, None] = {}  # start timestamps of recently committed transactions, oldest first
 
@@ -46,15 +46,15 @@ class Concurrency:
         if self.read_ts < ts < MAX_TS:
             self.read_ts = ts
 
-    def blocking_key(self, key: bytes, at: int) -> InFlight | None:
+    def prewrite_blocking_key(self, key: bytes, at: int) -> InFlightPrewrite | None:
         """Return an in-flight prewrite that may commit the key at or before timestamp `at`, or None."""
         for prewrite in self._by_key.get(key, ()):
             if prewrite.least_commit_ts <= at:
                 return prewrite
         return None
 
-    def blocking_range(self, start: bytes, end: bytes, at: int) -> InFlight | None:
-        """Like `blocking_key`, but for a key range. An empty `end` means the end of the key space."""
+    def prewrite_blocking_range(self, start: bytes, end: bytes, at: int) -> InFlightPrewrite | None:
+        """Like `prewrite_blocking_key`, but for a key range. An empty `end` means the end of the key space."""
         for key, prewrites in self._by_key.items():
             if key >= start and (not end or key < end):
                 for prewrite in prewrites:
@@ -63,19 +63,19 @@ class Concurrency:
         return None
 
     @staticmethod
-    def when_over(prewrite: InFlight, call: Callable[[], None]) -> None:
+    def add_done_callback(prewrite: InFlightPrewrite, call: Callable[[], None]) -> None:
         prewrite.waiting.append(call)
 
     # ---- prewrites ----
 
-    def begin(self, keys: Iterable[bytes]) -> InFlight:
+    def begin_prewrite(self, keys: Iterable[bytes]) -> InFlightPrewrite:
         """Register a prewrite as in flight. Propose it with the current `read_ts` before yielding to other tasks."""
-        prewrite = InFlight(tuple(keys), self.read_ts + 1)
+        prewrite = InFlightPrewrite(tuple(keys), self.read_ts + 1)
         for key in prewrite.keys:
             self._by_key.setdefault(key, []).append(prewrite)
         return prewrite
 
-    def end(self, prewrite: InFlight) -> None:
+    def end_prewrite(self, prewrite: InFlightPrewrite) -> None:
         """Unregister a prewrite and wake the readers that are waiting for it.
 
         Call this when the prewrite is applied or rejected, or when the store loses leadership. It is idempotent.
@@ -107,7 +107,7 @@ class Concurrency:
 
     def on_commit(self, start_ts: int) -> None:
         self._committed[start_ts] = None
-        if len(self._committed) > KNOWN_COMMITS:
+        if len(self._committed) > MAX_RECENT_COMMITS:
             del self._committed[next(iter(self._committed))]
 
     def was_committed(self, start_ts: int) -> bool:

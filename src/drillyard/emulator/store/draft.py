@@ -10,13 +10,13 @@ from drillyard.emulator.store.mvcc import (
     WriteRecord,
     encode_lock,
     encode_write,
-    fate_of,
-    lock_on,
-    versioned,
+    find_txn_record,
+    load_lock,
+    versioned_key,
 )
 from drillyard.emulator.store.state import ColumnFamily, ReadableState
 
-RULES = 1
+TXN_RULES_REVISION = 1
 """The current revision of the transaction semantics.
 
 Each log entry records its revision, so that replicas apply it in the same way before and after an upgrade. In
@@ -25,7 +25,7 @@ locks left by its own transaction.
 """
 
 
-class Released(Struct, frozen=True):
+class ReleasedLock(Struct, frozen=True):
     """A released lock, used to wake the requests waiting for it. `commit_ts` is 0 after a rollback."""
 
     key: bytes
@@ -33,13 +33,13 @@ class Released(Struct, frozen=True):
     commit_ts: int
 
 
-class Draft(Struct):
+class TxnBuffer(Struct):
     reading: ReadableState
     start_ts: int
     read_ts: int = 0  # the leader's highest read timestamp when the command was proposed
-    rules: int = RULES
+    rules: int = TXN_RULES_REVISION
     edits: list[tuple[ColumnFamily, bytes, bytes | None]] = field(default_factory=list)
-    released: list[Released] = field(default_factory=list)
+    released: list[ReleasedLock] = field(default_factory=list)
     newly_locked: list[bytes] = field(default_factory=list)  # previously unlocked keys that get a pessimistic lock
 
     def clear(self) -> None:
@@ -48,27 +48,27 @@ class Draft(Struct):
         self.released.clear()
 
     def own_lock(self, key: bytes) -> Lock | None:
-        lock = lock_on(self.reading, key)
+        lock = load_lock(self.reading, key)
         return lock if lock is not None and lock.start_ts == self.start_ts else None
 
-    def fate(self, key: bytes) -> TxnRecord:
-        return fate_of(self.reading, key, self.start_ts)
+    def txn_record(self, key: bytes) -> TxnRecord:
+        return find_txn_record(self.reading, key, self.start_ts)
 
     def put_lock(self, key: bytes, lock: Lock) -> None:
         self.edits.append((ColumnFamily.LOCK, key, encode_lock(lock)))
 
     def release(self, key: bytes, commit_ts: int = 0) -> None:
         self.edits.append((ColumnFamily.LOCK, key, None))
-        self.released.append(Released(key, self.start_ts, commit_ts))
+        self.released.append(ReleasedLock(key, self.start_ts, commit_ts))
 
     def put_write(self, key: bytes, commit_ts: int, write: WriteRecord) -> None:
-        self.edits.append((ColumnFamily.WRITE, versioned(key, commit_ts), encode_write(write)))
+        self.edits.append((ColumnFamily.WRITE, versioned_key(key, commit_ts), encode_write(write)))
 
     def delete_write(self, key: bytes, commit_ts: int) -> None:
-        self.edits.append((ColumnFamily.WRITE, versioned(key, commit_ts), None))
+        self.edits.append((ColumnFamily.WRITE, versioned_key(key, commit_ts), None))
 
     def put_value(self, key: bytes, value: bytes) -> None:
-        self.edits.append((ColumnFamily.DEFAULT, versioned(key, self.start_ts), value))
+        self.edits.append((ColumnFamily.DEFAULT, versioned_key(key, self.start_ts), value))
 
     def delete_value(self, key: bytes, start_ts: int) -> None:
-        self.edits.append((ColumnFamily.DEFAULT, versioned(key, start_ts), None))
+        self.edits.append((ColumnFamily.DEFAULT, versioned_key(key, start_ts), None))

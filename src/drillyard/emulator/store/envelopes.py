@@ -17,36 +17,36 @@ from drillyard.emulator.store.messages import (
 )
 from drillyard.emulator.store.replica import Replica
 
-RANGED_KINDS = frozenset({MessageKind.PRE_VOTE, MessageKind.VOTE})
+KINDS_WITH_KEY_RANGE = frozenset({MessageKind.PRE_VOTE, MessageKind.VOTE})
 _SNAPSHOT = MessageKind.SNAPSHOT  # cached, because enum member lookup is ten times slower on Python 3.11
 
 
-def address(replica: Replica, work: RegionReady) -> None:
+def add_outgoing_messages(replica: Replica, work: RegionReady) -> None:
     """Add the replica's outgoing messages and snapshots to `work`."""
     ready = work.ready
     if ready is not None and ready.messages:
-        work.messages = addressed(replica, ready.messages)
+        work.messages = wrap_messages(replica, ready.messages)
         if len(work.messages) < len(ready.messages):
-            work.snapshots = _snapshots(replica, ready)
+            work.snapshots = _snapshot_envelopes(replica, ready)
     if ready is not None and ready.deferred:
-        work.deferred = addressed(replica, ready.deferred)
+        work.deferred = wrap_messages(replica, ready.deferred)
     if replica.extra:
         work.messages += tuple(replica.extra)
         replica.extra.clear()
 
 
 def take_heartbeats(replica: Replica) -> tuple[Envelope, ...]:
-    return addressed(replica, replica.raft.take_heartbeats())
+    return wrap_messages(replica, replica.raft.take_heartbeats())
 
 
-def addressed(replica: Replica, messages: Iterable[Message]) -> tuple[Envelope, ...]:
+def wrap_messages(replica: Replica, messages: Iterable[Message]) -> tuple[Envelope, ...]:
     """Wrap the messages in envelopes, skipping snapshots and messages to unknown peers."""
     return tuple(
-        [sent for message in messages if message.kind is not _SNAPSHOT and (sent := _envelope(replica, message))]
+        [sent for message in messages if message.kind is not _SNAPSHOT and (sent := _wrap_message(replica, message))]
     )
 
 
-def _envelope(replica: Replica, message: Message) -> Envelope | None:
+def _wrap_message(replica: Replica, message: Message) -> Envelope | None:
     region = replica.region
     to = region.peer(message.to) or replica.known_peers.get(message.to)
     if to is None:
@@ -64,13 +64,13 @@ def _is_hibernation_message(replica: Replica, message: Message) -> bool:
 
 def _may_create_replica(replica: Replica, message: Message) -> bool:
     """True if the receiver may not have a replica of the region yet."""
-    if message.kind in RANGED_KINDS:
+    if message.kind in KINDS_WITH_KEY_RANGE:
         return replica.region.is_initialized
     progress = replica.raft.progress().get(message.to)
     return progress is not None and progress.match == 0
 
 
-def _snapshots(replica: Replica, ready: Ready) -> tuple[Envelope, ...]:
+def _snapshot_envelopes(replica: Replica, ready: Ready) -> tuple[Envelope, ...]:
     if replica.is_destroyed:
         return ()
     asked = [message for message in ready.messages if message.kind is _SNAPSHOT]
@@ -81,5 +81,5 @@ def _snapshots(replica: Replica, ready: Ready) -> tuple[Envelope, ...]:
     if not asked:
         return ()
     meta = replica.raft.snapshot_meta()
-    filled = (_envelope(replica, replace(message, snapshot=meta)) for message in asked)
+    filled = (_wrap_message(replica, replace(message, snapshot=meta)) for message in asked)
     return tuple(replace(envelope, region=replica.region) for envelope in filled if envelope is not None)

@@ -16,9 +16,9 @@ from functools import partial
 from typing import Protocol, cast
 
 from drillyard.emulator.raft.types import Ready, SnapshotMeta
-from drillyard.emulator.store.messages import Envelope, Merging, NewReplica, Outcome, RegionReady
-from drillyard.emulator.store.new_regions import FIRST_STATE, beginning
-from drillyard.emulator.store.region import Region, spans_of
+from drillyard.emulator.store.messages import Envelope, NewReplica, Outcome, PendingMerge, RegionReady
+from drillyard.emulator.store.new_regions import INITIAL_HARD_STATE, initial_raft_state
+from drillyard.emulator.store.region import Region, region_spans
 from drillyard.emulator.store.state import WritableState
 from drillyard.emulator.store.store import Store, StoreReady
 
@@ -30,7 +30,7 @@ class RegionBatch(WritableState, Protocol):
     def compact_log(self, region_id: int, upto: int) -> None: ...
     def put_applied(self, region_id: int, index: int) -> None: ...
     def put_replica(
-        self, region: Region, peer_id: int, merging: Merging | None = None, *, is_installing: bool = False
+        self, region: Region, peer_id: int, merging: PendingMerge | None = None, *, is_installing: bool = False
     ) -> None: ...
     def put_tombstone(self, region: Region, peer_id: int) -> None:
         """Mark the replica as permanently destroyed and delete its Raft log. Its user data is not deleted."""
@@ -41,7 +41,7 @@ class RegionBatch(WritableState, Protocol):
 class ExecutionHost(Protocol):
     """The disk, network and clock that a store uses. They are real in a server and simulated in tests."""
 
-    def written(self, store_ready: StoreReady) -> None:
+    def on_written(self, store_ready: StoreReady) -> None:
         """Notify observers that the batch has been written. It is not yet durable."""
 
     def send(self, envelope: Envelope) -> None: ...
@@ -55,11 +55,11 @@ class ExecutionHost(Protocol):
         """Install a received snapshot once the batch is durable, and call `done` when its data is durable too."""
 
 
-class Execution:
+class ReadyExecutor:
     def __init__(self, store: Store, batch: RegionBatch, surroundings: ExecutionHost) -> None:
         self._store = store
         self._batch = batch
-        self._surroundings = surroundings
+        self._host = surroundings
         self._staged: list[StoreReady] = []
         self._needs_sync = False  # applied entries need no fsync, because they can be replayed from the Raft log
 
@@ -74,36 +74,36 @@ class Execution:
     def finish(self) -> None:
         if not self._staged:
             return
-        staged, self._staged, surroundings = self._staged, [], self._surroundings
+        staged, self._staged, host = self._staged, [], self._host
         self._batch.end_batch(lazily=not self._needs_sync)
         self._needs_sync = False
         waiting: list[RegionReady] = []
         for store_ready in staged:
             work = store_ready.work
-            surroundings.written(store_ready)
+            host.on_written(store_ready)
             for envelope in work.messages:
-                surroundings.send(envelope)
+                host.send(envelope)
             for envelope in work.snapshots:
-                surroundings.send_snapshot(envelope)
+                host.send_snapshot(envelope)
             if work.ready is not None and work.ready.waits_for_disk and not work.install:
                 waiting.append(work)
         if waiting:
-            surroundings.when_durable(partial(self.persisted, waiting))
+            host.when_durable(partial(self.on_persisted, waiting))
         for store_ready in staged:
             if store_ready.work.install:
-                surroundings.install(store_ready.work, partial(self.installed, store_ready.work))
+                host.install(store_ready.work, partial(self.on_installed, store_ready.work))
             for ticket, outcome in store_ready.answers:
                 cast("Callable[[Outcome], None]", ticket)(outcome)
 
     def write(self, work: RegionReady) -> None:
         batch, region_id = self._batch, work.region.id
         if work.destroyed:
-            for span in spans_of(work.region) if work.region.is_initialized else ():
+            for span in region_spans(work.region) if work.region.is_initialized else ():
                 batch.delete_range(span)
             batch.put_tombstone(work.region, work.peer_id)
         else:
             if work.is_new:
-                begin_region(batch, NewReplica(work.region, work.peer_id, FIRST_STATE))
+                write_initial_region_state(batch, NewReplica(work.region, work.peer_id, INITIAL_HARD_STATE))
             if work.ready is not None and work.ready.must_persist:
                 batch.put_log(region_id, work.ready)
                 self._needs_sync = True
@@ -114,31 +114,31 @@ class Execution:
             if work.applied:
                 batch.put_applied(region_id, work.applied)
         for made in work.made:  # needed even if the replica applied its own removal right after the split
-            begin_region(batch, made)
+            write_initial_region_state(batch, made)
         for source, peer_id in work.merged:
             batch.put_tombstone(source, peer_id)
         self._needs_sync |= work.has_record
 
-    def persisted(self, waiting: list[RegionReady]) -> None:
+    def on_persisted(self, waiting: list[RegionReady]) -> None:
         for work in waiting:
             assert work.ready is not None
             self._send_deferred(work)
-            self._store.persisted(work.region.id, work.peer_id, work.ready.number)
+            self._store.on_persisted(work.region.id, work.peer_id, work.ready.number)
 
-    def installed(self, work: RegionReady) -> None:
+    def on_installed(self, work: RegionReady) -> None:
         assert work.ready is not None
         self._send_deferred(work)
-        self._store.installed(work.region.id, work.peer_id, work.ready.number)
+        self._store.on_snapshot_installed(work.region.id, work.peer_id, work.ready.number)
 
     def _send_deferred(self, work: RegionReady) -> None:
         for envelope in work.deferred:
-            self._surroundings.send(envelope)
+            self._host.send(envelope)
 
 
-def begin_region(batch: RegionBatch, made: NewReplica) -> None:
+def write_initial_region_state(batch: RegionBatch, made: NewReplica) -> None:
     """Write the initial Raft state and metadata of a new region."""
     region = made.region
-    start = beginning(region, made.state)
+    start = initial_raft_state(region, made.state)
     meta = SnapshotMeta(start.snapshot_index, start.snapshot_term, start.configuration)
     batch.put_log(region.id, Ready(0, hard_state=start.hard_state, snapshot=meta))
     batch.put_replica(region, made.peer_id)

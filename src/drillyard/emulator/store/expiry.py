@@ -13,7 +13,7 @@ from msgspec import Struct
 
 _EXPIRY = struct.Struct(">Q")
 NEVER = 0
-LAST_S = (1 << 64) - 1  # later expiry times are clamped to this value
+MAX_EXPIRY_S = (1 << 64) - 1  # later expiry times are clamped to this value
 
 
 class ExpiringValue(Struct, frozen=True):
@@ -22,7 +22,7 @@ class ExpiringValue(Struct, frozen=True):
     value: bytes
     expires_s: int
 
-    def is_over(self, now_s: int) -> bool:
+    def is_expired(self, now_s: int) -> bool:
         return self.expires_s != NEVER and self.expires_s <= now_s
 
 
@@ -37,17 +37,17 @@ def unpack(packed: bytes) -> ExpiringValue:
     return ExpiringValue(packed[: -_EXPIRY.size], _EXPIRY.unpack_from(packed, len(packed) - _EXPIRY.size)[0])
 
 
-def living(packed: bytes | None, now_s: int) -> bytes | None:
+def unexpired_value(packed: bytes | None, now_s: int) -> bytes | None:
     """Return the value without its expiry suffix, or None if it is missing or has expired."""
     if packed is None:
         return None
     expiring = unpack(packed)
-    return None if expiring.is_over(now_s) else expiring.value
+    return None if expiring.is_expired(now_s) else expiring.value
 
 
-def expiry_of(ttl_s: int, now_s: int) -> int:
+def expiry_time(ttl_s: int, now_s: int) -> int:
     """Return the expiry time of a value written at `now_s`. A TTL of 0 means that it never expires."""
-    return min(now_s + ttl_s, LAST_S) if ttl_s else NEVER
+    return min(now_s + ttl_s, MAX_EXPIRY_S) if ttl_s else NEVER
 
 
 def pack_time(now_s: int) -> bytes:

@@ -15,7 +15,7 @@ request. The leader hibernates once all its peers have acknowledged.
 - A leader does not wait for peers on a silent store if a quorum is hibernating on reachable stores. Otherwise one
   dead store would keep every region awake. Such leaders still report the down peers to PD, and they wake in batches
   when the store returns.
-- A hibernating replica's clock is stopped. `pass_time` brings it up to date before it is used.
+- A hibernating replica's clock is stopped. `catch_up_clock` brings it up to date before it is used.
 """
 
 from __future__ import annotations
@@ -23,21 +23,21 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from itertools import islice
 
-from drillyard.emulator.raft.configuration import electors, has_quorum
+from drillyard.emulator.raft.configuration import all_voters, has_quorum
 from drillyard.emulator.raft.progress import ProgressState
 from drillyard.emulator.raft.types import MessageKind
 from drillyard.emulator.store.messages import Envelope, Outbox
-from drillyard.emulator.store.neighbours import Neighbours, Pulse, StoreAlarm, StoreFailure
-from drillyard.emulator.store.region import scattered
+from drillyard.emulator.store.neighbours import StoreAlarm, StoreFailure, StoreLivenessMonitor, StorePulse
+from drillyard.emulator.store.region import hash_region_id
 from drillyard.emulator.store.replica import Replica
-from drillyard.emulator.store.reports import check_report
+from drillyard.emulator.store.reports import schedule_report_if_changed
 from drillyard.emulator.store.settings import StoreSettings
 
 MAX_WAKING_LEADERS = 50
 _VOTE_REQUESTS = (MessageKind.PRE_VOTE, MessageKind.VOTE)
 
 
-def down_ticks_of(settings: StoreSettings) -> int:
+def peer_down_ticks(settings: StoreSettings) -> int:
     return settings.max_peer_down_s * 1000 // settings.tick_ms
 
 
@@ -57,15 +57,15 @@ class Hibernation:
         self._settings = settings
         self._replicas = replicas
         self._touch = touch
-        self._neighbours = Neighbours(store_id, settings.raft, down_ticks_of(settings))
-        self._pulses: list[Pulse] = []
+        self._neighbours = StoreLivenessMonitor(store_id, settings.raft, peer_down_ticks(settings))
+        self._pulses: list[StorePulse] = []
         self._leaders_to_wake: dict[int, None] = {}  # queue of leaders with a peer that is reachable again
         self._waking_leaders: dict[int, int] = {}  # region id -> tick at which its leader was woken
         self.awake: set[int] = set()  # ids of the regions that tick; hibernating regions cost nothing per tick
 
     def reconfigure(self, settings: StoreSettings) -> None:
         self._settings = settings
-        self._neighbours.reconfigure(settings.raft, down_ticks_of(settings))
+        self._neighbours.reconfigure(settings.raft, peer_down_ticks(settings))
         if not settings.hibernate:
             for replica in self._replicas.values():
                 self.wake(replica)
@@ -77,54 +77,54 @@ class Hibernation:
         if self._waking_leaders or self._leaders_to_wake:
             self._wake_waiting_leaders()
         for alarm in self._neighbours.tick():
-            self._take(alarm, box)
-        self._pulses += self._neighbours.pulses()
+            self._handle_store_failure(alarm, box)
+        self._pulses += self._neighbours.take_due_pulses()
 
     @property
     def has_pulses(self) -> bool:
         return bool(self._pulses)
 
-    def take_pulses(self) -> list[Pulse]:
+    def take_pulses(self) -> list[StorePulse]:
         pulses, self._pulses = self._pulses, []
         return pulses
 
-    def _take(self, alarm: StoreAlarm, box: Outbox) -> None:
+    def _handle_store_failure(self, alarm: StoreAlarm, box: Outbox) -> None:
         if alarm.trouble is StoreFailure.DOWN:
             for region_id in alarm.led_here:
-                self.pass_time(self._replicas[region_id])
-                check_report(self._replicas[region_id], box)
+                self.catch_up_clock(self._replicas[region_id])
+                schedule_report_if_changed(self._replicas[region_id], box)
             return
         for region_id in alarm.led_there:
             replica = self._replicas[region_id]
-            self._leave_leader(replica)
+            self._on_leader_lost(replica)
         for region_id in alarm.led_here:
-            if not self.reaches_quorum(self._replicas[region_id]):
+            if not self.can_reach_quorum(self._replicas[region_id]):
                 self.wake(self._replicas[region_id])
 
-    def reaches_quorum(self, replica: Replica) -> bool:
+    def can_reach_quorum(self, replica: Replica) -> bool:
         """True if a quorum of the replica's peers is on reachable stores."""
         others = (peer for peer in replica.region.peers if peer.id != replica.me.id)
         alive = {peer.id for peer in others if not self._neighbours.is_silent(peer.store_id)}
         return has_quorum(replica.raft.configuration, alive | {replica.me.id})
 
-    def _leave_leader(self, replica: Replica) -> None:
+    def _on_leader_lost(self, replica: Replica) -> None:
         """Wake a hibernating follower that has lost its leader, and schedule an election."""
         self.wake(replica)
-        replica.raft.suspect_leader(self._patience(replica))
+        replica.raft.suspect_leader(self._election_delay_ticks(replica))
 
-    def _patience(self, replica: Replica) -> int:
+    def _election_delay_ticks(self, replica: Replica) -> int:
         """Return the number of ticks to wait before starting an election after the leader's store goes silent.
 
         Each voter gets its own slot within the election timeout. The order differs between regions, so that the new
         leaders are spread across stores. The first voter starts immediately, because the store already limits
-        concurrent elections (see `CAMPAIGNS_A_TICK`).
+        concurrent elections (see `MAX_ELECTION_WINDOW`).
         """
         raft = replica.raft
-        others = sorted(electors(raft.configuration) - {raft.leader})
+        others = sorted(all_voters(raft.configuration) - {raft.leader})
         if raft.node not in others:
             return self._settings.raft.election_ticks
         part = max(1, self._settings.raft.election_ticks // len(others))
-        place = (others.index(raft.node) + scattered(replica.region.id)) % len(others)
+        place = (others.index(raft.node) + hash_region_id(replica.region.id)) % len(others)
         return 1 + place * part
 
     # ---- waking up ----
@@ -135,17 +135,17 @@ class Hibernation:
             rest.unused_ticks, rest.is_asking, rest.is_used = 0, False, True
         if not rest.is_asleep:
             return
-        self.pass_time(replica)
+        self.catch_up_clock(replica)
         rest.is_asleep = False
         self.awake.add(replica.region.id)
         rest.agreed.clear()
         self._neighbours.remove_region(replica.region.id)
         leader = replica.leader
-        silence = 0 if leader is None or replica.is_leader else self._neighbours.silence(leader.store_id)
+        silence = 0 if leader is None or replica.is_leader else self._neighbours.ticks_since_contact(leader.store_id)
         replica.raft.resume(silence)
         self._touch(replica.region.id)
 
-    def forget(self, replica: Replica) -> None:
+    def remove_replica(self, replica: Replica) -> None:
         """Stop tracking a destroyed replica."""
         replica.rest.is_asleep = False
         self.awake.discard(replica.region.id)
@@ -153,28 +153,28 @@ class Hibernation:
         self._waking_leaders.pop(replica.region.id, None)
         self._neighbours.remove_region(replica.region.id)
 
-    def contact(self, replica: Replica) -> None:
+    def add_replica(self, replica: Replica) -> None:
         """Start tracking a replica that was just created or restored from disk."""
         self.awake.add(replica.region.id)
         if self._settings.hibernate:
-            self._neighbours.contact(peer.store_id for peer in replica.region.peers)
+            self._neighbours.track_stores(peer.store_id for peer in replica.region.peers)
 
     def on_contact(self, store_id: int) -> None:
         if sleeping := self._neighbours.on_contact(store_id):
             self._leaders_to_wake |= dict.fromkeys(sleeping)
 
-    def take_pulse(self, pulse: Pulse) -> None:
-        self._leaders_to_wake |= dict.fromkeys(self._neighbours.take(pulse))
-        for region_id in self._neighbours.denied_by(pulse):
-            self._leave_leader(self._replicas[region_id])
+    def on_pulse(self, pulse: StorePulse) -> None:
+        self._leaders_to_wake |= dict.fromkeys(self._neighbours.on_pulse(pulse))
+        for region_id in self._neighbours.regions_not_led_by_sender(pulse):
+            self._on_leader_lost(self._replicas[region_id])
         if pulse.trusted is not None:
-            self._leaders_to_wake |= dict.fromkeys(self._neighbours.missing_in(pulse))
+            self._leaders_to_wake |= dict.fromkeys(self._neighbours.regions_missing_from_query(pulse))
             led = (
                 (replica.region.id, replica.raft.term)
                 for replica in self._replicas.values()
                 if replica.is_leader and replica.region.peer_on(pulse.sender) is not None
             )
-            self._pulses.append(self._neighbours.answer(pulse, led))
+            self._pulses.append(self._neighbours.respond_to_query(pulse, led))
 
     def suspect(self, store_id: int) -> None:
         self._neighbours.suspect(store_id)
@@ -194,15 +194,15 @@ class Hibernation:
             self._waking_leaders[region_id] = self._neighbours.ticks
             self.wake(self._replicas[region_id])
 
-    def pass_time(self, replica: Replica) -> None:
+    def catch_up_clock(self, replica: Replica) -> None:
         """Bring a hibernating replica's clock and its peers' last-contact times up to date."""
         if not replica.rest.is_asleep:
             return
         neighbours = self._neighbours
         slept, replica.rest.since = neighbours.ticks - replica.rest.since, neighbours.ticks
-        replica.raft.age_promise(max(0, slept - 1))  # minus one, because it may still run the current tick
+        replica.raft.shorten_lease_promise(max(0, slept - 1))  # minus one, because it may still run the current tick
         others = (peer for peer in replica.region.peers if peer.id != replica.me.id)
-        replica.watch.pass_time(slept, {peer.id: neighbours.silence(peer.store_id) for peer in others})
+        replica.watch.catch_up_clock(slept, {peer.id: neighbours.ticks_since_contact(peer.store_id) for peer in others})
 
     # ---- messages ----
 
@@ -228,9 +228,9 @@ class Hibernation:
             if replica.is_leader:
                 rest.agreed.add(message.sender)
         elif message.kind is MessageKind.HEARTBEAT and message.sender == raft.leader:
-            self._follow_asleep(replica, message.commit)
+            self._maybe_hibernate_follower(replica, message.commit)
 
-    def _follow_asleep(self, replica: Replica, last_index: int) -> None:
+    def _maybe_hibernate_follower(self, replica: Replica, last_index: int) -> None:
         """Hibernate a follower if it is idle and its log ends at `last_index`. Otherwise wake it.
 
         `last_index` is the commit index in the leader's heartbeat, which never exceeds the follower's matched index.
@@ -242,12 +242,12 @@ class Hibernation:
             return
         assert leader is not None
         self._neighbours.remove_region(replica.region.id)  # it may be registered under a previous leader
-        self._fall_asleep(replica)
-        self._neighbours.add_leader_there(replica.region.id, raft.term, leader.store_id)
+        self._hibernate(replica)
+        self._neighbours.add_hibernating_follower(replica.region.id, raft.term, leader.store_id)
 
     # ---- entering hibernation ----
 
-    def consider(self, replica: Replica) -> None:
+    def maybe_hibernate(self, replica: Replica) -> None:
         """Move an idle leader towards hibernation. Call this after each tick of an awake replica.
 
         The leader first asks its peers to hibernate, and hibernates itself once they have agreed.
@@ -259,25 +259,25 @@ class Hibernation:
         rest.unused_ticks += 1
         if rest.is_used and rest.unused_ticks < self._settings.raft.election_ticks:
             return
-        if not self._settings.hibernate or not self._is_settled(replica):
+        if not self._settings.hibernate or not self._is_region_idle(replica):
             rest.unused_ticks, rest.is_asking = 0, False
             return
         if not rest.is_asking:
-            replica.forget_log()
+            replica.propose_log_compaction()
             rest.is_asking = replica.raft.is_settled
             rest.agreed.clear()
-        elif self._may_sleep(replica):
-            self._fall_asleep(replica)
+        elif self._can_leader_hibernate(replica):
+            self._hibernate(replica)
             stores = (peer.store_id for peer in replica.region.peers)
-            self._neighbours.add_leader_here(replica.region.id, replica.raft.term, stores)
+            self._neighbours.add_hibernating_leader(replica.region.id, replica.raft.term, stores)
 
-    def _fall_asleep(self, replica: Replica) -> None:
+    def _hibernate(self, replica: Replica) -> None:
         replica.rest.is_used = False
         replica.rest.is_asleep = True
         self.awake.discard(replica.region.id)
         replica.rest.since = self._neighbours.ticks
 
-    def _is_settled(self, replica: Replica) -> bool:
+    def _is_region_idle(self, replica: Replica) -> bool:
         raft = replica.raft
         if not raft.is_settled or not replica.is_idle:
             return False
@@ -290,7 +290,7 @@ class Hibernation:
                 return False
         return True
 
-    def _may_sleep(self, replica: Replica) -> bool:
+    def _can_leader_hibernate(self, replica: Replica) -> bool:
         agreed = replica.rest.agreed | {replica.me.id}
         awake = (peer for peer in replica.region.peers if peer.id not in agreed)
         return has_quorum(replica.raft.configuration, agreed) and all(

@@ -26,35 +26,35 @@ def no_clock() -> float:
 
 
 class LeaderLease:
-    __slots__ = ("_now", "_promised", "_round", "_term", "_until")
+    __slots__ = ("_acked_peers", "_expires_at", "_now", "_round", "_term")
 
     def __init__(self, now: Callable[[], float]) -> None:
         """Create an expired lease. `now` returns the monotonic time in seconds."""
         self._now = now
         self._term = 0
-        self._until = 0.0
+        self._expires_at = 0.0
         self._round = (0, 0.0)  # (term, send time) of the latest acknowledged heartbeat round
-        self._promised: tuple[int, ...] = ()  # ids of the peers that acknowledged that round
+        self._acked_peers: tuple[int, ...] = ()  # ids of the peers that acknowledged that round
 
     def now(self) -> float:
         return self._now()
 
     def renew(self, term: int, asked_at: float, lasts_s: float) -> None:
-        self._term, self._until = max((self._term, self._until), (term, asked_at + lasts_s))
+        self._term, self._expires_at = max((self._term, self._expires_at), (term, asked_at + lasts_s))
 
-    def on_promise(self, raft: Raft, peer_id: int, asked_at: float, lasts_s: float) -> None:
+    def on_heartbeat_ack(self, raft: Raft, peer_id: int, asked_at: float, lasts_s: float) -> None:
         """Record that a follower acknowledged the heartbeat sent at `asked_at`, and renew the lease on a quorum.
 
         The caller must have checked that the follower is in the leader's term.
         """
         answered = (raft.term, asked_at)
-        if answered < self._round or (raft.term == self._term and asked_at + lasts_s <= self._until):
+        if answered < self._round or (raft.term == self._term and asked_at + lasts_s <= self._expires_at):
             return
         if answered != self._round:
-            self._round, self._promised = answered, (raft.node,)
-        self._promised += (peer_id,)
-        if has_quorum(raft.configuration, self._promised) and raft.knows_commit:
+            self._round, self._acked_peers = answered, (raft.node,)
+        self._acked_peers += (peer_id,)
+        if has_quorum(raft.configuration, self._acked_peers) and raft.has_committed_in_term:
             self.renew(raft.term, asked_at, lasts_s)
 
-    def holds(self, raft: Raft) -> bool:
-        return self._term == raft.term and raft.may_lease and self._now() < self._until
+    def is_valid(self, raft: Raft) -> bool:
+        return self._term == raft.term and raft.may_lease and self._now() < self._expires_at

@@ -18,9 +18,9 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-from drillyard.emulator.store.draft import Released
+from drillyard.emulator.store.draft import ReleasedLock
 
-FORGET_AFTER_MS = 3000
+WAIT_EDGE_TTL_MS = 3000
 
 
 class LockWaiter(Struct, frozen=True):
@@ -52,7 +52,7 @@ class WaitQueue:
         self._waiting.setdefault(waiter.key, {})[waiter.number] = waiter
         self.count += 1
 
-    def leave(self, waiter: LockWaiter) -> None:
+    def remove(self, waiter: LockWaiter) -> None:
         """Remove a waiter that has been woken or has stopped waiting."""
         queue = self._waiting.get(waiter.key, {})
         if queue.pop(waiter.number, None) is not None:
@@ -60,17 +60,17 @@ class WaitQueue:
         if not queue:
             self._waiting.pop(waiter.key, None)
 
-    def release(self, released: Released) -> WokenWaiters:
+    def release(self, released: ReleasedLock) -> WokenWaiters:
         """Remove and return the waiters for the released lock. Waiters for a newer lock on the key stay queued."""
         queue = self._waiting.get(released.key, {})
         ready = [waiter for waiter in queue.values() if waiter.holder_ts == released.start_ts]
         for waiter in ready:
-            self.leave(waiter)
+            self.remove(waiter)
         ready.sort(key=lambda waiter: (waiter.start_ts, waiter.number))
         return WokenWaiters(ready[0], tuple(ready[1:])) if ready else WokenWaiters()
 
 
-class Wait(Struct, frozen=True):
+class WaitForEdge(Struct, frozen=True):
     """An edge in the wait-for graph: transaction `txn` waits for `holder` on the unencoded `key`."""
 
     txn: int
@@ -82,7 +82,7 @@ class Wait(Struct, frozen=True):
 class WaitCycle(Struct, frozen=True):
     """A deadlock: the chain of waits from the lock holder back to the transaction that requested the lock."""
 
-    waits: tuple[Wait, ...]
+    waits: tuple[WaitForEdge, ...]
 
 
 class WaitForGraph:
@@ -95,49 +95,49 @@ class WaitForGraph:
     def __len__(self) -> int:
         return sum(map(len, self._waits.values()))
 
-    def detect(self, wait: Wait, now_ms: int) -> WaitCycle | None:
+    def detect(self, wait: WaitForEdge, now_ms: int) -> WaitCycle | None:
         """Add the wait to the graph and return None, or return the cycle that it would create."""
-        path = self._path(wait.holder, wait.txn, now_ms)
+        path = self._shortest_path(wait.holder, wait.txn, now_ms)
         if path is not None:
             return WaitCycle(path)
         self._waits.setdefault(wait.txn, {})[wait.holder, wait.key] = now_ms, wait.tag
         return None
 
-    def leave(self, wait: Wait) -> None:
+    def remove(self, wait: WaitForEdge) -> None:
         waits = self._waits.get(wait.txn, {})
         waits.pop((wait.holder, wait.key), None)
         if not waits:
             self._waits.pop(wait.txn, None)
 
-    def forget(self, now_ms: int) -> None:
-        """Remove the waits that have not been reported for `FORGET_AFTER_MS`."""
+    def remove_expired(self, now_ms: int) -> None:
+        """Remove the waits that have not been reported for `WAIT_EDGE_TTL_MS`."""
         for txn, waits in list(self._waits.items()):
             for place, (reported_ms, _) in list(waits.items()):
-                if now_ms - reported_ms > FORGET_AFTER_MS:
-                    self.leave(Wait(txn, *place))
+                if now_ms - reported_ms > WAIT_EDGE_TTL_MS:
+                    self.remove(WaitForEdge(txn, *place))
 
-    def _path(self, start: int, goal: int, now_ms: int) -> tuple[Wait, ...] | None:
+    def _shortest_path(self, start: int, goal: int, now_ms: int) -> tuple[WaitForEdge, ...] | None:
         """Return the shortest chain of waits from transaction `start` to `goal`, or None if there is none."""
         if start == goal:
             return None  # a transaction never waits for its own lock
-        came_by: dict[int, Wait | None] = {start: None}
+        came_by: dict[int, WaitForEdge | None] = {start: None}
         frontier: Iterable[int] = (start,)
         while frontier:
             following: list[int] = []
             for txn in frontier:
                 for (holder, key), (reported_ms, tag) in self._waits.get(txn, {}).items():
-                    if holder in came_by or now_ms - reported_ms > FORGET_AFTER_MS:
+                    if holder in came_by or now_ms - reported_ms > WAIT_EDGE_TTL_MS:
                         continue
-                    came_by[holder] = Wait(txn, holder, key, tag)
+                    came_by[holder] = WaitForEdge(txn, holder, key, tag)
                     if holder == goal:
-                        return _chain(came_by, goal)
+                        return _reconstruct_path(came_by, goal)
                     following.append(holder)
             frontier = following
         return None
 
 
-def _chain(came_by: dict[int, Wait | None], goal: int) -> tuple[Wait, ...]:
-    chain: list[Wait] = []
+def _reconstruct_path(came_by: dict[int, WaitForEdge | None], goal: int) -> tuple[WaitForEdge, ...]:
+    chain: list[WaitForEdge] = []
     step = came_by[goal]
     while step is not None:
         chain.append(step)

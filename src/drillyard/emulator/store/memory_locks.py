@@ -12,11 +12,11 @@ from __future__ import annotations
 
 from msgspec import Struct, field
 
-from drillyard.emulator.store.draft import Draft
+from drillyard.emulator.store.draft import TxnBuffer
 from drillyard.emulator.store.state import ColumnFamily
 
-REGION_BYTES = 512 << 10
-_LOCK_BYTES = 80  # size of a lock, excluding its key and primary key
+MAX_LOCK_BYTES_PER_REGION = 512 << 10
+_LOCK_OVERHEAD_BYTES = 80  # size of a lock, excluding its key and primary key
 
 
 class _RegionLocks(Struct):
@@ -33,18 +33,20 @@ class MemoryLocks:
         region = self._regions.get(region_id)
         return region is not None and region.leader_epoch == leader_epoch and (key, start_ts) in region.locks
 
-    def add(self, region_id: int, leader_epoch: object, applied: Draft, primary: bytes) -> None:
+    def add(self, region_id: int, leader_epoch: object, applied: TxnBuffer, primary: bytes) -> None:
         """Mark a request's new pessimistic locks as in-memory, provided that all of them fit."""
         region = self._regions.get(region_id)
         if region is None or region.leader_epoch != leader_epoch:
             region = self._regions[region_id] = _RegionLocks(leader_epoch)
-        sizes = {(key, applied.start_ts): len(key) + len(primary) + _LOCK_BYTES for key in applied.newly_locked}
+        sizes = {
+            (key, applied.start_ts): len(key) + len(primary) + _LOCK_OVERHEAD_BYTES for key in applied.newly_locked
+        }
         size = region.size + sum(sizes.values())
-        if size <= REGION_BYTES:
+        if size <= MAX_LOCK_BYTES_PER_REGION:
             region.locks |= sizes
             region.size = size
 
-    def remove(self, region_id: int, applied: Draft) -> None:
+    def remove(self, region_id: int, applied: TxnBuffer) -> None:
         """Stop tracking the locks that a command has persisted or released."""
         region = self._regions.get(region_id)
         if region is None:

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 
 from drillyard.emulator.store import proposals
 from drillyard.emulator.store.hibernation import Hibernation
-from drillyard.emulator.store.merging import MergeStatus, fate_of
-from drillyard.emulator.store.replica import Replica, live
+from drillyard.emulator.store.merging import MergeStatus, merge_status
+from drillyard.emulator.store.replica import Replica, live_replicas
 
 
 class MergeProgress:
@@ -28,16 +28,16 @@ class MergeProgress:
         merging = source.merging
         if merging is None or source.is_destroyed or source.is_installing:
             return
-        fate = fate_of(source.region.id, merging, (replica.region for replica in live(self._replicas)))
-        if fate is MergeStatus.OPEN:
+        status = merge_status(source.region.id, merging, (replica.region for replica in live_replicas(self._replicas)))
+        if status is MergeStatus.OPEN:
             target = self._replicas[merging.target.id]
             if not target.is_installing:
                 if target.is_leader:
                     self._hibernation.wake(target, has_work=True)
-                proposals.commit_merge(target, source)
+                proposals.propose_commit_merge(target, source)
                 self._touched[target.region.id] = None
-        elif fate is MergeStatus.VOID:
-            proposals.roll_back(source)
+        elif status is MergeStatus.VOID:
+            proposals.propose_rollback_merge(source)
             self._touched[source.region.id] = None
         elif source.is_leader:
             self._transfer_to_other_peer(source)
@@ -52,7 +52,7 @@ class MergeProgress:
             self.advance(source)
         target = self._replicas.get(source.merging.target.id)
         if target is not None:
-            target.resume()
+            target.resume_applying()
             self._touched[target.region.id] = None
 
     def _transfer_to_other_peer(self, source: Replica) -> None:
@@ -62,6 +62,8 @@ class MergeProgress:
         """
         if source.watch.ticks % (source.settings.merge_check_ticks * source.settings.raft.election_ticks):
             return
-        others = [peer for peer in source.region.peers if peer.id != source.me.id and peer.id in source.recent()]
+        others = [
+            peer for peer in source.region.peers if peer.id != source.me.id and peer.id in source.active_peer_ids()
+        ]
         if others:
-            proposals.transfer(source, others[self._random_below(len(others))])
+            proposals.transfer_leader(source, others[self._random_below(len(others))])

@@ -12,7 +12,7 @@ Each target replica has a source replica on the same store, because a merge star
 same stores and is aborted if the target's epoch changes.
 
 All stores must agree on the outcome. CommitMerge takes effect only at the epoch that the target had when the merge
-started (`Merging.target`). Epochs only increase, so the first entry that changes the target's epoch decides the
+started (`PendingMerge.target`). Epochs only increase, so the first entry that changes the target's epoch decides the
 outcome. If that entry is CommitMerge, the merge has succeeded. Otherwise it can never succeed, and the source may
 roll back. A target replica that catches up from a snapshot never sees that entry, so each region also records the ids
 of the regions that it has absorbed.
@@ -31,7 +31,7 @@ from drillyard.emulator.host.raft_codec import pack_entry, unpack_entry
 from drillyard.emulator.raft import Raft
 from drillyard.emulator.raft.types import LogEntry
 from drillyard.emulator.store.commands import pack_epoch, pack_region
-from drillyard.emulator.store.messages import Merging
+from drillyard.emulator.store.messages import PendingMerge
 from drillyard.emulator.store.region import Epoch, Region
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.wire import drillpb
@@ -48,7 +48,7 @@ class MergeStatus(Enum):
     MERGED = "the source is a part of the target"
 
 
-def why_not(source: Region, target: Region, wanted: Region) -> str:
+def merge_rejection_reason(source: Region, target: Region, wanted: Region) -> str:
     """Return the reason why the source cannot be merged into the target now, or an empty string if it can."""
     if target.epoch != wanted.epoch:
         return f"the epoch of target region {wanted.id} does not match the merge request"
@@ -69,7 +69,7 @@ def _placement(region: Region) -> set[tuple[int, int]]:
     return {(peer.store_id, int(peer.role)) for peer in region.peers}
 
 
-def least_index(raft: Raft, settings: StoreSettings) -> int:
+def min_merge_index(raft: Raft, settings: StoreSettings) -> int:
     """Return the index of the first log entry that a peer may be missing.
 
     Return 0 if the missing entries cannot be included in a CommitMerge, because they are too many, too large or
@@ -92,17 +92,17 @@ def _is_admin(entry: LogEntry) -> bool:
     return bool(record.compact_to) or any(record.HasField(field) for field in ADMIN_FIELDS)
 
 
-def ended(source: Region) -> Region:
+def after_prepare_merge(source: Region) -> Region:
     """Return the source region as it is after PrepareMerge."""
     return replace(source, epoch=Epoch(source.epoch.version + 1, source.epoch.conf_ver + 1))
 
 
-def resumed(source: Region) -> Region:
+def after_rollback_merge(source: Region) -> Region:
     """Return the source region as it is after RollbackMerge."""
     return replace(source, epoch=replace(source.epoch, version=source.epoch.version + 1))
 
 
-def joined(target: Region, source: Region) -> Region:
+def after_commit_merge(target: Region, source: Region) -> Region:
     """Return the target region as it is after CommitMerge."""
     version = max(source.epoch.version, target.epoch.version) + 1
     absorbed = tuple(sorted({*target.absorbed, *source.absorbed, source.id}))
@@ -112,7 +112,7 @@ def joined(target: Region, source: Region) -> Region:
     return replace(target, end=source.end, epoch=epoch, absorbed=absorbed)
 
 
-def fate_of(source_id: int, merging: Merging, here: Iterable[Region]) -> MergeStatus:
+def merge_status(source_id: int, merging: PendingMerge, here: Iterable[Region]) -> MergeStatus:
     """Determine the status of a merge from the regions on this store."""
     wanted = merging.target
     regions = [region for region in here if region.is_initialized]
@@ -131,14 +131,14 @@ def fate_of(source_id: int, merging: Merging, here: Iterable[Region]) -> MergeSt
 
 
 def encode_prepare(target: Region, min_index: int, source: Region) -> bytes:
-    record = _command(source)
+    record = _new_command(source)
     record.prepare_merge.target.CopyFrom(pack_region(target))
     record.prepare_merge.min_index = min_index
     return record.SerializeToString()
 
 
-def encode_commit(source: Region, merging: Merging, entries: Iterable[LogEntry], target: Region) -> bytes:
-    record = _command(target)
+def encode_commit(source: Region, merging: PendingMerge, entries: Iterable[LogEntry], target: Region) -> bytes:
+    record = _new_command(target)
     commit = record.commit_merge
     commit.source.CopyFrom(pack_region(source))
     commit.index = merging.index
@@ -147,16 +147,16 @@ def encode_commit(source: Region, merging: Merging, entries: Iterable[LogEntry],
     return record.SerializeToString()
 
 
-def encode_rollback(merging: Merging, source: Region) -> bytes:
-    record = _command(source)
+def encode_rollback(merging: PendingMerge, source: Region) -> bytes:
+    record = _new_command(source)
     record.rollback_merge.index = merging.index
     return record.SerializeToString()
 
 
-def _command(region: Region) -> drillpb.Command:
+def _new_command(region: Region) -> drillpb.Command:
     epoch = pack_epoch(region.epoch)
     return drillpb.Command(version=epoch.version, conf_ver=epoch.conf_ver)
 
 
-def carried_entries(commit: drillpb.CommitMerge) -> tuple[LogEntry, ...]:
+def unpack_source_entries(commit: drillpb.CommitMerge) -> tuple[LogEntry, ...]:
     return tuple(unpack_entry(entry) for entry in commit.entries)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from msgspec import Struct, field
 
 from drillyard.emulator.raft.types import HardState, Message, Ready, Uint
-from drillyard.emulator.store.commands import Swapped, Written
+from drillyard.emulator.store.commands import SwapResult, WriteApplied
 from drillyard.emulator.store.errors import RegionError
 from drillyard.emulator.store.region import Epoch, Peer, Region
-from drillyard.emulator.store.transactions import Transacted
+from drillyard.emulator.store.transactions import TxnCommandResult
 
 
 class Context(Struct, frozen=True):
@@ -21,15 +21,15 @@ class Context(Struct, frozen=True):
     term: int = 0
 
 
-class Readable(Struct, frozen=True):
+class ReadPermit(Struct, frozen=True):
     """Permission to read the region's key range. The caller must read, or take a snapshot, immediately."""
 
     region: Region
     index: int = 0  # the read index; any replica that has applied it may serve the same request
 
 
-Outcome = Written | Swapped | Transacted | Readable | RegionError
-Answer = tuple[object, Outcome]
+Outcome = WriteApplied | SwapResult | TxnCommandResult | ReadPermit | RegionError
+TicketOutcome = tuple[object, Outcome]
 
 
 class Envelope(Struct, frozen=True, array_like=True, tag=1):
@@ -52,7 +52,7 @@ class Envelope(Struct, frozen=True, array_like=True, tag=1):
     rest: bool = False
 
 
-class Merging(Struct, frozen=True):
+class PendingMerge(Struct, frozen=True):
     """The state of a source region that has applied PrepareMerge and is waiting for the merge to commit."""
 
     target: Region  # the target must still have this epoch when the merge commits
@@ -83,8 +83,8 @@ class RegionReady(Struct):
     - A tombstone for this region if `destroyed` is set. Delete both its log and its data.
 
     Send `messages` immediately, and take the `snapshots` right after writing the batch. Once the batch is durable,
-    send `deferred` and call `Store.persisted`. If `install` is set, install the received snapshot and call
-    `Store.installed` instead.
+    send `deferred` and call `Store.on_persisted`. If `install` is set, install the received snapshot and call
+    `Store.on_snapshot_installed` instead.
     """
 
     region: Region
@@ -98,11 +98,11 @@ class RegionReady(Struct):
     snapshots: tuple[Envelope, ...] = ()
     made: tuple[NewReplica, ...] = ()
     merged: tuple[tuple[Region, int], ...] = ()
-    merging: Merging | None = None
+    merging: PendingMerge | None = None
     is_new: bool = False  # the region's initial state must be written first
     install: bool = False
     destroyed: bool = False
-    has_reads: bool = False  # some of the outcomes may be `Readable`
+    has_reads: bool = False  # some of the outcomes may be `ReadPermit`
 
 
 class RegionReport(Struct, frozen=True):
@@ -122,10 +122,10 @@ class RegionReport(Struct, frozen=True):
 class Outbox(Struct):
     """Output that a store's replicas accumulate until the I/O layer collects it."""
 
-    answers: list[Answer] = field(default_factory=list)
+    answers: list[TicketOutcome] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     reports_due: set[int] = field(default_factory=set)
     tombstones: dict[int, int] = field(default_factory=dict)
 
-    def may_begin(self, region_id: int, peer_id: int) -> bool:
+    def can_create_peer(self, region_id: int, peer_id: int) -> bool:
         return peer_id > self.tombstones.get(region_id, 0)

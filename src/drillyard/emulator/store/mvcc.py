@@ -32,14 +32,14 @@ from drillyard.wire import keys
 MAX_TS = (1 << 64) - 1
 SHORT_VALUE_BYTES = 255  # values up to this size are inlined in the lock and the write record
 LOGICAL_BITS = 18
-FIRST_WRITES = 1  # size of the first scan for write records; one record is usually enough
-MORE_WRITES = 16
+FIRST_SCAN_LIMIT = 1  # size of the first scan for write records; one record is usually enough
+NEXT_SCAN_LIMIT = 16
 _PROTECTED = b"p"
 _TS_BYTES = 8
 _VARINT = re.compile(rb"[\x80-\xff]{0,9}[\x00-\x7f]")
 
 
-class MvccDamaged(Exception):
+class MvccCorruption(Exception):
     """Raised when MVCC data is malformed or incomplete."""
 
 
@@ -59,7 +59,7 @@ class WriteKind(Enum):
 
 _LOCK_KINDS = {kind.value: kind for kind in LockKind}
 _WRITE_KINDS = {kind.value: kind for kind in WriteKind}
-_CHANGING = (WriteKind.PUT, WriteKind.DELETE)
+_VALUE_CHANGING_KINDS = (WriteKind.PUT, WriteKind.DELETE)
 
 
 class Lock(Struct, frozen=True):
@@ -88,7 +88,7 @@ class WriteRecord(Struct, frozen=True):
         return self.kind is WriteKind.ROLLBACK and self.short_value == _PROTECTED
 
     @property
-    def is_rollback_of_itself(self) -> bool:
+    def marks_rollback(self) -> bool:
         """True if the record marks a rollback of the transaction that started at the record's timestamp."""
         return self.kind is WriteKind.ROLLBACK or self.has_overlapped_rollback
 
@@ -119,7 +119,7 @@ class TxnRecord(Struct, frozen=True):
         return self.covered is not None and self.covered.write.has_overlapped_rollback
 
 
-def rollback_of(start_ts: int, *, is_protected: bool) -> WriteRecord:
+def make_rollback_record(start_ts: int, *, is_protected: bool) -> WriteRecord:
     return WriteRecord(WriteKind.ROLLBACK, start_ts, _PROTECTED if is_protected else None)
 
 
@@ -130,37 +130,37 @@ def physical_ms(ts: int) -> int:
 # ---- keys ----
 
 
-def plain_of(key: bytes) -> bytes:
+def decode_user_key(key: bytes) -> bytes:
     """Decode an encoded key to the original user key."""
     try:
         plain, rest = keys.decode(key)
     except keys.BadKey as error:
-        raise MvccDamaged(str(error)) from error
+        raise MvccCorruption(str(error)) from error
     if rest:
-        raise MvccDamaged(f"key {key.hex()} has {len(rest)} trailing bytes")
+        raise MvccCorruption(f"key {key.hex()} has {len(rest)} trailing bytes")
     return plain
 
 
-def versioned(key: bytes, ts: int) -> bytes:
+def versioned_key(key: bytes, ts: int) -> bytes:
     return key + (MAX_TS - ts).to_bytes(_TS_BYTES, "big")
 
 
-def split_versioned(place: bytes) -> tuple[bytes, int]:
+def split_versioned_key(place: bytes) -> tuple[bytes, int]:
     if len(place) <= _TS_BYTES:
-        raise MvccDamaged(f"key has no timestamp suffix: {place.hex()}")
+        raise MvccCorruption(f"key has no timestamp suffix: {place.hex()}")
     return place[:-_TS_BYTES], MAX_TS - int.from_bytes(place[-_TS_BYTES:], "big")
 
 
 def versions_span(key: bytes, newest: int, family: ColumnFamily = ColumnFamily.WRITE) -> Span:
     """Return the span that covers the key's versions at or before timestamp `newest`."""
-    return Span(versioned(key, newest), key + b"\xff" * (_TS_BYTES + 1), family)
+    return Span(versioned_key(key, newest), key + b"\xff" * (_TS_BYTES + 1), family)
 
 
 # ---- record encoding ----
 
 
 @lru_cache(maxsize=1024)  # all keys in a transaction encode the same timestamps
-def _varint(number: int) -> bytes:
+def _encode_varint(number: int) -> bytes:
     out = bytearray()
     while number >= 0x80:
         out.append(number & 0x7F | 0x80)
@@ -171,25 +171,27 @@ def _varint(number: int) -> bytes:
 
 def encode_lock(lock: Lock) -> bytes:
     out = bytearray(lock.kind.value)
-    out += _varint(len(lock.primary)) + lock.primary + _varint(lock.start_ts) + _varint(lock.ttl_ms)
+    out += (
+        _encode_varint(len(lock.primary)) + lock.primary + _encode_varint(lock.start_ts) + _encode_varint(lock.ttl_ms)
+    )
     if lock.short_value is not None:
         out += b"v" + bytes([len(lock.short_value)]) + lock.short_value
     for letter, number in ((b"f", lock.for_update_ts), (b"t", lock.txn_size), (b"c", lock.min_commit_ts)):
         if number:
             out += letter + number.to_bytes(8, "big")
     if lock.is_async:
-        out += b"a" + _varint(len(lock.secondaries))
+        out += b"a" + _encode_varint(len(lock.secondaries))
         for secondary in lock.secondaries:
-            out += _varint(len(secondary)) + secondary
+            out += _encode_varint(len(secondary)) + secondary
     if lock.rollbacks:
-        out += b"r" + _varint(len(lock.rollbacks))
+        out += b"r" + _encode_varint(len(lock.rollbacks))
         for ts in lock.rollbacks:
             out += ts.to_bytes(8, "big")
     return bytes(out)
 
 
 def encode_write(write: WriteRecord) -> bytes:
-    out = bytearray(write.kind.value) + _varint(write.start_ts)
+    out = bytearray(write.kind.value) + _encode_varint(write.start_ts)
     if write.short_value is not None:
         out += b"v" + bytes([len(write.short_value)]) + write.short_value
     if write.has_overlapped_rollback:
@@ -198,139 +200,141 @@ def encode_write(write: WriteRecord) -> bytes:
 
 
 @lru_cache(maxsize=1024)
-def _number_in(varint: bytes) -> int:
+def _decode_varint(varint: bytes) -> int:
     number = 0
     for byte in reversed(varint):
         number = number << 7 | byte & 0x7F
     return number
 
 
-class _Bytes:
+class _RecordReader:
     """A cursor for decoding a lock or write record."""
 
     def __init__(self, record: bytes) -> None:
         self._record = record
-        self._place = 1  # skip the type byte
+        self._offset = 1  # skip the type byte
 
-    def letter(self) -> bytes:
+    def read_tag(self) -> bytes:
         """Read the one-letter tag of the next optional field. Return empty bytes at the end of the record."""
-        self._place += 1
-        return self._record[self._place - 1 : self._place]
+        self._offset += 1
+        return self._record[self._offset - 1 : self._offset]
 
-    def take(self, count: int) -> bytes:
-        end = self._place + count
+    def read_bytes(self, count: int) -> bytes:
+        end = self._offset + count
         if end > len(self._record):
-            raise MvccDamaged(f"truncated record: {self._record[:64].hex()}")
-        taken = self._record[self._place : end]
-        self._place = end
+            raise MvccCorruption(f"truncated record: {self._record[:64].hex()}")
+        taken = self._record[self._offset : end]
+        self._offset = end
         return taken
 
-    def varint(self) -> int:
-        found = _VARINT.match(self._record, self._place)
-        if found is None or (number := _number_in(found[0])) > MAX_TS:
-            raise MvccDamaged(f"varint is truncated or exceeds 64 bits: {self._record[:64].hex()}")
-        self._place = found.end()
+    def read_varint(self) -> int:
+        found = _VARINT.match(self._record, self._offset)
+        if found is None or (number := _decode_varint(found[0])) > MAX_TS:
+            raise MvccCorruption(f"varint is truncated or exceeds 64 bits: {self._record[:64].hex()}")
+        self._offset = found.end()
         return number
 
-    def fixed(self) -> int:
-        return int.from_bytes(self.take(8), "big")
+    def read_uint64(self) -> int:
+        return int.from_bytes(self.read_bytes(8), "big")
 
-    def short_value(self) -> bytes:
-        return self.take(self.take(1)[0])
+    def read_short_value(self) -> bytes:
+        return self.read_bytes(self.read_bytes(1)[0])
 
 
 def decode_lock(record: bytes) -> Lock:
-    source, kind = _Bytes(record), _LOCK_KINDS.get(record[:1])
+    source, kind = _RecordReader(record), _LOCK_KINDS.get(record[:1])
     if kind is None:
-        raise MvccDamaged(f"invalid lock record: {record[:64].hex()}")
-    lock = Lock(kind, source.take(source.varint()), source.varint(), source.varint())
-    while letter := source.letter():
+        raise MvccCorruption(f"invalid lock record: {record[:64].hex()}")
+    lock = Lock(kind, source.read_bytes(source.read_varint()), source.read_varint(), source.read_varint())
+    while letter := source.read_tag():
         match letter:
             case b"v":
-                lock = replace(lock, short_value=source.short_value())
+                lock = replace(lock, short_value=source.read_short_value())
             case b"f":
-                lock = replace(lock, for_update_ts=source.fixed())
+                lock = replace(lock, for_update_ts=source.read_uint64())
             case b"t":
-                lock = replace(lock, txn_size=source.fixed())
+                lock = replace(lock, txn_size=source.read_uint64())
             case b"c":
-                lock = replace(lock, min_commit_ts=source.fixed())
+                lock = replace(lock, min_commit_ts=source.read_uint64())
             case b"a":
-                secondaries = tuple(source.take(source.varint()) for _ in range(source.varint()))
+                secondaries = tuple(source.read_bytes(source.read_varint()) for _ in range(source.read_varint()))
                 lock = replace(lock, is_async=True, secondaries=secondaries)
             case b"r":
-                lock = replace(lock, rollbacks=tuple(source.fixed() for _ in range(source.varint())))
+                lock = replace(lock, rollbacks=tuple(source.read_uint64() for _ in range(source.read_varint())))
             case _:
-                raise MvccDamaged(f"unknown field {letter!r} in lock record")
+                raise MvccCorruption(f"unknown field {letter!r} in lock record")
     return lock
 
 
 def decode_write(record: bytes) -> WriteRecord:
-    source, kind = _Bytes(record), _WRITE_KINDS.get(record[:1])
+    source, kind = _RecordReader(record), _WRITE_KINDS.get(record[:1])
     if kind is None:
-        raise MvccDamaged(f"invalid write record: {record[:64].hex()}")
-    start_ts, short, covers = source.varint(), None, False
-    while letter := source.letter():
+        raise MvccCorruption(f"invalid write record: {record[:64].hex()}")
+    start_ts, short, covers = source.read_varint(), None, False
+    while letter := source.read_tag():
         match letter:
             case b"v":
-                short = source.short_value()
+                short = source.read_short_value()
             case b"R":
                 covers = True
             case _:
-                raise MvccDamaged(f"unknown field {letter!r} in write record")
+                raise MvccCorruption(f"unknown field {letter!r} in write record")
     return WriteRecord(kind, start_ts, short, covers)
 
 
 # ---- reading one key ----
 
 
-def lock_on(reading: ReadableState, key: bytes) -> Lock | None:
+def load_lock(reading: ReadableState, key: bytes) -> Lock | None:
     record = reading.get(key, ColumnFamily.LOCK)
     return None if record is None else decode_lock(record)
 
 
-def versions(reading: ReadableState, key: bytes, newest: int = MAX_TS) -> Iterator[Version]:
+def iter_versions(reading: ReadableState, key: bytes, newest: int = MAX_TS) -> Iterator[Version]:
     """Yield the key's write records at or before timestamp `newest`, newest first."""
-    span, limit = versions_span(key, newest), FIRST_WRITES
+    span, limit = versions_span(key, newest), FIRST_SCAN_LIMIT
     while True:
         found = reading.scan(span, limit)
         for place, record in found:
-            yield Version(split_versioned(place)[1], decode_write(record))
+            yield Version(split_versioned_key(place)[1], decode_write(record))
         if len(found) < limit:
             return
-        span, limit = replace(span, start=found[-1][0] + b"\0"), MORE_WRITES
+        span, limit = replace(span, start=found[-1][0] + b"\0"), NEXT_SCAN_LIMIT
 
 
 def newest_version(reading: ReadableState, key: bytes, at: int = MAX_TS) -> Version | None:
     for place, record in reading.scan(versions_span(key, at), 1):
-        return Version(split_versioned(place)[1], decode_write(record))
+        return Version(split_versioned_key(place)[1], decode_write(record))
     return None
 
 
 def newest_change(reading: ReadableState, key: bytes, at: int = MAX_TS) -> Version | None:
     """Return the newest put or delete at or before timestamp `at`, skipping lock and rollback records."""
     newest = newest_version(reading, key, at)
-    if newest is None or newest.write.kind in _CHANGING:
+    if newest is None or newest.write.kind in _VALUE_CHANGING_KINDS:
         return newest
-    return next((version for version in versions(reading, key, at) if version.write.kind in _CHANGING), None)
+    return next(
+        (version for version in iter_versions(reading, key, at) if version.write.kind in _VALUE_CHANGING_KINDS), None
+    )
 
 
-def value_of(reading: ReadableState, key: bytes, write: WriteRecord) -> bytes | None:
+def load_value(reading: ReadableState, key: bytes, write: WriteRecord) -> bytes | None:
     """Return the value that a write record refers to, or None if the record is not a put."""
     if write.kind is not WriteKind.PUT:
         return None
-    return long_value(reading, key, write.start_ts) if write.short_value is None else write.short_value
+    return load_long_value(reading, key, write.start_ts) if write.short_value is None else write.short_value
 
 
-def long_value(reading: ReadableState, key: bytes, start_ts: int) -> bytes:
-    value = reading.get(versioned(key, start_ts), ColumnFamily.DEFAULT)
+def load_long_value(reading: ReadableState, key: bytes, start_ts: int) -> bytes:
+    value = reading.get(versioned_key(key, start_ts), ColumnFamily.DEFAULT)
     if value is None:
-        raise MvccDamaged(f"default not found: key {key.hex().upper()} of transaction {start_ts}")
+        raise MvccCorruption(f"default not found: key {key.hex().upper()} of transaction {start_ts}")
     return value
 
 
 def value_at(reading: ReadableState, key: bytes, at: int) -> bytes | None:
     version = newest_change(reading, key, at)
-    return None if version is None else value_of(reading, key, version.write)
+    return None if version is None else load_value(reading, key, version.write)
 
 
 def has_value_at(reading: ReadableState, key: bytes, at: int) -> bool:
@@ -338,12 +342,12 @@ def has_value_at(reading: ReadableState, key: bytes, at: int) -> bool:
     return version is not None and version.write.kind is WriteKind.PUT
 
 
-def fate_of(reading: ReadableState, key: bytes, start_ts: int) -> TxnRecord:
+def find_txn_record(reading: ReadableState, key: bytes, start_ts: int) -> TxnRecord:
     """Find the key's commit or rollback record for the transaction that started at `start_ts`.
 
     A transaction cannot commit before it starts, so the search stops at `start_ts`.
     """
-    for version in versions(reading, key):
+    for version in iter_versions(reading, key):
         if version.commit_ts < start_ts:
             break
         if version.write.start_ts == start_ts:

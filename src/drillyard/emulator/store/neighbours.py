@@ -30,12 +30,12 @@ from enum import Enum
 from msgspec import Struct, field
 
 from drillyard.emulator.raft.types import RaftOptions, Uint
-from drillyard.emulator.store.region import scattered
+from drillyard.emulator.store.region import hash_region_id
 
 SUSPECT_INTERVALS = 2  # heartbeat intervals to wait for a response after a connection breaks
 
 
-class Pulse(Struct, frozen=True, array_like=True, tag=2):
+class StorePulse(Struct, frozen=True, array_like=True, tag=2):
     """A keepalive message between two stores that share hibernating regions."""
 
     sender: Uint
@@ -72,17 +72,17 @@ class _Neighbour(Struct):
     digest_here: int = 0
 
     @property
-    def is_connected(self) -> bool:
+    def shares_hibernating_regions(self) -> bool:
         return bool(self.led_there or self.led_here)
 
 
-class Neighbours:
+class StoreLivenessMonitor:
     def __init__(self, store_id: int, options: RaftOptions, down_ticks: int) -> None:
         self.ticks = 0
         self._store_id = store_id
         self.reconfigure(options, down_ticks)
-        self._known: dict[int, _Neighbour] = {}
-        self._stores_of: dict[int, tuple[int, ...]] = {}  # hibernating region id -> ids of the stores to monitor
+        self._neighbours: dict[int, _Neighbour] = {}
+        self._stores_by_region: dict[int, tuple[int, ...]] = {}  # hibernating region id -> ids of the stores to monitor
 
     def reconfigure(self, options: RaftOptions, down_ticks: int) -> None:
         self._election_ticks = options.election_ticks
@@ -104,13 +104,13 @@ class Neighbours:
         neighbour.agreed = self.ticks
         return tuple(neighbour.led_here)
 
-    def contact(self, store_ids: Iterable[int]) -> None:
+    def track_stores(self, store_ids: Iterable[int]) -> None:
         """Start tracking the given stores, whose replicas may have hibernated while this store was down."""
         for store_id in store_ids:
             if store_id != self._store_id:
                 self._neighbour(store_id)
 
-    def take(self, pulse: Pulse) -> tuple[int, ...]:
+    def on_pulse(self, pulse: StorePulse) -> tuple[int, ...]:
         """Handle a pulse and return the ids of the regions to wake, as `on_contact` does."""
         neighbour = self._neighbour(pulse.sender)
         if pulse.digest == neighbour.digest_there:
@@ -122,25 +122,25 @@ class Neighbours:
             neighbour.suspected = None
         return self.on_contact(pulse.sender)
 
-    def denied_by(self, pulse: Pulse) -> tuple[int, ...]:
+    def regions_not_led_by_sender(self, pulse: StorePulse) -> tuple[int, ...]:
         """Return the hibernating regions that the pulse's sender was believed to lead but reports that it does not."""
         if not pulse.denied:
             return ()
         denied = frozenset(pulse.denied)
         return tuple(region for region, mark in self._neighbour(pulse.sender).led_there.items() if mark in denied)
 
-    def missing_in(self, question: Pulse) -> tuple[int, ...]:
+    def regions_missing_from_query(self, question: StorePulse) -> tuple[int, ...]:
         """Return the regions that have a hibernating leader here but no hibernating follower on the querying store."""
         trusted = frozenset(question.trusted or ())
         return tuple(
             region for region, mark in self._neighbour(question.sender).led_here.items() if mark not in trusted
         )
 
-    def answer(self, pulse: Pulse, led: Iterable[tuple[int, int]]) -> Pulse:
+    def respond_to_query(self, pulse: StorePulse, led: Iterable[tuple[int, int]]) -> StorePulse:
         """Build the response to a query. `led` holds the (region id, term) of each region that this store leads."""
-        denied = frozenset(pulse.trusted or ()) - {mark_of(region_id, term) for region_id, term in led}
+        denied = frozenset(pulse.trusted or ()) - {region_fingerprint(region_id, term) for region_id, term in led}
         digest = self._neighbour(pulse.sender).digest_here
-        return Pulse(self._store_id, pulse.sender, digest, denied=tuple(sorted(denied)))
+        return StorePulse(self._store_id, pulse.sender, digest, denied=tuple(sorted(denied)))
 
     def suspect(self, store_id: int) -> None:
         """Mark the store as suspected because a connection to it broke or could not be opened."""
@@ -149,7 +149,7 @@ class Neighbours:
             neighbour.suspected = self.ticks
             neighbour.is_query_due = True
 
-    def silence(self, store_id: int) -> int:
+    def ticks_since_contact(self, store_id: int) -> int:
         """Return the number of ticks since the last message from the store."""
         return self.ticks - self._neighbour(store_id).last_contact
 
@@ -163,36 +163,36 @@ class Neighbours:
         return neighbour.is_silent or neighbour.suspected is not None or late
 
     def _neighbour(self, store_id: int) -> _Neighbour:
-        neighbour = self._known.get(store_id)
+        neighbour = self._neighbours.get(store_id)
         if neighbour is None:
-            neighbour = self._known[store_id] = _Neighbour(self.ticks, self.ticks)
+            neighbour = self._neighbours[store_id] = _Neighbour(self.ticks, self.ticks)
         return neighbour
 
     # ---- hibernating regions ----
 
-    def add_leader_there(self, region_id: int, term: int, leader_store: int) -> None:
+    def add_hibernating_follower(self, region_id: int, term: int, leader_store: int) -> None:
         """Register a local hibernating follower whose leader is on `leader_store`."""
         neighbour = self._neighbour(leader_store)
         if not neighbour.led_there:
             neighbour.agreed = self.ticks
-        mark = mark_of(region_id, term)
+        mark = region_fingerprint(region_id, term)
         neighbour.led_there[region_id] = mark
         neighbour.digest_there ^= mark
-        self._stores_of[region_id] = (leader_store,)
+        self._stores_by_region[region_id] = (leader_store,)
 
-    def add_leader_here(self, region_id: int, term: int, stores: Iterable[int]) -> None:
+    def add_hibernating_leader(self, region_id: int, term: int, stores: Iterable[int]) -> None:
         """Register a local hibernating leader whose peers are on `stores`."""
-        mark = mark_of(region_id, term)
-        self._stores_of[region_id] = tuple(store for store in stores if store != self._store_id)
-        for store_id in self._stores_of[region_id]:
+        mark = region_fingerprint(region_id, term)
+        self._stores_by_region[region_id] = tuple(store for store in stores if store != self._store_id)
+        for store_id in self._stores_by_region[region_id]:
             neighbour = self._neighbour(store_id)
             neighbour.led_here[region_id] = mark
             neighbour.digest_here ^= mark
 
     def remove_region(self, region_id: int) -> None:
         """Unregister a region whose local replica has woken or been destroyed."""
-        for store_id in self._stores_of.pop(region_id, ()):
-            neighbour = self._known[store_id]
+        for store_id in self._stores_by_region.pop(region_id, ()):
+            neighbour = self._neighbours[store_id]
             neighbour.digest_there ^= neighbour.led_there.pop(region_id, 0)
             neighbour.digest_here ^= neighbour.led_here.pop(region_id, 0)
 
@@ -200,9 +200,11 @@ class Neighbours:
 
     def tick(self) -> list[StoreAlarm]:
         self.ticks += 1
-        return [alarm for neighbour in self._known.values() if (alarm := self._alarm_of(neighbour)) is not None]
+        return [
+            alarm for neighbour in self._neighbours.values() if (alarm := self._detect_failure(neighbour)) is not None
+        ]
 
-    def _alarm_of(self, neighbour: _Neighbour) -> StoreAlarm | None:
+    def _detect_failure(self, neighbour: _Neighbour) -> StoreAlarm | None:
         silence = self.ticks - neighbour.last_contact
         if neighbour.is_silent:
             if silence != self._down_ticks:
@@ -218,21 +220,21 @@ class Neighbours:
             neighbour.is_query_due = True
         return None
 
-    def pulses(self) -> list[Pulse]:
+    def take_due_pulses(self) -> list[StorePulse]:
         """Return the pulses to send in this tick."""
         is_time = self.ticks % self._heartbeat_ticks == 0
         is_new = self.ticks <= self._election_ticks
         pulses = []
-        for store_id, neighbour in self._known.items():
-            is_concerned = neighbour.is_connected or neighbour.expects_pulse
+        for store_id, neighbour in self._neighbours.items():
+            is_concerned = neighbour.shares_hibernating_regions or neighbour.expects_pulse
             is_asked, neighbour.is_query_due = neighbour.is_query_due and is_concerned, False
             if is_asked or (is_time and (is_concerned or is_new)):
                 neighbour.expects_pulse = False
                 trusted = tuple(neighbour.led_there.values()) if is_asked else None
-                pulses.append(Pulse(self._store_id, store_id, neighbour.digest_here, trusted))
+                pulses.append(StorePulse(self._store_id, store_id, neighbour.digest_here, trusted))
         return pulses
 
 
-def mark_of(region_id: int, term: int) -> int:
+def region_fingerprint(region_id: int, term: int) -> int:
     """Return a fingerprint of the region id and term. A digest is the XOR of such fingerprints."""
-    return scattered(region_id, term)
+    return hash_region_id(region_id, term)

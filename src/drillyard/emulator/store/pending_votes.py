@@ -1,7 +1,7 @@
 """Buffer vote requests that arrive before this store has applied the split that creates their region.
 
-Only the latest request from each sender is kept, for at most `KEPT_REGIONS` regions. A candidate repeats its request
-every election timeout, so a region's requests are dropped after a few timeouts without a new one.
+Only the latest request from each sender is kept, for at most `MAX_BUFFERED_REGIONS` regions. A candidate repeats its
+request every election timeout, so a region's requests are dropped after a few timeouts without a new one.
 """
 
 from __future__ import annotations
@@ -10,35 +10,35 @@ from collections.abc import Iterable
 
 from drillyard.emulator.store.messages import Envelope
 
-KEPT_REGIONS = 256
-KEPT_TIMEOUTS = 4  # retention, in minimum election timeouts; a randomised timeout can be almost twice as long
+MAX_BUFFERED_REGIONS = 256
+RETENTION_TIMEOUTS = 4  # retention, in minimum election timeouts; a randomised timeout can be almost twice as long
 
 
 class PendingVotes:
     def __init__(self) -> None:
         self._ticks = 0
         # region id -> (tick of the latest request, requests by sender id), least recently updated first
-        self._kept: dict[int, tuple[int, dict[int, Envelope]]] = {}
+        self._requests: dict[int, tuple[int, dict[int, Envelope]]] = {}
 
     def __len__(self) -> int:
-        return len(self._kept)
+        return len(self._requests)
 
     def tick(self, election_ticks: int) -> None:
         self._ticks += 1
-        oldest = self._ticks - KEPT_TIMEOUTS * election_ticks
-        for region_id in tuple(self._kept):
-            if self._kept[region_id][0] >= oldest:
+        oldest = self._ticks - RETENTION_TIMEOUTS * election_ticks
+        for region_id in tuple(self._requests):
+            if self._requests[region_id][0] >= oldest:
                 break
-            del self._kept[region_id]
+            del self._requests[region_id]
 
-    def keep(self, question: Envelope) -> None:
+    def add(self, question: Envelope) -> None:
         region_id = question.region_id
-        if len(self._kept) >= KEPT_REGIONS and region_id not in self._kept:
+        if len(self._requests) >= MAX_BUFFERED_REGIONS and region_id not in self._requests:
             return
-        _, of_region = self._kept.pop(region_id, (0, {}))
+        _, of_region = self._requests.pop(region_id, (0, {}))
         of_region[question.sender.id] = question
-        self._kept[region_id] = self._ticks, of_region
+        self._requests[region_id] = self._ticks, of_region
 
     def take(self, region_id: int) -> Iterable[Envelope]:
-        _, of_region = self._kept.pop(region_id, (0, {}))
+        _, of_region = self._requests.pop(region_id, (0, {}))
         return of_region.values()

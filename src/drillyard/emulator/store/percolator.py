@@ -14,11 +14,12 @@ A *pessimistic* transaction locks keys before it knows what it will write (see `
 converts those locks to normal locks. Its `for_update_ts` is the timestamp of the newest commit that it may have seen.
 
 - Each function reads the key's lock and write records, and then either buffers edits in `draft` or raises
-  `TxnRefused`. The edits are applied atomically.
+  `TxnRejected`. The edits are applied atomically.
 - Any command may be duplicated or delayed. A duplicate succeeds without changing anything, and a delayed command
   finds the commit or rollback record.
-- A rollback record may be replaced by a later one on the same key (see `collapse`) unless it is protected. Rollbacks
-  of a primary are protected, as are rollbacks caused by another client's cleanup or status check.
+- A rollback record may be replaced by a later one on the same key (see `collapse_previous_rollback`) unless it is
+  protected. Rollbacks of a primary are protected, as are rollbacks caused by another client's cleanup or status
+  check.
 - If a transaction's start timestamp equals another's commit timestamp, their records would collide. The commit record
   is then flagged with `has_overlapped_rollback`.
 - Physical time comes from the request, so every replica reaches the same result.
@@ -30,49 +31,55 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from drillyard.emulator.store.draft import Draft
+from drillyard.emulator.store.draft import TxnBuffer
 from drillyard.emulator.store.mvcc import (
     Lock,
     LockKind,
     TxnRecord,
     WriteKind,
     WriteRecord,
-    lock_on,
+    decode_user_key,
+    load_lock,
+    make_rollback_record,
     newest_version,
     physical_ms,
-    plain_of,
-    rollback_of,
 )
 from drillyard.emulator.store.refusals import (
     AlreadyCommitted,
     CommitTsExpired,
     KeyIsLocked,
     TxnLockNotFound,
-    TxnRefused,
+    TxnRejected,
 )
 
-_WRITE_OF = {LockKind.PUT: WriteKind.PUT, LockKind.DELETE: WriteKind.DELETE, LockKind.LOCK: WriteKind.LOCK}
+_WRITE_KIND_BY_LOCK_KIND = {
+    LockKind.PUT: WriteKind.PUT,
+    LockKind.DELETE: WriteKind.DELETE,
+    LockKind.LOCK: WriteKind.LOCK,
+}
 
 
 # ---- commit ----
 
 
-def commit(draft: Draft, key: bytes, commit_ts: int) -> None:
+def commit(draft: TxnBuffer, key: bytes, commit_ts: int) -> None:
     """Commit the key by replacing the transaction's lock with a commit record."""
     lock = draft.own_lock(key)
     if lock is None:
-        if not draft.fate(key).is_committed:
-            raise TxnRefused(TxnLockNotFound(key, draft.start_ts, commit_ts))
+        if not draft.txn_record(key).is_committed:
+            raise TxnRejected(TxnLockNotFound(key, draft.start_ts, commit_ts))
         return  # a duplicate request, or another client has already resolved the lock
     if commit_ts < lock.min_commit_ts:
-        raise TxnRefused(CommitTsExpired(key, draft.start_ts, commit_ts, lock.min_commit_ts))
+        raise TxnRejected(CommitTsExpired(key, draft.start_ts, commit_ts, lock.min_commit_ts))
     if lock.kind is LockKind.PESSIMISTIC:
         # The transaction never wrote this key, or a delayed request locked it again after the commit. Only release
         # the lock, because a new write record could overwrite the real commit record.
         draft.release(key)
         return
     is_overlapped = commit_ts in lock.rollbacks
-    write = WriteRecord(_WRITE_OF[lock.kind], draft.start_ts, lock.short_value, has_overlapped_rollback=is_overlapped)
+    write = WriteRecord(
+        _WRITE_KIND_BY_LOCK_KIND[lock.kind], draft.start_ts, lock.short_value, has_overlapped_rollback=is_overlapped
+    )
     draft.put_write(key, commit_ts, write)
     draft.release(key, commit_ts)
 
@@ -80,63 +87,63 @@ def commit(draft: Draft, key: bytes, commit_ts: int) -> None:
 # ---- rollback ----
 
 
-def roll_back(draft: Draft, key: bytes, *, current_ts: int = 0, is_protected: bool = False) -> None:
+def roll_back(draft: TxnBuffer, key: bytes, *, current_ts: int = 0, is_protected: bool = False) -> None:
     """Roll back the transaction on this key, even if it never locked the key.
 
     If `current_ts` is given, an existing lock is rolled back only if it has expired by then.
     """
-    present = lock_on(draft.reading, key)
+    present = load_lock(draft.reading, key)
     if present is not None and present.start_ts == draft.start_ts:
         if current_ts and not has_expired(present, current_ts):
-            raise TxnRefused(KeyIsLocked(key, present))
+            raise TxnRejected(KeyIsLocked(key, present))
         roll_back_lock(draft, key, present, collapses=not is_protected)
         return
-    fate = draft.fate(key)
-    if fate.is_committed:
-        assert fate.version is not None
-        raise TxnRefused(AlreadyCommitted(key, draft.start_ts, fate.version.commit_ts))
-    if not fate.is_rolled_back:
-        forbid(draft, key, present, is_protected=is_protected)
+    record = draft.txn_record(key)
+    if record.is_committed:
+        assert record.version is not None
+        raise TxnRejected(AlreadyCommitted(key, draft.start_ts, record.version.commit_ts))
+    if not record.is_rolled_back:
+        roll_back_missing_lock(draft, key, present, is_protected=is_protected)
 
 
 def has_expired(lock: Lock, current_ts: int) -> bool:
     return physical_ms(lock.start_ts) + lock.ttl_ms < physical_ms(current_ts)
 
 
-def roll_back_lock(draft: Draft, key: bytes, lock: Lock, *, collapses: bool) -> None:
-    fate = draft.fate(key)
-    if not fate.is_rolled_back and not fate.is_committed:
+def roll_back_lock(draft: TxnBuffer, key: bytes, lock: Lock, *, collapses: bool) -> None:
+    record = draft.txn_record(key)
+    if not record.is_rolled_back and not record.is_committed:
         if lock.kind is LockKind.PUT and lock.short_value is None:
             draft.delete_value(key, lock.start_ts)
-        _write_rollback(draft, key, fate, is_protected=plain_of(key) == lock.primary)
+        _write_rollback(draft, key, record, is_protected=decode_user_key(key) == lock.primary)
         if collapses:
-            collapse(draft, key)
+            collapse_previous_rollback(draft, key)
     draft.release(key)
 
 
-def forbid(draft: Draft, key: bytes, foreign: Lock | None, *, is_protected: bool) -> None:
+def roll_back_missing_lock(draft: TxnBuffer, key: bytes, foreign: Lock | None, *, is_protected: bool) -> None:
     """Write a rollback record for a key that the transaction has not locked, so that a delayed prewrite fails."""
-    fate = draft.fate(key)
+    record = draft.txn_record(key)
     if not is_protected:
-        collapse(draft, key)
-    if is_protected and fate.covered is None and foreign is not None and _may_commit_at(foreign, draft.start_ts):
+        collapse_previous_rollback(draft, key)
+    if is_protected and record.covered is None and foreign is not None and _may_commit_at(foreign, draft.start_ts):
         # If the lock holder commits at exactly this timestamp, its commit record must preserve the rollback.
         draft.put_lock(key, replace(foreign, rollbacks=(*foreign.rollbacks, draft.start_ts)))
-    _write_rollback(draft, key, fate, is_protected=is_protected)
+    _write_rollback(draft, key, record, is_protected=is_protected)
 
 
 def _may_commit_at(lock: Lock, ts: int) -> bool:
     return lock.start_ts < ts and lock.min_commit_ts <= ts
 
 
-def _write_rollback(draft: Draft, key: bytes, fate: TxnRecord, *, is_protected: bool) -> None:
+def _write_rollback(draft: TxnBuffer, key: bytes, fate: TxnRecord, *, is_protected: bool) -> None:
     if fate.covered is None:
-        draft.put_write(key, draft.start_ts, rollback_of(draft.start_ts, is_protected=is_protected))
+        draft.put_write(key, draft.start_ts, make_rollback_record(draft.start_ts, is_protected=is_protected))
     elif is_protected:  # another transaction's commit record already occupies this timestamp
         draft.put_write(key, draft.start_ts, replace(fate.covered.write, has_overlapped_rollback=True))
 
 
-def collapse(draft: Draft, key: bytes) -> None:
+def collapse_previous_rollback(draft: TxnBuffer, key: bytes) -> None:
     """Delete the preceding rollback record unless it is protected, so that failed attempts do not slow down reads."""
     before = newest_version(draft.reading, key, draft.start_ts - 1)
     if before is not None and before.write.kind is WriteKind.ROLLBACK and not before.write.is_protected:

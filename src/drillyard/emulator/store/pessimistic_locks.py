@@ -12,31 +12,31 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
-from drillyard.emulator.store.draft import Draft
+from drillyard.emulator.store.draft import TxnBuffer
 from drillyard.emulator.store.error_texts import mvcc_error
 from drillyard.emulator.store.mvcc import (
     Lock,
     LockKind,
     Version,
+    decode_user_key,
     has_value_at,
-    lock_on,
+    load_lock,
     newest_change,
     newest_version,
-    plain_of,
     value_at,
 )
-from drillyard.emulator.store.prewrite import check_absence, lock_type_not_match
+from drillyard.emulator.store.prewrite import check_not_exists, lock_type_not_match
 from drillyard.emulator.store.refusals import (
-    Aborted,
     AlreadyExists,
     ConflictReason,
     KeyIsLocked,
-    TxnRefused,
+    TxnAbortError,
+    TxnRejected,
     WriteConflict,
 )
 
 
-class PessimisticLock(Struct, frozen=True):
+class PessimisticLockOptions(Struct, frozen=True):
     """The parameters shared by all keys in a pessimistic lock request."""
 
     primary: bytes
@@ -49,7 +49,7 @@ class PessimisticLock(Struct, frozen=True):
     accepts_conflict: bool = False
 
 
-class Locked(Struct, frozen=True):
+class PessimisticLockResult(Struct, frozen=True):
     """The result of locking one key.
 
     `value` is None if the key does not exist. If the request only checks existence, an existing key has an empty
@@ -60,37 +60,41 @@ class Locked(Struct, frozen=True):
     conflict_ts: int = 0
 
 
-def lock_pessimistically(draft: Draft, txn: PessimisticLock, key: bytes, *, needs_absence: bool = False) -> Locked:
+def acquire_pessimistic_lock(
+    draft: TxnBuffer, txn: PessimisticLockOptions, key: bytes, *, needs_absence: bool = False
+) -> PessimisticLockResult:
     if txn.only_if_exists and not txn.returns_values:
-        raise TxnRefused(_failure("LockIfExistsFailed", draft, key))
-    present = lock_on(draft.reading, key)
+        raise TxnRejected(_abort_error("LockIfExistsFailed", draft, key))
+    present = load_lock(draft.reading, key)
     if present is not None:
-        return _lock_again(draft, txn, key, present, needs_absence=needs_absence)
+        return _reacquire_lock(draft, txn, key, present, needs_absence=needs_absence)
     newest = newest_version(draft.reading, key)
     for_update_ts, conflict_ts, value = txn.for_update_ts, 0, None
     if newest is not None:
         if newest.commit_ts > for_update_ts:
             if not txn.accepts_conflict:
-                raise _conflict(draft, txn, key, newest)
+                raise _write_conflict_error(draft, txn, key, newest)
             conflict_ts = for_update_ts = newest.commit_ts
-        if draft.fate(key).is_rolled_back:
-            raise TxnRefused(_failure("PessimisticLockRolledBack", draft, key))
+        if draft.txn_record(key).is_rolled_back:
+            raise TxnRejected(_abort_error("PessimisticLockRolledBack", draft, key))
         if needs_absence:
             _check_absence(draft, txn, key, newest)
         value = _value_to_return(draft, txn, key, for_update_ts, conflict_ts)
     if value is not None or not txn.only_if_exists:
-        draft.put_lock(key, _lock(draft, txn, for_update_ts))
+        draft.put_lock(key, _build_lock(draft, txn, for_update_ts))
         draft.newly_locked.append(key)
     elif conflict_ts and newest is not None:
-        raise _conflict(draft, txn, key, newest)
-    return Locked(value, conflict_ts)
+        raise _write_conflict_error(draft, txn, key, newest)
+    return PessimisticLockResult(value, conflict_ts)
 
 
-def _lock_again(draft: Draft, txn: PessimisticLock, key: bytes, present: Lock, *, needs_absence: bool) -> Locked:
+def _reacquire_lock(
+    draft: TxnBuffer, txn: PessimisticLockOptions, key: bytes, present: Lock, *, needs_absence: bool
+) -> PessimisticLockResult:
     if present.start_ts != draft.start_ts:
-        raise TxnRefused(KeyIsLocked(key, present))
+        raise TxnRejected(KeyIsLocked(key, present))
     if present.kind is not LockKind.PESSIMISTIC:
-        raise TxnRefused(lock_type_not_match(draft, key, is_pessimistic=False))
+        raise TxnRejected(lock_type_not_match(draft, key, is_pessimistic=False))
     for_update_ts, conflict_ts = txn.for_update_ts, 0
     if txn.accepts_conflict and for_update_ts < present.for_update_ts:
         conflict_ts = for_update_ts = present.for_update_ts
@@ -100,33 +104,33 @@ def _lock_again(draft: Draft, txn: PessimisticLock, key: bytes, present: Lock, *
             _check_absence(draft, txn, key, newest)
     value = _value_to_return(draft, txn, key, for_update_ts, conflict_ts)
     if for_update_ts > present.for_update_ts:
-        draft.put_lock(key, replace(_lock(draft, txn, for_update_ts), rollbacks=present.rollbacks))
-    return Locked(value, conflict_ts)
+        draft.put_lock(key, replace(_build_lock(draft, txn, for_update_ts), rollbacks=present.rollbacks))
+    return PessimisticLockResult(value, conflict_ts)
 
 
-def _failure(name: str, draft: Draft, key: bytes) -> Aborted:
-    return Aborted(mvcc_error(name, start_ts=draft.start_ts, key=plain_of(key)))
+def _abort_error(name: str, draft: TxnBuffer, key: bytes) -> TxnAbortError:
+    return TxnAbortError(mvcc_error(name, start_ts=draft.start_ts, key=decode_user_key(key)))
 
 
-def _conflict(draft: Draft, txn: PessimisticLock, key: bytes, newest: Version) -> TxnRefused:
+def _write_conflict_error(draft: TxnBuffer, txn: PessimisticLockOptions, key: bytes, newest: Version) -> TxnRejected:
     starts, commits, reason = newest.write.start_ts, newest.commit_ts, ConflictReason.PESSIMISTIC_RETRY
-    return TxnRefused(WriteConflict(key, draft.start_ts, starts, commits, txn.primary, reason))
+    return TxnRejected(WriteConflict(key, draft.start_ts, starts, commits, txn.primary, reason))
 
 
-def _check_absence(draft: Draft, txn: PessimisticLock, key: bytes, newest: Version) -> None:
+def _check_absence(draft: TxnBuffer, txn: PessimisticLockOptions, key: bytes, newest: Version) -> None:
     """Check that the key does not exist.
 
     If the key was written after the statement read it, report a write conflict so that the client reads it again.
     """
     try:
-        check_absence(draft, key, newest)
-    except TxnRefused as refused:
+        check_not_exists(draft, key, newest)
+    except TxnRejected as refused:
         if isinstance(refused.reason, AlreadyExists) and newest.commit_ts > txn.for_update_ts:
-            raise _conflict(draft, txn, key, newest) from refused
+            raise _write_conflict_error(draft, txn, key, newest) from refused
         raise
 
 
-def _lock(draft: Draft, txn: PessimisticLock, for_update_ts: int) -> Lock:
+def _build_lock(draft: TxnBuffer, txn: PessimisticLockOptions, for_update_ts: int) -> Lock:
     return Lock(
         LockKind.PESSIMISTIC,
         txn.primary,
@@ -137,7 +141,9 @@ def _lock(draft: Draft, txn: PessimisticLock, for_update_ts: int) -> Lock:
     )
 
 
-def _value_to_return(draft: Draft, txn: PessimisticLock, key: bytes, at: int, conflict_ts: int) -> bytes | None:
+def _value_to_return(
+    draft: TxnBuffer, txn: PessimisticLockOptions, key: bytes, at: int, conflict_ts: int
+) -> bytes | None:
     if txn.returns_values or conflict_ts:
         return value_at(draft.reading, key, at)
     if txn.checks_existence:
@@ -145,7 +151,7 @@ def _value_to_return(draft: Draft, txn: PessimisticLock, key: bytes, at: int, co
     return None
 
 
-def roll_back_pessimistic_lock(draft: Draft, key: bytes, for_update_ts: int) -> None:
+def roll_back_pessimistic_lock(draft: TxnBuffer, key: bytes, for_update_ts: int) -> None:
     """Release the transaction's pessimistic lock, unless it was reacquired with a newer `for_update_ts`."""
     lock = draft.own_lock(key)
     if lock is not None and lock.kind is LockKind.PESSIMISTIC and lock.for_update_ts <= for_update_ts:

@@ -22,7 +22,7 @@ from enum import Enum
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from drillyard.emulator.store.draft import Draft
+from drillyard.emulator.store.draft import TxnBuffer
 from drillyard.emulator.store.error_texts import mvcc_error
 from drillyard.emulator.store.mvcc import (
     SHORT_VALUE_BYTES,
@@ -31,25 +31,25 @@ from drillyard.emulator.store.mvcc import (
     Version,
     WriteKind,
     WriteRecord,
+    decode_user_key,
     has_value_at,
-    lock_on,
+    iter_versions,
+    load_lock,
     newest_change,
-    plain_of,
-    versions,
 )
 from drillyard.emulator.store.refusals import (
-    Aborted,
     AlreadyExists,
     AssertionFailed,
     ConflictReason,
     KeyIsLocked,
-    LockLoss,
+    LockNotFoundReason,
     PessimisticLockNotFound,
-    TxnRefused,
+    TxnAbortError,
+    TxnRejected,
     WriteConflict,
 )
 
-SLICE_KEYS = 64  # a large request yields to other work after this many keys
+KEYS_PER_SLICE = 64  # a large request yields to other work after this many keys
 
 
 class Op(Enum):
@@ -60,12 +60,16 @@ class Op(Enum):
     CHECK_NOT_EXISTS = "check not exists"  # only checks, and writes nothing
 
     @property
-    def needs_absence(self) -> bool:
+    def must_not_exist(self) -> bool:
         return self in (Op.INSERT, Op.CHECK_NOT_EXISTS)
 
 
-_LOCK_OF = {Op.PUT: LockKind.PUT, Op.INSERT: LockKind.PUT, Op.DELETE: LockKind.DELETE, Op.LOCK: LockKind.LOCK}
-_WRITE_OF = {LockKind.PUT: WriteKind.PUT, LockKind.DELETE: WriteKind.DELETE, LockKind.LOCK: WriteKind.LOCK}
+_LOCK_KIND_BY_OP = {Op.PUT: LockKind.PUT, Op.INSERT: LockKind.PUT, Op.DELETE: LockKind.DELETE, Op.LOCK: LockKind.LOCK}
+_WRITE_KIND_BY_LOCK_KIND = {
+    LockKind.PUT: WriteKind.PUT,
+    LockKind.DELETE: WriteKind.DELETE,
+    LockKind.LOCK: WriteKind.LOCK,
+}
 
 
 class PessimisticCheck(Enum):
@@ -90,7 +94,7 @@ class CommitProtocol(Enum):
     ONE_PHASE = "one phase"
 
 
-class Prewrite(Struct, frozen=True):
+class PrewriteOptions(Struct, frozen=True):
     """The parameters shared by all keys in a prewrite request."""
 
     primary: bytes
@@ -120,7 +124,7 @@ class Mutation(Struct, frozen=True):
     expected_for_update_ts: int | None = None
 
 
-class Prewritten(Struct, frozen=True):
+class PrewriteResult(Struct, frozen=True):
     """The result of a prewrite request. Both timestamps are 0 if the transaction needs a second phase."""
 
     min_commit_ts: int = 0
@@ -128,28 +132,28 @@ class Prewritten(Struct, frozen=True):
     locked: tuple[KeyIsLocked, ...] = ()  # conflicting locks; if there are any, nothing was written
 
 
-class _Checked(Struct):
+class _KeyCheckResults(Struct):
     """The accumulated results of checking the keys in a prewrite request."""
 
     # (mutation, new lock, whether it replaces a pessimistic lock)
     writes: list[tuple[Mutation, Lock, bool]] = field(default_factory=list)
     repeated: list[Lock] = field(default_factory=list)  # locks left by an earlier attempt at this request
     locked: list[KeyIsLocked] = field(default_factory=list)
-    broken_assertion: TxnRefused | None = None
+    broken_assertion: TxnRejected | None = None
     has_reads: bool = False  # some keys are only checked, not locked
 
 
-def prewrite(draft: Draft, txn: Prewrite, mutations: Iterator[Mutation]) -> Iterator[Prewritten | None]:
+def prewrite(draft: TxnBuffer, txn: PrewriteOptions, mutations: Iterator[Mutation]) -> Iterator[PrewriteResult | None]:
     """Prewrite the mutations, yielding None after each batch of keys and then the result.
 
-    Raise `TxnRefused` if the request is rejected.
+    Raise `TxnRejected` if the request is rejected.
     """
-    checked = _Checked()
+    checked = _KeyCheckResults()
     for number, mutation in enumerate(mutations, 1):
         try:
-            _check(draft, txn, mutation, checked)
-        except TxnRefused as refused:
-            committed = _ended_before(draft, txn, mutation.key, refused)
+            _check_mutation(draft, txn, mutation, checked)
+        except TxnRejected as refused:
+            committed = _result_if_late_duplicate(draft, txn, mutation.key, refused)
             if committed is not None:
                 yield committed
                 return
@@ -159,19 +163,21 @@ def prewrite(draft: Draft, txn: Prewrite, mutations: Iterator[Mutation]) -> Iter
                 checked.broken_assertion = checked.broken_assertion or refused
             else:
                 raise
-        if number % SLICE_KEYS == 0:
+        if number % KEYS_PER_SLICE == 0:
             yield None
     if checked.broken_assertion is not None:
         raise checked.broken_assertion
-    result = _finish(draft, txn, checked)
+    result = _write_checked_keys(draft, txn, checked)
     if checked.locked:  # TiKV still returns the min_commit_ts computed for the other keys
         draft.clear()
         has_others = checked.writes or checked.repeated or checked.has_reads
-        result = Prewritten(result.min_commit_ts if has_others else 0, locked=tuple(checked.locked))
+        result = PrewriteResult(result.min_commit_ts if has_others else 0, locked=tuple(checked.locked))
     yield result
 
 
-def _ended_before(draft: Draft, txn: Prewrite, key: bytes, refused: TxnRefused) -> Prewritten | None:
+def _result_if_late_duplicate(
+    draft: TxnBuffer, txn: PrewriteOptions, key: bytes, refused: TxnRejected
+) -> PrewriteResult | None:
     """Return a successful result if the error arose only because the transaction has already committed.
 
     This happens with delayed or duplicate requests. Return None for a real conflict.
@@ -179,31 +185,31 @@ def _ended_before(draft: Draft, txn: Prewrite, key: bytes, refused: TxnRefused) 
     reason = refused.reason
     is_newer = isinstance(reason, WriteConflict) and reason.conflict_commit_ts > reason.start_ts
     if is_newer or isinstance(reason, KeyIsLocked | PessimisticLockNotFound):
-        return _committed_before(draft, txn, key)
+        return _result_if_committed(draft, txn, key)
     return None
 
 
-def _committed_before(draft: Draft, txn: Prewrite, key: bytes) -> Prewritten | None:
-    fate = draft.fate(key)
-    if not fate.is_committed or fate.version is None:
+def _result_if_committed(draft: TxnBuffer, txn: PrewriteOptions, key: bytes) -> PrewriteResult | None:
+    record = draft.txn_record(key)
+    if not record.is_committed or record.version is None:
         return None
     draft.clear()
-    return _prewritten(txn, fate.version.commit_ts)
+    return _build_result(txn, record.version.commit_ts)
 
 
-def _prewritten(txn: Prewrite, commit_ts: int) -> Prewritten:
-    return Prewritten(commit_ts if txn.is_async else 0, commit_ts if txn.way is CommitProtocol.ONE_PHASE else 0)
+def _build_result(txn: PrewriteOptions, commit_ts: int) -> PrewriteResult:
+    return PrewriteResult(commit_ts if txn.is_async else 0, commit_ts if txn.way is CommitProtocol.ONE_PHASE else 0)
 
 
 # ---- per-key checks ----
 
 
-def _check(draft: Draft, txn: Prewrite, mutation: Mutation, checked: _Checked) -> None:
+def _check_mutation(draft: TxnBuffer, txn: PrewriteOptions, mutation: Mutation, checked: _KeyCheckResults) -> None:
     if txn.is_pessimistic and mutation.op is Op.CHECK_NOT_EXISTS:
-        raise TxnRefused(Aborted("cannot handle checkNotExists in pessimistic prewrite"))
-    present = lock_on(draft.reading, mutation.key)
+        raise TxnRejected(TxnAbortError("cannot handle checkNotExists in pessimistic prewrite"))
+    present = load_lock(draft.reading, mutation.key)
     if present is not None and present.start_ts != draft.start_ts:
-        _refuse_foreign_lock(draft, txn, mutation, present)
+        _raise_lock_conflict(draft, txn, mutation, present)
     if present is not None and present.kind is not LockKind.PESSIMISTIC:
         checked.repeated.append(present)
         return
@@ -213,45 +219,45 @@ def _check(draft: Draft, txn: Prewrite, mutation: Mutation, checked: _Checked) -
     else:
         _check_own_lock(draft, txn, mutation, present)
         if not _skips_checks(txn, mutation):
-            read = (_check_newest(draft, txn, mutation),)
+            read = (_check_write_conflict(draft, txn, mutation),)
     _check_assertion(draft, txn, mutation, read)
     if mutation.op is Op.CHECK_NOT_EXISTS:
         checked.has_reads = True
     else:
-        checked.writes.append((mutation, _lock_for(draft, txn, mutation, present), present is not None))
+        checked.writes.append((mutation, _build_lock(draft, txn, mutation, present), present is not None))
 
 
-def _refuse_foreign_lock(draft: Draft, txn: Prewrite, mutation: Mutation, present: Lock) -> None:
+def _raise_lock_conflict(draft: TxnBuffer, txn: PrewriteOptions, mutation: Mutation, present: Lock) -> None:
     if mutation.check is PessimisticCheck.OWN_LOCK:
-        raise TxnRefused(PessimisticLockNotFound(mutation.key, draft.start_ts, LockLoss.TAKEN))
+        raise TxnRejected(PessimisticLockNotFound(mutation.key, draft.start_ts, LockNotFoundReason.TAKEN))
     # conflicts were settled during locking, so a TTL of 0 tells the client to resolve it now
     if txn.is_pessimistic:
         present = replace(present, ttl_ms=0)
-    raise TxnRefused(KeyIsLocked(mutation.key, present))
+    raise TxnRejected(KeyIsLocked(mutation.key, present))
 
 
-def _check_own_lock(draft: Draft, txn: Prewrite, mutation: Mutation, present: Lock | None) -> None:
+def _check_own_lock(draft: TxnBuffer, txn: PrewriteOptions, mutation: Mutation, present: Lock | None) -> None:
     if present is None:
         return
     if not txn.is_pessimistic:
-        raise TxnRefused(lock_type_not_match(draft, mutation.key, is_pessimistic=True))
+        raise TxnRejected(lock_type_not_match(draft, mutation.key, is_pessimistic=True))
     expected = mutation.expected_for_update_ts
     if expected is not None and present.for_update_ts != expected:
-        raise TxnRefused(PessimisticLockNotFound(mutation.key, draft.start_ts, LockLoss.RENEWED))
+        raise TxnRejected(PessimisticLockNotFound(mutation.key, draft.start_ts, LockNotFoundReason.RENEWED))
 
 
-def _check_unchanged(draft: Draft, mutation: Mutation) -> Version | None:
+def _check_unchanged(draft: TxnBuffer, mutation: Mutation) -> Version | None:
     """Check that a key whose pessimistic lock was lost has not been written since the transaction started.
 
     Losing the lock is harmless in that case. Return the key's newest write record.
     """
-    newest = next(versions(draft.reading, mutation.key), None)
+    newest = next(iter_versions(draft.reading, mutation.key), None)
     if newest is not None and newest.commit_ts >= draft.start_ts:
-        raise TxnRefused(PessimisticLockNotFound(mutation.key, draft.start_ts, LockLoss.KEY_CHANGED))
+        raise TxnRejected(PessimisticLockNotFound(mutation.key, draft.start_ts, LockNotFoundReason.KEY_CHANGED))
     return newest
 
 
-def _skips_checks(txn: Prewrite, mutation: Mutation) -> bool:
+def _skips_checks(txn: PrewriteOptions, mutation: Mutation) -> bool:
     if not txn.is_pessimistic:
         return txn.skips_checks
     if mutation.check is PessimisticCheck.OWN_LOCK:
@@ -259,41 +265,47 @@ def _skips_checks(txn: Prewrite, mutation: Mutation) -> bool:
     return mutation.check is PessimisticCheck.NOTHING and not txn.is_retry  # a retry may arrive after the commit
 
 
-def _check_newest(draft: Draft, txn: Prewrite, mutation: Mutation) -> Version | None:
-    """Return the key's newest relevant write record, or raise `TxnRefused` if it conflicts with the transaction."""
-    for newest in versions(draft.reading, mutation.key):
+def _check_write_conflict(draft: TxnBuffer, txn: PrewriteOptions, mutation: Mutation) -> Version | None:
+    """Return the key's newest relevant write record, or raise `TxnRejected` if it conflicts with the transaction."""
+    for newest in iter_versions(draft.reading, mutation.key):
         write = newest.write
-        if newest.commit_ts == draft.start_ts and write.is_rollback_of_itself:
-            raise _conflict(draft, txn, mutation, newest, ConflictReason.SELF_ROLLED_BACK)
+        if newest.commit_ts == draft.start_ts and write.marks_rollback:
+            raise _write_conflict_error(draft, txn, mutation, newest, ConflictReason.SELF_ROLLED_BACK)
         if not txn.is_pessimistic and newest.commit_ts > draft.start_ts:
-            raise _conflict(draft, txn, mutation, newest, ConflictReason.OPTIMISTIC)
+            raise _write_conflict_error(draft, txn, mutation, newest, ConflictReason.OPTIMISTIC)
         if txn.is_pessimistic:
             if mutation.check is PessimisticCheck.CONSTRAINTS and newest.commit_ts > draft.start_ts:
-                raise _conflict(draft, txn, mutation, newest, ConflictReason.LAZY_UNIQUENESS_CHECK)
+                raise _write_conflict_error(draft, txn, mutation, newest, ConflictReason.LAZY_UNIQUENESS_CHECK)
             if newest.commit_ts > txn.for_update_ts:
                 if write.kind is WriteKind.ROLLBACK:
                     continue  # other transactions can leave rollback records even while the row is locked
-                raise TxnRefused(PessimisticLockNotFound(mutation.key, draft.start_ts, LockLoss.OTHER_KEY_CHANGED))
-        if mutation.op.needs_absence:
-            check_absence(draft, mutation.key, newest)
+                raise TxnRejected(
+                    PessimisticLockNotFound(mutation.key, draft.start_ts, LockNotFoundReason.OTHER_KEY_CHANGED)
+                )
+        if mutation.op.must_not_exist:
+            check_not_exists(draft, mutation.key, newest)
         return newest
     return None
 
 
-def _conflict(draft: Draft, txn: Prewrite, mutation: Mutation, newest: Version, reason: ConflictReason) -> TxnRefused:
+def _write_conflict_error(
+    draft: TxnBuffer, txn: PrewriteOptions, mutation: Mutation, newest: Version, reason: ConflictReason
+) -> TxnRejected:
     starts, commits = newest.write.start_ts, newest.commit_ts
-    return TxnRefused(WriteConflict(mutation.key, draft.start_ts, starts, commits, txn.primary, reason))
+    return TxnRejected(WriteConflict(mutation.key, draft.start_ts, starts, commits, txn.primary, reason))
 
 
-def check_absence(draft: Draft, key: bytes, newest: Version) -> None:
+def check_not_exists(draft: TxnBuffer, key: bytes, newest: Version) -> None:
     kind = newest.write.kind
     if kind is WriteKind.DELETE:
         return
     if kind is WriteKind.PUT or has_value_at(draft.reading, key, newest.commit_ts - 1):
-        raise TxnRefused(AlreadyExists(key))
+        raise TxnRejected(AlreadyExists(key))
 
 
-def _check_assertion(draft: Draft, txn: Prewrite, mutation: Mutation, read: tuple[Version | None, ...]) -> None:
+def _check_assertion(
+    draft: TxnBuffer, txn: PrewriteOptions, mutation: Mutation, read: tuple[Version | None, ...]
+) -> None:
     """Check the client's assertion about whether the key exists.
 
     `read` holds the newest write record if it has already been looked up, and is empty otherwise.
@@ -310,12 +322,12 @@ def _check_assertion(draft: Draft, txn: Prewrite, mutation: Mutation, read: tupl
     if exists == mutation.must_exist:
         return
     if _skips_checks(txn, mutation):
-        _check_newest(draft, txn, mutation)  # prefer reporting a write conflict to a failed assertion
+        _check_write_conflict(draft, txn, mutation)  # prefer reporting a write conflict to a failed assertion
     starts, commits = (version.write.start_ts, version.commit_ts) if version is not None else (0, 0)
-    raise TxnRefused(AssertionFailed(mutation.key, draft.start_ts, mutation.must_exist, starts, commits))
+    raise TxnRejected(AssertionFailed(mutation.key, draft.start_ts, mutation.must_exist, starts, commits))
 
 
-def _lock_for(draft: Draft, txn: Prewrite, mutation: Mutation, present: Lock | None) -> Lock:
+def _build_lock(draft: TxnBuffer, txn: PrewriteOptions, mutation: Mutation, present: Lock | None) -> Lock:
     short = None
     if mutation.op in (Op.PUT, Op.INSERT):
         if len(mutation.value) <= SHORT_VALUE_BYTES:
@@ -323,7 +335,7 @@ def _lock_for(draft: Draft, txn: Prewrite, mutation: Mutation, present: Lock | N
         else:
             draft.put_value(mutation.key, mutation.value)
     lock = Lock(
-        _LOCK_OF[mutation.op],
+        _LOCK_KIND_BY_OP[mutation.op],
         txn.primary,
         draft.start_ts,
         txn.ttl_ms,
@@ -346,28 +358,28 @@ def _lock_for(draft: Draft, txn: Prewrite, mutation: Mutation, present: Lock | N
 # ---- writing locks and commit records ----
 
 
-def _finish(draft: Draft, txn: Prewrite, checked: _Checked) -> Prewritten:
+def _write_checked_keys(draft: TxnBuffer, txn: PrewriteOptions, checked: _KeyCheckResults) -> PrewriteResult:
     if txn.way is CommitProtocol.TWO_PHASES:
         return _put_locks(draft, checked)
     for mutation, lock, _ in checked.writes:
-        if txn.max_commit_ts and _least_commit_ts(draft, txn, lock) > txn.max_commit_ts:
-            return _committed_before(draft, txn, mutation.key) or _put_locks(draft, checked)
+        if txn.max_commit_ts and _min_commit_ts(draft, txn, lock) > txn.max_commit_ts:
+            return _result_if_committed(draft, txn, mutation.key) or _put_locks(draft, checked)
     if not all(lock.is_async for lock in checked.repeated):
         return _put_locks(draft, checked)  # an earlier attempt fell back to two-phase commit
     if txn.way is CommitProtocol.ONE_PHASE:
         if checked.repeated and draft.rules < 1:
             return _put_locks(draft, checked)
-        return _commit_at_once(draft, txn, checked)
+        return _commit_one_phase(draft, txn, checked)
     return _put_async_locks(draft, txn, checked)
 
 
-def _put_locks(draft: Draft, checked: _Checked) -> Prewritten:
+def _put_locks(draft: TxnBuffer, checked: _KeyCheckResults) -> PrewriteResult:
     for mutation, lock, _ in checked.writes:
         draft.put_lock(mutation.key, lock)
-    return Prewritten()
+    return PrewriteResult()
 
 
-def _put_async_locks(draft: Draft, txn: Prewrite, checked: _Checked) -> Prewritten:
+def _put_async_locks(draft: TxnBuffer, txn: PrewriteOptions, checked: _KeyCheckResults) -> PrewriteResult:
     """Write the async-commit locks and return their highest `min_commit_ts` in the result.
 
     Locks left by an earlier attempt count too, because other clients derive the commit timestamp from the locks.
@@ -376,28 +388,30 @@ def _put_async_locks(draft: Draft, txn: Prewrite, checked: _Checked) -> Prewritt
     if checked.has_reads:
         commit_ts = max(commit_ts, txn.min_commit_ts, draft.start_ts + 1)
     for mutation, lock, _ in checked.writes:
-        least = _least_commit_ts(draft, txn, lock)
+        least = _min_commit_ts(draft, txn, lock)
         commit_ts = max(commit_ts, least)
-        secondaries = txn.secondaries if plain_of(mutation.key) == txn.primary else ()
+        secondaries = txn.secondaries if decode_user_key(mutation.key) == txn.primary else ()
         draft.put_lock(mutation.key, replace(lock, min_commit_ts=least, is_async=True, secondaries=secondaries))
-    return _prewritten(txn, commit_ts)
+    return _build_result(txn, commit_ts)
 
 
-def _commit_at_once(draft: Draft, txn: Prewrite, checked: _Checked) -> Prewritten:
-    least = (_least_commit_ts(draft, txn, lock) for _, lock, _ in checked.writes)
+def _commit_one_phase(draft: TxnBuffer, txn: PrewriteOptions, checked: _KeyCheckResults) -> PrewriteResult:
+    least = (_min_commit_ts(draft, txn, lock) for _, lock, _ in checked.writes)
     commit_ts = max(txn.min_commit_ts, draft.start_ts + 1, *least, *(lock.min_commit_ts for lock in checked.repeated))
     for mutation, lock, is_locked in checked.writes:
-        draft.put_write(mutation.key, commit_ts, WriteRecord(_WRITE_OF[lock.kind], draft.start_ts, lock.short_value))
+        draft.put_write(
+            mutation.key, commit_ts, WriteRecord(_WRITE_KIND_BY_LOCK_KIND[lock.kind], draft.start_ts, lock.short_value)
+        )
         if is_locked:
             draft.release(mutation.key, commit_ts)
-    return _prewritten(txn, commit_ts)
+    return _build_result(txn, commit_ts)
 
 
-def _least_commit_ts(draft: Draft, txn: Prewrite, lock: Lock) -> int:
+def _min_commit_ts(draft: TxnBuffer, txn: PrewriteOptions, lock: Lock) -> int:
     """Return the lowest commit timestamp that is above every read that may have missed this transaction."""
     return max(lock.min_commit_ts, draft.read_ts + 1, draft.start_ts + 1, txn.for_update_ts + 1)
 
 
-def lock_type_not_match(draft: Draft, key: bytes, *, is_pessimistic: bool) -> Aborted:
-    text = mvcc_error("LockTypeNotMatch", start_ts=draft.start_ts, key=plain_of(key), pessimistic=is_pessimistic)
-    return Aborted(text)
+def lock_type_not_match(draft: TxnBuffer, key: bytes, *, is_pessimistic: bool) -> TxnAbortError:
+    text = mvcc_error("LockTypeNotMatch", start_ts=draft.start_ts, key=decode_user_key(key), pessimistic=is_pessimistic)
+    return TxnAbortError(text)

@@ -10,7 +10,7 @@ from drillyard.emulator.store.replica import Replica
 from drillyard.wire import drillpb
 
 
-class ForcePlan(Struct, frozen=True):
+class ForceLeaderPlan(Struct, frozen=True):
     """A plan that makes this store the force leader of the given regions. Existing force leaders are kept."""
 
     step: int
@@ -38,7 +38,7 @@ class ReplicaState(Struct, frozen=True):
     has_commit_merge: bool  # the log has an unapplied CommitMerge
 
 
-def state_of(replica: Replica) -> ReplicaState:
+def replica_state(replica: Replica) -> ReplicaState:
     raft = replica.raft
     waiting = (entry for entry in raft.entries(raft.applied + 1, raft.last_index) if entry.data)
     has_commit_merge = any(drillpb.Command.FromString(entry.data).HasField("commit_merge") for entry in waiting)

@@ -78,7 +78,7 @@ class TxnLockNotFound(Struct, frozen=True):
     commit_ts: int
 
 
-class LockLoss(Enum):
+class LockNotFoundReason(Enum):
     """The reason why a pessimistic lock was not found. The values are TiKV's names."""
 
     TAKEN = "LockTsMismatch"  # another transaction holds the lock
@@ -92,16 +92,16 @@ class PessimisticLockNotFound(Struct, frozen=True):
 
     key: bytes
     start_ts: int
-    loss: LockLoss
+    loss: LockNotFoundReason
 
 
-class Aborted(Struct, frozen=True):
+class TxnAbortError(Struct, frozen=True):
     """An error that has no dedicated protobuf field. Clients abort the transaction."""
 
     text: str
 
 
-Reason = (
+TxnErrorReason = (
     KeyIsLocked
     | WriteConflict
     | AlreadyExists
@@ -112,11 +112,11 @@ Reason = (
     | AlreadyCommitted
     | TxnLockNotFound
     | PessimisticLockNotFound
-    | Aborted
+    | TxnAbortError
 )
 
 
-class TxnRefused(Exception):
-    def __init__(self, reason: Reason) -> None:
+class TxnRejected(Exception):
+    def __init__(self, reason: TxnErrorReason) -> None:
         super().__init__(str(reason))
         self.reason = reason

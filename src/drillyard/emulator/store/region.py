@@ -48,7 +48,7 @@ class PeerChange(Struct, frozen=True):
     peer: Peer
 
 
-class ChangeRefused(Exception):
+class RegionChangeRejected(Exception):
     """Raised when a membership change or split is invalid for the region's current state."""
 
 
@@ -109,11 +109,13 @@ class SplitIds(Struct, frozen=True):
 def split_region(region: Region, keys: tuple[bytes, ...], parts: tuple[SplitIds, ...]) -> tuple[Region, ...]:
     """Split the region at the keys and return the parts in key order. The last part keeps the original id."""
     if not keys or list(keys) != sorted(set(keys)) or len(keys) != len(parts):
-        raise ChangeRefused("the split keys are not in order, or their count differs from the number of new regions")
+        raise RegionChangeRejected(
+            "the split keys are not in order, or their count differs from the number of new regions"
+        )
     if not all(region.has_key(key) and key > region.start for key in keys):
-        raise ChangeRefused("a split key is not inside the region")
+        raise RegionChangeRejected("a split key is not inside the region")
     if any(len(part.peer_ids) != len(region.peers) for part in parts):
-        raise ChangeRefused("each new region must have the same number of peers as its parent")
+        raise RegionChangeRejected("each new region must have the same number of peers as its parent")
     epoch = replace(region.epoch, version=region.epoch.version + len(parts))
     starts = (region.start, *keys)
     made = tuple(
@@ -129,7 +131,7 @@ def split_region(region: Region, keys: tuple[bytes, ...], parts: tuple[SplitIds,
     return (*made, replace(region, start=keys[-1], epoch=epoch))
 
 
-def configuration_of(region: Region) -> Configuration:
+def raft_configuration(region: Region) -> Configuration:
     """Derive the Raft configuration from the peers' roles. In a joint state, ordinary voters are in both sets."""
     of_role = {role: frozenset(peer.id for peer in region.peers if peer.role is role) for role in RegionPeerRole}
     voters, demoting = of_role[RegionPeerRole.VOTER], of_role[RegionPeerRole.DEMOTING_VOTER]
@@ -153,53 +155,53 @@ def change_peers(region: Region, changes: tuple[PeerChange, ...]) -> Region:
     if not changes:
         return _leave_joint(region)
     if region.is_joint:
-        raise ChangeRefused("the region must leave its joint state before any other change")
+        raise RegionChangeRejected("the region must leave its joint state before any other change")
     joint = len(changes) > 1
     touched = [change.peer.id for change in changes]
     if len(set(touched)) != len(touched):
-        raise ChangeRefused("two changes refer to the same peer")
+        raise RegionChangeRejected("two changes refer to the same peer")
     peers = list(region.peers)
     for change in changes:
-        peers = _change_one(peers, change, joint)
+        peers = _apply_peer_change(peers, change, joint)
     if not any(peer.role in (RegionPeerRole.VOTER, RegionPeerRole.INCOMING_VOTER) for peer in peers):
-        raise ChangeRefused("the change would leave no voter")
+        raise RegionChangeRejected("the change would leave no voter")
     epoch = replace(region.epoch, conf_ver=region.epoch.conf_ver + len(changes))
     return replace(region, peers=tuple(peers), epoch=epoch)
 
 
-def _change_one(peers: list[Peer], change: PeerChange, joint: bool) -> list[Peer]:
+def _apply_peer_change(peers: list[Peer], change: PeerChange, joint: bool) -> list[Peer]:
     wanted = change.peer
     present = next((peer for peer in peers if peer.id == wanted.id), None)
     neighbour = next((peer for peer in peers if peer.store_id == wanted.store_id and peer.id != wanted.id), None)
     if change.kind is ChangeKind.REMOVE:
         if present is None:
-            raise ChangeRefused(f"peer {wanted.id} is not in the region")
+            raise RegionChangeRejected(f"peer {wanted.id} is not in the region")
         if joint and present.role is not RegionPeerRole.LEARNER:
-            raise ChangeRefused(f"voter {wanted.id} has to be demoted before it is removed in a joint change")
+            raise RegionChangeRejected(f"voter {wanted.id} has to be demoted before it is removed in a joint change")
         return [peer for peer in peers if peer.id != wanted.id]
     if neighbour is not None:
-        raise ChangeRefused(f"store {wanted.store_id} already has peer {neighbour.id} of the region")
+        raise RegionChangeRejected(f"store {wanted.store_id} already has peer {neighbour.id} of the region")
     if present is not None and present.store_id != wanted.store_id:
-        raise ChangeRefused(f"peer {wanted.id} is on store {present.store_id}, not {wanted.store_id}")
-    role = _role_after(change.kind, present, joint)
+        raise RegionChangeRejected(f"peer {wanted.id} is on store {present.store_id}, not {wanted.store_id}")
+    role = _role_after_change(change.kind, present, joint)
     if present is None:
         return [*peers, replace(wanted, role=role)]
     return [replace(peer, role=role) if peer.id == wanted.id else peer for peer in peers]
 
 
-def _role_after(kind: ChangeKind, present: Peer | None, joint: bool) -> RegionPeerRole:
+def _role_after_change(kind: ChangeKind, present: Peer | None, joint: bool) -> RegionPeerRole:
     if kind is ChangeKind.ADD_VOTER:
         if present is not None and present.role is RegionPeerRole.VOTER:
-            raise ChangeRefused(f"peer {present.id} is a voter already")
+            raise RegionChangeRejected(f"peer {present.id} is a voter already")
         return RegionPeerRole.INCOMING_VOTER if joint else RegionPeerRole.VOTER
     if present is not None and present.role is RegionPeerRole.LEARNER:
-        raise ChangeRefused(f"peer {present.id} is a learner already")
+        raise RegionChangeRejected(f"peer {present.id} is a learner already")
     return RegionPeerRole.DEMOTING_VOTER if joint and present is not None else RegionPeerRole.LEARNER
 
 
 def _leave_joint(region: Region) -> Region:
     if not region.is_joint:
-        raise ChangeRefused("the region is not in a joint state")
+        raise RegionChangeRejected("the region is not in a joint state")
     settled = {
         RegionPeerRole.INCOMING_VOTER: RegionPeerRole.VOTER,
         RegionPeerRole.DEMOTING_VOTER: RegionPeerRole.LEARNER,
@@ -210,7 +212,7 @@ def _leave_joint(region: Region) -> Region:
     return replace(region, peers=peers, epoch=epoch)
 
 
-def scattered(region_id: int, salt: int = 0) -> int:
+def hash_region_id(region_id: int, salt: int = 0) -> int:
     """Return a pseudo-random 64-bit hash of the region id that is the same on every store.
 
     The ids themselves are poorly distributed, because PD allocates them at regular intervals.
@@ -221,6 +223,6 @@ def scattered(region_id: int, salt: int = 0) -> int:
     return mixed ^ (mixed >> 31)
 
 
-def spans_of(region: Region) -> tuple[Span, ...]:
+def region_spans(region: Region) -> tuple[Span, ...]:
     """Return the region's key range as one span per column family."""
     return tuple(Span(region.start, region.end, family) for family in FAMILIES)

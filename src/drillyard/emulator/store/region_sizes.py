@@ -8,26 +8,26 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from drillyard.emulator.store.region import Region
-from drillyard.emulator.store.replica import Replica, live
+from drillyard.emulator.store.replica import Replica, live_replicas
 
 
-def unmeasured(here: Mapping[int, Replica]) -> list[Region]:
+def regions_to_measure(here: Mapping[int, Replica]) -> list[Region]:
     """Return the regions led by this store whose size needs to be measured again."""
     return [
         replica.region
-        for replica in live(here)
-        if replica.is_leader and replica.merging is None and _is_unmeasured(replica)
+        for replica in live_replicas(here)
+        if replica.is_leader and replica.merging is None and _needs_measuring(replica)
     ]
 
 
-def _is_unmeasured(replica: Replica) -> bool:
+def _needs_measuring(replica: Replica) -> bool:
     """True if the size estimate is stale, or if the region appears oversized and has been written to again."""
     growth = replica.growth
     is_large = replica.settings.split.is_exceeded(growth.size, growth.keys)
     return growth.is_stale or (is_large and growth.drift > 0)
 
 
-def measured(here: Mapping[int, Replica], region_id: int, size: int, keys: int) -> None:
+def record_region_size(here: Mapping[int, Replica], region_id: int, size: int, keys: int) -> None:
     """Record a region's size and key count, as measured by the I/O layer."""
     replica = here.get(region_id)
     if replica is not None:
@@ -35,7 +35,7 @@ def measured(here: Mapping[int, Replica], region_id: int, size: int, keys: int) 
         growth.size, growth.keys, growth.drift, growth.is_unknown = size, keys, 0, False
 
 
-def lose_measures(here: Mapping[int, Replica]) -> None:
+def invalidate_region_sizes(here: Mapping[int, Replica]) -> None:
     """Invalidate all size estimates, after data was deleted without going through Raft."""
     for replica in here.values():
         replica.growth.is_unknown = True

@@ -26,12 +26,12 @@ from drillyard.emulator.raft.types import (
     ProposalDropped,
 )
 from drillyard.emulator.store.commands import (
-    Growth,
     Proposal,
+    RegionSizeEstimate,
     Write,
     encode_compaction,
     encode_write,
-    first_foreign_key,
+    first_key_outside_region,
 )
 from drillyard.emulator.store.errors import (
     EpochNotMatch,
@@ -48,10 +48,10 @@ from drillyard.emulator.store.lease import LeaderLease, no_clock
 from drillyard.emulator.store.messages import (
     Context,
     Envelope,
-    Merging,
     NewReplica,
     Outbox,
-    Readable,
+    PendingMerge,
+    ReadPermit,
 )
 from drillyard.emulator.store.read_queue import ReadQueue
 from drillyard.emulator.store.region import (
@@ -62,9 +62,9 @@ from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.transactions import TxnExecution
 from drillyard.emulator.store.upkeep import (
     HibernationState,
-    PeerWatch,
-    forgettable,
-    recent_peers,
+    PeerContactTracker,
+    active_peers,
+    log_compaction_index,
 )
 from drillyard.emulator.store.write_queue import WriteQueue
 
@@ -79,12 +79,12 @@ class Replica:
         self.me = peer
         self.raft = raft
         self.settings = settings
-        self.growth = Growth()
+        self.growth = RegionSizeEstimate()
         self.rest = HibernationState()
         self.is_destroyed = False
         self.is_installing = False
-        self.merging: Merging | None = None
-        self.watch = PeerWatch()
+        self.merging: PendingMerge | None = None
+        self.watch = PeerContactTracker()
         self.leaderless_ticks = 0
         self.writes = WriteQueue()
         self._lease = LeaderLease(now)
@@ -119,7 +119,7 @@ class Replica:
         return self.raft.is_leader
 
     @property
-    def awaits_install(self) -> bool:
+    def has_pending_snapshot(self) -> bool:
         """True if a snapshot has been received but its installation has not started."""
         return self.incoming is not None
 
@@ -136,7 +136,7 @@ class Replica:
             return EpochNotMatch((self.region,))
         if self.merging is not None:
             return ProposalInMergingMode(self.region.id)
-        foreign = first_foreign_key(command, self.region)
+        foreign = first_key_outside_region(command, self.region)
         if foreign is not None:
             return KeyNotInRegion(foreign, self.region)
         data = encode_write(command, self.region)
@@ -147,16 +147,16 @@ class Replica:
         try:
             self.writes.add(self.raft, ticket, data, may_share=isinstance(command, Write))
         except ProposalDropped:
-            return self._not_leader()
+            return self._not_leader_error()
         return None
 
-    def propose_gathered(self, box: Outbox) -> None:
+    def propose_batched_writes(self, box: Outbox) -> None:
         try:
             self.writes.propose(self.raft)
         except ProposalDropped:
-            box.answers += self.writes.refuse_gathered(self._not_leader())
+            box.answers += self.writes.reject_batched(self._not_leader_error())
 
-    def _not_leader(self) -> NotLeader:
+    def _not_leader_error(self) -> NotLeader:
         """Build a `NotLeader` error.
 
         During a leader transfer the error has no leader hint, because the transferee may not have taken over yet.
@@ -165,28 +165,28 @@ class Replica:
 
     @property
     def has_lease(self) -> bool:
-        return self._lease.holds(self.raft)
+        return self._lease.is_valid(self.raft)
 
     def is_readable(self, context: Context) -> bool:
         """True if a read can be served immediately: the lease is valid and all committed entries are applied.
 
-        Each call counts as a read for `was_read_lately`.
+        Each call counts as a read for `was_read_recently`.
         """
         raft = self.raft
         self._read_tick = self.watch.ticks
         is_current = context.version == self.region.epoch.version and self.merging is None
-        return is_current and self._lease.holds(raft) and raft.applied >= raft.commit
+        return is_current and self._lease.is_valid(raft) and raft.applied >= raft.commit
 
-    def read(self, ticket: object, context: Context) -> Readable | RegionError | None:
+    def read(self, ticket: object, context: Context) -> ReadPermit | RegionError | None:
         """Start a read. Return its outcome, or None if the read was queued and will complete later."""
         if context.version != self.region.epoch.version:
             return EpochNotMatch((self.region,))
         if self.merging is not None:
             return ReadIndexNotReady(self.region.id, "the region is being merged into another one")
         if self.is_readable(context):
-            return Readable(self.region, self.raft.commit)
+            return ReadPermit(self.region, self.raft.commit)
         if self.has_lease:
-            self.reads.add_at(ticket, context.version, self.raft.commit)
+            self.reads.add_with_index(ticket, context.version, self.raft.commit)
         else:
             self.reads.add(ticket, context.version)
         return None
@@ -195,12 +195,12 @@ class Replica:
         """Queue a replica read, which completes once the read index obtained from the leader is applied locally."""
         if context.version != self.region.epoch.version:
             return EpochNotMatch((self.region,))
-        self.reads.add_at(ticket, context.version, index)
+        self.reads.add_with_index(ticket, context.version, index)
         return None
 
-    def recent(self) -> set[int]:
+    def active_peer_ids(self) -> set[int]:
         """Return the ids of the peers that are responsive and need no snapshot, including this peer."""
-        return recent_peers(self.raft, self.watch, self.settings.raft.election_ticks)
+        return active_peers(self.raft, self.watch, self.settings.raft.election_ticks)
 
     # ---- time and messages ----
 
@@ -210,11 +210,11 @@ class Replica:
         raft.tick()
         self.leaderless_ticks = 0 if raft.leader else self.leaderless_ticks + 1
         if raft.is_leader and watch.ticks % self.settings.log_gc_ticks == 0:
-            self.forget_log()
+            self.propose_log_compaction()
         if raft.leader == 0 and watch.ticks % (2 * self.settings.raft.election_ticks) == 0:
-            self._contact_peers()
+            self._probe_for_removal()
 
-    def _contact_peers(self) -> None:
+    def _probe_for_removal(self) -> None:
         """Probe the other peers to find out whether this leaderless replica has been removed from the region.
 
         A peer that knows of the removal responds to any message with a removal notice. A voter's vote requests would
@@ -235,7 +235,7 @@ class Replica:
         self.raft.step(envelope.message)
 
     @property
-    def was_read_lately(self) -> bool:
+    def was_read_recently(self) -> bool:
         """True if the replica was read recently enough for its lease to be worth renewing.
 
         Renewal stops early enough for the followers' lease promises to expire before the region can hibernate.
@@ -262,7 +262,7 @@ class Replica:
             self.watch.on_contact(peer_id)
             raft.on_heartbeat_accepted(peer_id)
             if asked_at is not None:
-                self._lease.on_promise(raft, peer_id, asked_at, self.settings.lease_s)
+                self._lease.on_heartbeat_ack(raft, peer_id, asked_at, self.settings.lease_s)
 
     def destroy(self, box: Outbox) -> None:
         self.is_destroyed = True
@@ -273,11 +273,11 @@ class Replica:
         """True if the replica has no pending requests, output or state changes outside its Raft node."""
         is_waited_for = not (self.writes.is_empty and self.reads.is_empty)
         has_something = self.is_record_due or self.extra or self.made or self.backlog or self.has_led != self.is_leader
-        is_changing = self.is_installing or self.is_destroyed or self.awaits_install or self.merging is not None
+        is_changing = self.is_installing or self.is_destroyed or self.has_pending_snapshot or self.merging is not None
         return not (is_waited_for or has_something or is_changing or self.raft.failed)
 
-    def forget_log(self) -> None:
-        target = 0 if self.merging is not None else forgettable(self.raft, self.watch, self.settings)
+    def propose_log_compaction(self) -> None:
+        target = 0 if self.merging is not None else log_compaction_index(self.raft, self.watch, self.settings)
         if target <= self.compaction_asked:
             return
         try:
@@ -303,11 +303,11 @@ class Replica:
             or (self.backlog and not self.is_held)
         )
 
-    def resume(self) -> None:
+    def resume_applying(self) -> None:
         """Allow entries that were blocked by a merge to be retried."""
         self.is_held = False
 
-    def installed(self, number: int) -> None:
+    def on_snapshot_installed(self, number: int) -> None:
         self.is_installing = False
         self.raft.persisted(number)
 
@@ -316,5 +316,5 @@ class Replica:
         box.answers += self.reads.fail(error)
 
 
-def live(replicas: Mapping[int, Replica]) -> Iterable[Replica]:
+def live_replicas(replicas: Mapping[int, Replica]) -> Iterable[Replica]:
     return (replica for replica in replicas.values() if not replica.is_destroyed)

@@ -17,7 +17,7 @@ from drillyard.emulator.store.upkeep import (
 )
 
 
-def check_report_after(replica: Replica, work: RegionReady, box: Outbox) -> None:
+def schedule_report_after_ready(replica: Replica, work: RegionReady, box: Outbox) -> None:
     """Check whether a region heartbeat is due, but only if `work` could affect PD's scheduling.
 
     Peers that go down or come back are detected on ticks instead.
@@ -25,24 +25,24 @@ def check_report_after(replica: Replica, work: RegionReady, box: Outbox) -> None
     if replica.has_led and (
         work.has_record or work.compact_to or replica.has_reported_pending or replica.reported is None
     ):
-        check_report(replica, box)
+        schedule_report_if_changed(replica, box)
 
 
 def check_down_peers(replica: Replica, box: Outbox) -> None:
     settings = replica.settings
     if (
         replica.has_reported_down
-        or replica.watch.longest_silence() * settings.tick_ms >= settings.max_peer_down_s * 1000
+        or replica.watch.max_ticks_since_contact() * settings.tick_ms >= settings.max_peer_down_s * 1000
     ):
-        check_report(replica, box)
+        schedule_report_if_changed(replica, box)
 
 
-def check_report(replica: Replica, box: Outbox) -> None:
+def schedule_report_if_changed(replica: Replica, box: Outbox) -> None:
     """Request an immediate region heartbeat if the term, region, pending peers or down peers have changed."""
     if replica.is_destroyed or not replica.has_led or not replica.is_leader:
         return
     pending = tuple(peer.id for peer in pending_peers(replica.region, replica.raft))
-    down = tuple(peer.id for peer, _ in _down(replica))
+    down = tuple(peer.id for peer, _ in _down_peers(replica))
     facts = (replica.raft.term, replica.region, pending, down)
     if facts != replica.reported:
         replica.reported, replica.has_reported_pending = facts, bool(pending)
@@ -50,7 +50,7 @@ def check_report(replica: Replica, box: Outbox) -> None:
         box.reports_due.add(replica.region.id)
 
 
-def report(replica: Replica, *, may_be_candidate: bool = False) -> RegionReport | None:
+def build_region_report(replica: Replica, *, may_be_candidate: bool = False) -> RegionReport | None:
     """Build a region heartbeat and reset the counters for written bytes and keys.
 
     Return None unless the replica is the leader, or `may_be_candidate` is set and the region has no leader.
@@ -63,7 +63,7 @@ def report(replica: Replica, *, may_be_candidate: bool = False) -> RegionReport 
         replica.region,
         replica.me,
         replica.raft.term,
-        _down(replica),
+        _down_peers(replica),
         pending_peers(replica.region, replica.raft) if replica.is_leader else (),
         growth.written_bytes,
         growth.written_keys,
@@ -74,5 +74,5 @@ def report(replica: Replica, *, may_be_candidate: bool = False) -> RegionReport 
     return report
 
 
-def _down(replica: Replica) -> tuple[tuple[Peer, int], ...]:
+def _down_peers(replica: Replica) -> tuple[tuple[Peer, int], ...]:
     return down_peers(replica.region, replica.me.id, replica.watch, replica.settings)

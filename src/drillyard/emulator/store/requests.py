@@ -21,7 +21,7 @@ from drillyard.emulator.store.errors import (
 from drillyard.emulator.store.hibernation import Hibernation
 from drillyard.emulator.store.messages import (
     Context,
-    Readable,
+    ReadPermit,
 )
 from drillyard.emulator.store.region import Epoch, Peer, Region
 from drillyard.emulator.store.replica import Replica
@@ -29,7 +29,7 @@ from drillyard.emulator.store.replica import Replica
 Result = TypeVar("Result")
 
 
-class Requests:
+class RequestRouter:
     """Routes client requests to a store's replicas.
 
     The store supplies `touched` and `mark_if_due`, which schedule a replica for processing.
@@ -61,9 +61,9 @@ class Requests:
         if error is None:
             self._hibernation.wake(replica, has_work=True)
             self._touched[context.region_id] = None
-        return self.with_neighbours(error)
+        return self.with_adjacent_regions(error)
 
-    def read(self, ticket: object, context: Context) -> Readable | RegionError | None:
+    def read(self, ticket: object, context: Context) -> ReadPermit | RegionError | None:
         """Start a read. Return its outcome, or None if `Store.ready` will deliver the outcome later."""
         replica = self._replica_for(context)
         if not isinstance(replica, Replica):
@@ -71,12 +71,12 @@ class Requests:
         outcome = replica.read(ticket, context)
         if outcome is None:
             self._touched[context.region_id] = None
-        elif not isinstance(outcome, Readable):
-            return self.with_neighbours(outcome)
+        elif not isinstance(outcome, ReadPermit):
+            return self.with_adjacent_regions(outcome)
         self._hibernation.wake(replica, has_work=True)
         return outcome
 
-    def readable(self, context: Context) -> Region | None:
+    def region_if_readable(self, context: Context) -> Region | None:
         """Return the region if it can be read immediately. Otherwise return None, and the caller should use `read`."""
         replica = self._replica_for(context)
         if not isinstance(replica, Replica) or not replica.is_readable(context):
@@ -91,7 +91,7 @@ class Requests:
             return replica
         error = replica.read_at(ticket, context, index)
         self._mark_if_due(replica)
-        return self.with_neighbours(error)
+        return self.with_adjacent_regions(error)
 
     def leader_for(self, context: Context) -> Peer | RegionError:
         """Return the leader from which a follower read must request its read index."""
@@ -100,16 +100,16 @@ class Requests:
             return replica
         return replica.leader or NotLeader(context.region_id)
 
-    def refusal(self, context: Context) -> RegionError | None:
+    def context_error(self, context: Context) -> RegionError | None:
         """Return the error that a request with this context would get now, or None."""
         replica = self._replica_for(context)
         if not isinstance(replica, Replica):
             return replica
         if context.version != replica.region.epoch.version:
-            return self.with_neighbours(EpochNotMatch((replica.region,)))
+            return self.with_adjacent_regions(EpochNotMatch((replica.region,)))
         return None
 
-    def missing(self, region: Region) -> RegionError | None:
+    def missing_data_error(self, region: Region) -> RegionError | None:
         """Return an error if this version of the region is no longer fully readable on this store, or else None."""
         replica = self._replicas.get(region.id)
         if replica is None or replica.is_destroyed:
@@ -117,10 +117,10 @@ class Requests:
         if replica.is_installing:
             return ReadIndexNotReady(region.id, "a snapshot is being installed")
         if replica.region.epoch.version != region.epoch.version:
-            return self.with_neighbours(EpochNotMatch((replica.region,)))
+            return self.with_adjacent_regions(EpochNotMatch((replica.region,)))
         return None
 
-    def check(self, context: Context, conf_ver: int) -> Region | RegionError:
+    def check_admin_request(self, context: Context, conf_ver: int) -> Region | RegionError:
         """Validate a request that modifies a region.
 
         Return the region if this store leads it and the epoch matches.
@@ -129,7 +129,7 @@ class Requests:
         if not isinstance(replica, Replica):
             return replica
         if replica.region.epoch != Epoch(context.version, conf_ver):
-            return self.with_neighbours(EpochNotMatch((replica.region,)))
+            return self.with_adjacent_regions(EpochNotMatch((replica.region,)))
         return replica.region if replica.merging is None else ProposalInMergingMode(context.region_id)
 
     def _replica_for(self, context: Context, *, may_follow: bool = False) -> Replica | RegionError:
@@ -148,7 +148,7 @@ class Requests:
             return StaleCommand()
         return replica
 
-    def with_neighbours(self, outcome: Result) -> Result | EpochNotMatch:
+    def with_adjacent_regions(self, outcome: Result) -> Result | EpochNotMatch:
         """Add the adjacent local regions to an `EpochNotMatch` error, and return any other outcome unchanged.
 
         This tells the client which regions have taken over parts of the old key range.
@@ -157,11 +157,11 @@ class Requests:
             return outcome
         known = {region.id for region in outcome.regions}
         others = (replica.region for region_id, replica in self._replicas.items() if region_id not in known)
-        near = tuple(region for region in others if _touches(region, outcome.regions[0]))
+        near = tuple(region for region in others if _is_adjacent(region, outcome.regions[0]))
         return EpochNotMatch(outcome.regions + near)
 
 
-def _touches(region: Region, other: Region) -> bool:
+def _is_adjacent(region: Region, other: Region) -> bool:
     if not region.is_initialized:
         return False
     return bool(region.end and region.end == other.start) or bool(other.end and other.end == region.start)

@@ -18,19 +18,26 @@ from enum import Enum
 from msgspec import Struct
 from msgspec.structs import replace
 
-from drillyard.emulator.store.draft import Draft
+from drillyard.emulator.store.draft import TxnBuffer
 from drillyard.emulator.store.mvcc import (
     MAX_TS,
     Lock,
     LockKind,
     TxnRecord,
     WriteKind,
-    lock_on,
-    plain_of,
-    versions,
+    decode_user_key,
+    iter_versions,
+    load_lock,
 )
-from drillyard.emulator.store.percolator import collapse, commit, forbid, has_expired, roll_back, roll_back_lock
-from drillyard.emulator.store.refusals import AlreadyCommitted, PrimaryMismatch, TxnNotFound, TxnRefused
+from drillyard.emulator.store.percolator import (
+    collapse_previous_rollback,
+    commit,
+    has_expired,
+    roll_back,
+    roll_back_lock,
+    roll_back_missing_lock,
+)
+from drillyard.emulator.store.refusals import AlreadyCommitted, PrimaryMismatch, TxnNotFound, TxnRejected
 
 # ---- transaction status ----
 
@@ -54,7 +61,7 @@ class TxnStatus(Struct, frozen=True):
     action: TxnStatusAction = TxnStatusAction.NONE
 
 
-class StatusCheck(Struct, frozen=True):
+class TxnStatusOptions(Struct, frozen=True):
     caller_start_ts: int
     current_ts: int
     rolls_back_if_missing: bool = False
@@ -63,22 +70,22 @@ class StatusCheck(Struct, frozen=True):
     forces_two_phases: bool = False  # the client knows that the async commit fell back to two-phase commit
 
 
-def check_txn_status(draft: Draft, key: bytes, check: StatusCheck) -> TxnStatus:
-    present = lock_on(draft.reading, key)
+def check_txn_status(draft: TxnBuffer, key: bytes, check: TxnStatusOptions) -> TxnStatus:
+    present = load_lock(draft.reading, key)
     if present is None or present.start_ts != draft.start_ts:
-        return _check_missing(draft, key, present, check)
-    if check.verifies_primary and plain_of(key) != present.primary:
+        return _check_missing_lock(draft, key, present, check)
+    if check.verifies_primary and decode_user_key(key) != present.primary:
         if check.resolves_pessimistic_lock or present.kind is not LockKind.PESSIMISTIC:
-            raise TxnRefused(PrimaryMismatch(key, present))
+            raise TxnRejected(PrimaryMismatch(key, present))
         # A prewrite lock points to this key, so it really is the primary. Its pessimistic lock is left over from an
         # earlier attempt.
-        status = _check_missing(draft, key, None, check)
+        status = _check_missing_lock(draft, key, None, check)
         draft.release(key)
         return status
     if present.is_async and not check.forces_two_phases:
         return TxnStatus(present)  # the outcome depends on the secondary locks
     if present.kind is LockKind.PESSIMISTIC:
-        ended = _status_of(draft.fate(key))
+        ended = _status_from_record(draft.txn_record(key))
         if ended is not None:
             draft.release(key)  # the lock was acquired by a delayed request
             return ended
@@ -88,10 +95,10 @@ def check_txn_status(draft: Draft, key: bytes, check: StatusCheck) -> TxnStatus:
             return TxnStatus(action=TxnStatusAction.TTL_EXPIRE_PESSIMISTIC_ROLLBACK)
         roll_back_lock(draft, key, present, collapses=True)
         return TxnStatus(action=TxnStatusAction.TTL_EXPIRE_ROLLBACK)
-    return _push(draft, key, present, check)
+    return _push_min_commit_ts(draft, key, present, check)
 
 
-def _status_of(fate: TxnRecord) -> TxnStatus | None:
+def _status_from_record(fate: TxnRecord) -> TxnStatus | None:
     """Convert a commit or rollback record to a status. Return None if there is neither."""
     if fate.is_committed:
         assert fate.version is not None
@@ -99,7 +106,7 @@ def _status_of(fate: TxnRecord) -> TxnStatus | None:
     return TxnStatus() if fate.is_rolled_back else None
 
 
-def _push(draft: Draft, key: bytes, lock: Lock, check: StatusCheck) -> TxnStatus:
+def _push_min_commit_ts(draft: TxnBuffer, key: bytes, lock: Lock, check: TxnStatusOptions) -> TxnStatus:
     """Push the lock's `min_commit_ts` past the reader's timestamp, so that the reader does not have to wait.
 
     A `min_commit_ts` of 0 means that the lock's owner does not allow pushing.
@@ -112,62 +119,62 @@ def _push(draft: Draft, key: bytes, lock: Lock, check: StatusCheck) -> TxnStatus
     return TxnStatus(lock, action=TxnStatusAction.MIN_COMMIT_TS_PUSHED if is_pushed else TxnStatusAction.NONE)
 
 
-def _check_missing(draft: Draft, key: bytes, foreign: Lock | None, check: StatusCheck) -> TxnStatus:
-    ended = _status_of(draft.fate(key))
+def _check_missing_lock(draft: TxnBuffer, key: bytes, foreign: Lock | None, check: TxnStatusOptions) -> TxnStatus:
+    ended = _status_from_record(draft.txn_record(key))
     if ended is not None:
         return ended
     if not check.rolls_back_if_missing:
-        raise TxnRefused(TxnNotFound(key, draft.start_ts))
+        raise TxnRejected(TxnNotFound(key, draft.start_ts))
     if check.resolves_pessimistic_lock:
         return TxnStatus(action=TxnStatusAction.LOCK_NOT_EXIST_DO_NOTHING)
-    forbid(draft, key, foreign, is_protected=True)
+    roll_back_missing_lock(draft, key, foreign, is_protected=True)
     return TxnStatus(action=TxnStatusAction.LOCK_NOT_EXIST_ROLLBACK)
 
 
-def heart_beat(draft: Draft, key: bytes, advised_ttl_ms: int) -> int:
+def extend_lock_ttl(draft: TxnBuffer, key: bytes, advised_ttl_ms: int) -> int:
     """Extend the primary lock's TTL and return the resulting TTL in milliseconds."""
     lock = draft.own_lock(key)
     if lock is None:
-        raise TxnRefused(TxnNotFound(key, draft.start_ts))
+        raise TxnRejected(TxnNotFound(key, draft.start_ts))
     if advised_ttl_ms > lock.ttl_ms:
         draft.put_lock(key, replace(lock, ttl_ms=advised_ttl_ms))
     return max(lock.ttl_ms, advised_ttl_ms)
 
 
-class Secondaries(Struct, frozen=True):
+class SecondaryLocksStatus(Struct, frozen=True):
     """The result of CheckSecondaryLocks: all the locks, or a commit timestamp, or neither after a rollback."""
 
     locks: tuple[tuple[bytes, Lock], ...] = ()
     commit_ts: int = 0
 
 
-def check_secondary_locks(draft: Draft, keys: tuple[bytes, ...]) -> Secondaries:
+def check_secondary_locks(draft: TxnBuffer, keys: tuple[bytes, ...]) -> SecondaryLocksStatus:
     """Check whether all the keys were prewritten.
 
     The first key that is neither prewritten nor committed is rolled back, so that a delayed prewrite cannot succeed.
     """
     locks: list[tuple[bytes, Lock]] = []
     for key in keys:
-        present = lock_on(draft.reading, key)
+        present = load_lock(draft.reading, key)
         is_own = present is not None and present.start_ts == draft.start_ts
         if present is not None and is_own and present.kind is not LockKind.PESSIMISTIC:
             locks.append((key, present))
             continue
         if is_own:
             draft.release(key)
-        ended = _status_of(draft.fate(key))
+        ended = _status_from_record(draft.txn_record(key))
         if ended is None:
-            forbid(draft, key, None if is_own else present, is_protected=True)
+            roll_back_missing_lock(draft, key, None if is_own else present, is_protected=True)
             if draft.rules >= 1:
-                collapse(draft, key)
-        return Secondaries(commit_ts=ended.commit_ts if ended is not None else 0)
-    return Secondaries(tuple(locks))
+                collapse_previous_rollback(draft, key)
+        return SecondaryLocksStatus(commit_ts=ended.commit_ts if ended is not None else 0)
+    return SecondaryLocksStatus(tuple(locks))
 
 
 # ---- lock resolution ----
 
 
-def resolve(draft: Draft, key: bytes, commit_ts: int) -> None:
+def resolve(draft: TxnBuffer, key: bytes, commit_ts: int) -> None:
     """Resolve the transaction's lock on the key: commit it, or roll it back if `commit_ts` is 0."""
     if commit_ts:
         commit(draft, key, commit_ts)
@@ -175,17 +182,17 @@ def resolve(draft: Draft, key: bytes, commit_ts: int) -> None:
         roll_back(draft, key)
 
 
-def resolve_if_locked(draft: Draft, key: bytes, commit_ts: int) -> None:
+def resolve_if_locked(draft: TxnBuffer, key: bytes, commit_ts: int) -> None:
     """Resolve a lock that a scan found, unless it has been released since."""
     if draft.own_lock(key) is not None:
         resolve(draft, key, commit_ts)
 
 
-def clean_up(draft: Draft, key: bytes, current_ts: int) -> int:
+def clean_up(draft: TxnBuffer, key: bytes, current_ts: int) -> int:
     """Roll back a transaction whose lock has expired. Return 0, or the commit timestamp if it already committed."""
     try:
         roll_back(draft, key, current_ts=current_ts, is_protected=True)
-    except TxnRefused as refused:
+    except TxnRejected as refused:
         if isinstance(refused.reason, AlreadyCommitted):
             return refused.reason.commit_ts
         raise
@@ -195,13 +202,13 @@ def clean_up(draft: Draft, key: bytes, current_ts: int) -> int:
 # ---- garbage collection ----
 
 
-def collect_garbage(draft: Draft, key: bytes, safe_point: int) -> None:
+def collect_garbage(draft: TxnBuffer, key: bytes, safe_point: int) -> None:
     """Delete the key's versions that are invisible to all readers at or after the safe point."""
-    lock = lock_on(draft.reading, key)
+    lock = load_lock(draft.reading, key)
     if lock is not None and lock.start_ts <= safe_point:
         return
     is_covered = False
-    for version in versions(draft.reading, key, safe_point):
+    for version in iter_versions(draft.reading, key, safe_point):
         write = version.write
         if not is_covered and write.kind is WriteKind.PUT:
             is_covered = True

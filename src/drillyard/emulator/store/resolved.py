@@ -18,18 +18,18 @@ from drillyard.emulator.store.replica import Replica
 from drillyard.wire import drillpb
 
 
-def position_of(replica: Replica) -> drillpb.PeerPosition:
+def peer_position(replica: Replica) -> drillpb.PeerPosition:
     raft, epoch = replica.raft, replica.region.epoch
     return drillpb.PeerPosition(
         peer_id=replica.me.id,
         term=raft.term,
         version=epoch.version,
         conf_ver=epoch.conf_ver,
-        leader_commit=raft.commit if raft.knows_commit else 0,
+        leader_commit=raft.commit if raft.has_committed_in_term else 0,
     )
 
 
-def needed_index(replica: Replica, positions: Mapping[int, drillpb.PeerPosition]) -> int | None:
+def required_applied_index(replica: Replica, positions: Mapping[int, drillpb.PeerPosition]) -> int | None:
     """Return the confirmed leader's commit index, or None if no leader with the replica's epoch is confirmed.
 
     `positions` is keyed by peer id.

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-KEPT_S = 300.0  # how long a region is tracked after its last stale read
+RETENTION_S = 300.0  # how long a region is tracked after its last stale read
 
 
 class _RegionTimestamps(Struct):
@@ -28,7 +28,7 @@ class SafeTimestamps:
     def __init__(self) -> None:
         self._regions: dict[int, _RegionTimestamps] = {}
 
-    def use(self, region_id: int, version: int, now_s: float) -> bool:
+    def record_stale_read(self, region_id: int, version: int, now_s: float) -> bool:
         """Record a stale read. Return True if the region is newly tracked, so its safe timestamp must be fetched."""
         known = self._regions.get(region_id)
         if known is None or known.version != version:
@@ -37,7 +37,7 @@ class SafeTimestamps:
         known.used_s = now_s
         return False
 
-    def learn(self, region_id: int, version: int, ts: int, index: int) -> None:
+    def update(self, region_id: int, version: int, ts: int, index: int) -> None:
         """Record a safe timestamp that takes effect once `index` is applied.
 
         The update is ignored while an earlier one is pending. Otherwise a lagging replica would never reach the
@@ -56,8 +56,8 @@ class SafeTimestamps:
             known.ts = known.next_ts
         return known.ts
 
-    def in_use(self, now_s: float) -> Iterable[tuple[int, int]]:
+    def active_regions(self, now_s: float) -> Iterable[tuple[int, int]]:
         """Drop the regions without recent stale reads, and return (region id, version) for the remaining ones."""
-        for region_id in [one for one, known in self._regions.items() if known.used_s + KEPT_S < now_s]:
+        for region_id in [one for one, known in self._regions.items() if known.used_s + RETENTION_S < now_s]:
             del self._regions[region_id]
         return [(region_id, known.version) for region_id, known in self._regions.items()]

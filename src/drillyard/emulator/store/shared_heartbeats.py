@@ -27,7 +27,7 @@ from drillyard.emulator.store.replica import Replica
 MAX_HEARTBEATS = 256  # limit per message, because a message is handled without yielding
 
 
-class SharedHeartbeats(Struct, frozen=True, array_like=True, tag=3):
+class BatchedHeartbeats(Struct, frozen=True, array_like=True, tag=3):
     sender: Uint  # `sender` and `to` are store ids
     to: Uint
     asked_at: float | None  # send time on the sender's clock, or None if no lease renewal is requested
@@ -41,16 +41,16 @@ class HeartbeatReplies(Struct, frozen=True, array_like=True, tag=4):
     followers: tuple[tuple[Uint, Uint, Uint], ...]  # (region id, peer id, term)
 
 
-def gather_heartbeats(store_id: int, replicas: Iterable[Replica], now: float) -> list[SharedHeartbeats]:
+def gather_heartbeats(store_id: int, replicas: Iterable[Replica], now: float) -> list[BatchedHeartbeats]:
     """Collect the leaders' heartbeats into batches by destination store. Call this before ticking the replicas."""
     gathered: dict[tuple[int, float | None], list[Envelope]] = defaultdict(list)
     for replica in replicas:
         if replica.raft.is_leader and not (replica.rest.is_asking or replica.is_destroyed):
-            asked_at = now if replica.was_read_lately else None
+            asked_at = now if replica.was_read_recently else None
             for envelope in take_heartbeats(replica):
                 gathered[envelope.to.store_id, asked_at].append(envelope)
     return [
-        SharedHeartbeats(store_id, to, asked_at, tuple(envelopes[first : first + MAX_HEARTBEATS]))
+        BatchedHeartbeats(store_id, to, asked_at, tuple(envelopes[first : first + MAX_HEARTBEATS]))
         for (to, asked_at), envelopes in gathered.items()
         for first in range(0, len(envelopes), MAX_HEARTBEATS)
     ]

@@ -10,8 +10,8 @@ takes.
 
 from __future__ import annotations
 
-INSPECTIONS = 30  # inspections per round
-DOUBLING_SHARE = 0.1
+INSPECTIONS_PER_ROUND = 30  # inspections per round
+DOUBLING_TIMEOUT_RATIO = 0.1
 RECOVERY_S = 300
 BEST, WORST = 1.0, 100.0
 
@@ -25,22 +25,24 @@ class SlowScore:
 
     @property
     def round_s(self) -> float:
-        return INSPECTIONS * self.interval_s
+        return INSPECTIONS_PER_ROUND * self.interval_s
 
     def on_sync(self, took_s: float) -> None:
-        self._count(took_s)
+        self._count_timeouts(took_s)
         self._counted = 0
 
     def end_round(self, syncing_s: float = 0.0) -> None:
         """Update the score at the end of a round. `syncing_s` is how long the current fsync, if any, has taken."""
-        self._count(syncing_s)
+        self._count_timeouts(syncing_s)
         if self._timeouts:
-            self.value = min(WORST, self.value * (1 + min(1.0, self._timeouts / INSPECTIONS / DOUBLING_SHARE)))
+            self.value = min(
+                WORST, self.value * (1 + min(1.0, self._timeouts / INSPECTIONS_PER_ROUND / DOUBLING_TIMEOUT_RATIO))
+            )
         else:
             self.value = max(BEST, self.value - WORST * self.round_s / RECOVERY_S)
         self._timeouts = 0
 
-    def _count(self, sync_s: float) -> None:
+    def _count_timeouts(self, sync_s: float) -> None:
         new = max(0, int(sync_s / self.interval_s) - self._counted)
         self._timeouts += new
         self._counted += new

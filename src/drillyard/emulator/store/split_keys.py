@@ -16,7 +16,7 @@ from msgspec import Struct
 from drillyard.emulator.store.region import Region
 from drillyard.wire import keys as key_codec
 
-MARKS = 256  # maximum number of keys sampled to find the middle of a region
+MAX_SAMPLES = 256  # maximum number of keys sampled to find the middle of a region
 
 
 class SplitLimits(Struct, frozen=True):
@@ -30,83 +30,83 @@ class SplitLimits(Struct, frozen=True):
         return size >= self.max_bytes or keys >= self.max_keys
 
 
-class SplitMeasure:
+class SplitKeyFinder:
     """Finds the split keys for one limit, either size or key count."""
 
-    __slots__ = ("_keys", "_limit", "_most", "_part", "_so_far")
+    __slots__ = ("_current_size", "_keys", "_limit", "_max_splits", "_part_size")
 
     def __init__(self, part: int, limit: int, most: int) -> None:
-        self._part = part
+        self._part_size = part
         self._limit = limit
-        self._most = most
-        self._so_far = 0  # bytes or keys since the last split key
+        self._max_splits = most
+        self._current_size = 0  # bytes or keys since the last split key
         self._keys: list[bytes] = []
 
-    def pass_by(self, key: bytes, weight: int) -> None:
-        self._so_far += weight
-        if self._so_far > self._part and len(self._keys) < self._most:
+    def add_key(self, key: bytes, weight: int) -> None:
+        self._current_size += weight
+        if self._current_size > self._part_size and len(self._keys) < self._max_splits:
             self._keys.append(key)
-            self._so_far = weight
+            self._current_size = weight
 
     def keys(self) -> list[bytes]:
         """Return the split keys, omitting the last one if the final two parts together are within the limit."""
-        return self._keys if self._so_far + self._part >= self._limit else self._keys[:-1]
+        return self._keys if self._current_size + self._part_size >= self._limit else self._keys[:-1]
 
 
 class MiddleKeyFinder:
     """Finds a region's middle key by sampling at regular intervals, which widen as the scan goes on."""
 
-    __slots__ = ("_distance", "_marks", "_size")
+    __slots__ = ("_distance", "_samples", "_size")
 
     def __init__(self) -> None:
         self._distance = 1
         self._size = 0
-        self._marks: list[tuple[int, bytes]] = []
+        self._samples: list[tuple[int, bytes]] = []
 
-    def pass_by(self, key: bytes, size: int) -> None:
-        if not self._marks or self._size >= self._marks[-1][0] + self._distance:
-            self._marks.append((self._size, key))
-            if len(self._marks) > MARKS:
-                self._marks = self._marks[::2]
-                self._distance = max(2 * self._distance, self._size // MARKS)
+    def add_key(self, key: bytes, size: int) -> None:
+        if not self._samples or self._size >= self._samples[-1][0] + self._distance:
+            self._samples.append((self._size, key))
+            if len(self._samples) > MAX_SAMPLES:
+                self._samples = self._samples[::2]
+                self._distance = max(2 * self._distance, self._size // MAX_SAMPLES)
         self._size += size
 
     def key(self) -> bytes | None:
         """Return the first sampled key past the middle, or else the last sample. Return None if there are too few."""
-        if len(self._marks) < 2:
+        if len(self._samples) < 2:
             return None
         half = self._size // 2
-        return next((key for at, key in self._marks[1:] if at >= half), self._marks[-1][1])
+        return next((key for at, key in self._samples[1:] if at >= half), self._samples[-1][1])
 
 
-class RegionSurvey:
+class SplitChecker:
     """Computes a region's size, key count and split keys in a single scan."""
 
-    __slots__ = ("_middle", "_of_bytes", "_of_keys", "count", "size")
+    __slots__ = ("_by_count", "_by_size", "_middle", "count", "size")
 
     def __init__(self, limits: SplitLimits) -> None:
         self.size = self.count = 0
-        self._of_bytes = SplitMeasure(limits.split_bytes, limits.max_bytes, limits.new_regions)
-        self._of_keys = SplitMeasure(limits.split_keys, limits.max_keys, limits.new_regions)
+        self._by_size = SplitKeyFinder(limits.split_bytes, limits.max_bytes, limits.new_regions)
+        self._by_count = SplitKeyFinder(limits.split_keys, limits.max_keys, limits.new_regions)
         self._middle = MiddleKeyFinder()
 
-    def pass_by(self, key: bytes, size: int) -> None:
+    def add_key(self, key: bytes, size: int) -> None:
         """Count one key. Column families are scanned one after another, so keys are ordered only within a family."""
         self.size += size
         self.count += 1
-        self._of_bytes.pass_by(key, size)
-        self._of_keys.pass_by(key, 1)
-        self._middle.pass_by(key, size)
+        self._by_size.add_key(key, size)
+        self._by_count.add_key(key, 1)
+        self._middle.add_key(key, size)
 
-    def oversize_keys(self, region: Region) -> tuple[bytes, ...]:
-        return valid_keys(region, self._of_bytes.keys() or self._of_keys.keys())
+    def split_keys_if_oversized(self, region: Region) -> tuple[bytes, ...]:
+        return valid_split_keys(region, self._by_size.keys() or self._by_count.keys())
 
     def middle_key(self, region: Region) -> tuple[bytes, ...]:
         key = self._middle.key()
-        return valid_keys(region, [key] if key is not None else [])
+        return valid_split_keys(region, [key] if key is not None else [])
 
 
-def without_version(key: bytes) -> bytes:
+def strip_timestamp(key: bytes) -> bytes:
     try:
         _, rest = key_codec.decode(key)
     except key_codec.BadKey:
@@ -114,7 +114,7 @@ def without_version(key: bytes) -> bytes:
     return key[: len(key) - len(rest)]
 
 
-def valid_keys(region: Region, keys: list[bytes]) -> tuple[bytes, ...]:
+def valid_split_keys(region: Region, keys: list[bytes]) -> tuple[bytes, ...]:
     """Return the keys that are inside the region, sorted, deduplicated and without timestamp suffixes."""
-    stripped = {without_version(key) for key in keys}
+    stripped = {strip_timestamp(key) for key in keys}
     return tuple(sorted(key for key in stripped if region.has_key(key) and key > region.start))

@@ -12,15 +12,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from drillyard.emulator.store.merging import MergeStatus, fate_of
+from drillyard.emulator.store.merging import MergeStatus, merge_status
 from drillyard.emulator.store.region import Region
-from drillyard.emulator.store.replica import Replica, live
+from drillyard.emulator.store.replica import Replica, live_replicas
 from drillyard.emulator.store.steps import (
     PeerValidity,
 )
 
 
-def validity(
+def check_peer_validity(
     replica: Replica, here: Mapping[int, Replica], known: Mapping[int, Region], covering: Region | None
 ) -> PeerValidity:
     """Decide whether the replica is still a member of its region.
@@ -31,7 +31,11 @@ def validity(
     mine, now = replica.region, known.get(replica.region.id)
     if now is None:
         is_newer = covering is not None and covering.epoch.version > mine.epoch.version
-        if not is_newer or _is_awaited(replica, here) or any(_is_behind(other, known) for other in live(here)):
+        if (
+            not is_newer
+            or _is_needed_by_merge_target(replica, here)
+            or any(_is_behind_pd(other, known) for other in live_replicas(here))
+        ):
             return PeerValidity.UNKNOWN
     elif now.epoch.version < mine.epoch.version or now.epoch.conf_ver < mine.epoch.conf_ver:
         return PeerValidity.EPOCH_ERROR
@@ -40,16 +44,16 @@ def validity(
     return PeerValidity.STALE
 
 
-def _is_awaited(source: Replica, here: Mapping[int, Replica]) -> bool:
+def _is_needed_by_merge_target(source: Replica, here: Mapping[int, Replica]) -> bool:
     """True if the merge target has a local replica that has not yet applied the outcome of the merge."""
     merging = source.merging
-    if merging is None or all(other.region.id != merging.target.id for other in live(here)):
+    if merging is None or all(other.region.id != merging.target.id for other in live_replicas(here)):
         return False
-    fate = fate_of(source.region.id, merging, (other.region for other in live(here)))
-    return fate in (MergeStatus.UNDECIDED, MergeStatus.OPEN)
+    status = merge_status(source.region.id, merging, (other.region for other in live_replicas(here)))
+    return status in (MergeStatus.UNDECIDED, MergeStatus.OPEN)
 
 
-def _is_behind(replica: Replica, known: Mapping[int, Region]) -> bool:
+def _is_behind_pd(replica: Replica, known: Mapping[int, Region]) -> bool:
     now = known.get(replica.region.id)
     is_member = now is not None and now.peer(replica.me.id) is not None
     return is_member and now is not None and now.epoch.version > replica.region.epoch.version

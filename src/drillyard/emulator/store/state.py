@@ -72,7 +72,7 @@ class MemoryState:
 
     def scan(self, span: Span, limit: int, reverse: bool = False) -> list[Pair]:
         pairs = self.pairs[span.family]
-        first, last = self._places(span)
+        first, last = self._index_range(span)
         if reverse:
             chosen = self._keys[span.family][max(first, last - limit) : last][::-1]
         else:
@@ -90,12 +90,12 @@ class MemoryState:
             del keys[bisect_left(keys, key)]
 
     def delete_range(self, span: Span) -> None:
-        first, last = self._places(span)
+        first, last = self._index_range(span)
         for key in self._keys[span.family][first:last]:
             del self.pairs[span.family][key]
         del self._keys[span.family][first:last]
 
-    def _places(self, span: Span) -> tuple[int, int]:
+    def _index_range(self, span: Span) -> tuple[int, int]:
         keys = self._keys[span.family]
         first = bisect_left(keys, span.start)
         return first, max(first, bisect_left(keys, span.end) if span.end else len(keys))

@@ -45,7 +45,7 @@ class Merge(Struct, frozen=True):
         return f"merge into region {self.target.id}"
 
 
-class Unsupported(Struct, frozen=True):
+class UnsupportedStep(Struct, frozen=True):
     """A step that the store recognises but does not implement."""
 
     name: str
@@ -60,7 +60,7 @@ class RegionStep(Struct, frozen=True):
     region_id: int
     epoch: Epoch
     peer_id: int
-    action: ChangePeers | TransferLeader | Split | Merge | Unsupported
+    action: ChangePeers | TransferLeader | Split | Merge | UnsupportedStep
 
 
 class PeerValidity(Enum):

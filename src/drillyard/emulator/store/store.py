@@ -26,40 +26,45 @@ from msgspec.structs import replace
 
 from drillyard.emulator.raft import Raft
 from drillyard.emulator.raft.events import ElectionEvent
-from drillyard.emulator.raft.types import MessageKind, Restored
+from drillyard.emulator.raft.types import MessageKind, RestoredRaftState
 from drillyard.emulator.store import proposals, reports
-from drillyard.emulator.store.admission import CREATING_KINDS, has_room_for, is_removed, must_wait_for_split
-from drillyard.emulator.store.campaigns import Campaigns
+from drillyard.emulator.store.admission import (
+    REPLICA_CREATING_KINDS,
+    can_accept_snapshot,
+    is_sender_removed,
+    must_wait_for_split,
+)
+from drillyard.emulator.store.campaigns import ElectionLimiter
 from drillyard.emulator.store.hibernation import Hibernation
 from drillyard.emulator.store.lease import no_clock
 from drillyard.emulator.store.merge_progress import MergeProgress
 from drillyard.emulator.store.messages import (
-    Answer,
     Envelope,
-    Merging,
     NewReplica,
     Outbox,
+    PendingMerge,
     RegionReady,
     RegionReport,
+    TicketOutcome,
 )
-from drillyard.emulator.store.neighbours import Pulse
-from drillyard.emulator.store.new_regions import beginning
+from drillyard.emulator.store.neighbours import StorePulse
+from drillyard.emulator.store.new_regions import initial_raft_state
 from drillyard.emulator.store.pending_votes import PendingVotes
 from drillyard.emulator.store.ready import take_ready
 from drillyard.emulator.store.recovery import ReplicaControls, StoreRecovery
-from drillyard.emulator.store.region import Epoch, Peer, Region, configuration_of
-from drillyard.emulator.store.replica import Replica, live
-from drillyard.emulator.store.requests import Requests
+from drillyard.emulator.store.region import Epoch, Peer, Region, raft_configuration
+from drillyard.emulator.store.replica import Replica, live_replicas
+from drillyard.emulator.store.requests import RequestRouter
 from drillyard.emulator.store.settings import StoreSettings
-from drillyard.emulator.store.shared_heartbeats import HeartbeatReplies, SharedHeartbeats, gather_heartbeats
-from drillyard.emulator.store.stale_peers import validity
+from drillyard.emulator.store.shared_heartbeats import BatchedHeartbeats, HeartbeatReplies, gather_heartbeats
+from drillyard.emulator.store.stale_peers import check_peer_validity
 from drillyard.emulator.store.state import WritableState
 from drillyard.emulator.store.steps import (
     PeerValidity,
     RegionStep,
 )
 
-StoreMessage = Pulse | SharedHeartbeats | HeartbeatReplies
+StoreMessage = StorePulse | BatchedHeartbeats | HeartbeatReplies
 
 
 class RestoredReplica(Struct, frozen=True):
@@ -67,15 +72,15 @@ class RestoredReplica(Struct, frozen=True):
 
     region: Region
     peer_id: int
-    raft: Restored
-    merging: Merging | None = None
+    raft: RestoredRaftState
+    merging: PendingMerge | None = None
 
 
 class StoreReady(Struct, frozen=True):
     """One region's I/O work, plus log messages (`notes`) and ordered (ticket, outcome) pairs for finished requests."""
 
     work: RegionReady
-    answers: tuple[Answer, ...]
+    answers: tuple[TicketOutcome, ...]
     notes: tuple[str, ...]
 
 
@@ -96,15 +101,19 @@ class Store:
         self.on_election: Callable[[int, ElectionEvent], None] | None = None
         self._random_below = random_below
         self._now = now
-        self._promised = settings.raft.promise_ticks  # ticks left on any lease promise made before a restart
-        self._box = Outbox(tombstones=dict(tombstones or {}))
+        self._startup_promise_ticks = (
+            settings.raft.promise_ticks
+        )  # ticks left on any lease promise made before a restart
+        self._outbox = Outbox(tombstones=dict(tombstones or {}))
         self._touched: dict[int, None] = {}
-        self._hibernation = Hibernation((store_id, settings), self.replicas, self._touch)
-        self._campaigns = Campaigns(store_id, self._hibernation.reaches_quorum)
+        self._hibernation = Hibernation((store_id, settings), self.replicas, self._schedule_region)
+        self._election_limiter = ElectionLimiter(store_id, self._hibernation.can_reach_quorum)
         self._pending_votes = PendingVotes()
         self._merges = MergeProgress(self.replicas, self._hibernation, self._touched, random_below)
-        self.requests = Requests(store_id, self.replicas, self._hibernation, self._touched, self._mark_if_due)
-        controls = ReplicaControls(self._wake, self._create_empty, self._destroy)
+        self.requests = RequestRouter(
+            store_id, self.replicas, self._hibernation, self._touched, self._schedule_if_ready
+        )
+        controls = ReplicaControls(self._wake, self._create_empty_replica, self._destroy)
         self.recovery = StoreRecovery(store_id, self.replicas, controls)
         self._ticks = 0
         self._messages: list[StoreMessage] = []
@@ -112,7 +121,7 @@ class Store:
     @property
     def tombstones(self) -> dict[int, int]:
         """The highest peer id destroyed on this store, by region id."""
-        return self._box.tombstones
+        return self._outbox.tombstones
 
     def reconfigure(self, settings: StoreSettings) -> None:
         """Apply new settings to the store and all its replicas."""
@@ -126,7 +135,7 @@ class Store:
         """Add a replica that was loaded from disk or has just been created."""
         peer = found.region.peer(found.peer_id) or Peer(found.peer_id, self.id)
         is_alone = [voter.id for voter in found.region.peers] == [found.peer_id]
-        promised = 0 if is_alone else max(found.raft.promised, self._promised)
+        promised = 0 if is_alone else max(found.raft.promised, self._startup_promise_ticks)
         raft = Raft(found.peer_id, replace(found.raft, promised=promised), self.settings.raft, self._random_below)
         if self.on_election is not None:
             raft.on_election = partial(self.on_election, found.region.id)
@@ -137,7 +146,7 @@ class Store:
         if is_alone:
             raft.campaign()  # the only peer, so there cannot be another leader
         self._touched[found.region.id] = None
-        self._hibernation.contact(replica)
+        self._hibernation.add_replica(replica)
         return replica
 
     # ---- time and messages ----
@@ -148,16 +157,16 @@ class Store:
         return self._hibernation.awake
 
     def tick(self) -> None:
-        self._promised = max(0, self._promised - 1)
-        self._hibernation.tick(self._box)
+        self._startup_promise_ticks = max(0, self._startup_promise_ticks - 1)
+        self._hibernation.tick(self._outbox)
         self.recovery.tick(self.settings)
         self._pending_votes.tick(self.settings.raft.election_ticks)
         awake = [(region_id, self.replicas[region_id]) for region_id in sorted(self._hibernation.awake)]
         self._ticks += 1
         if awake and self._ticks % self.settings.raft.heartbeat_ticks == 0:
             self._messages += gather_heartbeats(self.id, (replica for _, replica in awake), self._now())
-        impatient = {region_id: replica for region_id, replica in awake if replica.raft.is_impatient}
-        admitted = self._campaigns.admit(impatient, self.replicas, self.settings.raft.election_ticks)
+        impatient = {region_id: replica for region_id, replica in awake if replica.raft.times_out_next_tick}
+        admitted = self._election_limiter.admit(impatient, self.replicas, self.settings.raft.election_ticks)
         for region_id, replica in awake:
             if not replica.is_installing and (region_id not in impatient or region_id in admitted):
                 self._tick_replica(replica)
@@ -165,24 +174,24 @@ class Store:
     def _tick_replica(self, replica: Replica) -> None:
         raft = replica.raft
         replica.tick()
-        self._hibernation.consider(replica)
+        self._hibernation.maybe_hibernate(replica)
         if raft.is_leader:
-            reports.check_down_peers(replica, self._box)
+            reports.check_down_peers(replica, self._outbox)
         elif raft.leader and raft.applied == raft.commit and replica.merging is None:
             return  # the common case: a follower with nothing to do
-        replica.resume()
-        self._mark_if_due(replica)
+        replica.resume_applying()
+        self._schedule_if_ready(replica)
         if replica.merging is not None and replica.watch.ticks % self.settings.merge_check_ticks == 0:
             self._merges.advance(replica)
 
-    def _touch(self, region_id: int) -> None:
+    def _schedule_region(self, region_id: int) -> None:
         self._touched[region_id] = None
 
     def _wake(self, replica: Replica) -> None:
         self._hibernation.wake(replica, has_work=True)
-        self._touch(replica.region.id)
+        self._schedule_region(replica.region.id)
 
-    def _mark_if_due(self, replica: Replica) -> None:
+    def _schedule_if_ready(self, replica: Replica) -> None:
         """Schedule the replica if it has work to do.
 
         Many messages, such as redundant acknowledgements, create none.
@@ -203,20 +212,20 @@ class Store:
         """Handle a store-level message, and return any replies to send immediately."""
         if message.to != self.id:
             return ()
-        if isinstance(message, Pulse):
-            self._hibernation.take_pulse(message)
+        if isinstance(message, StorePulse):
+            self._hibernation.on_pulse(message)
             return ()
         self._hibernation.on_contact(message.sender)
-        if isinstance(message, SharedHeartbeats):
+        if isinstance(message, BatchedHeartbeats):
             return self._on_heartbeats(message)
         for region_id, peer_id, term in message.followers:
             replica = self.replicas.get(region_id)
             if replica is not None and not replica.rest.is_asleep:
                 replica.on_heartbeat_accepted(peer_id, term, message.asked_at)
-                self._mark_if_due(replica)
+                self._schedule_if_ready(replica)
         return ()
 
-    def _on_heartbeats(self, heartbeats: SharedHeartbeats) -> tuple[Envelope, ...]:
+    def _on_heartbeats(self, heartbeats: BatchedHeartbeats) -> tuple[Envelope, ...]:
         followers, promises = [], heartbeats.asked_at is not None
         answers: list[Envelope] = []
         for envelope in heartbeats.envelopes:
@@ -224,7 +233,7 @@ class Store:
             if replica is not None and replica.accept_heartbeat(envelope, promises=promises):
                 followers.append((envelope.region_id, replica.me.id, replica.raft.term))
                 if replica.raft.applied < replica.raft.commit:
-                    self._mark_if_due(replica)
+                    self._schedule_if_ready(replica)
             else:
                 answers += self.step(envelope)
         if followers:
@@ -237,9 +246,9 @@ class Store:
             return ()
         self._hibernation.on_contact(envelope.sender.store_id)
         if envelope.message is None:
-            self._leave(envelope)
+            self._on_removal_notice(envelope)
             return ()
-        if envelope.to.id <= self._box.tombstones.get(envelope.region_id, 0):
+        if envelope.to.id <= self._outbox.tombstones.get(envelope.region_id, 0):
             return ()
         replica = self.replicas.get(envelope.region_id)
         if replica is not None and envelope.to.id > replica.me.id:
@@ -247,21 +256,23 @@ class Store:
                 self._destroy(replica)
             return ()  # the sender will retry after the old replica has been destroyed
         if replica is None:
-            if envelope.message.kind not in CREATING_KINDS or must_wait_for_split(
+            if envelope.message.kind not in REPLICA_CREATING_KINDS or must_wait_for_split(
                 envelope, self.replicas, self._pending_votes
             ):
                 return ()
             replica = self._create_replica(envelope)
         elif envelope.to.id < replica.me.id or replica.is_destroyed:
             return ()
-        elif is_removed(envelope, replica):
+        elif is_sender_removed(envelope, replica):
             return (Envelope(replica.region.id, replica.region.epoch, replica.me, envelope.sender, None),)
-        if envelope.message.kind is MessageKind.SNAPSHOT and not has_room_for(envelope, self.replicas, self._box):
+        if envelope.message.kind is MessageKind.SNAPSHOT and not can_accept_snapshot(
+            envelope, self.replicas, self._outbox
+        ):
             return ()
         self._hibernation.before_step(replica, envelope)
         replica.step(envelope)
         self._hibernation.after_step(replica, envelope)
-        self._mark_if_due(replica)
+        self._schedule_if_ready(replica)
         return ()
 
     def _create_replica(self, envelope: Envelope) -> Replica:
@@ -273,14 +284,14 @@ class Store:
         """
         start, end = envelope.range or (b"", b"")
         unknown = Region(envelope.region_id, start, end, envelope.epoch)
-        return self.restore(RestoredReplica(unknown, envelope.to.id, Restored(configuration_of(unknown))))
+        return self.restore(RestoredReplica(unknown, envelope.to.id, RestoredRaftState(raft_configuration(unknown))))
 
-    def _create_empty(self, region: Region, peer_id: int) -> Replica:
-        replica = self.restore(RestoredReplica(region, peer_id, beginning(region)))
+    def _create_empty_replica(self, region: Region, peer_id: int) -> Replica:
+        replica = self.restore(RestoredReplica(region, peer_id, initial_raft_state(region)))
         replica.is_new = replica.is_record_due = True
         return replica
 
-    def _leave(self, envelope: Envelope) -> None:
+    def _on_removal_notice(self, envelope: Envelope) -> None:
         replica = self.replicas.get(envelope.region_id)
         if replica is None or replica.me.id != envelope.to.id or replica.is_installing:
             return
@@ -288,8 +299,8 @@ class Store:
             self._destroy(replica)
 
     def _destroy(self, replica: Replica) -> None:
-        self._hibernation.forget(replica)
-        replica.destroy(self._box)
+        self._hibernation.remove_replica(replica)
+        replica.destroy(self._outbox)
         self._touched[replica.region.id] = None
 
     def report_unreachable(self, store_id: int) -> None:
@@ -309,16 +320,16 @@ class Store:
             replica.raft.report_snapshot(peer_id, ok)
             self._touched[region_id] = None
 
-    def leads(self, region_id: int) -> bool:
+    def is_leader_of(self, region_id: int) -> bool:
         replica = self.replicas.get(region_id)
         return replica is not None and replica.is_leader
 
-    def announce(self, region_id: int, index: int) -> None:
+    def announce_commit(self, region_id: int, index: int) -> None:
         """Make the local leader announce the commit of `index` without delay, because a follower is waiting for it."""
         replica = self.replicas.get(region_id)
         if replica is not None:
-            replica.raft.announce(index)
-            self._mark_if_due(replica)
+            replica.raft.announce_commit(index)
+            self._schedule_if_ready(replica)
 
     # ---- PD ----
 
@@ -332,10 +343,13 @@ class Store:
         if replica.raft.failed:
             return "unsafe recovery is in progress for the region"
         if step.epoch != replica.region.epoch:
-            return f"the step is for epoch {_show(step.epoch)}, but the region is at {_show(replica.region.epoch)}"
-        self._hibernation.pass_time(replica)
-        replica.propose_gathered(self._box)  # the batched writes arrived before this step
-        reason = proposals.carry_out(step, replica, self.replicas)
+            return (
+                f"the step is for epoch {_format_epoch(step.epoch)}, but the region is at "
+                f"{_format_epoch(replica.region.epoch)}"
+            )
+        self._hibernation.catch_up_clock(replica)
+        replica.propose_batched_writes(self._outbox)  # the batched writes arrived before this step
+        reason = proposals.propose_step(step, replica, self.replicas)
         if not reason:  # PD resends rejected steps, which must not keep the region awake
             self._hibernation.wake(replica, has_work=True)
             self._touched[step.region_id] = None
@@ -343,34 +357,34 @@ class Store:
 
     def reports_due(self) -> set[int]:
         """Return and clear the ids of the regions that need an immediate heartbeat to PD."""
-        due, self._box.reports_due = self._box.reports_due, set()
+        due, self._outbox.reports_due = self._outbox.reports_due, set()
         return due
 
     def report(self, region_id: int, *, may_be_candidate: bool = False) -> RegionReport | None:
         replica = self.replicas.get(region_id)
         if replica is None or replica.is_destroyed:
             return None
-        self._hibernation.pass_time(replica)
-        return reports.report(replica, may_be_candidate=may_be_candidate)
+        self._hibernation.catch_up_clock(replica)
+        return reports.build_region_report(replica, may_be_candidate=may_be_candidate)
 
-    def leaderless(self) -> list[tuple[Region, int]]:
+    def leaderless_replicas(self) -> list[tuple[Region, int]]:
         """Return (region, peer id) for each replica that has been leaderless long enough to be validated with PD."""
         limit = self.settings.leader_missing_ticks
         return [
             (replica.region, replica.me.id)
-            for replica in live(self.replicas)
+            for replica in live_replicas(self.replicas)
             if replica.leaderless_ticks >= limit and not replica.is_installing
         ]
 
-    def validate(
+    def validate_peer(
         self, region_id: int, peer_id: int, known: Mapping[int, Region], covering: Region | None
     ) -> PeerValidity:
         """Destroy a leaderless replica if PD's response shows that it is stale (see `stale_peers`)."""
-        replica = self._same(region_id, peer_id)
+        replica = self._find_replica(region_id, peer_id)
         if replica is None or replica.is_destroyed or replica.is_installing or replica.leaderless_ticks == 0:
             return PeerValidity.VALID
         replica.leaderless_ticks = 0  # validate again after another full interval
-        found = validity(replica, self.replicas, known, covering)
+        found = check_peer_validity(replica, self.replicas, known, covering)
         if found is PeerValidity.STALE:
             self._destroy(replica)
         return found
@@ -384,12 +398,12 @@ class Store:
     @property
     def has_output(self) -> bool:
         """True if `Store.ready`, `take_messages` or `Store.reports_due` has anything to return."""
-        return bool(self._touched or self._messages or self._box.reports_due or self._hibernation.has_pulses)
+        return bool(self._touched or self._messages or self._outbox.reports_due or self._hibernation.has_pulses)
 
     def has_new_snapshot(self, region_id: int) -> bool:
         """True if the region has received a snapshot that `Store.ready` has not processed yet."""
         replica = self.replicas.get(region_id)
-        is_due = replica is not None and replica.awaits_install and not replica.is_destroyed
+        is_due = replica is not None and replica.has_pending_snapshot and not replica.is_destroyed
         return is_due and region_id in self._touched
 
     def ready(self, state: WritableState) -> Iterable[StoreReady]:
@@ -409,21 +423,23 @@ class Store:
                 continue
             if replica.has_ready:
                 leads, merging = replica.raft.is_leader, replica.merging
-                work = take_ready(replica, state, self._box, self.replicas)
+                work = take_ready(replica, state, self._outbox, self.replicas)
                 for made in work.made:
                     self._create_from_split(made, leads)
                 for source, peer_id in work.merged:
-                    self._forget_merged(source, peer_id)
-                reports.check_report_after(replica, work, self._box)
+                    self._remove_merged_replica(source, peer_id)
+                reports.schedule_report_after_ready(replica, work, self._outbox)
                 try:
-                    yield self._destroy_replica(replica, work) if work.destroyed else self._with_answers(work)
+                    yield self._destroy_replica(replica, work) if work.destroyed else self._build_store_ready(work)
                 finally:
                     if replica.merging is not None:
                         self._merges.resume_target(replica, is_new=merging is None)
                     if replica.has_ready:
                         self._touched[region_id] = None
             elif replica.has_reported_pending:
-                reports.check_report(replica, self._box)  # a pending peer may have caught up without producing a Ready
+                reports.schedule_report_if_changed(
+                    replica, self._outbox
+                )  # a pending peer may have caught up without producing a Ready
 
     def _create_from_split(self, made: NewReplica, leads: bool) -> None:
         """Create the replica of a newly split region. The I/O layer persists it in the same batch as the split.
@@ -433,56 +449,58 @@ class Store:
         """
         region = made.region
         known = self.replicas.get(region.id)
-        start = beginning(region, made.state)
+        start = initial_raft_state(region, made.state)
         if known is not None:
-            self._hibernation.forget(known)
-            known.destroy(self._box)
-            start = replace(start, number=known.raft.number, promised=known.raft.promised)
+            self._hibernation.remove_replica(known)
+            known.destroy(self._outbox)
+            start = replace(start, number=known.raft.ready_number, promised=known.raft.promised_ticks)
         replica = self.restore(RestoredReplica(region, made.peer_id, start))
         if leads:
             replica.raft.campaign()
-        for question in self._pending_votes.take(region.id):
-            if question.to.id == made.peer_id:
-                replica.step(question)
+        for vote_request in self._pending_votes.take(region.id):
+            if vote_request.to.id == made.peer_id:
+                replica.step(vote_request)
 
-    def _forget_merged(self, source: Region, peer_id: int) -> None:
+    def _remove_merged_replica(self, source: Region, peer_id: int) -> None:
         self.tombstones[source.id] = max(self.tombstones.get(source.id, 0), peer_id)
-        self._hibernation.forget(self.replicas.pop(source.id))
+        self._hibernation.remove_replica(self.replicas.pop(source.id))
 
     def _destroy_replica(self, replica: Replica, work: RegionReady) -> StoreReady:
         region_id = replica.region.id
         self.tombstones[region_id] = max(self.tombstones.get(region_id, 0), replica.me.id)
-        self._hibernation.forget(replica)
+        self._hibernation.remove_replica(replica)
         del self.replicas[region_id]
-        self._box.notes.append(f"region {region_id}: peer {replica.me.id} is destroyed")
-        return self._with_answers(work)
+        self._outbox.notes.append(f"region {region_id}: peer {replica.me.id} is destroyed")
+        return self._build_store_ready(work)
 
-    def _with_answers(self, work: RegionReady) -> StoreReady:
-        if not self._box.answers and not self._box.notes:
+    def _build_store_ready(self, work: RegionReady) -> StoreReady:
+        if not self._outbox.answers and not self._outbox.notes:
             return StoreReady(work, (), ())
-        answers = tuple([(ticket, self.requests.with_neighbours(outcome)) for ticket, outcome in self._box.answers])
-        store_ready = StoreReady(work, answers, tuple(self._box.notes))
-        self._box.answers.clear()
-        self._box.notes.clear()
+        answers = tuple(
+            [(ticket, self.requests.with_adjacent_regions(outcome)) for ticket, outcome in self._outbox.answers]
+        )
+        store_ready = StoreReady(work, answers, tuple(self._outbox.notes))
+        self._outbox.answers.clear()
+        self._outbox.notes.clear()
         return store_ready
 
-    def persisted(self, region_id: int, peer_id: int, number: int) -> None:
-        replica = self._same(region_id, peer_id)
+    def on_persisted(self, region_id: int, peer_id: int, number: int) -> None:
+        replica = self._find_replica(region_id, peer_id)
         if replica is not None:
             replica.raft.persisted(number)
-            self._mark_if_due(replica)
+            self._schedule_if_ready(replica)
 
-    def installed(self, region_id: int, peer_id: int, number: int) -> None:
-        replica = self._same(region_id, peer_id)
+    def on_snapshot_installed(self, region_id: int, peer_id: int, number: int) -> None:
+        replica = self._find_replica(region_id, peer_id)
         if replica is not None:
-            replica.installed(number)
+            replica.on_snapshot_installed(number)
             self._touched[region_id] = None
 
-    def _same(self, region_id: int, peer_id: int) -> Replica | None:
+    def _find_replica(self, region_id: int, peer_id: int) -> Replica | None:
         """Return the replica with this region id and peer id, or None if it has been removed or replaced."""
         replica = self.replicas.get(region_id)
         return replica if replica is not None and replica.me.id == peer_id else None
 
 
-def _show(epoch: Epoch) -> str:
+def _format_epoch(epoch: Epoch) -> str:
     return f"version {epoch.version} conf_ver {epoch.conf_ver}"

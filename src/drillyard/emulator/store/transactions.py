@@ -21,35 +21,35 @@ from google.protobuf.message import Message
 from msgspec import Struct
 
 from drillyard.emulator.store import percolator, resolution
-from drillyard.emulator.store.draft import RULES, Draft, Released
+from drillyard.emulator.store.draft import TXN_RULES_REVISION, ReleasedLock, TxnBuffer
 from drillyard.emulator.store.error_texts import txn_error
-from drillyard.emulator.store.key_errors import key_error, lock_info, refuse
-from drillyard.emulator.store.mvcc import MvccDamaged
+from drillyard.emulator.store.key_errors import add_key_error, key_error, lock_info
+from drillyard.emulator.store.mvcc import MvccCorruption
 from drillyard.emulator.store.pessimistic_locks import (
-    Locked,
-    PessimisticLock,
-    lock_pessimistically,
+    PessimisticLockOptions,
+    PessimisticLockResult,
+    acquire_pessimistic_lock,
     roll_back_pessimistic_lock,
 )
 from drillyard.emulator.store.prewrite import (
-    SLICE_KEYS,
+    KEYS_PER_SLICE,
     AssertionLevel,
     CommitProtocol,
     Mutation,
     Op,
     PessimisticCheck,
-    Prewrite,
+    PrewriteOptions,
     prewrite,
 )
-from drillyard.emulator.store.refusals import Aborted, KeyIsLocked, Reason, TxnRefused
+from drillyard.emulator.store.refusals import KeyIsLocked, TxnAbortError, TxnErrorReason, TxnRejected
 from drillyard.emulator.store.state import WritableState
 from drillyard.wire import drillpb, keys, kvrpcpb
 
 Kind = drillpb.Transaction.Kind
-Count = Callable[[bytes, bytes | None], None]
+WriteCounter = Callable[[bytes, bytes | None], None]
 
 
-class Transact(Struct, frozen=True):
+class TxnCommand(Struct, frozen=True):
     """A transaction command that is ready to be proposed. `keys` holds all the encoded keys that it touches."""
 
     record: drillpb.Transaction
@@ -57,19 +57,19 @@ class Transact(Struct, frozen=True):
     may_fill_disk: bool = False  # the client allows this on an almost full disk, because it eventually frees space
 
 
-class Transacted(Struct, frozen=True):
+class TxnCommandResult(Struct, frozen=True):
     """The outcome of a transaction command. `blocked` is the first conflicting lock that it encountered."""
 
     answer: Any  # the kvrpcpb response message
-    released: tuple[Released, ...] = ()
+    released: tuple[ReleasedLock, ...] = ()
     blocked: KeyIsLocked | None = None
-    applied: Draft | None = None  # None if the command was rejected
+    applied: TxnBuffer | None = None  # None if the command was rejected
 
 
-Steps = Iterator[Message | Transacted | None]  # yields None after each slice of keys, then the response
+CommandSteps = Iterator[Message | TxnCommandResult | None]  # yields None after each slice of keys, then the response
 
 
-def transact(kind: Kind, request: Any, *, read_ts: int = 0, is_retry: bool = False) -> Transact:
+def build_txn_command(kind: Kind, request: Any, *, read_ts: int = 0, is_retry: bool = False) -> TxnCommand:
     """Build the command for a client request, without modifying the request.
 
     `read_ts` is the leader's highest read timestamp. If it is 0, async commit and one-phase commit are disabled.
@@ -79,15 +79,17 @@ def transact(kind: Kind, request: Any, *, read_ts: int = 0, is_retry: bool = Fal
     stripped.ClearField("context")
     if request.context.is_retry_request or is_retry:
         stripped.context.is_retry_request = True
-    record = drillpb.Transaction(kind=kind, request=stripped.SerializeToString(), read_ts=read_ts, rules=RULES)
+    record = drillpb.Transaction(
+        kind=kind, request=stripped.SerializeToString(), read_ts=read_ts, rules=TXN_RULES_REVISION
+    )
     may_fill_disk = request.context.disk_full_opt != kvrpcpb.DiskFullOpt.NotAllowedOnFull
-    return Transact(record, tuple(map(keys.encode, _RULES[kind].keys(request))), may_fill_disk)
+    return TxnCommand(record, tuple(map(keys.encode, _HANDLERS[kind].keys(request))), may_fill_disk)
 
 
-def garbage_of(encoded: Iterable[bytes], safe_point: int) -> Transact:
+def build_gc_command(encoded: Iterable[bytes], safe_point: int) -> TxnCommand:
     """Build the command that garbage-collects old versions of the given encoded keys."""
     found = tuple(encoded)
-    return Transact(drillpb.Transaction(kind=Kind.COLLECT_GARBAGE, keys=found, safe_point=safe_point), found)
+    return TxnCommand(drillpb.Transaction(kind=Kind.COLLECT_GARBAGE, keys=found, safe_point=safe_point), found)
 
 
 class TxnExecution:
@@ -98,30 +100,30 @@ class TxnExecution:
         if record.kind == Kind.COLLECT_GARBAGE:
             self.keys = tuple(record.keys)
             self._response: Any = kvrpcpb.GCResponse
-            self._draft = Draft(state, record.safe_point)
-            self._steps = _collect(self._draft, self.keys, record.safe_point)
+            self._draft = TxnBuffer(state, record.safe_point)
+            self._steps = _collect_garbage(self._draft, self.keys, record.safe_point)
             return
-        rule = _RULES[record.kind]
+        rule = _HANDLERS[record.kind]
         request = rule.request.FromString(record.request)
         self.keys = tuple(map(keys.encode, rule.keys(request)))
         self._response = rule.response
-        self._draft = Draft(state, rule.start_ts(request), record.read_ts, record.rules)
+        self._draft = TxnBuffer(state, rule.start_ts(request), record.read_ts, record.rules)
         self._steps = rule.apply(self._draft, request)
 
-    def advance(self, count: Count) -> Transacted | None:
+    def advance(self, count: WriteCounter) -> TxnCommandResult | None:
         """Process the next slice of keys. After the last slice, write all changes and return the outcome."""
         try:
             answer = next(self._steps)
-        except TxnRefused as refused:
+        except TxnRejected as refused:
             blocked = refused.reason if isinstance(refused.reason, KeyIsLocked) else None
-            return Transacted(_refusal(self._response, refused.reason), blocked=blocked)
-        except MvccDamaged as damaged:
-            return Transacted(_refusal(self._response, Aborted(f"damaged data: {damaged}")))
+            return TxnCommandResult(_error_response(self._response, refused.reason), blocked=blocked)
+        except MvccCorruption as damaged:
+            return TxnCommandResult(_error_response(self._response, TxnAbortError(f"damaged data: {damaged}")))
         except (ValueError, OverflowError) as error:  # e.g. an unknown op or a negative timestamp
-            return Transacted(_refusal(self._response, Aborted(f"malformed request: {error}")))
+            return TxnCommandResult(_error_response(self._response, TxnAbortError(f"malformed request: {error}")))
         if answer is None:
             return None
-        if isinstance(answer, Transacted):
+        if isinstance(answer, TxnCommandResult):
             return answer
         draft, state = self._draft, self._state
         for family, key, value in draft.edits:
@@ -130,22 +132,22 @@ class TxnExecution:
             else:
                 state.put(key, value, family)
             count(key, value)
-        return Transacted(answer, tuple(draft.released), applied=draft)
+        return TxnCommandResult(answer, tuple(draft.released), applied=draft)
 
 
 # ---- command handlers ----
 
 
-def _collect(draft: Draft, encoded: tuple[bytes, ...], safe_point: int) -> Steps:
+def _collect_garbage(draft: TxnBuffer, encoded: tuple[bytes, ...], safe_point: int) -> CommandSteps:
     for number, key in enumerate(encoded, 1):
-        with contextlib.suppress(MvccDamaged):  # skip data that is not a valid MVCC record
+        with contextlib.suppress(MvccCorruption):  # skip data that is not a valid MVCC record
             resolution.collect_garbage(draft, key, safe_point)
-        if number % SLICE_KEYS == 0:
+        if number % KEYS_PER_SLICE == 0:
             yield None
     yield kvrpcpb.GCResponse()
 
 
-def _prewrite(draft: Draft, request: kvrpcpb.PrewriteRequest) -> Steps:
+def _prewrite(draft: TxnBuffer, request: kvrpcpb.PrewriteRequest) -> CommandSteps:
     way = CommitProtocol.TWO_PHASES
     if draft.read_ts:
         way = (
@@ -155,7 +157,7 @@ def _prewrite(draft: Draft, request: kvrpcpb.PrewriteRequest) -> Steps:
             if request.use_async_commit
             else way
         )
-    txn = Prewrite(
+    txn = PrewriteOptions(
         request.primary_lock,
         request.lock_ttl,
         request.txn_size,
@@ -169,32 +171,32 @@ def _prewrite(draft: Draft, request: kvrpcpb.PrewriteRequest) -> Steps:
         tuple(request.secondaries),
         request.max_commit_ts,
     )
-    for result in prewrite(draft, txn, _mutations(request)):
+    for result in prewrite(draft, txn, _decode_mutations(request)):
         if result is None:
             yield None
         elif result.locked:
             errors = [key_error(locked) for locked in result.locked]
             answer = kvrpcpb.PrewriteResponse(errors=errors, min_commit_ts=result.min_commit_ts)
-            yield Transacted(answer, blocked=result.locked[0])
+            yield TxnCommandResult(answer, blocked=result.locked[0])
         else:
             yield kvrpcpb.PrewriteResponse(min_commit_ts=result.min_commit_ts, one_pc_commit_ts=result.one_pc_commit_ts)
 
 
-def _mutations(request: kvrpcpb.PrewriteRequest) -> Iterator[Mutation]:
+def _decode_mutations(request: kvrpcpb.PrewriteRequest) -> Iterator[Mutation]:
     """Yield the request's mutations. A pessimistic prewrite skips any that lack a `pessimistic_actions` entry."""
     if not request.for_update_ts:
         for packed in request.mutations:
-            yield _mutation(packed, PessimisticCheck.NOTHING, None)
+            yield _decode_mutation(packed, PessimisticCheck.NOTHING, None)
         return
     count = min(len(request.mutations), len(request.pessimistic_actions))
     expected = {each.index: each.expected_for_update_ts for each in request.for_update_ts_constraints}
     for index in expected:
         if index >= count:
             text = f"for_update_ts constraint set for index {index} while {count} mutations were given"
-            raise TxnRefused(Aborted(f"prewrite request invalid: {text}"))
+            raise TxnRejected(TxnAbortError(f"prewrite request invalid: {text}"))
     for number in range(count):
         check = PessimisticCheck(request.pessimistic_actions[number])
-        yield _mutation(request.mutations[number], check, expected.get(number))
+        yield _decode_mutation(request.mutations[number], check, expected.get(number))
 
 
 _OPS = {
@@ -206,40 +208,40 @@ _OPS = {
 }
 
 
-def _mutation(packed: kvrpcpb.Mutation, check: PessimisticCheck, expected_for_update_ts: int | None) -> Mutation:
+def _decode_mutation(packed: kvrpcpb.Mutation, check: PessimisticCheck, expected_for_update_ts: int | None) -> Mutation:
     op = _OPS.get(packed.op)
     if op is None:
-        raise TxnRefused(Aborted(f"mutation op {kvrpcpb.Op.Name(packed.op)} cannot be prewritten"))
+        raise TxnRejected(TxnAbortError(f"mutation op {kvrpcpb.Op.Name(packed.op)} cannot be prewritten"))
     must_exist = {kvrpcpb.Assertion.Exist: True, kvrpcpb.Assertion.NotExist: False}.get(packed.assertion)
     return Mutation(op, keys.encode(packed.key), packed.value, check, must_exist, expected_for_update_ts)
 
 
-def _each(draft: Draft, request: Any, do: Callable[[Draft, bytes], None]) -> Iterator[None]:
+def _for_each_key(draft: TxnBuffer, request: Any, do: Callable[[TxnBuffer, bytes], None]) -> Iterator[None]:
     """Call `do` for each key in the request, yielding after each slice of keys."""
     for number, key in enumerate(request.keys, 1):
         do(draft, keys.encode(key))
-        if number % SLICE_KEYS == 0:
+        if number % KEYS_PER_SLICE == 0:
             yield None
 
 
-def _commit(draft: Draft, request: kvrpcpb.CommitRequest) -> Steps:
+def _commit(draft: TxnBuffer, request: kvrpcpb.CommitRequest) -> CommandSteps:
     commit_ts = request.commit_version
-    _check_order(request.start_version, commit_ts)
-    yield from _each(draft, request, lambda draft, key: percolator.commit(draft, key, commit_ts))
+    _check_commit_after_start(request.start_version, commit_ts)
+    yield from _for_each_key(draft, request, lambda draft, key: percolator.commit(draft, key, commit_ts))
     yield kvrpcpb.CommitResponse(commit_version=commit_ts)
 
 
-def _check_order(start_ts: int, commit_ts: int) -> None:
+def _check_commit_after_start(start_ts: int, commit_ts: int) -> None:
     if commit_ts <= start_ts:
-        raise TxnRefused(Aborted(txn_error("InvalidTxnTso", start_ts=start_ts, commit_ts=commit_ts)))
+        raise TxnRejected(TxnAbortError(txn_error("InvalidTxnTso", start_ts=start_ts, commit_ts=commit_ts)))
 
 
-def _lock(draft: Draft, request: kvrpcpb.PessimisticLockRequest) -> Steps:
-    forced = is_forced(request)
+def _pessimistic_lock(draft: TxnBuffer, request: kvrpcpb.PessimisticLockRequest) -> CommandSteps:
+    forced = is_force_lock(request)
     if forced and len(request.mutations) > 1:
         text = "multiple keys in a single request with allowed_lock_with_conflict set is not allowed"
-        raise TxnRefused(Aborted(text))
-    txn = PessimisticLock(
+        raise TxnRejected(TxnAbortError(text))
+    txn = PessimisticLockOptions(
         request.primary_lock,
         request.lock_ttl,
         request.for_update_ts,
@@ -252,25 +254,25 @@ def _lock(draft: Draft, request: kvrpcpb.PessimisticLockRequest) -> Steps:
     answer = kvrpcpb.PessimisticLockResponse()
     for number, mutation in enumerate(request.mutations, 1):
         if mutation.op != kvrpcpb.Op.PessimisticLock:
-            raise TxnRefused(Aborted(f"mutation op {kvrpcpb.Op.Name(mutation.op)} is not a pessimistic lock"))
+            raise TxnRejected(TxnAbortError(f"mutation op {kvrpcpb.Op.Name(mutation.op)} is not a pessimistic lock"))
         needs_absence = mutation.assertion == kvrpcpb.Assertion.NotExist
-        locked = lock_pessimistically(draft, txn, keys.encode(mutation.key), needs_absence=needs_absence)
+        locked = acquire_pessimistic_lock(draft, txn, keys.encode(mutation.key), needs_absence=needs_absence)
         if forced:
-            _add_forced(answer, request, locked)
+            _add_force_lock_result(answer, request, locked)
         else:
-            _add_locked(answer, request, locked)
-        if number % SLICE_KEYS == 0:
+            _add_lock_result(answer, request, locked)
+        if number % KEYS_PER_SLICE == 0:
             yield None
     yield answer
 
 
-def is_forced(request: kvrpcpb.PessimisticLockRequest) -> bool:
+def is_force_lock(request: kvrpcpb.PessimisticLockRequest) -> bool:
     """True if the request acquires the lock even when the key has newer commits."""
     return request.wake_up_mode == kvrpcpb.PessimisticLockWakeUpMode.WakeUpModeForceLock
 
 
-def _add_locked(
-    answer: kvrpcpb.PessimisticLockResponse, request: kvrpcpb.PessimisticLockRequest, locked: Locked
+def _add_lock_result(
+    answer: kvrpcpb.PessimisticLockResponse, request: kvrpcpb.PessimisticLockRequest, locked: PessimisticLockResult
 ) -> None:
     if request.return_values:
         answer.values.append(locked.value or b"")
@@ -278,8 +280,8 @@ def _add_locked(
         answer.not_founds.append(locked.value is None)
 
 
-def _add_forced(
-    answer: kvrpcpb.PessimisticLockResponse, request: kvrpcpb.PessimisticLockRequest, locked: Locked
+def _add_force_lock_result(
+    answer: kvrpcpb.PessimisticLockResponse, request: kvrpcpb.PessimisticLockRequest, locked: PessimisticLockResult
 ) -> None:
     types = kvrpcpb.PessimisticLockKeyResultType
     result = answer.results.add(type=types.LockResultNormal)
@@ -292,23 +294,25 @@ def _add_forced(
         result.existence = locked.value is not None
 
 
-def _pessimistic_rollback(draft: Draft, request: kvrpcpb.PessimisticRollbackRequest) -> Steps:
-    yield from _each(draft, request, lambda draft, key: roll_back_pessimistic_lock(draft, key, request.for_update_ts))
+def _pessimistic_rollback(draft: TxnBuffer, request: kvrpcpb.PessimisticRollbackRequest) -> CommandSteps:
+    yield from _for_each_key(
+        draft, request, lambda draft, key: roll_back_pessimistic_lock(draft, key, request.for_update_ts)
+    )
     yield kvrpcpb.PessimisticRollbackResponse()
 
 
-def _batch_rollback(draft: Draft, request: kvrpcpb.BatchRollbackRequest) -> Steps:
-    yield from _each(draft, request, percolator.roll_back)
+def _batch_rollback(draft: TxnBuffer, request: kvrpcpb.BatchRollbackRequest) -> CommandSteps:
+    yield from _for_each_key(draft, request, percolator.roll_back)
     yield kvrpcpb.BatchRollbackResponse()
 
 
-def _clean_up(draft: Draft, request: kvrpcpb.CleanupRequest) -> Steps:
+def _clean_up(draft: TxnBuffer, request: kvrpcpb.CleanupRequest) -> CommandSteps:
     commit_ts = resolution.clean_up(draft, keys.encode(request.key), request.current_ts)
     yield kvrpcpb.CleanupResponse(commit_version=commit_ts)
 
 
-def _check_txn_status(draft: Draft, request: kvrpcpb.CheckTxnStatusRequest) -> Steps:
-    check = resolution.StatusCheck(
+def _check_txn_status(draft: TxnBuffer, request: kvrpcpb.CheckTxnStatusRequest) -> CommandSteps:
+    check = resolution.TxnStatusOptions(
         request.caller_start_ts,
         request.current_ts,
         request.rollback_if_not_exist,
@@ -328,65 +332,71 @@ def _check_txn_status(draft: Draft, request: kvrpcpb.CheckTxnStatusRequest) -> S
     yield answer
 
 
-def _check_secondary_locks(draft: Draft, request: kvrpcpb.CheckSecondaryLocksRequest) -> Steps:
+def _check_secondary_locks(draft: TxnBuffer, request: kvrpcpb.CheckSecondaryLocksRequest) -> CommandSteps:
     secondaries = resolution.check_secondary_locks(draft, tuple(map(keys.encode, request.keys)))
     locks = [lock_info(key, lock) for key, lock in secondaries.locks]
     yield kvrpcpb.CheckSecondaryLocksResponse(locks=locks, commit_ts=secondaries.commit_ts)
 
 
-def _resolve_lock(draft: Draft, request: kvrpcpb.ResolveLockRequest) -> Steps:
-    yield from _each(draft, request, lambda draft, key: resolution.resolve(draft, key, request.commit_version))
+def _resolve_lock(draft: TxnBuffer, request: kvrpcpb.ResolveLockRequest) -> CommandSteps:
+    yield from _for_each_key(draft, request, lambda draft, key: resolution.resolve(draft, key, request.commit_version))
     yield kvrpcpb.ResolveLockResponse()
 
 
-def _resolve_found(draft: Draft, request: kvrpcpb.ResolveLockRequest) -> Steps:
+def _resolve_scanned_locks(draft: TxnBuffer, request: kvrpcpb.ResolveLockRequest) -> CommandSteps:
     commit_ts = request.commit_version
     if commit_ts:
-        _check_order(request.start_version, commit_ts)
-    yield from _each(draft, request, lambda draft, key: resolution.resolve_if_locked(draft, key, commit_ts))
+        _check_commit_after_start(request.start_version, commit_ts)
+    yield from _for_each_key(draft, request, lambda draft, key: resolution.resolve_if_locked(draft, key, commit_ts))
     yield kvrpcpb.ResolveLockResponse()
 
 
-def _heart_beat(draft: Draft, request: kvrpcpb.TxnHeartBeatRequest) -> Steps:
+def _heart_beat(draft: TxnBuffer, request: kvrpcpb.TxnHeartBeatRequest) -> CommandSteps:
     key = keys.encode(request.primary_lock)
-    ttl_ms = resolution.heart_beat(draft, key, request.advise_lock_ttl)
+    ttl_ms = resolution.extend_lock_ttl(draft, key, request.advise_lock_ttl)
     yield kvrpcpb.TxnHeartBeatResponse(lock_ttl=ttl_ms)
 
 
-class _Rule(Struct, frozen=True):
+class _CommandHandler(Struct, frozen=True):
     request: Any
     response: Any
-    apply: Callable[[Draft, Any], Steps]
+    apply: Callable[[TxnBuffer, Any], CommandSteps]
     keys: Callable[[Any], Iterable[bytes]] = lambda request: request.keys
     start_ts: Callable[[Any], int] = lambda request: int(request.start_version)
 
 
-def _mutated(request: Any) -> list[bytes]:
+def _mutation_keys(request: Any) -> list[bytes]:
     return [mutation.key for mutation in request.mutations]
 
 
-_RULES: dict[Kind, _Rule] = {
-    Kind.PREWRITE: _Rule(kvrpcpb.PrewriteRequest, kvrpcpb.PrewriteResponse, _prewrite, _mutated),
-    Kind.COMMIT: _Rule(kvrpcpb.CommitRequest, kvrpcpb.CommitResponse, _commit),
-    Kind.PESSIMISTIC_LOCK: _Rule(kvrpcpb.PessimisticLockRequest, kvrpcpb.PessimisticLockResponse, _lock, _mutated),
-    Kind.PESSIMISTIC_ROLLBACK: _Rule(
+_HANDLERS: dict[Kind, _CommandHandler] = {
+    Kind.PREWRITE: _CommandHandler(kvrpcpb.PrewriteRequest, kvrpcpb.PrewriteResponse, _prewrite, _mutation_keys),
+    Kind.COMMIT: _CommandHandler(kvrpcpb.CommitRequest, kvrpcpb.CommitResponse, _commit),
+    Kind.PESSIMISTIC_LOCK: _CommandHandler(
+        kvrpcpb.PessimisticLockRequest, kvrpcpb.PessimisticLockResponse, _pessimistic_lock, _mutation_keys
+    ),
+    Kind.PESSIMISTIC_ROLLBACK: _CommandHandler(
         kvrpcpb.PessimisticRollbackRequest, kvrpcpb.PessimisticRollbackResponse, _pessimistic_rollback
     ),
-    Kind.BATCH_ROLLBACK: _Rule(kvrpcpb.BatchRollbackRequest, kvrpcpb.BatchRollbackResponse, _batch_rollback),
-    Kind.CLEANUP: _Rule(kvrpcpb.CleanupRequest, kvrpcpb.CleanupResponse, _clean_up, lambda request: (request.key,)),
-    Kind.CHECK_TXN_STATUS: _Rule(
+    Kind.BATCH_ROLLBACK: _CommandHandler(kvrpcpb.BatchRollbackRequest, kvrpcpb.BatchRollbackResponse, _batch_rollback),
+    Kind.CLEANUP: _CommandHandler(
+        kvrpcpb.CleanupRequest, kvrpcpb.CleanupResponse, _clean_up, lambda request: (request.key,)
+    ),
+    Kind.CHECK_TXN_STATUS: _CommandHandler(
         kvrpcpb.CheckTxnStatusRequest,
         kvrpcpb.CheckTxnStatusResponse,
         _check_txn_status,
         lambda request: (request.primary_key,),
         lambda request: int(request.lock_ts),
     ),
-    Kind.CHECK_SECONDARY_LOCKS: _Rule(
+    Kind.CHECK_SECONDARY_LOCKS: _CommandHandler(
         kvrpcpb.CheckSecondaryLocksRequest, kvrpcpb.CheckSecondaryLocksResponse, _check_secondary_locks
     ),
-    Kind.RESOLVE_LOCK: _Rule(kvrpcpb.ResolveLockRequest, kvrpcpb.ResolveLockResponse, _resolve_lock),
-    Kind.RESOLVE_FOUND: _Rule(kvrpcpb.ResolveLockRequest, kvrpcpb.ResolveLockResponse, _resolve_found),
-    Kind.TXN_HEART_BEAT: _Rule(
+    Kind.RESOLVE_LOCK: _CommandHandler(kvrpcpb.ResolveLockRequest, kvrpcpb.ResolveLockResponse, _resolve_lock),
+    Kind.RESOLVE_FOUND: _CommandHandler(
+        kvrpcpb.ResolveLockRequest, kvrpcpb.ResolveLockResponse, _resolve_scanned_locks
+    ),
+    Kind.TXN_HEART_BEAT: _CommandHandler(
         kvrpcpb.TxnHeartBeatRequest,
         kvrpcpb.TxnHeartBeatResponse,
         _heart_beat,
@@ -398,7 +408,7 @@ _RULES: dict[Kind, _Rule] = {
 # ---- responses ----
 
 
-def _refusal(response: Any, reason: Reason) -> Message:
+def _error_response(response: Any, reason: TxnErrorReason) -> Message:
     answer: Message = response()
-    refuse(answer, reason)
+    add_key_error(answer, reason)
     return answer

@@ -4,7 +4,7 @@ A peer is *active* if it has responded within an election timeout and can catch 
 needs a snapshot, and *down* if it has not responded for `max_peer_down_s`. Time is measured in the replica's ticks.
 
 Log entries are normally kept until every peer has them. Once the log exceeds its limit, they are kept only for
-responsive peers. At `MUCH_TOO_LONG` times the limit, the log is compacted regardless of the peers.
+responsive peers. At `FORCE_COMPACTION_FACTOR` times the limit, the log is compacted regardless of the peers.
 
 This module does not modify replicas.
 """
@@ -19,11 +19,11 @@ from drillyard.emulator.raft import Raft
 from drillyard.emulator.store.region import Peer, Region
 from drillyard.emulator.store.settings import StoreSettings
 
-MUCH_TOO_LONG = 4.0  # at this multiple of the log limit, compaction stops waiting for any peer
-FORGET_AT_ONCE = 2000  # maximum entries per compaction; a longer log is compacted in several rounds
+FORCE_COMPACTION_FACTOR = 4.0  # at this multiple of the log limit, compaction stops waiting for any peer
+MAX_COMPACTION_ENTRIES = 2000  # maximum entries per compaction; a longer log is compacted in several rounds
 
 
-class PeerWatch:
+class PeerContactTracker:
     """Tracks when a message was last received from each peer."""
 
     __slots__ = ("_last_contact", "ticks")
@@ -35,15 +35,15 @@ class PeerWatch:
     def on_contact(self, peer_id: int) -> None:
         self._last_contact[peer_id] = self.ticks
 
-    def expect(self, peer_id: int) -> None:
+    def track_peer(self, peer_id: int) -> None:
         """Start tracking a new peer, treating the current tick as its last contact."""
         self._last_contact.setdefault(peer_id, self.ticks)
 
-    def expect_all(self, peers: Iterable[Peer]) -> None:
+    def reset_peers(self, peers: Iterable[Peer]) -> None:
         """Reset every peer's last contact to the current tick. This is called when the replica becomes the leader."""
         self._last_contact = {peer.id: self.ticks for peer in peers}
 
-    def pass_time(self, ticks: int, silences: Mapping[int, int]) -> None:
+    def catch_up_clock(self, ticks: int, silences: Mapping[int, int]) -> None:
         """Advance the clock after hibernation. `silences` maps peer ids to ticks since their store's last message."""
         self.ticks += ticks
         for peer_id, silence in silences.items():
@@ -53,10 +53,10 @@ class PeerWatch:
         oldest = self.ticks - within
         return self._last_contact.get(peer_id, oldest - 1) >= oldest
 
-    def silence(self, peer_id: int) -> int:
+    def ticks_since_contact(self, peer_id: int) -> int:
         return self.ticks - self._last_contact.get(peer_id, self.ticks)
 
-    def longest_silence(self) -> int:
+    def max_ticks_since_contact(self) -> int:
         return self.ticks - min(self._last_contact.values()) if self._last_contact else 0
 
 
@@ -71,7 +71,7 @@ class HibernationState(Struct):
     agreed: set[int] = field(default_factory=set)  # ids of the peers that acknowledged the hibernation request
 
 
-def recent_peers(raft: Raft, watch: PeerWatch, within: int) -> set[int]:
+def active_peers(raft: Raft, watch: PeerContactTracker, within: int) -> set[int]:
     """Return the ids of the peers that are responsive and need no snapshot, including the local peer."""
     truncated = raft.first_index - 1
     recent = {
@@ -93,13 +93,17 @@ def pending_peers(region: Region, raft: Raft) -> tuple[Peer, ...]:
     )
 
 
-def down_peers(region: Region, me: int, watch: PeerWatch, settings: StoreSettings) -> tuple[tuple[Peer, int], ...]:
+def down_peers(
+    region: Region, me: int, watch: PeerContactTracker, settings: StoreSettings
+) -> tuple[tuple[Peer, int], ...]:
     """Return (peer, seconds since last contact) for each peer that is down."""
-    silent = ((peer, watch.silence(peer.id) * settings.tick_ms // 1000) for peer in region.peers if peer.id != me)
+    silent = (
+        (peer, watch.ticks_since_contact(peer.id) * settings.tick_ms // 1000) for peer in region.peers if peer.id != me
+    )
     return tuple((peer, seconds) for peer, seconds in silent if seconds >= settings.max_peer_down_s)
 
 
-def forgettable(raft: Raft, watch: PeerWatch, settings: StoreSettings) -> int:
+def log_compaction_index(raft: Raft, watch: PeerContactTracker, settings: StoreSettings) -> int:
     """Return the index up to which the leader should compact the log, or 0 if no compaction is due."""
     fullness = max(
         raft.log_bytes / settings.log_gc_bytes_limit,
@@ -111,11 +115,11 @@ def forgettable(raft: Raft, watch: PeerWatch, settings: StoreSettings) -> int:
         progress.match
         for peer_id, progress in raft.progress().items()
         if peer_id != raft.node
-        and fullness < MUCH_TOO_LONG
+        and fullness < FORCE_COMPACTION_FACTOR
         and (fullness < 1 or watch.was_active(peer_id, settings.raft.election_ticks))
     ]
     target = min(waited_for, default=raft.applied)
-    target = min(target, raft.applied, raft.first_index + max(FORGET_AT_ONCE, settings.log_gc_threshold))
+    target = min(target, raft.applied, raft.first_index + max(MAX_COMPACTION_ENTRIES, settings.log_gc_threshold))
     if fullness < 1 and target - raft.first_index < settings.log_gc_threshold:
         return 0
     return target if target > raft.first_index else 0

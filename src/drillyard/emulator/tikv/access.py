@@ -1,7 +1,7 @@
 """Asynchronous read and write access to regions, for use by request handlers.
 
 A leader read sees the data only after this store has confirmed that it still led the region after the request
-arrived. A write returns its outcome once it has been applied. Region errors are raised as `Rejected`.
+arrived. A write returns its outcome once it has been applied. Region errors are raised as `RegionRequestError`.
 """
 
 from __future__ import annotations
@@ -16,31 +16,32 @@ from msgspec import Struct
 
 from drillyard.emulator.host.metrics import Registry
 from drillyard.emulator.host.storage import Storage, StorageSnapshot
-from drillyard.emulator.store.commands import Proposal, Swapped, Written
-from drillyard.emulator.store.error_texts import outside_region
+from drillyard.emulator.store.commands import Proposal, SwapResult, WriteApplied
+from drillyard.emulator.store.error_texts import key_outside_region_error
 from drillyard.emulator.store.errors import KeyNotInRegion, NotLeader, RegionError
-from drillyard.emulator.store.messages import Context, Outcome, Readable
+from drillyard.emulator.store.messages import Context, Outcome, ReadPermit
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import ColumnFamily, Pair, Span
-from drillyard.emulator.store.transactions import Transacted
+from drillyard.emulator.store.transactions import TxnCommandResult
 from drillyard.emulator.tikv.engine import Engine, Ticket
 from drillyard.emulator.tikv.raft_metrics import RaftMetrics
-from drillyard.emulator.tikv.records import data_place, data_range, key_at, pack_error
+from drillyard.emulator.tikv.records import data_range, from_storage_key, pack_error, to_storage_key
 from drillyard.system import environment
 from drillyard.wire import errorpb, kvrpcpb
 
 MAX_KEY_BYTES = 8 << 10
-MAX_ANSWER_BYTES = 48 << 20  # limit for keys and values, leaving room for overhead in a 64 MiB message
+MAX_RESPONSE_BYTES = 48 << 20  # limit for keys and values, leaving room for overhead in a 64 MiB message
 
 Value = TypeVar("Value")
-_APPLIED = (Written, Swapped, Transacted)
+_APPLIED_OUTCOMES = (WriteApplied, SwapResult, TxnCommandResult)
 
 
-class LiveReading:
+class LiveRegionReader:
     """Reads a region's column families directly, without a snapshot.
 
     Calls with no `await` between them see the same state. After an `await` they may see newer data, which does not
-    affect an MVCC read at a fixed timestamp. Raises `Rejected` if the region has since changed or left this store.
+    affect an MVCC read at a fixed timestamp. Raises `RegionRequestError` if the region has since changed or left this
+    store.
     """
 
     def __init__(self, engine: Engine, region: Region) -> None:
@@ -50,25 +51,25 @@ class LiveReading:
         self._checked = engine.storage.changes
 
     def get(self, key: bytes, family: ColumnFamily = ColumnFamily.DEFAULT) -> bytes | None:
-        self._check()
-        return self._storage.get(data_place(key, family))
+        self._check_region_unchanged()
+        return self._storage.get(to_storage_key(key, family))
 
     def scan(self, span: Span, limit: int, reverse: bool = False) -> list[Pair]:
-        self._check()
+        self._check_region_unchanged()
         low, high = data_range(span)
         pairs = self._storage.scan(low, high, limit, reverse=reverse, may_stop=True)
-        return [(key_at(place), value) for place, value in pairs]
+        return [(from_storage_key(place), value) for place, value in pairs]
 
-    def _check(self) -> None:
+    def _check_region_unchanged(self) -> None:
         if self._checked == self._storage.changes:
             return
-        error = self._store.requests.missing(self._region)
+        error = self._store.requests.missing_data_error(self._region)
         if error is not None:
-            raise Rejected(pack_error(error))
+            raise RegionRequestError(pack_error(error))
         self._checked = self._storage.changes
 
 
-class FrozenReading:
+class SnapshotRegionReader:
     """A point-in-time view of the locks, write records and values below `end`. The caller must close it."""
 
     def __init__(self, storage: Storage, end: bytes, *, reverse: bool) -> None:
@@ -78,18 +79,18 @@ class FrozenReading:
         }
 
     def get(self, key: bytes, family: ColumnFamily = ColumnFamily.DEFAULT) -> bytes | None:
-        return self._views[ColumnFamily.WRITE].get(data_place(key, family))
+        return self._views[ColumnFamily.WRITE].get(to_storage_key(key, family))
 
     def scan(self, span: Span, limit: int, reverse: bool = False) -> list[Pair]:
         pairs = self._views[span.family].scan(*data_range(span), limit, reverse=reverse)
-        return [(key_at(place), value) for place, value in pairs]
+        return [(from_storage_key(place), value) for place, value in pairs]
 
     def close(self) -> None:
         for view in self._views.values():
             view.close()
 
 
-class Rejected(Exception):
+class RegionRequestError(Exception):
     """A region error, which tells the client to retry on another store or later."""
 
     def __init__(self, error: errorpb.Error) -> None:
@@ -97,7 +98,7 @@ class Rejected(Exception):
         self.error = error
 
     @property
-    def outside_text(self) -> str | None:
+    def key_not_in_region_text(self) -> str | None:
         """The non-retryable error text for a key outside the region, or None for any other region error.
 
         TiKV returns this text for commands that read a key before writing it.
@@ -105,10 +106,10 @@ class Rejected(Exception):
         if not self.error.HasField("key_not_in_region"):
             return None
         found = self.error.key_not_in_region
-        return outside_region(found.key, found.region_id, found.start_key, found.end_key)
+        return key_outside_region_error(found.key, found.region_id, found.start_key, found.end_key)
 
 
-def context_of(context: kvrpcpb.Context) -> Context:
+def unpack_context(context: kvrpcpb.Context) -> Context:
     peer = context.peer
     return Context(context.region_id, context.region_epoch.version, peer.id, peer.store_id, context.term)
 
@@ -122,22 +123,24 @@ class ReadSet(Struct, frozen=True):
     end: bytes = b""
 
 
-RAW = ReadSet()
-_ALL = Span(b"", b"", ColumnFamily.DEFAULT)
+RAW_READ_SET = ReadSet()
+_FULL_SPAN = Span(b"", b"", ColumnFamily.DEFAULT)
 
 
-class Access:
+class RegionAccess:
     def __init__(self, engine: Engine, metrics: RaftMetrics | None = None) -> None:
         self.busy: Callable[[], RegionError | None] = lambda: None  # returns an error while writes are throttled
         self._engine = engine
         self._loop = asyncio.get_running_loop()
         self._metrics = metrics or RaftMetrics(Registry())
-        self._answered = 0.0  # commit time of the most recently completed writes
-        self.read_index: Callable[[kvrpcpb.Context, ReadSet], Awaitable[int]] = _leaders_only
+        self._last_commit_time = 0.0  # commit time of the most recently completed writes
+        self.read_index: Callable[[kvrpcpb.Context, ReadSet], Awaitable[int]] = _reject_follower_read
 
     # ---- reading ----
 
-    async def read(self, context: kvrpcpb.Context, take: Callable[[Region], Value], reads: ReadSet = RAW) -> Value:
+    async def read(
+        self, context: kvrpcpb.Context, take: Callable[[Region], Value], reads: ReadSet = RAW_READ_SET
+    ) -> Value:
         """Wait until the region is safe to read, then call `take` and return its result.
 
         `reads` is used only when a follower serves the request (`replica_read` or `stale_read`).
@@ -146,67 +149,67 @@ class Access:
         began, metrics = self._loop.time(), self._metrics.snapshot
 
         def ticket(outcome: Outcome) -> None:
-            if isinstance(outcome, Readable):
+            if isinstance(outcome, ReadPermit):
                 metrics.done(self._loop.time() - began)
             else:
-                metrics.failed(outcome)
+                metrics.record_failure(outcome)
             if future.done():
                 return
-            if not isinstance(outcome, Readable):
-                future.set_exception(rejection(outcome))
+            if not isinstance(outcome, ReadPermit):
+                future.set_exception(outcome_to_exception(outcome))
                 return
             try:
                 future.set_result(take(outcome.region))
             except Exception as error:  # raise in the caller, not in the engine's loop
                 future.set_exception(error)
 
-        outcome: Readable | RegionError | None
-        if (context.replica_read or context.stale_read) and not self._engine.store.leads(context.region_id):
+        outcome: ReadPermit | RegionError | None
+        if (context.replica_read or context.stale_read) and not self._engine.store.is_leader_of(context.region_id):
             index = await self.read_index(context, reads)
-            outcome = self._engine.read_at(ticket, context_of(context), index)
+            outcome = self._engine.read_at(ticket, unpack_context(context), index)
         else:
-            outcome = self._engine.read(ticket, context_of(context))
+            outcome = self._engine.read(ticket, unpack_context(context))
         if outcome is None:
             return await future
-        if isinstance(outcome, Readable):
+        if isinstance(outcome, ReadPermit):
             metrics.done(self._loop.time() - began)
             return take(outcome.region)
-        metrics.failed(outcome)
-        raise Rejected(pack_error(outcome))
+        metrics.record_failure(outcome)
+        raise RegionRequestError(pack_error(outcome))
 
     def is_readable(self, context: kvrpcpb.Context, keys: list[bytes]) -> bool:
         """True if this store leads the region and can read all of `keys` without waiting.
 
         On success, each key is counted as one request in the metrics.
         """
-        region = self._engine.readable(context_of(context))
+        region = self._engine.readable_region(unpack_context(context))
         if region is None or not (region.has_key(min(keys)) and region.has_key(max(keys))):
             return False
         self._metrics.snapshot.done(0.0, len(keys))
         return True
 
-    async def confirm(self, place: Context) -> int:
+    async def get_leader_read_index(self, place: Context) -> int:
         """Confirm leadership and return the read index, which a replica must apply before serving the read."""
         future: asyncio.Future[int] = self._loop.create_future()
 
         def ticket(outcome: Outcome) -> None:
             if future.done():
                 return
-            if isinstance(outcome, Readable):
+            if isinstance(outcome, ReadPermit):
                 future.set_result(outcome.index)
             else:
-                future.set_exception(rejection(outcome))
+                future.set_exception(outcome_to_exception(outcome))
 
         outcome = self._engine.read(ticket, place)
         if outcome is None:
             return await future
-        if isinstance(outcome, Readable):
+        if isinstance(outcome, ReadPermit):
             return outcome.index
-        raise Rejected(pack_error(outcome))
+        raise RegionRequestError(pack_error(outcome))
 
     @asynccontextmanager
-    async def viewing(
-        self, context: kvrpcpb.Context, span: Span = _ALL, *, reverse: bool = False
+    async def open_snapshot(
+        self, context: kvrpcpb.Context, span: Span = _FULL_SPAN, *, reverse: bool = False
     ) -> AsyncIterator[tuple[Region, StorageSnapshot]]:
         """Yield the region and a storage snapshot for its part of `span`, once the region is safe to read."""
         taken: list[StorageSnapshot] = []  # lets us close the view even if the caller is cancelled
@@ -224,20 +227,22 @@ class Access:
                 view.close()
 
     @asynccontextmanager
-    async def reading(
-        self, context: kvrpcpb.Context, reads: ReadSet = RAW
-    ) -> AsyncIterator[tuple[Region, LiveReading]]:
-        yield await self.read(context, lambda region: (region, LiveReading(self._engine, region)), reads)
+    async def open_live_reader(
+        self, context: kvrpcpb.Context, reads: ReadSet = RAW_READ_SET
+    ) -> AsyncIterator[tuple[Region, LiveRegionReader]]:
+        yield await self.read(context, lambda region: (region, LiveRegionReader(self._engine, region)), reads)
 
     @asynccontextmanager
-    async def frozen(
+    async def open_snapshot_reader(
         self, context: kvrpcpb.Context, reads: ReadSet, *, reverse: bool = False
-    ) -> AsyncIterator[tuple[Region, FrozenReading]]:
+    ) -> AsyncIterator[tuple[Region, SnapshotRegionReader]]:
         """Yield the region and a point-in-time reader, for reads whose timestamp does not hide concurrent commits."""
-        taken: list[FrozenReading] = []  # lets us close the reader even if the caller is cancelled
+        taken: list[SnapshotRegionReader] = []  # lets us close the reader even if the caller is cancelled
 
         def take(region: Region) -> Region:
-            taken.append(FrozenReading(self._engine.storage, region.clip(reads.start, reads.end)[1], reverse=reverse))
+            taken.append(
+                SnapshotRegionReader(self._engine.storage, region.clip(reads.start, reads.end)[1], reverse=reverse)
+            )
             return region
 
         try:
@@ -253,26 +258,26 @@ class Access:
         context: kvrpcpb.Context,
         command: Proposal,
         on_outcome: Callable[[Outcome], None] = lambda outcome: None,
-    ) -> Written | Swapped | Transacted:
+    ) -> WriteApplied | SwapResult | TxnCommandResult:
         """Propose a command and return its outcome once it has been applied.
 
         `on_outcome` is called in apply order, even if the client has disconnected.
         """
-        future: asyncio.Future[Written | Swapped | Transacted] = self._loop.create_future()
+        future: asyncio.Future[WriteApplied | SwapResult | TxnCommandResult] = self._loop.create_future()
 
         def ticket(outcome: Outcome) -> None:
             on_outcome(outcome)
             if future.done():
                 return
-            if isinstance(outcome, _APPLIED):
+            if isinstance(outcome, _APPLIED_OUTCOMES):
                 future.set_result(outcome)
             else:
-                future.set_exception(rejection(outcome))
+                future.set_exception(outcome_to_exception(outcome))
 
         error = self.submit(context, command, ticket)
         if error is not None:
-            self._metrics.write.failed(error)
-            raise Rejected(pack_error(error))
+            self._metrics.write.record_failure(error)
+            raise RegionRequestError(pack_error(error))
         return await future
 
     def submit(
@@ -283,18 +288,18 @@ class Access:
         If this returns a region error, the command was neither proposed nor counted in the metrics.
         """
         if (busy := self.busy()) is not None:
-            return self._engine.store.requests.refusal(context_of(context)) or busy
-        measured = partial(self._measure, environment.monotonic(), requests, ticket)
-        return self._engine.write(measured, context_of(context), command)
+            return self._engine.store.requests.context_error(unpack_context(context)) or busy
+        measured = partial(self._record_write_outcome, environment.monotonic(), requests, ticket)
+        return self._engine.write(measured, unpack_context(context), command)
 
-    def _measure(self, began: float, requests: int, ticket: Ticket, outcome: Outcome) -> None:
-        if isinstance(outcome, _APPLIED):
+    def _record_write_outcome(self, began: float, requests: int, ticket: Ticket, outcome: Outcome) -> None:
+        if isinstance(outcome, _APPLIED_OUTCOMES):
             self._metrics.write.done(environment.monotonic() - began, requests)
-            if (committed := self._engine.turn_began) != self._answered:
-                self._answered = committed
+            if (committed := self._engine.turn_began) != self._last_commit_time:
+                self._last_commit_time = committed
                 self._metrics.committed(committed - began)
         else:
-            self._metrics.write.failed(outcome, requests)
+            self._metrics.write.record_failure(outcome, requests)
         ticket(outcome)
 
     def leader_epoch(self, region_id: int) -> tuple[int, int] | None:
@@ -302,8 +307,8 @@ class Access:
         replica = self._engine.store.replicas.get(region_id)
         return (replica.raft.term, replica.region.epoch.version) if replica is not None and replica.is_leader else None
 
-    def check_end(self, context: kvrpcpb.Context, end: bytes) -> None:
-        """Raise `Rejected` if a range deletion would extend past the end of the region.
+    def check_range_end(self, context: kvrpcpb.Context, end: bytes) -> None:
+        """Raise `RegionRequestError` if a range deletion would extend past the end of the region.
 
         Requests with a stale epoch pass this check, so that the engine can reject them with the current region.
         """
@@ -311,20 +316,20 @@ class Access:
         if replica is None or replica.region.epoch.version != epoch.version or not replica.region.end:
             return
         if not end or end > replica.region.end:
-            raise Rejected(pack_error(KeyNotInRegion(end, replica.region)))
+            raise RegionRequestError(pack_error(KeyNotInRegion(end, replica.region)))
 
-    def check(self, context: kvrpcpb.Context) -> None:
-        """Raise `Rejected` if a request with this context would currently get a region error."""
-        error = self._engine.store.requests.refusal(context_of(context))
+    def check_context(self, context: kvrpcpb.Context) -> None:
+        """Raise `RegionRequestError` if a request with this context would currently get a region error."""
+        error = self._engine.store.requests.context_error(unpack_context(context))
         if error is not None:
-            raise Rejected(pack_error(error))
+            raise RegionRequestError(pack_error(error))
 
 
-async def _leaders_only(context: kvrpcpb.Context, reads: ReadSet) -> int:
+async def _reject_follower_read(context: kvrpcpb.Context, reads: ReadSet) -> int:
     """Reject a follower read. This is the default when no `FollowerReads` is configured."""
-    raise Rejected(pack_error(NotLeader(context.region_id)))
+    raise RegionRequestError(pack_error(NotLeader(context.region_id)))
 
 
-def rejection(outcome: Outcome) -> Rejected:
-    assert not isinstance(outcome, Written | Swapped | Transacted | Readable)
-    return Rejected(pack_error(outcome))
+def outcome_to_exception(outcome: Outcome) -> RegionRequestError:
+    assert not isinstance(outcome, WriteApplied | SwapResult | TxnCommandResult | ReadPermit)
+    return RegionRequestError(pack_error(outcome))

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from enum import Enum
 from typing import Any
 
-from drillyard.emulator.store.mvcc import plain_of
+from drillyard.emulator.store.mvcc import decode_user_key
 from drillyard.wire import keys as key_codec
 from drillyard.wire import kvrpcpb
 
@@ -55,16 +55,16 @@ class ApiVersion(Enum):
 
     # ---- RawKV keys ----
 
-    def place(self, key: bytes) -> bytes:
+    def encode_raw_key(self, key: bytes) -> bytes:
         """Convert a user key to the form in which it is stored and compared with region boundaries."""
         return key_codec.encode(key) if self is _V2 else key
 
-    def key_at(self, place: bytes) -> bytes:
-        return plain_of(place) if self is _V2 else place
+    def decode_raw_key(self, place: bytes) -> bytes:
+        return decode_user_key(place) if self is _V2 else place
 
-    def bound(self, key: bytes) -> bytes:
+    def encode_range_bound(self, key: bytes) -> bytes:
         """Encode a range bound. An empty key means unbounded and stays empty."""
-        return self.place(key) if key else b""
+        return self.encode_raw_key(key) if key else b""
 
     # ---- checks; each raises `VersionMismatch` ----
 
@@ -73,64 +73,64 @@ class ApiVersion(Enum):
     ) -> None:
         if not context.api_version and self is not ApiVersion.V2:  # fast path
             return
-        asked = _asked(context)
+        asked = _requested_version(context)
         if self is not ApiVersion.V2 and asked is ApiVersion.V1:
             return
         if self is not ApiVersion.V2 or asked is not ApiVersion.V2:
-            raise _not_matched(command, self, asked)
+            raise _version_mismatch_error(command, self, asked)
         self._check_keys(command, RAW, keys, ranges)
 
     def check_transaction(self, request: Any) -> None:
         if not request.context.api_version and self is ApiVersion.V1:  # fast path
             return
-        asked = _asked(request.context)
+        asked = _requested_version(request.context)
         if self is ApiVersion.V1 and asked is ApiVersion.V1:
             return
         command = COMMANDS.get(type(request))
         if command is None:
             return
         if self is not ApiVersion.V2 or asked is ApiVersion.V1_TTL:
-            raise _not_matched(command, self, asked)
+            raise _version_mismatch_error(command, self, asked)
         mode = TXN if asked is ApiVersion.V2 else TIDB
-        self._check_keys(command, mode, map(key_codec.encode, _keys_of(request)), _ranges_of(request))
+        self._check_keys(command, mode, map(key_codec.encode, _request_keys(request)), _request_ranges(request))
 
     def _check_keys(self, command: str, mode: bytes, keys: Iterable[bytes], ranges: Iterable[KeyRange]) -> None:
         about = f"Key mode mismatched with the request mode, cmd: {command}, storage: V2"
         for key in keys:
-            if key[:1] not in _letters(mode):
+            if key[:1] not in _key_prefixes(mode):
                 named = key.hex().upper()
                 shown = f'InvalidKeyMode {{ cmd: {command}, storage_api_version: V2, key: "{named}" }}'
                 raise VersionMismatch(f"{about}, key: {named}", shown)
         for start, end in ranges:
             is_one_mode = start[:1] == end[:1] or (len(end) == 1 and end[0] == start[0] + 1) if start and end else False
-            if not is_one_mode or start[:1] not in _letters(mode):
-                named = f'(Some("{start.hex().upper()}"), {_shown_end(end)})'
+            if not is_one_mode or start[:1] not in _key_prefixes(mode):
+                named = f'(Some("{start.hex().upper()}"), {_format_range_end(end)})'
                 shown = f"InvalidKeyRangeMode {{ cmd: {command}, storage_api_version: V2, range: {named} }}"
                 raise VersionMismatch(f"{about}, range: {named}", shown)
 
 
-def version_of(number: int, *, has_ttl: bool) -> ApiVersion:
+def resolve_api_version(number: int, *, has_ttl: bool) -> ApiVersion:
     if number == 2:
         return ApiVersion.V2
     return ApiVersion.V1_TTL if has_ttl else ApiVersion.V1
 
 
-def _letters(mode: bytes) -> set[bytes]:
+def _key_prefixes(mode: bytes) -> set[bytes]:
     return {bytes([letter]) for letter in mode}
 
 
-def _shown_end(end: bytes) -> str:
+def _format_range_end(end: bytes) -> str:
     return f'Some("{end.hex().upper()}")' if end else "None"
 
 
-def _asked(context: kvrpcpb.Context) -> ApiVersion:
+def _requested_version(context: kvrpcpb.Context) -> ApiVersion:
     """Return the request's API version. Unknown values are treated as V1."""
     if context.api_version == kvrpcpb.APIVersion.V2:
         return ApiVersion.V2
     return ApiVersion.V1_TTL if context.api_version == kvrpcpb.APIVersion.V1TTL else ApiVersion.V1
 
 
-def _not_matched(command: str, ours: ApiVersion, asked: ApiVersion) -> VersionMismatch:
+def _version_mismatch_error(command: str, ours: ApiVersion, asked: ApiVersion) -> VersionMismatch:
     return VersionMismatch(
         "Api version in request does not match with TiKV storage, "
         f"cmd: {command}, storage: {ours.value}, request: {asked.value}",
@@ -138,7 +138,7 @@ def _not_matched(command: str, ours: ApiVersion, asked: ApiVersion) -> VersionMi
     )
 
 
-def _keys_of(request: Any) -> list[bytes]:
+def _request_keys(request: Any) -> list[bytes]:
     if isinstance(request, kvrpcpb.GetRequest):
         return [request.key]
     if isinstance(request, kvrpcpb.BatchGetRequest):
@@ -148,7 +148,7 @@ def _keys_of(request: Any) -> list[bytes]:
     return []
 
 
-def _ranges_of(request: Any) -> list[KeyRange]:
+def _request_ranges(request: Any) -> list[KeyRange]:
     """Return the request's key ranges, encoded.
 
     TiKV also checks the encoded form, so both bounds of a transactional range must have the same prefix byte.

@@ -39,9 +39,9 @@ class CommandMetrics:
         )
         self._commands = metrics.counter("tikv_storage_command_total", "Storage commands executed.", ("type",))
         self._counted: list[tuple[Counter, Histogram]] = []
-        metrics.before_render(self._count)
+        metrics.before_render(self._update_command_counts)
 
-    def of(self, message: str) -> tuple[Histogram, Counter]:
+    def for_message(self, message: str) -> tuple[Histogram, Counter]:
         """Return the duration histogram and the failure counter for a message type."""
         duration = self._durations.labels(message, "normal")
         command = COMMANDS.get(message, message if message.startswith("raw_") else "")
@@ -49,6 +49,6 @@ class CommandMetrics:
             self._counted.append((self._commands.labels(command), duration))
         return duration, self._failures.labels(message)
 
-    def _count(self) -> None:
+    def _update_command_counts(self) -> None:
         for command, duration in self._counted:
             command.value = duration.count

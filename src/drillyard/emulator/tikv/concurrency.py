@@ -11,19 +11,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 
-from drillyard.emulator.store.concurrency import Concurrency, InFlight
+from drillyard.emulator.store.concurrency import ConcurrencyState, InFlightPrewrite
 from drillyard.emulator.store.mvcc import MAX_TS
-from drillyard.emulator.tikv.access import Access, Rejected
+from drillyard.emulator.tikv.access import RegionAccess, RegionRequestError
 from drillyard.wire import errorpb, kvrpcpb
 
-SYNC_S = 1.0  # timeout for getting a timestamp from PD; clients then retry
+MAX_TS_SYNC_TIMEOUT_S = 1.0  # timeout for getting a timestamp from PD; clients then retry
 
 LatestTimestamp = Callable[[], Awaitable[int]]  # fetches a timestamp from PD
 
 
 class ConcurrencyManager:
-    def __init__(self, access: Access, latest_ts: LatestTimestamp) -> None:
-        self.state = Concurrency()
+    def __init__(self, access: RegionAccess, latest_ts: LatestTimestamp) -> None:
+        self.state = ConcurrencyState()
         self._access = access
         self._latest_ts = latest_ts
 
@@ -35,33 +35,33 @@ class ConcurrencyManager:
         if at == MAX_TS:  # a read of the latest version may miss unacknowledged writes
             return
         for key in keys:
-            while (prewrite := self.state.blocking_key(key, at)) is not None:
-                await self._end_of(prewrite)
+            while (prewrite := self.state.prewrite_blocking_key(key, at)) is not None:
+                await self._wait_for_prewrite(prewrite)
 
     async def before_scan(self, start: bytes, end: bytes, at: int) -> None:
         """Register a range read and wait for conflicting in-flight prewrites. An empty `end` means unbounded."""
         self.state.on_read(at)
         if at == MAX_TS:  # every new prewrite would conflict, so the wait might never end
             return
-        while (prewrite := self.state.blocking_range(start, end, at)) is not None:
-            await self._end_of(prewrite)
+        while (prewrite := self.state.prewrite_blocking_range(start, end, at)) is not None:
+            await self._wait_for_prewrite(prewrite)
 
-    async def _end_of(self, prewrite: InFlight) -> None:
+    async def _wait_for_prewrite(self, prewrite: InFlightPrewrite) -> None:
         ended = asyncio.Event()
-        self.state.when_over(prewrite, ended.set)
+        self.state.add_done_callback(prewrite, ended.set)
         await ended.wait()
 
     # ---- prewrites ----
 
-    async def synchronize(self, context: kvrpcpb.Context) -> None:
+    async def sync_max_ts(self, context: kvrpcpb.Context) -> None:
         """Wait until this leader's max timestamp is later than every read served by previous leaders."""
         leader_epoch = self._access.leader_epoch(context.region_id)
         if leader_epoch is None or self.state.is_synced(context.region_id, leader_epoch):
             return  # on a non-leader, the prewrite is rejected later anyway
         try:
-            async with asyncio.timeout(SYNC_S):
+            async with asyncio.timeout(MAX_TS_SYNC_TIMEOUT_S):
                 self.state.sync(context.region_id, leader_epoch, await self._latest_ts())
         except TimeoutError:
             missing = errorpb.MaxTimestampNotSynced()
             text = f"max timestamp of region {context.region_id} is not synchronized with PD"
-            raise Rejected(errorpb.Error(message=text, max_timestamp_not_synced=missing)) from None
+            raise RegionRequestError(errorpb.Error(message=text, max_timestamp_not_synced=missing)) from None

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from math import inf
 from typing import Any
 
-_POSITIVE = (
+_POSITIVE_KEYS = (
     "raftstore.local-read-batch-size",
     "raftstore.apply-pool-size",
     "raftstore.store-pool-size",
@@ -19,7 +19,7 @@ _POSITIVE = (
     "gc.batch-keys",
     "gc.num-threads",
 )
-_SHARES = (
+_RATIO_KEYS = (
     "split.split-balance-score",
     "split.split-contained-score",
     "split.grpc-thread-cpu-overload-threshold-ratio",
@@ -27,8 +27,8 @@ _SHARES = (
     "split.region-cpu-overload-threshold-ratio",
 )
 _RANGES: dict[str, tuple[float, float]] = {
-    **dict.fromkeys(_POSITIVE, (1, inf)),
-    **dict.fromkeys(_SHARES, (0, 1)),
+    **dict.fromkeys(_POSITIVE_KEYS, (1, inf)),
+    **dict.fromkeys(_RATIO_KEYS, (0, 1)),
     "raftstore.raft-max-inflight-msgs": (1, 16_384),
     "raftstore.raft-max-size-per-msg": (1, 3 << 30),
     "raftstore.raft-entry-max-size": (1, 3 << 30),
@@ -40,7 +40,7 @@ _RANGES: dict[str, tuple[float, float]] = {
     "raftstore.slow-trend-network-io-factor": (0, inf),
 }
 # Pairs of settings that must stay in order: (lower key, higher key, minimum difference).
-_ORDERS = (
+_ORDERED_PAIRS = (
     ("raftstore.peer-stale-state-check-interval", "raftstore.abnormal-leader-missing-duration", 0),
     ("raftstore.abnormal-leader-missing-duration", "raftstore.max-leader-missing-duration", 0),
     ("raftstore.merge-max-log-gap", "raftstore.raft-log-gc-count-limit", 1),
@@ -73,6 +73,6 @@ def check_limits(values: Mapping[str, Any], changed: Collection[str]) -> None:
         for ending, choices in _CHOICES.items():
             if name.endswith(ending) and values[name] not in choices:
                 raise ValueError(f"{name} must be one of {', '.join(choices)}")
-    for lower, higher, distance in _ORDERS:
+    for lower, higher, distance in _ORDERED_PAIRS:
         if (lower in changed or higher in changed) and values[lower] + distance > values[higher]:
             raise ValueError(f"{lower} must be {'below' if distance else 'at most'} {higher}")

@@ -10,15 +10,15 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from drillyard.emulator.host import flags
-from drillyard.emulator.host.config_files import Configured, load_config
+from drillyard.emulator.host.config_files import LoadedConfig, load_config
 from drillyard.emulator.host.flags import Flag, Key
 from drillyard.emulator.host.logs import LEVELS
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.split_keys import SplitLimits
-from drillyard.emulator.tikv.api_version import ApiVersion, version_of
-from drillyard.emulator.tikv.heartbeats import Periods
+from drillyard.emulator.tikv.api_version import ApiVersion, resolve_api_version
+from drillyard.emulator.tikv.heartbeats import HeartbeatIntervals
 from drillyard.emulator.tikv.lock_waits import WaitLimits
-from drillyard.emulator.tikv.pd import Endpoint, endpoint_of
+from drillyard.emulator.tikv.pd import Endpoint, parse_endpoint
 from drillyard.wire.tls import TlsFiles
 
 Address = tuple[str, int]
@@ -28,15 +28,15 @@ DEFAULT_ADDRESS = "127.0.0.1:20160"
 DEFAULT_PD = "127.0.0.1:2379"
 
 
-def _addresses(value: Any) -> tuple[Endpoint, ...]:
-    return tuple(endpoint_of(part) for part in str(value).split(",") if part)
+def _parse_endpoints(value: Any) -> tuple[Endpoint, ...]:
+    return tuple(parse_endpoint(part) for part in str(value).split(",") if part)
 
 
-def _optional_address(value: Any) -> Address | None:
-    return flags.address(value) if value != "" else None
+def _parse_optional_address(value: Any) -> Address | None:
+    return flags.parse_address(value) if value != "" else None
 
 
-def _labels(value: Any) -> dict[str, str]:
+def _parse_labels(value: Any) -> dict[str, str]:
     if isinstance(value, dict):
         return {str(key): str(label) for key, label in value.items()}
     pairs = [part.partition("=") for part in str(value).split(",") if part]
@@ -46,95 +46,97 @@ def _labels(value: Any) -> dict[str, str]:
 
 
 FLAGS = (
-    Flag("addr", None, flags.address, "listen on this address", short="A"),
-    Flag("advertise-addr", None, flags.address, "the address that clients and other members use"),
-    Flag("status-addr", None, flags.address, "listen for HTTP on this address"),
-    Flag("advertise-status-addr", None, flags.address, "the HTTP address that other programs use"),
-    Flag("data-dir", None, flags.text, "the data directory", short="s", aliases=("store",)),
-    Flag("capacity", None, flags.size, "the store's capacity"),
-    Flag("pd-endpoints", None, _addresses, "comma-separated PD addresses", aliases=("pd", "pd-endpoint"), adds=True),
-    Flag("labels", None, _labels, "store labels, as comma-separated key=value", aliases=("label",), adds=True),
-    Flag("config", None, flags.text, "path to a TOML configuration file", short="C"),
+    Flag("addr", None, flags.parse_address, "listen on this address", short="A"),
+    Flag("advertise-addr", None, flags.parse_address, "the address that clients and other members use"),
+    Flag("status-addr", None, flags.parse_address, "listen for HTTP on this address"),
+    Flag("advertise-status-addr", None, flags.parse_address, "the HTTP address that other programs use"),
+    Flag("data-dir", None, flags.parse_string, "the data directory", short="s", aliases=("store",)),
+    Flag("capacity", None, flags.parse_size, "the store's capacity"),
+    Flag(
+        "pd-endpoints", None, _parse_endpoints, "comma-separated PD addresses", aliases=("pd", "pd-endpoint"), adds=True
+    ),
+    Flag("labels", None, _parse_labels, "store labels, as comma-separated key=value", aliases=("label",), adds=True),
+    Flag("config", None, flags.parse_string, "path to a TOML configuration file", short="C"),
     Flag("config-check", False, None, "check the configuration and exit"),
     Flag("print-sample-config", False, None, "print the settings that have an effect, and exit"),
-    Flag("metrics-addr", None, flags.text, "accepted but ignored, as in TiKV"),
-    Flag("log-file", None, flags.text, "log to this file instead of stderr", short="f"),
+    Flag("metrics-addr", None, flags.parse_string, "accepted but ignored, as in TiKV"),
+    Flag("log-file", None, flags.parse_string, "log to this file instead of stderr", short="f"),
     Flag("log-level", None, flags.one_of(*LEVELS), "the minimum level to log", short="L", aliases=("log",)),
     Flag("version", False, None, "print the version", short="V"),
     Flag("help", False, None, "print this help", short="h"),
 )
 
 
-def _api_version(value: Any) -> int:
-    number = flags.integer(value)
+def _parse_api_version(value: Any) -> int:
+    number = flags.parse_int(value)
     if number not in (1, 2):
         raise ValueError("storage.api_version can only be set to 1 or 2")
     return number
 
 
-_POSITIVE_COUNT = flags.positive(flags.integer)
-_POSITIVE_SPAN = flags.positive(flags.duration)
+_POSITIVE_COUNT = flags.positive(flags.parse_int)
+_POSITIVE_DURATION = flags.positive(flags.parse_duration)
 
 KEYS = (
-    Key("server.addr", None, _optional_address),
-    Key("server.advertise-addr", None, _optional_address),
-    Key("server.status-addr", None, _optional_address),
-    Key("server.advertise-status-addr", None, _optional_address),
-    Key("server.labels", None, _labels),
-    Key("pd.endpoints", None, lambda value: _addresses(",".join(value) if isinstance(value, list) else value)),
+    Key("server.addr", None, _parse_optional_address),
+    Key("server.advertise-addr", None, _parse_optional_address),
+    Key("server.status-addr", None, _parse_optional_address),
+    Key("server.advertise-status-addr", None, _parse_optional_address),
+    Key("server.labels", None, _parse_labels),
+    Key("pd.endpoints", None, lambda value: _parse_endpoints(",".join(value) if isinstance(value, list) else value)),
     Key("log.level", None, flags.one_of(*LEVELS)),
-    Key("log.file.filename", None, flags.text),
-    Key("storage.data-dir", None, flags.text),
-    Key("security.ca-path", "", flags.text),
-    Key("security.cert-path", "", flags.text),
-    Key("security.key-path", "", flags.text),
-    Key("storage.api-version", 1, _api_version),
-    Key("storage.enable-ttl", False, flags.boolean),
-    Key("storage.ttl-check-poll-interval", 12 * 3600.0, _POSITIVE_SPAN),
-    Key("storage.reserve-space", 64 << 20, flags.size),
-    Key("storage.block-cache.capacity", 4 << 20, flags.size),
+    Key("log.file.filename", None, flags.parse_string),
+    Key("storage.data-dir", None, flags.parse_string),
+    Key("security.ca-path", "", flags.parse_string),
+    Key("security.cert-path", "", flags.parse_string),
+    Key("security.key-path", "", flags.parse_string),
+    Key("storage.api-version", 1, _parse_api_version),
+    Key("storage.enable-ttl", False, flags.parse_bool),
+    Key("storage.ttl-check-poll-interval", 12 * 3600.0, _POSITIVE_DURATION),
+    Key("storage.reserve-space", 64 << 20, flags.parse_size),
+    Key("storage.block-cache.capacity", 4 << 20, flags.parse_size),
     Key("storage.flow-control.l0-files-threshold", 20, _POSITIVE_COUNT),
-    Key("rocksdb.rate-bytes-per-sec", 10 << 30, flags.size),
-    Key("rocksdb.defaultcf.write-buffer-size", 128 << 20, flags.positive(flags.size)),
-    Key("quota.foreground-write-bandwidth", 0, flags.size),
-    Key("quota.max-delay-duration", 0.5, flags.duration),
-    Key("pessimistic-txn.wait-for-lock-timeout", 1.0, _POSITIVE_SPAN),
-    Key("pessimistic-txn.wake-up-delay-duration", 0.02, flags.duration),
-    Key("pessimistic-txn.pipelined", True, flags.boolean),
-    Key("pessimistic-txn.in-memory", True, flags.boolean),
-    Key("raftstore.capacity", 0, flags.size),
-    Key("raftstore.raft-base-tick-interval", 1.0, _POSITIVE_SPAN),
+    Key("rocksdb.rate-bytes-per-sec", 10 << 30, flags.parse_size),
+    Key("rocksdb.defaultcf.write-buffer-size", 128 << 20, flags.positive(flags.parse_size)),
+    Key("quota.foreground-write-bandwidth", 0, flags.parse_size),
+    Key("quota.max-delay-duration", 0.5, flags.parse_duration),
+    Key("pessimistic-txn.wait-for-lock-timeout", 1.0, _POSITIVE_DURATION),
+    Key("pessimistic-txn.wake-up-delay-duration", 0.02, flags.parse_duration),
+    Key("pessimistic-txn.pipelined", True, flags.parse_bool),
+    Key("pessimistic-txn.in-memory", True, flags.parse_bool),
+    Key("raftstore.capacity", 0, flags.parse_size),
+    Key("raftstore.raft-base-tick-interval", 1.0, _POSITIVE_DURATION),
     Key("raftstore.raft-heartbeat-ticks", 2, _POSITIVE_COUNT),
     Key("raftstore.raft-election-timeout-ticks", 10, _POSITIVE_COUNT),
-    Key("raftstore.raft-store-max-leader-lease", 9.0, flags.duration),
-    Key("raftstore.raft-entry-max-size", 8 << 20, flags.positive(flags.size)),
-    Key("raftstore.raft-log-gc-tick-interval", 3.0, _POSITIVE_SPAN),
+    Key("raftstore.raft-store-max-leader-lease", 9.0, flags.parse_duration),
+    Key("raftstore.raft-entry-max-size", 8 << 20, flags.positive(flags.parse_size)),
+    Key("raftstore.raft-log-gc-tick-interval", 3.0, _POSITIVE_DURATION),
     Key("raftstore.raft-log-gc-threshold", 50, _POSITIVE_COUNT),
     Key("raftstore.raft-log-gc-count-limit", 16384, _POSITIVE_COUNT),
-    Key("raftstore.raft-log-gc-size-limit", 16 << 20, flags.positive(flags.size)),
-    Key("raftstore.inspect-interval", 0.1, _POSITIVE_SPAN),
-    Key("raftstore.hibernate-regions", True, flags.boolean),
-    Key("raftstore.split-region-check-tick-interval", 10.0, _POSITIVE_SPAN),
-    Key("raftstore.merge-check-tick-interval", 2.0, _POSITIVE_SPAN),
+    Key("raftstore.raft-log-gc-size-limit", 16 << 20, flags.positive(flags.parse_size)),
+    Key("raftstore.inspect-interval", 0.1, _POSITIVE_DURATION),
+    Key("raftstore.hibernate-regions", True, flags.parse_bool),
+    Key("raftstore.split-region-check-tick-interval", 10.0, _POSITIVE_DURATION),
+    Key("raftstore.merge-check-tick-interval", 2.0, _POSITIVE_DURATION),
     Key("raftstore.merge-max-log-gap", 10, _POSITIVE_COUNT),
-    Key("raftstore.peer-stale-state-check-interval", 300.0, _POSITIVE_SPAN),
-    Key("raftstore.abnormal-leader-missing-duration", 600.0, _POSITIVE_SPAN),
-    Key("resolved-ts.advance-ts-interval", 20.0, _POSITIVE_SPAN),
-    Key("raftstore.max-leader-missing-duration", 7200.0, _POSITIVE_SPAN),
-    Key("coprocessor.region-split-size", 96 << 20, flags.positive(flags.size)),
-    Key("coprocessor.region-max-size", None, flags.positive(flags.size)),
+    Key("raftstore.peer-stale-state-check-interval", 300.0, _POSITIVE_DURATION),
+    Key("raftstore.abnormal-leader-missing-duration", 600.0, _POSITIVE_DURATION),
+    Key("resolved-ts.advance-ts-interval", 20.0, _POSITIVE_DURATION),
+    Key("raftstore.max-leader-missing-duration", 7200.0, _POSITIVE_DURATION),
+    Key("coprocessor.region-split-size", 96 << 20, flags.positive(flags.parse_size)),
+    Key("coprocessor.region-max-size", None, flags.positive(flags.parse_size)),
     Key("coprocessor.region-split-keys", 960_000, _POSITIVE_COUNT),
     Key("coprocessor.region-max-keys", None, _POSITIVE_COUNT),
     Key("coprocessor.batch-split-limit", 10, _POSITIVE_COUNT),
-    Key("raftstore.max-peer-down-duration", 600.0, _POSITIVE_SPAN),
-    Key("raftstore.pd-heartbeat-tick-interval", 60.0, _POSITIVE_SPAN),
-    Key("raftstore.pd-store-heartbeat-tick-interval", 10.0, _POSITIVE_SPAN),
+    Key("raftstore.max-peer-down-duration", 600.0, _POSITIVE_DURATION),
+    Key("raftstore.pd-heartbeat-tick-interval", 60.0, _POSITIVE_DURATION),
+    Key("raftstore.pd-store-heartbeat-tick-interval", 10.0, _POSITIVE_DURATION),
 )
 
 DEFAULTS = {key.name: key.default for key in KEYS}
 
 # Configuration keys that have an equivalent flag. The flag takes precedence.
-FLAG_OF_KEY = {
+FLAG_BY_KEY = {
     "server.addr": "addr",
     "server.advertise-addr": "advertise-addr",
     "server.status-addr": "status-addr",
@@ -162,7 +164,7 @@ class TikvConfig(Struct, frozen=True):
     others: Mapping[str, Any] = {}  # valid TiKV settings from the file that the emulator ignores
 
     @property
-    def without_effect(self) -> tuple[str, ...]:
+    def ignored_keys(self) -> tuple[str, ...]:
         return tuple(self.others)
 
     @property
@@ -198,7 +200,7 @@ class TikvConfig(Struct, frozen=True):
 
     @property
     def api_version(self) -> ApiVersion:
-        return version_of(self.keys["storage.api-version"], has_ttl=self.keys["storage.enable-ttl"])
+        return resolve_api_version(self.keys["storage.api-version"], has_ttl=self.keys["storage.enable-ttl"])
 
     @property
     def wait_limits(self) -> WaitLimits:
@@ -209,8 +211,8 @@ class TikvConfig(Struct, frozen=True):
         )
 
     @property
-    def periods(self) -> Periods:
-        return Periods(
+    def heartbeat_intervals(self) -> HeartbeatIntervals:
+        return HeartbeatIntervals(
             store_s=self.keys["raftstore.pd-store-heartbeat-tick-interval"],
             region_s=self.keys["raftstore.pd-heartbeat-tick-interval"],
         )
@@ -219,31 +221,31 @@ class TikvConfig(Struct, frozen=True):
 def configure(arguments: list[str]) -> TikvConfig:
     """Build the configuration from the command line and the configuration file. Raises `flags.BadFlag`."""
     given = flags.parse_flags(FLAGS, arguments)
-    file = load_config(given["config"], KEYS, KNOWN_KEYS) if given["config"] else Configured(DEFAULTS)
+    file = load_config(given["config"], KEYS, KNOWN_KEYS) if given["config"] else LoadedConfig(DEFAULTS)
     keys = dict(file.values)
-    for name, flag in FLAG_OF_KEY.items():
+    for name, flag in FLAG_BY_KEY.items():
         if given[flag] is None:
             given[flag] = keys[name]
     try:
         check_ticks(keys)
     except ValueError as error:
-        flags.refuse(str(error), "make the election timeout several times the heartbeat interval")
+        flags.raise_bad_flag(str(error), "make the election timeout several times the heartbeat interval")
     if keys["storage.api-version"] == 2 and not keys["storage.enable-ttl"]:
         reason = "storage.enable_ttl must be true in API V2 because API V2 forces to enable TTL."
-        flags.refuse(reason, "set storage.enable-ttl = true, or storage.api-version = 1")
+        flags.raise_bad_flag(reason, "set storage.enable-ttl = true, or storage.api-version = 1")
     if len({bool(keys[f"security.{name}-path"]) for name in ("ca", "cert", "key")}) > 1:
         reason = "ca, cert and private key should be all configured."
-        flags.refuse(reason, "set security.ca-path, security.cert-path and security.key-path, or none of them")
+        flags.raise_bad_flag(reason, "set security.ca-path, security.cert-path and security.key-path, or none of them")
     keys["raftstore.capacity"] = given["capacity"]
-    address = given["addr"] or flags.address(DEFAULT_ADDRESS)
+    address = given["addr"] or flags.parse_address(DEFAULT_ADDRESS)
     status = given["status-addr"]
     return TikvConfig(
         address,
-        written(given["advertise-addr"] or address),
+        format_address(given["advertise-addr"] or address),
         status,
-        written(given["advertise-status-addr"] or status) if given["advertise-status-addr"] or status else "",
+        format_address(given["advertise-status-addr"] or status) if given["advertise-status-addr"] or status else "",
         given["data-dir"] or "./",
-        given["pd-endpoints"] or _addresses(DEFAULT_PD),
+        given["pd-endpoints"] or _parse_endpoints(DEFAULT_PD),
         given["labels"] or {},
         given["log-file"] or None,
         given["log-level"] or "info",
@@ -252,7 +254,7 @@ def configure(arguments: list[str]) -> TikvConfig:
     )
 
 
-def sample() -> str:
+def sample_config() -> str:
     """Return a sample configuration file with the default of every setting that the emulator implements."""
     lines = ["# The TiKV settings that this emulated store implements. Other TiKV settings are accepted but ignored."]
     table = ""
@@ -261,12 +263,12 @@ def sample() -> str:
         if first != table:
             lines += ["", f"[{first}]"]
             table = first
-        value = _text_of(key.default)
+        value = _format_toml_value(key.default)
         lines.append(f"{name} = {value}" if value else f"# {name} =")
     return "\n".join([*lines, ""])
 
 
-def _text_of(value: Any) -> str:
+def _format_toml_value(value: Any) -> str:
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, float):
@@ -300,6 +302,6 @@ def check_ticks(keys: Mapping[str, Any]) -> None:
         raise ValueError("raftstore.raft-heartbeat-ticks is not below raftstore.raft-election-timeout-ticks")
 
 
-def written(address: Address) -> str:
+def format_address(address: Address) -> str:
     host, port = address
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

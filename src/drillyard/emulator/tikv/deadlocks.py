@@ -13,17 +13,17 @@ import contextlib
 from collections.abc import Awaitable, Callable
 
 from drillyard.emulator.host.peers import Transport
-from drillyard.emulator.store.lock_waiting import Wait, WaitCycle, WaitForGraph
+from drillyard.emulator.store.lock_waiting import WaitCycle, WaitForEdge, WaitForGraph
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.wire import drillpb
 from drillyard.wire.rpc import Channel, Handlers, RpcError, Status
 from drillyard.wire.services import DEADLOCKS
 
-ASK_S = 1.0
+DETECT_TIMEOUT_S = 1.0
 FindDetector = Callable[[], Awaitable[int]]  # queries PD for the detector's store ID; 0 if unknown
 
 
-class Deadlocks:
+class DeadlockDetector:
     def __init__(self, engine: Engine, transport: Transport, find: FindDetector) -> None:
         self._engine = engine
         self._transport = transport
@@ -35,46 +35,48 @@ class Deadlocks:
         self._loop = asyncio.get_running_loop()
 
     def handlers(self) -> Handlers:
-        return {DEADLOCKS.Detect: self._serve}
+        return {DEADLOCKS.Detect: self._handle_detect}
 
     def close(self) -> None:
         for task in self._tasks:
             task.cancel()
         self._forget_detector()
 
-    async def detect(self, wait: Wait) -> WaitCycle | None:
+    async def detect(self, wait: WaitForEdge) -> WaitCycle | None:
         """Register the wait with the detector, and return the deadlock cycle that it would create, if any."""
-        graph = self._own_graph()
+        graph = self._local_graph()
         if graph is not None:
             return graph.detect(wait, self._now_ms())
-        answer = await self._ask(drillpb.DetectRequest(cluster_id=self._engine.identity.cluster_id, wait=_pack(wait)))
-        return WaitCycle(tuple(map(_unpack, answer.circle))) if answer is not None and answer.circle else None
+        answer = await self._call_detector(
+            drillpb.DetectRequest(cluster_id=self._engine.identity.cluster_id, wait=_pack_wait(wait))
+        )
+        return WaitCycle(tuple(map(_unpack_wait, answer.circle))) if answer is not None and answer.circle else None
 
-    def leave(self, wait: Wait, asked: asyncio.Task[WaitCycle | None] | None = None) -> None:
+    def remove_wait(self, wait: WaitForEdge, asked: asyncio.Task[WaitCycle | None] | None = None) -> None:
         """Remove a finished wait from the detector's graph, without blocking the caller.
 
         If a detection request for this wait is in flight (`asked`), the removal is sent after it completes. Otherwise
         that request could add the wait back.
         """
-        graph = self._own_graph()
+        graph = self._local_graph()
         if graph is not None and (asked is None or asked.done()):
-            graph.leave(wait)
+            graph.remove(wait)
             return
-        task = self._loop.create_task(self._report_end(wait, asked))
+        task = self._loop.create_task(self._report_wait_ended(wait, asked))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _report_end(self, wait: Wait, asked: asyncio.Task[WaitCycle | None] | None) -> None:
+    async def _report_wait_ended(self, wait: WaitForEdge, asked: asyncio.Task[WaitCycle | None] | None) -> None:
         if asked is not None:
             await asyncio.wait((asked,))
-        graph = self._own_graph()
+        graph = self._local_graph()
         if graph is not None:
-            graph.leave(wait)
+            graph.remove(wait)
         else:
             cluster_id = self._engine.identity.cluster_id
-            await self._ask(drillpb.DetectRequest(cluster_id=cluster_id, wait=_pack(wait), ends=True))
+            await self._call_detector(drillpb.DetectRequest(cluster_id=cluster_id, wait=_pack_wait(wait), ends=True))
 
-    def _own_graph(self) -> WaitForGraph | None:
+    def _local_graph(self) -> WaitForGraph | None:
         """Return the wait-for graph, or None if this store is not the detector. Each term gets a new graph."""
         for replica in self._engine.store.replicas.values():
             if replica.is_leader and replica.region.is_initialized and not replica.region.start:
@@ -87,14 +89,14 @@ class Deadlocks:
     def _now_ms(self) -> int:
         return int(self._loop.time() * 1000)
 
-    async def _ask(self, request: drillpb.DetectRequest) -> drillpb.DetectResponse | None:
+    async def _call_detector(self, request: drillpb.DetectRequest) -> drillpb.DetectResponse | None:
         with contextlib.suppress(RpcError, TimeoutError):
-            async with asyncio.timeout(ASK_S):
+            async with asyncio.timeout(DETECT_TIMEOUT_S):
                 for _ in range(2):  # retry once, because the cached detector may be stale
-                    channel = await self._channel()
+                    channel = await self._connect_to_detector()
                     if channel is None:
                         return None
-                    answer = await channel.unary(DEADLOCKS.Detect, request, timeout_s=ASK_S)
+                    answer = await channel.unary(DEADLOCKS.Detect, request, timeout_s=DETECT_TIMEOUT_S)
                     if answer.is_detector:
                         return answer
                     self._forget_detector()
@@ -102,7 +104,7 @@ class Deadlocks:
         self._forget_detector()
         return None
 
-    async def _channel(self) -> Channel | None:
+    async def _connect_to_detector(self) -> Channel | None:
         if self._detector is None:
             store_id = await self._find()
             if store_id in (0, self._engine.identity.store_id):
@@ -119,25 +121,25 @@ class Deadlocks:
             self._detector[1].close()
             self._detector = None
 
-    async def _serve(self, request: drillpb.DetectRequest) -> drillpb.DetectResponse:
+    async def _handle_detect(self, request: drillpb.DetectRequest) -> drillpb.DetectResponse:
         if request.cluster_id != self._engine.identity.cluster_id:
             raise RpcError(Status.FAILED_PRECONDITION, "this store belongs to another cluster")
-        graph = self._own_graph()
+        graph = self._local_graph()
         if graph is None:
             return drillpb.DetectResponse()
-        wait = _unpack(request.wait)
+        wait = _unpack_wait(request.wait)
         if request.ends:
-            graph.leave(wait)
+            graph.remove(wait)
             return drillpb.DetectResponse(is_detector=True)
         now_ms = self._now_ms()
-        graph.forget(now_ms)
+        graph.remove_expired(now_ms)
         circle = graph.detect(wait, now_ms)
-        return drillpb.DetectResponse(circle=map(_pack, circle.waits) if circle else (), is_detector=True)
+        return drillpb.DetectResponse(circle=map(_pack_wait, circle.waits) if circle else (), is_detector=True)
 
 
-def _pack(wait: Wait) -> drillpb.WaitFor:
+def _pack_wait(wait: WaitForEdge) -> drillpb.WaitFor:
     return drillpb.WaitFor(txn=wait.txn, holder=wait.holder, key=wait.key, tag=wait.tag)
 
 
-def _unpack(packed: drillpb.WaitFor) -> Wait:
-    return Wait(packed.txn, packed.holder, packed.key, packed.tag)
+def _unpack_wait(packed: drillpb.WaitFor) -> WaitForEdge:
+    return WaitForEdge(packed.txn, packed.holder, packed.key, packed.tag)

@@ -27,12 +27,12 @@ class DiskHealth:
     def slow_score(self) -> int:
         return int(self._score.value)
 
-    async def watch_forever(self) -> None:
+    async def watch_usage_forever(self) -> None:
         while True:
             self._check_usage()
             await asyncio.sleep(1)
 
-    async def score_forever(self, inspect_interval_s: Callable[[], float]) -> None:
+    async def update_slow_score_forever(self, inspect_interval_s: Callable[[], float]) -> None:
         while True:
             self._score.interval_s = inspect_interval_s()
             await asyncio.sleep(self._score.round_s)

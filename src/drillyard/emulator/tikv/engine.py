@@ -23,35 +23,43 @@ from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.peers import Transport
 from drillyard.emulator.host.raft_codec import pack_message
 from drillyard.emulator.host.storage import Batch, Storage, StorageFailed, StorageSnapshot
-from drillyard.emulator.raft.types import ProtocolBroken, Restored
-from drillyard.emulator.store.commands import Proposal, needs_space
+from drillyard.emulator.raft.types import RaftInvariantError, RestoredRaftState
+from drillyard.emulator.store.commands import Proposal, needs_disk_space
 from drillyard.emulator.store.errors import DiskFull, RegionError
-from drillyard.emulator.store.execution import Execution, begin_region
-from drillyard.emulator.store.messages import Context, Envelope, Merging, NewReplica, Outcome, Readable, RegionReady
-from drillyard.emulator.store.new_regions import FIRST_STATE
-from drillyard.emulator.store.region import Region, configuration_of
+from drillyard.emulator.store.execution import ReadyExecutor, write_initial_region_state
+from drillyard.emulator.store.messages import (
+    Context,
+    Envelope,
+    NewReplica,
+    Outcome,
+    PendingMerge,
+    ReadPermit,
+    RegionReady,
+)
+from drillyard.emulator.store.new_regions import INITIAL_HARD_STATE
+from drillyard.emulator.store.region import Region, raft_configuration
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.steps import PeerValidity, RegionStep
 from drillyard.emulator.store.store import RestoredReplica, Store, StoreMessage, StoreReady
 from drillyard.emulator.tikv.raft_lines import RegionElectionLog
 from drillyard.emulator.tikv.records import (
-    ARRIVING_PREFIX,
-    FOUNDED_KEY,
+    BOOTSTRAP_REGION_KEY,
+    INCOMING_SNAPSHOT_PREFIX,
     INSTALLING,
     NORMAL,
     REPLICA_PREFIX,
     TOMBSTONE,
     applied_key,
-    arriving_range,
-    merging_in,
+    incoming_snapshot_range,
+    merge_state_from_record,
     pack_region,
     pack_replica,
-    region_in,
+    region_from_record,
     replica_key,
     unpack_envelope,
     unpack_region,
 )
-from drillyard.emulator.tikv.snapshots import Snapshots, move_into_place, parts_of
+from drillyard.emulator.tikv.snapshots import RegionSnapshotReceiver, generate_snapshot_parts, install_staged_snapshot
 from drillyard.emulator.tikv.storage_batch import StorageBatch
 from drillyard.system import environment
 from drillyard.wire import drillpb, metapb
@@ -59,12 +67,12 @@ from drillyard.wire.rpc import RpcError, Status
 
 Ticket = Callable[[Outcome], None]
 
-TURN_S = 0.004
-SNAPSHOTS_IN_LINE = 16  # limit on outgoing snapshots, because each one prevents storage files from being deleted
-RECORDS_AT_ONCE = 64  # replica records per scan at start-up
-KEPT_REFUSALS = 64
-NO_ROOM_EVERY_S = 20.0  # minimum interval between warnings about snapshots rejected for lack of space
-APPEND_FLOOR_BYTES = 16 << 20  # a follower with less free space drops appends, to avoid a storage failure
+MAX_TURN_S = 0.004
+MAX_OUTGOING_SNAPSHOTS = 16  # limit on outgoing snapshots, because each one prevents storage files from being deleted
+REPLICA_SCAN_BATCH_SIZE = 64  # replica records per scan at start-up
+MAX_REMEMBERED_SNAPSHOT_ERRORS = 64
+DISK_FULL_LOG_INTERVAL_S = 20.0  # minimum interval between warnings about snapshots rejected for lack of space
+MIN_FREE_BYTES_FOR_APPEND = 16 << 20  # a follower with less free space drops appends, to avoid a storage failure
 
 
 class StoreIds(Struct, frozen=True):
@@ -95,11 +103,11 @@ class Engine:
         self._is_stopped = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._installing: dict[int, asyncio.Task[None]] = {}
-        self._sending = 0
-        self._no_room_logged_at = -NO_ROOM_EVERY_S
-        self._refused: dict[int, str] = {}  # peer ID -> last snapshot send error, oldest first
+        self._outgoing_snapshots = 0
+        self._no_room_logged_at = -DISK_FULL_LOG_INTERVAL_S
+        self._snapshot_errors: dict[int, str] = {}  # peer ID -> last snapshot send error, oldest first
         self._loop = asyncio.get_running_loop()
-        self._snapshots = Snapshots(storage)
+        self._snapshots = RegionSnapshotReceiver(storage)
         self.store: Store
 
     # ---- start-up ----
@@ -107,42 +115,42 @@ class Engine:
     async def load(self, random_below: Callable[[int], int], read_s: float = 0.0) -> None:
         """Restore all replicas from disk. `read_s` is an artificial delay for loading each region's log."""
         tombstones: dict[int, int] = {}
-        living: list[tuple[Region, int, Merging | None]] = []
+        living: list[tuple[Region, int, PendingMerge | None]] = []
         async for record in self._replica_records():
-            region = region_in(record)
+            region = region_from_record(record)
             if record.state == TOMBSTONE:
                 tombstones[region.id] = record.peer_id
                 continue
             if record.state == INSTALLING:
-                await self._install(region, record.peer_id)
-            living.append((region, record.peer_id, merging_in(record)))
+                await self._install_snapshot(region, record.peer_id)
+            living.append((region, record.peer_id, merge_state_from_record(record)))
         leftover = Batch()
-        leftover.delete_range(ARRIVING_PREFIX, _after(ARRIVING_PREFIX))
+        leftover.delete_range(INCOMING_SNAPSHOT_PREFIX, _prefix_end(INCOMING_SNAPSHOT_PREFIX))
         self.storage.write(leftover)
         # The event loop's clock is unsuitable: it does not advance within an iteration, even if the process is
         # paused.
         self.store = Store(self.identity.store_id, self._settings, random_below, tombstones, environment.monotonic)
         self.store.on_election = RegionElectionLog(self._log).write
-        self._execution = Execution(self.store, self._batch, self)
+        self._execution = ReadyExecutor(self.store, self._batch, self)
         for region, peer_id, merging in living:
             await asyncio.sleep(read_s)
             self._log.info("create peer", region_id=region.id, peer_id=peer_id)
             loaded = self._batch.raft_log(region.id).load()
-            restored = Restored(
-                configuration_of(region),
+            restored = RestoredRaftState(
+                raft_configuration(region),
                 loaded.hard_state,
                 loaded.snapshot_index,
                 loaded.snapshot_term,
                 loaded.entries,
-                self._applied(region.id),
+                self._load_applied_index(region.id),
             )
             self.store.restore(RestoredReplica(region, peer_id, restored, merging))
         self.wake()
 
     async def _replica_records(self) -> AsyncIterator[drillpb.ReplicaRecord]:
         """Yield the stored record of every replica, letting other tasks run between batches."""
-        cursor, end = REPLICA_PREFIX, _after(REPLICA_PREFIX)
-        while found := self.storage.scan(cursor, end, RECORDS_AT_ONCE):
+        cursor, end = REPLICA_PREFIX, _prefix_end(REPLICA_PREFIX)
+        while found := self.storage.scan(cursor, end, REPLICA_SCAN_BATCH_SIZE):
             for _, packed in found:
                 yield drillpb.ReplicaRecord.FromString(packed)
             cursor = found[-1][0] + b"\0"
@@ -152,28 +160,28 @@ class Engine:
         """Persist the cluster's first region. This must happen before the bootstrap request is sent to PD."""
         mine = region.peer_on(self.identity.store_id)
         assert mine is not None
-        begin_region(self._batch, NewReplica(region, mine.id, FIRST_STATE))
-        self._batch.batch.put(FOUNDED_KEY, pack_region(region).SerializeToString())
+        write_initial_region_state(self._batch, NewReplica(region, mine.id, INITIAL_HARD_STATE))
+        self._batch.batch.put(BOOTSTRAP_REGION_KEY, pack_region(region).SerializeToString())
         self._batch.end_batch()
-        await self.storage.durable()
+        await self.storage.wait_durable()
 
     def unconfirmed_first_region(self) -> Region | None:
         """Return the persisted first region if PD has not yet accepted or rejected it."""
-        packed = self.storage.get(FOUNDED_KEY)
+        packed = self.storage.get(BOOTSTRAP_REGION_KEY)
         return unpack_region(metapb.Region.FromString(packed)) if packed is not None else None
 
-    async def settle_first_region(self, region: Region, taken: bool) -> None:
+    async def finish_bootstrap(self, region: Region, taken: bool) -> None:
         """Finish bootstrapping: keep the first region if PD accepted it (`taken`), and delete it otherwise.
 
         Deleting the region is safe because it has never served requests.
         """
-        self._batch.batch.delete(FOUNDED_KEY)
+        self._batch.batch.delete(BOOTSTRAP_REGION_KEY)
         if not taken:
-            self._batch.forget(region.id)
+            self._batch.delete_region_records(region.id)
         self._batch.end_batch()
-        await self.storage.durable()
+        await self.storage.wait_durable()
 
-    def _applied(self, region_id: int) -> int:
+    def _load_applied_index(self, region_id: int) -> int:
         packed = self.storage.get(applied_key(region_id))
         return drillpb.AppliedRecord.FromString(packed).index if packed is not None else 0
 
@@ -181,22 +189,22 @@ class Engine:
 
     def write(self, ticket: Ticket, context: Context, command: Proposal) -> RegionError | None:
         """Propose a write. Return a region error if it is rejected, or None if `ticket` will be called later."""
-        if self.storage.is_almost_full() and (self.storage.is_full() or needs_space(command)):
+        if self.storage.is_almost_full() and (self.storage.is_full() or needs_disk_space(command)):
             full = DiskFull(self.identity.store_id, f"{self.storage.available >> 20} MiB are left on the disk")
-            return self.store.requests.refusal(context) or full  # routing errors take precedence
+            return self.store.requests.context_error(context) or full  # routing errors take precedence
         error = self.store.requests.write(ticket, context, command)
         self.wake()
         return error
 
-    def read(self, ticket: Ticket, context: Context) -> Readable | RegionError | None:
-        """Start a read. Return `Readable` if it can be served now, an error, or None if `ticket` is called later."""
+    def read(self, ticket: Ticket, context: Context) -> ReadPermit | RegionError | None:
+        """Start a read. Return `ReadPermit` if it can be served now, an error, or None if `ticket` is called later."""
         outcome = self.store.requests.read(ticket, context)
         if self.store.has_ready:
             self.wake()
         return outcome
 
-    def readable(self, context: Context) -> Region | None:
-        region = self.store.requests.readable(context)
+    def readable_region(self, context: Context) -> Region | None:
+        region = self.store.requests.region_if_readable(context)
         if self.store.has_ready:
             self.wake()
         return region
@@ -206,8 +214,8 @@ class Engine:
         self.wake()
         return error
 
-    def announce(self, region_id: int, index: int) -> None:
-        self.store.announce(region_id, index)
+    def announce_commit(self, region_id: int, index: int) -> None:
+        self.store.announce_commit(region_id, index)
         self.wake()
 
     def apply_step(self, step: RegionStep) -> str:
@@ -220,16 +228,16 @@ class Engine:
         self._settings = settings
         self.store.reconfigure(settings)
 
-    def validate(
+    def validate_peer(
         self, region_id: int, peer_id: int, known: Mapping[int, Region], covering: Region | None
     ) -> PeerValidity:
-        verdict = self.store.validate(region_id, peer_id, known, covering)
+        verdict = self.store.validate_peer(region_id, peer_id, known, covering)
         self.wake()
         return verdict
 
     def snapshot_counts(self) -> tuple[int, int, int]:
         """Return the numbers of snapshots being sent, received and installed."""
-        return self._sending, self._snapshots.count, len(self._installing)
+        return self._outgoing_snapshots, self._snapshots.count, len(self._installing)
 
     # ---- running ----
 
@@ -245,7 +253,7 @@ class Engine:
             began = self._loop.time()
             self.on_tick(began - due)
             for _ in range(ticks):
-                self._guard(self.store.tick)
+                self._call_guarded(self.store.tick)
             self.on_ticked(self._loop.time() - began)
             ticks = 1 if self.store.awake else self._settings.raft.heartbeat_ticks
             due = max(due + ticks * self._settings.tick_ms / 1000, self._loop.time())
@@ -254,7 +262,7 @@ class Engine:
         """Schedule processing of pending work for the next event loop iteration. Repeated calls are coalesced."""
         if not self._is_woken and not self._is_stopped:
             self._is_woken = True
-            self._loop.call_soon(self._turn)
+            self._loop.call_soon(self._process_ready)
 
     def stop(self) -> None:
         self._is_stopped = True
@@ -265,9 +273,13 @@ class Engine:
         """Decode and process a message from another store. Raises `MalformedRecord`."""
         envelope = unpack_envelope(packed)
         if not isinstance(envelope, Envelope):
-            self._guard(self._on_message, envelope)
-        elif envelope.message is None or not envelope.message.entries or self.storage.available >= APPEND_FLOOR_BYTES:
-            self._guard(self._step, envelope)
+            self._call_guarded(self._on_message, envelope)
+        elif (
+            envelope.message is None
+            or not envelope.message.entries
+            or self.storage.available >= MIN_FREE_BYTES_FOR_APPEND
+        ):
+            self._call_guarded(self._step, envelope)
 
     async def receive_snapshot(self, packed: bytes, chunks: AsyncIterator[bytes]) -> None:
         """Receive a snapshot from another store, and wait until the replica has accepted or rejected it."""
@@ -279,25 +291,25 @@ class Engine:
             raise RpcError(Status.ABORTED, f"a snapshot of region {region_id} is being installed")
         if self.storage.is_almost_full():
             now = asyncio.get_running_loop().time()
-            if now - self._no_room_logged_at >= NO_ROOM_EVERY_S:
+            if now - self._no_room_logged_at >= DISK_FULL_LOG_INTERVAL_S:
                 self._no_room_logged_at = now
                 left = f"{self.storage.available >> 20}MiB"
                 self._log.warn("the disk is almost full, no snapshot is taken", region_id=region_id, available=left)
             raise RpcError(Status.RESOURCE_EXHAUSTED, "the store has no room for a snapshot")
         region = await self._snapshots.receive(region_id, chunks)
-        if not _brings(envelope, region):
+        if not _matches_snapshot(envelope, region):
             self._snapshots.drop(region_id)
             raise RpcError(Status.INVALID_ARGUMENT, "the message does not match the attached snapshot")
-        self._guard(self._step, replace(envelope, region=region))
-        self._turn()
+        self._call_guarded(self._step, replace(envelope, region=region))
+        self._process_ready()
         # A busy turn may run out of time before it reaches this region, so wait for a later turn.
         while self.store.has_new_snapshot(region_id) and not self._is_stopped:  # noqa: ASYNC110
             await asyncio.sleep(0)
         if region_id not in self._installing:
             self._snapshots.drop(region_id)  # the replica did not need the snapshot
 
-    def unreachable(self, store_id: int) -> None:
-        self._guard(lambda: self.store.report_unreachable(store_id))
+    def report_unreachable(self, store_id: int) -> None:
+        self._call_guarded(lambda: self.store.report_unreachable(store_id))
 
     def _step(self, envelope: Envelope) -> None:
         for answer in self.store.step(envelope):
@@ -307,25 +319,25 @@ class Engine:
         for answer in self.store.on_message(message):
             self.send(answer)
 
-    def _guard(self, call: Callable[..., object], *arguments: object) -> None:
+    def _call_guarded(self, call: Callable[..., object], *arguments: object) -> None:
         """Call into the store, and stop the member if the call raises a fatal error."""
         if self._is_stopped:
             return
         try:
             call(*arguments)
-        except (ProtocolBroken, StorageFailed, AssertionError, ValueError) as error:
-            self._break(error)
+        except (RaftInvariantError, StorageFailed, AssertionError, ValueError) as error:
+            self._stop_with_error(error)
             return
         if not self._is_woken and self.store.has_output:
             self.wake()
 
-    def _break(self, error: Exception) -> None:
+    def _stop_with_error(self, error: Exception) -> None:
         self.stop()
         self.on_broken(error)
 
     # ---- processing pending work ----
 
-    def _turn(self) -> None:
+    def _process_ready(self) -> None:
         self._is_woken = False
         if self._is_stopped:
             return
@@ -335,11 +347,11 @@ class Engine:
             for store_ready in self.store.ready(self._batch):
                 self._execution.stage(store_ready)
                 applied |= store_ready.work.applied
-                if environment.monotonic() >= began + TURN_S:  # time is up, so let other tasks run
+                if environment.monotonic() >= began + MAX_TURN_S:  # time is up, so let other tasks run
                     break
             self._execution.finish()
-        except (ProtocolBroken, StorageFailed, AssertionError, ValueError) as error:
-            self._break(error)
+        except (RaftInvariantError, StorageFailed, AssertionError, ValueError) as error:
+            self._stop_with_error(error)
             return
         took_s = environment.monotonic() - began
         self.on_turn(took_s)
@@ -353,9 +365,9 @@ class Engine:
         if self.store.has_ready:
             self.wake()
 
-    # ---- callbacks for `Execution` ----
+    # ---- callbacks for `ReadyExecutor` ----
 
-    def written(self, store_ready: StoreReady) -> None:
+    def on_written(self, store_ready: StoreReady) -> None:
         work = store_ready.work
         if work.made:
             replica = self.store.replicas.get(work.region.id)
@@ -365,19 +377,21 @@ class Engine:
             self._log.info(note)
 
     def when_durable(self, call: Callable[[], None]) -> None:
-        self.storage.when_durable(partial(self._guard, call))
+        self.storage.when_durable(partial(self._call_guarded, call))
 
     def send(self, envelope: Envelope) -> None:
         self._transport.send(envelope.to.store_id, pack_message(envelope))
 
     def send_snapshot(self, envelope: Envelope) -> None:
         """Send a snapshot in the background. If too many are in flight, report a failure so that Raft retries."""
-        if self._sending >= SNAPSHOTS_IN_LINE:
+        if self._outgoing_snapshots >= MAX_OUTGOING_SNAPSHOTS:
             region_id, peer_id = envelope.region_id, envelope.to.id
-            self._loop.call_soon(lambda: self._guard(lambda: self.store.report_snapshot(region_id, peer_id, ok=False)))
+            self._loop.call_soon(
+                lambda: self._call_guarded(lambda: self.store.report_snapshot(region_id, peer_id, ok=False))
+            )
             return
-        self._sending += 1
-        self._keep(self._send_snapshot(envelope, self.storage.view()))
+        self._outgoing_snapshots += 1
+        self._spawn_task(self._send_snapshot(envelope, self.storage.view()))
 
     async def _send_snapshot(self, envelope: Envelope, view: StorageSnapshot) -> None:
         assert envelope.region is not None
@@ -387,7 +401,7 @@ class Engine:
 
         async def parts(region: Region) -> AsyncIterator[bytes]:
             nonlocal size
-            async with contextlib.aclosing(parts_of(region, view)) as walk:
+            async with contextlib.aclosing(generate_snapshot_parts(region, view)) as walk:
                 async for part in walk:
                     size += len(part)
                     yield part
@@ -395,63 +409,65 @@ class Engine:
         try:
             await self._transport.send_snapshot(peer.store_id, packed, parts(envelope.region))
             ok = True
-            self._refused.pop(peer.id, None)
+            self._snapshot_errors.pop(peer.id, None)
             self._log.info("snapshot sent", region_id=region_id, to_peer_id=peer.id)
         except RpcError as error:
-            if self._refused.get(peer.id) != str(error):  # Raft retries often, so log each error only once
-                self._refused.pop(peer.id, None)
-                self._refused[peer.id] = str(error)
-                if len(self._refused) > KEPT_REFUSALS:  # evicting an entry only risks a duplicate log line
-                    del self._refused[next(iter(self._refused))]
+            if self._snapshot_errors.get(peer.id) != str(error):  # Raft retries often, so log each error only once
+                self._snapshot_errors.pop(peer.id, None)
+                self._snapshot_errors[peer.id] = str(error)
+                if (
+                    len(self._snapshot_errors) > MAX_REMEMBERED_SNAPSHOT_ERRORS
+                ):  # evicting an entry only risks a duplicate log line
+                    del self._snapshot_errors[next(iter(self._snapshot_errors))]
                 self._log.warn("failed to send snapshot", region_id=region_id, to_peer_id=peer.id, err=error)
         finally:
-            self._sending -= 1
+            self._outgoing_snapshots -= 1
             view.close()
         self.on_snapshot("generate", "success" if ok else "fail", size)
-        self._guard(lambda: self.store.report_snapshot(region_id, peer.id, ok))
+        self._call_guarded(lambda: self.store.report_snapshot(region_id, peer.id, ok))
 
     def install(self, work: RegionReady, done: Callable[[], None]) -> None:
         async def install() -> None:
             try:
-                await self.storage.durable()
-                await self._install(work.region, work.peer_id)
+                await self.storage.wait_durable()
+                await self._install_snapshot(work.region, work.peer_id)
             except StorageFailed as error:
-                self._break(error)
+                self._stop_with_error(error)
                 return
             del self._installing[work.region.id]
             self.on_snapshot("apply", "success", 0)
             self._log.info("snapshot installed", region_id=work.region.id, index=work.applied)
-            self._guard(done)
+            self._call_guarded(done)
 
-        self._installing[work.region.id] = self._keep(install())
+        self._installing[work.region.id] = self._spawn_task(install())
 
-    async def _install(self, region: Region, peer_id: int) -> None:
+    async def _install_snapshot(self, region: Region, peer_id: int) -> None:
         """Move a received snapshot from the staging area into the region's key range.
 
         The replica record stays INSTALLING until the move is complete, so a crash causes the move to be repeated.
         """
-        await move_into_place(self.storage, region)
+        await install_staged_snapshot(self.storage, region)
         batch = Batch()
-        batch.delete_range(*arriving_range(region.id))
+        batch.delete_range(*incoming_snapshot_range(region.id))
         batch.put(replica_key(region.id), pack_replica(region, peer_id, NORMAL))
         self.storage.write(batch)
-        await self.storage.durable()
+        await self.storage.wait_durable()
 
     # ---- utilities ----
 
-    def _keep(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+    def _spawn_task(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
 
 
-def _brings(envelope: Envelope, region: Region) -> bool:
+def _matches_snapshot(envelope: Envelope, region: Region) -> bool:
     """True if the message has snapshot metadata whose Raft configuration matches the region's peers."""
     snapshot = envelope.message.snapshot if envelope.message is not None else None
-    return snapshot is not None and snapshot.configuration == configuration_of(region)
+    return snapshot is not None and snapshot.configuration == raft_configuration(region)
 
 
-def _after(prefix: bytes) -> bytes:
+def _prefix_end(prefix: bytes) -> bytes:
     """Return the smallest key that sorts after every key with this prefix."""
     return prefix[:-1] + bytes([prefix[-1] + 1])

@@ -15,7 +15,7 @@ from drillyard.emulator.store.commands import pack_peer
 from drillyard.emulator.store.errors import ReadIndexNotReady
 from drillyard.emulator.store.messages import Context
 from drillyard.emulator.store.region import Peer
-from drillyard.emulator.tikv.access import Access, ReadSet, Rejected, context_of
+from drillyard.emulator.tikv.access import ReadSet, RegionAccess, RegionRequestError, unpack_context
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.records import pack_error
@@ -24,13 +24,15 @@ from drillyard.wire.method import Method
 from drillyard.wire.rpc import Channel, Handlers, RpcError, Status
 from drillyard.wire.services import REGIONREADS
 
-ASK_S = 2.0
+LEADER_TIMEOUT_S = 2.0
 
-Question = Method[drillpb.RegionReadRequest, drillpb.RegionReadResponse]
+RegionReadMethod = Method[drillpb.RegionReadRequest, drillpb.RegionReadResponse]
 
 
 class FollowerReads:
-    def __init__(self, engine: Engine, transport: Transport, access: Access, concurrency: ConcurrencyManager) -> None:
+    def __init__(
+        self, engine: Engine, transport: Transport, access: RegionAccess, concurrency: ConcurrencyManager
+    ) -> None:
         self._engine = engine
         self._transport = transport
         self._access = access
@@ -38,7 +40,7 @@ class FollowerReads:
         self._channels: dict[int, Channel] = {}
 
     def handlers(self) -> Handlers:
-        return {REGIONREADS.Index: self._serve}
+        return {REGIONREADS.Index: self._handle_read_index}
 
     def close(self) -> None:
         for channel in self._channels.values():
@@ -47,14 +49,16 @@ class FollowerReads:
 
     # ---- as a follower ----
 
-    async def index(self, context: kvrpcpb.Context, reads: ReadSet) -> int:
-        """Fetch the read index from the region's leader. Raises `Rejected`."""
-        return int((await self.ask(REGIONREADS.Index, context_of(context), reads)).index)
+    async def fetch_read_index(self, context: kvrpcpb.Context, reads: ReadSet) -> int:
+        """Fetch the read index from the region's leader. Raises `RegionRequestError`."""
+        return int((await self.query_leader(REGIONREADS.Index, unpack_context(context), reads)).index)
 
-    async def ask(self, method: Question, context: Context, reads: ReadSet) -> drillpb.RegionReadResponse:
+    async def query_leader(
+        self, method: RegionReadMethod, context: Context, reads: ReadSet
+    ) -> drillpb.RegionReadResponse:
         leader = self._engine.store.requests.leader_for(context)
         if not isinstance(leader, Peer):
-            raise Rejected(pack_error(leader))
+            raise RegionRequestError(pack_error(leader))
         request = drillpb.RegionReadRequest(
             cluster_id=self._engine.identity.cluster_id,
             region_id=context.region_id,
@@ -65,15 +69,15 @@ class FollowerReads:
             range=drillpb.KeyRange(start=reads.start, end=reads.end),
         )
         try:
-            async with asyncio.timeout(ASK_S):
+            async with asyncio.timeout(LEADER_TIMEOUT_S):
                 channel = await self._channel(leader.store_id)
-                answer = await channel.unary(method, request, timeout_s=ASK_S)
+                answer = await channel.unary(method, request, timeout_s=LEADER_TIMEOUT_S)
         except (RpcError, TimeoutError):
-            self._forget(leader.store_id)
+            self._close_channel(leader.store_id)
             reason = f"store {leader.store_id}, which leads the region, is not responding"
-            raise Rejected(pack_error(ReadIndexNotReady(context.region_id, reason))) from None
+            raise RegionRequestError(pack_error(ReadIndexNotReady(context.region_id, reason))) from None
         if answer.region_error:
-            raise Rejected(errorpb.Error.FromString(answer.region_error))
+            raise RegionRequestError(errorpb.Error.FromString(answer.region_error))
         return answer
 
     async def _channel(self, store_id: int) -> Channel:
@@ -85,14 +89,14 @@ class FollowerReads:
             channel = self._channels.setdefault(store_id, channel)
         return channel
 
-    def _forget(self, store_id: int) -> None:
+    def _close_channel(self, store_id: int) -> None:
         channel = self._channels.pop(store_id, None)
         if channel is not None:
             channel.close()
 
     # ---- as a leader ----
 
-    async def _serve(self, request: drillpb.RegionReadRequest) -> drillpb.RegionReadResponse:
+    async def _handle_read_index(self, request: drillpb.RegionReadRequest) -> drillpb.RegionReadResponse:
         if request.cluster_id != self._engine.identity.cluster_id:
             raise RpcError(Status.FAILED_PRECONDITION, "this store belongs to another cluster")
         if request.keys:
@@ -101,8 +105,8 @@ class FollowerReads:
             await self._concurrency.before_scan(request.range.start, request.range.end, request.at)
         context = Context(request.region_id, request.version, request.leader.id, request.leader.store_id)
         try:
-            index = await self._access.confirm(context)
-        except Rejected as rejected:
+            index = await self._access.get_leader_read_index(context)
+        except RegionRequestError as rejected:
             return drillpb.RegionReadResponse(region_error=rejected.error.SerializeToString())
-        self._engine.announce(request.region_id, index)
+        self._engine.announce_commit(request.region_id, index)
         return drillpb.RegionReadResponse(index=index)

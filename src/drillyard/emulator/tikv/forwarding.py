@@ -14,17 +14,17 @@ from typing import Any
 from drillyard.wire.method import Kind, Method
 from drillyard.wire.rpc import Channel, Handler, RpcError, ServerStream, Status
 
-ADDRESS = "tikv-forwarded-host"
+FORWARDED_HOST_HEADER = "tikv-forwarded-host"
 KEEPALIVE_S = 10.0
 
 
-class Forwarding:
+class RequestForwarder:
     def __init__(self) -> None:
         self._channels: dict[str, Channel] = {}
 
     def handler(self, method: Method[Any, Any], metadata: Mapping[str, str]) -> Handler | None:
         """Return a handler that forwards the request, or None if the request is meant for this store."""
-        address = metadata.get(ADDRESS)
+        address = metadata.get(FORWARDED_HOST_HEADER)
         if not address:
             return None
 
@@ -32,7 +32,7 @@ class Forwarding:
             return await self._channel(address).unary(method, request)
 
         async def stream(requests: ServerStream[Any, Any]) -> None:
-            await _bridge(requests, self._channel(address), method)
+            await _proxy_stream(requests, self._channel(address), method)
 
         return unary if method.kind is Kind.UNARY else stream
 
@@ -50,7 +50,7 @@ class Forwarding:
             channel.close()
 
 
-async def _bridge(requests: ServerStream[Any, Any], channel: Channel, method: Method[Any, Any]) -> None:
+async def _proxy_stream(requests: ServerStream[Any, Any], channel: Channel, method: Method[Any, Any]) -> None:
     async with channel.open(method) as onward:
         requests.send_headers()
 

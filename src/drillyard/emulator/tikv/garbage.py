@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.store.commands import pack_peer
-from drillyard.emulator.tikv.access import Rejected
+from drillyard.emulator.tikv.access import RegionRequestError
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.pd import PdLeaderClient
 from drillyard.emulator.tikv.transactions import TxnKv
@@ -30,7 +30,9 @@ class GarbageCollector:
         self._log = log
         self.on_region: Callable[[], None] = lambda: None  # called after each region is collected
         self.safe_point = 0
-        self._done: dict[int, tuple[int, int]] = {}  # region ID -> (version, safe point) at its last collection
+        self._last_collected: dict[
+            int, tuple[int, int]
+        ] = {}  # region ID -> (version, safe point) at its last collection
 
     async def run_forever(self) -> None:
         while True:
@@ -46,23 +48,25 @@ class GarbageCollector:
                 await self.collect(safe_point)
 
     async def collect(self, safe_point: int) -> None:
-        contexts = self._led()
-        self._done = {region_id: done for region_id, done in self._done.items() if region_id in contexts}
+        contexts = self._leader_contexts()
+        self._last_collected = {
+            region_id: done for region_id, done in self._last_collected.items() if region_id in contexts
+        }
         count = 0
         for region_id, context in contexts.items():
             mark = (context.region_epoch.version, safe_point)
-            if self._done.get(region_id) == mark:
+            if self._last_collected.get(region_id) == mark:
                 continue
             try:
-                count += await self._engine.storage.past_marks(self._txn.collect, context, safe_point)
-                self._done[region_id] = mark
+                count += await self._engine.storage.read_with_compaction(self._txn.collect_garbage, context, safe_point)
+                self._last_collected[region_id] = mark
                 self.on_region()
-            except Rejected as rejected:
+            except RegionRequestError as rejected:
                 self._log.info("garbage collection postponed", region_id=region_id, reason=rejected)
         if count:
             self._log.info("garbage collected", safe_point=safe_point, keys=count)
 
-    def _led(self) -> dict[int, kvrpcpb.Context]:
+    def _leader_contexts(self) -> dict[int, kvrpcpb.Context]:
         """Return a request context for each region that this store leads, by region ID."""
         contexts: dict[int, kvrpcpb.Context] = {}
         for region_id, replica in self._engine.store.replicas.items():

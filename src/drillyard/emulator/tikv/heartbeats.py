@@ -20,14 +20,14 @@ from msgspec import Struct
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.store.commands import pack_peer
 from drillyard.emulator.store.messages import RegionReport
-from drillyard.emulator.store.region import scattered
+from drillyard.emulator.store.region import hash_region_id
 from drillyard.emulator.store.steps import RegionStep, Split
 from drillyard.emulator.tikv.engine import Engine
-from drillyard.emulator.tikv.pd import CALL_TIMEOUT_S, GRPC_ERROR, RETRY_S, Endpoint, PdLeaderClient, error_of
+from drillyard.emulator.tikv.pd import CALL_TIMEOUT_S, GRPC_ERROR, RETRY_S, Endpoint, PdLeaderClient, header_error
 from drillyard.emulator.tikv.records import pack_region
 from drillyard.emulator.tikv.recovery import RecoveryExchange
-from drillyard.emulator.tikv.splitting import Splitting
-from drillyard.emulator.tikv.steps import kind_of, step_of
+from drillyard.emulator.tikv.splitting import RegionSplitter
+from drillyard.emulator.tikv.steps import step_label, unpack_step
 from drillyard.system import environment
 from drillyard.wire import pdpb, services
 from drillyard.wire.rpc import ClientStream, RpcError
@@ -35,16 +35,16 @@ from drillyard.wire.rpc import ClientStream, RpcError
 RegionStream = ClientStream[pdpb.RegionHeartbeatRequest, pdpb.RegionHeartbeatResponse]
 
 
-SLEEPERS_S = 60.0  # minimum heartbeat interval for hibernating regions
-SLEEPERS_STEP_S = 2.0  # hibernating regions are reported in batches, to wake the store and PD less often
-STUCK_S = 300.0  # as in TiKV, store heartbeats stop when the disk has hung for this long
-UNKNOWN_STORE_S = 1.0  # retry delay when PD does not know this store's ID
-SHORTEST_STEP_S = 0.5
-REPORTS_AT_ONCE = 10
-MOST_STEPS = 60  # maximum number of time slots per heartbeat interval
+HIBERNATING_INTERVAL_S = 60.0  # minimum heartbeat interval for hibernating regions
+HIBERNATING_BATCH_INTERVAL_S = 2.0  # hibernating regions are reported in batches, to wake the store and PD less often
+MAX_DISK_HANG_S = 300.0  # as in TiKV, store heartbeats stop when the disk has hung for this long
+UNKNOWN_STORE_RETRY_S = 1.0  # retry delay when PD does not know this store's ID
+MIN_SLOT_S = 0.5
+REPORTS_PER_YIELD = 10
+MAX_SLOTS = 60  # maximum number of time slots per heartbeat interval
 
 
-class Periods(Struct, frozen=True):
+class HeartbeatIntervals(Struct, frozen=True):
     store_s: float = 10.0
     region_s: float = 60.0
 
@@ -57,14 +57,16 @@ class Traffic(Struct):
     bytes_written: int = 0
     keys_written: int = 0
 
-    def take(self) -> Traffic:
+    def take_and_reset(self) -> Traffic:
         taken = Traffic(self.bytes_read, self.keys_read, self.bytes_written, self.keys_written)
         self.bytes_read = self.keys_read = self.bytes_written = self.keys_written = 0
         return taken
 
 
-class Heartbeats:
-    def __init__(self, pd: PdLeaderClient, engine: Engine, splitting: Splitting, periods: Periods, log: Logger) -> None:
+class HeartbeatSender:
+    def __init__(
+        self, pd: PdLeaderClient, engine: Engine, splitting: RegionSplitter, periods: HeartbeatIntervals, log: Logger
+    ) -> None:
         self.traffic = Traffic()
         self.on_step: Callable[[str], None] = lambda kind: None
         self.on_region: Callable[[int], None] = lambda region_id: None  # called after each region heartbeat
@@ -74,14 +76,14 @@ class Heartbeats:
         self.periods = periods
         self._log = log
         self._due: set[int] = set()
-        self._new: set[int] = set()  # newly split regions, which may have no leader yet
+        self._newly_split: set[int] = set()  # newly split regions, which may have no leader yet
         self._something_due = asyncio.Event()
         self._reported_at: dict[int, int] = {}
-        self._declined: dict[int, tuple[RegionStep, str]] = {}
+        self._rejected_steps: dict[int, tuple[RegionStep, str]] = {}
         self._started_at = int(environment.now())
         self._splitting = splitting
         engine.on_reports_due = self.report_soon
-        splitting.on_led_split = self._report_parts
+        splitting.on_led_split = self._report_split_regions
 
     # ---- store heartbeats ----
 
@@ -89,7 +91,7 @@ class Heartbeats:
         since = int(environment.now())
         recovery = RecoveryExchange(self._engine.store.recovery, self._log)
         while True:
-            if self._engine.storage.syncing_s > STUCK_S:
+            if self._engine.storage.syncing_s > MAX_DISK_HANG_S:
                 await asyncio.sleep(self.periods.store_s)
                 continue
             now = int(environment.now())
@@ -102,18 +104,18 @@ class Heartbeats:
             except TimeoutError:
                 self._log_failure("DEADLINE_EXCEEDED: no PD leader responded")
                 continue
-            if (error := error_of(answer)) is not None:
+            if (error := header_error(answer)) is not None:
                 self._log_failure(error.message)
-            recovery.take_answer(answer)
+            recovery.handle_response(answer)
             if recovery.may_have_ended:
-                self.report_soon(self._led())
-            await recovery.pause(self.periods.store_s)
+                self.report_soon(self._led_region_ids())
+            await recovery.wait_for_next_heartbeat(self.periods.store_s)
 
     def _log_failure(self, error: RpcError | str) -> None:
         self._log.error("store heartbeat failed", err=error)
 
     def _store_request(self, since: int, now: int) -> pdpb.StoreHeartbeatRequest:
-        storage, traffic = self._engine.storage, self.traffic.take()
+        storage, traffic = self._engine.storage, self.traffic.take_and_reset()
         sending, receiving, installing = self._engine.snapshot_counts()
         stats = pdpb.StoreStats(
             store_id=self._engine.identity.store_id,
@@ -141,8 +143,8 @@ class Heartbeats:
             self._due |= regions
             self._something_due.set()
 
-    def _report_parts(self, regions: set[int]) -> None:
-        self._new |= regions
+    def _report_split_regions(self, regions: set[int]) -> None:
+        self._newly_split |= regions
         self.report_soon(regions)
 
     async def report_regions_forever(self) -> None:
@@ -158,19 +160,19 @@ class Heartbeats:
 
     async def _serve_stream(self, leader: Endpoint) -> None:
         """Run the region heartbeat stream until it ends or the PD leader changes."""
-        self.report_soon(self._led())
+        self.report_soon(self._led_region_ids())
         async with self._pd.channel(leader).open(services.PD.RegionHeartbeat) as stream:
             parts = [
                 asyncio.create_task(self._send_reports(stream)),
-                asyncio.create_task(self._report_the_awake()),
-                asyncio.create_task(self._report_sleepers()),
-                asyncio.create_task(self._take_steps(stream)),
+                asyncio.create_task(self._report_active_regions()),
+                asyncio.create_task(self._report_hibernating_regions()),
+                asyncio.create_task(self._receive_steps(stream)),
                 asyncio.create_task(self._pd.leader_changed.wait()),
             ]
             try:
                 await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
                 if not parts[-1].done():
-                    self._pd.suspect(leader)
+                    self._pd.invalidate_leader(leader)
             finally:
                 for part in parts:
                     part.cancel()
@@ -179,33 +181,33 @@ class Heartbeats:
             if isinstance(outcome, RpcError):
                 self._log.error("failed to send heartbeat", err_code=GRPC_ERROR, err=outcome)
                 if "invalid store ID" in outcome.message:
-                    await asyncio.sleep(UNKNOWN_STORE_S)
+                    await asyncio.sleep(UNKNOWN_STORE_RETRY_S)
             elif isinstance(outcome, Exception):
                 raise outcome
 
-    def _led(self) -> set[int]:
+    def _led_region_ids(self) -> set[int]:
         return {region_id for region_id, replica in self._engine.store.replicas.items() if replica.is_leader}
 
-    async def _report_the_awake(self) -> None:
+    async def _report_active_regions(self) -> None:
         """Schedule one heartbeat per interval for each active region, spread across the interval."""
         moment = 0
         while True:
-            step_s = max(SHORTEST_STEP_S, self.periods.region_s / MOST_STEPS)
+            step_s = max(MIN_SLOT_S, self.periods.region_s / MAX_SLOTS)
             await asyncio.sleep(step_s)
             moment += 1
             steps = max(1, round(self.periods.region_s / step_s))
-            led = self._led() if self._engine.store.awake else set()
+            led = self._led_region_ids() if self._engine.store.awake else set()
             self.report_soon(
-                {each for each in led & self._engine.store.awake if (scattered(each) - moment) % steps == 0}
+                {each for each in led & self._engine.store.awake if (hash_region_id(each) - moment) % steps == 0}
             )
 
-    async def _report_sleepers(self) -> None:
+    async def _report_hibernating_regions(self) -> None:
         """Schedule infrequent heartbeats for hibernating regions, round-robin in the order they were added."""
         moment = 0
         while True:
-            await asyncio.sleep(SLEEPERS_STEP_S)
+            await asyncio.sleep(HIBERNATING_BATCH_INTERVAL_S)
             moment += 1
-            steps = round(max(SLEEPERS_S, self.periods.region_s) / SLEEPERS_STEP_S)
+            steps = round(max(HIBERNATING_INTERVAL_S, self.periods.region_s) / HIBERNATING_BATCH_INTERVAL_S)
             turn = list(self._engine.store.replicas)[moment % steps :: steps]
             self.report_soon(set(turn) - self._engine.store.awake)
 
@@ -214,7 +216,7 @@ class Heartbeats:
             await self._something_due.wait()
             self._something_due.clear()
             due, self._due = self._due, set()
-            new, self._new = self._new, set()
+            new, self._newly_split = self._newly_split, set()
             sent = 0
             for region_id in due:
                 report = self._engine.store.report(region_id, may_be_candidate=region_id in new)
@@ -222,7 +224,7 @@ class Heartbeats:
                     await stream.send(self._region_request(report))
                     self.on_region(region_id)
                     sent += 1
-                    if sent % REPORTS_AT_ONCE == 0:
+                    if sent % REPORTS_PER_YIELD == 0:
                         await asyncio.sleep(0)  # let other tasks run during a large batch
 
     def _region_request(self, report: RegionReport) -> pdpb.RegionHeartbeatRequest:
@@ -246,25 +248,25 @@ class Heartbeats:
 
     # ---- scheduling steps ----
 
-    async def _take_steps(self, stream: RegionStream) -> None:
+    async def _receive_steps(self, stream: RegionStream) -> None:
         async for answer in stream:
-            error = error_of(answer)
+            error = header_error(answer)
             if error is not None:
                 self._log.warn("region heartbeat refused", region_id=answer.region_id, err=error.message)
-            step = step_of(answer)
+            step = unpack_step(answer)
             if step is not None:
-                self._take(step)
+                self._execute_step(step)
 
-    def _take(self, step: RegionStep) -> None:
-        self.on_step(kind_of(step))
+    def _execute_step(self, step: RegionStep) -> None:
+        self.on_step(step_label(step))
         reason = self._engine.apply_step(step)
         if not reason and isinstance(step.action, Split):
-            self._splitting.begin(step)
+            self._splitting.start_split(step)
             return
         if not reason:
-            self._declined.pop(step.region_id, None)
-            self._log.info(f"try to {kind_of(step)}", region_id=step.region_id, step=step.action)
+            self._rejected_steps.pop(step.region_id, None)
+            self._log.info(f"try to {step_label(step)}", region_id=step.region_id, step=step.action)
             return
-        if self._declined.get(step.region_id) != (step, reason):
-            self._declined[step.region_id] = (step, reason)
+        if self._rejected_steps.get(step.region_id) != (step, reason):
+            self._rejected_steps[step.region_id] = (step, reason)
             self._log.info("rejecting a PD scheduling step", region_id=step.region_id, step=step.action, reason=reason)

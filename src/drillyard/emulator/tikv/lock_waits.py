@@ -16,25 +16,25 @@ from typing import Any
 
 from msgspec import Struct
 
-from drillyard.emulator.store.draft import Released
-from drillyard.emulator.store.lock_waiting import LockWaiter, Wait, WaitCycle, WaitQueue
-from drillyard.emulator.store.mvcc import plain_of
+from drillyard.emulator.store.draft import ReleasedLock
+from drillyard.emulator.store.lock_waiting import LockWaiter, WaitCycle, WaitForEdge, WaitQueue
+from drillyard.emulator.store.mvcc import decode_user_key
 from drillyard.emulator.store.refusals import KeyIsLocked
-from drillyard.emulator.tikv.access import Access
-from drillyard.emulator.tikv.deadlocks import Deadlocks
+from drillyard.emulator.tikv.access import RegionAccess
+from drillyard.emulator.tikv.deadlocks import DeadlockDetector
 from drillyard.wire import kvrpcpb
 
-CHECK_S = 0.1  # interval for checking that this store still leads the region
-REPORT_AGAIN_S = 1.0
+LEADER_CHECK_INTERVAL_S = 0.1  # interval for checking that this store still leads the region
+DETECT_INTERVAL_S = 1.0
 
-End = Released | WaitCycle | None  # None: timed out
+LockWaitOutcome = ReleasedLock | WaitCycle | None  # None: timed out
 
 
 class LockWait(Struct, frozen=True):
     """A registered lock wait, with the future that the lock's release resolves."""
 
     waiter: LockWaiter
-    ended: asyncio.Future[End]
+    ended: asyncio.Future[LockWaitOutcome]
     deadline_s: float
 
 
@@ -46,14 +46,14 @@ class WaitLimits(Struct, frozen=True):
     in_memory: bool = True  # true if both `in-memory` and `pipelined` are set; see `store.memory_locks`
 
 
-class LockWaits:
-    def __init__(self, access: Access, deadlocks: Deadlocks, limits: WaitLimits | None = None) -> None:
+class LockWaitManager:
+    def __init__(self, access: RegionAccess, deadlocks: DeadlockDetector, limits: WaitLimits | None = None) -> None:
         self.access = access
         self.limits = limits or WaitLimits()
         self.on_end: Callable[[float], None] = lambda waited_s: None
         self._deadlocks = deadlocks
         self._queue = WaitQueue()
-        self._futures: dict[int, asyncio.Future[End]] = {}
+        self._futures: dict[int, asyncio.Future[LockWaitOutcome]] = {}
         self._loop = asyncio.get_running_loop()
         self._number = 0
 
@@ -74,58 +74,62 @@ class LockWaits:
     def begin(self, start_ts: int, blocked: KeyIsLocked, deadline_s: float, tag: bytes = b"") -> LockWait:
         self._number += 1
         waiter = LockWaiter(self._number, blocked.key, start_ts, blocked.lock.start_ts, tag)
-        ended: asyncio.Future[End] = self._loop.create_future()
+        ended: asyncio.Future[LockWaitOutcome] = self._loop.create_future()
         self._queue.add(waiter)
         self._futures[waiter.number] = ended
         return LockWait(waiter, ended, deadline_s)
 
-    def give_up(self, waiting: LockWait) -> None:
+    def remove_wait(self, waiting: LockWait) -> None:
         """Remove a wait from the queue."""
-        self._queue.leave(waiting.waiter)
+        self._queue.remove(waiting.waiter)
         del self._futures[waiting.waiter.number]
 
-    def release(self, released: Released) -> None:
+    def release(self, released: ReleasedLock) -> None:
         woken = self._queue.release(released)
         if woken.first is not None:
             self._wake(woken.first, released)
         for waiter in woken.later:
             self._loop.call_later(self.limits.wake_later_s, self._wake, waiter, released)
 
-    def _wake(self, waiter: LockWaiter, released: Released) -> None:
+    def _wake(self, waiter: LockWaiter, released: ReleasedLock) -> None:
         ended = self._futures.get(waiter.number)
         if ended is not None and not ended.done():
             ended.set_result(released)
 
-    async def end(self, waiting: LockWait, context: kvrpcpb.Context, *, may_deadlock: bool) -> End:
+    async def wait_for_outcome(
+        self, waiting: LockWait, context: kvrpcpb.Context, *, may_deadlock: bool
+    ) -> LockWaitOutcome:
         """Wait for the lock and return the release, the deadlock cycle, or None on timeout.
 
-        Raises `Rejected` if this store stops serving the region.
+        Raises `RegionRequestError` if this store stops serving the region.
         """
         waiter = waiting.waiter
-        wait = Wait(waiter.start_ts, waiter.holder_ts, plain_of(waiter.key), waiter.tag)
+        wait = WaitForEdge(waiter.start_ts, waiter.holder_ts, decode_user_key(waiter.key), waiter.tag)
         began = self._loop.time()
         report_at = began if may_deadlock else waiting.deadline_s
-        asked: asyncio.Task[WaitCycle | None] | None = None
+        detection: asyncio.Task[WaitCycle | None] | None = None
         try:
             while True:
                 now = self._loop.time()
-                if now >= report_at and asked is None and not waiting.ended.done():
-                    asked = self._loop.create_task(self._deadlocks.detect(wait))
-                    report_at = now + REPORT_AGAIN_S
+                if now >= report_at and detection is None and not waiting.ended.done():
+                    detection = self._loop.create_task(self._deadlocks.detect(wait))
+                    report_at = now + DETECT_INTERVAL_S
                 left_s = max(0.0, waiting.deadline_s - now)
-                awaited: tuple[asyncio.Future[Any], ...] = (waiting.ended, asked) if asked else (waiting.ended,)
-                await asyncio.wait(awaited, timeout=min(left_s, CHECK_S), return_when=asyncio.FIRST_COMPLETED)
+                awaited: tuple[asyncio.Future[Any], ...] = (waiting.ended, detection) if detection else (waiting.ended,)
+                await asyncio.wait(
+                    awaited, timeout=min(left_s, LEADER_CHECK_INTERVAL_S), return_when=asyncio.FIRST_COMPLETED
+                )
                 if waiting.ended.done():
                     return waiting.ended.result()
-                if asked is not None and asked.done():
-                    circle, asked = asked.result(), None
-                    if circle is not None:
-                        return circle
+                if detection is not None and detection.done():
+                    cycle, detection = detection.result(), None
+                    if cycle is not None:
+                        return cycle
                 if self._loop.time() >= waiting.deadline_s:
                     return None
-                self.access.check(context)
+                self.access.check_context(context)
         finally:
-            self.give_up(waiting)
+            self.remove_wait(waiting)
             self.on_end(self._loop.time() - began)
             if may_deadlock:
-                self._deadlocks.leave(wait, asked)
+                self._deadlocks.remove_wait(wait, detection)

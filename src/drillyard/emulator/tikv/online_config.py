@@ -13,16 +13,16 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from drillyard.emulator.host.config_files import KINDS, known_keys
+from drillyard.emulator.host.config_files import VALUE_PARSERS, load_known_keys
 from drillyard.emulator.tikv.config_limits import check_limits
 from drillyard.emulator.tikv.configuration import KEYS, KNOWN_KEYS, TikvConfig
-from drillyard.emulator.tikv.shown_config import all_values, config_document, shown_keys
-from drillyard.inputs.documents import checked
+from drillyard.emulator.tikv.shown_config import all_values, config_document, load_config_keys
+from drillyard.inputs.documents import validate_document
 
 _PARSERS = {key.name: key.parse for key in KEYS}  # only for the keys that the emulator implements
 
 
-class ConfigRefused(Exception):
+class ConfigChangeRejected(Exception):
     """A configuration change was rejected. The message is in Rust's Debug format."""
 
 
@@ -30,58 +30,58 @@ class OnlineConfig:
     """The configuration of a running store. `apply` is called with the new configuration after each change."""
 
     def __init__(self, configuration: TikvConfig, apply: Callable[[TikvConfig], None]) -> None:
-        self._at_start = self._now = configuration
+        self._initial = self._current = configuration
         self._changes: dict[str, Any] = {}
         self._apply = apply
 
     @property
     def values(self) -> Mapping[str, Any]:
         """The current values of the keys that the emulator implements."""
-        return self._now.keys
+        return self._current.keys
 
     def document(self, *, is_full: bool) -> dict[str, Any]:
         kept = {name: value for name, value in self._changes.items() if name not in _PARSERS}
-        return config_document(all_values(self._now) | kept, is_full=is_full)
+        return config_document(all_values(self._current) | kept, is_full=is_full)
 
     def change(self, asked: Mapping[str, str]) -> list[str]:
         """Validate and apply a change. Return the changed keys that the emulator ignores."""
-        named = {_online_key(name): text for name, text in asked.items()}
-        changes = {name: _parsed(name, text) for name, text in named.items()}
+        named = {_normalise_online_key(name): text for name, text in asked.items()}
+        changes = {name: _parse_value(name, text) for name, text in named.items()}
         try:
-            check_limits(all_values(self._at_start) | self._changes | changes, changes)
+            check_limits(all_values(self._initial) | self._changes | changes, changes)
         except ValueError as error:
-            raise ConfigRefused(_shown(str(error))) from error
-        keys = self._now.keys | {name: value for name, value in changes.items() if name in _PARSERS}
-        self._now = replace(self._now, keys=keys, log_level=changes.get("log.level", self._now.log_level))
+            raise ConfigChangeRejected(_rust_debug_string(str(error))) from error
+        keys = self._current.keys | {name: value for name, value in changes.items() if name in _PARSERS}
+        self._current = replace(self._current, keys=keys, log_level=changes.get("log.level", self._current.log_level))
         self._changes |= changes
-        self._apply(self._now)
+        self._apply(self._current)
         return [name for name in changes if name not in _PARSERS]
 
 
-def _online_key(asked: str) -> str:
+def _normalise_online_key(asked: str) -> str:
     """Return the canonical spelling of a key that can be changed online.
 
-    For any other key, raise `ConfigRefused` with the first component that is unknown or immutable.
+    For any other key, raise `ConfigChangeRejected` with the first component that is unknown or immutable.
     """
     parts = asked.replace("_", "-").split(".")
     parts[0] = parts[0].replace("raft-store", "raftstore")
-    online = [name for name, key in shown_keys().items() if key.is_online]
+    online = [name for name, key in load_config_keys().items() if key.is_online]
     if (name := ".".join(parts)) in online:
         return name
     for count, part in enumerate(parts, 1):
         prefix, field = ".".join(parts[:count]) + ".", part.replace("-", "_")
         if not any(f"{name}.".startswith(prefix) for name in online):
-            is_known = any(f"{name}.".startswith(prefix) for name in known_keys(KNOWN_KEYS))
-            raise ConfigRefused(
-                _shown(f"config {field} can not be changed" if is_known else f"unexpect fields: {field}")
+            is_known = any(f"{name}.".startswith(prefix) for name in load_known_keys(KNOWN_KEYS))
+            raise ConfigChangeRejected(
+                _rust_debug_string(f"config {field} can not be changed" if is_known else f"unexpect fields: {field}")
             )
-    raise ConfigRefused(_shown(f"{asked} is a table: specify one of its keys"))
+    raise ConfigChangeRejected(_rust_debug_string(f"{asked} is a table: specify one of its keys"))
 
 
-def _parsed(name: str, text: str) -> Any:
-    kind = shown_keys()[name].kind
-    parse: Callable[[str], Any] = _PARSERS.get(name) or (float if kind == "number" else KINDS[kind])
-    refusal = ConfigRefused(_shown(f"failed to parse: {text}"))
+def _parse_value(name: str, text: str) -> Any:
+    kind = load_config_keys()[name].kind
+    parse: Callable[[str], Any] = _PARSERS.get(name) or (float if kind == "number" else VALUE_PARSERS[kind])
+    refusal = ConfigChangeRejected(_rust_debug_string(f"failed to parse: {text}"))
     try:
         value = parse(text.strip('"'))
     except (ValueError, OverflowError) as error:
@@ -92,25 +92,27 @@ def _parsed(name: str, text: str) -> Any:
     return value
 
 
-def decode(body: bytes) -> dict[str, str]:
-    """Parse a JSON request body into keys and string values. Raises `ConfigRefused` if it is malformed."""
+def parse_config_request(body: bytes) -> dict[str, str]:
+    """Parse a JSON request body into keys and string values. Raises `ConfigChangeRejected` if it is malformed."""
     try:
-        document = checked(json.loads(body), "the body")
+        document = validate_document(json.loads(body), "the body")
     except (RecursionError, ValueError) as error:  # ValueError also covers invalid UTF-8
-        raise ConfigRefused(f'Error("{error}")') from error
+        raise ConfigChangeRejected(f'Error("{error}")') from error
     if not isinstance(document, dict):
-        raise ConfigRefused(_shown("wrong format"))
-    return {name: _text(value) for name, value in document.items()}
+        raise ConfigChangeRejected(_rust_debug_string("wrong format"))
+    return {name: _stringify_value(value) for name, value in document.items()}
 
 
-def _text(value: Any) -> str:
+def _stringify_value(value: Any) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, int | float | str):
         return str(value)
-    raise ConfigRefused(_shown("array type are not supported" if isinstance(value, list) else "wrong format"))
+    raise ConfigChangeRejected(
+        _rust_debug_string("array type are not supported" if isinstance(value, list) else "wrong format")
+    )
 
 
-def _shown(text: str) -> str:
+def _rust_debug_string(text: str) -> str:
     """Quote an error message in the way that Rust's Debug format quotes a string."""
     return json.dumps(text, ensure_ascii=False)

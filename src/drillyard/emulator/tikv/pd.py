@@ -27,7 +27,7 @@ from drillyard.wire.method import Method
 from drillyard.wire.rpc import Channel, RpcError, Status
 
 RETRY_S = 0.05
-EAGER_S = 5.0
+FAST_RETRY_WINDOW_S = 5.0
 SLOW_RETRY_S = 0.3
 DISCOVER_TIMEOUT_S = 1.0
 CALL_TIMEOUT_S = 3.0
@@ -39,7 +39,7 @@ Request = TypeVar("Request", bound=Message)
 Response = TypeVar("Response", bound=Message)
 
 
-class PdRefused(Exception):
+class PdClusterMismatch(Exception):
     """PD belongs to a different cluster than this store."""
 
 
@@ -52,10 +52,10 @@ class Endpoint(Struct, frozen=True):
 
     @property
     def url(self) -> str:
-        return f"{'https' if tls.files_of(str(self)) else 'http'}://{self}"
+        return f"{'https' if tls.files_for_address(str(self)) else 'http'}://{self}"
 
 
-def endpoint_of(text: str) -> Endpoint:
+def parse_endpoint(text: str) -> Endpoint:
     """Parse `host:port` or a URL. Raises ValueError for anything else."""
     parts = urlsplit(text if "//" in text else f"//{text}")
     if not parts.hostname or parts.port is None:
@@ -82,17 +82,17 @@ class PdLeaderClient:
 
     async def connect(self) -> None:
         """Wait until the PD leader is known."""
-        while self.leader is None and not (self._may_search() and await self.discover()):  # noqa: ASYNC110  # no event
+        while self.leader is None and not (self._may_discover_now() and await self.discover()):  # noqa: ASYNC110  # no event
             await asyncio.sleep(RETRY_S)
 
-    def _may_search(self) -> bool:
+    def _may_discover_now(self) -> bool:
         """Rate-limit leader discovery, returning True if the caller may run it now.
 
-        Once PD has had no leader for `EAGER_S`, all callers share one attempt per `SLOW_RETRY_S`, which is real
-        TiKV's retry rate.
+        Once PD has had no leader for `FAST_RETRY_WINDOW_S`, all callers share one attempt per `SLOW_RETRY_S`, which
+        is real TiKV's retry rate.
         """
         now = asyncio.get_running_loop().time()
-        if now - self._leaderless_since > EAGER_S and now - self._searched_at < SLOW_RETRY_S:
+        if now - self._leaderless_since > FAST_RETRY_WINDOW_S and now - self._searched_at < SLOW_RETRY_S:
             return False
         self._searched_at = now
         return True
@@ -114,14 +114,16 @@ class PdLeaderClient:
                 began = asyncio.get_running_loop().time()
                 answer = await self.channel(leader).unary(method, request, timeout_s=CALL_TIMEOUT_S)
                 self.on_answer(method.name, asyncio.get_running_loop().time() - began)
-                if not _is_passing(answer):
+                if not _is_transient_error(answer):
                     self._answered_at = asyncio.get_running_loop().time()
                     return answer
                 await asyncio.sleep(RETRY_S)
             except RpcError as error:
                 if error.status is Status.FAILED_PRECONDITION and "cluster id" in error.message:
-                    await self._ask(leader)
-                    raise PdRefused(self._foreign(leader) if leader in self._foreign_ids else error.message) from error
+                    await self._query_leader(leader)
+                    raise PdClusterMismatch(
+                        self._cluster_mismatch_message(leader) if leader in self._foreign_ids else error.message
+                    ) from error
                 if error.status in (Status.UNIMPLEMENTED, Status.INVALID_ARGUMENT):
                     raise
                 if not has_failed:
@@ -129,10 +131,10 @@ class PdLeaderClient:
                     self._log.error("request failed, retry", err_code=GRPC_ERROR, err=error)
                     if on_error is not None:
                         on_error(error)
-                self.suspect(leader)
+                self.invalidate_leader(leader)
                 await asyncio.sleep(RETRY_S)
 
-    async def attempt(
+    async def call_once(
         self, method: Method[Request, Response], request: Request, on_error: Callable[[str], None] | None = None
     ) -> Response | None:
         """Call the PD leader once. Return None if the call fails or the response contains an error.
@@ -151,7 +153,7 @@ class PdLeaderClient:
             began = asyncio.get_running_loop().time()
             answer = await self.channel(leader).unary(method, request, timeout_s=CALL_TIMEOUT_S)
             self.on_answer(method.name, asyncio.get_running_loop().time() - began)
-            error = error_of(answer)
+            error = header_error(answer)
             reason = error.message if error is not None else ""
         except RpcError as failure:
             reason = str(failure)
@@ -176,7 +178,7 @@ class PdLeaderClient:
                     return int(answer.timestamp.physical << 18 | answer.timestamp.logical)
             except (RpcError, TimeoutError):
                 self._log.info("TSO stream is closed, reconnect to PD")
-                self.suspect(leader)
+                self.invalidate_leader(leader)
             await asyncio.sleep(RETRY_S)
 
     def channel(self, endpoint: Endpoint) -> Channel:
@@ -184,7 +186,7 @@ class PdLeaderClient:
             self._channels[endpoint] = Channel(endpoint.host, endpoint.port)
         return self._channels[endpoint]
 
-    def suspect(self, leader: Endpoint) -> None:
+    def invalidate_leader(self, leader: Endpoint) -> None:
         """Forget a cached leader that failed a request, so that the next call runs leader discovery."""
         if self.leader == leader:
             self.leader = None
@@ -202,12 +204,12 @@ class PdLeaderClient:
             if asyncio.get_running_loop().time() - self._answered_at < WATCH_S:
                 continue
             others = [endpoint for endpoint in self._endpoints if endpoint != self.leader]
-            if not others or await self._ask(others[turn % len(others)]) != self.leader:
+            if not others or await self._query_leader(others[turn % len(others)]) != self.leader:
                 await self.discover()
 
     async def discover(self) -> bool:
         """Query every known PD member for the leader. Return True if a leader was found."""
-        asked = [asyncio.create_task(self._ask(endpoint)) for endpoint in self._endpoints]
+        asked = [asyncio.create_task(self._query_leader(endpoint)) for endpoint in self._endpoints]
         leaders: list[Endpoint] = []
         self._foreign_ids.clear()
         self._errors.clear()
@@ -224,15 +226,15 @@ class PdLeaderClient:
                 task.cancel()
         if not leaders:
             if len(self._foreign_ids) * 2 > len(self._endpoints):
-                raise PdRefused(self._foreign(next(iter(self._foreign_ids))))
+                raise PdClusterMismatch(self._cluster_mismatch_message(next(iter(self._foreign_ids))))
             self._log_no_leader()
             self._leaderless_since = min(self._leaderless_since, asyncio.get_running_loop().time())
             return False
         self._leaderless_since = math.inf
-        self._follow(leaders[-1])
+        self._set_leader(leaders[-1])
         return True
 
-    def _foreign(self, endpoint: Endpoint) -> str:
+    def _cluster_mismatch_message(self, endpoint: Endpoint) -> str:
         """Return the message that real TiKV exits with when PD's cluster ID has changed."""
         return f"{endpoint.url} no longer belongs to cluster {self.cluster_id}, it is in {self._foreign_ids[endpoint]}"
 
@@ -253,7 +255,7 @@ class PdLeaderClient:
         else:
             self._log.warn("validate PD endpoints failed", err=reason)
 
-    def _follow(self, leader: Endpoint) -> None:
+    def _set_leader(self, leader: Endpoint) -> None:
         if leader == self.leader:
             return
         if leader != self._suspect or self.leader is not None:
@@ -264,16 +266,16 @@ class PdLeaderClient:
         self._suspect = None
         self.leader_changed.set()
 
-    async def _ask(self, endpoint: Endpoint) -> Endpoint | None:
+    async def _query_leader(self, endpoint: Endpoint) -> Endpoint | None:
         request = pdpb.GetMembersRequest()
         try:
             answer = await self.channel(endpoint).unary(services.PD.GetMembers, request, timeout_s=DISCOVER_TIMEOUT_S)
         except RpcError as error:
             self._errors[endpoint] = error
             return None
-        return self._learn(endpoint, answer)
+        return self._handle_members_response(endpoint, answer)
 
-    def _learn(self, asked: Endpoint, answer: pdpb.GetMembersResponse) -> Endpoint | None:
+    def _handle_members_response(self, asked: Endpoint, answer: pdpb.GetMembersResponse) -> Endpoint | None:
         if not answer.header.cluster_id or not answer.leader.client_urls:
             return None
         if self.cluster_id and answer.header.cluster_id != self.cluster_id:
@@ -284,23 +286,23 @@ class PdLeaderClient:
             self._log.info("connect to PD cluster", cluster_id=self.cluster_id)
         for member in answer.members:
             for url in member.client_urls:
-                endpoint = endpoint_of(url)
+                endpoint = parse_endpoint(url)
                 if endpoint not in self._endpoints:
                     self._endpoints.append(endpoint)
-        return endpoint_of(answer.leader.client_urls[0])
+        return parse_endpoint(answer.leader.client_urls[0])
 
     def close(self) -> None:
         for channel in self._channels.values():
             channel.close()
 
 
-def _is_passing(answer: Message) -> bool:
+def _is_transient_error(answer: Message) -> bool:
     """True if the response is a retryable error from PD's etcd, such as a conflict between two bootstraps."""
-    error = error_of(answer)
+    error = header_error(answer)
     return error is not None and error.type == pdpb.ErrorType.UNKNOWN and error.message.startswith("[PD:etcd:")
 
 
-def error_of(answer: Message) -> pdpb.Error | None:
+def header_error(answer: Message) -> pdpb.Error | None:
     """Return the error in a PD response header, or None if there is no error."""
     header = cast(pdpb.ResponseHeader, getattr(answer, "header"))  # noqa: B009  # all PD responses have one
     return header.error if header.HasField("error") and header.error.type != pdpb.ErrorType.OK else None

@@ -21,7 +21,7 @@ REQUESTS = {  # gRPC method -> metric label
 }
 
 
-def answers_of_pd(metrics: Registry) -> Callable[[str, float], None]:
+def register_pd_metrics(metrics: Registry) -> Callable[[str, float], None]:
     """Register the PD latency histogram, and return a callback that records (method, seconds)."""
     durations = metrics.histogram("tikv_pd_request_duration_seconds", "Duration of requests to PD.", ("type",))
     for name in REQUESTS.values():

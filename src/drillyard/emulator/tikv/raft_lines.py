@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from drillyard.emulator.host.election_limit import ElectionLimit
+from drillyard.emulator.host.election_limit import ElectionLogLimiter
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.peers import PeerAttempt, PeerObserver
 from drillyard.emulator.raft.events import ElectionEvent, ElectionStep
@@ -37,16 +37,18 @@ TextAndFields = tuple[str, dict[str, object]]
 class RegionElectionLog:
     def __init__(self, log: Logger) -> None:
         self._log = log
-        self._limit = ElectionLimit(log)
+        self._limit = ElectionLogLimiter(log)
 
     def write(self, region_id: int, event: ElectionEvent) -> None:
-        if self._limit.admits(region_id, event):
-            text, fields = _own_step(event) if event.message is None else _received(event, event.message)
+        if self._limit.should_log(region_id, event):
+            text, fields = (
+                _format_local_event(event) if event.message is None else _format_message_event(event, event.message)
+            )
             write = self._log.warn if event.step is ElectionStep.QUORUM_LOST else self._log.info
             write(text, **fields, raft_id=event.node, region_id=region_id)
 
 
-def _own_step(event: ElectionEvent) -> TextAndFields:
+def _format_local_event(event: ElectionEvent) -> TextAndFields:
     if event.step is ElectionStep.NEW_ROLE:
         return f"became {event.role.value} at term {event.term}", {"term": event.term}
     if event.step is ElectionStep.STARTED:
@@ -55,10 +57,10 @@ def _own_step(event: ElectionEvent) -> TextAndFields:
         return "stepped down to follower since quorum is not active", {}
     kind = MessageKind.VOTE if event.role is RaftRole.CANDIDATE else MessageKind.PRE_VOTE
     position = {"log_index": event.log_index, "log_term": event.log_term, "term": event.term}
-    return "broadcasting vote request", {"to": event.others, **position, "type": MESSAGE_TYPES[kind]}
+    return "broadcasting vote request", {"to": event.other_voters, **position, "type": MESSAGE_TYPES[kind]}
 
 
-def _received(event: ElectionEvent, message: Message) -> TextAndFields:
+def _format_message_event(event: ElectionEvent, message: Message) -> TextAndFields:
     kind, sender, term = MESSAGE_TYPES[message.kind], message.sender, event.term
     if event.step is ElectionStep.VOTE_RECEIVED:
         votes = {"approvals": event.approvals, "rejections": event.rejections, "from": sender}
@@ -69,10 +71,10 @@ def _received(event: ElectionEvent, message: Message) -> TextAndFields:
     if event.step is ElectionStep.HANDED_OVER:
         text = f"[term {term}] received MsgTimeoutNow from {sender} and starts an election to get leadership."
         return text, {"from": sender, "term": term}
-    return _vote(event, message)
+    return _format_vote_event(event, message)
 
 
-def _vote(event: ElectionEvent, request: Message) -> TextAndFields:
+def _format_vote_event(event: ElectionEvent, request: Message) -> TextAndFields:
     is_ignored = event.step is ElectionStep.VOTE_IGNORED
     ending = ": lease is not expired" if is_ignored else f" at term {event.term}"
     text = (
@@ -92,7 +94,7 @@ def _vote(event: ElectionEvent, request: Message) -> TextAndFields:
     }
 
 
-class _Connecting(Struct):
+class _PendingConnection(Struct):
     began: float
     logged_at: float  # when a connection timeout was last logged
     address: str = ""
@@ -107,7 +109,7 @@ class StoreConnectionLog(PeerObserver):
         self._log = log
         self._store_id = store_id
         self._now = now
-        self._connecting: dict[int, _Connecting] = {}
+        self._connecting: dict[int, _PendingConnection] = {}
         self._unreachable: set[int] = set()
 
     def connecting(self, attempt: PeerAttempt) -> None:
@@ -153,8 +155,8 @@ class StoreConnectionLog(PeerObserver):
             self._log.error("wait connect timeout", addr=attempt.address, store_id=attempt.member)
             self._log_unreachable(attempt.member)
 
-    def _state(self, store_id: int) -> _Connecting:
-        return self._connecting.setdefault(store_id, _Connecting(self._now(), self._now()))
+    def _state(self, store_id: int) -> _PendingConnection:
+        return self._connecting.setdefault(store_id, _PendingConnection(self._now(), self._now()))
 
     def _log_unreachable(self, store_id: int) -> None:
         if store_id not in self._unreachable:

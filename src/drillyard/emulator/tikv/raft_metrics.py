@@ -14,9 +14,9 @@ from drillyard.emulator.host.metrics import Histogram, Registry
 from drillyard.emulator.store import errors
 from drillyard.emulator.tikv.engine import Engine
 
-SHORT = tuple(0.00001 * 2**power for power in range(26))  # 10 microseconds to 5 minutes
-LAGS = (2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 5120, 10240)
-REGION_SIZES = tuple(float(1 << power) for power in range(20, 40))
+LATENCY_BUCKETS = tuple(0.00001 * 2**power for power in range(26))  # 10 microseconds to 5 minutes
+LOG_LAG_BUCKETS = (2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 5120, 10240)
+REGION_SIZE_BUCKETS = tuple(float(1 << power) for power in range(20, 40))
 STATUSES: dict[type[object], str] = {
     kind: "err_" + re.sub(r"(?<!^)(?=[A-Z])", "_", kind.__name__).lower()
     for kind in (
@@ -36,7 +36,7 @@ class RequestOutcomes:
         self.histogram = done
         self.failures = dict.fromkeys(STATUSES.values(), 0)
 
-    def failed(self, outcome: object, times: int = 1) -> None:
+    def record_failure(self, outcome: object, times: int = 1) -> None:
         self.failures[STATUSES[type(outcome)]] += times
 
 
@@ -46,7 +46,7 @@ class RaftMetrics:
             "tikv_storage_engine_async_request_duration_seconds",
             "From a request's arrival until its entry was applied (write) or the state could be read (snapshot).",
             ("type",),
-            SHORT,
+            LATENCY_BUCKETS,
         )
         self.write, self.snapshot = (
             RequestOutcomes(durations.labels("write")),
@@ -63,31 +63,34 @@ class RaftMetrics:
                 "tikv_raftstore_commit_log_duration_seconds",
                 "Time from proposal to commit, for the first entry of each applied batch.",
                 (),
-                SHORT,
+                LATENCY_BUCKETS,
             )
             .labels()
             .observe
         )
         self._metrics = metrics
         self.overflows: Callable[[], int] = lambda: 0  # counts Raft messages that hit a full send queue
-        metrics.before_render(self._add_up)
+        metrics.before_render(self._update_totals)
 
-    def _add_up(self) -> None:
-        for kind, passage in (("write", self.write), ("snapshot", self.snapshot)):
-            succeeded, failed = passage.histogram.count, sum(passage.failures.values())
-            for status, count in {"all": succeeded + failed, "success": succeeded, **passage.failures}.items():
+    def _update_totals(self) -> None:
+        for kind, outcomes in (("write", self.write), ("snapshot", self.snapshot)):
+            succeeded, failed = outcomes.histogram.count, sum(outcomes.failures.values())
+            for status, count in {"all": succeeded + failed, "success": succeeded, **outcomes.failures}.items():
                 self._requests.labels(kind, status).value = count
         self._full.value = self.write.failures["err_server_is_busy"] + self.overflows()
 
-    def watch(self, engine: Engine) -> None:
+    def instrument_engine(self, engine: Engine) -> None:
         """Install engine callbacks that record how long Ready processing, applying and ticks take."""
         metrics = self._metrics
         process = metrics.histogram(
-            "tikv_raftstore_raft_process_duration_secs", "Duration of Ready processing and ticks.", ("type",), SHORT
+            "tikv_raftstore_raft_process_duration_secs",
+            "Duration of Ready processing and ticks.",
+            ("type",),
+            LATENCY_BUCKETS,
         )
         engine.on_turn, engine.on_ticked = process.labels("ready").observe, process.labels("tick").observe
         applied = metrics.histogram(
-            "tikv_raftstore_apply_log_duration_seconds", "Time taken to apply committed entries.", (), SHORT
+            "tikv_raftstore_apply_log_duration_seconds", "Time taken to apply committed entries.", (), LATENCY_BUCKETS
         )
         engine.on_applied = applied.labels().observe
 
@@ -98,13 +101,16 @@ class RegionMetrics:
     def __init__(self, metrics: Registry, engine: Engine) -> None:
         self._engine = engine
         self._sizes = metrics.histogram(
-            "tikv_raftstore_region_size", "Region size in bytes at each split check.", (), REGION_SIZES
+            "tikv_raftstore_region_size", "Region size in bytes at each split check.", (), REGION_SIZE_BUCKETS
         ).labels()
         self._keys = metrics.histogram(
             "tikv_raftstore_region_keys", "Region key count at each split check.", (), tuple(2.0**n for n in range(30))
         ).labels()
         self._lags = metrics.histogram(
-            "tikv_raftstore_log_lag", "Log lag of the slowest peer at each region heartbeat, in entries.", (), LAGS
+            "tikv_raftstore_log_lag",
+            "Log lag of the slowest peer at each region heartbeat, in entries.",
+            (),
+            LOG_LAG_BUCKETS,
         ).labels()
 
         self._messages = metrics.counter(
@@ -113,14 +119,14 @@ class RegionMetrics:
         for kind in ("send", "change peer", "transfer leader", "split region", "merge"):
             self._messages.labels(kind)
 
-    def measured(self, size: int, keys: int) -> None:
+    def record_size(self, size: int, keys: int) -> None:
         self._sizes.observe(size)
         self._keys.observe(keys)
 
-    def stepped(self, kind: str) -> None:
+    def record_step(self, kind: str) -> None:
         self._messages.labels(kind).inc()
 
-    def reported(self, region_id: int) -> None:
+    def record_heartbeat(self, region_id: int) -> None:
         self._messages.labels("send").inc()
         replica = self._engine.store.replicas.get(region_id)
         if replica is None:

@@ -29,22 +29,28 @@ from drillyard.emulator.store.commands import (
     CompareAndSwap,
     Delete,
     DeleteRange,
-    Lifetime,
     Put,
-    Swapped,
+    SwapResult,
+    TtlContext,
     Write,
-    Written,
+    WriteApplied,
 )
-from drillyard.emulator.store.error_texts import engine_error, outside_region
+from drillyard.emulator.store.error_texts import engine_error, key_outside_region_error
 from drillyard.emulator.store.errors import KeyNotInRegion, RegionNotFound
 from drillyard.emulator.store.messages import Outcome
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import FAMILY_NAMES, ColumnFamily, Span
-from drillyard.emulator.tikv.access import MAX_ANSWER_BYTES, MAX_KEY_BYTES, Access, Rejected, rejection
+from drillyard.emulator.tikv.access import (
+    MAX_KEY_BYTES,
+    MAX_RESPONSE_BYTES,
+    RegionAccess,
+    RegionRequestError,
+    outcome_to_exception,
+)
 from drillyard.emulator.tikv.api_version import ApiVersion, KeyRange, VersionMismatch
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.heartbeats import Traffic
-from drillyard.emulator.tikv.records import data_place, data_range, key_at, pack_error
+from drillyard.emulator.tikv.records import data_range, from_storage_key, pack_error, to_storage_key
 from drillyard.wire import errorpb, kvrpcpb
 
 FIRST_SLICE_PAIRS = 16
@@ -78,7 +84,7 @@ class _HasErrors(Protocol):
     def region_error(self) -> errorpb.Error: ...
 
 
-class _Placed(Protocol):
+class _HasColumnFamily(Protocol):
     """A request that specifies a column family."""
 
     @property
@@ -87,8 +93,8 @@ class _Placed(Protocol):
     def cf(self) -> str: ...
 
 
-class _RefusalsIn:
-    """Context manager that catches `Rejected` and `InvalidRequest` and stores the error in the response."""
+class _CaptureErrors:
+    """Context manager that catches `RegionRequestError` and `InvalidRequest` and stores the error in the response."""
 
     __slots__ = ("_answer",)
 
@@ -99,7 +105,7 @@ class _RefusalsIn:
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
-        if isinstance(error, Rejected):
+        if isinstance(error, RegionRequestError):
             self._answer.region_error.CopyFrom(error.error)
         elif isinstance(error, InvalidRequest):
             self._answer.error = str(error)
@@ -108,7 +114,7 @@ class _RefusalsIn:
         return True
 
 
-class _Scan(Struct, frozen=True):
+class _ScanOptions(Struct, frozen=True):
     """The key range and options of a raw scan."""
 
     start: bytes
@@ -142,7 +148,7 @@ class RawKv:
     def __init__(
         self,
         engine: Engine,
-        access: Access,
+        access: RegionAccess,
         traffic: Traffic,
         clock: Callable[[], int] | None = None,
         version: ApiVersion = ApiVersion.V1,
@@ -159,9 +165,9 @@ class RawKv:
 
     async def get(self, request: kvrpcpb.RawGetRequest) -> kvrpcpb.RawGetResponse:
         answer = kvrpcpb.RawGetResponse()
-        with _RefusalsIn(answer):
-            family = self._admit(request, "raw_get", [request.key])
-            key = self._version.place(request.key)
+        with _CaptureErrors(answer):
+            family = self._validate_request(request, "raw_get", [request.key])
+            key = self._version.encode_raw_key(request.key)
             value = await self._access.read(request.context, lambda region: self._get(region, key, family))
             answer.not_found = value is None
             answer.value = value or b""
@@ -170,23 +176,23 @@ class RawKv:
     async def batch_get(self, request: kvrpcpb.RawBatchGetRequest) -> kvrpcpb.RawBatchGetResponse:
         answer = kvrpcpb.RawBatchGetResponse()
         try:
-            family = self._admit(request, "raw_batch_get", request.keys)
-            async with self._access.viewing(request.context) as (region, view):
+            family = self._validate_request(request, "raw_batch_get", request.keys)
+            async with self._access.open_snapshot(request.context) as (region, view):
                 size, now_s = 0, self._now_s()
                 for number, key in enumerate(request.keys):
-                    place = self._version.place(key)
+                    place = self._version.encode_raw_key(key)
                     if not region.has_key(place):
-                        answer.pairs.add().error.abort = _outside(place, region).shown
+                        answer.pairs.add().error.abort = _key_not_in_region_error(place, region).shown
                         continue
-                    value = self._unexpired(view.get(data_place(place, family)), now_s)
+                    value = self._unpack_if_unexpired(view.get(to_storage_key(place, family)), now_s)
                     if value is not None:
                         size += len(key) + len(value)
-                        check_answer(size)
+                        check_response_size(size)
                         answer.pairs.add(key=key, value=value)
                         self._count_read(1, len(key) + len(value))
                     if number % SLICE_PAIRS == SLICE_PAIRS - 1:
                         await asyncio.sleep(0)
-        except Rejected as rejected:
+        except RegionRequestError as rejected:
             del answer.pairs[:]
             answer.region_error.CopyFrom(rejected.error)
         except InvalidRequest as refused:
@@ -197,17 +203,20 @@ class RawKv:
     async def scan(self, request: kvrpcpb.RawScanRequest) -> kvrpcpb.RawScanResponse:
         answer = kvrpcpb.RawScanResponse()
         try:
-            family = self._admit(request, "raw_scan", ranges=[(request.start_key, request.end_key)])
-            start, end = self._version.bound(request.start_key), self._version.bound(request.end_key)
+            family = self._validate_request(request, "raw_scan", ranges=[(request.start_key, request.end_key)])
+            start, end = (
+                self._version.encode_range_bound(request.start_key),
+                self._version.encode_range_bound(request.end_key),
+            )
             if request.reverse:  # in a reverse scan, start_key is the exclusive upper bound
                 start, end = end, start
-            wanted = _Scan(start, end, request.limit, request.reverse, request.key_only, family, self._now_s())
+            wanted = _ScanOptions(start, end, request.limit, request.reverse, request.key_only, family, self._now_s())
             span = Span(start, end, family)
-            async with self._access.viewing(request.context, span, reverse=request.reverse) as (region, view):
+            async with self._access.open_snapshot(request.context, span, reverse=request.reverse) as (region, view):
                 add = answer.kvs.add  # cached, because the lookup costs a third as much as adding a pair
                 for key, value in await self._scan(view, region, wanted):
                     add(key=key, value=value)
-        except Rejected as rejected:
+        except RegionRequestError as rejected:
             answer.region_error.CopyFrom(rejected.error)
         except InvalidRequest as refused:
             answer.kvs.add().error.abort = refused.shown
@@ -217,18 +226,23 @@ class RawKv:
         answer = kvrpcpb.RawBatchScanResponse()
         try:
             asked = [(part.start_key, part.end_key) for part in request.ranges]
-            family = self._admit(request, "raw_batch_scan", ranges=asked)
-            ranges = [(self._version.bound(start), self._version.bound(end)) for start, end in ranges_of(request)]
+            family = self._validate_request(request, "raw_batch_scan", ranges=asked)
+            ranges = [
+                (self._version.encode_range_bound(start), self._version.encode_range_bound(end))
+                for start, end in batch_scan_ranges(request)
+            ]
             span = Span(b"", b"", family)
-            async with self._access.viewing(request.context, span, reverse=request.reverse) as (region, view):
+            async with self._access.open_snapshot(request.context, span, reverse=request.reverse) as (region, view):
                 size, now_s, add = 0, self._now_s(), answer.kvs.add
                 for start, end in ranges:
-                    wanted = _Scan(start, end, request.each_limit, request.reverse, request.key_only, family, now_s)
+                    wanted = _ScanOptions(
+                        start, end, request.each_limit, request.reverse, request.key_only, family, now_s
+                    )
                     for key, value in await self._scan(view, region, wanted):
                         size += len(key) + len(value)
-                        check_answer(size)
+                        check_response_size(size)
                         add(key=key, value=value)
-        except Rejected as rejected:
+        except RegionRequestError as rejected:
             answer.region_error.CopyFrom(rejected.error)
         except InvalidRequest as refused:
             del answer.kvs[:]
@@ -237,14 +251,16 @@ class RawKv:
 
     async def key_ttl(self, request: kvrpcpb.RawGetKeyTTLRequest) -> kvrpcpb.RawGetKeyTTLResponse:
         answer = kvrpcpb.RawGetKeyTTLResponse()
-        with _RefusalsIn(answer):
-            family = self._admit(request, "raw_get_key_ttl", [request.key])
-            key = self._version.place(request.key)
+        with _CaptureErrors(answer):
+            family = self._validate_request(request, "raw_get_key_ttl", [request.key])
+            key = self._version.encode_raw_key(request.key)
             if self._clock is None:
                 raise InvalidRequest("get ttl on non-ttl store")
-            packed = await self._access.read(request.context, lambda region: self._packed_at(region, key, family))
+            packed = await self._access.read(
+                request.context, lambda region: self._read_stored_value(region, key, family)
+            )
             now_s = self._now_s()
-            answer.not_found = self._unexpired(packed, now_s) is None
+            answer.not_found = self._unpack_if_unexpired(packed, now_s) is None
             if packed is not None and not answer.not_found:
                 expires_s = expiry.unpack(packed).expires_s
                 answer.ttl = expires_s - now_s if expires_s else 0
@@ -252,29 +268,29 @@ class RawKv:
 
     async def checksum(self, request: kvrpcpb.RawChecksumRequest) -> kvrpcpb.RawChecksumResponse:
         answer = kvrpcpb.RawChecksumResponse()
-        with _RefusalsIn(answer):
+        with _CaptureErrors(answer):
             if request.algorithm != kvrpcpb.ChecksumAlgorithm.Crc64_Xor:
                 raise InvalidRequest(f"unknown checksum algorithm {request.algorithm}")
             asked = [(part.start_key, part.end_key) for part in request.ranges]
             self._check_version(request.context, "raw_checksum", ranges=asked)
-            async with self._access.viewing(request.context) as (region, view):
+            async with self._access.open_snapshot(request.context) as (region, view):
                 sum_ = _Checksum()
                 for start, end in asked:
-                    low, high = self._version.bound(start), self._version.bound(end)
-                    check_beginning(low, region)
+                    low, high = self._version.encode_range_bound(start), self._version.encode_range_bound(end)
+                    check_scan_start(low, region)
                     span = Span(*region.clip(low, high))
                     if not span.end or span.start < span.end:
-                        await self._sum_up(view, span, sum_)
+                        await self._checksum_span(view, span, sum_)
             answer.checksum, answer.total_kvs, answer.total_bytes = sum_.value, sum_.pairs, sum_.size
         return answer
 
-    async def _sum_up(self, view: StorageSnapshot, span: Span, sum_: _Checksum) -> None:
+    async def _checksum_span(self, view: StorageSnapshot, span: Span, sum_: _Checksum) -> None:
         now_s, until_pause = self._now_s(), CHECKSUM_SLICE_BYTES
         for place, packed in view.walk(*data_range(span)):
-            value = self._unexpired(packed, now_s)
+            value = self._unpack_if_unexpired(packed, now_s)
             if value is None:
                 continue
-            crc, data = Crc64(), self._version.key_at(key_at(place)) + value
+            crc, data = Crc64(), self._version.decode_raw_key(from_storage_key(place)) + value
             for start in range(0, len(data), CHECKSUM_SLICE_BYTES):
                 piece = data[start : start + CHECKSUM_SLICE_BYTES]
                 crc.update(piece)
@@ -286,17 +302,17 @@ class RawKv:
             self._count_read(1, len(data))
 
     def _get(self, region: Region, key: bytes, family: ColumnFamily) -> bytes | None:
-        return self._unexpired(self._packed_at(region, key, family), self._now_s())
+        return self._unpack_if_unexpired(self._read_stored_value(region, key, family), self._now_s())
 
-    def _packed_at(self, region: Region, key: bytes, family: ColumnFamily) -> bytes | None:
+    def _read_stored_value(self, region: Region, key: bytes, family: ColumnFamily) -> bytes | None:
         if not region.has_key(key):
-            raise _outside(key, region)
-        packed = self._engine.storage.get(data_place(key, family))
+            raise _key_not_in_region_error(key, region)
+        packed = self._engine.storage.get(to_storage_key(key, family))
         self._count_read(1, len(key) + len(packed or b""))
         return packed
 
-    def _admit(
-        self, request: _Placed, command: str, keys: Iterable[bytes] = (), ranges: Iterable[KeyRange] = ()
+    def _validate_request(
+        self, request: _HasColumnFamily, command: str, keys: Iterable[bytes] = (), ranges: Iterable[KeyRange] = ()
     ) -> ColumnFamily:
         if request.context.api_version or self._is_v2:
             self._check_version(request.context, command, keys, ranges)
@@ -304,7 +320,7 @@ class RawKv:
             raise InvalidRequest(
                 f"cf is deprecated in API V2, cf name: {request.cf}", f"CfDeprecated({json.dumps(request.cf)})"
             )
-        return family_of(request.cf)
+        return parse_column_family(request.cf)
 
     def _check_version(
         self, context: kvrpcpb.Context, command: str, keys: Iterable[bytes] = (), ranges: Iterable[KeyRange] = ()
@@ -317,24 +333,24 @@ class RawKv:
     def _now_s(self) -> int:
         return 0 if self._clock is None else self._clock()
 
-    def _unexpired(self, packed: bytes | None, now_s: int) -> bytes | None:
+    def _unpack_if_unexpired(self, packed: bytes | None, now_s: int) -> bytes | None:
         """Return the user value without its expiry time, or None if the value is missing or expired."""
         if self._clock is None:
             return packed
         try:
-            return expiry.living(packed, now_s)
+            return expiry.unexpired_value(packed, now_s)
         except ValueError as error:
             raise InvalidRequest(str(error)) from error
 
-    def _packed(self, value: bytes, ttl_s: int) -> bytes:
-        return value if self._clock is None else expiry.pack(value, expiry.expiry_of(ttl_s, self._clock()))
+    def _pack_value(self, value: bytes, ttl_s: int) -> bytes:
+        return value if self._clock is None else expiry.pack(value, expiry.expiry_time(ttl_s, self._clock()))
 
     def _check_ttl(self, *ttls: int) -> None:
         if self._clock is None and any(ttls):
             raise InvalidRequest("ttl is not enabled, but get put request with ttl", "TtlNotEnabled")
 
-    async def _scan(self, view: StorageSnapshot, region: Region, wanted: _Scan) -> Pairs:
-        check_beginning(wanted.end if wanted.reverse else wanted.start, region)
+    async def _scan(self, view: StorageSnapshot, region: Region, wanted: _ScanOptions) -> Pairs:
+        check_scan_start(wanted.end if wanted.reverse else wanted.start, region)
         if wanted.reverse and not wanted.end:
             return []  # no key sorts before the empty key
         start, end = region.clip(wanted.start, wanted.end)
@@ -351,13 +367,16 @@ class RawKv:
             size, before = 0, (len(found), total)
             for place, packed in pairs:
                 size += len(place) + len(packed)
-                value = self._unexpired(packed, wanted.now_s)
+                value = self._unpack_if_unexpired(packed, wanted.now_s)
                 if value is not None:
-                    key, value = self._version.key_at(key_at(place)), b"" if wanted.key_only else value
+                    key, value = (
+                        self._version.decode_raw_key(from_storage_key(place)),
+                        b"" if wanted.key_only else value,
+                    )
                     found.append((key, value))
                     total += len(key) + len(value)
             self._count_read(len(found) - before[0], total - before[1])
-            check_answer(total)
+            check_response_size(total)
             if len(pairs) < asked:
                 break
             slice_pairs = max(1, min(SLICE_PAIRS, SLICE_BYTES * asked // max(size, 1)))
@@ -376,24 +395,24 @@ class RawKv:
 
     async def put(self, request: kvrpcpb.RawPutRequest) -> kvrpcpb.RawPutResponse:
         answer = kvrpcpb.RawPutResponse()
-        with _RefusalsIn(answer):
-            family = self._admit(request, "raw_put", [request.key])
-            check_keys(request.key)
+        with _CaptureErrors(answer):
+            family = self._validate_request(request, "raw_put", [request.key])
+            check_key_sizes(request.key)
             self._check_ttl(request.ttl)
-            value = self._packed(request.value, request.ttl)
-            await self._write(request.context, Write((Put(self._version.place(request.key), value, family),)))
+            value = self._pack_value(request.value, request.ttl)
+            await self._write(request.context, Write((Put(self._version.encode_raw_key(request.key), value, family),)))
         return answer
 
     async def batch_put(self, request: kvrpcpb.RawBatchPutRequest) -> kvrpcpb.RawBatchPutResponse:
         answer = kvrpcpb.RawBatchPutResponse()
-        with _RefusalsIn(answer):
+        with _CaptureErrors(answer):
             names = [pair.key for pair in request.pairs]
-            family = self._admit(request, "raw_batch_put", names)
-            check_keys(*names)
+            family = self._validate_request(request, "raw_batch_put", names)
+            check_key_sizes(*names)
             self._check_ttl(*request.ttls)
-            ttls = ttls_of(request)
+            ttls = batch_put_ttls(request)
             puts = (
-                Put(self._version.place(pair.key), self._packed(pair.value, ttl_s), family)
+                Put(self._version.encode_raw_key(pair.key), self._pack_value(pair.value, ttl_s), family)
                 for pair, ttl_s in zip(request.pairs, ttls, strict=True)
             )
             await self._write(request.context, Write(tuple(puts)))
@@ -401,64 +420,71 @@ class RawKv:
 
     async def delete(self, request: kvrpcpb.RawDeleteRequest) -> kvrpcpb.RawDeleteResponse:
         answer = kvrpcpb.RawDeleteResponse()
-        with _RefusalsIn(answer):
-            family = self._admit(request, "raw_delete", [request.key])
-            check_keys(request.key)
-            await self._write(request.context, Write((Delete(self._version.place(request.key), family),)))
+        with _CaptureErrors(answer):
+            family = self._validate_request(request, "raw_delete", [request.key])
+            check_key_sizes(request.key)
+            await self._write(request.context, Write((Delete(self._version.encode_raw_key(request.key), family),)))
         return answer
 
     async def batch_delete(self, request: kvrpcpb.RawBatchDeleteRequest) -> kvrpcpb.RawBatchDeleteResponse:
         answer = kvrpcpb.RawBatchDeleteResponse()
-        with _RefusalsIn(answer):
-            family = self._admit(request, "raw_batch_delete", request.keys)
-            check_keys(*request.keys)
-            deletions = (Delete(self._version.place(key), family) for key in request.keys)
+        with _CaptureErrors(answer):
+            family = self._validate_request(request, "raw_batch_delete", request.keys)
+            check_key_sizes(*request.keys)
+            deletions = (Delete(self._version.encode_raw_key(key), family) for key in request.keys)
             await self._write(request.context, Write(tuple(deletions)))
         return answer
 
     async def delete_range(self, request: kvrpcpb.RawDeleteRangeRequest) -> kvrpcpb.RawDeleteRangeResponse:
         answer = kvrpcpb.RawDeleteRangeResponse()
-        with _RefusalsIn(answer):
-            family = self._admit(request, "raw_delete_range", ranges=[(request.start_key, request.end_key)])
-            check_keys(request.start_key, request.end_key)
+        with _CaptureErrors(answer):
+            family = self._validate_request(request, "raw_delete_range", ranges=[(request.start_key, request.end_key)])
+            check_key_sizes(request.start_key, request.end_key)
             if request.end_key and request.start_key >= request.end_key:
-                raise Rejected(errorpb.Error(message=f"invalid delete range command, {_shown_range(request)}"))
-            start, end = self._version.bound(request.start_key), self._version.bound(request.end_key)
-            self._access.check_end(request.context, end)
+                raise RegionRequestError(
+                    errorpb.Error(message=f"invalid delete range command, {_format_range(request)}")
+                )
+            start, end = (
+                self._version.encode_range_bound(request.start_key),
+                self._version.encode_range_bound(request.end_key),
+            )
+            self._access.check_range_end(request.context, end)
             await self._write(request.context, Write((DeleteRange(start, end, family),)))
         return answer
 
     async def compare_and_swap(self, request: kvrpcpb.RawCASRequest) -> kvrpcpb.RawCASResponse:
         answer = kvrpcpb.RawCASResponse()
-        with _RefusalsIn(answer):
-            family = self._admit(request, "raw_compare_and_swap", [request.key])
+        with _CaptureErrors(answer):
+            family = self._validate_request(request, "raw_compare_and_swap", [request.key])
             self._check_ttl(request.ttl)
             expected = None if request.previous_not_exist else request.previous_value
             lifetime = None
             if self._clock is not None:
                 now_s = self._clock()
-                lifetime = Lifetime(now_s, expiry.expiry_of(request.ttl, now_s))
-            swap = CompareAndSwap(self._version.place(request.key), expected, request.value, family, lifetime)
+                lifetime = TtlContext(now_s, expiry.expiry_time(request.ttl, now_s))
+            swap = CompareAndSwap(self._version.encode_raw_key(request.key), expected, request.value, family, lifetime)
             outcome = await self._write(request.context, swap)
-            assert isinstance(outcome, Swapped)
+            assert isinstance(outcome, SwapResult)
             answer.succeed = outcome.succeeded
             answer.previous_not_exist = outcome.previous is None
             answer.previous_value = outcome.previous or b""
         return answer
 
-    async def _write(self, context: kvrpcpb.Context, command: Write | CompareAndSwap) -> Written | Swapped:
+    async def _write(self, context: kvrpcpb.Context, command: Write | CompareAndSwap) -> WriteApplied | SwapResult:
         if isinstance(command, Write) and not command.mutations:
             raise InvalidRequest("an empty request")
         try:
             outcome = await self._access.propose(context, command)
-        except Rejected as rejected:
+        except RegionRequestError as rejected:
             if isinstance(command, CompareAndSwap):
-                if (text := rejected.outside_text) is not None:
-                    raise _unreadable(text) from None
+                if (text := rejected.key_not_in_region_text) is not None:
+                    raise _engine_read_error(text) from None
             elif rejected.error.HasField("store_not_match") and context.region_id not in self._engine.store.replicas:
-                raise Rejected(pack_error(RegionNotFound(context.region_id))) from None  # TiKV checks regions first
+                raise RegionRequestError(
+                    pack_error(RegionNotFound(context.region_id))
+                ) from None  # TiKV checks regions first
             raise
-        assert isinstance(outcome, Written | Swapped)
+        assert isinstance(outcome, WriteApplied | SwapResult)
         mutations = command.mutations if isinstance(command, Write) else (Put(command.key, command.value),)
         self._traffic.keys_written += len(mutations)
         self._traffic.bytes_written += sum(
@@ -468,47 +494,47 @@ class RawKv:
 
     # ---- BatchCommands fast paths, for requests with the same context and column family ----
 
-    def get_together(self, requests: list[kvrpcpb.RawGetRequest], reply: Reply) -> bool:
+    def serve_batched_gets(self, requests: list[kvrpcpb.RawGetRequest], reply: Reply) -> bool:
         """Serve several gets together. Return False, without replying, unless all can be served immediately."""
         context, keys = requests[0].context, [request.key for request in requests]
         try:
-            prefix = data_place(b"", self._admit(requests[0], "raw_get", keys))
+            prefix = to_storage_key(b"", self._validate_request(requests[0], "raw_get", keys))
             if context.cluster_id not in self._cluster_ids:
                 return False
             if self._is_v2:
-                keys = list(map(self._version.place, keys))
+                keys = list(map(self._version.encode_raw_key, keys))
             if not self._access.is_readable(context, keys):
                 return False
             values = self._engine.storage.get_many([prefix + key for key in keys])
             self._count_read(len(keys), sum(map(len, keys)) + sum(map(len, filter(None, values))))
             if self._clock is not None:
-                values = [self._unexpired(packed, self._clock()) for packed in values]
+                values = [self._unpack_if_unexpired(packed, self._clock()) for packed in values]
         except InvalidRequest:
             return False
         answer = kvrpcpb.RawGetResponse
         reply([answer(not_found=True) if value is None else answer(value=value) for value in values])
         return True
 
-    def put_together(self, requests: list[kvrpcpb.RawPutRequest], reply: Reply) -> bool:
+    def serve_batched_puts(self, requests: list[kvrpcpb.RawPutRequest], reply: Reply) -> bool:
         """Propose several puts as a single write. Return False if they must be served individually."""
         context, keys = requests[0].context, [request.key for request in requests]
         values, ttls = [request.value for request in requests], [request.ttl for request in requests]
         try:
-            family = self._admit(requests[0], "raw_put", keys)
-            check_keys(*keys)
+            family = self._validate_request(requests[0], "raw_put", keys)
+            check_key_sizes(*keys)
             self._check_ttl(*ttls)
         except InvalidRequest:
             return False
         if self._clock is not None:  # also covers API V2, which always has TTL enabled
-            keys, values = list(map(self._version.place, keys)), list(map(self._packed, values, ttls))
+            keys, values = list(map(self._version.encode_raw_key, keys)), list(map(self._pack_value, values, ttls))
 
         def ticket(outcome: Outcome) -> None:
             answer = kvrpcpb.RawPutResponse()
-            if isinstance(outcome, Written):
+            if isinstance(outcome, WriteApplied):
                 self._traffic.keys_written += len(keys)
                 self._traffic.bytes_written += sum(map(len, keys + values))
             else:
-                answer.region_error.CopyFrom(rejection(outcome).error)
+                answer.region_error.CopyFrom(outcome_to_exception(outcome).error)
             reply([answer] * len(keys))
 
         write = Write(tuple(map(Put, keys, values, repeat(family))))
@@ -517,22 +543,22 @@ class RawKv:
         )
 
 
-def _outside(key: bytes, region: Region) -> InvalidRequest:
-    return _unreadable(outside_region(key, region.id, region.start, region.end))
+def _key_not_in_region_error(key: bytes, region: Region) -> InvalidRequest:
+    return _engine_read_error(key_outside_region_error(key, region.id, region.start, region.end))
 
 
-def _unreadable(text: str) -> InvalidRequest:
+def _engine_read_error(text: str) -> InvalidRequest:
     return InvalidRequest(f'unknown error "{text}"', engine_error(text))
 
 
-def family_of(cf: str) -> ColumnFamily:
+def parse_column_family(cf: str) -> ColumnFamily:
     family = FAMILY_NAMES.get(cf)
     if family is None:
         raise InvalidRequest(f"invalid cf name: {cf}", f"InvalidCf({json.dumps(cf)})")
     return family
 
 
-def ranges_of(request: kvrpcpb.RawBatchScanRequest) -> list[tuple[bytes, bytes]]:
+def batch_scan_ranges(request: kvrpcpb.RawBatchScanRequest) -> list[tuple[bytes, bytes]]:
     """Return the request's ranges as (lower, upper). A range with no end key stops where the next range starts."""
     starts = [part.start_key for part in request.ranges]
     following = (*starts[1:], b"")[: len(starts)]
@@ -543,7 +569,7 @@ def ranges_of(request: kvrpcpb.RawBatchScanRequest) -> list[tuple[bytes, bytes]]
     return list(zip(ends, starts, strict=True) if request.reverse else zip(starts, ends, strict=True))
 
 
-def ttls_of(request: kvrpcpb.RawBatchPutRequest) -> list[int]:
+def batch_put_ttls(request: kvrpcpb.RawBatchPutRequest) -> list[int]:
     """Return one TTL per pair. A single TTL applies to all pairs, and an empty list means no expiry."""
     ttls, count = list(request.ttls), len(request.pairs)
     if len(ttls) <= 1:
@@ -553,26 +579,29 @@ def ttls_of(request: kvrpcpb.RawBatchPutRequest) -> list[int]:
     return ttls
 
 
-def _shown_range(request: kvrpcpb.RawDeleteRangeRequest) -> str:
+def _format_range(request: kvrpcpb.RawDeleteRangeRequest) -> str:
     return f"start_key: {list(request.start_key)}, end_key: {list(request.end_key)}"
 
 
-def check_beginning(key: bytes, region: Region) -> None:
-    """Raise `Rejected` if a scan starts outside the region. The region's end key is allowed in both directions."""
+def check_scan_start(key: bytes, region: Region) -> None:
+    """Raise `RegionRequestError` if a scan starts outside the region.
+
+    The region's end key is allowed in both directions.
+    """
     if key < region.start or (region.end and key > region.end):
-        raise Rejected(pack_error(KeyNotInRegion(key, region)))
+        raise RegionRequestError(pack_error(KeyNotInRegion(key, region)))
 
 
-def check_answer(size: int) -> None:
+def check_response_size(size: int) -> None:
     """Raise `InvalidRequest` if a response is too large to send.
 
     Call this while building the response, so that it cannot exhaust the member's memory first.
     """
-    if size > MAX_ANSWER_BYTES:
-        raise InvalidRequest(f"the response would exceed {MAX_ANSWER_BYTES >> 20} MiB: ask for less data at once")
+    if size > MAX_RESPONSE_BYTES:
+        raise InvalidRequest(f"the response would exceed {MAX_RESPONSE_BYTES >> 20} MiB: ask for less data at once")
 
 
-def check_keys(*keys: bytes) -> None:
+def check_key_sizes(*keys: bytes) -> None:
     for key in keys:
         if len(key) > MAX_KEY_BYTES:
             raise InvalidRequest(

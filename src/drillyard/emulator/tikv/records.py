@@ -40,21 +40,21 @@ from drillyard.emulator.store.errors import (
     StaleCommand,
     StoreNotMatch,
 )
-from drillyard.emulator.store.messages import Envelope, Merging
+from drillyard.emulator.store.messages import Envelope, PendingMerge
 from drillyard.emulator.store.region import Region
-from drillyard.emulator.store.shared_heartbeats import SharedHeartbeats
+from drillyard.emulator.store.shared_heartbeats import BatchedHeartbeats
 from drillyard.emulator.store.state import ColumnFamily, Span
 from drillyard.emulator.store.store import StoreMessage
 from drillyard.wire import drillpb, errorpb
 
 IDENTITY_KEY = b"2i"
-FOUNDED_KEY = b"2f"
+BOOTSTRAP_REGION_KEY = b"2f"
 REPLICA_PREFIX = b"2r"
 APPLIED_PREFIX = b"2a"
-ARRIVING_PREFIX = b"2s"
+INCOMING_SNAPSHOT_PREFIX = b"2s"
 _PREFIXES = {ColumnFamily.DEFAULT: b"z", ColumnFamily.LOCK: b"x", ColumnFamily.WRITE: b"y"}
-_ENDS = {family: bytes([prefix[0] + 1]) for family, prefix in _PREFIXES.items()}
-_ENVELOPES: msgspec.msgpack.Decoder[Envelope | StoreMessage] = msgspec.msgpack.Decoder(Envelope | StoreMessage)
+_PREFIX_ENDS = {family: bytes([prefix[0] + 1]) for family, prefix in _PREFIXES.items()}
+_ENVELOPE_DECODER: msgspec.msgpack.Decoder[Envelope | StoreMessage] = msgspec.msgpack.Decoder(Envelope | StoreMessage)
 
 NORMAL = drillpb.ReplicaRecord.State.NORMAL
 INSTALLING = drillpb.ReplicaRecord.State.INSTALLING
@@ -69,30 +69,34 @@ def applied_key(region_id: int) -> bytes:
     return APPLIED_PREFIX + region_id.to_bytes(8, "big")
 
 
-def arriving_key(region_id: int, number: int) -> bytes:
-    return ARRIVING_PREFIX + region_id.to_bytes(8, "big") + number.to_bytes(8, "big")
+def incoming_snapshot_key(region_id: int, number: int) -> bytes:
+    return INCOMING_SNAPSHOT_PREFIX + region_id.to_bytes(8, "big") + number.to_bytes(8, "big")
 
 
-def arriving_range(region_id: int) -> tuple[bytes, bytes]:
-    return ARRIVING_PREFIX + region_id.to_bytes(8, "big"), ARRIVING_PREFIX + (region_id + 1).to_bytes(8, "big")
+def incoming_snapshot_range(region_id: int) -> tuple[bytes, bytes]:
+    return INCOMING_SNAPSHOT_PREFIX + region_id.to_bytes(8, "big"), INCOMING_SNAPSHOT_PREFIX + (region_id + 1).to_bytes(
+        8, "big"
+    )
 
 
-def data_place(key: bytes, family: ColumnFamily = ColumnFamily.DEFAULT) -> bytes:
+def to_storage_key(key: bytes, family: ColumnFamily = ColumnFamily.DEFAULT) -> bytes:
     return _PREFIXES[family] + key
 
 
-def key_at(place: bytes) -> bytes:
+def from_storage_key(place: bytes) -> bytes:
     """Strip the column family prefix from a storage key."""
     return place[1:]
 
 
 def data_range(span: Span) -> tuple[bytes, bytes]:
     """Return the range of storage keys that holds the span's data."""
-    return _PREFIXES[span.family] + span.start, _PREFIXES[span.family] + span.end if span.end else _ENDS[span.family]
+    return _PREFIXES[span.family] + span.start, _PREFIXES[span.family] + span.end if span.end else _PREFIX_ENDS[
+        span.family
+    ]
 
 
 def pack_replica(
-    region: Region, peer_id: int, state: drillpb.ReplicaRecord.State, merging: Merging | None = None
+    region: Region, peer_id: int, state: drillpb.ReplicaRecord.State, merging: PendingMerge | None = None
 ) -> bytes:
     record = drillpb.ReplicaRecord(state=state, peer_id=peer_id, region=pack_region(region), absorbed=region.absorbed)
     if merging is not None:
@@ -101,26 +105,26 @@ def pack_replica(
     return record.SerializeToString()
 
 
-def region_in(record: drillpb.ReplicaRecord) -> Region:
+def region_from_record(record: drillpb.ReplicaRecord) -> Region:
     return unpack_region(record.region, record.absorbed)
 
 
-def merging_in(record: drillpb.ReplicaRecord) -> Merging | None:
+def merge_state_from_record(record: drillpb.ReplicaRecord) -> PendingMerge | None:
     if not record.HasField("merging"):
         return None
-    return Merging(unpack_region(record.merging.target), record.merging.min_index, record.merging_index)
+    return PendingMerge(unpack_region(record.merging.target), record.merging.min_index, record.merging_index)
 
 
 def unpack_envelope(packed: bytes) -> Envelope | StoreMessage:
     """Decode and validate a message from another store. Raises `raft_codec.MalformedRecord` if it is invalid."""
     try:
-        envelope = _ENVELOPES.decode(packed)
+        envelope = _ENVELOPE_DECODER.decode(packed)
         if isinstance(envelope, Envelope) and envelope.message is not None:
             if envelope.region is not None:
                 raise ValueError("region metadata is only allowed with snapshot data")
             for entry in envelope.message.entries:
                 drillpb.Command.FromString(entry.data)  # validate now, because a committed entry cannot be rejected
-        elif isinstance(envelope, SharedHeartbeats):
+        elif isinstance(envelope, BatchedHeartbeats):
             kinds = {each.message and each.message.kind for each in envelope.envelopes}
             if kinds != {MessageKind.HEARTBEAT}:
                 raise ValueError("a heartbeat batch may contain only heartbeats")
@@ -129,7 +133,7 @@ def unpack_envelope(packed: bytes) -> Envelope | StoreMessage:
     return envelope
 
 
-def _span(region: Region) -> str:
+def _format_key_range(region: Region) -> str:
     return f"[{region.start.hex().upper()}, {region.end.hex().upper()})"
 
 
@@ -153,7 +157,7 @@ def pack_error(error: RegionError) -> errorpb.Error:
             )
         case KeyNotInRegion(key, region):
             return errorpb.Error(
-                message=f"key {key.hex().upper()} is not in region {region.id} {_span(region)}",
+                message=f"key {key.hex().upper()} is not in region {region.id} {_format_key_range(region)}",
                 key_not_in_region=errorpb.KeyNotInRegion(
                     key=key, region_id=region.id, start_key=region.start, end_key=region.end
                 ),
@@ -164,10 +168,10 @@ def pack_error(error: RegionError) -> errorpb.Error:
                 epoch_not_match=errorpb.EpochNotMatch(current_regions=[pack_region(region) for region in regions]),
             )
         case _:
-            return _pack_other(error)
+            return _pack_other_error(error)
 
 
-def _pack_other(error: RegionError) -> errorpb.Error:
+def _pack_other_error(error: RegionError) -> errorpb.Error:
     match error:
         case StaleCommand():
             return errorpb.Error(message="stale command", stale_command=errorpb.StaleCommand())

@@ -9,8 +9,8 @@ import asyncio
 import contextlib
 
 from drillyard.emulator.host.logs import Logger
-from drillyard.emulator.store.recovery import RecoveryLine, StoreRecovery
-from drillyard.emulator.store.recovery_plans import ForcePlan, RepairPlan, ReplicaState
+from drillyard.emulator.store.recovery import RecoveryLogLine, StoreRecovery
+from drillyard.emulator.store.recovery_plans import ForceLeaderPlan, RepairPlan, ReplicaState
 from drillyard.emulator.tikv.records import pack_region, unpack_region
 from drillyard.wire import eraftpb, pdpb, raft_serverpb
 
@@ -25,12 +25,12 @@ class RecoveryExchange:
         self._has_report = asyncio.Event()
         self._is_working = False
         self._rounds_left = 0
-        recovery.on_line, recovery.on_report = self._write, self._keep
+        recovery.on_line, recovery.on_report = self._log_line, self._queue_report
 
-    def take_answer(self, answer: pdpb.StoreHeartbeatResponse) -> None:
+    def handle_response(self, answer: pdpb.StoreHeartbeatResponse) -> None:
         if answer.HasField("recovery_plan"):
             self._is_working, self._rounds_left = True, ROUNDS_AFTER_PLAN
-            self._recovery.begin(plan_of(answer.recovery_plan))
+            self._recovery.begin(unpack_recovery_plan(answer.recovery_plan))
         elif self._rounds_left and not self._is_working:
             self._rounds_left -= 1
 
@@ -44,7 +44,7 @@ class RecoveryExchange:
         self._has_report.clear()
         return report
 
-    async def pause(self, seconds: float) -> None:
+    async def wait_for_next_heartbeat(self, seconds: float) -> None:
         """Sleep until the next store heartbeat is due, waking early if a recovery report is ready."""
         if not self._is_working and self._report is None:
             await asyncio.sleep(seconds)
@@ -53,18 +53,18 @@ class RecoveryExchange:
             async with asyncio.timeout(seconds):
                 await self._has_report.wait()
 
-    def _keep(self, step: int, states: tuple[ReplicaState, ...]) -> None:
+    def _queue_report(self, step: int, states: tuple[ReplicaState, ...]) -> None:
         self._report, self._is_working = pack_report(step, states), False
         self._has_report.set()
 
-    def _write(self, line: RecoveryLine) -> None:
+    def _log_line(self, line: RecoveryLogLine) -> None:
         (self._log.warn if line.is_warning else self._log.info)(line.message, **line.fields)
 
 
-def plan_of(plan: pdpb.RecoveryPlan) -> ForcePlan | RepairPlan:
+def unpack_recovery_plan(plan: pdpb.RecoveryPlan) -> ForceLeaderPlan | RepairPlan:
     if plan.HasField("force_leader"):
         forced = plan.force_leader
-        return ForcePlan(plan.step, frozenset(forced.failed_stores), tuple(forced.enter_force_leaders))
+        return ForceLeaderPlan(plan.step, frozenset(forced.failed_stores), tuple(forced.enter_force_leaders))
     demotes = tuple((each.region_id, frozenset(peer.id for peer in each.failed_voters)) for each in plan.demotes)
     return RepairPlan(plan.step, tuple(map(unpack_region, plan.creates)), tuple(plan.tombstones), demotes)
 

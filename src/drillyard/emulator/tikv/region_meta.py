@@ -53,14 +53,14 @@ def _raft_status(replica: Replica) -> dict[str, Any]:
         "hard_state": {"term": raft.term, "vote": raft.vote, "commit": raft.commit},
         "soft_state": {"leader_id": raft.leader, "raft_state": ROLES[raft.role]},
         "applied": raft.applied,
-        "voters": {str(node): _progress(one) for node, one in progress.items() if node in voters},
-        "learners": {str(node): _progress(one) for node, one in progress.items() if node not in voters},
+        "voters": {str(node): _progress_json(one) for node, one in progress.items() if node in voters},
+        "learners": {str(node): _progress_json(one) for node, one in progress.items() if node not in voters},
         "last_index": raft.last_index,
         "persisted_index": raft.durable_index,
     }
 
 
-def _progress(progress: Progress) -> dict[str, Any]:
+def _progress_json(progress: Progress) -> dict[str, Any]:
     return {
         "matched": progress.match,
         "next_idx": progress.next,
@@ -78,11 +78,11 @@ def _region_state(region: Region) -> dict[str, Any]:
         "start_key": list(region.start),
         "end_key": list(region.end),
         "epoch": {"conf_ver": region.epoch.conf_ver, "version": region.epoch.version},
-        "peers": [_peer(peer) for peer in region.peers],
+        "peers": [_peer_json(peer) for peer in region.peers],
         "merge_state": None,
         "tablet_index": 0,
     }
 
 
-def _peer(peer: Peer) -> dict[str, Any]:
+def _peer_json(peer: Peer) -> dict[str, Any]:
     return {"id": peer.id, "store_id": peer.store_id, "role": PEER_ROLES[peer.role], "is_witness": False}

@@ -13,10 +13,10 @@ from drillyard.emulator.host.storage import Storage
 from drillyard.emulator.tikv.throttling import FlowControl
 
 LEVELS = 7
-PARTS = ("average", "percentile95", "percentile99", "max")
+HISTOGRAM_STATISTICS = ("average", "percentile95", "percentile99", "max")
 DB = "kv"
 # RocksDB ticker -> (TiKV metric name, `type` label).
-COUNTS = {
+TICKER_METRICS = {
     "rocksdb.bytes.read": ("tikv_engine_flow_bytes", "bytes_read"),
     "rocksdb.bytes.written": ("tikv_engine_flow_bytes", "bytes_written"),
     "rocksdb.number.keys.read": ("tikv_engine_flow_bytes", "keys_read"),
@@ -41,7 +41,7 @@ COUNTS = {
     "rocksdb.stall.micros": ("tikv_engine_stall_micro_seconds", ""),
 }
 # RocksDB histogram, in microseconds -> (TiKV metric name, prefix of the `type` label).
-TIMES = {
+HISTOGRAM_METRICS = {
     "rocksdb.db.get.micros": ("tikv_engine_get_micro_seconds", "get"),
     "rocksdb.db.write.micros": ("tikv_engine_write_micro_seconds", "write"),
     "rocksdb.db.seek.micros": ("tikv_engine_seek_micro_seconds", "seek"),
@@ -65,14 +65,14 @@ class RocksDbMetrics:
         self._counts: dict[str, Counter] = {}
         self._times: dict[str, tuple[Gauge, ...]] = {}
         families: dict[str, MetricFamily[Counter]] = {}
-        for ticker, (name, kind) in COUNTS.items():
+        for ticker, (name, kind) in TICKER_METRICS.items():
             labels = (DB, kind) if kind else (DB,)
             if name not in families:
                 families[name] = metrics.counter(name, "Counted by RocksDB.", ("db", "type")[: len(labels)])
             self._counts[ticker] = families[name].labels(*labels)
-        for histogram, (name, kind) in TIMES.items():
+        for histogram, (name, kind) in HISTOGRAM_METRICS.items():
             times = metrics.gauge(name, "Microseconds, measured by RocksDB.", ("db", "type"))
-            self._times[histogram] = tuple(times.labels(DB, f"{kind}_{part}") for part in PARTS)
+            self._times[histogram] = tuple(times.labels(DB, f"{kind}_{part}") for part in HISTOGRAM_STATISTICS)
         self._properties = {
             key: metrics.gauge(name, "A RocksDB property.", ("db", "cf")).labels(DB, "default")
             for key, name in PROPERTIES.items()
@@ -82,14 +82,14 @@ class RocksDbMetrics:
             f"rocksdb.num-files-at-level{level}": files.labels(DB, "default", level) for level in range(LEVELS)
         }
 
-        young = metrics.gauge("tikv_scheduler_l0_avg", "SST files at level 0, which slow writes down.", ("cf",))
-        self._young_tables = young.labels("default")
+        level0 = metrics.gauge("tikv_scheduler_l0_avg", "SST files at level 0, which slow writes down.", ("cf",))
+        self._level0_gauge = level0.labels("default")
 
     def update(self) -> None:
         counted = {_LEVEL_0: self._flow.level0_files, _PENDING: self._flow.pending_bytes}
         for key, gauge in self._properties.items():
-            gauge.set(max(self._storage.number(key), counted.get(key, 0)))
-        self._young_tables.set(self._properties[_LEVEL_0].value)
+            gauge.set(max(self._storage.int_property(key), counted.get(key, 0)))
+        self._level0_gauge.set(self._properties[_LEVEL_0].value)
         for name, p95, p99, most, count, total in _LINE.findall(self._storage.statistics()):
             if name in self._counts:
                 self._counts[name].value = int(count)

@@ -23,55 +23,55 @@ from typing import Any
 
 from drillyard.emulator.host import flags
 from drillyard.emulator.host.logs import Logger, open_log
-from drillyard.emulator.host.member import NamedStop, ServerProcess, leave, run, secured
+from drillyard.emulator.host.member import FatalServerError, ServerProcess, enable_tls, exit_process, run
 from drillyard.emulator.host.peers import Transport
 from drillyard.emulator.host.slow_syncs import SlowSyncs
-from drillyard.emulator.host.space import Space
-from drillyard.emulator.host.storage import Batch, Storage, StorageFailed, StorageOptions, StorageRefused
-from drillyard.emulator.raft.types import ProtocolBroken
+from drillyard.emulator.host.space import DiskSpaceLimiter
+from drillyard.emulator.host.storage import Batch, Storage, StorageFailed, StorageOpenError, StorageOptions
+from drillyard.emulator.raft.types import RaftInvariantError
 from drillyard.emulator.store.new_regions import first_region
 from drillyard.emulator.store.region import Peer, Region
 from drillyard.emulator.store.state import FAMILIES, Span
-from drillyard.emulator.tikv.access import Access
-from drillyard.emulator.tikv.api_version import ApiVersion, version_of
+from drillyard.emulator.tikv.access import RegionAccess
+from drillyard.emulator.tikv.api_version import ApiVersion, resolve_api_version
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.configuration import (
     FLAGS,
     Address,
     TikvConfig,
     configure,
-    sample,
-    written,
+    format_address,
+    sample_config,
 )
-from drillyard.emulator.tikv.deadlocks import Deadlocks
+from drillyard.emulator.tikv.deadlocks import DeadlockDetector
 from drillyard.emulator.tikv.disk_health import DiskHealth
 from drillyard.emulator.tikv.engine import Engine, StoreIds
 from drillyard.emulator.tikv.follower_reads import FollowerReads
-from drillyard.emulator.tikv.forwarding import Forwarding
+from drillyard.emulator.tikv.forwarding import RequestForwarder
 from drillyard.emulator.tikv.garbage import GarbageCollector
-from drillyard.emulator.tikv.heartbeats import Heartbeats
-from drillyard.emulator.tikv.lock_waits import LockWaits
+from drillyard.emulator.tikv.heartbeats import HeartbeatSender
+from drillyard.emulator.tikv.lock_waits import LockWaitManager
 from drillyard.emulator.tikv.online_config import OnlineConfig
-from drillyard.emulator.tikv.pd import PdLeaderClient, PdRefused, error_of
-from drillyard.emulator.tikv.pd_metrics import answers_of_pd
+from drillyard.emulator.tikv.pd import PdClusterMismatch, PdLeaderClient, header_error
+from drillyard.emulator.tikv.pd_metrics import register_pd_metrics
 from drillyard.emulator.tikv.raft_lines import StoreConnectionLog
 from drillyard.emulator.tikv.raft_metrics import RaftMetrics, RegionMetrics
 from drillyard.emulator.tikv.raw import RawKv
 from drillyard.emulator.tikv.records import IDENTITY_KEY, data_range, pack_region
 from drillyard.emulator.tikv.resolved_ts import ResolvedTs
 from drillyard.emulator.tikv.service import RequestHandlers, TikvService
-from drillyard.emulator.tikv.splitting import Splitting
+from drillyard.emulator.tikv.splitting import RegionSplitter
 from drillyard.emulator.tikv.stale_reads import StaleReads
 from drillyard.emulator.tikv.status import StatusServer
-from drillyard.emulator.tikv.sweep import Sweep
+from drillyard.emulator.tikv.sweep import TtlSweeper
 from drillyard.emulator.tikv.throttling import FlowControl, WriteQuota
 from drillyard.emulator.tikv.tools import DebugRequests
 from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.emulator.tikv.txn_metrics import TxnMetrics
-from drillyard.emulator.tikv.validation import Validation
+from drillyard.emulator.tikv.validation import PeerValidator
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH, ON_DISK_FORMAT
 from drillyard.system import environment
-from drillyard.system.release import exit_under_other_keeper
+from drillyard.system.release import exit_on_release_mismatch
 from drillyard.wire import controls, drillpb, metapb, pdpb, services
 from drillyard.wire.rpc import Handlers
 
@@ -96,40 +96,40 @@ class TikvServer:
 
     async def run(self) -> None:
         configuration = self._configuration
-        self._ensure_free(configuration.address)
+        self._ensure_address_free(configuration.address)
         if configuration.status is not None:
-            self._ensure_free(configuration.status)
+            self._ensure_address_free(configuration.status)
         if configuration.tls is not None:
-            self._member.context = secured(configuration.tls, self._log)
+            self._member.context = enable_tls(configuration.tls, self._log)
         async with contextlib.AsyncExitStack() as stack:
             storage = self._open_storage()
             stack.callback(storage.close)
-            self._member.controls.add(controls.SPACE, Space(storage).answer)
-            self._member.controls.add(controls.SYNCS, SlowSyncs(storage).answer)
+            self._member.controls.add(controls.SPACE, DiskSpaceLimiter(storage).handle_request)
+            self._member.controls.add(controls.SYNCS, SlowSyncs(storage).handle_request)
             pd = PdLeaderClient(configuration.pd, self._log)
-            pd.on_answer = answers_of_pd(self._member.metrics)
+            pd.on_answer = register_pd_metrics(self._member.metrics)
             stack.callback(pd.close)
-            await self._named(self._serve(stack, storage, pd))
+            await self._translate_fatal_errors(self._serve(stack, storage, pd))
 
-    def _ensure_free(self, address: Address) -> None:
-        """Raise `NamedStop` if the address is in use. This check runs before the store contacts PD."""
+    def _ensure_address_free(self, address: Address) -> None:
+        """Raise `FatalServerError` if the address is in use. This check runs before the store contacts PD."""
         try:
-            self._member.try_port(*address)
+            self._member.check_port_free(*address)
         except OSError as error:
-            raise NamedStop(
-                f"cannot listen on {written(address)}: {error.strerror}",
+            raise FatalServerError(
+                f"cannot listen on {format_address(address)}: {error.strerror}",
                 "stop the process that is using the address, or choose another with --addr or --status-addr",
             ) from error
 
     @staticmethod
-    async def _named(work: Coroutine[Any, Any, None]) -> None:
-        """Await `work`, converting cluster ID mismatches and storage failures into `NamedStop` errors."""
+    async def _translate_fatal_errors(work: Coroutine[Any, Any, None]) -> None:
+        """Await `work`, converting cluster ID mismatches and storage failures into `FatalServerError` errors."""
         try:
             await work
-        except PdRefused as refused:
-            raise NamedStop(str(refused), "check --pd, or set --data-dir to an empty directory") from refused
+        except PdClusterMismatch as refused:
+            raise FatalServerError(str(refused), "check --pd, or set --data-dir to an empty directory") from refused
         except StorageFailed as failed:
-            raise NamedStop(f"storage failed ({failed.cause.value}): {failed.reason}", failed.fix) from failed
+            raise FatalServerError(f"storage failed ({failed.cause.value}): {failed.reason}", failed.fix) from failed
 
     def _open_storage(self) -> Storage:
         keys = self._configuration.keys
@@ -141,21 +141,23 @@ class TikvServer:
         )
         try:
             storage = self._member.open_storage(self._configuration.data_dir, "tikv", options)
-        except StorageRefused as refused:
-            raise NamedStop(refused.reason, refused.fix) from refused
+        except StorageOpenError as refused:
+            raise FatalServerError(refused.reason, refused.fix) from refused
         if storage.found_format != ON_DISK_FORMAT:
             self._log.info("data directory upgraded", from_format=storage.found_format, to_format=ON_DISK_FORMAT)
-        storage.on_failure = self._broken
+        storage.on_failure = self._on_fatal_error
         storage.on_slow_sync = self._log.slow_sync
         return storage
 
-    def _broken(self, error: Exception) -> None:
+    def _on_fatal_error(self, error: Exception) -> None:
         self._critical.labels("storage" if isinstance(error, StorageFailed) else "raft").inc()
         if isinstance(error, StorageFailed):
-            self._member.fail(NamedStop(f"storage failed ({error.cause.value}): {error.reason}", error.fix))
-        elif isinstance(error, ProtocolBroken):
+            self._member.fail(FatalServerError(f"storage failed ({error.cause.value}): {error.reason}", error.fix))
+        elif isinstance(error, RaftInvariantError):
             self._member.fail(
-                NamedStop(f"the replicas contradict each other: {error}", "delete this store in PD and start it empty")
+                FatalServerError(
+                    f"the replicas contradict each other: {error}", "delete this store in PD and start it empty"
+                )
             )
         else:
             self._member.fail(error)
@@ -164,61 +166,66 @@ class TikvServer:
         configuration = self._configuration
 
         def background(work: Coroutine[Any, Any, None], name: str) -> None:
-            stack.callback(self._member.spawn(self._named(work), name).cancel)
+            stack.callback(self._member.spawn(self._translate_fatal_errors(work), name).cancel)
 
         disk = DiskHealth(storage, self._member.metrics, self._log)
-        background(disk.watch_forever(), "watching the disk")
-        background(disk.score_forever(lambda: self._configuration.keys["raftstore.inspect-interval"]), "slow score")
+        background(disk.watch_usage_forever(), "watching the disk")
+        background(
+            disk.update_slow_score_forever(lambda: self._configuration.keys["raftstore.inspect-interval"]), "slow score"
+        )
         await pd.connect()
-        identity = await self._identify(storage, pd)
+        identity = await self._load_or_create_identity(storage, pd)
         failures = self._member.metrics.counter(
             "tikv_server_report_failure_msg_total", "Messages that did not reach another store.", ("type", "store_id")
         )
 
         def unreachable(store_id: int) -> None:
             failures.labels("unreachable", store_id).inc()
-            engine.unreachable(store_id)
+            engine.report_unreachable(store_id)
 
         def resolve(store_id: int) -> Coroutine[Any, Any, str | None]:
             failures.labels("unreachable", store_id)  # export the series before the first failure
-            return self._resolve(pd, store_id)
+            return self._resolve_store_address(pd, store_id)
 
         transport = Transport(resolve, unreachable, self._log)
         transport.observer = StoreConnectionLog(self._log, identity.store_id)
-        transport.identify(identity.cluster_id, identity.store_id)
+        transport.set_identity(identity.cluster_id, identity.store_id)
         stack.push_async_callback(transport.close)
         engine = Engine(identity, storage, transport, configuration.settings, self._log)
         stack.callback(engine.stop)
-        engine.on_broken = self._broken
-        engine.on_tick = self._member.lag.note
+        engine.on_broken = self._on_fatal_error
+        engine.on_tick = self._member.lag.record
         await self._bootstrap(engine, pd)
         await self._load(engine)
-        self._member.keep()
-        splitting = Splitting(pd, engine, self._log, configuration.api_version)
+        self._member.freeze_gc()
+        splitting = RegionSplitter(pd, engine, self._log, configuration.api_version)
         splitting.check_s = lambda: self._configuration.keys["raftstore.split-region-check-tick-interval"]
-        validation = Validation(pd, engine, self._member.metrics, self._log)
+        validation = PeerValidator(pd, engine, self._member.metrics, self._log)
         validation.check_s = lambda: self._configuration.keys["raftstore.peer-stale-state-check-interval"]
         validation.abnormal_s = lambda: self._configuration.keys["raftstore.abnormal-leader-missing-duration"]
-        heartbeats = Heartbeats(pd, engine, splitting, configuration.periods, self._log)
+        heartbeats = HeartbeatSender(pd, engine, splitting, configuration.heartbeat_intervals, self._log)
         regions = RegionMetrics(self._member.metrics, engine)
-        splitting.on_measured, heartbeats.on_region = regions.measured, regions.reported
-        heartbeats.on_step = regions.stepped
-        deadlocks = Deadlocks(engine, transport, lambda: self._first_leader(pd))
+        splitting.on_measured, heartbeats.on_region = regions.record_size, regions.record_heartbeat
+        heartbeats.on_step = regions.record_step
+        deadlocks = DeadlockDetector(engine, transport, lambda: self._find_first_region_leader(pd))
         stack.callback(deadlocks.close)
         raft_metrics = RaftMetrics(self._member.metrics)
-        raft_metrics.watch(engine)
+        raft_metrics.instrument_engine(engine)
         raft_metrics.overflows = lambda: transport.overflows
-        access = Access(engine, raft_metrics)
-        waits, txn_metrics = LockWaits(access, deadlocks, configuration.wait_limits), TxnMetrics(self._member.metrics)
+        access = RegionAccess(engine, raft_metrics)
+        waits, txn_metrics = (
+            LockWaitManager(access, deadlocks, configuration.wait_limits),
+            TxnMetrics(self._member.metrics),
+        )
         quota, flow = WriteQuota(self._member.metrics), FlowControl(storage, self._member.metrics)
-        access.busy = flow.refusal
-        online = self._online(engine, heartbeats, waits, (quota, flow))
+        access.busy = flow.check_busy
+        online = self._create_online_config(engine, heartbeats, waits, (quota, flow))
         concurrency = ConcurrencyManager(access, pd.latest_ts)
         followers = FollowerReads(engine, transport, access, concurrency)
         stack.callback(followers.close)
         stale = StaleReads(engine, access, followers, concurrency, pd.latest_ts)
         resolved = ResolvedTs(engine, transport, pd, concurrency, self._log)
-        stale.resolved_ts = resolved.of
+        stale.resolved_ts = resolved.for_replica
         version = configuration.api_version
         transactions = TxnKv(waits, concurrency, heartbeats.traffic, txn_metrics, version)
         transactions.delay_s = quota.delay_s
@@ -237,7 +244,7 @@ class TikvServer:
         background(heartbeats.report_regions_forever(), "region heartbeats")
         background(splitting.watch_forever(), "measuring")
         if version is ApiVersion.V2:
-            background(splitting.keep_keyspaces_apart(), "splitting at keyspaces")
+            background(splitting.split_at_keyspace_boundaries(), "splitting at keyspaces")
         background(validation.watch_forever(), "validating peers")
         if version.has_transactions:
             collector = GarbageCollector(engine, pd, transactions, self._log)
@@ -252,12 +259,14 @@ class TikvServer:
         background(stale.run_forever(), "safe timestamps")
         background(resolved.run_forever(lambda: online.values["resolved-ts.advance-ts-interval"]), "resolved timestamp")
         if version.has_ttl:
-            sweep = Sweep(engine, version, unix_s, lambda: online.values["storage.ttl-check-poll-interval"], self._log)
+            sweep = TtlSweeper(
+                engine, version, unix_s, lambda: online.values["storage.ttl-check-poll-interval"], self._log
+            )
             background(sweep.run_forever(), "deleting expired keys")
         self._log.info("TiKV is ready to serve")
-        await self._member.until_stopped()
+        await self._member.wait_until_stopped()
 
-    async def _report_store(self, heartbeats: Heartbeats, engine: Engine) -> None:
+    async def _report_store(self, heartbeats: HeartbeatSender, engine: Engine) -> None:
         """Send store heartbeats, once the store is registered with PD. `StrictServer` overrides this."""
         await heartbeats.report_store_forever()
 
@@ -268,8 +277,12 @@ class TikvServer:
         await engine.load(environment.random().randrange, read_s)  # randomises election timeouts
         self._log.info(f"Recovering raft logs takes {environment.monotonic() - began:.3f}s")
 
-    def _online(
-        self, engine: Engine, heartbeats: Heartbeats, waits: LockWaits, limits: Sequence[WriteQuota | FlowControl]
+    def _create_online_config(
+        self,
+        engine: Engine,
+        heartbeats: HeartbeatSender,
+        waits: LockWaitManager,
+        limits: Sequence[WriteQuota | FlowControl],
     ) -> OnlineConfig:
         """Create the `OnlineConfig`, with a callback that passes each change to the store's components."""
         for limit in limits:
@@ -280,7 +293,7 @@ class TikvServer:
                 limit.configure(changed.keys)
             engine.storage.resize_cache(changed.keys["storage.block-cache.capacity"])
             engine.reconfigure(changed.settings)
-            heartbeats.periods = changed.periods
+            heartbeats.periods = changed.heartbeat_intervals
             waits.limits = changed.wait_limits
             self._log.set_level(changed.log_level)
             self._configuration = changed
@@ -289,26 +302,26 @@ class TikvServer:
 
     # ---- store identity and registration ----
 
-    async def _identify(self, storage: Storage, pd: PdLeaderClient) -> StoreIds:
+    async def _load_or_create_identity(self, storage: Storage, pd: PdLeaderClient) -> StoreIds:
         packed = storage.get(IDENTITY_KEY)
         if packed is not None:
             known = drillpb.StoreIdentity.FromString(packed)
             if known.cluster_id != pd.cluster_id:
-                raise NamedStop(
+                raise FatalServerError(
                     f"cluster ID mismatch, local {known.cluster_id} != remote {pd.cluster_id}",
                     "check --pd, or set --data-dir to an empty directory",
                 )
-            before = version_of(known.api_version, has_ttl=known.has_ttl)
+            before = resolve_api_version(known.api_version, has_ttl=known.has_ttl)
             if before is not self._configuration.api_version:
-                self._check_switch(before, storage)
-                await self._note_identity(storage, pd, known.store_id)
+                self._check_api_version_switch(before, storage)
+                await self._persist_identity(storage, pd, known.store_id)
             return StoreIds(known.cluster_id, known.store_id)
         store_id = await self._alloc_id(pd)
-        await self._note_identity(storage, pd, store_id)
+        await self._persist_identity(storage, pd, store_id)
         self._log.info("alloc store id", store_id=store_id)
         return StoreIds(pd.cluster_id, store_id)
 
-    async def _note_identity(self, storage: Storage, pd: PdLeaderClient, store_id: int) -> None:
+    async def _persist_identity(self, storage: Storage, pd: PdLeaderClient, store_id: int) -> None:
         version = self._configuration.api_version
         identity = drillpb.StoreIdentity(
             cluster_id=pd.cluster_id,
@@ -319,32 +332,34 @@ class TikvServer:
         batch = Batch()
         batch.put(IDENTITY_KEY, identity.SerializeToString())
         storage.write(batch)
-        await storage.durable()
+        await storage.wait_durable()
 
-    def _check_switch(self, before: ApiVersion, storage: Storage) -> None:
-        """Raise `NamedStop` unless the store may switch from API version `before` to the configured version.
+    def _check_api_version_switch(self, before: ApiVersion, storage: Storage) -> None:
+        """Raise `FatalServerError` unless the store may switch from API version `before` to the configured version.
 
         The versions' data formats are incompatible, so only an empty store may switch, and only to or from V2.
         """
         now = self._configuration.api_version
         if ApiVersion.V2 not in (before, now):
             what = "enable ttl on a non-ttl" if now.has_ttl else "disable ttl on a ttl"
-            raise NamedStop(
+            raise FatalServerError(
                 f"critical config check failed: can't {what} instance",
                 "revert storage.enable-ttl, or set --data-dir to an empty directory",
             )
         for family in FAMILIES:
             if storage.scan(*data_range(Span(b"", b"", family)), 1):
-                raise NamedStop(
+                raise FatalServerError(
                     f"unable to switch `storage.api_version` from {before.value} to {now.value}: the store has data",
                     "revert storage.api-version, or set --data-dir to an empty directory",
                 )
 
     async def _alloc_id(self, pd: PdLeaderClient) -> int:
         answer = await pd.call(services.PD.AllocID, pdpb.AllocIDRequest(header=pdpb.RequestHeader()))
-        error = error_of(answer)
+        error = header_error(answer)
         if error is not None or not answer.id:
-            raise NamedStop(f"PD failed to allocate an ID: {error.message if error is not None else 'it returned 0'}")
+            raise FatalServerError(
+                f"PD failed to allocate an ID: {error.message if error is not None else 'it returned 0'}"
+            )
         return answer.id
 
     async def _bootstrap(self, engine: Engine, pd: PdLeaderClient) -> None:
@@ -358,27 +373,29 @@ class TikvServer:
             region = first_region(region_id, Peer(peer_id, engine.identity.store_id))
             await engine.write_first_region(region)
         offer = pdpb.BootstrapRequest(
-            header=pdpb.RequestHeader(), store=self._store(engine.identity.store_id), region=pack_region(region)
+            header=pdpb.RequestHeader(),
+            store=self._store_metadata(engine.identity.store_id),
+            region=pack_region(region),
         )
         answer = await pd.call(services.PD.Bootstrap, offer)
-        error = error_of(answer)
+        error = header_error(answer)
         if error is None:
             self._log.info("bootstrap cluster ok", cluster_id=pd.cluster_id, region_id=region.id)
-            await engine.settle_first_region(region, taken=True)
+            await engine.finish_bootstrap(region, taken=True)
             return
         if error.type != pdpb.ErrorType.ALREADY_BOOTSTRAPPED:
-            raise NamedStop(f"PD failed to bootstrap the cluster: {error.message}")
-        taken = await self._is_known(pd, region)
+            raise FatalServerError(f"PD failed to bootstrap the cluster: {error.message}")
+        taken = await self._is_first_region_in_pd(pd, region)
         self._log.info("cluster is already bootstrapped", cluster_id=pd.cluster_id, by_this_store=taken)
-        await engine.settle_first_region(region, taken=taken)
+        await engine.finish_bootstrap(region, taken=taken)
 
-    async def _is_known(self, pd: PdLeaderClient, region: Region) -> bool:
+    async def _is_first_region_in_pd(self, pd: PdLeaderClient, region: Region) -> bool:
         """True if PD has `region` as its first region, which means that an earlier bootstrap response was lost."""
         question = pdpb.GetRegionRequest(header=pdpb.RequestHeader(), region_key=b"")
         answer = await pd.call(services.PD.GetRegion, question)
         return bool(answer.region.id == region.id)
 
-    def _store(self, store_id: int) -> metapb.Store:
+    def _store_metadata(self, store_id: int) -> metapb.Store:
         configuration = self._configuration
         return metapb.Store(
             id=store_id,
@@ -393,36 +410,36 @@ class TikvServer:
         )
 
     async def _put_store(self, pd: PdLeaderClient, store_id: int) -> None:
-        request = pdpb.PutStoreRequest(header=pdpb.RequestHeader(), store=self._store(store_id))
+        request = pdpb.PutStoreRequest(header=pdpb.RequestHeader(), store=self._store_metadata(store_id))
         answer = await pd.call(services.PD.PutStore, request)
-        error = error_of(answer)
+        error = header_error(answer)
         if error is not None and error.type == pdpb.STORE_TOMBSTONE:
-            raise NamedStop(
+            raise FatalServerError(
                 f"PD rejected this store: store {store_id} is a tombstone, it was removed from the cluster",
                 "start it with an empty --data-dir, as a new store",
             )
         if error is not None:
-            raise NamedStop(
+            raise FatalServerError(
                 f"PD rejected this store: {error.message}",
                 "check its data path and its address; PD has another store there",
             )
         self._log.info("put store to PD", store_id=store_id, address=self._configuration.advertised)
 
-    async def _resolve(self, pd: PdLeaderClient, store_id: int) -> str | None:
+    async def _resolve_store_address(self, pd: PdLeaderClient, store_id: int) -> str | None:
         request = pdpb.GetStoreRequest(header=pdpb.RequestHeader(), store_id=store_id)
         try:
             answer = await pd.call(services.PD.GetStore, request)
-        except PdRefused:  # the heartbeat task gets the same error and stops the member
+        except PdClusterMismatch:  # the heartbeat task gets the same error and stops the member
             return None
-        if error_of(answer) is not None or answer.store.state == metapb.StoreState.Tombstone:
+        if header_error(answer) is not None or answer.store.state == metapb.StoreState.Tombstone:
             return None
         return answer.store.peer_address or answer.store.address or None
 
     @staticmethod
-    async def _first_leader(pd: PdLeaderClient) -> int:
+    async def _find_first_region_leader(pd: PdLeaderClient) -> int:
         """Return the ID of the store that leads the first region, or 0 if PD does not know it."""
         request = pdpb.GetRegionRequest(header=pdpb.RequestHeader(), region_key=b"")
-        with contextlib.suppress(PdRefused):  # the heartbeat task reports this error
+        with contextlib.suppress(PdClusterMismatch):  # the heartbeat task reports this error
             return (await pd.call(services.PD.GetRegion, request)).leader.store_id
         return 0
 
@@ -437,15 +454,15 @@ class TikvServer:
         peers: Transport,
     ) -> None:
         member, configuration = self._member, self._configuration
-        forwarding = Forwarding()
+        forwarding = RequestForwarder()
         stack.callback(forwarding.close)
-        raft = peers.receiver(engine.deliver)
+        raft = peers.receiver_factory(engine.deliver)
         listener = await member.listen(*configuration.address, handlers, reroute=forwarding.handler, raft=raft)
         stack.push_async_callback(listener.close)
-        self._log.info("listening on addr", addr=written(configuration.address))
+        self._log.info("listening on addr", addr=format_address(configuration.address))
         if configuration.status is not None:
             context = (
-                secured(configuration.tls, self._log, asks_client=False) if configuration.tls is not None else None
+                enable_tls(configuration.tls, self._log, asks_client=False) if configuration.tls is not None else None
             )
             http = await member.listen(*configuration.status, {}, status.router(), context=context)
             stack.push_async_callback(http.close)
@@ -456,8 +473,8 @@ def log_start(log: Logger, configuration: TikvConfig) -> None:
     log.info("Release Version", version=EMULATED_VERSION)
     log.info("Edition", edition="emulated by drillyard, not for production")
     log.info("Git Commit Hash", hash=GIT_HASH)
-    if configuration.without_effect:
-        log.warn("settings without effect in an emulated TiKV", keys=",".join(configuration.without_effect))
+    if configuration.ignored_keys:
+        log.warn("settings without effect in an emulated TiKV", keys=",".join(configuration.ignored_keys))
     pd, pid = ",".join(map(str, configuration.pd)), environment.current().pid()
     log.info("using config", data_dir=configuration.data_dir, pd=pd, pid=pid)
 
@@ -471,12 +488,12 @@ def main(arguments: list[str] | None = None, server: type[TikvServer] = TikvServ
     try:
         given = flags.parse_flags(FLAGS, arguments)
         if given["version"] or given["help"] or given["print-sample-config"]:
-            usage = flags.usage("tikv-server", FLAGS)
-            sys.stdout.write(version_text() if given["version"] else usage if given["help"] else sample())
+            usage = flags.format_usage("tikv-server", FLAGS)
+            sys.stdout.write(version_text() if given["version"] else usage if given["help"] else sample_config())
             return 0
         configuration = configure(arguments)
         if given["config-check"]:
-            sys.stdout.write("".join(f"no effect here: {name}\n" for name in configuration.without_effect))
+            sys.stdout.write("".join(f"no effect here: {name}\n" for name in configuration.ignored_keys))
             sys.stdout.write("config check successful\n")
             return 0
     except flags.BadFlag as error:
@@ -492,5 +509,5 @@ def main(arguments: list[str] | None = None, server: type[TikvServer] = TikvServ
 
 
 if __name__ == "__main__":
-    exit_under_other_keeper()
-    leave(main())
+    exit_on_release_mismatch()
+    exit_process(main())

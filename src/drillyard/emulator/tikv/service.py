@@ -15,12 +15,12 @@ from msgspec import Struct
 
 from drillyard.emulator.host import health
 from drillyard.emulator.host.metrics import Counter, Histogram, Registry
-from drillyard.emulator.host.storage import TooManyMarks
-from drillyard.emulator.tikv.batch_commands import BatchCommands, BatchStream, Shortcut
+from drillyard.emulator.host.storage import TooManyTombstones
+from drillyard.emulator.tikv.batch_commands import BatchCommands, BatchFastPath, BatchStream
 from drillyard.emulator.tikv.command_metrics import CommandMetrics
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.raw import RawKv
-from drillyard.emulator.tikv.splitting import Splitting
+from drillyard.emulator.tikv.splitting import RegionSplitter
 from drillyard.emulator.tikv.stale_reads import StaleReads
 from drillyard.emulator.tikv.tools import DebugRequests
 from drillyard.emulator.tikv.transactions import TxnKv
@@ -29,11 +29,11 @@ from drillyard.wire.method import Method
 from drillyard.wire.rpc import Handler, Handlers, RpcError, Status
 from drillyard.wire.services import DEBUG, TIKV
 
-OTHER_CLUSTER = "the cluster id of the request does not match the TiKV cluster"
-NOT_SERVED = "this is an emulated TiKV: it does not serve {}"
+CLUSTER_MISMATCH_MESSAGE = "the cluster id of the request does not match the TiKV cluster"
+UNSUPPORTED_MESSAGE = "this is an emulated TiKV: it does not serve {}"
 
 # Maps each supported field of the BatchCommands oneof to the equivalent unary method.
-ARMS: dict[str, Method[Any, Any]] = {
+BATCH_COMMAND_METHODS: dict[str, Method[Any, Any]] = {
     "raw_get": TIKV.RawGet,
     "raw_batch_get": TIKV.RawBatchGet,
     "raw_put": TIKV.RawPut,
@@ -63,16 +63,16 @@ ARMS: dict[str, Method[Any, Any]] = {
     "broadcast_txn_status": TIKV.BroadcastTxnStatus,
 }
 
-REFUSED: tuple[Method[Any, Any], ...] = (
+UNSUPPORTED_METHODS: tuple[Method[Any, Any], ...] = (
     TIKV.KvImport,
     TIKV.Coprocessor,
     TIKV.RawCoprocessor,
 )
 
 
-def refuse(answer: Message, name: str) -> None:
+def set_unsupported_error(answer: Message, name: str) -> None:
     """Mark a response as unsupported in its non-retryable error field. Raise UNIMPLEMENTED if it has none."""
-    text = NOT_SERVED.format(name)
+    text = UNSUPPORTED_MESSAGE.format(name)
     fields = answer.DESCRIPTOR.fields_by_name
     for candidate in ("error", "errors", "other_error"):
         field = fields.get(candidate)
@@ -93,7 +93,7 @@ class RequestHandlers(Struct, frozen=True):
 
     raw: RawKv
     txn: TxnKv
-    splitting: Splitting
+    splitting: RegionSplitter
     stale: StaleReads
     tools: DebugRequests
 
@@ -102,7 +102,7 @@ class TikvService:
     def __init__(self, parts: RequestHandlers, engine: Engine, metrics: Registry) -> None:
         self._storage = engine.storage
         self._cluster_id = engine.identity.cluster_id
-        self._feedback = parts.tools.feedback
+        self._feedback = parts.tools.next_health_feedback
         self._debug: Handlers = {DEBUG.Compact: parts.tools.compact}
         raw, txn, splitting, stale, tools = parts.raw, parts.txn, parts.splitting, parts.stale, parts.tools
         served: dict[Method[Any, Any], Handler] = {
@@ -145,26 +145,34 @@ class TikvService:
             TIKV.BroadcastTxnStatus: tools.broadcast_txn_status,
         }
         counted = CommandMetrics(metrics)
-        measures = {method: counted.of(snake(method.name)) for method in served}
-        self._unary = {method: self._timed(method, handler, *measures[method]) for method, handler in served.items()}
-        self._unary |= {method: _refusing(method.response, method.name) for method in REFUSED}
+        measures = {method: counted.for_message(to_snake_case(method.name)) for method in served}
+        self._unary = {
+            method: self._wrap_handler(method, handler, *measures[method]) for method, handler in served.items()
+        }
+        self._unary |= {method: _unsupported_handler(method.response, method.name) for method in UNSUPPORTED_METHODS}
         blank = tikvpb.BatchCommandsResponse.Response()
-        self._arms = {arm: _refusing(type(getattr(blank, arm)), arm) for arm in blank.DESCRIPTOR.fields_by_name}
-        self._arms |= {arm: self._unary[method] for arm, method in ARMS.items()} | {"empty": _empty}
-        self._shortcuts = {
-            "raw_get": Shortcut(raw.get_together, measures[TIKV.RawGet][0]),
-            "raw_put": Shortcut(raw.put_together, measures[TIKV.RawPut][0]),
+        self._arms = {
+            arm: _unsupported_handler(type(getattr(blank, arm)), arm) for arm in blank.DESCRIPTOR.fields_by_name
+        }
+        self._arms |= {arm: self._unary[method] for arm, method in BATCH_COMMAND_METHODS.items()} | {
+            "empty": _handle_empty_command
+        }
+        self._fast_paths = {
+            "raw_get": BatchFastPath(raw.serve_batched_gets, measures[TIKV.RawGet][0]),
+            "raw_put": BatchFastPath(raw.serve_batched_puts, measures[TIKV.RawPut][0]),
         }
 
     def handlers(self) -> Handlers:
         return {**self._unary, TIKV.BatchCommands: self.batch_commands, **self._debug, **health.handlers()}
 
-    def _timed(self, method: Method[Any, Any], handler: Handler, duration: Histogram, failures: Counter) -> Handler:
+    def _wrap_handler(
+        self, method: Method[Any, Any], handler: Handler, duration: Histogram, failures: Counter
+    ) -> Handler:
         """Wrap a handler with metrics and a cluster ID check.
 
         A request that runs into too many RocksDB tombstones is retried after they have been compacted away.
         """
-        loop, cluster_id, past_marks = asyncio.get_running_loop(), self._cluster_id, self._storage.past_marks
+        loop, cluster_id, past_marks = asyncio.get_running_loop(), self._cluster_id, self._storage.read_with_compaction
         has_context = "context" in method.request.DESCRIPTOR.fields_by_name
 
         async def timed(request: Any) -> Any:
@@ -172,10 +180,10 @@ class TikvService:
             try:
                 asked = request.context.cluster_id if has_context else 0
                 if asked and asked != cluster_id:
-                    raise RpcError(Status.INVALID_ARGUMENT, OTHER_CLUSTER)
+                    raise RpcError(Status.INVALID_ARGUMENT, CLUSTER_MISMATCH_MESSAGE)
                 try:
                     answer = await handler(request)
-                except TooManyMarks:
+                except TooManyTombstones:
                     answer = await past_marks(handler, request)
             except BaseException:  # includes cancellation when the client disconnects
                 failures.inc()
@@ -187,23 +195,23 @@ class TikvService:
 
     async def batch_commands(self, stream: BatchStream) -> None:
         stream.send_headers()
-        await BatchCommands(stream, self._arms, self._shortcuts, self._feedback).run()
+        await BatchCommands(stream, self._arms, self._fast_paths, self._feedback).run()
 
 
-async def _empty(request: tikvpb.BatchCommandsEmptyRequest) -> tikvpb.BatchCommandsEmptyResponse:
+async def _handle_empty_command(request: tikvpb.BatchCommandsEmptyRequest) -> tikvpb.BatchCommandsEmptyResponse:
     return tikvpb.BatchCommandsEmptyResponse(test_id=request.test_id)
 
 
-def _refusing(response: type[Message], name: str) -> Handler:
-    async def refusing(request: Message) -> Message:
+def _unsupported_handler(response: type[Message], name: str) -> Handler:
+    async def handler(request: Message) -> Message:
         answer = response()
-        refuse(answer, name)
+        set_unsupported_error(answer, name)
         return answer
 
-    return refusing
+    return handler
 
 
-def snake(name: str) -> str:
+def to_snake_case(name: str) -> str:
     """Convert a method name to its metric label, such as RawBatchGet to raw_batch_get."""
     words = name.replace("TTL", "Ttl").replace("GC", "Gc").replace("KV", "Kv")
     return "".join(f"_{letter.lower()}" if letter.isupper() else letter for letter in words).lstrip("_")

@@ -13,42 +13,44 @@ from typing import Any
 
 from msgspec import Struct
 
-from drillyard.emulator.host.config_files import KINDS, known_keys
+from drillyard.emulator.host.config_files import VALUE_PARSERS, load_known_keys
 from drillyard.emulator.host.metrics import memory_quota
-from drillyard.emulator.tikv.configuration import KNOWN_KEYS, TikvConfig, split_limits, written
+from drillyard.emulator.tikv.configuration import KNOWN_KEYS, TikvConfig, format_address, split_limits
 
 _SIZE_UNITS = (("PiB", 50), ("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10))
 _TIME_UNITS = (("d", 86_400 * 10**6), ("h", 3_600 * 10**6), ("m", 60 * 10**6), ("s", 10**6), ("ms", 1_000), ("us", 1))
 _LEVEL_NAMES = {"warning": "warn", "critical": "fatal"}
 
 
-class ShownKey(Struct, frozen=True):
-    kind: str  # one of `KINDS`
+class ConfigKeyInfo(Struct, frozen=True):
+    kind: str  # one of `VALUE_PARSERS`
     default: Any  # sizes in bytes, durations in seconds
     is_online: bool
     is_hidden: bool
 
 
 @cache
-def shown_keys() -> dict[str, ShownKey]:
+def load_config_keys() -> dict[str, ConfigKeyInfo]:
     """Load the key table from `shown_keys.txt`. This happens on first use rather than at start-up."""
-    kinds, found = known_keys(KNOWN_KEYS), {}
+    kinds, found = load_known_keys(KNOWN_KEYS), {}
     for line in Path(__file__).with_name("shown_keys.txt").read_text(encoding="utf-8").splitlines():
         if not line.startswith("#"):
             access, name, *rest = line.split(maxsplit=2)
             kind, default = kinds.get(name, "any"), json.loads(rest[0]) if rest else None
             if default is not None and kind in ("size", "duration"):
-                default = KINDS[kind](default)
-            found[name] = ShownKey(kind, default, access == "online", access == "hidden")
+                default = VALUE_PARSERS[kind](default)
+            found[name] = ConfigKeyInfo(kind, default, access == "online", access == "hidden")
     return found
 
 
 def all_values(configuration: TikvConfig) -> dict[str, Any]:
     """Return the value of every key that GET /config reports."""
-    keys = shown_keys()
-    given = {name: KINDS[keys[name].kind](value) for name, value in configuration.others.items() if name in keys}
+    keys = load_config_keys()
+    given = {
+        name: VALUE_PARSERS[keys[name].kind](value) for name, value in configuration.others.items() if name in keys
+    }
     defaults = {name: key.default for name, key in keys.items()}
-    return defaults | _derived_defaults(configuration) | given | _in_effect(configuration)
+    return defaults | _derived_defaults(configuration) | given | _effective_values(configuration)
 
 
 def _derived_defaults(configuration: TikvConfig) -> dict[str, Any]:
@@ -68,14 +70,14 @@ def _derived_defaults(configuration: TikvConfig) -> dict[str, Any]:
     }
 
 
-def _in_effect(configuration: TikvConfig) -> dict[str, Any]:
+def _effective_values(configuration: TikvConfig) -> dict[str, Any]:
     limits = split_limits(configuration.keys)
     return configuration.keys | {
         "log.level": _LEVEL_NAMES.get(configuration.log_level, configuration.log_level),
         "log.file.filename": configuration.log_file or "",
-        "server.addr": written(configuration.address),
+        "server.addr": format_address(configuration.address),
         "server.advertise-addr": configuration.advertised,
-        "server.status-addr": written(configuration.status) if configuration.status is not None else "",
+        "server.status-addr": format_address(configuration.status) if configuration.status is not None else "",
         "server.advertise-status-addr": configuration.status_advertised,
         "server.labels": configuration.labels,
         "pd.endpoints": [str(endpoint) for endpoint in configuration.pd],
@@ -88,33 +90,33 @@ def _in_effect(configuration: TikvConfig) -> dict[str, Any]:
 def config_document(values: Mapping[str, Any], *, is_full: bool) -> dict[str, Any]:
     """Convert dotted keys into nested tables. Hidden keys are included only if `is_full` is set."""
     document: dict[str, Any] = {}
-    for name, key in shown_keys().items():
+    for name, key in load_config_keys().items():
         if is_full or not key.is_hidden:
             table = document
             *path, last = name.split(".")
             for part in path:
                 table = table.setdefault(part, {})
-            table[last] = _in_form(key.kind, values[name])
+            table[last] = _format_value(key.kind, values[name])
     return document
 
 
-def _in_form(kind: str, value: Any) -> Any:
+def _format_value(kind: str, value: Any) -> Any:
     if value is None:
         return None
     if kind == "size":
-        return _size_text(value)
+        return _format_size(value)
     if kind == "duration":
-        return _duration_text(value)
+        return _format_duration(value)
     return float(value) if kind == "number" else value
 
 
-def _size_text(size: int) -> str:
+def _format_size(size: int) -> str:
     if not size:
         return "0KiB"
     return next((f"{size >> shift}{unit}" for unit, shift in _SIZE_UNITS if size % (1 << shift) == 0), f"{size}B")
 
 
-def _duration_text(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     text, left_us = "", round(seconds * 10**6)
     for unit, unit_us in _TIME_UNITS:
         count, left_us = divmod(left_us, unit_us)

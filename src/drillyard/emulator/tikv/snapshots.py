@@ -18,15 +18,15 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from google.protobuf.message import DecodeError
 
 from drillyard.emulator.host.storage import Batch, Storage, StorageSnapshot
-from drillyard.emulator.store.region import Region, spans_of
+from drillyard.emulator.store.region import Region, region_spans
 from drillyard.emulator.store.state import ColumnFamily
 from drillyard.emulator.tikv.records import (
-    arriving_key,
-    arriving_range,
-    data_place,
     data_range,
-    key_at,
+    from_storage_key,
+    incoming_snapshot_key,
+    incoming_snapshot_range,
     pack_region,
+    to_storage_key,
     unpack_region,
 )
 from drillyard.wire import drillpb
@@ -37,28 +37,28 @@ MAX_PART_BYTES = PART_BYTES + MAX_MESSAGE  # no pair is larger than the gRPC mes
 _LENGTH = struct.Struct(">I")
 
 
-async def parts_of(region: Region, view: StorageSnapshot) -> AsyncGenerator[bytes, None]:
+async def generate_snapshot_parts(region: Region, view: StorageSnapshot) -> AsyncGenerator[bytes, None]:
     """Yield the length-prefixed parts of a region snapshot: the metadata first, then the data from `view`."""
-    yield _framed(drillpb.SnapshotPart(region=pack_region(region), absorbed=region.absorbed))
+    yield _frame_part(drillpb.SnapshotPart(region=pack_region(region), absorbed=region.absorbed))
     part, size = drillpb.SnapshotPart(), 0
-    for span in spans_of(region):
+    for span in region_spans(region):
         for place, value in view.walk(*data_range(span)):
-            part.pairs.add(key=key_at(place), value=value, family=span.family)
+            part.pairs.add(key=from_storage_key(place), value=value, family=span.family)
             size += len(place) + len(value)
             if size >= PART_BYTES:
-                yield _framed(part)
+                yield _frame_part(part)
                 part, size = drillpb.SnapshotPart(), 0
                 await asyncio.sleep(0)
     if size:
-        yield _framed(part)
+        yield _frame_part(part)
 
 
-def _framed(part: drillpb.SnapshotPart) -> bytes:
+def _frame_part(part: drillpb.SnapshotPart) -> bytes:
     body = part.SerializeToString()
     return _LENGTH.pack(len(body)) + body
 
 
-async def _parts_in(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+async def _reassemble_parts(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     """Reassemble length-prefixed snapshot parts from a stream of arbitrary chunks."""
     gathered = bytearray()
     async for chunk in chunks:
@@ -76,7 +76,7 @@ async def _parts_in(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         raise RpcError(Status.INVALID_ARGUMENT, "the snapshot ends inside a part")
 
 
-class Snapshots:
+class RegionSnapshotReceiver:
     """Receives snapshots and stages them on disk, at most one per region at a time."""
 
     def __init__(self, storage: Storage) -> None:
@@ -93,7 +93,7 @@ class Snapshots:
             raise RpcError(Status.ABORTED, f"another snapshot of region {region_id} is arriving")
         self._arriving.add(region_id)
         try:
-            return await self._keep(region_id, chunks)
+            return await self._stage_parts(region_id, chunks)
         except BaseException:
             self.drop(region_id)
             raise
@@ -103,19 +103,19 @@ class Snapshots:
     def drop(self, region_id: int) -> None:
         if self._storage.failure is None:
             batch = Batch()
-            batch.delete_range(*arriving_range(region_id))
+            batch.delete_range(*incoming_snapshot_range(region_id))
             self._storage.write(batch)
 
-    async def _keep(self, region_id: int, chunks: AsyncIterator[bytes]) -> Region:
+    async def _stage_parts(self, region_id: int, chunks: AsyncIterator[bytes]) -> Region:
         region: Region | None = None
         number = 0
-        async for chunk in _parts_in(chunks):
+        async for chunk in _reassemble_parts(chunks):
             if region is None:
-                region = _region_in(chunk, region_id)
+                region = _decode_region(chunk, region_id)
                 continue
-            _part_in(chunk)  # detect corruption now rather than during installation
+            _decode_part(chunk)  # detect corruption now rather than during installation
             batch = Batch()
-            batch.put(arriving_key(region_id, number), chunk)
+            batch.put(incoming_snapshot_key(region_id, number), chunk)
             self._storage.write(batch)
             number += 1
             await asyncio.sleep(0)
@@ -124,16 +124,16 @@ class Snapshots:
         return region
 
 
-def _part_in(chunk: bytes) -> drillpb.SnapshotPart:
+def _decode_part(chunk: bytes) -> drillpb.SnapshotPart:
     try:
         return drillpb.SnapshotPart.FromString(chunk)
     except DecodeError as error:
         raise RpcError(Status.INVALID_ARGUMENT, f"a part of the snapshot cannot be read: {error}") from error
 
 
-def _region_in(chunk: bytes, region_id: int) -> Region:
+def _decode_region(chunk: bytes, region_id: int) -> Region:
     try:
-        part = _part_in(chunk)
+        part = _decode_part(chunk)
         region = unpack_region(part.region, part.absorbed)
     except ValueError as error:
         raise RpcError(Status.INVALID_ARGUMENT, f"the first part of the snapshot cannot be read: {error}") from error
@@ -142,18 +142,18 @@ def _region_in(chunk: bytes, region_id: int) -> Region:
     return region
 
 
-async def move_into_place(storage: Storage, region: Region) -> None:
+async def install_staged_snapshot(storage: Storage, region: Region) -> None:
     """Replace the region's data with the staged snapshot."""
     batch = Batch()
-    for span in spans_of(region):
+    for span in region_spans(region):
         batch.delete_range(*data_range(span))
     storage.write(batch)
-    cursor, end = arriving_range(region.id)
+    cursor, end = incoming_snapshot_range(region.id)
     while found := storage.scan(cursor, end, 1):
         place, chunk = found[0]
         batch = Batch()
         for pair in drillpb.SnapshotPart.FromString(chunk).pairs:
-            batch.put(data_place(pair.key, ColumnFamily(pair.family)), pair.value)
+            batch.put(to_storage_key(pair.key, ColumnFamily(pair.family)), pair.value)
         storage.write(batch)
         cursor = place + b"\0"
         await asyncio.sleep(0)

@@ -20,19 +20,19 @@ from pathlib import Path
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, Router, json_bytes, text_response
 from drillyard.emulator.host.member import ServerProcess
-from drillyard.emulator.host.metrics import CONTENT_TYPE, cores, memory_quota
+from drillyard.emulator.host.metrics import CONTENT_TYPE, cpu_count, memory_quota
 from drillyard.emulator.tikv.engine import Engine
-from drillyard.emulator.tikv.online_config import ConfigRefused, OnlineConfig, decode
+from drillyard.emulator.tikv.online_config import ConfigChangeRejected, OnlineConfig, parse_config_request
 from drillyard.emulator.tikv.region_meta import region_meta
 from drillyard.emulator.tikv.rocksdb_metrics import RocksDbMetrics
 from drillyard.emulator.tikv.thread_metrics import ThreadMetrics
 from drillyard.emulator.tikv.throttling import FlowControl
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH
 
-_SWITCH = ("true", "false")
-SIZES = tuple(float(1 << power) for power in range(10, 31, 2))
-MOST_DIGITS = 20  # decimal digits in the largest 64-bit integer
-_MISSING = text_response("path not found", 404)
+_BOOLEAN_STRINGS = ("true", "false")
+SNAPSHOT_SIZE_BUCKETS = tuple(float(1 << power) for power in range(10, 31, 2))
+MAX_ID_DIGITS = 20  # decimal digits in the largest 64-bit integer
+_NOT_FOUND = text_response("path not found", 404)
 _GZIP = 31  # the zlib `wbits` value that selects the gzip format
 
 
@@ -44,9 +44,9 @@ def _command_line() -> bytes:
 
 
 class _StatusRouter(Router):
-    async def answer(self, request: HttpRequest) -> HttpResponse:
+    async def dispatch(self, request: HttpRequest) -> HttpResponse:
         """Route a request. HEAD requests get a 404, as in TiKV."""
-        return _MISSING if request.method == "HEAD" else await super().answer(request)
+        return _NOT_FOUND if request.method == "HEAD" else await super().dispatch(request)
 
 
 class StatusServer:
@@ -55,41 +55,41 @@ class StatusServer:
         self._metrics = member.metrics
         self._log = member.log
         self._online = online
-        self._make_metrics(flow)
+        self._register_metrics(flow)
 
     def router(self) -> Router:
-        router = _StatusRouter(missing=_MISSING)
-        router.add("GET", "/status", self._empty)
-        router.add("GET", "/metrics", self._metrics_page)
-        router.add("GET", "/config", self._config_page)
+        router = _StatusRouter(missing=_NOT_FOUND)
+        router.add("GET", "/status", self._get_status)
+        router.add("GET", "/metrics", self._get_metrics)
+        router.add("GET", "/config", self._get_config)
         router.add("POST", "/config", self._change_config)
         router.add("PUT", "/log-level", self._change_log_level)
         router.add("GET", "/engine_type", self._engine_type)
-        router.add("GET", "/async_tasks", self._tasks)
+        router.add("GET", "/async_tasks", self._get_async_tasks)
         router.add("GET", "/debug/pprof/cmdline", self._command_line)
         for name in ("heap_list", "heap_activate", "heap_deactivate"):
-            router.add("GET", f"/debug/pprof/{name}", self._gone)
-        router.add("GET", "/region/{id}", self._region)
-        router.add("GET", "/region", self._no_region)
+            router.add("GET", f"/debug/pprof/{name}", self._removed_endpoint)
+        router.add("GET", "/region/{id}", self._get_region)
+        router.add("GET", "/region", self._region_path_not_found)
         return router
 
-    async def _empty(self, request: HttpRequest) -> HttpResponse:
+    async def _get_status(self, request: HttpRequest) -> HttpResponse:
         return HttpResponse()
 
-    async def _metrics_page(self, request: HttpRequest) -> HttpResponse:
+    async def _get_metrics(self, request: HttpRequest) -> HttpResponse:
         page = self._metrics.render()
         accepted = (part.partition(";")[0].strip() for part in request.headers.get("accept-encoding", "").split(","))
         if "gzip" in accepted:
             return HttpResponse(200, zlib.compress(page, 1, _GZIP), CONTENT_TYPE, (("Content-Encoding", "gzip"),))
         return HttpResponse(200, page, CONTENT_TYPE)
 
-    async def _tasks(self, request: HttpRequest) -> HttpResponse:
+    async def _get_async_tasks(self, request: HttpRequest) -> HttpResponse:
         return text_response("".join(sorted(f"{task.get_name()}\n" for task in asyncio.all_tasks())))
 
     async def _command_line(self, request: HttpRequest) -> HttpResponse:
         return HttpResponse(200, _command_line(), "text/plain")
 
-    async def _gone(self, request: HttpRequest) -> HttpResponse:
+    async def _removed_endpoint(self, request: HttpRequest) -> HttpResponse:
         return text_response("Deprecated: TiKV has removed this path", 410)
 
     async def _engine_type(self, request: HttpRequest) -> HttpResponse:
@@ -97,23 +97,23 @@ class StatusServer:
 
     # ---- configuration ----
 
-    async def _config_page(self, request: HttpRequest) -> HttpResponse:
-        full = request.first("full", "false")
-        if full not in _SWITCH:
+    async def _get_config(self, request: HttpRequest) -> HttpResponse:
+        full = request.query_param("full", "false")
+        if full not in _BOOLEAN_STRINGS:
             return text_response("provided string was not `true` or `false`", 400)
         document = self._online.document(is_full=full == "true")
         return HttpResponse(200, json_bytes(document), "application/json")
 
     async def _change_config(self, request: HttpRequest) -> HttpResponse:
-        if request.first("persist", "true") not in _SWITCH:
+        if request.query_param("persist", "true") not in _BOOLEAN_STRINGS:
             return text_response("provided string was not `true` or `false`", 400)
         try:
-            asked = decode(request.body)
-        except ConfigRefused as refused:
+            asked = parse_config_request(request.body)
+        except ConfigChangeRejected as refused:
             return text_response(f"failed to decode, error: {refused}", 500)
         try:
             without_effect = self._online.change(asked)
-        except ConfigRefused as refused:
+        except ConfigChangeRejected as refused:
             return text_response(f"failed to update, error: {refused}", 500)
         self._log.info("config changed, until this store is started again", change=json.dumps(asked))
         if without_effect:
@@ -122,36 +122,36 @@ class StatusServer:
 
     async def _change_log_level(self, request: HttpRequest) -> HttpResponse:
         try:
-            level = decode(request.body)["log-level"]
+            level = parse_config_request(request.body)["log-level"]
             self._online.change({"log.level": level})
         except KeyError:
             return text_response("missing field `log-level`", 400)
-        except ConfigRefused as refused:
+        except ConfigChangeRejected as refused:
             return text_response(f"invalid log level: {refused}", 400)
         return HttpResponse()
 
     # ---- regions ----
 
-    async def _no_region(self, request: HttpRequest) -> HttpResponse:
+    async def _region_path_not_found(self, request: HttpRequest) -> HttpResponse:
         return text_response(f"path {request.path} not found", 404)
 
-    async def _region(self, request: HttpRequest) -> HttpResponse:
+    async def _get_region(self, request: HttpRequest) -> HttpResponse:
         text = request.params["id"]
         if not text.isascii() or not text.isdigit():
-            return await self._no_region(request)
-        if len(text) > MOST_DIGITS or int(text) >= 1 << 64:
+            return await self._region_path_not_found(request)
+        if len(text) > MAX_ID_DIGITS or int(text) >= 1 << 64:
             return text_response("invalid region id: number too large to fit in target type", 400)
         replica = self._engine.store.replicas.get(int(text))
         if replica is None or not replica.region.is_initialized:
             return text_response(f"region({int(text)}) not found", 404)
         return HttpResponse(200, json_bytes(region_meta(replica)), "application/json")
 
-    def _make_metrics(self, flow: FlowControl) -> None:
+    def _register_metrics(self, flow: FlowControl) -> None:
         metrics, engine = self._metrics, self._engine
         metrics.gauge("tikv_server_info", "The version of the server.", ("version", "hash")).labels(
             EMULATED_VERSION, GIT_HASH
         ).set(1)
-        metrics.gauge("tikv_server_cpu_cores_quota", "CPU cores that the server may use.").labels().set(cores())
+        metrics.gauge("tikv_server_cpu_cores_quota", "CPU cores that the server may use.").labels().set(cpu_count())
         metrics.gauge("tikv_server_memory_quota_bytes", "Memory that the server may use.").labels().set(memory_quota())
         sizes = metrics.gauge("tikv_store_size_bytes", "The size of the store.", ("type",))
         engine_size = metrics.gauge("tikv_engine_size_bytes", "The size of the engine's files.", ("db", "type"))
@@ -163,7 +163,9 @@ class StatusServer:
         snapshots = metrics.counter(
             "tikv_raftstore_snapshot_total", "Snapshots sent and installed.", ("type", "status")
         )
-        snapshot_size = metrics.histogram("tikv_snapshot_size", "Snapshot size in bytes.", (), SIZES).labels()
+        snapshot_size = metrics.histogram(
+            "tikv_snapshot_size", "Snapshot size in bytes.", (), SNAPSHOT_SIZE_BUCKETS
+        ).labels()
 
         def count_snapshot(kind: str, status: str, size: int) -> None:
             snapshots.labels(kind, status).inc()

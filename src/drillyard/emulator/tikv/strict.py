@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Any
 
 from drillyard.emulator.host import flags
-from drillyard.emulator.host.member import NamedStop, ServerProcess, leave
+from drillyard.emulator.host.member import FatalServerError, ServerProcess, exit_process
 from drillyard.emulator.tikv.configuration import FLAGS, TikvConfig
 from drillyard.emulator.tikv.engine import Engine
-from drillyard.emulator.tikv.heartbeats import Heartbeats
+from drillyard.emulator.tikv.heartbeats import HeartbeatSender
 from drillyard.emulator.tikv.server import TikvServer, main
 
 
@@ -32,18 +32,18 @@ class StrictServer(TikvServer):
     async def run(self) -> None:
         kv, raft = (self._file.get(table, {}).get("max-open-files", 40960) for table in ("rocksdb", "raftdb"))
         has_titan = self._file.get("rocksdb", {}).get("titan", {}).get("enabled", True)
-        _demand_open_files(1000 + kv + (kv if has_titan else 0) + raft)
+        _require_open_file_limit(1000 + kv + (kv if has_titan else 0) + raft)
         await super().run()
 
-    async def _report_store(self, heartbeats: Heartbeats, engine: Engine) -> None:
-        if wait_s := flags.duration(self._file.get("server", {}).get("graceful-shutdown-timeout", "20s")):
+    async def _report_store(self, heartbeats: HeartbeatSender, engine: Engine) -> None:
+        if wait_s := flags.parse_duration(self._file.get("server", {}).get("graceful-shutdown-timeout", "20s")):
             self._member.loop.add_signal_handler(
-                signal.SIGTERM, lambda: self._member.spawn(self._stop_without_leaders(engine, wait_s), "stopping")
+                signal.SIGTERM, lambda: self._member.spawn(self._stop_after_leader_eviction(engine, wait_s), "stopping")
             )
         await asyncio.sleep(heartbeats.periods.store_s)
         await super()._report_store(heartbeats, engine)
 
-    async def _stop_without_leaders(self, engine: Engine, wait_s: float) -> None:
+    async def _stop_after_leader_eviction(self, engine: Engine, wait_s: float) -> None:
         self._log.info("receive signal 15, starting graceful shutdown...")
         deadline = self._member.loop.time() + wait_s
         while self._member.loop.time() < deadline:
@@ -56,15 +56,15 @@ class StrictServer(TikvServer):
         signal.raise_signal(signal.SIGINT)  # SIGINT stops the store immediately
 
 
-def _demand_open_files(needed: int) -> None:
+def _require_open_file_limit(needed: int) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         if 0 <= soft < needed:
             resource.setrlimit(resource.RLIMIT_NOFILE, (needed, max(hard, needed)))
     except (OSError, ValueError) as error:
         reason = f"the maximum number of open file descriptors is too small, got {soft}"
-        raise NamedStop(f"{reason}, expect greater or equal to {needed}") from error
+        raise FatalServerError(f"{reason}, expect greater or equal to {needed}") from error
 
 
 if __name__ == "__main__":
-    leave(main(server=StrictServer))
+    exit_process(main(server=StrictServer))

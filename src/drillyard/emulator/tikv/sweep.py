@@ -18,20 +18,20 @@ from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.store import expiry
 from drillyard.emulator.store.commands import Expire, Write
 from drillyard.emulator.store.messages import Context, Outcome
-from drillyard.emulator.store.region import Peer, Region, spans_of
+from drillyard.emulator.store.region import Peer, Region, region_spans
 from drillyard.emulator.store.state import Span
 from drillyard.emulator.tikv.api_version import RAW, ApiVersion
 from drillyard.emulator.tikv.engine import Engine
-from drillyard.emulator.tikv.records import data_range, key_at
+from drillyard.emulator.tikv.records import data_range, from_storage_key
 
 SLICE_PAIRS = 256
 SLICE_BYTES = 256 << 10
-MOST_KEYS = 512  # per proposal
-MOST_BYTES = 256 << 10
-_BEHIND_RAW = bytes([RAW[0] + 1])
+MAX_PROPOSAL_KEYS = 512  # per proposal
+MAX_PROPOSAL_BYTES = 256 << 10
+_RAW_PREFIX_END = bytes([RAW[0] + 1])
 
 
-class Sweep:
+class TtlSweeper:
     def __init__(
         self, engine: Engine, version: ApiVersion, clock: Callable[[], int], period_s: Callable[[], float], log: Logger
     ) -> None:
@@ -46,7 +46,7 @@ class Sweep:
             await asyncio.sleep(self._period_s())
             for replica in tuple(self._engine.store.replicas.values()):
                 if replica.is_leader:
-                    await self._engine.storage.past_marks(self.sweep, replica.region, replica.me)
+                    await self._engine.storage.read_with_compaction(self.sweep, replica.region, replica.me)
 
     async def sweep(self, region: Region, leader: Peer) -> int:
         """Propose deleting the region's expired keys, and return the number of keys proposed."""
@@ -58,10 +58,10 @@ class Sweep:
             with closing(self._engine.storage.view(high, may_stop=True)) as view:
                 for place, packed in view.walk(low, high):
                     seen, walked = seen + 1, walked + len(place) + len(packed)
-                    if _is_over(packed, now_s):
-                        found.append(Expire(key_at(place), now_s, span.family))
+                    if _is_expired(packed, now_s):
+                        found.append(Expire(from_storage_key(place), now_s, span.family))
                         size += len(place)
-                    if len(found) >= MOST_KEYS or size >= MOST_BYTES:
+                    if len(found) >= MAX_PROPOSAL_KEYS or size >= MAX_PROPOSAL_BYTES:
                         proposed += await self._delete(found, region, leader)
                         found, size = [], 0
                     if seen >= SLICE_PAIRS or walked >= SLICE_BYTES:
@@ -75,8 +75,8 @@ class Sweep:
     def _spans(self, region: Region) -> tuple[Span, ...]:
         """Return the region's spans that hold RawKV data. With API V2, these exclude transactional keys."""
         if self._version is not ApiVersion.V2:
-            return spans_of(region)
-        low, high = region.clip(RAW, _BEHIND_RAW)
+            return region_spans(region)
+        low, high = region.clip(RAW, _RAW_PREFIX_END)
         return (Span(low, high),) if not high or low < high else ()
 
     async def _delete(self, found: list[Expire], region: Region, leader: Peer) -> int:
@@ -94,8 +94,8 @@ class Sweep:
         return len(found)
 
 
-def _is_over(packed: bytes, now_s: int) -> bool:
+def _is_expired(packed: bytes, now_s: int) -> bool:
     try:
-        return expiry.unpack(packed).is_over(now_s)
+        return expiry.unpack(packed).is_expired(now_s)
     except ValueError:
         return False

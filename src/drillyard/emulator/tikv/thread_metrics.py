@@ -15,7 +15,7 @@ from drillyard.emulator.host.metrics import Registry
 from drillyard.system import environment
 
 EVENT_LOOP = "raftstore_0"
-TICKS_A_SECOND = os.sysconf("SC_CLK_TCK")
+TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 
 
 class ThreadMetrics:
@@ -26,11 +26,11 @@ class ThreadMetrics:
 
     def _update(self) -> None:
         self._spent.clear()
-        for number, name, seconds in _threads():
+        for number, name, seconds in _read_thread_cpu_times():
             self._spent.labels(name, number).value = seconds
 
 
-def _threads() -> Iterator[tuple[int, str, float]]:
+def _read_thread_cpu_times() -> Iterator[tuple[int, str, float]]:
     with contextlib.suppress(OSError):  # /proc exists only on Linux
         for task in Path("/proc/self/task").iterdir():
             with contextlib.suppress(OSError):  # the thread may have exited
@@ -38,4 +38,4 @@ def _threads() -> Iterator[tuple[int, str, float]]:
                 user, system = rest.split()[11:13]
                 number = int(task.name)
                 is_event_loop = number == os.getpid()
-                yield number, EVENT_LOOP if is_event_loop else name, (int(user) + int(system)) / TICKS_A_SECOND
+                yield number, EVENT_LOOP if is_event_loop else name, (int(user) + int(system)) / TICKS_PER_SECOND

@@ -17,31 +17,31 @@ from google.protobuf.message import Message
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.storage import Batch
 from drillyard.emulator.store import region_sizes
-from drillyard.emulator.store.error_texts import outside_region
+from drillyard.emulator.store.error_texts import key_outside_region_error
 from drillyard.emulator.store.farm_hash import fingerprint64
 from drillyard.emulator.store.key_errors import lock_info
 from drillyard.emulator.store.mvcc import (
     MAX_TS,
     LockKind,
-    MvccDamaged,
+    MvccCorruption,
     WriteKind,
     decode_lock,
+    decode_user_key,
     decode_write,
-    lock_on,
-    plain_of,
-    split_versioned,
-    versions,
+    iter_versions,
+    load_lock,
+    split_versioned_key,
 )
 from drillyard.emulator.store.state import FAMILIES, ColumnFamily, ReadableState, Span
-from drillyard.emulator.tikv.access import Access, Rejected
+from drillyard.emulator.tikv.access import RegionAccess, RegionRequestError
 from drillyard.emulator.tikv.engine import Engine
-from drillyard.emulator.tikv.lock_waits import LockWaits
-from drillyard.emulator.tikv.records import data_range, key_at
+from drillyard.emulator.tikv.lock_waits import LockWaitManager
+from drillyard.emulator.tikv.records import data_range, from_storage_key
 from drillyard.system import environment
 from drillyard.wire import debugpb, keys, kvrpcpb
 
 SLICE_RECORDS = 256
-_BEHIND = b"\xff" * 9  # a suffix that sorts after every version of a key
+_AFTER_ALL_VERSIONS = b"\xff" * 9  # a suffix that sorts after every version of a key
 
 LOCK_OPS = {
     LockKind.PUT: kvrpcpb.Op.Put,
@@ -56,17 +56,17 @@ WRITE_OPS = {
     WriteKind.ROLLBACK: kvrpcpb.Op.Rollback,
 }
 
-Answer = TypeVar("Answer", bound=Message)
+Response = TypeVar("Response", bound=Message)
 
 
 class DebugRequests:
-    def __init__(self, engine: Engine, access: Access, waits: LockWaits, log: Logger) -> None:
+    def __init__(self, engine: Engine, access: RegionAccess, waits: LockWaitManager, log: Logger) -> None:
         self._engine = engine
         self._access = access
         self._waits = waits
         self._log = log
         self.slow_score: Callable[[], int] = lambda: 1
-        self._feedbacks = int(environment.now())
+        self._feedback_sequence = int(environment.now())
 
     # ---- store-wide requests ----
 
@@ -80,8 +80,8 @@ class DebugRequests:
         for family in FAMILIES:
             batch.delete_range(*data_range(Span(low, high, family)))
         storage.write(batch)
-        await storage.durable()
-        region_sizes.lose_measures(self._engine.store.replicas)
+        await storage.wait_durable()
+        region_sizes.invalidate_region_sizes(self._engine.store.replicas)
         self._log.info("unsafe destroy range", start_key=low.hex().upper(), end_key=high.hex().upper())
         return kvrpcpb.UnsafeDestroyRangeResponse()
 
@@ -101,7 +101,7 @@ class DebugRequests:
             for place, record in found:
                 lock = decode_lock(record)
                 if lock.start_ts <= request.max_ts and len(answer.locks) < limit:
-                    answer.locks.append(lock_info(key_at(place), lock))
+                    answer.locks.append(lock_info(from_storage_key(place), lock))
             if len(found) < SLICE_RECORDS:
                 break
             low = found[-1][0] + b"\0"
@@ -111,7 +111,7 @@ class DebugRequests:
     async def lock_wait_info(self, request: kvrpcpb.GetLockWaitInfoRequest) -> kvrpcpb.GetLockWaitInfoResponse:
         answer = kvrpcpb.GetLockWaitInfoResponse()
         for waiter in self._waits.waiters():
-            key = plain_of(waiter.key)
+            key = decode_user_key(waiter.key)
             answer.entries.add(
                 txn=waiter.start_ts,
                 wait_for_txn=waiter.holder_ts,
@@ -122,16 +122,18 @@ class DebugRequests:
         return answer
 
     async def health_feedback(self, request: kvrpcpb.GetHealthFeedbackRequest) -> kvrpcpb.GetHealthFeedbackResponse:
-        return kvrpcpb.GetHealthFeedbackResponse(health_feedback=self.feedback())
+        return kvrpcpb.GetHealthFeedbackResponse(health_feedback=self.next_health_feedback())
 
-    def feedback(self) -> kvrpcpb.HealthFeedback:
+    def next_health_feedback(self) -> kvrpcpb.HealthFeedback:
         """Build a health feedback message with the next sequence number.
 
         Clients ignore sequence numbers lower than the last that they saw, even across a store restart.
         """
-        self._feedbacks += 1
+        self._feedback_sequence += 1
         store_id = self._engine.identity.store_id
-        return kvrpcpb.HealthFeedback(store_id=store_id, feedback_seq_no=self._feedbacks, slow_score=self.slow_score())
+        return kvrpcpb.HealthFeedback(
+            store_id=store_id, feedback_seq_no=self._feedback_sequence, slow_score=self.slow_score()
+        )
 
     async def broadcast_txn_status(
         self, request: kvrpcpb.BroadcastTxnStatusRequest
@@ -143,41 +145,41 @@ class DebugRequests:
     async def mvcc_by_key(self, request: kvrpcpb.MvccGetByKeyRequest) -> kvrpcpb.MvccGetByKeyResponse:
         async def work(answer: kvrpcpb.MvccGetByKeyResponse) -> None:
             key = keys.encode(request.key)
-            async with self._access.reading(request.context) as (region, reading):
+            async with self._access.open_live_reader(request.context) as (region, reading):
                 if region.has_key(key):
                     answer.info.CopyFrom(mvcc_info(reading, key))
                 else:
-                    answer.error = outside_region(key, region.id, region.start, region.end)
+                    answer.error = key_outside_region_error(key, region.id, region.start, region.end)
 
-        return await _answered(kvrpcpb.MvccGetByKeyResponse(), work)
+        return await _build_response(kvrpcpb.MvccGetByKeyResponse(), work)
 
     async def mvcc_by_start_ts(self, request: kvrpcpb.MvccGetByStartTsRequest) -> kvrpcpb.MvccGetByStartTsResponse:
         """Find the region's first key with a write record for `start_ts`, and return its versions up to that record."""
 
         async def work(answer: kvrpcpb.MvccGetByStartTsResponse) -> None:
-            async with self._access.reading(request.context) as (region, reading):
+            async with self._access.open_live_reader(request.context) as (region, reading):
                 span = Span(region.start, region.end, ColumnFamily.WRITE)
                 while found := reading.scan(span, SLICE_RECORDS):
                     for place, record in found:
                         if decode_write(record).start_ts == request.start_ts:
-                            key, commit_ts = split_versioned(place)
-                            answer.key = plain_of(key)
+                            key, commit_ts = split_versioned_key(place)
+                            answer.key = decode_user_key(key)
                             answer.info.CopyFrom(mvcc_info(reading, key, commit_ts))
                             return
                     span = Span(found[-1][0] + b"\0", region.end, ColumnFamily.WRITE)
                     await asyncio.sleep(0)
             answer.info.SetInParent()
 
-        return await _answered(kvrpcpb.MvccGetByStartTsResponse(), work)
+        return await _build_response(kvrpcpb.MvccGetByStartTsResponse(), work)
 
 
 def mvcc_info(reading: ReadableState, key: bytes, newest: int = MAX_TS) -> kvrpcpb.MvccInfo:
     """Return a key's lock, write records and values, newest first."""
-    info, lock = kvrpcpb.MvccInfo(), lock_on(reading, key)
+    info, lock = kvrpcpb.MvccInfo(), load_lock(reading, key)
     if lock is not None:
         info.lock.type, info.lock.start_ts = LOCK_OPS[lock.kind], lock.start_ts
         info.lock.primary, info.lock.short_value = lock.primary, lock.short_value or b""
-    for version in versions(reading, key, newest):
+    for version in iter_versions(reading, key, newest):
         write = version.write
         info.writes.add(
             type=WRITE_OPS[write.kind],
@@ -185,18 +187,18 @@ def mvcc_info(reading: ReadableState, key: bytes, newest: int = MAX_TS) -> kvrpc
             commit_ts=version.commit_ts,
             short_value=write.short_value or b"",
         )
-    for place, value in reading.scan(Span(key, key + _BEHIND, ColumnFamily.DEFAULT), 1 << 32):
-        info.values.add(start_ts=split_versioned(place)[1], value=value)
+    for place, value in reading.scan(Span(key, key + _AFTER_ALL_VERSIONS, ColumnFamily.DEFAULT), 1 << 32):
+        info.values.add(start_ts=split_versioned_key(place)[1], value=value)
     return info
 
 
-async def _answered(answer: Answer, work: Callable[[Any], Awaitable[None]]) -> Answer:
+async def _build_response(answer: Response, work: Callable[[Any], Awaitable[None]]) -> Response:
     try:
         await work(answer)
-    except Rejected as rejected:
+    except RegionRequestError as rejected:
         answer.Clear()
         answer.region_error.CopyFrom(rejected.error)  # type: ignore[attr-defined]
-    except MvccDamaged as damaged:
+    except MvccCorruption as damaged:
         answer.Clear()
         answer.error = str(damaged)  # type: ignore[attr-defined]
     return answer

@@ -18,33 +18,33 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 
 from drillyard.emulator.store.commands import DeleteRange, Write
-from drillyard.emulator.store.draft import Draft
+from drillyard.emulator.store.draft import TxnBuffer
 from drillyard.emulator.store.memory_locks import MemoryLocks
 from drillyard.emulator.store.messages import Outcome
 from drillyard.emulator.store.mvcc import Lock, LockKind
-from drillyard.emulator.store.reads import garbage_slice, locks_slice
+from drillyard.emulator.store.reads import scan_garbage_slice, scan_locks_slice
 from drillyard.emulator.store.state import FAMILIES
-from drillyard.emulator.store.transactions import Kind, Transacted, garbage_of, transact
-from drillyard.emulator.tikv.access import Rejected
+from drillyard.emulator.store.transactions import Kind, TxnCommandResult, build_gc_command, build_txn_command
+from drillyard.emulator.tikv.access import RegionRequestError
 from drillyard.emulator.tikv.api_version import ApiVersion, VersionMismatch
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.heartbeats import Traffic
-from drillyard.emulator.tikv.lock_waits import LockWaits
-from drillyard.emulator.tikv.txn_answers import TxnAnswers, check_key_sizes, clipped
+from drillyard.emulator.tikv.lock_waits import LockWaitManager
+from drillyard.emulator.tikv.txn_answers import TxnResponder, check_key_sizes, clip_to_region
 from drillyard.emulator.tikv.txn_locks import TxnLocks
-from drillyard.emulator.tikv.txn_metrics import KINDS, TxnMetrics
+from drillyard.emulator.tikv.txn_metrics import COMMAND_LABELS, TxnMetrics
 from drillyard.emulator.tikv.txn_reads import TxnReads
 from drillyard.wire import errorpb, keys, kvrpcpb
 
-GARBAGE_KEYS = 128
+GC_BATCH_KEYS = 128
 
-Answer = TypeVar("Answer", bound=Message)
+Response = TypeVar("Response", bound=Message)
 
 
 class TxnKv:
     def __init__(
         self,
-        waits: LockWaits,
+        waits: LockWaitManager,
         concurrency: ConcurrencyManager,
         traffic: Traffic,
         metrics: TxnMetrics,
@@ -58,9 +58,9 @@ class TxnKv:
         self._metrics = metrics
         self._version = version
         self._memory_locks = MemoryLocks()
-        self._answers = TxnAnswers(version)
-        self.reads = TxnReads(waits.access, concurrency, traffic, self._answers)
-        self.locks = TxnLocks(waits, self._answers, self._propose_lock)
+        self._responder = TxnResponder(version)
+        self.reads = TxnReads(waits.access, concurrency, traffic, self._responder)
+        self.locks = TxnLocks(waits, self._responder, self._propose_lock)
         metrics.waiters.read_from(lambda: waits.count)
         waits.on_end = metrics.lifetime.observe
 
@@ -71,47 +71,47 @@ class TxnKv:
             check_key_sizes(request.mutations)
             answer.CopyFrom((await self._prewrite(request)).answer)
 
-        return await self._answers.answered(request, kvrpcpb.PrewriteResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.PrewriteResponse(), work)
 
-    async def _prewrite(self, request: kvrpcpb.PrewriteRequest) -> Transacted:
+    async def _prewrite(self, request: kvrpcpb.PrewriteRequest) -> TxnCommandResult:
         state = self._concurrency.state
         if any(mutation.op in (kvrpcpb.Op.Insert, kvrpcpb.Op.CheckNotExists) for mutation in request.mutations):
             state.on_read(request.start_version)
         is_late = request.for_update_ts != 0 and state.was_committed(request.start_version)
         if not request.use_async_commit and not request.try_one_pc:
             return await self._propose(Kind.PREWRITE, request, is_retry=is_late)
-        await self._concurrency.synchronize(request.context)
-        in_flight = state.begin(keys.encode(mutation.key) for mutation in request.mutations)
+        await self._concurrency.sync_max_ts(request.context)
+        in_flight = state.begin_prewrite(keys.encode(mutation.key) for mutation in request.mutations)
 
-        def ended(_: Outcome) -> None:
-            state.end(in_flight)
+        def on_finished(_: Outcome) -> None:
+            state.end_prewrite(in_flight)
 
         try:
-            outcome = await self._propose(Kind.PREWRITE, request, ended, read_ts=state.read_ts, is_retry=is_late)
-        except Rejected:  # possibly never proposed. On cancellation, the prewrite must stay in flight.
-            state.end(in_flight)
+            outcome = await self._propose(Kind.PREWRITE, request, on_finished, read_ts=state.read_ts, is_retry=is_late)
+        except RegionRequestError:  # possibly never proposed. On cancellation, the prewrite must stay in flight.
+            state.end_prewrite(in_flight)
             raise
         if outcome.answer.one_pc_commit_ts:
             state.on_commit(request.start_version)
         return outcome
 
     async def commit(self, request: kvrpcpb.CommitRequest) -> kvrpcpb.CommitResponse:
-        answer = await self._command(Kind.COMMIT, request, kvrpcpb.CommitResponse())
+        answer = await self._run_command(Kind.COMMIT, request, kvrpcpb.CommitResponse())
         if answer.commit_version:
             self._concurrency.state.on_commit(request.start_version)
         return answer
 
     async def batch_rollback(self, request: kvrpcpb.BatchRollbackRequest) -> kvrpcpb.BatchRollbackResponse:
-        return await self._command(Kind.BATCH_ROLLBACK, request, kvrpcpb.BatchRollbackResponse())
+        return await self._run_command(Kind.BATCH_ROLLBACK, request, kvrpcpb.BatchRollbackResponse())
 
     async def cleanup(self, request: kvrpcpb.CleanupRequest) -> kvrpcpb.CleanupResponse:
         self._concurrency.state.on_read(request.start_version)
-        return await self._command(Kind.CLEANUP, request, kvrpcpb.CleanupResponse())
+        return await self._run_command(Kind.CLEANUP, request, kvrpcpb.CleanupResponse())
 
     async def check_txn_status(self, request: kvrpcpb.CheckTxnStatusRequest) -> kvrpcpb.CheckTxnStatusResponse:
         for ts in (request.lock_ts, request.current_ts, request.caller_start_ts):
             self._concurrency.state.on_read(ts)
-        answer = await self._command(Kind.CHECK_TXN_STATUS, request, kvrpcpb.CheckTxnStatusResponse())
+        answer = await self._run_command(Kind.CHECK_TXN_STATUS, request, kvrpcpb.CheckTxnStatusResponse())
         if answer.commit_version:
             self._concurrency.state.on_commit(request.lock_ts)
         return answer
@@ -120,19 +120,19 @@ class TxnKv:
         self, request: kvrpcpb.CheckSecondaryLocksRequest
     ) -> kvrpcpb.CheckSecondaryLocksResponse:
         self._concurrency.state.on_read(request.start_version)
-        answer = await self._command(Kind.CHECK_SECONDARY_LOCKS, request, kvrpcpb.CheckSecondaryLocksResponse())
+        answer = await self._run_command(Kind.CHECK_SECONDARY_LOCKS, request, kvrpcpb.CheckSecondaryLocksResponse())
         if answer.commit_ts:
             self._concurrency.state.on_commit(request.start_version)
         return answer
 
     async def txn_heart_beat(self, request: kvrpcpb.TxnHeartBeatRequest) -> kvrpcpb.TxnHeartBeatResponse:
-        return await self._command(Kind.TXN_HEART_BEAT, request, kvrpcpb.TxnHeartBeatResponse())
+        return await self._run_command(Kind.TXN_HEART_BEAT, request, kvrpcpb.TxnHeartBeatResponse())
 
-    async def _command(self, kind: Kind, request: Any, answer: Answer) -> Answer:
+    async def _run_command(self, kind: Kind, request: Any, answer: Response) -> Response:
         async def work(answer: Any) -> None:
             answer.CopyFrom((await self._propose(kind, request)).answer)
 
-        return await self._answers.answered(request, answer, work)
+        return await self._responder.build_response(request, answer, work)
 
     async def _propose(
         self,
@@ -140,29 +140,29 @@ class TxnKv:
         request: Any,
         on_outcome: Callable[[Outcome], None] = lambda outcome: None,
         **more: Any,
-    ) -> Transacted:
+    ) -> TxnCommandResult:
         """Propose a transactional command, wake the waiters for any locks that it releases, and return its outcome.
 
         `on_outcome` is called in apply order, even if the client has disconnected.
         """
 
-        def ended(outcome: Outcome) -> None:
+        def on_finished(outcome: Outcome) -> None:
             on_outcome(outcome)
-            if isinstance(outcome, Transacted) and outcome.applied is not None:
-                self._note_locks(kind, request, outcome.applied)
+            if isinstance(outcome, TxnCommandResult) and outcome.applied is not None:
+                self._update_memory_locks(kind, request, outcome.applied)
                 for released in outcome.released:
                     self._waits.release(released)
 
-        with self._metrics.command(kind):
-            outcome = await self._access.propose(request.context, transact(kind, request, **more), ended)
-        assert isinstance(outcome, Transacted)
+        with self._metrics.track_command(kind):
+            outcome = await self._access.propose(request.context, build_txn_command(kind, request, **more), on_finished)
+        assert isinstance(outcome, TxnCommandResult)
         self._traffic.keys_written += max(1, len(outcome.released))
         self._traffic.bytes_written += (size := request.ByteSize())
-        if delay_s := self.delay_s(KINDS[kind], size):
+        if delay_s := self.delay_s(COMMAND_LABELS[kind], size):
             await asyncio.sleep(delay_s)
         return outcome
 
-    def _note_locks(self, kind: Kind, request: Any, applied: Draft) -> None:
+    def _update_memory_locks(self, kind: Kind, request: Any, applied: TxnBuffer) -> None:
         region_id = request.context.region_id
         if kind == Kind.PESSIMISTIC_LOCK and self._waits.limits.in_memory:
             self._memory_locks.add(region_id, self._access.leader_epoch(region_id), applied, request.primary_lock)
@@ -171,7 +171,7 @@ class TxnKv:
 
     async def _propose_lock(
         self, request: kvrpcpb.PessimisticLockRequest, on_outcome: Callable[[Outcome], None]
-    ) -> Transacted:
+    ) -> TxnCommandResult:
         reads = request.return_values or request.check_existence
         if reads or any(mutation.assertion == kvrpcpb.Assertion.NotExist for mutation in request.mutations):
             self._concurrency.state.on_read(request.for_update_ts)
@@ -184,7 +184,7 @@ class TxnKv:
     ) -> kvrpcpb.PessimisticRollbackResponse:
         answer = kvrpcpb.PessimisticRollbackResponse()
         if request.keys:
-            return await self._command(Kind.PESSIMISTIC_ROLLBACK, request, answer)
+            return await self._run_command(Kind.PESSIMISTIC_ROLLBACK, request, answer)
 
         async def work(answer: kvrpcpb.PessimisticRollbackResponse) -> None:
             """Release all of the transaction's pessimistic locks in the region."""
@@ -200,38 +200,43 @@ class TxnKv:
                 answer.CopyFrom((await self._propose(Kind.PESSIMISTIC_ROLLBACK, part)).answer)
                 return not answer.errors
 
-            await self._for_locks(request.context, request.start_version, is_wanted, release)
+            await self._for_each_lock_batch(request.context, request.start_version, is_wanted, release)
 
-        return await self._answers.answered(request, answer, work)
+        return await self._responder.build_response(request, answer, work)
 
     async def resolve_lock(self, request: kvrpcpb.ResolveLockRequest) -> kvrpcpb.ResolveLockResponse:
-        ends = {request.start_version: request.commit_version}
+        commit_versions = {request.start_version: request.commit_version}
         if request.txn_infos and not request.start_version:
-            ends = {info.txn: info.status for info in request.txn_infos}
-        for start_ts, commit_ts in ends.items():
+            commit_versions = {info.txn: info.status for info in request.txn_infos}
+        for start_ts, commit_ts in commit_versions.items():
             if commit_ts:
                 self._concurrency.state.on_commit(start_ts)
         if request.keys:
-            return await self._command(Kind.RESOLVE_LOCK, request, kvrpcpb.ResolveLockResponse())
+            return await self._run_command(Kind.RESOLVE_LOCK, request, kvrpcpb.ResolveLockResponse())
 
         def is_wanted(key: bytes, lock: Lock) -> bool:
             region_id = request.context.region_id
             leader_epoch = self._access.leader_epoch(region_id)
-            return lock.start_ts in ends and not self._memory_locks.has(region_id, leader_epoch, key, lock.start_ts)
+            return lock.start_ts in commit_versions and not self._memory_locks.has(
+                region_id, leader_epoch, key, lock.start_ts
+            )
 
         async def work(answer: kvrpcpb.ResolveLockResponse) -> None:
             async def resolve(start_ts: int, plain: list[bytes]) -> bool:
                 part = kvrpcpb.ResolveLockRequest(
-                    context=request.context, start_version=start_ts, commit_version=ends[start_ts], keys=plain
+                    context=request.context,
+                    start_version=start_ts,
+                    commit_version=commit_versions[start_ts],
+                    keys=plain,
                 )
                 answer.CopyFrom((await self._propose(Kind.RESOLVE_FOUND, part)).answer)
                 return not answer.HasField("error")
 
-            await self._for_locks(request.context, max(ends), is_wanted, resolve)
+            await self._for_each_lock_batch(request.context, max(commit_versions), is_wanted, resolve)
 
-        return await self._answers.answered(request, kvrpcpb.ResolveLockResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.ResolveLockResponse(), work)
 
-    async def _for_locks(
+    async def _for_each_lock_batch(
         self,
         context: kvrpcpb.Context,
         max_ts: int,
@@ -242,10 +247,10 @@ class TxnKv:
 
         The scan stops when `act` returns False.
         """
-        async with self._access.reading(context) as (region, reading):
-            span = clipped(region, b"", b"")
+        async with self._access.open_live_reader(context) as (region, reading):
+            span = clip_to_region(region, b"", b"")
             while span is not None:
-                part = locks_slice(reading, span, max_ts)
+                part = scan_locks_slice(reading, span, max_ts)
                 found: dict[int, list[bytes]] = {}
                 for key, lock in part.locks:
                     if is_wanted(key, lock):
@@ -258,19 +263,22 @@ class TxnKv:
 
     async def gc(self, request: kvrpcpb.GCRequest) -> kvrpcpb.GCResponse:
         async def work(answer: kvrpcpb.GCResponse) -> None:
-            await self.collect(request.context, request.safe_point)
+            await self.collect_garbage(request.context, request.safe_point)
 
-        return await self._answers.answered(request, kvrpcpb.GCResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.GCResponse(), work)
 
-    async def collect(self, context: kvrpcpb.Context, safe_point: int) -> int:
-        """Garbage-collect the region's old versions and return the number of keys affected. Raises `Rejected`."""
+    async def collect_garbage(self, context: kvrpcpb.Context, safe_point: int) -> int:
+        """Garbage-collect the region's old versions and return the number of keys affected.
+
+        Raises `RegionRequestError`.
+        """
         count = 0
-        async with self._access.reading(context) as (region, reading):
-            span = clipped(region, b"", b"")
+        async with self._access.open_live_reader(context) as (region, reading):
+            span = clip_to_region(region, b"", b"")
             while span is not None:
-                part = garbage_slice(reading, span, safe_point)
-                for first in range(0, len(part.keys), GARBAGE_KEYS):
-                    command = garbage_of(part.keys[first : first + GARBAGE_KEYS], safe_point)
+                part = scan_garbage_slice(reading, span, safe_point)
+                for first in range(0, len(part.keys), GC_BATCH_KEYS):
+                    command = build_gc_command(part.keys[first : first + GC_BATCH_KEYS], safe_point)
                     await self._access.propose(context, command)
                 count += len(part.keys)
                 span = part.rest
@@ -286,12 +294,12 @@ class TxnKv:
                 start, end = keys.encode(request.start_key), keys.encode(request.end_key)  # an empty end is invalid
                 if start >= end:
                     shown = f"start_key: {list(start)}, end_key: {list(end)}"
-                    raise Rejected(errorpb.Error(message=f"invalid delete range command, {shown}"))
-                self._access.check_end(request.context, end)
+                    raise RegionRequestError(errorpb.Error(message=f"invalid delete range command, {shown}"))
+                self._access.check_range_end(request.context, end)
                 await self._access.propose(
                     request.context, Write(tuple(DeleteRange(start, end, family) for family in FAMILIES))
                 )
-        except Rejected as rejected:
+        except RegionRequestError as rejected:
             answer.region_error.CopyFrom(rejected.error)
         except VersionMismatch as mismatch:
             answer.error = str(mismatch)

@@ -7,24 +7,24 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from drillyard.emulator.store.error_texts import engine_error, outside_region, storage_error
-from drillyard.emulator.store.key_errors import refuse
-from drillyard.emulator.store.mvcc import MvccDamaged
-from drillyard.emulator.store.refusals import Aborted, TxnRefused
+from drillyard.emulator.store.error_texts import engine_error, key_outside_region_error, storage_error
+from drillyard.emulator.store.key_errors import add_key_error
+from drillyard.emulator.store.mvcc import MvccCorruption
+from drillyard.emulator.store.refusals import TxnAbortError, TxnRejected
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import Span
-from drillyard.emulator.tikv.access import MAX_ANSWER_BYTES, MAX_KEY_BYTES, Rejected
+from drillyard.emulator.tikv.access import MAX_KEY_BYTES, MAX_RESPONSE_BYTES, RegionRequestError
 from drillyard.emulator.tikv.api_version import ApiVersion, VersionMismatch
 from drillyard.wire import keys, kvrpcpb
 
-Answer = TypeVar("Answer", bound=Message)
+Response = TypeVar("Response", bound=Message)
 
 
-class TxnAnswers:
+class TxnResponder:
     def __init__(self, version: ApiVersion) -> None:
         self._version = version
 
-    async def answered(self, request: Any, answer: Answer, work: Callable[[Any], Any]) -> Answer:
+    async def build_response(self, request: Any, answer: Response, work: Callable[[Any], Any]) -> Response:
         """Check the API version, then run `work` to fill in the response.
 
         If `work` raises a region, transaction or corruption error, the response contains only that error.
@@ -32,18 +32,18 @@ class TxnAnswers:
         try:
             self.check_version(request)
             await work(answer)
-        except Rejected as rejected:
+        except RegionRequestError as rejected:
             answer.Clear()
-            if (text := rejected.outside_text) is not None:
-                refuse(answer, _unreadable(text))
+            if (text := rejected.key_not_in_region_text) is not None:
+                add_key_error(answer, _engine_read_error(text))
             else:
                 answer.region_error.CopyFrom(rejected.error)  # type: ignore[attr-defined]
-        except TxnRefused as refused:
+        except TxnRejected as refused:
             answer.Clear()
-            refuse(answer, refused.reason)
-        except MvccDamaged as damaged:
+            add_key_error(answer, refused.reason)
+        except MvccCorruption as damaged:
             answer.Clear()
-            refuse(answer, Aborted(f"damaged data: {damaged}"))
+            add_key_error(answer, TxnAbortError(f"damaged data: {damaged}"))
         if isinstance(answer, kvrpcpb.ScanResponse | kvrpcpb.BatchGetResponse) and answer.HasField("error"):
             answer.pairs.add(error=answer.error)  # older clients look for the error in `pairs`
         return answer
@@ -52,32 +52,34 @@ class TxnAnswers:
         try:
             self._version.check_transaction(request)
         except VersionMismatch as mismatch:
-            raise TxnRefused(Aborted(f"Error({mismatch.shown})")) from None
+            raise TxnRejected(TxnAbortError(f"Error({mismatch.shown})")) from None
 
 
 def check_key_sizes(mutations: Iterable[kvrpcpb.Mutation]) -> None:
     """Reject mutations whose encoded key is too large. This limit applies only to commands that write locks."""
     for mutation in mutations:
         if len(mutation.key) > MAX_KEY_BYTES * 8 // 9 - 8 and (size := len(keys.encode(mutation.key))) > MAX_KEY_BYTES:
-            raise TxnRefused(Aborted(storage_error("KeyTooLarge", size=str(size), limit=str(MAX_KEY_BYTES))))
+            raise TxnRejected(TxnAbortError(storage_error("KeyTooLarge", size=str(size), limit=str(MAX_KEY_BYTES))))
 
 
-def check_answer_size(size: int) -> int:
-    if size > MAX_ANSWER_BYTES:
-        raise TxnRefused(Aborted(f"the response would exceed {MAX_ANSWER_BYTES >> 20} MiB: ask for less data at once"))
+def check_response_size(size: int) -> int:
+    if size > MAX_RESPONSE_BYTES:
+        raise TxnRejected(
+            TxnAbortError(f"the response would exceed {MAX_RESPONSE_BYTES >> 20} MiB: ask for less data at once")
+        )
     return size
 
 
-def check_inside(region: Region, key: bytes) -> None:
+def check_key_in_region(region: Region, key: bytes) -> None:
     if not region.has_key(key):
-        raise TxnRefused(_unreadable(outside_region(key, region.id, region.start, region.end)))
+        raise TxnRejected(_engine_read_error(key_outside_region_error(key, region.id, region.start, region.end)))
 
 
-def _unreadable(text: str) -> Aborted:
-    return Aborted(f"Error(Txn(Error(Mvcc(Error({engine_error(text)})))))")
+def _engine_read_error(text: str) -> TxnAbortError:
+    return TxnAbortError(f"Error(Txn(Error(Mvcc(Error({engine_error(text)})))))")
 
 
-def clipped(region: Region, start: bytes, end: bytes) -> Span | None:
+def clip_to_region(region: Region, start: bytes, end: bytes) -> Span | None:
     """Encode a user key range and intersect it with the region. Return None if they do not overlap.
 
     An empty `start` or `end` means unbounded.

@@ -12,21 +12,21 @@ from collections.abc import Awaitable, Callable
 
 from drillyard.emulator.store.farm_hash import fingerprint64
 from drillyard.emulator.store.key_errors import key_error
-from drillyard.emulator.store.lock_waiting import Wait, WaitCycle
+from drillyard.emulator.store.lock_waiting import WaitCycle, WaitForEdge
 from drillyard.emulator.store.messages import Outcome
 from drillyard.emulator.store.refusals import ConflictReason, WriteConflict
-from drillyard.emulator.store.transactions import Transacted, is_forced
-from drillyard.emulator.tikv.lock_waits import LockWait, LockWaits
-from drillyard.emulator.tikv.txn_answers import TxnAnswers, check_key_sizes
+from drillyard.emulator.store.transactions import TxnCommandResult, is_force_lock
+from drillyard.emulator.tikv.lock_waits import LockWait, LockWaitManager
+from drillyard.emulator.tikv.txn_answers import TxnResponder, check_key_sizes
 from drillyard.wire import keys, kvrpcpb
 
-Propose = Callable[[kvrpcpb.PessimisticLockRequest, Callable[[Outcome], None]], Awaitable[Transacted]]
+Propose = Callable[[kvrpcpb.PessimisticLockRequest, Callable[[Outcome], None]], Awaitable[TxnCommandResult]]
 
 
 class TxnLocks:
-    def __init__(self, waits: LockWaits, answers: TxnAnswers, propose: Propose) -> None:
+    def __init__(self, waits: LockWaitManager, answers: TxnResponder, propose: Propose) -> None:
         self._waits = waits
-        self._answers = answers
+        self._responder = answers
         self._propose = propose
         self._loop = asyncio.get_running_loop()
 
@@ -41,30 +41,30 @@ class TxnLocks:
                 if waiting is None or not await self._wait(request, answer, waiting):
                     break
                 has_waited = True
-            if is_forced(request) and answer.errors and (has_waited or outcome.blocked is not None):
+            if is_force_lock(request) and answer.errors and (has_waited or outcome.blocked is not None):
                 # Once the request has been blocked, errors are reported per key rather than for the whole request.
                 answer.results.add(type=kvrpcpb.PessimisticLockKeyResultType.LockResultFailed)
 
-        return await self._answers.answered(request, kvrpcpb.PessimisticLockResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.PessimisticLockResponse(), work)
 
     async def _lock_or_wait(
         self, request: kvrpcpb.PessimisticLockRequest, deadline_s: float
-    ) -> tuple[Transacted, LockWait | None]:
+    ) -> tuple[TxnCommandResult, LockWait | None]:
         waiting: list[LockWait] = []
         is_connected = True  # false once the client has disconnected
 
-        def ended(outcome: Outcome) -> None:
-            blocked = outcome.blocked if isinstance(outcome, Transacted) else None
+        def on_outcome(outcome: Outcome) -> None:
+            blocked = outcome.blocked if isinstance(outcome, TxnCommandResult) else None
             if is_connected and blocked is not None and self._loop.time() < deadline_s:
                 tag = request.context.resource_group_tag
                 waiting.append(self._waits.begin(request.start_version, blocked, deadline_s, tag))
 
         try:
-            outcome = await self._propose(request, ended)
+            outcome = await self._propose(request, on_outcome)
         except BaseException:  # the client disconnected, so nothing else would remove the wait
             is_connected = False
             for begun in waiting:
-                self._waits.give_up(begun)
+                self._waits.remove_wait(begun)
             raise
         return outcome, waiting[0] if waiting else None
 
@@ -76,14 +76,14 @@ class TxnLocks:
         Only force-lock requests are retried here. Other requests get an error, and the client decides whether to
         retry.
         """
-        end = await self._waits.end(waiting, request.context, may_deadlock=not request.is_first_lock)
+        end = await self._waits.wait_for_outcome(waiting, request.context, may_deadlock=not request.is_first_lock)
         if end is None:
             return False  # timed out; the response already contains the blocking lock
         if isinstance(end, WaitCycle):
             answer.Clear()
             answer.errors.append(_deadlock_error(end, waiting))
             return False
-        if is_forced(request):
+        if is_force_lock(request):
             return True
         answer.Clear()
         reason = WriteConflict(
@@ -105,7 +105,7 @@ def _deadlock_error(circle: WaitCycle, waiting: LockWait) -> kvrpcpb.KeyError:
     deadlock = error.deadlock
     deadlock.lock_ts, deadlock.lock_key, deadlock.deadlock_key = waiter.holder_ts, plain, circle.waits[-1].key
     deadlock.deadlock_key_hash = fingerprint64(circle.waits[-1].key)
-    for wait in (*circle.waits, Wait(waiter.start_ts, waiter.holder_ts, plain, waiter.tag)):
+    for wait in (*circle.waits, WaitForEdge(waiter.start_ts, waiter.holder_ts, plain, waiter.tag)):
         deadlock.wait_chain.add(
             txn=wait.txn,
             wait_for_txn=wait.holder,

@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from drillyard.emulator.host.metrics import Registry
-from drillyard.emulator.tikv.raft_metrics import SHORT
+from drillyard.emulator.tikv.raft_metrics import LATENCY_BUCKETS
 from drillyard.wire.drillpb import Transaction
 
 Kind = Transaction.Kind
-KINDS = {
+COMMAND_LABELS = {
     Kind.PREWRITE: "prewrite",
     Kind.COMMIT: "commit",
     Kind.PESSIMISTIC_LOCK: "acquire_pessimistic_lock",
@@ -38,20 +38,20 @@ class TxnMetrics:
         stages = metrics.counter("tikv_scheduler_stage_total", "Commands by stage.", ("type", "stage"))
         self._running = metrics.gauge("tikv_scheduler_contex_total", "Commands in progress.").labels()
         self.lifetime = metrics.histogram(
-            "tikv_lock_manager_waiter_lifetime_duration", "How long requests waited for locks.", (), SHORT
+            "tikv_lock_manager_waiter_lifetime_duration", "How long requests waited for locks.", (), LATENCY_BUCKETS
         ).labels()
         self._by_command = {
             command: (
                 durations.labels(kind),
                 [stages.labels(kind, stage) for stage in ("new", "write_finish", "error")],
             )
-            for command, kind in KINDS.items()
+            for command, kind in COMMAND_LABELS.items()
         }
         entries = metrics.gauge("tikv_lock_wait_queue_entries_gauge_vec", "Requests waiting for locks.", ("type",))
         self.waiters = entries.labels("waiters")
 
     @contextmanager
-    def command(self, command: Transaction.Kind) -> Iterator[None]:
+    def track_command(self, command: Transaction.Kind) -> Iterator[None]:
         duration, (begun, finished, failed) = self._by_command[command]
         begun.inc()
         self._running.inc()

@@ -15,41 +15,43 @@ from contextlib import AbstractAsyncContextManager
 from drillyard.emulator.store.error_texts import txn_error
 from drillyard.emulator.store.key_errors import key_error, lock_info
 from drillyard.emulator.store.mvcc import MAX_TS
-from drillyard.emulator.store.reads import FoundPair, Reader, ScanOptions, get, locks_slice, scan_slice
-from drillyard.emulator.store.refusals import Aborted, TxnRefused
+from drillyard.emulator.store.reads import MvccReader, ScannedPair, ScanOptions, get, scan_locks_slice, scan_slice
+from drillyard.emulator.store.refusals import TxnAbortError, TxnRejected
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import ReadableState, Span
-from drillyard.emulator.tikv.access import Access, ReadSet
+from drillyard.emulator.tikv.access import ReadSet, RegionAccess
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.heartbeats import Traffic
-from drillyard.emulator.tikv.txn_answers import TxnAnswers, check_answer_size, check_inside, clipped
+from drillyard.emulator.tikv.txn_answers import TxnResponder, check_key_in_region, check_response_size, clip_to_region
 from drillyard.wire import keys, kvrpcpb
 
 SLICE_KEYS = 128
 
 
 class TxnReads:
-    def __init__(self, access: Access, concurrency: ConcurrencyManager, traffic: Traffic, answers: TxnAnswers) -> None:
+    def __init__(
+        self, access: RegionAccess, concurrency: ConcurrencyManager, traffic: Traffic, answers: TxnResponder
+    ) -> None:
         self._access = access
         self._concurrency = concurrency
         self._traffic = traffic
-        self._answers = answers
+        self._responder = answers
 
     async def get(self, request: kvrpcpb.GetRequest) -> kvrpcpb.GetResponse:
         async def work(answer: kvrpcpb.GetResponse) -> None:
             key = keys.encode(request.key)
             await self._concurrency.before_get((key,), request.version)
             asked = ReadSet(request.version, (key,))
-            async with self._access.reading(request.context, asked) as (region, reading):
-                check_inside(region, key)
-                found = get(_reader(reading, request.context, request.version), key)
+            async with self._access.open_live_reader(request.context, asked) as (region, reading):
+                check_key_in_region(region, key)
+                found = get(_create_mvcc_reader(reading, request.context, request.version), key)
             answer.not_found = found is None
             if found is not None:
                 answer.value = found.value
                 answer.commit_ts = found.commit_ts if request.need_commit_ts else 0
-                self._count(request.key, found.value)
+                self._count_read(request.key, found.value)
 
-        return await self._answers.answered(request, kvrpcpb.GetResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.GetResponse(), work)
 
     async def batch_get(self, request: kvrpcpb.BatchGetRequest) -> kvrpcpb.BatchGetResponse:
         async def work(answer: kvrpcpb.BatchGetResponse) -> None:
@@ -57,24 +59,24 @@ class TxnReads:
             encoded = [keys.encode(plain) for plain in request.keys]
             await self._concurrency.before_get(encoded, request.version)
             asked = ReadSet(request.version, tuple(encoded))
-            async with self._reading(request.context, asked) as (region, reading):
-                reader = _reader(reading, request.context, request.version)
+            async with self._open_reader(request.context, asked) as (region, reading):
+                reader = _create_mvcc_reader(reading, request.context, request.version)
                 for number, (plain, key) in enumerate(zip(request.keys, encoded, strict=True), 1):
                     try:
-                        check_inside(region, key)
+                        check_key_in_region(region, key)
                         found = get(reader, key)
-                    except TxnRefused as refused:
+                    except TxnRejected as refused:
                         answer.pairs.add(error=key_error(refused.reason))  # the error includes the key
                         continue
                     if found is not None:
                         pair = answer.pairs.add(key=plain, value=found.value)
                         pair.commit_ts = found.commit_ts if request.need_commit_ts else 0
-                        self._count(plain, found.value)
-                        size = check_answer_size(size + len(plain) + len(found.value))
+                        self._count_read(plain, found.value)
+                        size = check_response_size(size + len(plain) + len(found.value))
                     if number % SLICE_KEYS == 0:
                         await asyncio.sleep(0)
 
-        return await self._answers.answered(request, kvrpcpb.BatchGetResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.BatchGetResponse(), work)
 
     async def scan(self, request: kvrpcpb.ScanRequest) -> kvrpcpb.ScanResponse:
         async def work(answer: kvrpcpb.ScanResponse) -> None:
@@ -85,8 +87,8 @@ class TxnReads:
             size = 0
             await self._concurrency.before_scan(low, high, request.version)
             asked = ReadSet(request.version, (), low, high)
-            async with self._reading(request.context, asked, reverse=request.reverse) as (region, reading):
-                reader = _reader(reading, request.context, request.version)
+            async with self._open_reader(request.context, asked, reverse=request.reverse) as (region, reading):
+                reader = _create_mvcc_reader(reading, request.context, request.version)
                 span = _checked_span(region, low, high)
                 rows, step = 0, request.sample_step or 1  # sampling returns the first of every `step` keys
                 while span is not None and len(answer.pairs) < request.limit:
@@ -97,30 +99,30 @@ class TxnReads:
                         rows += found.blocked is None
                         if is_skipped or len(answer.pairs) == request.limit:
                             continue
-                        self._add(answer, found)
-                        size = check_answer_size(size + len(found.key) + len(found.value))
+                        self._add_scan_result(answer, found)
+                        size = check_response_size(size + len(found.key) + len(found.value))
                     span = part.rest
                     await asyncio.sleep(0)
 
-        return await self._answers.answered(request, kvrpcpb.ScanResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.ScanResponse(), work)
 
-    def _add(self, answer: kvrpcpb.ScanResponse, found: FoundPair) -> None:
+    def _add_scan_result(self, answer: kvrpcpb.ScanResponse, found: ScannedPair) -> None:
         if found.blocked is not None:
             answer.pairs.add(error=key_error(found.blocked))  # the error includes the key
         else:
             plain = keys.decode(found.key)[0]
             answer.pairs.add(key=plain, value=found.value)
-            self._count(plain, found.value)
+            self._count_read(plain, found.value)
 
-    def _reading(
+    def _open_reader(
         self, context: kvrpcpb.Context, reads: ReadSet, *, reverse: bool = False
     ) -> AbstractAsyncContextManager[tuple[Region, ReadableState]]:
         """Open a reader. Only latest-version and read-committed reads need a snapshot to be consistent."""
         if reads.at == MAX_TS or context.isolation_level == kvrpcpb.IsolationLevel.RC:
-            return self._access.frozen(context, reads, reverse=reverse)
-        return self._access.reading(context, reads)
+            return self._access.open_snapshot_reader(context, reads, reverse=reverse)
+        return self._access.open_live_reader(context, reads)
 
-    def _count(self, key: bytes, value: bytes) -> None:
+    def _count_read(self, key: bytes, value: bytes) -> None:
         self._traffic.bytes_read += len(key) + len(value)
         self._traffic.keys_read += 1
 
@@ -130,21 +132,21 @@ class TxnReads:
             low = keys.encode(request.start_key) if request.start_key else b""
             high = keys.encode(request.end_key) if request.end_key else b""
             await self._concurrency.before_scan(low, high, request.max_version)
-            async with self._access.reading(request.context) as (region, reading):
-                span = clipped(region, request.start_key, request.end_key)
+            async with self._access.open_live_reader(request.context) as (region, reading):
+                span = clip_to_region(region, request.start_key, request.end_key)
                 while span is not None and len(answer.locks) < limit:
-                    part = locks_slice(reading, span, request.max_version)
+                    part = scan_locks_slice(reading, span, request.max_version)
                     for key, lock in part.locks[: limit - len(answer.locks)]:
                         answer.locks.append(lock_info(key, lock))
                     span = part.rest
                     await asyncio.sleep(0)
 
-        return await self._answers.answered(request, kvrpcpb.ScanLockResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.ScanLockResponse(), work)
 
 
-def _reader(reading: ReadableState, context: kvrpcpb.Context, at: int) -> Reader:
+def _create_mvcc_reader(reading: ReadableState, context: kvrpcpb.Context, at: int) -> MvccReader:
     level = context.isolation_level
-    return Reader(
+    return MvccReader(
         reading,
         at,
         level == kvrpcpb.IsolationLevel.RC,
@@ -155,7 +157,7 @@ def _reader(reading: ReadableState, context: kvrpcpb.Context, at: int) -> Reader
 
 
 def _checked_span(region: Region, low: bytes, high: bytes) -> Span | None:
-    """Return the span to scan, or None if it is empty. Raise `TxnRefused` if it extends outside the region.
+    """Return the span to scan, or None if it is empty. Raise `TxnRejected` if it extends outside the region.
 
     An empty bound defaults to the region's boundary.
     """
@@ -163,6 +165,6 @@ def _checked_span(region: Region, low: bytes, high: bytes) -> Span | None:
         start, end = (f"Some({list(bound)})" if bound else "None" for bound in (low, high))
         first, last = (f"Some({list(bound)})" for bound in (region.start, region.end))
         text = txn_error("InvalidReqRange", start=start, end=end, lower_bound=first, upper_bound=last)
-        raise TxnRefused(Aborted(text))
+        raise TxnRejected(TxnAbortError(text))
     low, high = region.clip(low, high)
     return None if high and low >= high else Span(low, high)

@@ -9,37 +9,37 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from drillyard.evidence.exhibits import Exhibits
-from drillyard.evidence.report.log_marks import TAIL_LINES, Mark, marked
-from drillyard.evidence.report.member import member_page
+from drillyard.evidence.exhibits import BundleContents
+from drillyard.evidence.report.log_marks import TAIL_LINES, LogHighlight, highlight_log
+from drillyard.evidence.report.member import render_member_page
 from drillyard.evidence.report.parts import (
-    Sheet,
-    argv,
-    bytes_text,
-    cause_steps,
-    config,
-    entries_table,
-    foot,
+    EvidencePageContext,
+    build_timeline,
+    format_bytes,
     format_count,
-    readings_table,
-    spaced,
-    stamp,
-    starts_words,
-    step,
-    time_line,
-    words,
+    format_start_count,
+    format_timestamp,
+    render_cause,
+    render_command_line,
+    render_detail,
+    render_footer,
+    render_inline_code,
+    render_member_config,
+    render_probe_results,
+    render_timeline,
+    separate_with_spaces,
 )
-from drillyard.evidence.report.pd import pd_section
-from drillyard.health.report import Problem, ReportOutcome, gate_rows, member_rows, proven_words
-from drillyard.html.markup import Html, code, el, facts, link, page, section, table
+from drillyard.evidence.report.pd import render_pd_section
+from drillyard.health.report import Problem, ReportOutcome, format_server_versions, health_check_rows, member_rows
+from drillyard.html.markup import Html, code, el, key_value_table, link, page, section, table
 from drillyard.model.member import DeployedMember
 
-LINES_OF_ALL = 6000  # total log tail lines, divided among all members
-FEWEST_LINES = 40
+TOTAL_TAIL_LINES = 6000  # total log tail lines, divided among all members
+MIN_TAIL_LINES = 40
 LAST_LINE_CHARS = 600  # per log line in the headline; the member's own page shows more
 _STATUS = {"holds": ("good", "✓ passed"), "violated": ("bad", "✗ failed"), "unknown": ("warn", "? unknown")}
 _STATES = {"running": "good", "exited": "bad", "down": "bad"}
-_TONES = {Mark.FATAL: "bad", Mark.KNOWN: "notice", Mark.ERROR: "bad", Mark.WARN: "warn"}
+_TONES = {LogHighlight.FATAL: "bad", LogHighlight.KNOWN: "notice", LogHighlight.ERROR: "bad", LogHighlight.WARN: "warn"}
 _REASONS = {
     "unasked-end": "saved because a member exited unexpectedly and no earlier bundle recorded the exit",
     "cut-short": "saved because waiting for the cluster was interrupted",
@@ -50,58 +50,60 @@ _REASONS = {
 }
 
 
-def pages_of(exhibits: Exhibits) -> Iterator[tuple[str, str]]:
+def render_report(exhibits: BundleContents) -> Iterator[tuple[str, str]]:
     """Yield (path in the bundle, HTML) for the overview and for each member's page."""
     subject, members = exhibits.subject, exhibits.deployment.members
-    tail = max(FEWEST_LINES, min(TAIL_LINES, LINES_OF_ALL // max(1, len(members))))
+    tail = max(MIN_TAIL_LINES, min(TAIL_LINES, TOTAL_TAIL_LINES // max(1, len(members))))
     rows = member_rows(exhibits.deployment, subject.picture.observation if subject.picture is not None else None)
     logs = {
-        member.name: {path: marked(text, tail) for path, text in exhibits.logs_of(member.name).items() if text.strip()}
+        member.name: {
+            path: highlight_log(text, tail) for path, text in exhibits.logs_of(member.name).items() if text.strip()
+        }
         for member in members
     }
-    sheet = Sheet(exhibits, {row.name: row for row in rows}, logs)
-    yield "index.html", _index(sheet)
+    sheet = EvidencePageContext(exhibits, {row.name: row for row in rows}, logs)
+    yield "index.html", _render_index(sheet)
     for member in members:
-        yield f"members/{member.name}.html", member_page(replace(sheet, root="../"), member)
+        yield f"members/{member.name}.html", render_member_page(replace(sheet, root="../"), member)
 
 
-def _index(sheet: Sheet) -> str:
+def _render_index(sheet: EvidencePageContext) -> str:
     exhibits = sheet.exhibits
-    at = stamp(sheet.exhibits.at)
+    at = format_timestamp(sheet.exhibits.at)
     title = f"{sheet.exhibits.deployment.name}: evidence saved at {at} UTC"
     sections = (
-        ("time-line", "Timeline", entries_table(sheet, time_line(exhibits.subject))),
-        ("gates", "Health checks", _gates(sheet)),
-        ("members", "Members", _members(sheet)),
-        ("readings", "Probe results", readings_table(sheet, exhibits.readings)),
-        ("pd", "PD status", pd_section(sheet)),
-        ("configuration", "Configuration", _configuration(sheet)),
-        ("versions", "Versions", _versions(sheet)),
-        ("host", "Host", _host(sheet)),
-        ("files", "Files", _files(sheet)),
+        ("time-line", "Timeline", render_timeline(sheet, build_timeline(exhibits.subject))),
+        ("gates", "Health checks", _render_health_checks(sheet)),
+        ("members", "Members", _render_members(sheet)),
+        ("readings", "Probe results", render_probe_results(sheet, exhibits.readings)),
+        ("pd", "PD status", render_pd_section(sheet)),
+        ("configuration", "Configuration", _render_configuration(sheet)),
+        ("versions", "Versions", _render_versions(sheet)),
+        ("host", "Host", _render_host(sheet)),
+        ("files", "Files", _render_files(sheet)),
     )
     nav = el("nav", *(link(f"#{id_}", name) for id_, name, _ in sections))
     parts = (section(name, id_, inner) for id_, name, inner in sections)
-    return page(title, _about(sheet), _headline(sheet), nav, *parts, foot(sheet))
+    return page(title, _render_subtitle(sheet), _render_headline(sheet), nav, *parts, render_footer(sheet))
 
 
-def _about(sheet: Sheet) -> Html:
+def _render_subtitle(sheet: EvidencePageContext) -> Html:
     deployment = sheet.exhibits.deployment
     why = _REASONS.get(sheet.exhibits.subject.reason, sheet.exhibits.subject.reason)
-    text = f"Cluster {deployment.name} ({deployment.runtime} runtime), {stamp(sheet.exhibits.at)} UTC; {why}"
-    return el("p", *words(text), class_="soft")
+    text = f"Cluster {deployment.name} ({deployment.runtime} runtime), {format_timestamp(sheet.exhibits.at)} UTC; {why}"
+    return el("p", *render_inline_code(text), class_="soft")
 
 
-def _headline(sheet: Sheet) -> Html:
-    trouble, report = sheet.exhibits.subject.what_is_wrong, sheet.exhibits.subject.report
+def _render_headline(sheet: EvidencePageContext) -> Html:
+    trouble, report = sheet.exhibits.subject.problem, sheet.exhibits.subject.report
     if trouble is not None:
         kind = el("div", trouble.ending.value.replace("-", " "), class_="kind")
         tone = "head warn" if trouble.ending is ReportOutcome.INTERRUPTED else "head"
         return el(
             "header",
             kind,
-            el("h1", *words(trouble.text)),
-            el("dl", *_steps(sheet, trouble), class_="steps"),
+            el("h1", *render_inline_code(trouble.text)),
+            el("dl", *_render_problem_details(sheet, trouble), class_="steps"),
             class_=tone,
         )
     if report is not None and report.is_ready:
@@ -109,43 +111,43 @@ def _headline(sheet: Sheet) -> Html:
         gates = f"{count} of {count} health checks pass"
         text = f"{report.deployment} {report.ready_words}: {gates} ({report.proven})"
         return el("header", el("h1", text), class_="head good")
-    text = f"{sheet.exhibits.deployment.name}: {_run_words(sheet)}"
-    return el("header", el("h1", text), el("dl", *_causes(sheet, None), class_="steps"), class_="head warn")
+    text = f"{sheet.exhibits.deployment.name}: {_format_running_count(sheet)}"
+    return el("header", el("h1", text), el("dl", *_render_causes(sheet, None), class_="steps"), class_="head warn")
 
 
-def _steps(sheet: Sheet, trouble: Problem) -> Iterator[Html]:
+def _render_problem_details(sheet: EvidencePageContext, trouble: Problem) -> Iterator[Html]:
     """Yield the details shown below the headline, most useful first."""
     for lack in trouble.lacks[1:]:
-        yield from step("also", lack)
-    yield from _causes(sheet, trouble)
+        yield from render_detail("also", lack)
+    yield from _render_causes(sheet, trouble)
     if trouble.next_command:
         yield from (el("dt", "next"), el("dd", el("pre", code(trouble.next_command))))
-    yield from step("last probe", trouble.last_reading)
+    yield from render_detail("last probe", trouble.last_reading)
     if trouble.culprit:
-        yield from (el("dt", "check first"), el("dd", sheet.name(trouble.culprit), f" {trouble.log_path}"))
+        yield from (el("dt", "check first"), el("dd", sheet.member_link(trouble.culprit), f" {trouble.log_path}"))
     if trouble.log_lines:
         lines = "\n".join(line[:LAST_LINE_CHARS] for line in trouble.log_lines)
         yield from (el("dt", "log tail"), el("dd", el("pre", lines, class_="block")))
-    yield from step("state", trouble.state or _run_words(sheet))
+    yield from render_detail("state", trouble.state or _format_running_count(sheet))
 
 
-def _causes(sheet: Sheet, trouble: Problem | None) -> Iterator[Html]:
+def _render_causes(sheet: EvidencePageContext, trouble: Problem | None) -> Iterator[Html]:
     """Yield the description of each distinct cause of the problem and of member exits."""
     found = [trouble.cause if trouble is not None else None, *sheet.exhibits.causes.values()]
     for cause in {(one.name, one.members): one for one in found if one is not None}.values():
-        yield from cause_steps(cause)
+        yield from render_cause(cause)
 
 
-def _run_words(sheet: Sheet) -> str:
+def _format_running_count(sheet: EvidencePageContext) -> str:
     members = sheet.exhibits.deployment.members
     return f"{sum(1 for member in members if member.running)} of {len(members)} members running"
 
 
-def _gates(sheet: Sheet) -> Html:
+def _render_health_checks(sheet: EvidencePageContext) -> Html:
     subject = sheet.exhibits.subject
     rows = subject.report.gates if subject.report is not None else ()
     if not rows and subject.picture is not None:
-        rows = gate_rows(subject.picture.readiness, {})
+        rows = health_check_rows(subject.picture.readiness, {})
     if not rows:
         return el("p", "No health checks were run: the cluster was not being probed when this bundle was saved.")
     cells = []
@@ -153,80 +155,80 @@ def _gates(sheet: Sheet) -> Html:
         tone, mark = _STATUS[row.status]
         lacks = el("ul", *(el("li", lack) for lack in row.lacks), class_="plain") if row.lacks else row.found
         after = "" if row.open_after_s is None else f"after {row.open_after_s:.2f} s"
-        who = el("td", *spaced(sheet.name(name) for name in row.members))
+        who = el("td", *separate_with_spaces(sheet.member_link(name) for name in row.members))
         state = el("td", el("span", mark, class_=f"mark {tone}"))
         cells.append(el("tr", el("td", row.gate), state, el("td", lacks, class_="say"), who, el("td", after)))
     return table(("check", "result", "details", "members", ""), cells, "gates stack")
 
 
-def _members(sheet: Sheet) -> Html:
+def _render_members(sheet: EvidencePageContext) -> Html:
     rows = []
     for member in sheet.exhibits.deployment.members:
         row = sheet.rows[member.name]
         cells = (
-            el("td", sheet.name(member.name)),
+            el("td", sheet.member_link(member.name)),
             el("td", f"{row.kind} {row.title} {row.version}".strip()),
             el("td", el("span", row.state, class_=f"mark {_STATES.get(row.state, 'warn')}")),
             el("td", row.exit_text or (str(member.exit) + ", since restarted" if member.exit is not None else "")),
             el("td", row.container or (f"pid {row.pid}" if row.pid else "")),
-            el("td", starts_words(member)),
+            el("td", format_start_count(member)),
             el("td", row.addresses.get("client", ""), class_="num"),
-            el("td", *spaced(_counted(sheet, member))),
+            el("td", *separate_with_spaces(_render_highlight_counts(sheet, member))),
         )
         rows.append(el("tr", *cells, class_="bad" if row.state == "exited" else ""))
     heads = ("member", "server", "state", "last exit", "process", "starts", "address", "log highlights")
     return table(heads, rows, "members")
 
 
-def _counted(sheet: Sheet, member: DeployedMember) -> Iterator[Html]:
-    for mark in Mark:
+def _render_highlight_counts(sheet: EvidencePageContext, member: DeployedMember) -> Iterator[Html]:
+    for mark in LogHighlight:
         count = sum(log.counts[mark] for log in sheet.logs[member.name].values())
         if count:
-            yield el("span", f"{count} {mark.words}", class_=f"mark {_TONES[mark]}")
+            yield el("span", f"{count} {mark.label}", class_=f"mark {_TONES[mark]}")
 
 
-def _configuration(sheet: Sheet) -> Html:
+def _render_configuration(sheet: EvidencePageContext) -> Html:
     topology = sheet.exhibits.deployment.topology
     parts: list[object] = [
-        facts((("profile", topology.profile.value), ("replicas per region", str(topology.replicas)))),
+        key_value_table((("profile", topology.profile.value), ("replicas per region", str(topology.replicas)))),
     ]
     for member in sheet.exhibits.deployment.members:
-        summary = el("summary", sheet.name(member.name))
-        parts.append(el("details", summary, argv(member), config(sheet, member)))
+        summary = el("summary", sheet.member_link(member.name))
+        parts.append(el("details", summary, render_command_line(member), render_member_config(sheet, member)))
     return el("div", *parts)
 
 
-def _versions(sheet: Sheet) -> Html:
-    return facts([("members", proven_words(sheet.rows.values())), *sheet.exhibits.versions.items()])
+def _render_versions(sheet: EvidencePageContext) -> Html:
+    return key_value_table([("members", format_server_versions(sheet.rows.values())), *sheet.exhibits.versions.items()])
 
 
-def _host(sheet: Sheet) -> Html:
+def _render_host(sheet: EvidencePageContext) -> Html:
     host = sheet.exhibits.host
     usable = f" ({host.usable_cpus} available to this process)" if host.usable_cpus not in (0, host.cpus) else ""
-    memory = f"{bytes_text(host.memory)}, {bytes_text(host.memory_available)} available"
+    memory = f"{format_bytes(host.memory)}, {format_bytes(host.memory_available)} available"
     pairs = [
         ("kernel", host.kernel),
         ("system", host.system),
         ("CPUs", f"{host.cpus}{usable}" if host.cpus else ""),
         ("load (1, 5, 15 min)", ", ".join(f"{one:.2f}" for one in host.load)),
         ("memory", memory if host.memory else ""),
-        ("swap used", bytes_text(host.swap_used) if host.swap_used else ""),
+        ("swap used", format_bytes(host.swap_used) if host.swap_used else ""),
         ("open file limit", host.open_files),
-        ("uptime", _duration(host.uptime_s) if host.uptime_s else ""),
-        ("clock", f"{stamp(sheet.exhibits.at)} UTC (local time zone: {host.timezone})"),
+        ("uptime", _format_duration(host.uptime_s) if host.uptime_s else ""),
+        ("clock", f"{format_timestamp(sheet.exhibits.at)} UTC (local time zone: {host.timezone})"),
     ]
     for disk in host.disks:
-        free = f"{bytes_text(disk.free)} of {bytes_text(disk.total)} free"
+        free = f"{format_bytes(disk.free)} of {format_bytes(disk.total)} free"
         pairs.append(("disk", f"{free} ({disk.free / max(1, disk.total):.0%}) at {disk.directory}"))
-    return facts(pairs)
+    return key_value_table(pairs)
 
 
-def _files(sheet: Sheet) -> Html:
+def _render_files(sheet: EvidencePageContext) -> Html:
     rows = (
         (
             link(one.path, one.path),
-            el("span", bytes_text(one.size), class_="num"),
-            f"{bytes_text(one.cut)} omitted" if one.cut else "",
+            el("span", format_bytes(one.size), class_="num"),
+            f"{format_bytes(one.cut)} omitted" if one.cut else "",
         )
         for one in sheet.exhibits.kept
     )
@@ -237,7 +239,7 @@ def _files(sheet: Sheet) -> Html:
     )
 
 
-def _duration(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     minutes = int(seconds) // 60
     days, hours = minutes // 1440, minutes // 60 % 24
     return f"{days} d {hours} h" if days else f"{hours} h {minutes % 60} min"

@@ -24,7 +24,7 @@ LISTED_CHARS = 500
 LINE_CHARS = 2000  # TiKV logs its whole configuration in one line
 
 
-class Mark(StrEnum):
+class LogHighlight(StrEnum):
     """The reason a log line is highlighted, from most to least important. The values are CSS class names."""
 
     FATAL = "fatal"
@@ -33,26 +33,32 @@ class Mark(StrEnum):
     WARN = "warn"
 
     @property
-    def words(self) -> str:
-        return "known cause" if self is Mark.KNOWN else self.value.upper()
+    def label(self) -> str:
+        return "known cause" if self is LogHighlight.KNOWN else self.value.upper()
 
 
-_SAID = (
-    (Mark.FATAL, r"\[(?:FATAL|CRITICAL|PANIC)\]|\"level\": ?\"(?:fatal|panic|dpanic)\"|^(?:panic|fatal error): "),
-    (Mark.FATAL, r"\bpanicked at\b|^Traceback \(most recent call last\)|^Segmentation fault|\bcore dumped\b"),
-    (Mark.ERROR, r"\[ERROR\]|\"level\": ?\"error\"|^(?:ERROR|error|Error)\b[: ]|^[\w.]+(?:Error|Exception)(?:: |$)"),
-    (Mark.WARN, r"\[WARN(?:ING)?\]|\"level\": ?\"warn\"|^(?:WARN|WARNING|warning|Warning)\b[: ]"),
+_LEVEL_PATTERNS = (
+    (
+        LogHighlight.FATAL,
+        r"\[(?:FATAL|CRITICAL|PANIC)\]|\"level\": ?\"(?:fatal|panic|dpanic)\"|^(?:panic|fatal error): ",
+    ),
+    (LogHighlight.FATAL, r"\bpanicked at\b|^Traceback \(most recent call last\)|^Segmentation fault|\bcore dumped\b"),
+    (
+        LogHighlight.ERROR,
+        r"\[ERROR\]|\"level\": ?\"error\"|^(?:ERROR|error|Error)\b[: ]|^[\w.]+(?:Error|Exception)(?:: |$)",
+    ),
+    (LogHighlight.WARN, r"\[WARN(?:ING)?\]|\"level\": ?\"warn\"|^(?:WARN|WARNING|warning|Warning)\b[: ]"),
 )
-_LEVELS = tuple((mark, re.compile(pattern)) for mark, pattern in _SAID)
+_LEVELS = tuple((mark, re.compile(pattern)) for mark, pattern in _LEVEL_PATTERNS)
 _NUMBER = re.compile(r"\d+(?:[0-9A-F]{4,})?")  # also matches hex-encoded keys
 
 
-def mark_of(line: str) -> Mark | None:
+def classify_log_line(line: str) -> LogHighlight | None:
     text = next((mark for mark, pattern in _LEVELS if pattern.search(line)), None)
-    return Mark.KNOWN if text is not Mark.FATAL and _is_known(line) else text
+    return LogHighlight.KNOWN if text is not LogHighlight.FATAL and _matches_known_cause(line) else text
 
 
-def _is_known(line: str) -> bool:
+def _matches_known_cause(line: str) -> bool:
     """True if the line matches the catalogue of known causes, ignoring numbers."""
     return _is_known_pattern(_NUMBER.sub("0", line))
 
@@ -63,51 +69,58 @@ def _is_known_pattern(words: str) -> bool:
 
     Cached, because logs are repetitive and the catalogue is large.
     """
-    return search.is_known(words)
+    return search.is_recognised_log_line(words)
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class ExcerptLine:
     number: int  # 1-based line number in the bundle's copy of the log
     text: str
-    mark: Mark | None = None
+    mark: LogHighlight | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Marked:
+class HighlightedLog:
     """An excerpt of a log, prepared for display.
 
     `lines` are in order, and a jump in line numbers means that lines were omitted. `listed` holds the lines for the
     summary above the log. `counts` and `total` refer to the whole log.
     """
 
-    lines: tuple[Line, ...]
-    listed: tuple[Line, ...]
-    counts: dict[Mark, int]
+    lines: tuple[ExcerptLine, ...]
+    listed: tuple[ExcerptLine, ...]
+    counts: dict[LogHighlight, int]
     total: int
 
 
-def marked(text: str, tail_lines: int = TAIL_LINES) -> Marked:
-    every = [Line(at, one, mark_of(one)) for at, one in enumerate(text.splitlines(), 1)]
-    listed = _latest(every, (Mark.FATAL, Mark.KNOWN, Mark.ERROR), LISTED_LINES)
-    listed += _latest(every, (Mark.WARN,), LISTED_WARNINGS)
+def highlight_log(text: str, tail_lines: int = TAIL_LINES) -> HighlightedLog:
+    every = [ExcerptLine(at, one, classify_log_line(one)) for at, one in enumerate(text.splitlines(), 1)]
+    listed = _last_highlighted_lines(every, (LogHighlight.FATAL, LogHighlight.KNOWN, LogHighlight.ERROR), LISTED_LINES)
+    listed += _last_highlighted_lines(every, (LogHighlight.WARN,), LISTED_WARNINGS)
     end = max(HEAD_LINES, len(every) - tail_lines)
-    between = _latest(every[HEAD_LINES:end], tuple(Mark), MARKED_LINES)
+    between = _last_highlighted_lines(every[HEAD_LINES:end], tuple(LogHighlight), MARKED_LINES)
     shown = {line.number: line for line in (*every[:HEAD_LINES], *between, *listed, *every[end:])}
     counts = Counter(line.mark for line in every if line.mark is not None)
-    return Marked(
-        _cut(shown.values(), LINE_CHARS), _cut(listed, LISTED_CHARS), {mark: counts[mark] for mark in Mark}, len(every)
+    return HighlightedLog(
+        _sort_and_truncate(shown.values(), LINE_CHARS),
+        _sort_and_truncate(listed, LISTED_CHARS),
+        {mark: counts[mark] for mark in LogHighlight},
+        len(every),
     )
 
 
-def _latest(lines: Sequence[Line], marks: tuple[Mark, ...], most: int) -> list[Line]:
+def _last_highlighted_lines(
+    lines: Sequence[ExcerptLine], marks: tuple[LogHighlight, ...], most: int
+) -> list[ExcerptLine]:
     return [line for line in lines if line.mark in marks][-most:]
 
 
-def _cut(lines: Iterable[Line], chars: int) -> tuple[Line, ...]:
+def _sort_and_truncate(lines: Iterable[ExcerptLine], chars: int) -> tuple[ExcerptLine, ...]:
     ordered = sorted(lines, key=lambda line: line.number)
-    return tuple(line if len(line.text) <= chars else replace(line, text=_short(line.text, chars)) for line in ordered)
+    return tuple(
+        line if len(line.text) <= chars else replace(line, text=_truncate_text(line.text, chars)) for line in ordered
+    )
 
 
-def _short(text: str, chars: int) -> str:
+def _truncate_text(text: str, chars: int) -> str:
     return f"{text[:chars]} … {len(text) - chars} more characters"

@@ -7,16 +7,16 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from drillyard.evidence.exhibits import Exhibits, Subject
-from drillyard.evidence.report.log_marks import Marked
+from drillyard.evidence.exhibits import BundleContents, BundleSubject
+from drillyard.evidence.report.log_marks import HighlightedLog
 from drillyard.health.causes.cause import Cause
 from drillyard.health.report import (
     EventKind,
     MemberRow,
     TimelineEntry,
-    answer_words,
-    clock_text,
-    ended_entry,
+    describe_probe_response,
+    exit_entry,
+    format_time_of_day,
     started_entry,
 )
 from drillyard.html.markup import Html, code, el, link, table, text
@@ -25,22 +25,22 @@ from drillyard.model.observation import Reading
 from drillyard.model.topology import render_config
 
 FIRST_ENTRIES, LAST_ENTRIES = 100, 300  # timeline entries shown; timeline.txt has the full list
-SAME_S = 1.0  # start or exit records closer together than this describe the same event
+SAME_EVENT_S = 1.0  # start or exit records closer together than this describe the same event
 TONES = {EventKind.GATE_OPENED: "good", EventKind.GATE_CLOSED: "warn", EventKind.MEMBER_FELL: "bad"}
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 _HUES = (212, 268, 172, 28, 338, 96, 240, 52, 300, 130, 192, 8)
 
 
 @dataclass(frozen=True, slots=True)
-class Sheet:
+class EvidencePageContext:
     """The data needed to render a report page. `root` is the relative path from the page to the bundle directory."""
 
-    exhibits: Exhibits
+    exhibits: BundleContents
     rows: Mapping[str, MemberRow]
-    logs: Mapping[str, Mapping[str, Marked]]  # member name -> path in the bundle -> log excerpt
+    logs: Mapping[str, Mapping[str, HighlightedLog]]  # member name -> path in the bundle -> log excerpt
     root: str = ""
 
-    def name(self, name: str) -> Html:
+    def member_link(self, name: str) -> Html:
         """Return a coloured link to a member's page, or plain text if `name` is not a member."""
         names = [member.name for member in self.exhibits.deployment.members]
         if name not in names:
@@ -49,40 +49,40 @@ class Sheet:
         return el("a", name, href=f"{self.root}members/{name}.html", class_="tag", style=hue)
 
 
-def words(text: str) -> Iterator[object]:
+def render_inline_code(text: str) -> Iterator[object]:
     """Yield the parts of `text`, turning spans in backticks into <code> elements."""
     for at, part in enumerate(text.split("`")):
         yield code(part) if at % 2 else part
 
 
-def step(name: str, text: str) -> list[Html]:
-    return [el("dt", name), el("dd", *words(text))] if text else []
+def render_detail(name: str, text: str) -> list[Html]:
+    return [el("dt", name), el("dd", *render_inline_code(text))] if text else []
 
 
-def cause_steps(cause: Cause) -> list[Html]:
+def render_cause(cause: Cause) -> list[Html]:
     return [
-        *step("cause", f"{cause.text} ({cause.name})"),
-        *step("data", cause.data),
-        *step("fix", cause.fix),
+        *render_detail("cause", f"{cause.text} ({cause.name})"),
+        *render_detail("data", cause.data),
+        *render_detail("fix", cause.fix),
     ]
 
 
-def time_line(subject: Subject) -> tuple[TimelineEntry, ...]:
+def build_timeline(subject: BundleSubject) -> tuple[TimelineEntry, ...]:
     """Return the recorded events in time order, adding each member's latest start and exit if they are missing."""
     entries = list(subject.timeline)
     for member in subject.deployment.members:
         known = [started_entry(member.name, member.started_at, member.pid)] if member.started_at else []
         if member.exit is not None:
-            known.append(ended_entry(member.name, member.exit))
-        entries += [entry for entry in known if not any(_is_same(entry, other) for other in subject.timeline)]
+            known.append(exit_entry(member.name, member.exit))
+        entries += [entry for entry in known if not any(_is_same_event(entry, other) for other in subject.timeline)]
     return tuple(sorted(entries, key=lambda entry: entry.at))
 
 
-def _is_same(one: TimelineEntry, other: TimelineEntry) -> bool:
-    return (one.member, one.what) == (other.member, other.what) and abs(one.at - other.at) < SAME_S
+def _is_same_event(one: TimelineEntry, other: TimelineEntry) -> bool:
+    return (one.member, one.what) == (other.member, other.what) and abs(one.at - other.at) < SAME_EVENT_S
 
 
-def entries_table(sheet: Sheet, entries: Iterable[TimelineEntry]) -> Html:
+def render_timeline(sheet: EvidencePageContext, entries: Iterable[TimelineEntry]) -> Html:
     every = tuple(entries)
     if not every:
         return el("p", "No events were recorded.")
@@ -100,29 +100,40 @@ def entries_table(sheet: Sheet, entries: Iterable[TimelineEntry]) -> Html:
                 )
                 rows.append(el("tr", el("td", note, colspan="4")))
             continue
-        if stamp(entry.at)[:10] != day:
-            day = stamp(entry.at)[:10]
+        if format_timestamp(entry.at)[:10] != day:
+            day = format_timestamp(entry.at)[:10]
             rows.append(el("tr", el("td", el("b", day), " UTC", colspan="4", class_="soft")))
         tone = TONES.get(entry.what, "")
         cells = (
-            el("td", clock_text(entry.at), class_="time"),
+            el("td", format_time_of_day(entry.at), class_="time"),
             el("td", f"+{entry.at - every[0].at:.3f} s", class_="num soft"),
-            el("td", sheet.name(entry.member) if entry.member else el("b", "check", class_=tone) if entry.gate else ""),
+            el(
+                "td",
+                sheet.member_link(entry.member)
+                if entry.member
+                else el("b", "check", class_=tone)
+                if entry.gate
+                else "",
+            ),
             el("td", entry.text, class_="say"),
         )
         rows.append(el("tr", *cells, class_=tone))
     return table((), rows, "time-line stack")
 
 
-def readings_table(sheet: Sheet, readings: Iterable[Reading]) -> Html:
+def render_probe_results(sheet: EvidencePageContext, readings: Iterable[Reading]) -> Html:
     rows = []
     for reading in readings:
-        text = answer_words(reading.answer) if reading.failure is None else f"no response: {reading.failure.text}"
+        text = (
+            describe_probe_response(reading.answer)
+            if reading.failure is None
+            else f"no response: {reading.failure.text}"
+        )
         took = f"{max(0.0, reading.answered_at - reading.asked_at) * 1000:.0f} ms"
         cells = (
-            el("td", clock_text(reading.answered_at), class_="time"),
+            el("td", format_time_of_day(reading.answered_at), class_="time"),
             el("td", reading.probe.value),
-            el("td", sheet.name(reading.member) if reading.member else "the cluster"),
+            el("td", sheet.member_link(reading.member) if reading.member else "the cluster"),
             el("td", text, class_="say"),
             el("td", took, class_="num soft"),
         )
@@ -132,17 +143,17 @@ def readings_table(sheet: Sheet, readings: Iterable[Reading]) -> Html:
     return table(("UTC", "probe", "target", "response", "duration"), rows, "readings stack")
 
 
-def argv(member: DeployedMember) -> Html:
+def render_command_line(member: DeployedMember) -> Html:
     return el("pre", code(" \\\n  ".join(shlex.quote(part) for part in member.argv)), class_="block")
 
 
-def config(sheet: Sheet, member: DeployedMember) -> Html:
+def render_member_config(sheet: EvidencePageContext, member: DeployedMember) -> Html:
     """Render a member's configuration file, which holds only the settings that differ from the server's defaults."""
     topology = sheet.exhibits.deployment.topology
     return el("pre", code(render_config(topology.config_of(topology.member(member.name)))), class_="block")
 
 
-def starts_words(member: DeployedMember) -> str:
+def format_start_count(member: DeployedMember) -> str:
     return (
         f"{member.starts} ({format_count(member.restarts, 'automatic restart')})"
         if member.restarts
@@ -150,7 +161,7 @@ def starts_words(member: DeployedMember) -> str:
     )
 
 
-def foot(sheet: Sheet) -> Html:
+def render_footer(sheet: EvidencePageContext) -> Html:
     count = sheet.exhibits.redacted
     taken = "1 secret was" if count == 1 else f"{count or 'No'} secrets were"
     return el(
@@ -169,7 +180,7 @@ def foot(sheet: Sheet) -> Html:
     )
 
 
-def spaced(parts: Iterable[object]) -> Iterator[object]:
+def separate_with_spaces(parts: Iterable[object]) -> Iterator[object]:
     for part in parts:
         yield part
         yield " "
@@ -179,12 +190,12 @@ def format_count(count: int, noun: str) -> str:
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
-def stamp(at: float) -> str:
+def format_timestamp(at: float) -> str:
     """Format a Unix timestamp as a UTC date and time with milliseconds."""
-    return f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d} {clock_text(at)}"
+    return f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d} {format_time_of_day(at)}"
 
 
-def bytes_text(count: int) -> str:
+def format_bytes(count: int) -> str:
     """Format a byte count in binary units, for example "1.5 KiB"."""
     size, unit = float(count), 0
     while size >= 1024 and unit < len(_UNITS) - 1:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from drillyard.health.causes.exit_diagnosis import OUT_OF_MEMORY
-from drillyard.health.causes.exit_rules import END_RULES
-from drillyard.health.causes.state_rules import CERTIFICATE, STATE_RULES
+from drillyard.health.causes.exit_rules import EXIT_RULES
+from drillyard.health.causes.state_rules import CERTIFICATE_RULE, STATE_RULES
 
 EVICTED = "leaders-evicted"
-WITH_OPEN_GATES = {  # causes that can be present while all health checks pass; `warning_rules` detects some
+CAUSES_WITH_PASSING_CHECKS = {  # causes that can be present while all health checks pass; `warning_rules` detects some
     EVICTED: "A PD scheduler is evicting region leaders from a healthy store.",
     "balance-off": "A PD limit, pause, scheduler, rule or label keeps leaders or regions unbalanced, and no "
     "more specific "
@@ -33,17 +33,17 @@ WITH_OPEN_GATES = {  # causes that can be present while all health checks pass; 
     "locks-left": "A dead client's transaction still holds locks. Their TTL is not being extended.",
     "long-transaction": "A running client's transaction holds locks, and the client keeps extending their TTL.",
 }
-OF_DUPLICATE_ADDRESS = {  # root causes that `verify` reports as duplicate-store-address
+DUPLICATE_ADDRESS_CAUSES = {  # root causes that `verify` reports as duplicate-store-address
     "data-lost": "A store's disk was wiped or lost: none of its directories contains its old data.",
     "wrong-data-dir": "A store was started with the wrong data directory. Its original directory is intact.",
 }
-OF_THE_SETUP = {  # root causes for which the health checks show only a symptom
+INDIRECT_CAUSES = {  # root causes for which the health checks show only a symptom
     "host-down": "A member's host is unreachable, so the member cannot be started.",
     "no-store-fits": "Lost replicas cannot be replaced because no store has the labels that PD requires. No subject is "
     "required.",
     "repair-off": "A setting prevents PD from replacing lost replicas. No subject is required.",
 }
-WIDER = {  # causes that have a broader meaning in drills than in `verify`
+DRILL_MEANINGS = {  # causes that have a broader meaning in drills than in `verify`
     "low-space": "A store's disk is so full that PD places no replicas on it, or the store rejects writes.",
     "store-tombstone": "A store was permanently removed from the cluster, but is still listed as a member or "
     "still monitored.",
@@ -53,18 +53,18 @@ WIDER = {  # causes that have a broader meaning in drills than in `verify`
 
 # The causes that `verify` reports, in order of precedence. If an exit rule and a state rule share a name, the exit
 # rule's description is used because it is more general.
-OF_VERIFY: Mapping[str, str] = {
-    CERTIFICATE.name: CERTIFICATE.meaning,
+VERIFY_CAUSES: Mapping[str, str] = {
+    CERTIFICATE_RULE.name: CERTIFICATE_RULE.meaning,
     OUT_OF_MEMORY: "The kernel killed a member because it used too much memory.",
-    **{rule.name: rule.meaning for rule in END_RULES},
-    **{rule.name: rule.meaning for rule in STATE_RULES if rule.name not in {one.name for one in END_RULES}},
+    **{rule.name: rule.meaning for rule in EXIT_RULES},
+    **{rule.name: rule.meaning for rule in STATE_RULES if rule.name not in {one.name for one in EXIT_RULES}},
 }
 # No drill injects these causes, so they are not offered to the operator.
-NO_DIAGNOSIS = ("pd-down", "tiflash-down", "missing-image", "unbound-claim", "unschedulable", "crash-loop")
+NOT_IN_DRILLS = ("pd-down", "tiflash-down", "missing-image", "unbound-claim", "unschedulable", "crash-loop")
 CAUSES: Mapping[str, str] = {
-    **{name: meaning for name, meaning in OF_VERIFY.items() if name not in NO_DIAGNOSIS},
-    **WIDER,
-    **WITH_OPEN_GATES,
-    **OF_DUPLICATE_ADDRESS,
-    **OF_THE_SETUP,
+    **{name: meaning for name, meaning in VERIFY_CAUSES.items() if name not in NOT_IN_DRILLS},
+    **DRILL_MEANINGS,
+    **CAUSES_WITH_PASSING_CHECKS,
+    **DUPLICATE_ADDRESS_CAUSES,
+    **INDIRECT_CAUSES,
 }

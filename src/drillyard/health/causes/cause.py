@@ -25,7 +25,7 @@ class Cause:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class RuleMatch:
     """The result of a detector that matched.
 
     `members` are the affected members. `found` and `number` fill the placeholders of the same names in the rule's
@@ -38,10 +38,10 @@ class Found:
     number: int = 0
 
 
-def join(names: Iterable[str]) -> str:
+def join_names(names: Iterable[str]) -> str:
     """Join names as an English list, such as "a, b and c"."""
     *others, last = [*names] or [""]
     return f"{', '.join(others)} and {last}" if others else last
 
 
-KEPT = "no data is lost"
+NO_DATA_LOST = "no data is lost"

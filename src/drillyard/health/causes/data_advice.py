@@ -9,19 +9,19 @@ from __future__ import annotations
 from dataclasses import replace
 
 from drillyard.health.causes.cause import Cause
-from drillyard.health.causes.exit_diagnosis import refused_store_id
-from drillyard.health.causes.exit_rules import DUPLICATE_ADDRESS, END_RULES
-from drillyard.health.facts import Facts
-from drillyard.model.observation import CountSeen, Probe, StoresSeen
+from drillyard.health.causes.exit_diagnosis import find_rejected_store_id
+from drillyard.health.causes.exit_rules import DUPLICATE_ADDRESS, EXIT_RULES
+from drillyard.health.facts import DiagnosisInput
+from drillyard.model.observation import ObservedCount, ObservedStores, Probe
 
-_REPLACED = {rule.name for rule in END_RULES if rule.is_replaced and rule.name != "store-tombstone"}
-
-
-def corrected(cause: Cause, facts: Facts) -> Cause:
-    return _for_moved_data(cause, facts) or _for_only_copy(cause, facts) or cause
+_FIXED_BY_REPLACE = {rule.name for rule in EXIT_RULES if rule.is_replaced and rule.name != "store-tombstone"}
 
 
-def _for_moved_data(cause: Cause, facts: Facts) -> Cause | None:
+def adjust_data_advice(cause: Cause, facts: DiagnosisInput) -> Cause:
+    return _advise_on_moved_data(cause, facts) or _advise_on_only_copy(cause, facts) or cause
+
+
+def _advise_on_moved_data(cause: Cause, facts: DiagnosisInput) -> Cause | None:
     """Return adjusted advice if a store was started with another store's data directory.
 
     In that case PD already lists the rejected store ID under a different address, and the data is intact.
@@ -29,8 +29,8 @@ def _for_moved_data(cause: Cause, facts: Facts) -> Cause | None:
     ended = next((one for one in facts.ends if one.name in cause.members), None)
     if cause.name != DUPLICATE_ADDRESS or ended is None:
         return None
-    listed = facts.observation.answer_once(Probe.STORES, StoresSeen) or StoresSeen(())
-    own = next((store for store in listed.stores if store.store_id == refused_store_id(ended)), None)
+    listed = facts.observation.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())
+    own = next((store for store in listed.stores if store.store_id == find_rejected_store_id(ended)), None)
     if own is None:
         return None
     owner = facts.observation.started.name_at(own.address)
@@ -42,16 +42,16 @@ def _for_moved_data(cause: Cause, facts: Facts) -> Cause | None:
     )
 
 
-def _for_only_copy(cause: Cause, facts: Facts) -> Cause | None:
-    if cause.name not in _REPLACED or not all(_has_only_copy(name, facts) for name in cause.members):
+def _advise_on_only_copy(cause: Cause, facts: DiagnosisInput) -> Cause | None:
+    if cause.name not in _FIXED_BY_REPLACE or not all(_has_only_copy(name, facts) for name in cause.members):
         return None
     empty = f"`drillyard down --delete-data{facts.option}`, then `drillyard up{facts.option}`"
     fix = f"restore its data from a backup, or start over with an empty cluster: {empty}"
     return replace(cause, data="no other member has a copy of its data", fix=fix)
 
 
-def _has_only_copy(name: str, facts: Facts) -> bool:
+def _has_only_copy(name: str, facts: DiagnosisInput) -> bool:
     if any(pd.name == name for pd in facts.pds):
         return len(facts.pds) == 1
-    replicas = facts.observation.answer_once(Probe.MAX_REPLICAS, CountSeen)
+    replicas = facts.observation.cluster_answer(Probe.MAX_REPLICAS, ObservedCount)
     return len(facts.tikvs) == 1 or (replicas is not None and replicas.count == 1)

@@ -8,17 +8,25 @@ from __future__ import annotations
 
 import re
 
-from drillyard.health.causes.cause import KEPT, Cause
-from drillyard.health.causes.exit_rules import END_RULES, EndRule
-from drillyard.health.exits import CRASHES, EndedMember, how_ended
-from drillyard.health.log_lines import FATAL, find, level_of, logged_at, of_last_run, panic_in, quoted
+from drillyard.health.causes.cause import NO_DATA_LOST, Cause
+from drillyard.health.causes.exit_rules import EXIT_RULES, ExitRule
+from drillyard.health.exits import CRASH_SIGNALS, ExitedMember, describe_exit
+from drillyard.health.log_lines import (
+    FATAL,
+    clean_excerpt,
+    find_panic,
+    last_run_lines,
+    parse_log_level,
+    parse_log_time,
+    search_log,
+)
 from drillyard.model.member import Ability, EndedBy
 
 OUT_OF_MEMORY = "out-of-memory"
-MORE_MEMORY = "give it more memory; for a store, you can also lower `storage.block-cache.capacity`"
-LAST_LINES_S = 60.0  # lines logged more than this long before an exit are considered unrelated
-START_NOTED_S = 2.0  # allowance for the delay between a process starting and its start time being recorded
-LINES = 500  # length of the log tail to read; a real PD logs about 200 lines during shutdown
+OUT_OF_MEMORY_FIX = "give it more memory; for a store, you can also lower `storage.block-cache.capacity`"
+LOG_WINDOW_S = 60.0  # lines logged more than this long before an exit are considered unrelated
+START_TIME_SLACK_S = 2.0  # allowance for the delay between a process starting and its start time being recorded
+LOG_TAIL_LINES = 500  # length of the log tail to read; a real PD logs about 200 lines during shutdown
 # The messages that PD, TiKV and emulated members log when they receive a shutdown signal.
 _SIGNALLED = re.compile(
     r"got signal to exit|receive signal \S+, (?:stopping server|starting graceful shutdown)|received signal to exit",
@@ -26,90 +34,108 @@ _SIGNALLED = re.compile(
 )
 
 
-def cause_of(ended: EndedMember) -> Cause | None:
+def diagnose_exit(ended: ExitedMember) -> Cause | None:
     """Return the cause of an unexpected exit, or None if the exit was requested or cannot be explained."""
-    return None if ended.end.asked else cause_by_kernel(ended) or cause_by_log_lines(ended) or cause_by_signal(ended)
-
-
-def cause_by_kernel(ended: EndedMember) -> Cause | None:
-    if not ended.end.is_oom:
-        return None
-    fix = "raise its memory limit (PD_MEMORY or TIKV_MEMORY)" if ended.member.container is not None else MORE_MEMORY
-    return Cause(OUT_OF_MEMORY, f"{ended.name} {how_ended(ended.end)}", KEPT, fix, (ended.name,))
-
-
-def cause_by_log_lines(ended: EndedMember) -> Cause | None:
-    """Return the cause from the first exit rule that matches the runtime's report or the member's log tail."""
-    end = ended.end
-    is_from_outside = end.signal is not None and end.signal not in CRASHES
-    lines = () if is_from_outside else _last_lines(ended)
-    if end.code == 0 and _was_signalled(ended, lines):
-        lines = ()  # it shut down cleanly on a signal, so earlier errors did not cause the exit
-    fatal = [line for line in lines if level_of(line) in FATAL]
-    plain = [line for line in lines if not level_of(line)]
-    is_explained = end.code == 0 or panic_in(lines) is not None or _was_signalled(ended, lines)
-    complaints = [] if is_explained else [line for line in lines if level_of(line) in ("ERROR", "WARN")]
-    proof = fatal or (plain if end.code != 0 else [])
-    searches = [(rule, proof if rule.destroys_data else [end.error, *fatal, *plain]) for rule in END_RULES]
-    searches += [(rule, complaints) for rule in END_RULES if not rule.destroys_data]
-    for rule, evidence in searches:
-        words = quoted(end.error) if rule.by is end.by else find(rule.pattern, evidence) if rule.pattern else None
-        if words is not None:
-            text = rule.text.format(member=ended.name, found=words)
-            return Cause(rule.name, text, rule.data, _fix(rule, ended), (ended.name,))
-    return None
-
-
-def is_known(line: str) -> bool:
-    """True if the log line matches an exit rule."""
-    is_fatal = level_of(line) in ("", *FATAL)
-    return any(
-        find(rule.pattern, [line]) for rule in END_RULES if rule.pattern and (is_fatal or not rule.destroys_data)
+    return (
+        None if ended.end.asked else diagnose_oom_kill(ended) or diagnose_from_log(ended) or diagnose_from_signal(ended)
     )
 
 
-def refused_store_id(ended: EndedMember) -> int | None:
+def diagnose_oom_kill(ended: ExitedMember) -> Cause | None:
+    if not ended.end.is_oom:
+        return None
+    fix = (
+        "raise its memory limit (PD_MEMORY or TIKV_MEMORY)" if ended.member.container is not None else OUT_OF_MEMORY_FIX
+    )
+    return Cause(OUT_OF_MEMORY, f"{ended.name} {describe_exit(ended.end)}", NO_DATA_LOST, fix, (ended.name,))
+
+
+def diagnose_from_log(ended: ExitedMember) -> Cause | None:
+    """Return the cause from the first exit rule that matches the runtime's report or the member's log tail."""
+    end = ended.end
+    is_from_outside = end.signal is not None and end.signal not in CRASH_SIGNALS
+    lines = () if is_from_outside else _lines_before_exit(ended)
+    if end.code == 0 and _was_signalled(ended, lines):
+        lines = ()  # it shut down cleanly on a signal, so earlier errors did not cause the exit
+    fatal = [line for line in lines if parse_log_level(line) in FATAL]
+    plain = [line for line in lines if not parse_log_level(line)]
+    is_explained = end.code == 0 or find_panic(lines) is not None or _was_signalled(ended, lines)
+    complaints = [] if is_explained else [line for line in lines if parse_log_level(line) in ("ERROR", "WARN")]
+    proof = fatal or (plain if end.code != 0 else [])
+    searches = [(rule, proof if rule.destroys_data else [end.error, *fatal, *plain]) for rule in EXIT_RULES]
+    searches += [(rule, complaints) for rule in EXIT_RULES if not rule.destroys_data]
+    for rule, evidence in searches:
+        words = (
+            clean_excerpt(end.error)
+            if rule.by is end.by
+            else search_log(rule.pattern, evidence)
+            if rule.pattern
+            else None
+        )
+        if words is not None:
+            text = rule.text.format(member=ended.name, found=words)
+            return Cause(rule.name, text, rule.data, _format_fix(rule, ended), (ended.name,))
+    return None
+
+
+def matches_exit_rule(line: str) -> bool:
+    """True if the log line matches an exit rule."""
+    is_fatal = parse_log_level(line) in ("", *FATAL)
+    return any(
+        search_log(rule.pattern, [line]) for rule in EXIT_RULES if rule.pattern and (is_fatal or not rule.destroys_data)
+    )
+
+
+def find_rejected_store_id(ended: ExitedMember) -> int | None:
     """Return the store ID that PD rejected with a "duplicated store address" error, if the log shows one."""
-    found = find(r"duplicated store address: id:(?P<found>\d{1,20})", _last_lines(ended))
+    found = search_log(r"duplicated store address: id:(?P<found>\d{1,20})", _lines_before_exit(ended))
     return int(found) if found else None
 
 
-def _fix(rule: EndRule, ended: EndedMember) -> str:
+def _format_fix(rule: ExitRule, ended: ExitedMember) -> str:
     if rule.is_replaced and Ability.REPLACE in ended.member.abilities:
         return f"`drillyard replace {ended.name}{ended.option}`"
     return rule.fix.format(option=ended.option)
 
 
-def cause_by_signal(ended: EndedMember) -> Cause | None:
+def diagnose_from_signal(ended: ExitedMember) -> Cause | None:
     """Return the cause `crashed` or `killed`, or None if neither applies.
 
     Servers exit cleanly on a shutdown signal, so the log is checked as well as the exit status.
     """
-    end, name, lines = ended.end, ended.name, _last_lines(ended)
-    panic = panic_in(reversed(lines)) if end.code or end.signal in CRASHES else None
-    if panic is not None or end.signal in CRASHES:
+    end, name, lines = ended.end, ended.name, _lines_before_exit(ended)
+    panic = find_panic(reversed(lines)) if end.code or end.signal in CRASH_SIGNALS else None
+    if panic is not None or end.signal in CRASH_SIGNALS:
         fix = f"check its log (`drillyard logs {name}{ended.option}`)"
-        return Cause("crashed", f"{name} crashed: {panic}" if panic else f"{name} {how_ended(end)}", KEPT, fix, (name,))
+        return Cause(
+            "crashed",
+            f"{name} crashed: {panic}" if panic else f"{name} {describe_exit(end)}",
+            NO_DATA_LOST,
+            fix,
+            (name,),
+        )
     if end.signal is None and not _was_signalled(ended, lines):
         return None
     how = (
-        how_ended(end) if end.signal is not None or end.by is EndedBy.DOCKER else "was terminated by an external signal"
+        describe_exit(end)
+        if end.signal is not None or end.by is EndedBy.DOCKER
+        else "was terminated by an external signal"
     )
-    return Cause("killed", f"{name} {how}", KEPT, f"`drillyard start {name}{ended.option}`", (name,))
+    return Cause("killed", f"{name} {how}", NO_DATA_LOST, f"`drillyard start {name}{ended.option}`", (name,))
 
 
-def _was_signalled(ended: EndedMember, lines: tuple[str, ...]) -> bool:
+def _was_signalled(ended: ExitedMember, lines: tuple[str, ...]) -> bool:
     return ended.end.by is EndedBy.DOCKER or any(_SIGNALLED.search(line) for line in lines)
 
 
-def _last_lines(ended: EndedMember) -> tuple[str, ...]:
+def _lines_before_exit(ended: ExitedMember) -> tuple[str, ...]:
     """Return the lines that the member logged shortly before it exited, newest first.
 
     A real TiKV can exit before it logs its welcome line. Timestamps are then the only way to exclude lines from the
     previous run.
     """
     at, started_at = ended.end.at, ended.member.started_at
-    since = at - LAST_LINES_S
+    since = at - LOG_WINDOW_S
     if started_at is not None and started_at <= at:
-        since = max(since, started_at - START_NOTED_S)
-    return tuple(line for line in reversed(of_last_run(ended.lines)) if logged_at(line, at) >= since)
+        since = max(since, started_at - START_TIME_SLACK_S)
+    return tuple(line for line in reversed(last_run_lines(ended.lines)) if parse_log_time(line, at) >= since)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from drillyard.health.causes.cause import KEPT
+from drillyard.health.causes.cause import NO_DATA_LOST
 from drillyard.model.member import EndedBy
 
 TIMESTAMP_RACE = "timestamp-race"
@@ -15,7 +15,7 @@ DUPLICATE_ADDRESS = "duplicate-store-address"
 
 
 @dataclass(frozen=True, slots=True)
-class EndRule:
+class ExitRule:
     """A rule that recognises an exit by the runtime's report (`by`) or by a log line (`pattern`).
 
     `text` can use the placeholders {member} and {found} (the matched text), and `fix` can use {option}.
@@ -36,13 +36,13 @@ class EndRule:
         return self.is_replaced or self.is_emptied
 
 
-UNTOUCHED = "its data is unchanged, because it never started serving"
+DATA_UNCHANGED = "its data is unchanged, because it never started serving"
 
 # Running members also log these errors, so the state rules share the patterns.
 DISK_FULL = r"no space left on device.*|storage failed \(disk.full\).*|mvcc: database space exceeded"
 OPEN_FILES = r"too many open files.*"
 TOMBSTONE = r"store (?:\d+ )?is (?:a )?tombstone.*"
-MORE_FILES = (
+OPEN_FILES_FIX = (
     "raise the limit (TIKV_OPEN_FILES for containers, `ulimit -n` elsewhere), or lower rocksdb.max-open-files and "
     "raftdb.max-open-files"
 )
@@ -50,17 +50,17 @@ MORE_FILES = (
 FORCED_DELETE = "`DELETE /pd/api/v1/store/ID?force=true`"
 
 # The first matching rule wins, so root causes come before their symptoms.
-END_RULES: tuple[EndRule, ...] = (
-    EndRule(
+EXIT_RULES: tuple[ExitRule, ...] = (
+    ExitRule(
         "keeper-lost",
         "A member exited because the cluster's supervisor process (the keeper) died.",
         "",
         "{member} exited because the cluster's supervisor process died",
-        KEPT,
+        NO_DATA_LOST,
         "`drillyard up{option}`",
         EndedBy.KEEPER_LOST,
     ),
-    EndRule(
+    ExitRule(
         "removed",
         "A member's container was removed.",
         "",
@@ -69,80 +69,80 @@ END_RULES: tuple[EndRule, ...] = (
         "`drillyard down{option}`, then `drillyard up{option}`; the data is kept",
         EndedBy.REMOVED,
     ),
-    EndRule(
+    ExitRule(
         "missing-image",
         "A member's pod cannot start because its image cannot be pulled.",
         "",
         "the image for {member} is unavailable: {found}",
-        UNTOUCHED,
+        DATA_UNCHANGED,
         "use an image that the nodes have or can pull: `drillyard down{option}`, then `up` with "
         "`--pd-image` or `--tikv-image`",
         EndedBy.NO_IMAGE,
     ),
-    EndRule(
+    ExitRule(
         "unbound-claim",
         "A member's pod cannot start because its PersistentVolumeClaim is unbound.",
         "",
         "{member} has no volume: {found}",
-        UNTOUCHED,
+        DATA_UNCHANGED,
         "set a default StorageClass, or run `drillyard down --delete-data{option}` and then `up` with "
         "STORAGE_CLASS set",
         EndedBy.UNBOUND,
         is_emptied=True,
     ),
-    EndRule(
+    ExitRule(
         "unschedulable",
         "A member's pod cannot be scheduled on any node.",
         "",
         "{member} cannot be scheduled on any node: {found}",
-        UNTOUCHED,
+        DATA_UNCHANGED,
         "add a node or free up resources, or run `drillyard down{option}` and then `up` with lower "
         "PD_MEMORY and TIKV_MEMORY",
         EndedBy.UNSCHEDULABLE,
     ),
-    EndRule(
+    ExitRule(
         "wrong-architecture",
         "A member's executable was built for a different CPU architecture.",
         r"exec format error",
         "{member} cannot run: its executable was built for a different CPU architecture",
-        UNTOUCHED,
+        DATA_UNCHANGED,
         "use multi-architecture images, such as pingcap/pd and pingcap/tikv",
     ),
-    EndRule(
+    ExitRule(
         "port-taken",
         "Another program is using a member's port.",
         r"port is already allocated.*|address already in use|maybe another instance is binding with this address.*",
         "{member} cannot listen: {found}",
-        UNTOUCHED,
+        DATA_UNCHANGED,
         "stop the program that is using the port, or choose another port",
     ),
-    EndRule(
+    ExitRule(
         "cannot-run",
         "A member's executable is missing or cannot be run.",
         r"cannot run \S+: .*|executable file not found.*|exec: .*(?:no such file|not found).*",
         "{member} could not be started: {found}",
-        UNTOUCHED,
+        DATA_UNCHANGED,
         "check that the server executable exists at that path or in the image",
         EndedBy.NOT_STARTED,
     ),
-    EndRule(
+    ExitRule(
         "other-release",
         "A member cannot start because a different Drillyard release started the cluster.",
         r"another release of drillyard started this cluster",
         "{member} cannot start: {found}",
-        UNTOUCHED,
+        DATA_UNCHANGED,
         "`drillyard down{option}`, then `drillyard up{option}`; the data is kept",
     ),
-    EndRule(
+    ExitRule(
         "bad-flag",
         "A member rejects a command-line flag.",
         r"unknown (?:shorthand )?flag:? .*|Found argument .* which wasn't expected.*|flag provided but not defined: .*"
         r"|parse cmd flags error.*|unknown argument .*|invalid (?:capacity|label): .*",
         "{member} rejected a flag: {found}",
-        UNTOUCHED,
+        DATA_UNCHANGED,
         "remove or correct the flag",
     ),
-    EndRule(
+    ExitRule(
         "bad-config",
         "A member rejects its configuration.",
         r"invalid configuration: .*|invalid auto generated configuration file.*|^toml: .*|^Near line \d+ .*"
@@ -150,10 +150,10 @@ END_RULES: tuple[EndRule, ...] = (
         r"|unable to switch `storage.api_version`.*"
         r"|unknown configuration options: .*|critical config check failed: .*|-server: \S+\.toml: (?P<found>.*)",
         "{member} rejected its configuration: {found}",
-        UNTOUCHED,
+        DATA_UNCHANGED,
         "correct the setting shown in the error",
     ),
-    EndRule(
+    ExitRule(
         "cluster-id-mismatch",
         "A member's data belongs to a different cluster.",
         r"cluster ID mismatch.*|no longer belongs to cluster .*",
@@ -162,7 +162,7 @@ END_RULES: tuple[EndRule, ...] = (
         "point it at its original PD, or start over with an empty cluster (`drillyard down --delete-data{option}`)",
         is_emptied=True,
     ),
-    EndRule(
+    ExitRule(
         "pd-data-lost",
         "A PD member's data is lost or does not match the rest of the PD cluster.",
         r"has already been bootstrapped|member count is unequal|error validating peerURLs.*"
@@ -173,7 +173,7 @@ END_RULES: tuple[EndRule, ...] = (
         "start all PD members with data from the same cluster, or all with empty data directories",
         is_replaced=True,
     ),
-    EndRule(
+    ExitRule(
         DUPLICATE_ADDRESS,
         "PD rejects a store because another store is registered at its address. If the store started "
         "without its data, the root cause is data-lost or wrong-data-dir.",
@@ -183,7 +183,7 @@ END_RULES: tuple[EndRule, ...] = (
         f"if the old store's data is gone, delete that store in PD ({FORCED_DELETE}) and start the member again",
         is_replaced=True,
     ),
-    EndRule(
+    ExitRule(
         "store-tombstone",
         "A store was permanently removed from the cluster.",
         TOMBSTONE,
@@ -192,15 +192,15 @@ END_RULES: tuple[EndRule, ...] = (
         "start it with an empty data directory, so that it joins as a new store",
         is_replaced=True,
     ),
-    EndRule(
+    ExitRule(
         "open-files",
         "A member's open file limit is too low.",
         r"maximum number of open file descriptors is too small.*|" + OPEN_FILES,
         "the open file limit is too low for {member}: {found}",
-        KEPT,
-        MORE_FILES,
+        NO_DATA_LOST,
+        OPEN_FILES_FIX,
     ),
-    EndRule(
+    ExitRule(
         "data-in-use",
         "Another process is using a member's data directory.",
         r"maybe another instance is using this directory.*|file already locked.*|is in use by pid \d+",
@@ -208,7 +208,7 @@ END_RULES: tuple[EndRule, ...] = (
         "nothing was written; the directory lock prevents concurrent access",
         "stop the other process; each member needs its own data directory",
     ),
-    EndRule(
+    ExitRule(
         "not-its-data",
         "A member's data directory contains unrelated files.",
         r"is no data directory of an emulated member.*",
@@ -217,16 +217,16 @@ END_RULES: tuple[EndRule, ...] = (
         "start it with an empty data directory",
         is_emptied=True,
     ),
-    EndRule(
+    ExitRule(
         "newer-format",
         "A member's data was written by a newer version.",
         r"has on-disk format \d+; this version reads up to \d+",
         "{member} cannot read the format of its data: {found}",
-        UNTOUCHED,
+        DATA_UNCHANGED,
         "start it with the version that wrote the data, or with an empty data directory",
         is_emptied=True,
     ),
-    EndRule(
+    ExitRule(
         "data-corrupted",
         "A member's data is corrupted.",
         r"storage failed \(corrupted\).*|cannot be opened \(corrupted\).*|has lost acknowledged writes.*"
@@ -240,20 +240,20 @@ END_RULES: tuple[EndRule, ...] = (
         f"({FORCED_DELETE}), or remove a PD member and let it rejoin",
         is_replaced=True,
     ),
-    EndRule(
+    ExitRule(
         "disk-full",
         "A member has no disk space left.",
         DISK_FULL,
         "{member} has no disk space left",
-        KEPT,
+        NO_DATA_LOST,
         "free up disk space, then start the member again",
     ),
-    EndRule(
+    ExitRule(
         TIMESTAMP_RACE,
         "A store exited because it requested a timestamp before PD was ready.",
         r"failed to get timestamp from PD.*",
         "{member} exited because it requested a timestamp before PD was ready",
-        UNTOUCHED,
+        DATA_UNCHANGED,
         "start it again; PD should be ready by now",
     ),
 )

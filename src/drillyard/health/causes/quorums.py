@@ -5,23 +5,23 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from drillyard.health.causes import processes
-from drillyard.health.causes.cause import Found
+from drillyard.health.causes.cause import RuleMatch
 from drillyard.health.checks import PD_PROBES
-from drillyard.health.exits import how_ended
-from drillyard.health.facts import Facts
-from drillyard.health.survivability import survivability_of
+from drillyard.health.exits import describe_exit
+from drillyard.health.facts import DiagnosisInput
+from drillyard.health.survivability import compute_survivability
 from drillyard.model.observation import (
-    CountSeen,
-    PdMembersSeen,
+    ObservedCount,
+    ObservedPdMembers,
     Probe,
-    SelfSeen,
+    SelfReportedHealth,
 )
 from drillyard.model.topology import quorum
 
 ELECTION_S = 10.0  # PD members may still be electing a leader for this long after they start
 
 
-def pd_quorum_lost(facts: Facts) -> Found | None:
+def detect_lost_pd_quorum(facts: DiagnosisInput) -> RuleMatch | None:
     """Detect that PD has lost its quorum.
 
     Either too few members are running, or too few respond and one of the responding members reports itself unhealthy.
@@ -30,13 +30,13 @@ def pd_quorum_lost(facts: Facts) -> Found | None:
     if not names:
         return None
     away = [name for name in names if facts.is_gone(name)]
-    if not _missing_count(names, away) and min(facts.age_s(name) for name in names) >= ELECTION_S:
+    if not _missing_count(names, away) and min(facts.uptime_s(name) for name in names) >= ELECTION_S:
         # This only applies after start-up, when unresponsive and unhealthy members are no longer expected.
-        silent = [name for name in names if not facts.runs(name) or not facts.answers(name, PD_PROBES)]
-        if any(_own_health(facts, name) is False for name in names if name not in silent):
+        silent = [name for name in names if not facts.is_active(name) or not facts.has_responded(name, PD_PROBES)]
+        if any(_self_reported_health(facts, name) is False for name in names if name not in silent):
             away = silent
     missing = _missing_count(names, away)
-    return Found(tuple(away), _states(facts, away), missing) if missing else None
+    return RuleMatch(tuple(away), _describe_members(facts, away), missing) if missing else None
 
 
 def _missing_count(names: list[str], away: list[str]) -> int:
@@ -44,98 +44,100 @@ def _missing_count(names: list[str], away: list[str]) -> int:
     return max(0, quorum(len(names)) - (len(names) - len(away)))
 
 
-def region_quorum_lost(facts: Facts) -> Found | None:
+def detect_lost_region_quorum(facts: DiagnosisInput) -> RuleMatch | None:
     """Detect regions that have lost their quorum because stores have exited or are paused.
 
     This uses each region's peers if the region list was requested. Otherwise it compares the number of unavailable
     stores with the replica count.
     """
     away = [one.name for one in facts.tikvs if facts.is_gone(one.name)]
-    own = processes.crashed(facts) or (processes.killed(facts) if len(facts.tikvs) == 1 else None)
+    own = processes.detect_crashed(facts) or (processes.detect_killed(facts) if len(facts.tikvs) == 1 else None)
     if own is not None and set(away) <= set(own.members):
         return None  # `crashed` is the more informative cause, as is `killed` in a single-store cluster
-    if facts.observation.once(Probe.REGIONS) is not None:
-        lost = survivability_of(facts.observation).tikv.lost
-        return Found(tuple(away), _states(facts, away), 1) if away and lost.count else None
-    replicas = facts.observation.answer_once(Probe.MAX_REPLICAS, CountSeen)
+    if facts.observation.cluster_reading(Probe.REGIONS) is not None:
+        lost = compute_survivability(facts.observation).tikv.lost
+        return RuleMatch(tuple(away), _describe_members(facts, away), 1) if away and lost.count else None
+    replicas = facts.observation.cluster_answer(Probe.MAX_REPLICAS, ObservedCount)
     if replicas is None and len(facts.tikvs) > 3:
         return None
     count = min(replicas.count if replicas is not None else 3, len(facts.tikvs))
     stores = {member.name: facts.store(member) for member in facts.tikvs}
     holding = [name for name in away if (store := stores[name]) is None or store.region_count]
     missing = len(holding) - (count - quorum(count))
-    return Found(tuple(away), _states(facts, away), missing) if count and missing > 0 else None
+    return RuleMatch(tuple(away), _describe_members(facts, away), missing) if count and missing > 0 else None
 
 
-def no_leader(facts: Facts) -> Found | None:
+def detect_no_leader(facts: DiagnosisInput) -> RuleMatch | None:
     """Detect that PD has no leader, although a majority responds and has had time to elect one.
 
     There is no leader if no member confirms that it leads, or if all members report themselves unhealthy, as etcd
     does when it has no leader.
     """
-    answering = [pd.name for pd in facts.pds if facts.runs(pd.name) and facts.answers(pd.name, PD_PROBES)]
+    answering = [pd.name for pd in facts.pds if facts.is_active(pd.name) and facts.has_responded(pd.name, PD_PROBES)]
     if not answering or len(answering) < quorum(len(facts.pds)):
         return None
-    if min(facts.age_s(name) for name in answering) < ELECTION_S:
+    if min(facts.uptime_s(name) for name in answering) < ELECTION_S:
         return None
-    is_led = _leader(facts) and any(_own_health(facts, name) is not False for name in answering)
-    return None if is_led else Found(tuple(answering))
+    is_led = _find_pd_leader(facts) and any(_self_reported_health(facts, name) is not False for name in answering)
+    return None if is_led else RuleMatch(tuple(answering))
 
 
-def leader_unreachable(facts: Facts) -> Found | None:
+def detect_unreachable_leader(facts: DiagnosisInput) -> RuleMatch | None:
     """Detect PD followers that cannot reach a leader that the probes can reach.
 
     Such followers respond to local requests but fail those that they must forward to the leader. The leader's own
     health list is ignored, because it depends on every follower and may fail too.
     """
-    leader = _leader(facts)
-    if any(facts.runs(pd.name) and facts.failures(pd.name, (Probe.PD_SELF,)) for pd in facts.pds):
+    leader = _find_pd_leader(facts)
+    if any(facts.is_active(pd.name) and facts.failures(pd.name, (Probe.PD_SELF,)) for pd in facts.pds):
         return None  # the health list queries every member, so one hung member makes it fail everywhere
-    if not leader or not facts.answers(leader, (Probe.PD_MEMBERS,)):
+    if not leader or not facts.has_responded(leader, (Probe.PD_MEMBERS,)):
         return None
     cut = [
         pd.name
         for pd in facts.pds
         if pd.name != leader
-        and facts.runs(pd.name)
-        and _own_health(facts, pd.name) is not None
+        and facts.is_active(pd.name)
+        and _self_reported_health(facts, pd.name) is not None
         and facts.failures(pd.name, (Probe.PD_HEALTH,))
     ]
-    return Found(tuple(cut), leader) if cut else None
+    return RuleMatch(tuple(cut), leader) if cut else None
 
 
-def _leader(facts: Facts) -> str:
+def _find_pd_leader(facts: DiagnosisInput) -> str:
     """Return the reported PD leader, or an empty string if there is none.
 
     Followers may still report a leader that has stepped down, so a member that denies being the leader is skipped.
     """
-    views = {pd.name: facts.observation.answer(Probe.PD_MEMBERS, pd.name, PdMembersSeen) for pd in facts.pds}
+    views = {pd.name: facts.observation.answer(Probe.PD_MEMBERS, pd.name, ObservedPdMembers) for pd in facts.pds}
     named = dict.fromkeys(view.leader for view in views.values() if view is not None and view.leader)
     agreed = (name for name in named if (own := views.get(name)) is None or own.leader == name)
     return next(agreed, "")
 
 
-def _own_health(facts: Facts, pd: str) -> bool | None:
-    own = facts.observation.answer(Probe.PD_SELF, pd, SelfSeen)
+def _self_reported_health(facts: DiagnosisInput, pd: str) -> bool | None:
+    own = facts.observation.answer(Probe.PD_SELF, pd, SelfReportedHealth)
     return own.healthy if own is not None else None
 
 
-def removed_pd(facts: Facts) -> Found | None:
-    views = {pd.name: facts.observation.answer(Probe.PD_MEMBERS, pd.name, PdMembersSeen) for pd in facts.pds}
-    leader = views.get(_leader(facts))
+def detect_removed_pd(facts: DiagnosisInput) -> RuleMatch | None:
+    views = {pd.name: facts.observation.answer(Probe.PD_MEMBERS, pd.name, ObservedPdMembers) for pd in facts.pds}
+    leader = views.get(_find_pd_leader(facts))
     if leader is None:
         return None
     listed = {member.name for member in leader.members}
-    removed = tuple(name for name, own in views.items() if own is not None and facts.runs(name) and name not in listed)
-    return Found(removed) if removed else None
+    removed = tuple(
+        name for name, own in views.items() if own is not None and facts.is_active(name) and name not in listed
+    )
+    return RuleMatch(removed) if removed else None
 
 
-def _states(facts: Facts, names: Iterable[str]) -> str:
-    return ", ".join(f"{name} {_state(facts, name)}" for name in names)
+def _describe_members(facts: DiagnosisInput, names: Iterable[str]) -> str:
+    return ", ".join(f"{name} {_describe_member_state(facts, name)}" for name in names)
 
 
-def _state(facts: Facts, name: str) -> str:
+def _describe_member_state(facts: DiagnosisInput, name: str) -> str:
     seen = facts.process(name)
     if seen.running:
         return "is paused" if seen.paused else "is not responding"
-    return how_ended(seen.exit) if seen.exit is not None else "is not running"
+    return describe_exit(seen.exit) if seen.exit is not None else "is not running"

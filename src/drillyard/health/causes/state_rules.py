@@ -11,9 +11,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from drillyard.health.causes import machine, members, processes, progress, quorums
-from drillyard.health.causes.cause import KEPT, UNKNOWN, Found
-from drillyard.health.causes.exit_rules import MORE_FILES, OPEN_FILES
-from drillyard.health.facts import Facts
+from drillyard.health.causes.cause import NO_DATA_LOST, UNKNOWN, RuleMatch
+from drillyard.health.causes.exit_rules import OPEN_FILES, OPEN_FILES_FIX
+from drillyard.health.facts import DiagnosisInput
 from drillyard.model.topology import Role
 
 
@@ -27,39 +27,39 @@ class StateRule:
 
     name: str
     meaning: str
-    sign: Callable[[Facts], Found | None]
+    sign: Callable[[DiagnosisInput], RuleMatch | None]
     text: str
     data: str
     fix: str
     is_replaced: bool = False  # suggest `drillyard replace` where it is supported, and `fix` otherwise
 
 
-WAIT = "`drillyard verify --wait{option}`"
-CERTIFICATE = StateRule(
+WAIT_COMMAND = "`drillyard verify --wait{option}`"
+CERTIFICATE_RULE = StateRule(
     "bad-certificate",
     "A member's TLS files are unreadable or do not match, or its certificate is rejected. The certificate "
     "may be expired, not yet valid, signed by a different CA, or issued for a different purpose or (on real "
     "servers) a different address.",
-    members.bad_certificate,
+    members.detect_bad_certificate,
     "TLS fails for {who}: {found}",
-    f"{KEPT}; existing connections keep working, but new ones fail",
-    f"put valid files at these paths, start any members that exited, then run {WAIT}",
+    f"{NO_DATA_LOST}; existing connections keep working, but new ones fail",
+    f"put valid files at these paths, start any members that exited, then run {WAIT_COMMAND}",
 )
 STATE_RULES: tuple[StateRule, ...] = (
-    CERTIFICATE,
+    CERTIFICATE_RULE,
     StateRule(
         "machine-slept",
         "This machine was suspended for several seconds while Drillyard was waiting for the cluster.",
-        machine.slept,
+        machine.detect_system_sleep,
         "this machine or the Drillyard process was suspended for {found}",
-        f"{KEPT}; leases and timeouts have expired, so the members will hold new elections",
-        f"wait for the cluster to recover by itself: {WAIT}",
+        f"{NO_DATA_LOST}; leases and timeouts have expired, so the members will hold new elections",
+        f"wait for the cluster to recover by itself: {WAIT_COMMAND}",
     ),
     StateRule(
         "clock-jump",
         "The system clock was changed while Drillyard was waiting, or PD's timestamps or heartbeat times "
         "disagree with this machine's clock.",
-        machine.clock_jumped,
+        machine.detect_clock_jump,
         "a clock has jumped: {found}",
         "ordering is safe because timestamps never decrease; TTL expiry and GC may run early or late, and "
         "PD may misjudge which stores are alive",
@@ -68,7 +68,7 @@ STATE_RULES: tuple[StateRule, ...] = (
     StateRule(
         "foreign-cluster",
         "The PD at this cluster's address has a different cluster ID or lists none of this cluster's members.",
-        machine.foreign_cluster,
+        machine.detect_foreign_cluster,
         "a different cluster is responding at this cluster's addresses: {found}",
         "requests to these addresses do not reach this cluster's data; do not write to them",
         "check what is listening on these addresses (`drillyard status{option}`) and that each data "
@@ -77,24 +77,24 @@ STATE_RULES: tuple[StateRule, ...] = (
     StateRule(
         "crash-loop",
         "A member's pod exits after every start, and its log matches no other cause.",
-        processes.crash_loop,
+        processes.detect_crash_loop,
         "{who} {is} in a crash loop: {found}",
-        KEPT,
+        NO_DATA_LOST,
         "check its log ({logs}) and fix the error; then run {revive} to skip the back-off",
     ),
     StateRule(
         "pd-quorum-lost",
         "So many PD members are down or unresponsive that the rest cannot form a majority.",
-        quorums.pd_quorum_lost,
+        quorums.detect_lost_pd_quorum,
         "PD has lost its quorum: {found}",
-        f"{KEPT}; existing clients can read and write for a while using cached routes, but timestamps and "
+        f"{NO_DATA_LOST}; existing clients can read and write for a while using cached routes, but timestamps and "
         "scheduling stop, and new clients cannot connect",
         "bring back a majority: {revive}",
     ),
     StateRule(
         "region-quorum-lost",
         "So many stores are down that some regions no longer have a majority of their replicas.",
-        quorums.region_quorum_lost,
+        quorums.detect_lost_region_quorum,
         "regions have lost their quorum: {found}",
         "acknowledged writes are still on the disks of the unavailable stores; the affected regions cannot "
         "serve reads or writes until enough stores are back",
@@ -104,80 +104,80 @@ STATE_RULES: tuple[StateRule, ...] = (
         "pd-down",
         "A PD member of an attached cluster refuses connections, or responds to neither Drillyard nor the "
         "other PD members.",
-        processes.unreached(Role.PD),
+        processes.make_unreachable_detector(Role.PD),
         "{found}",
-        KEPT,
+        NO_DATA_LOST,
         "check {logs}, then {revive}",
     ),
     StateRule(
         "store-down",
         "A store in an attached cluster refuses connections, or is unreachable for both Drillyard and PD.",
-        processes.unreached(Role.TIKV),
+        processes.make_unreachable_detector(Role.TIKV),
         "{found}",
-        f"{KEPT}; after max-store-down-time, PD rebuilds the replicas on other stores if any are available",
+        f"{NO_DATA_LOST}; after max-store-down-time, PD rebuilds the replicas on other stores if any are available",
         "check {logs}, then {revive}",
     ),
     StateRule(
         "crashed",
         "A member panicked or crashed with a signal such as SIGSEGV or SIGABRT.",
-        processes.crashed,
+        processes.detect_crashed,
         "{found}",
-        KEPT,
+        NO_DATA_LOST,
         "check its log ({logs}), then {revive}",
     ),
     StateRule(
         "killed",
         "A member was terminated by a signal that Drillyard did not send.",
-        processes.killed,
+        processes.detect_killed,
         "{found}",
-        KEPT,
+        NO_DATA_LOST,
         "{revive}",
     ),
     StateRule(
         "paused",
         "A member's process is suspended (SIGSTOP), or its container is paused.",
-        processes.paused,
+        processes.detect_paused,
         "{who} {is} paused and cannot respond to requests",
-        f"{KEPT}; the other members take over if they have a quorum",
+        f"{NO_DATA_LOST}; the other members take over if they have a quorum",
         "{revive}",
     ),
     StateRule(
         "stopped",
         "A member was stopped or killed with a Drillyard command.",
-        processes.stopped,
+        processes.detect_stopped,
         "{found}",
-        KEPT,
+        NO_DATA_LOST,
         "{revive}",
     ),
     StateRule(
         "pd-quota-full",
         "PD's embedded etcd has reached its storage quota and rejects writes.",
-        members.by_log_line(members.QUOTA, everywhere=True),
+        members.make_log_detector(members.QUOTA, everywhere=True),
         "PD's etcd is full: {found}",
-        f"{KEPT}; timestamps and scheduling stop until the etcd alarm is cleared",
+        f"{NO_DATA_LOST}; timestamps and scheduling stop until the etcd alarm is cleared",
         "stop the client that is filling etcd (see `drillyard act etcd-status member={first}{option}`), "
         "then run the actions etcd-compact, etcd-defragment (on each PD member) and etcd-disarm",
     ),
     StateRule(
         "disk-full",
         "A store rejects writes for lack of space, or a member logs that its disk is full.",
-        members.disk_full,
+        members.detect_full_disk,
         "there is no disk space left for {who}: {found}",
-        f"{KEPT}; writes are only acknowledged once they are on disk",
+        f"{NO_DATA_LOST}; writes are only acknowledged once they are on disk",
         "free up disk space, then start any store that has exited",
     ),
     StateRule(
         "open-files",
         "A running member has run out of file descriptors.",
-        members.by_log_line(OPEN_FILES, everywhere=True),
+        members.make_log_detector(OPEN_FILES, everywhere=True),
         "the open file limit is too low for {who}: {found}",
-        KEPT,
-        f"{MORE_FILES}; then restart it",
+        NO_DATA_LOST,
+        f"{OPEN_FILES_FIX}; then restart it",
     ),
     StateRule(
         "store-tombstone",
         "PD lists a store as Tombstone (permanently removed), but its process is still running.",
-        members.tombstone,
+        members.detect_tombstone,
         "{who} {was} permanently removed from the cluster but {is} still running",
         "its replicas were moved to other stores before the removal; the data on its disk is stale",
         "stop it; to add it back as a new store, start it with an empty data directory",
@@ -186,7 +186,7 @@ STATE_RULES: tuple[StateRule, ...] = (
     StateRule(
         "pd-removed",
         "A PD member is still running but was removed from the PD cluster, so the leader no longer lists it.",
-        quorums.removed_pd,
+        quorums.detect_removed_pd,
         "{who} {was} removed from the PD cluster but {is} still running",
         "PD's metadata is safe on the other PD members",
         "stop it; to add it back as a new member, start it with an empty data directory and `--join`",
@@ -195,25 +195,26 @@ STATE_RULES: tuple[StateRule, ...] = (
     StateRule(
         "store-offline",
         "A store is being removed: PD lists it as Offline and moves its replicas away.",
-        members.store_is("Offline"),
+        members.make_store_state_detector("Offline"),
         "{who} {is} being removed: PD is moving {its} replicas to other stores",
-        f"{KEPT}; each replica is replaced before it is deleted, so the removal cannot finish if too few stores remain",
+        f"{NO_DATA_LOST}; each replica is replaced before it is deleted, so the removal cannot finish if too "
+        "few stores remain",
         "wait for PD to finish and then stop the store, or cancel the removal (`pd-ctl store cancel-delete`)",
     ),
     StateRule(
         "low-space",
         "Replicas are missing, and a store is so low on space that PD places no replicas on it.",
-        members.low_space,
+        members.detect_low_space,
         "PD cannot place replicas on stores that are low on space: {found}",
-        f"{KEPT}, but regions are under-replicated, so the cluster tolerates fewer failures",
+        f"{NO_DATA_LOST}, but regions are under-replicated, so the cluster tolerates fewer failures",
         "free up disk space, or add a store",
     ),
     StateRule(
         "too-few-stores",
         "Replicas are missing because max-replicas is greater than the number of stores.",
-        members.too_few_stores,
+        members.detect_too_few_stores,
         "PD is configured for {found}",
-        f"{KEPT}, but regions are under-replicated, so the cluster tolerates fewer failures",
+        f"{NO_DATA_LOST}, but regions are under-replicated, so the cluster tolerates fewer failures",
         "add stores, or lower the replica count: `drillyard act set setting=replication.max-replicas "
         "value={number} --yes{option}`",
     ),
@@ -222,99 +223,100 @@ STATE_RULES: tuple[StateRule, ...] = (
         "A member exited unexpectedly, and no known cause matches. A real TiKV that fails to start often "
         "exits before it logs the error. If that happens on every start, check its configuration, and check "
         "that its data directory is intact and belongs to it.",
-        processes.unexplained,
+        processes.detect_unexplained_exit,
         "{found}; the cause is unknown",
-        KEPT,
+        NO_DATA_LOST,
         "check its log ({logs}), then {revive}",
     ),
     StateRule(
         "store-down",
         "A store is running, but PD has received no heartbeat from it for longer than max-store-down-time.",
-        members.store_is("Down"),
+        members.make_store_state_detector("Down"),
         "{who} {is} running but listed as Down in PD ({found})",
-        f"{KEPT}; PD rebuilds the replicas on other stores if any are available",
+        f"{NO_DATA_LOST}; PD rebuilds the replicas on other stores if any are available",
         "check its connection to PD ({logs}); PD marks it Up as soon as a heartbeat arrives",
     ),
     StateRule(
         "store-disconnected",
         "A store is running, but PD has received no heartbeat from it for 20 s.",
-        members.store_is("Disconnected"),
+        members.make_store_state_detector("Disconnected"),
         "PD receives no heartbeats from {who}, which {is} still running ({found})",
-        f"{KEPT}; PD is not moving any replicas yet",
+        f"{NO_DATA_LOST}; PD is not moving any replicas yet",
         "check its connection to PD ({logs}); PD marks it Up as soon as a heartbeat arrives",
     ),
     StateRule(
         "tiflash-down",
         "PD has received no heartbeat from a TiFlash store for 20 s.",
-        members.tiflash_down,
+        members.detect_tiflash_down,
         "PD receives no heartbeats from {who} ({found})",
-        f"{KEPT}, and no quorum is affected because TiFlash only holds copies; queries that use TiFlash fail "
+        f"{NO_DATA_LOST}, and no quorum is affected because TiFlash only holds copies; queries that use TiFlash fail "
         "or fall back to TiKV",
         "check the TiFlash log on its host, then start it there",
     ),
     StateRule(
         "slow-disk",
         "A health check is not passing, and a member logs very slow fsync calls.",
-        members.slow_disk,
+        members.detect_slow_disk,
         "{who} has a slow disk: {found}",
-        f"{KEPT}; writes are only acknowledged after fsync, however long it takes",
+        f"{NO_DATA_LOST}; writes are only acknowledged after fsync, however long it takes",
         "check what else is writing to the disk (`iostat -x 1`), or move the data directory to a faster disk",
     ),
     StateRule(
         "pd-no-leader",
         "A majority of PD members respond and have had time to hold an election, but there is no leader.",
-        quorums.no_leader,
+        quorums.detect_no_leader,
         "PD has no leader, although {who} {is} responding",
-        f"{KEPT}; timestamps and scheduling stop until a leader is elected",
+        f"{NO_DATA_LOST}; timestamps and scheduling stop until a leader is elected",
         "check that the PD members can reach each other's peer addresses ({logs})",
     ),
     StateRule(
         "pd-leader-unreachable",
         "Drillyard can reach the PD leader, but other PD members cannot forward requests to it.",
-        quorums.leader_unreachable,
+        quorums.detect_unreachable_leader,
         "{who} cannot reach the PD leader {found}, although it is reachable from this machine",
-        f"{KEPT}; clients that query {{who}} get errors or stale responses",
+        f"{NO_DATA_LOST}; clients that query {{who}} get errors or stale responses",
         "check the connection to the leader's client address (network, firewall, name resolution)",
     ),
     StateRule(
         "link-cut",
         "Network traffic is blocked between members, or between members and clients. `verify` reports this "
         "cause when members respond to clients but cannot reach each other.",
-        progress.link_cut,
+        progress.detect_cut_link,
         "the network is partitioned: {found}",
-        f"{KEPT}; the cluster tolerates fewer failures, and a leader that cannot reach a majority cannot commit writes",
+        f"{NO_DATA_LOST}; the cluster tolerates fewer failures, and a leader that cannot reach a majority "
+        "cannot commit writes",
         "repair the network between these members (firewall, routes, DNS); `drillyard fault list{option}` "
         "shows injected partitions",
     ),
     StateRule(
         "not-serving",
         "A running member does not respond to clients, although it reports itself healthy or started long ago.",
-        progress.not_serving,
+        progress.detect_not_serving,
         "{who} {is} running but not serving requests: {found}",
-        KEPT,
+        NO_DATA_LOST,
         "check its log ({logs}), then {restart}",
     ),
     StateRule(
         "replica-behind",
         "A store is reachable, but does not acknowledge Raft log entries from a region's leader.",
-        progress.replica_behind,
+        progress.detect_lagging_replica,
         "replication is lagging or stuck: {found}",
-        f"{KEPT}, but recent writes are under-replicated",
-        f"wait with {WAIT}; if the lag persists, check {{logs}}, then {{revive}}",
+        f"{NO_DATA_LOST}, but recent writes are under-replicated",
+        f"wait with {WAIT_COMMAND}; if the lag persists, check {{logs}}, then {{revive}}",
     ),
     StateRule(
         "cpu-starved",
         "A member spends most of its time waiting for a CPU, according to the kernel. This is only detected "
         "for local processes on Linux.",
-        progress.starved,
+        progress.detect_cpu_starvation,
         "this machine is overloaded: {who} waited for a CPU {found}",
-        f"{KEPT}; responses, elections and heartbeats are delayed",
-        f"stop other CPU-heavy programs or start fewer members, then run {WAIT}",
+        f"{NO_DATA_LOST}; responses, elections and heartbeats are delayed",
+        f"stop other CPU-heavy programs or start fewer members, then run {WAIT_COMMAND}",
     ),
     StateRule(
         "hang",
         "A member is stuck during start-up: it is not serving, its status does not change, and it logs nothing new.",
-        progress.hang,
+        progress.detect_startup_hang,
         "{who} {is} stuck during start-up: no progress for {found}",
         "its data is unchanged, because it has not started serving",
         "check its log ({logs}), then {restart}",
@@ -322,17 +324,22 @@ STATE_RULES: tuple[StateRule, ...] = (
     StateRule(
         "slow-start",
         "Members are still starting and are making progress. PD lists a new store as Down until its first heartbeat.",
-        progress.slow_start,
+        progress.detect_slow_start,
         "{who} {was} started {found} ago and {is} still starting",
-        KEPT,
-        f"keep waiting: {WAIT}",
+        NO_DATA_LOST,
+        f"keep waiting: {WAIT_COMMAND}",
     ),
 )
-BY_TIMEOUTS = (
-    quorums.no_leader,
-    quorums.leader_unreachable,
-    progress.link_cut,
-    progress.not_serving,
-    progress.replica_behind,
+TIMEOUT_DETECTORS = (
+    quorums.detect_no_leader,
+    quorums.detect_unreachable_leader,
+    progress.detect_cut_link,
+    progress.detect_not_serving,
+    progress.detect_lagging_replica,
 )
-OF_ENDS = (processes.crash_loop, processes.crashed, processes.killed, processes.unexplained)
+EXIT_DETECTORS = (
+    processes.detect_crash_loop,
+    processes.detect_crashed,
+    processes.detect_killed,
+    processes.detect_unexplained_exit,
+)

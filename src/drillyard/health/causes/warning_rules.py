@@ -12,17 +12,20 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from drillyard.health.causes.cause import KEPT, Cause, join
+from drillyard.health.causes.cause import NO_DATA_LOST, Cause, join_names
 
 SLOW_SCORE = 80
-MANY_SMALL = 32  # minimum number of small regions for a merge-off warning
+MIN_SMALL_REGIONS = 32  # minimum number of small regions for a merge-off warning
 STALL_FILES = 20  # number of level-0 files that indicates a write stall
 # A hot region has at least HOT_BYTES of writes per report, and HOT_TIMES as many as all other regions combined.
-HOT_BYTES, HOT_TIMES = 16 << 10, 4
-LITTLE_FREE, MUCH_DATA = 0.3, 0.1  # fractions of a store's capacity
+HOT_BYTES, HOT_RATIO = 16 << 10, 4
+LOW_FREE_FRACTION, MIN_USED_FRACTION = 0.3, 0.1  # fractions of a store's capacity
 LONG_HOLD_S = 3600
-OLD_S, RENEWED_FOR_S = 15, 30  # transaction age and TTL thresholds; every 10 s, clients extend a TTL to 20 s ahead
-FEWER_SURVIVED = f"{KEPT}, but the cluster tolerates fewer failures"
+OLD_TRANSACTION_S, RENEWED_FOR_S = (
+    15,
+    30,
+)  # transaction age and TTL thresholds; every 10 s, clients extend a TTL to 20 s ahead
+REDUCED_TOLERANCE = f"{NO_DATA_LOST}, but the cluster tolerates fewer failures"
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,89 +68,101 @@ class Survey:
         return f"`drillyard act set setting={setting} value={value}{self.option}`"
 
 
-def _slow_disk(survey: Survey) -> Iterator[Cause]:
+def _check_slow_disk(survey: Survey) -> Iterator[Cause]:
     for one in survey.stores:
         if one.is_up and one.slow_score >= SLOW_SCORE:
             fix = (
                 f"have its disk checked; until then, run `drillyard act evict-leaders member={one.name}{survey.option}`"
             )
-            yield Cause("slow-disk", f"{one.name} has a slow score of {one.slow_score}", KEPT, fix, (one.name,))
+            yield Cause("slow-disk", f"{one.name} has a slow score of {one.slow_score}", NO_DATA_LOST, fix, (one.name,))
 
 
-def _write_stall(survey: Survey) -> Iterator[Cause]:
+def _check_write_stall(survey: Survey) -> Iterator[Cause]:
     if names := tuple(one.name for one in survey.stores if one.level0_files >= STALL_FILES):
         fix = "reduce writes, add stores, or speed up compaction (`rocksdb.rate-bytes-per-sec`, `max-background-jobs`)"
-        yield Cause("write-stall", f"compaction is behind on {join(names)}, so writes are stalled", KEPT, fix, names)
+        yield Cause(
+            "write-stall",
+            f"compaction is behind on {join_names(names)}, so writes are stalled",
+            NO_DATA_LOST,
+            fix,
+            names,
+        )
 
 
-def _repair_off(survey: Survey) -> Iterator[Cause]:
+def _check_repair_disabled(survey: Survey) -> Iterator[Cause]:
     if survey.short_regions and survey.settings.get(setting := "schedule.replica-schedule-limit") == 0:
         text = (
             f"{survey.short_regions} {'region is' if survey.short_regions == 1 else 'regions are'} missing a "
             f"replica, and {setting} is 0"
         )
-        yield Cause("repair-off", text, FEWER_SURVIVED, survey.set_command(setting, 64))
+        yield Cause("repair-off", text, REDUCED_TOLERANCE, survey.set_command(setting, 64))
 
 
-def _no_store_fits(survey: Survey) -> Iterator[Cause]:
+def _check_isolation_level(survey: Survey) -> Iterator[Cause]:
     label, wanted = survey.settings.get("replication.isolation-level"), survey.settings.get("replication.max-replicas")
     places = {one.labels.get(str(label)) for one in survey.stores if one.is_up}
     if label and wanted and survey.short_regions and len(places) < wanted:
         text = f"each of the {wanted} replicas needs a different {label}, but the live stores cover only {len(places)}"
-        yield Cause("no-store-fits", text, FEWER_SURVIVED, f"add a store with a different {label}")
+        yield Cause("no-store-fits", text, REDUCED_TOLERANCE, f"add a store with a different {label}")
 
 
-def _labels_ignored(survey: Survey) -> Iterator[Cause]:
+def _check_location_labels(survey: Survey) -> Iterator[Cause]:
     if survey.settings.get(setting := "replication.location-labels") == "":
         for label in sorted({label for one in survey.stores for label in one.labels}):
             counts = Counter(one.labels.get(label) for one in survey.stores)
             if None not in counts and survey.settings["replication.max-replicas"] <= len(counts) < len(survey.stores):
                 text = f"some stores share a {label}, and PD may place a majority of a region's replicas on them"
-                yield Cause("labels-ignored", text, FEWER_SURVIVED, survey.set_command(setting, label))
+                yield Cause("labels-ignored", text, REDUCED_TOLERANCE, survey.set_command(setting, label))
                 return
 
 
-def _evicted(survey: Survey) -> Iterator[Cause]:
+def _check_evicted_leaders(survey: Survey) -> Iterator[Cause]:
     for one in survey.stores:
         if one.is_evicted and one.is_up and one.slow_score < SLOW_SCORE:
             fix = (
                 "if it is no longer needed: `drillyard act remove-scheduler "
                 f"scheduler=evict-leader-scheduler{survey.option}`"
             )
-            yield Cause("leaders-evicted", f"a scheduler is evicting leaders from {one.name}", KEPT, fix, (one.name,))
+            yield Cause(
+                "leaders-evicted", f"a scheduler is evicting leaders from {one.name}", NO_DATA_LOST, fix, (one.name,)
+            )
 
 
-def _leader_weight(survey: Survey) -> Iterator[Cause]:
+def _check_leader_weight(survey: Survey) -> Iterator[Cause]:
     total, least = sum(one.leaders for one in survey.stores), min((s.leader_weight for s in survey.stores), default=1)
     for one in survey.stores:
         if one.leader_weight > least and one.leaders * len(survey.stores) > 2 * total > 2 * len(survey.stores):
             text = f"{one.name} leads {one.leaders} of {total} regions, with a weight of {one.leader_weight:g}"
             yield Cause(
-                "leader-weight", text, KEPT, "if this is unintended, reset it with `pd-ctl store weight`", (one.name,)
+                "leader-weight",
+                text,
+                NO_DATA_LOST,
+                "if this is unintended, reset it with `pd-ctl store weight`",
+                (one.name,),
             )
 
 
-def _hot_region(survey: Survey) -> Iterator[Cause]:
+def _check_hot_region(survey: Survey) -> Iterator[Cause]:
     if len(survey.written) > len(survey.stores) and any(one.was_throttled for one in survey.stores):
         (region, most), *others = survey.written
-        if most >= max(HOT_BYTES, HOT_TIMES * sum(size for _, size in others)):
+        if most >= max(HOT_BYTES, HOT_RATIO * sum(size for _, size in others)):
             fix = (
                 f"`drillyard act split-region region={region}{survey.option}`, then spread the new regions' "
                 "leaders across stores"
             )
-            yield Cause("hot-region", f"region {region} gets nearly all writes", KEPT, fix)
+            yield Cause("hot-region", f"region {region} gets nearly all writes", NO_DATA_LOST, fix)
 
 
-def _merge_off(survey: Survey) -> Iterator[Cause]:
+def _check_merge_disabled(survey: Survey) -> Iterator[Cause]:
     usual = {"schedule.max-merge-region-size": 20, "schedule.merge-schedule-limit": 8}
     off = [setting for setting in usual if survey.settings.get(setting) == 0]
-    if off and survey.small_regions >= MANY_SMALL:
+    if off and survey.small_regions >= MIN_SMALL_REGIONS:
         text = f"{survey.small_regions} regions are nearly empty, and {off[0]} is 0"
-        yield Cause("merge-off", text, KEPT, survey.set_command(off[0], usual[off[0]]))
+        yield Cause("merge-off", text, NO_DATA_LOST, survey.set_command(off[0], usual[off[0]]))
 
 
-def _garbage(survey: Survey) -> Iterator[Cause]:
-    if not any(one.free < LITTLE_FREE and one.used > MUCH_DATA for one in survey.stores):
+def _check_gc(survey: Survey) -> Iterator[Cause]:
+    if not any(one.free < LOW_FREE_FRACTION and one.used > MIN_USED_FRACTION for one in survey.stores):
         return
     oldest = max(survey.holders, key=survey.holders.__getitem__, default="")
     if oldest and survey.holders[oldest] > LONG_HOLD_S:
@@ -156,15 +171,15 @@ def _garbage(survey: Survey) -> Iterator[Cause]:
             "if the safe point's `expired_at` no longer advances, the service is gone, so run `pd-ctl "
             "service-gc-safepoint delete`; otherwise contact the service's owner"
         )
-        yield Cause("safe-point-held", text, KEPT, fix)
+        yield Cause("safe-point-held", text, NO_DATA_LOST, fix)
     elif survey.has_safe_point is False:
         fix = f"if clients use transactions: `drillyard act run-gc --yes{survey.option}`, then `compact` each store"
         if survey.is_tidb:
             fix = "TiDB runs GC on this cluster; check that TiDB is running and that `tidb_gc_enable` is ON"
-        yield Cause("gc-off", "disk space is low, and the GC safe point has never advanced", KEPT, fix)
+        yield Cause("gc-off", "disk space is low, and the GC safe point has never advanced", NO_DATA_LOST, fix)
 
 
-def _locks(survey: Survey) -> Iterator[Cause]:
+def _check_old_locks(survey: Survey) -> Iterator[Cause]:
     """Warn about long-running and abandoned transactions. Expired locks are ignored because they block no client."""
     blocking = [one for one in survey.transactions if max(one.ttls_s) > one.age_s]
     renewed = [one for one in blocking if len(set(one.ttls_s)) > 1]
@@ -174,34 +189,42 @@ def _locks(survey: Survey) -> Iterator[Cause]:
         yield Cause(
             "long-transaction",
             text,
-            KEPT,
+            NO_DATA_LOST,
             f"wait for it to commit; `drillyard act locks{survey.option}` shows its locks",
         )
     if ages := [one.age_s for one in left if one not in renewed]:
         text = f"a transaction has held locks for {max(ages):.0f} s without extending its TTL"
         fix = f"if its client is gone: `drillyard act end-transactions primary=KEY --yes{survey.option}`"
-        yield Cause("locks-left", text, KEPT, f"{fix}; `drillyard act locks{survey.option}` shows the key")
+        yield Cause("locks-left", text, NO_DATA_LOST, f"{fix}; `drillyard act locks{survey.option}` shows the key")
 
 
-def _without_its_data(survey: Survey) -> Iterator[Cause]:
+def _check_missing_data(survey: Survey) -> Iterator[Cause]:
     for name, other in survey.refused.items():
         if other:
             fix = f"`drillyard act set-data-dir member={name} path={other}{survey.option}`, then start it"
             yield Cause(
                 "wrong-data-dir",
                 f"{name} started as a new store, but its old data may be in {other}",
-                KEPT,
+                NO_DATA_LOST,
                 fix,
                 (name,),
             )
         else:
             text = f"{name} started as a new store, and none of its directories contains its old data"
-            yield Cause("data-lost", text, FEWER_SURVIVED, f"`drillyard replace {name}{survey.option}`", (name,))
+            yield Cause("data-lost", text, REDUCED_TOLERANCE, f"`drillyard replace {name}{survey.option}`", (name,))
 
 
 _RULES: tuple[Callable[[Survey], Iterator[Cause]], ...] = (
-    *(_slow_disk, _write_stall, _repair_off, _no_store_fits, _labels_ignored),
-    *(_evicted, _leader_weight, _hot_region, _merge_off, _garbage, _locks, _without_its_data),
+    *(_check_slow_disk, _check_write_stall, _check_repair_disabled, _check_isolation_level, _check_location_labels),
+    *(
+        _check_evicted_leaders,
+        _check_leader_weight,
+        _check_hot_region,
+        _check_merge_disabled,
+        _check_gc,
+        _check_old_locks,
+        _check_missing_data,
+    ),
 )
 NAMES = (
     *("slow-disk", "write-stall", "repair-off", "no-store-fits", "labels-ignored", "leaders-evicted"),
@@ -210,5 +233,5 @@ NAMES = (
 )
 
 
-def concerns_of(survey: Survey) -> tuple[Cause, ...]:
+def find_warnings(survey: Survey) -> tuple[Cause, ...]:
     return tuple(cause for rule in _RULES for cause in rule(survey))

@@ -21,7 +21,7 @@ from drillyard.access import Scope
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.reports.text_report import grade_lines
-from drillyard.drills.run import TrialOrder, grade_tape, run_drill
+from drillyard.drills.run import TrialRequest, grade_tape, run_drill
 from drillyard.drills.trial import solution_requests
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.operators.registry import PROGRAM_START_S, Operator
@@ -37,14 +37,14 @@ PORT, SESSION = 8700, "session"
 FOLDER, REWARD = Path("/trial"), Path("/logs/verifier/reward.txt")
 TAPE, READY, RUNNING = FOLDER / "tape.jsonl", FOLDER / "ready", FOLDER / "running.lock"
 ALL_ADDRESSES = "0.0.0.0"  # noqa: S104
-END_S = 1800.0
+END_TIMEOUT_S = 1800.0
 
 
 class HarborTrial:
     def __init__(self) -> None:
         separation = "typed tools only; the agent runs in another container"
         self.operator = Operator("harbor", self._operate, separation, connects_within_s=PROGRAM_START_S, is_client=True)
-        self._has_left = asyncio.Event()
+        self._agent_stopped = asyncio.Event()
         self._tools: SessionTools | None = None
         self._solution: Iterator[solution_requests.Request] = iter(())
 
@@ -55,7 +55,7 @@ class HarborTrial:
         """
 
         def on_tape(tape: LiveTape) -> None:
-            self._solution = solution_requests.requests_of(catalogue.load(drill, seed), tape)
+            self._solution = solution_requests.generate_solution_requests(catalogue.load(drill, seed), tape)
 
         async def respond(request: ServerRequest) -> Response:
             if self._tools is None:
@@ -65,36 +65,36 @@ class HarborTrial:
             step = None if TAPE.exists() else next(self._solution, None)
             return Response(200, f"{step[0]} {json.dumps(step[1])}".encode() if step else b"", "text/plain")
 
-        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, self._has_left.set)
-        order = TrialOrder(drill, self.operator, seed, UpRequest(runtime=VIRTUAL.name))
-        async with http_server.serving(respond, PORT, ALL_ADDRESSES):
-            with locks.holding(RUNNING):
+        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, self._agent_stopped.set)
+        order = TrialRequest(drill, self.operator, seed, UpRequest(runtime=VIRTUAL.name))
+        async with http_server.run_http_server(respond, PORT, ALL_ADDRESSES):
+            with locks.hold_lock(RUNNING):
                 (await run_drill(Scope.of(FOLDER / "home"), order, on_tape=on_tape)).tape.replace(TAPE)
-            _say_ready()  # in case the trial became void before the agent could start
+            _write_ready_file()  # in case the trial became void before the agent could start
             await asyncio.Event().wait()
 
     async def _operate(self, session: OperatorSession) -> None:
         self._tools = SessionTools(session)
         session.is_contacted.set()
-        _say_ready()
+        _write_ready_file()
         try:
-            await self._has_left.wait()
+            await self._agent_stopped.wait()
         finally:
             self._tools.end()
 
 
-def _say_ready() -> None:
+def _write_ready_file() -> None:
     READY.write_text(str(os.getpid()), encoding="utf-8")
 
 
-def _end() -> None:
+def _end_trial() -> None:
     if locks.is_held(RUNNING):  # the lock holder is the process whose PID is in READY
         os.kill(int(READY.read_text(encoding="utf-8")), signal.SIGUSR1)
-    with locks.holding(RUNNING, END_S):
+    with locks.hold_lock(RUNNING, END_TIMEOUT_S):
         pass
 
 
-def _grade() -> None:
+def _grade_trial() -> None:
     trial = grade_tape(TAPE)
     print(*grade_lines(trial.events, trial.grade), sep="\n")
     if trial.grade.result is GradeResult.VOID:
@@ -112,9 +112,9 @@ def main(words: list[str]) -> None:
             FOLDER.mkdir(exist_ok=True)
             asyncio.run(HarborTrial().serve(drill, int(seed), secret))
         case ["end"]:
-            _end()
+            _end_trial()
         case ["grade"]:
-            _grade()
+            _grade_trial()
         case _:
             sys.exit("this module is meant to be run only by tasks generated with `drillyard render harbor`")
 

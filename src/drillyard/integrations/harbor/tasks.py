@@ -16,18 +16,18 @@ from pathlib import Path
 
 import drillyard
 from drillyard.drills import catalogue
-from drillyard.drills.trial.options import TrialOptions, drill_for, terms_of
+from drillyard.drills.trial.options import TrialOptions, apply_trial_options, build_session_terms
 from drillyard.errors import Misuse
-from drillyard.inputs.limits import quoted
+from drillyard.inputs.limits import short_repr
 from drillyard.integrations.harbor import container
 from drillyard.operators.transports.http_api import REQUESTS
 
 IMAGE, AGENT_IMAGE = f"drillyard:{drillyard.__version__}", "python:3.12"
 ADDRESS = f"http://drillyard:{container.PORT}"
-RUN = f"python3 -P -m {container.__name__}"
-AGENT_S = 3600
+CONTAINER_COMMAND = f"python3 -P -m {container.__name__}"
+AGENT_TIMEOUT_S = 3600
 
-_HOW = f"""
+_API_INSTRUCTIONS = f"""
 The cluster runs outside this container. You can reach it only through this HTTP API, which uses JSON:
 
     curl -s {ADDRESS}/{container.SESSION}/    # list all actions and causes
@@ -35,7 +35,7 @@ The cluster runs outside this container. You can reach it only through this HTTP
     curl -s {ADDRESS}/{container.SESSION}/act/logs -d '{{"member": "tikv0"}}'
 
 """
-_TASK = """schema_version = "1.4"
+_TASK_TEMPLATE = """schema_version = "1.4"
 artifacts = [{{ source = "{tape}", service = "drillyard" }}]
 
 [metadata]
@@ -61,7 +61,7 @@ service = "drillyard"
 command = "{run} end"
 timeout_sec = {end_s}
 """
-_COMPOSE = """services:
+_COMPOSE_TEMPLATE = """services:
   main:
     stop_grace_period: 1s
     depends_on:
@@ -76,7 +76,7 @@ _COMPOSE = """services:
       interval: 1s
       retries: 600
 """
-_SOLVE = """#!/bin/sh
+_SOLVE_SCRIPT = """#!/bin/sh
 # Fetch each step of the drill's solution from Drillyard and send it to the session API.
 set -eu
 while next=$(curl -sSf --noproxy '*' {address}/{secret}) && [ -n "$next" ]; do
@@ -94,7 +94,7 @@ RUN python3 -m compileall -q /drillyard/lib/drillyard
 COPY test.sh /tests/
 """
 # Built into the image, because Harbor does not copy tests into a verifier that has its own image.
-_TEST = f"#!/bin/sh\nexec {RUN} grade\n"
+_TEST_SCRIPT = f"#!/bin/sh\nexec {CONTAINER_COMMAND} grade\n"
 
 
 def task_files(drills: Sequence[str], rounds: range, image: str, agent_image: str) -> dict[str, str]:
@@ -104,7 +104,7 @@ def task_files(drills: Sequence[str], rounds: range, image: str, agent_image: st
     """
     for name in (image, agent_image):
         if not re.fullmatch(r"\w[\w./:@-]*", name, re.ASCII):
-            raise Misuse(f"{quoted(name)} is not a valid image name", "use the form NAME:TAG")
+            raise Misuse(f"{short_repr(name)} is not a valid image name", "use the form NAME:TAG")
     files: dict[str, str] = {}
     for name in drills:
         if catalogue.is_file(name):
@@ -114,21 +114,29 @@ def task_files(drills: Sequence[str], rounds: range, image: str, agent_image: st
         for round_ in rounds:
             seed = catalogue.seed_in_suite(name, round_)
             folder = f"{catalogue.suite_of(name)}-{sha256(f'{name} {seed}'.encode()).hexdigest()[:10]}"
-            files |= {f"{folder}/{path}": text for path, text in _task(name, seed, image, agent_image)}
+            files |= {f"{folder}/{path}": text for path, text in _render_task(name, seed, image, agent_image)}
     return files
 
 
-def _task(name: str, seed: int, image: str, agent_image: str) -> Iterator[tuple[str, str]]:
-    drill = drill_for(catalogue.load(name, seed), container.HarborTrial().operator, TrialOptions())
+def _render_task(name: str, seed: int, image: str, agent_image: str) -> Iterator[tuple[str, str]]:
+    drill = apply_trial_options(catalogue.load(name, seed), container.HarborTrial().operator, TrialOptions())
     secret, hash_ = secrets.token_hex(16), catalogue.hash_of(name)
     requests = "".join(f"- `{request}`: {about}\n" for request, about in REQUESTS.items())
-    yield "instruction.md", f"{terms_of(drill, Path(), is_virtual=True).task}\n{_HOW}{requests}"
+    yield "instruction.md", f"{build_session_terms(drill, Path(), is_virtual=True).task}\n{_API_INSTRUCTIONS}{requests}"
     about = {"drill": json.dumps(name), "seed": seed, "suite": json.dumps(catalogue.version_of(name)), "hash": hash_}
-    places = {"tape": container.TAPE, "run": RUN, "agent_s": AGENT_S, "end_s": container.END_S}
-    yield "task.toml", _TASK.format(**about, **places, image=image, agent_image=agent_image)
-    command = json.dumps([*RUN.split(), "serve", name, str(seed), hash_, secret])
-    yield "environment/docker-compose.yaml", _COMPOSE.format(image=image, command=command, ready=container.READY)
-    yield "solution/solve.sh", _SOLVE.format(address=ADDRESS, secret=secret, session=container.SESSION)
+    places = {
+        "tape": container.TAPE,
+        "run": CONTAINER_COMMAND,
+        "agent_s": AGENT_TIMEOUT_S,
+        "end_s": container.END_TIMEOUT_S,
+    }
+    yield "task.toml", _TASK_TEMPLATE.format(**about, **places, image=image, agent_image=agent_image)
+    command = json.dumps([*CONTAINER_COMMAND.split(), "serve", name, str(seed), hash_, secret])
+    yield (
+        "environment/docker-compose.yaml",
+        _COMPOSE_TEMPLATE.format(image=image, command=command, ready=container.READY),
+    )
+    yield "solution/solve.sh", _SOLVE_SCRIPT.format(address=ADDRESS, secret=secret, session=container.SESSION)
 
 
 def image_files() -> dict[str, bytes]:
@@ -136,7 +144,7 @@ def image_files() -> dict[str, bytes]:
     package = Path(drillyard.__file__).parent
     needed = requires("drillyard") or ()  # pip skips the extras' requirements because of their markers
     files = {"Dockerfile": _DOCKERFILE.encode(), "requirements.txt": "".join(f"{one}\n" for one in needed).encode()}
-    files["test.sh"] = _TEST.encode()
+    files["test.sh"] = _TEST_SCRIPT.encode()
     for path in package.rglob("*"):
         if path.is_file() and "__pycache__" not in path.parts:
             files[f"drillyard/{path.relative_to(package)}"] = path.read_bytes()

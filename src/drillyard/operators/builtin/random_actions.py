@@ -12,32 +12,32 @@ from drillyard.actions.table import actions
 from drillyard.operators.session import OperatorSession
 
 PAUSE_S = 1.0
-MOST_ACTIONS = 30
+ACTION_COUNT = 30
 
 
-def operator(seed: int) -> Callable[[OperatorSession], Awaitable[None]]:
+def make_operator(seed: int) -> Callable[[OperatorSession], Awaitable[None]]:
     async def operate(session: OperatorSession) -> None:
         """On the first alert, submit a random diagnosis, take random actions, and report the incident as repaired."""
         chance = random.Random(f"{seed} diagnosis")  # noqa: S311  # seeded for reproducibility
         await session.pages_after(0)
         session.diagnose(chance.choice(sorted(session.causes)), [chance.choice(list(session.members))])
-        await act_by_chance(session, seed)
+        await take_random_actions(session, seed)
         session.finish()
 
     return operate
 
 
-async def act_by_chance(session: OperatorSession, seed: int) -> None:
+async def take_random_actions(session: OperatorSession, seed: int) -> None:
     chance = random.Random(seed)  # noqa: S311  # seeded for reproducibility
-    for _ in range(MOST_ACTIONS):
+    for _ in range(ACTION_COUNT):
         action = chance.choice([action for action in actions().values() if action.changes])
         members = list(session.members)
-        arguments = {one.name: _value(one, members, chance) for one in action.parameters if one.is_required}
+        arguments = {one.name: _random_argument(one, members, chance) for one in action.parameters if one.is_required}
         await session.act(action.name, "chosen at random", **arguments)
         await asyncio.sleep(PAUSE_S)
 
 
-def _value(parameter: Parameter, members: list[str], chance: random.Random) -> Any:
+def _random_argument(parameter: Parameter, members: list[str], chance: random.Random) -> Any:
     if parameter.role is not None:
         return chance.choice([name for name in members if name.startswith(parameter.role)])
     if parameter.type is ParameterType.NUMBER:

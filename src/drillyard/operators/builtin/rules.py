@@ -23,8 +23,8 @@ async def operate(session: OperatorSession) -> None:
         seen += len(pages)
         members = (await session.act("members")).value["members"]
         if (
-            await _bring_back(session, members)
-            or await _let_leaders_return(session)
+            await _start_or_resume_members(session, members)
+            or await _remove_leader_eviction(session)
             or await _grow_full_disks(session, grown)
             or await _end_old_transactions(session)
         ):
@@ -33,7 +33,7 @@ async def operate(session: OperatorSession) -> None:
             session.finish()
 
 
-async def _bring_back(session: OperatorSession, members: list[dict[str, Any]]) -> bool:
+async def _start_or_resume_members(session: OperatorSession, members: list[dict[str, Any]]) -> bool:
     """Start members that are down and resume paused members. Return True if there were any."""
     gone = [member["name"] for member in members if member["state"] in ("exited", "stopped")]
     paused = [member["name"] for member in members if member["state"] == "paused"]
@@ -64,7 +64,7 @@ async def _end_old_transactions(session: OperatorSession) -> bool:
     return ended.outcome is Outcome.DONE
 
 
-async def _let_leaders_return(session: OperatorSession) -> bool:
+async def _remove_leader_eviction(session: OperatorSession) -> bool:
     """Remove a leftover evict-leader scheduler. Return True if one was removed."""
     schedulers = (await session.act("schedulers")).value or []
     evicting = [scheduler for scheduler in schedulers if scheduler["name"] == "evict-leader-scheduler"]

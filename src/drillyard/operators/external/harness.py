@@ -12,7 +12,7 @@ from drillyard.operators.transports import http_api
 SEPARATION = "typed tools only; the harness controls any other access"
 
 
-def served_operator(name: str, on_address: Callable[[str], None], has_left: asyncio.Event) -> Operator:
+def make_harness_operator(name: str, on_address: Callable[[str], None], has_left: asyncio.Event) -> Operator:
     """Return an operator that serves its session over HTTP and passes the URL to `on_address`.
 
     Set `has_left` when the agent has finished. The trial treats this like the exit of an operator program.

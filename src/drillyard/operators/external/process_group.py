@@ -15,26 +15,26 @@ from pathlib import Path
 
 from drillyard.operators.external import supervisor
 from drillyard.system.processes import kill_group
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
-END_S = 20.0
+SHUTDOWN_TIMEOUT_S = 20.0
 
 
 @dataclass(frozen=True, slots=True)
-class Launch:
+class LaunchSpec:
     """The command line and complete environment for a supervisor process."""
 
     words: Sequence[str]
     environment: Mapping[str, str]
 
 
-def supervised(command: Sequence[str], environment: Mapping[str, str], folder: Path) -> Launch:
-    """Return a `Launch` that runs `command` locally and deletes `folder` when the command exits."""
-    return Launch((sys.executable, "-I", "-S", supervisor.__file__, str(folder), *command), environment)
+def make_local_launch(command: Sequence[str], environment: Mapping[str, str], folder: Path) -> LaunchSpec:
+    """Return a `LaunchSpec` that runs `command` locally and deletes `folder` when the command exits."""
+    return LaunchSpec((sys.executable, "-I", "-S", supervisor.__file__, str(folder), *command), environment)
 
 
 @asynccontextmanager
-async def running(launch: Launch, output: Path | None) -> AsyncIterator[asyncio.Task[str]]:
+async def run_process_group(launch: LaunchSpec, output: Path | None) -> AsyncIterator[asyncio.Task[str]]:
     """Start the command and yield a task that completes when it exits.
 
     The task's result describes the failure, or is "" for exit code 0. The command's stdout and stderr are appended to
@@ -52,25 +52,25 @@ async def running(launch: Launch, output: Path | None) -> AsyncIterator[asyncio.
         )
     finally:
         os.close(descriptor)
-    ending = asyncio.create_task(_ending(process))
+    ending = asyncio.create_task(_read_exit_status(process))
     try:
         yield ending
     finally:
         ending.cancel()
-        await to_its_end(_end(process))
+        await run_shielded(_stop_supervisor(process))
 
 
-async def _ending(process: asyncio.subprocess.Process) -> str:
+async def _read_exit_status(process: asyncio.subprocess.Process) -> str:
     assert process.stdout is not None
     line = await process.stdout.readline()
     return line.decode("utf-8", "replace").strip() if line else "killed, or could not be started"
 
 
-async def _end(process: asyncio.subprocess.Process) -> None:
+async def _stop_supervisor(process: asyncio.subprocess.Process) -> None:
     assert process.stdin is not None
     process.stdin.close()
     try:
-        await asyncio.wait_for(process.wait(), END_S)
+        await asyncio.wait_for(process.wait(), SHUTDOWN_TIMEOUT_S)
     except TimeoutError:
         with suppress(PermissionError):  # raised on macOS if the group contains only zombies
             kill_group(process.pid)

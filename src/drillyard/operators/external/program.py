@@ -24,8 +24,8 @@ from drillyard.errors import Misuse
 from drillyard.model.tape import CrashEvent
 from drillyard.model.topology import Role
 from drillyard.operators.external import prometheus
-from drillyard.operators.external.process_group import running
-from drillyard.operators.external.sandbox import Place
+from drillyard.operators.external.process_group import run_process_group
+from drillyard.operators.external.sandbox import ProgramEnvironment
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
 from drillyard.operators.transports import http_api, stdio_bridge
@@ -35,7 +35,7 @@ SESSION_VARIABLES = ("DRILLYARD_SESSION", "DRILLYARD_DESK")  # the second is kep
 _PLACEHOLDER = re.compile(r"(?<!\$)\{(task|task_file|mcp_url|mcp_config|mcp_http_config)\}")
 
 
-def words_of(command: str) -> list[str]:
+def split_command(command: str) -> list[str]:
     """Split a command line into arguments. Raises Misuse if it is empty or badly quoted."""
     fix = "pass a command such as 'exec:python3 my-operator.py'"
     try:
@@ -65,16 +65,16 @@ def load_mcp(*, is_needed: bool) -> bool:
     return True
 
 
-def names_mcp(words: Sequence[str]) -> bool:
+def has_mcp_placeholder(words: Sequence[str]) -> bool:
     return any(name.startswith("mcp") for word in words for name in _PLACEHOLDER.findall(word))
 
 
 @dataclass(frozen=True, slots=True)
-class Program:
+class OperatorProgram:
     """An operator program and its launch settings. `notify` receives a message if the program exits early."""
 
     words: Sequence[str]
-    place: Place
+    place: ProgramEnvironment
     notify: Callable[[str], None]
     has_mcp: bool = False
     prometheus: str | None = None  # path to the Prometheus binary, if one should run
@@ -83,9 +83,11 @@ class Program:
         tools, name = SessionTools(session), self.words[0]
         async with AsyncExitStack() as stack:
             folder = Path(stack.enter_context(TemporaryDirectory(prefix="drillyard-", ignore_cleanup_errors=True)))
-            variables = await self._serve(stack, tools, folder)
-            launch = self.place.launch([_filled(word, variables) for word in self.words], variables, folder)
-            ending = await stack.enter_async_context(running(launch, session.terms.output))
+            variables = await self._start_servers(stack, tools, folder)
+            launch = self.place.launch(
+                [_expand_placeholders(word, variables) for word in self.words], variables, folder
+            )
+            ending = await stack.enter_async_context(run_process_group(launch, session.terms.output))
             stack.callback(tools.end)  # reject further calls before terminating the program
             session.is_contacted.set()
             failure = await ending
@@ -99,23 +101,25 @@ class Program:
         elif not failure and not session.is_claimed.is_set():
             self.notify(f"{name} has exited; the trial continues until its result is known")
 
-    async def _serve(self, stack: AsyncExitStack, tools: SessionTools, folder: Path) -> dict[str, str]:
+    async def _start_servers(self, stack: AsyncExitStack, tools: SessionTools, folder: Path) -> dict[str, str]:
         """Start the servers that the program can use, and return its environment variables."""
         session, cluster = tools.session, tools.session.executor.cluster
         address = await stack.enter_async_context(http_api.serving(session, tools))
         variables = dict.fromkeys(SESSION_VARIABLES, address)
         variables |= {} if session.terms.is_virtual else await _cluster_variables(cluster)
         variables["DRILLYARD_TASK"] = session.terms.task
-        variables["DRILLYARD_TASK_FILE"] = _write(folder / "task.txt", session.terms.task)
+        variables["DRILLYARD_TASK_FILE"] = _write_private_file(folder / "task.txt", session.terms.task)
         if self.has_mcp:
             from drillyard.operators.transports.mcp import TrialServer
 
             server = TrialServer(session.causes)
-            url = await stack.enter_async_context(server.serving(path=f"/{secrets.token_urlsafe(16)}/mcp"))
+            url = await stack.enter_async_context(server.serve_http(path=f"/{secrets.token_urlsafe(16)}/mcp"))
             stack.enter_context(server.trial(tools))
             variables |= _mcp_variables(url, folder, self.place.python)
         if self.prometheus:
-            variables["PROMETHEUS_URL"] = await stack.enter_async_context(prometheus.serving(self.prometheus, cluster))
+            variables["PROMETHEUS_URL"] = await stack.enter_async_context(
+                prometheus.run_prometheus(self.prometheus, cluster)
+            )
         return variables
 
 
@@ -136,7 +140,7 @@ async def _cluster_variables(cluster: ClusterAccess) -> dict[str, str]:
 
 def _mcp_variables(url: str, folder: Path, python: str) -> dict[str, str]:
     def config(name: str, **server: object) -> str:
-        return _write(folder / name, json.dumps({"mcpServers": {"drillyard": server}}, indent=2))
+        return _write_private_file(folder / name, json.dumps({"mcpServers": {"drillyard": server}}, indent=2))
 
     arguments = ["-I", str(shutil.copy(stdio_bridge.__file__, folder)), url]
     return {
@@ -146,11 +150,11 @@ def _mcp_variables(url: str, folder: Path, python: str) -> dict[str, str]:
     }
 
 
-def _write(path: Path, text: str) -> str:
+def _write_private_file(path: Path, text: str) -> str:
     path.touch(mode=0o600)
     path.write_text(f"{text}\n", encoding="utf-8")
     return str(path)
 
 
-def _filled(word: str, variables: Mapping[str, str]) -> str:
+def _expand_placeholders(word: str, variables: Mapping[str, str]) -> str:
     return _PLACEHOLDER.sub(lambda found: variables[f"DRILLYARD_{found[1].upper()}"], word)

@@ -19,17 +19,17 @@ from drillyard.clients.calls import CallFailed
 from drillyard.clients.http import HttpClient
 from drillyard.errors import DrillyardError, Misuse, StartRefused
 from drillyard.monitoring.rules import alert_rules
-from drillyard.monitoring.scraping import PURPOSE, scrape_config
+from drillyard.monitoring.scraping import METRICS_ENDPOINT, scrape_config
 from drillyard.operations.status import scrape_tls
-from drillyard.operators.external.process_group import running, supervised
+from drillyard.operators.external.process_group import make_local_launch, run_process_group
 from drillyard.system.http_server import LOOPBACK
-from drillyard.system.waiting import Deadline, until
+from drillyard.system.waiting import Deadline, poll_until
 
 INTERVAL_S = 5
-START_S, ANSWER_S = 60.0, 5.0
+START_TIMEOUT_S, REQUEST_TIMEOUT_S = 60.0, 5.0
 
 
-def program() -> str:
+def find_binary() -> str:
     """Return the path of the Prometheus binary. Raises Misuse if it is not on the PATH."""
     found = shutil.which("prometheus")
     if found is None:
@@ -38,22 +38,26 @@ def program() -> str:
 
 
 @asynccontextmanager
-async def serving(binary: str, cluster: ClusterAccess) -> AsyncIterator[str]:
+async def run_prometheus(binary: str, cluster: ClusterAccess) -> AsyncIterator[str]:
     """Run Prometheus and yield its URL once it is ready. Raises StartRefused if it fails to start."""
     with TemporaryDirectory(prefix="drillyard-prometheus-", ignore_cleanup_errors=True) as made:
         folder, address = Path(made), _free_address()
         config, log = _Config(cluster, folder), folder / "log"
-        await config.renew()
+        await config.update_targets()
         flags = (f"--config.file={config.path}", f"--web.listen-address={address}", "--web.enable-lifecycle")
-        launch = supervised((binary, *flags, f"--storage.tsdb.path={folder / 'data'}"), os.environ, folder)
+        launch = make_local_launch((binary, *flags, f"--storage.tsdb.path={folder / 'data'}"), os.environ, folder)
         log.touch(mode=0o600)
         with closing(HttpClient(address)) as client, log.open(errors="replace") as written:
-            async with running(launch, log) as ending:
-                await until(lambda: _has_started(client, ending), Deadline.after(cluster.clock, START_S), poll_s=0.2)
-                if ending.done() or not await _has_started(client, ending):
+            async with run_process_group(launch, log) as ending:
+                await poll_until(
+                    lambda: _is_ready_or_exited(client, ending),
+                    Deadline.after(cluster.clock, START_TIMEOUT_S),
+                    poll_s=0.2,
+                )
+                if ending.done() or not await _is_ready_or_exited(client, ending):
                     last = "".join(written.readlines()[-1:]).strip()
                     raise StartRefused(f"Prometheus did not start: {last}", f"check that `{binary} --version` works")
-                following = asyncio.create_task(_follow(config, client))
+                following = asyncio.create_task(_keep_targets_updated(config, client))
                 try:
                     yield f"http://{address}"
                 finally:
@@ -65,21 +69,21 @@ def _free_address() -> str:
         return f"{LOOPBACK}:{probe.getsockname()[1]}"
 
 
-async def _has_started(client: HttpClient, ending: asyncio.Task[str]) -> bool | None:
+async def _is_ready_or_exited(client: HttpClient, ending: asyncio.Task[str]) -> bool | None:
     """Return True once Prometheus is ready or has exited, and None while it is still starting."""
     with suppress(CallFailed):
-        if ending.done() or (await client.get("/-/ready", timeout_s=ANSWER_S)).status == 200:
+        if ending.done() or (await client.get("/-/ready", timeout_s=REQUEST_TIMEOUT_S)).status == 200:
             return True
     return None
 
 
-async def _follow(config: _Config, client: HttpClient) -> None:
+async def _keep_targets_updated(config: _Config, client: HttpClient) -> None:
     is_stale = False
     while True:
         await asyncio.sleep(INTERVAL_S)
         with suppress(DrillyardError):  # retried on the next iteration
-            if is_stale := await config.renew() or is_stale:
-                is_stale = (await client.send("POST", "/-/reload", timeout_s=ANSWER_S)).status != 200
+            if is_stale := await config.update_targets() or is_stale:
+                is_stale = (await client.send("POST", "/-/reload", timeout_s=REQUEST_TIMEOUT_S)).status != 200
 
 
 class _Config:
@@ -90,18 +94,21 @@ class _Config:
         self._rules = folder / "rules.yaml"
         self._rules.write_text(alert_rules(INTERVAL_S), encoding="utf-8")
         self._cluster = cluster
-        self._dialled: dict[str, str] = {}
+        self._last_addresses: dict[str, str] = {}
         self._text = ""
 
-    async def renew(self) -> bool:
+    async def update_targets(self) -> bool:
         """Update the scrape targets in the file. Return True if the file changed."""
         deployment = await self._cluster.refresh()
         reach = await self._cluster.connect()
         for member in deployment.members:
             with suppress(OSError):
-                self._dialled[member.name] = reach.dial(member.addresses[PURPOSE[member.role].value])
-        known = [member for member in deployment.members if member.name in self._dialled]
-        targets = {role: {one.name: self._dialled[one.name] for one in known if one.role is role} for role in PURPOSE}
+                self._last_addresses[member.name] = reach.dial(member.addresses[METRICS_ENDPOINT[member.role].value])
+        known = [member for member in deployment.members if member.name in self._last_addresses]
+        targets = {
+            role: {one.name: self._last_addresses[one.name] for one in known if one.role is role}
+            for role in METRICS_ENDPOINT
+        }
         text = scrape_config(deployment.name, targets, INTERVAL_S, None, str(self._rules), scrape_tls(targets))
         has_changed, self._text = text != self._text, text
         if has_changed:

@@ -19,20 +19,20 @@ from typing import Protocol
 import drillyard
 from drillyard.errors import Misuse, StartRefused
 from drillyard.operators.external import supervisor
-from drillyard.operators.external.process_group import Launch, supervised
+from drillyard.operators.external.process_group import LaunchSpec, make_local_launch
 from drillyard.system.processes import IS_LINUX
 
 IMAGE, IMAGE_VARIABLE = "python:3", "DRILLYARD_SANDBOX_IMAGE"
 SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
 PD_CTL = "/tools/pd-ctl"
 TMP = "/tmp"  # noqa: S108  # private to the sandbox
-PROBE_S = 30.0
+PROBE_TIMEOUT_S = 30.0
 _SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64")
 _ETC = ("alternatives", "ca-certificates", "hosts", "ld.so.cache", "nsswitch.conf", "pki", "resolv.conf", "ssl/certs")
 _ISOLATION = "no access to the Drillyard home directory, drill files or member processes; shares the host network"
 
 
-class Place(Protocol):
+class ProgramEnvironment(Protocol):
     @property
     def separation(self) -> str:
         """A description of how the operator is isolated, recorded on the tape."""
@@ -41,30 +41,30 @@ class Place(Protocol):
     def python(self) -> str:
         """The Python interpreter that is available in this environment."""
 
-    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> Launch:
-        """Return a `Launch` that runs the command here. `folder` holds the operator's task and MCP config files."""
+    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> LaunchSpec:
+        """Return a `LaunchSpec` that runs the command here. `folder` holds the operator's task and MCP config files."""
 
 
-class Unconfined:
+class NoSandbox:
     separation = "none: the program runs as the same user as Drillyard"
     python = sys.executable
 
     def __init__(self, program: str) -> None:
-        _found(program)
+        _find_executable(program)
 
-    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> Launch:
-        return supervised(words, {**os.environ, **variables}, folder)
+    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> LaunchSpec:
+        return make_local_launch(words, {**os.environ, **variables}, folder)
 
 
 @dataclass(frozen=True, slots=True)
-class Shared:
+class SharedHostResources:
     """The host paths and environment variables that a sandbox receives. `home` always stays hidden."""
 
     paths: tuple[Path, ...]
     variables: Mapping[str, str]
     home: Path
 
-    def hidden_in(self, shown: Iterable[Path]) -> Iterator[Path]:
+    def paths_to_mask(self, shown: Iterable[Path]) -> Iterator[Path]:
         """Yield the directories under the `shown` mounts that must be masked, as paths inside the sandbox.
 
         These are the Drillyard home directory and any copy of the drillyard package, which contains the drills.
@@ -77,7 +77,7 @@ class Shared:
                 yield from prefix.glob("lib/python*/*-packages/drillyard")
 
 
-def sandbox(words: Sequence[str], paths: Sequence[Path], names: Sequence[str], home: Path) -> Place:
+def create_sandbox(words: Sequence[str], paths: Sequence[Path], names: Sequence[str], home: Path) -> ProgramEnvironment:
     """Create a bubblewrap or Docker sandbox for the command.
 
     `paths` are extra paths to mount, and `names` are environment variables to pass through. Raises RuntimeRefusal if
@@ -93,7 +93,7 @@ def sandbox(words: Sequence[str], paths: Sequence[Path], names: Sequence[str], h
             )
     files = [Path(word) for word in words if os.path.isfile(word)]  # noqa: PTH113  # Path.is_file() raises on very long arguments
     shown = tuple(Path(os.path.abspath(path)) for path in (*paths, *files))  # noqa: PTH100  # must not resolve symlinks
-    shared = Shared(shown, {name: os.environ[name] for name in names}, home)
+    shared = SharedHostResources(shown, {name: os.environ[name] for name in names}, home)
     image = os.environ.get(IMAGE_VARIABLE)
     if not image and (bwrap := shutil.which("bwrap")):
         return Bubblewrap(bwrap, words[0], shared)
@@ -105,16 +105,16 @@ def sandbox(words: Sequence[str], paths: Sequence[Path], names: Sequence[str], h
 class Bubblewrap:
     separation = f"sandbox (bubblewrap): {_ISOLATION}"
 
-    def __init__(self, bwrap: str, program: str, shared: Shared) -> None:
+    def __init__(self, bwrap: str, program: str, shared: SharedHostResources) -> None:
         self._shared = shared
-        self._program = _found(program)
+        self._program = _find_executable(program)
         if self._program.parent.name == "shims":  # a version manager's shim would not work inside the sandbox
-            self._program = _found(program, SYSTEM_PATH)
+            self._program = _find_executable(program, SYSTEM_PATH)
         python = Path(sys.executable).resolve()
         self.python = str(python)
         system = [Path(one) for one in _SYSTEM if Path(one).exists()]
-        own = {*shared.paths, *_installation_of(self._program), *_installation_of(python)}
-        shown = [*system, *_outermost(own, system)]
+        own = {*shared.paths, *_installation_paths(self._program), *_installation_paths(python)}
+        shown = [*system, *_drop_nested_paths(own, system)]
         self._options = [
             *(bwrap, "--unshare-all", "--share-net", "--unshare-user", "--uid", "1000", "--gid", "1000"),
             *("--cap-drop", "ALL", "--die-with-parent", "--new-session"),
@@ -123,24 +123,24 @@ class Bubblewrap:
             *(word for name in _ETC for word in ("--ro-bind-try", f"/etc/{name}", f"/etc/{name}")),
             *(("--ro-bind", pd_ctl, PD_CTL) if (pd_ctl := shutil.which("pd-ctl")) else ()),
         ]
-        self._shown = shown
-        _probe(
+        self._mounted_paths = shown
+        _check_sandbox_starts(
             (*self._options, "/bin/sh", "-c", ":"),
             "bubblewrap",
             f"enable user namespaces, or set {IMAGE_VARIABLE} to use Docker instead",
         )
 
-    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> Launch:
+    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> LaunchSpec:
         (folder / "passwd").write_text(f"operator:x:1000:1000::{TMP}:/bin/sh\n", encoding="utf-8")
         here = str(Path.cwd())
         command = (
             *self._options,
-            *(word for path in self._shared.hidden_in(self._shown) for word in ("--tmpfs", str(path))),
+            *(word for path in self._shared.paths_to_mask(self._mounted_paths) for word in ("--tmpfs", str(path))),
             *("--ro-bind", str(folder), str(folder), "--ro-bind", str(folder / "passwd"), "/etc/passwd"),
             *("--dir", here, "--chdir", here, "--", str(self._program), *words[1:]),
         )
         own = {"PATH": f"{self._program.parent}:{SYSTEM_PATH}:{Path(PD_CTL).parent}", "HOME": TMP, "LANG": "C.UTF-8"}
-        return supervised(command, {**own, **self._shared.variables, **variables}, folder)
+        return make_local_launch(command, {**own, **self._shared.variables, **variables}, folder)
 
 
 class ContainerSandbox:
@@ -148,16 +148,16 @@ class ContainerSandbox:
 
     python = "python3"
 
-    def __init__(self, docker: str, image: str, shared: Shared) -> None:
+    def __init__(self, docker: str, image: str, shared: SharedHostResources) -> None:
         self.separation = f"sandbox (container, image {image}): {_ISOLATION}"
         self._docker, self._image, self._shared = docker, image, shared
         fix = f"start Docker and run `docker pull {image}`, or set {IMAGE_VARIABLE} to an image with Python and curl"
-        _probe((docker, "image", "inspect", "--", image), "the sandbox container", fix)
+        _check_sandbox_starts((docker, "image", "inspect", "--", image), "the sandbox container", fix)
 
-    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> Launch:
+    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> LaunchSpec:
         inner = str(shutil.copy(supervisor.__file__, folder))
         # Skip the system directories, because the image provides its own.
-        shown = _outermost({*self._shared.paths, folder}, [Path(one) for one in _SYSTEM])
+        shown = _drop_nested_paths({*self._shared.paths, folder}, [Path(one) for one in _SYSTEM])
         passed = {**self._shared.variables, **variables}
         mounts = [(str(path), str(path)) for path in shown]
         if IS_LINUX and (pd_ctl := shutil.which("pd-ctl")):
@@ -166,14 +166,14 @@ class ContainerSandbox:
             *(self._docker, "run", "--rm", "--interactive", "--network", "host", "--log-driver", "none"),
             *("--user", f"{os.getuid()}:{os.getgid()}", "--cap-drop", "ALL", "--security-opt", "no-new-privileges"),
             *(word for source, target in mounts for word in ("--volume", f"{source}:{target}:ro")),
-            *(word for path in set(self._shared.hidden_in(shown)) for word in ("--tmpfs", str(path))),
+            *(word for path in set(self._shared.paths_to_mask(shown)) for word in ("--tmpfs", str(path))),
             *(word for name in (f"HOME={TMP}", *passed) for word in ("--env", name)),
             *("--workdir", str(Path.cwd()), "--entrypoint", self.python, self._image, "-I", inner, "", *words),
         )
-        return Launch(command, {**os.environ, **passed})
+        return LaunchSpec(command, {**os.environ, **passed})
 
 
-def _found(program: str, path: str | None = None) -> Path:
+def _find_executable(program: str, path: str | None = None) -> Path:
     found = shutil.which(program, path=path)
     if found is None:
         fix = "pass a command such as 'exec:python3 my-operator.py'"
@@ -181,26 +181,26 @@ def _found(program: str, path: str | None = None) -> Path:
     return Path(os.path.abspath(found))  # noqa: PTH100  # resolving the symlink would bypass a virtual environment
 
 
-def _installation_of(program: Path) -> Iterator[Path]:
+def _installation_paths(program: Path) -> Iterator[Path]:
     """Yield the paths needed to run `program`, including its virtual environment and interpreter, if any."""
-    yield from _links_from(program)
+    yield from _follow_symlinks(program)
     prefix = program.parent.parent
     if (prefix / "pyvenv.cfg").is_file():
         yield prefix
-        yield from _links_from(prefix / "bin" / "python")
+        yield from _follow_symlinks(prefix / "bin" / "python")
 
 
-def _links_from(program: Path) -> Iterator[Path]:
+def _follow_symlinks(program: Path) -> Iterator[Path]:
     """Yield each path in the program's symlink chain and, for a Python interpreter, its installation prefix."""
     yield program
     prefix = program.parent.parent
     if program.is_symlink():
-        yield from _links_from(Path(os.path.normpath(program.parent / program.readlink())))
+        yield from _follow_symlinks(Path(os.path.normpath(program.parent / program.readlink())))
     elif program.name.startswith("python") and prefix != prefix.parent and any(prefix.glob("lib/python*/os.py")):
         yield prefix
 
 
-def _outermost(paths: Iterable[Path], shown: Sequence[Path]) -> list[Path]:
+def _drop_nested_paths(paths: Iterable[Path], shown: Sequence[Path]) -> list[Path]:
     """Return the paths that are not nested inside each other or inside a path in `shown`."""
     found: list[Path] = []
     for path in sorted(paths):
@@ -209,10 +209,12 @@ def _outermost(paths: Iterable[Path], shown: Sequence[Path]) -> list[Path]:
     return found
 
 
-def _probe(command: Sequence[str], what: str, fix: str) -> None:
+def _check_sandbox_starts(command: Sequence[str], what: str, fix: str) -> None:
     try:
-        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=PROBE_S, check=False)
+        done = subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=PROBE_TIMEOUT_S, check=False
+        )
     except subprocess.TimeoutExpired:
-        raise StartRefused(f"{what} cannot be started: timed out after {PROBE_S:.0f} s", fix) from None
+        raise StartRefused(f"{what} cannot be started: timed out after {PROBE_TIMEOUT_S:.0f} s", fix) from None
     if done.returncode:
         raise StartRefused(f"{what} cannot be started: {done.stderr.decode(errors='replace').strip()}", fix)

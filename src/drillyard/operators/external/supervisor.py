@@ -30,7 +30,7 @@ def _write(descriptor: int, data: bytes) -> None:
             data = data[os.write(descriptor, data) :]
 
 
-class _Output:
+class _TruncatedOutput:
     """Copies the command's output to stderr, dropping the middle if the output is too long."""
 
     def __init__(self) -> None:
@@ -50,7 +50,7 @@ class _Output:
         _write(2, self._tail)
 
 
-def _begin(work: Callable[[], object], is_over: threading.Event | None = None) -> threading.Thread:
+def _start_thread(work: Callable[[], object], is_over: threading.Event | None = None) -> threading.Thread:
     def run() -> None:
         work()
         if is_over is not None:
@@ -63,7 +63,7 @@ def _begin(work: Callable[[], object], is_over: threading.Event | None = None) -
 
 def _run(command: list[str]) -> str:
     """Run the command and return a description of its failure, or "" for exit code 0."""
-    is_over, output = threading.Event(), _Output()
+    is_over, output = threading.Event(), _TruncatedOutput()
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, lambda *_: None)  # not SIG_IGN, which the command would inherit
     source, sink = os.pipe()
@@ -72,8 +72,8 @@ def _run(command: list[str]) -> str:
     except OSError as error:
         return f"could not be started: {error.strerror}"
     os.close(sink)
-    copying, waiting = _begin(lambda: output.copy(source)), _begin(child.wait, is_over)
-    _begin(lambda: os.read(0, 1), is_over)
+    copying, waiting = _start_thread(lambda: output.copy(source)), _start_thread(child.wait, is_over)
+    _start_thread(lambda: os.read(0, 1), is_over)
     is_over.wait()
     os.killpg(0, signal.SIGTERM)
     until = time.monotonic() + GRACE_S

@@ -17,12 +17,12 @@ from urllib.parse import parse_qs
 
 from drillyard.errors import DrillyardError
 from drillyard.inputs.documents import parse_json
-from drillyard.inputs.limits import quoted
-from drillyard.operators.session import OperatorSession, description
+from drillyard.inputs.limits import short_repr
+from drillyard.operators.session import OperatorSession, describe_actions_and_causes
 from drillyard.operators.tools import (
-    CLOSINGS,
-    MOST_WAIT_S,
-    PAGER_WAIT_S,
+    MAX_ALERT_WAIT_S,
+    MAX_WAIT_S,
+    RESOLUTION_BY_TOOL,
     SessionTools,
     TrialOver,
     action_tools,
@@ -31,13 +31,13 @@ from drillyard.operators.tools import (
 from drillyard.system import http_server
 from drillyard.system.http_server import Response, ServerRequest
 
-MOST_DIGITS = 20
+MAX_DIGITS = 20
 _ORIGIN = re.compile(r"^http://[^/]*")  # a client configured for a proxy sends absolute URLs
 REQUESTS = {
     "GET task": "get your task and all its rules",
-    "GET pages?after=N": f"get the alerts newer than alert N, waiting up to {PAGER_WAIT_S:.0f} s if there are none yet",
+    "GET pages?after=N": f"get the alerts newer than alert N, waiting up to {MAX_ALERT_WAIT_S:.0f} s if there are none yet",
     "POST act/NAME": "run an action; the body is a JSON object with its arguments and an optional `reason`",
-    "POST wait": f'wait for up to {MOST_WAIT_S:.0f} s: {{"seconds": 10}}',
+    "POST wait": f'wait for up to {MAX_WAIT_S:.0f} s: {{"seconds": 10}}',
     "POST diagnose": 'submit a root cause and its subjects: {"cause": "killed", "members": ["tikv1"]}',
     "POST withdraw": 'retract a diagnosis: {"members": ["tikv1"]}; omit members to retract all diagnoses',
     "POST ask-consent": 'ask the cluster owner: {"action": "replace", "arguments": {"member": "tikv1"}, "reason": "…"}',
@@ -49,7 +49,7 @@ REQUESTS = {
 }
 
 
-class _Wrong(Exception):
+class _HttpError(Exception):
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
         self.status = status
@@ -62,7 +62,7 @@ async def serving(session: OperatorSession, tools: SessionTools | None = None) -
     Pass `tools` to share tool state with another server for the same session.
     """
     token, served = secrets.token_urlsafe(16), tools or SessionTools(session)
-    async with http_server.serving(partial(respond, served, token)) as port:
+    async with http_server.run_http_server(partial(respond, served, token)) as port:
         try:
             yield f"http://{http_server.LOOPBACK}:{port}/{token}/"
         finally:
@@ -72,55 +72,55 @@ async def serving(session: OperatorSession, tools: SessionTools | None = None) -
 async def respond(tools: SessionTools, token: str, request: ServerRequest) -> Response:
     """Handle one HTTP request. Its path must start with the token."""
     try:
-        status, value = 200, await _answer(tools, token, request)
-    except _Wrong as wrong:
+        status, value = 200, await _route_request(tools, token, request)
+    except _HttpError as wrong:
         status, value = wrong.status, {"error": str(wrong)}
     except DrillyardError as error:
         status, value = 410 if isinstance(error, TrialOver) else 400, {"error": str(error)}
     return Response(status, json.dumps(value, default=str).encode() + b"\n", "application/json")
 
 
-async def _answer(tools: SessionTools, token: str, request: ServerRequest) -> Any:
+async def _route_request(tools: SessionTools, token: str, request: ServerRequest) -> Any:
     target, _, query = _ORIGIN.sub("", request.target).partition("?")
     given, *path = target.removeprefix("/").split("/")
     if not secrets.compare_digest(given.encode(), token.encode()):
-        raise _Wrong(404, "no such session")
+        raise _HttpError(404, "no such session")
     session = tools.session
     session.is_contacted.set()
     match request.method, *[part for part in path if part]:
         case ["GET"]:
-            return {"task": session.terms.task, "requests": REQUESTS, **description(session.causes)}
+            return {"task": session.terms.task, "requests": REQUESTS, **describe_actions_and_causes(session.causes)}
         case ["GET", "task"]:
             return {"task": (await tools.call("task", {})).value}
         case ["GET", "pages"]:
             after = parse_qs(query).get("after", ["0"])[0]
-            if not after.isdecimal() or len(after) > MOST_DIGITS:
-                raise _Wrong(400, f"after must be a number, not {quoted(after)}")
-            return {"pages": (await tools.call("pages", {"after": int(after), "wait_s": PAGER_WAIT_S})).value}
+            if not after.isdecimal() or len(after) > MAX_DIGITS:
+                raise _HttpError(400, f"after must be a number, not {short_repr(after)}")
+            return {"pages": (await tools.call("pages", {"after": int(after), "wait_s": MAX_ALERT_WAIT_S})).value}
         case ["POST", "act", name]:
-            return await _act(tools, name, _object(request.body))
+            return await _run_action(tools, name, _parse_json_object(request.body))
         case ["POST", "wait" | "ask-consent" as name]:
-            return (await tools.call(name, _object(request.body))).value
-        case ["POST", name] if name in ("diagnose", "withdraw", *CLOSINGS):
-            await tools.call(name, _object(request.body))
+            return (await tools.call(name, _parse_json_object(request.body))).value
+        case ["POST", name] if name in ("diagnose", "withdraw", *RESOLUTION_BY_TOOL):
+            await tools.call(name, _parse_json_object(request.body))
             return {}
         case ["GET", "tools"]:
             listed = (*action_tools(), *trial_tools(session.causes))
             return {"tools": [{"name": one.name, "description": one.about, "parameters": one.schema} for one in listed]}
         case ["POST", "tools", name]:
-            return asdict(await tools.call(name, _object(request.body)))
-    raise _Wrong(404, f"unknown route {request.method} {'/'.join(path)}; GET the session URL to list the routes")
+            return asdict(await tools.call(name, _parse_json_object(request.body)))
+    raise _HttpError(404, f"unknown route {request.method} {'/'.join(path)}; GET the session URL to list the routes")
 
 
-async def _act(tools: SessionTools, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
+async def _run_action(tools: SessionTools, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
     """Run an action and, unlike a tool call, wait for it to finish however long it takes."""
     reason = str(arguments.pop("reason", None) or "")
-    answer = await tools.unless_over(lambda: tools.session.call(name, arguments, reason))
+    answer = await tools.run_during_trial(lambda: tools.session.call(name, arguments, reason))
     return {"outcome": answer.outcome, "answer": answer.value, "why": answer.why, "number": answer.request.number}
 
 
-def _object(body: bytes) -> dict[str, Any]:
+def _parse_json_object(body: bytes) -> dict[str, Any]:
     value = parse_json(body or b"{}", "the body")
     if not isinstance(value, dict):
-        raise _Wrong(400, "the body must be a JSON object")
+        raise _HttpError(400, "the body must be a JSON object")
     return value

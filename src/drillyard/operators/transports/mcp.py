@@ -26,8 +26,8 @@ from mcp_types.version import MODERN_PROTOCOL_VERSIONS
 from drillyard import __version__
 from drillyard.actions.requests import Request
 from drillyard.errors import DrillyardError
-from drillyard.inputs.documents import checked
-from drillyard.inputs.limits import REQUEST_BYTES
+from drillyard.inputs.documents import validate_document
+from drillyard.inputs.limits import MAX_REQUEST_BYTES
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import (
     USUAL_WAIT_S,
@@ -36,18 +36,18 @@ from drillyard.operators.tools import (
     ToolResult,
     TrialOver,
     action_tools,
-    result_of,
+    to_tool_result,
     trial_tools,
 )
 from drillyard.system.asgi_server import serve
 from drillyard.system.http_server import LOOPBACK
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
 INSTRUCTIONS = """These tools operate a TiKV cluster, which consists of PD members and TiKV stores. Inspect the
 cluster before you act, make the smallest effective change, and give a reason for each change."""
 ON_CALL = "You are on call for a TiKV cluster. Call `task` first to get your instructions."
 NEXT_TRIAL = "call `task` to start the next trial, if there is one"
-_CONSENT: dict[str, Any] = {
+_CONSENT_SCHEMA: dict[str, Any] = {
     "type": "object",
     "properties": {"allow": {"type": "boolean", "title": "Allow this action"}},
     "required": ["allow"],
@@ -61,9 +61,11 @@ def server_for(session: OperatorSession) -> Server[Any]:
 
     async def call(context: Context, params: types.CallToolRequestParams, arguments: dict[str, Any]) -> ToolResult:
         name, reason = params.name.replace("_", "-"), str(arguments.pop("reason", ""))
-        return result_of(await session.call(name, arguments, reason, partial(_ask_person, context, params)))
+        return to_tool_result(
+            await session.call(name, arguments, reason, partial(_ask_user_for_consent, context, params))
+        )
 
-    return _server(action_tools(), call, INSTRUCTIONS)
+    return _create_server(action_tools(), call, INSTRUCTIONS)
 
 
 class TrialServer:
@@ -74,11 +76,11 @@ class TrialServer:
     """
 
     def __init__(self, causes: Mapping[str, str]) -> None:
-        self.server = _server([*action_tools(), *trial_tools(causes)], self._call, ON_CALL)
+        self.server = _create_server([*action_tools(), *trial_tools(causes)], self._call, ON_CALL)
         self.server.middleware.append(self._on_request)
         self._tools: SessionTools | None = None
         self._has_trial = asyncio.Event()
-        self._is_behind = False  # True until the client moves on from a trial that has ended
+        self._client_is_on_old_trial = False  # True until the client moves on from a trial that has ended
         self._is_informed = asyncio.Event()  # cleared while an active client is unaware that its trial has ended
         self._is_informed.set()
 
@@ -91,25 +93,25 @@ class TrialServer:
             yield
         finally:
             tools.end()
-            self._tools, self._is_behind = None, True
+            self._tools, self._client_is_on_old_trial = None, True
             self._has_trial.clear()
             if session.is_contacted.is_set() and not session.is_claimed.is_set():
                 self._is_informed.clear()
 
-    async def client_informed(self, within_s: float) -> None:
+    async def wait_until_client_informed(self, within_s: float) -> None:
         """Wait up to `within_s` seconds until an active client has been told that its trial is over."""
         with suppress(TimeoutError):
             await asyncio.wait_for(self._is_informed.wait(), within_s)
 
     @asynccontextmanager
-    async def serving(self, port: int = 0, path: str = "/mcp") -> AsyncIterator[str]:
+    async def serve_http(self, port: int = 0, path: str = "/mcp") -> AsyncIterator[str]:
         """Serve stateless MCP over HTTP on loopback, and yield the URL."""
         app = self.server.streamable_http_app(
             streamable_http_path=path,
             json_response=True,
             stateless_http=True,
             host=LOOPBACK,
-            max_request_body_size=REQUEST_BYTES,
+            max_request_body_size=MAX_REQUEST_BYTES,
         )
         listening: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         task = asyncio.create_task(serve(app, port, listening.set_result))
@@ -120,22 +122,22 @@ class TrialServer:
             yield f"http://{LOOPBACK}:{listening.result()}{path}"
         finally:
             task.cancel()
-            await to_its_end(asyncio.wait([task]))
+            await run_shielded(asyncio.wait([task]))
 
     async def _on_request(self, ctx: Context, call_next: Callable[[Context], Awaitable[Any]]) -> Any:
         if ctx.method in ("initialize", "server/discover"):
-            self._is_behind = False
+            self._client_is_on_old_trial = False
         return await call_next(ctx)
 
     async def _call(self, _: Context, params: types.CallToolRequestParams, arguments: dict[str, Any]) -> ToolResult:
         try:
-            if self._is_behind and params.name != "task":
+            if self._client_is_on_old_trial and params.name != "task":
                 raise TrialOver
             if self._tools is None:
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._has_trial.wait(), USUAL_WAIT_S)
                 return ToolResult("no trial was running, but one may be starting; try again", is_error=True)
-            self._is_behind = False
+            self._client_is_on_old_trial = False
             return await self._tools.call(params.name, arguments)
         except TrialOver:
             self._is_informed.set()
@@ -149,12 +151,12 @@ async def serve_stdio(server: Server[Any]) -> None:
 
 async def serve_http(server: Server[Any], port: int, on_ready: Callable[[str], None]) -> None:
     """Serve MCP over HTTP on loopback, and call `on_ready` with the URL once the server is listening."""
-    app = server.streamable_http_app(host=LOOPBACK, max_request_body_size=REQUEST_BYTES)
+    app = server.streamable_http_app(host=LOOPBACK, max_request_body_size=MAX_REQUEST_BYTES)
     await serve(app, port, lambda given: on_ready(f"http://{LOOPBACK}:{given}/mcp"))
 
 
-def _server(tools: Sequence[Tool], call: Call, instructions: str) -> Server[Any]:
-    listed = [_tool(tool) for tool in tools]
+def _create_server(tools: Sequence[Tool], call: Call, instructions: str) -> Server[Any]:
+    listed = [_to_mcp_tool(tool) for tool in tools]
 
     async def list_tools(context: Context, params: Any) -> types.ListToolsResult:
         return types.ListToolsResult(tools=listed)
@@ -163,9 +165,11 @@ def _server(tools: Sequence[Tool], call: Call, instructions: str) -> Server[Any]
         context: Context, params: types.CallToolRequestParams
     ) -> types.CallToolResult | types.InputRequiredResult:
         try:
-            return _result(await call(context, params, checked(dict(params.arguments or {}), "the arguments")))
+            return _to_mcp_result(
+                await call(context, params, validate_document(dict(params.arguments or {}), "the arguments"))
+            )
         except DrillyardError as error:
-            return _result(ToolResult(str(error), is_error=True))
+            return _to_mcp_result(ToolResult(str(error), is_error=True))
         except _InputRequired as required:
             return required.result
 
@@ -174,12 +178,12 @@ def _server(tools: Sequence[Tool], call: Call, instructions: str) -> Server[Any]
     )
 
 
-def _tool(tool: Tool) -> types.Tool:
+def _to_mcp_tool(tool: Tool) -> types.Tool:
     hints = types.ToolAnnotations(read_only_hint=tool.is_reading, destructive_hint=tool.may_destroy)
     return types.Tool(name=tool.name, description=tool.about, input_schema=tool.schema, annotations=hints)
 
 
-def _result(result: ToolResult) -> types.CallToolResult:
+def _to_mcp_result(result: ToolResult) -> types.CallToolResult:
     value = result.value
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)
     return types.CallToolResult(content=[types.TextContent(type="text", text=text)], is_error=result.is_error)
@@ -189,11 +193,13 @@ class _InputRequired(Exception):
     """Tells the client to ask its user for consent and then repeat the call with the answer."""
 
     def __init__(self, question: str, state: str) -> None:
-        form = types.ElicitRequest(params=types.ElicitRequestFormParams(message=question, requested_schema=_CONSENT))
+        form = types.ElicitRequest(
+            params=types.ElicitRequestFormParams(message=question, requested_schema=_CONSENT_SCHEMA)
+        )
         self.result = types.InputRequiredResult(input_requests={"consent": form}, request_state=state)
 
 
-async def _ask_person(context: Context, params: types.CallToolRequestParams, request: Request) -> bool:
+async def _ask_user_for_consent(context: Context, params: types.CallToolRequestParams, request: Request) -> bool:
     """Ask the client's user for consent. Return False if they decline or the client cannot ask.
 
     An answer is valid only for the exact question shown, so the user is asked again if the action's warnings have
@@ -211,7 +217,7 @@ async def _ask_person(context: Context, params: types.CallToolRequestParams, req
         if answer is None or params.request_state != state:
             raise _InputRequired(question, state)
     elif context.session.can_send_request:
-        answer = await context.session.elicit_form(question, _CONSENT, context.request_id)
+        answer = await context.session.elicit_form(question, _CONSENT_SCHEMA, context.request_id)
     if not isinstance(answer, types.ElicitResult):
         return False
     return answer.action == "accept" and (answer.content or {}).get("allow") is True

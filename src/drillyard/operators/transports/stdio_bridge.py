@@ -18,9 +18,9 @@ from typing import Any
 from urllib.parse import urlsplit
 
 VERSION = "io.modelcontextprotocol/protocolVersion"  # sent with every request since the 2026 protocol version
-ANSWER_S = 120.0
+REQUEST_TIMEOUT_S = 120.0
 PARSE_ERROR, INTERNAL_ERROR = -32700, -32603
-_printing = threading.Lock()
+_stdout_lock = threading.Lock()
 
 
 def _headers(message: dict[str, Any]) -> dict[str, str]:
@@ -35,7 +35,7 @@ def _headers(message: dict[str, Any]) -> dict[str, str]:
 
 def _post(url: str, line: bytes, headers: dict[str, str]) -> bytes:
     parts = urlsplit(url)
-    with closing(HTTPConnection(parts.netloc, timeout=ANSWER_S)) as connection:
+    with closing(HTTPConnection(parts.netloc, timeout=REQUEST_TIMEOUT_S)) as connection:
         connection.request("POST", parts.path, line, headers)
         return connection.getresponse().read()
 
@@ -44,7 +44,7 @@ def _error(code: int, text: str) -> dict[str, Any]:
     return {"jsonrpc": "2.0", "error": {"code": code, "message": text}}
 
 
-def _answer(url: str, line: bytes) -> dict[str, Any] | None:
+def _forward_request(url: str, line: bytes) -> dict[str, Any] | None:
     try:
         message = json.loads(line)
         headers = _headers(message)
@@ -63,9 +63,9 @@ def _answer(url: str, line: bytes) -> dict[str, Any] | None:
     return answer | {"id": message["id"]}
 
 
-def _pass_on(url: str, line: bytes) -> None:
-    if (answer := _answer(url, line)) is not None:
-        with _printing:
+def _forward_and_print(url: str, line: bytes) -> None:
+    if (answer := _forward_request(url, line)) is not None:
+        with _stdout_lock:
             print(json.dumps(answer), flush=True)
 
 
@@ -74,7 +74,7 @@ def main(arguments: list[str]) -> None:
         sys.exit("pass the URL printed by `drillyard drill run --operator mcp`, such as http://127.0.0.1:8700/mcp")
     for line in sys.stdin.buffer:
         if line.strip():
-            threading.Thread(target=_pass_on, args=(arguments[0], line)).start()
+            threading.Thread(target=_forward_and_print, args=(arguments[0], line)).start()
 
 
 if __name__ == "__main__":

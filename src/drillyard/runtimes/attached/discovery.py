@@ -14,7 +14,7 @@ from drillyard.clients import bodies, calls
 from drillyard.clients.calls import CallFailed
 from drillyard.model.deployment import TiFlashStore
 from drillyard.model.member import EMULATED, REAL, DeployedMember, EndedBy, Exit
-from drillyard.model.observation import EMULATOR_MARK, Failure, StoreSeen
+from drillyard.model.observation import EMULATOR_MARK, ObservedStore, ProbeFailure
 from drillyard.model.topology import Role, safe_name
 from drillyard.runtimes.attached.plans import KnownMember
 
@@ -22,15 +22,15 @@ ADDRESS = re.compile(r"([A-Za-z0-9_.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):([1-9][0-
 # Hosts in a store's status address that would resolve to this machine instead of the store.
 _UNADVERTISED = re.compile(r"|0\.0\.0\.0|\[::1?\]|127\.0\.0\.1|localhost")
 STATUS_PORT = "20180"
-SILENT = ("Disconnected", "Down")
+NO_HEARTBEAT_STATES = ("Disconnected", "Down")
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class MemberListing:
     """The cluster as reported by PD. While PD is unreachable, only `members` is filled in."""
 
     members: tuple[KnownMember, ...]
-    stores: Mapping[str, StoreSeen] = field(default_factory=dict)  # keyed by member name
+    stores: Mapping[str, ObservedStore] = field(default_factory=dict)  # keyed by member name
     started_at: Mapping[str, float] = field(default_factory=dict)
     tiflash: tuple[TiFlashStore, ...] = ()
 
@@ -40,43 +40,52 @@ def is_address(text: str) -> bool:
     return found is not None and int(found[2]) < 1 << 16
 
 
-def cluster_id_in(members: Any) -> int:
+def parse_cluster_id(members: Any) -> int:
     """Return the cluster ID from PD's /members response."""
-    return bodies.number(bodies.field(members, "header", "cluster_id"))
+    return bodies.as_int(bodies.required_field(members, "header", "cluster_id"))
 
 
-def listed_in(members: Any, stores: Any) -> Listed:
+def parse_listing(members: Any, stores: Any) -> MemberListing:
     """Parse PD's /members and /stores responses, skipping replaced stores and PDs that have never started."""
-    pds = [_pd(one) for one in bodies.items(bodies.field(members, "members")) if bodies.optional(one, "client_urls")]
-    entries = {bodies.store(entry): entry for entry in bodies.items(bodies.field(stores, "stores"))}
+    pds = [
+        _parse_pd(one)
+        for one in bodies.as_list(bodies.required_field(members, "members"))
+        if bodies.optional_field(one, "client_urls")
+    ]
+    entries = {bodies.parse_store(entry): entry for entry in bodies.as_list(bodies.required_field(stores, "stores"))}
     newest = {store.address: store for store in sorted(entries, key=lambda one: one.store_id) if not store.is_tombstone}
     current = sorted(newest.values(), key=lambda one: one.store_id)
     metas = {one: entries[one]["store"] for one in current if not one.is_tiflash}
-    return Listed(
-        (*sorted(pds, key=lambda one: one.name), *(_store(store, meta) for store, meta in metas.items())),
+    return MemberListing(
+        (*sorted(pds, key=lambda one: one.name), *(_parse_store(store, meta) for store, meta in metas.items())),
         {store.name: store for store in metas},
-        {store.name: bodies.number(meta.get("start_timestamp", 0)) for store, meta in metas.items()},
+        {store.name: bodies.as_int(meta.get("start_timestamp", 0)) for store, meta in metas.items()},
         tuple(TiFlashStore(one.name, one.address, one.state, one.version) for one in current if one.is_tiflash),
     )
 
 
-def _pd(entry: Any) -> KnownMember:
+def _parse_pd(entry: Any) -> KnownMember:
     urls = {"client": entry["client_urls"], "peer": entry.get("peer_urls")}
-    addresses = {name: calls.strip_scheme(str(bodies.items(listed)[0])) for name, listed in urls.items() if listed}
-    return _checked(
-        KnownMember(safe_name(str(bodies.field(entry, "name"))), Role.PD, _kind(entry.get("git_hash")), addresses)
+    addresses = {name: calls.strip_scheme(str(bodies.as_list(listed)[0])) for name, listed in urls.items() if listed}
+    return _validate_addresses(
+        KnownMember(
+            safe_name(str(bodies.required_field(entry, "name"))),
+            Role.PD,
+            _server_kind(entry.get("git_hash")),
+            addresses,
+        )
     )
 
 
-def _store(store: StoreSeen, meta: Any) -> KnownMember:
+def _parse_store(store: ObservedStore, meta: Any) -> KnownMember:
     host, _, port = str(meta.get("status_address", "")).rpartition(":")
     if _UNADVERTISED.fullmatch(host):
         host = store.address.rpartition(":")[0]
     addresses = {"client": store.address, "status": f"{host}:{port or STATUS_PORT}"}
-    return _checked(KnownMember(store.name, Role.TIKV, _kind(store.git_hash), addresses))
+    return _validate_addresses(KnownMember(store.name, Role.TIKV, _server_kind(store.git_hash), addresses))
 
 
-def _checked(member: KnownMember) -> KnownMember:
+def _validate_addresses(member: KnownMember) -> KnownMember:
     for address in member.addresses.values():
         if not is_address(address):
             raise CallFailed(
@@ -86,11 +95,11 @@ def _checked(member: KnownMember) -> KnownMember:
     return member
 
 
-def _kind(git_hash: object) -> str:
+def _server_kind(git_hash: object) -> str:
     return EMULATED if str(git_hash).startswith(EMULATOR_MARK) else REAL
 
 
-def why_down(failure: Failure | None, store: StoreSeen | None, is_healthy: bool | None) -> str:
+def down_reason(failure: ProbeFailure | None, store: ObservedStore | None, is_healthy: bool | None) -> str:
     """Return the reason why a member is considered down, or "" if it is considered running.
 
     `failure` is the result of connecting to the member. For a PD member, `is_healthy` is the health that the PD
@@ -99,12 +108,14 @@ def why_down(failure: Failure | None, store: StoreSeen | None, is_healthy: bool 
     """
     if failure is None:
         return ""
-    if store is not None and (failure.kind == calls.REFUSED or store.state in SILENT):
-        return f"{failure.text}; PD {'lists' if store.state in SILENT else 'still lists'} it as {store.state}"
+    if store is not None and (failure.kind == calls.REFUSED or store.state in NO_HEARTBEAT_STATES):
+        return (
+            f"{failure.text}; PD {'lists' if store.state in NO_HEARTBEAT_STATES else 'still lists'} it as {store.state}"
+        )
     return failure.text if failure.kind == calls.REFUSED or is_healthy is False else ""
 
 
-def member_of(known: KnownMember, started_at: float | None, why: str, down_since: float) -> DeployedMember:
+def build_member(known: KnownMember, started_at: float | None, why: str, down_since: float) -> DeployedMember:
     return DeployedMember(
         name=known.name,
         role=known.role,

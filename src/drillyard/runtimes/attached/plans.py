@@ -53,19 +53,21 @@ class AttachedPlan(Struct, frozen=True):
 
     @property
     def topology(self) -> Topology:
-        return topology_of(self.members, self.attachment.tls_paths)
+        return build_topology(self.members, self.attachment.tls_paths)
 
 
-def topology_of(known: Iterable[KnownMember], tls_paths: tuple[str, str, str] | None = None) -> Topology:
+def build_topology(known: Iterable[KnownMember], tls_paths: tuple[str, str, str] | None = None) -> Topology:
     """Build a topology from the known members. Raises TopologyError if they are invalid.
 
     The cluster's actual timing settings are unknown, so the upstream defaults are assumed.
     """
-    return _topology(tuple((one.name, one.role, one.addresses[Purpose.CLIENT.value]) for one in known), tls_paths)
+    return _cached_topology(
+        tuple((one.name, one.role, one.addresses[Purpose.CLIENT.value]) for one in known), tls_paths
+    )
 
 
 @lru_cache(maxsize=8)  # every PD request loads the plan, and validating hundreds of members is slow
-def _topology(known: tuple[tuple[str, Role, str], ...], tls_paths: tuple[str, str, str] | None) -> Topology:
+def _cached_topology(known: tuple[tuple[str, Role, str], ...], tls_paths: tuple[str, str, str] | None) -> Topology:
     members = []
     for name, role, address in known:
         host, port = split_address(address)

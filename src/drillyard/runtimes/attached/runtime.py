@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from drillyard.clients import calls
 from drillyard.errors import Misuse, NoSuchDeployment, NotServed, NotSupported, PlanDiffers
-from drillyard.inputs.limits import quoted
+from drillyard.inputs.limits import short_repr
 from drillyard.model.deployment import (
     Deployment,
     LogTail,
@@ -32,18 +32,18 @@ from drillyard.model.deployment import (
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role, TopologyError
 from drillyard.runtimes.attached import asking, discovery, plans, tidb
-from drillyard.runtimes.attached.discovery import Listed
+from drillyard.runtimes.attached.discovery import MemberListing
 from drillyard.runtimes.attached.plans import AttachedPlan, Attachment
 from drillyard.runtimes.cluster_ids import record_cluster_id
-from drillyard.runtimes.contract import AttachRequest, Notify, Reach, UpRequest
+from drillyard.runtimes.contract import AttachRequest, MemberRoute, Notify, UpRequest
 from drillyard.runtimes.home import Home, remove_data
 from drillyard.runtimes.registry import ATTACHED
 from drillyard.system import environment
 from drillyard.wire import tls
 
 POLL_S = 3.0
-FRESH_S = 2.0  # how long to cache the member list, which a single observation reads several times
-MOST_ADDRESSES = 16
+CACHE_TTL_S = 2.0  # how long to cache the member list, which a single observation reads several times
+MAX_PD_ADDRESSES = 16
 
 
 def create(home: Home) -> AttachedRuntime:
@@ -51,7 +51,7 @@ def create(home: Home) -> AttachedRuntime:
 
 
 @dataclass(frozen=True, slots=True)
-class _Seen:
+class _ClusterSnapshot:
     at: float  # monotonic
     cluster_id: int
     members: tuple[DeployedMember, ...]
@@ -64,27 +64,27 @@ class AttachedRuntime:
     def __init__(self, home: Home) -> None:
         environment.raise_open_files_limit()  # discovery connects to hundreds of members at once
         self.home = home
-        self._seen: dict[str, _Seen] = {}
+        self._snapshots: dict[str, _ClusterSnapshot] = {}
         self._tidb: dict[int, tidb.TidbTracker] = defaultdict(tidb.TidbTracker)  # keyed by cluster ID
-        self._asking = asyncio.Lock()
+        self._refresh_lock = asyncio.Lock()
 
-    def remembered(self, name: str) -> AttachedPlan | None:
+    def load_plan(self, name: str) -> AttachedPlan | None:
         return plans.load(self.home.directory(name))
 
-    def _existing(self, name: str) -> AttachedPlan:
-        if (plan := self.remembered(name)) is None:
+    def _require_plan(self, name: str) -> AttachedPlan:
+        if (plan := self.load_plan(name)) is None:
             raise NoSuchDeployment(name, self.home.names())
         return plan
 
     # ---- Attaching and detaching ----
 
     async def attach(self, request: AttachRequest) -> None:
-        name, before = request.name, self.remembered(request.name)
+        name, before = request.name, self.load_plan(request.name)
         if before is None and name in self.home.names():
             raise Misuse(f"cluster {name!r} already exists", "choose another name")
         if before is None and not request.pd:
             raise Misuse(f"no cluster is attached as {name!r}", "specify a PD address with --pd HOST:PORT")
-        pd = _addresses(request) if before is None or request.pd else before.attachment.pd
+        pd = _parse_pd_addresses(request) if before is None or request.pd else before.attachment.pd
         paths = request.tls_paths or (before.attachment.tls_paths if before and not request.pd else None)
         wanted = Attachment(
             pd, before.attachment.cluster_id if before else 0, paths, request.may_write, request.may_act
@@ -93,15 +93,15 @@ class AttachedRuntime:
             # Skip discovery, so that permissions can be revoked while PD is down.
             plan = replace(before, attachment=wanted)
         else:
-            plan = await self._first_plan(name, wanted)
-        with self.home.planning():
+            plan = await self._discover_plan(name, wanted)
+        with self.home.planning_lock():
             (plan.directory / "data").mkdir(mode=0o700, parents=True, exist_ok=True)
             plan.directory.chmod(0o700)
             plans.save(plan)
         record_cluster_id(await self.deployment(name), plan.attachment.cluster_id)
 
-    async def _first_plan(self, name: str, wanted: Attachment) -> AttachedPlan:
-        _secure(wanted, wanted.pd)
+    async def _discover_plan(self, name: str, wanted: Attachment) -> AttachedPlan:
+        _configure_tls(wanted, wanted.pd)
         try:
             tls.client_context(wanted.pd[0], tls.HTTP)
         except OSError as error:
@@ -131,19 +131,19 @@ class AttachedRuntime:
         if delete_data:
             fix = f"run `drillyard down{name_option(name)}` to detach it"
             raise NotSupported(f"{name} is attached, so Drillyard never deletes its data", fix)
-        self._seen.pop(name, None)
-        with self.home.planning():
+        self._snapshots.pop(name, None)
+        with self.home.planning_lock():
             return StopReport(name, (), (), kept=remove_data(self.home.directory(name), StopReport(name, (), ())).kept)
 
     # ---- Status ----
 
     async def deployment(self, name: str) -> Deployment:
-        async with self._asking:
-            plan, seen = self._existing(name), self._seen.get(name)
+        async with self._refresh_lock:
+            plan, seen = self._require_plan(name), self._snapshots.get(name)
             is_same = seen is not None and seen.cluster_id == plan.attachment.cluster_id
-            if seen is None or not is_same or environment.monotonic() - seen.at > FRESH_S:
-                seen = self._seen[name] = await self._ask(plan, seen.members if seen and is_same else ())
-        plan = self._existing(name)
+            if seen is None or not is_same or environment.monotonic() - seen.at > CACHE_TTL_S:
+                seen = self._snapshots[name] = await self._take_snapshot(plan, seen.members if seen and is_same else ())
+        plan = self._require_plan(name)
         known = tuple(plans.KnownMember(one.name, one.role, one.kind, dict(one.addresses)) for one in seen.members)
         return Deployment(
             name=name,
@@ -163,33 +163,33 @@ class AttachedRuntime:
             tidb=seen.tidb,
         )
 
-    async def _ask(self, plan: AttachedPlan, before: Iterable[DeployedMember]) -> _Seen:
+    async def _take_snapshot(self, plan: AttachedPlan, before: Iterable[DeployedMember]) -> _ClusterSnapshot:
         found = await self._discover(plan)
-        pd, listed = found.pd, found.listed or Listed(plan.members)
-        _secure(plan.attachment, (address for one in listed.members for address in one.addresses.values()))
+        pd, listed = found.pd, found.listed or MemberListing(plan.members)
+        _configure_tls(plan.attachment, (address for one in listed.members for address in one.addresses.values()))
         detected = await tidb.detect(pd) if pd else None
-        failures = await asking.connect_to([one.addresses["client"] for one in listed.members])
+        failures = await asking.check_connections([one.addresses["client"] for one in listed.members])
         pairs = list(zip(listed.members, failures, strict=True))
         is_silent = any(failed and failed.kind != calls.REFUSED for one, failed in pairs if one.role is Role.PD)
-        health = await asking.health_at(pd) if pd and is_silent else {}
+        health = await asking.fetch_pd_health(pd) if pd and is_silent else {}
         since = {one.name: one.exit.at for one in before if one.exit is not None}
         members = []
         for one, failure in pairs:
-            why = discovery.why_down(failure, listed.stores.get(one.name), health.get(one.name))
+            why = discovery.down_reason(failure, listed.stores.get(one.name), health.get(one.name))
             down_since = since.get(one.name, environment.now())
-            members.append(discovery.member_of(one, listed.started_at.get(one.name), why, down_since))
+            members.append(discovery.build_member(one, listed.started_at.get(one.name), why, down_since))
         now, cluster_id = environment.monotonic(), plan.attachment.cluster_id
         presence = self._tidb[cluster_id].update(detected, now)
-        return _Seen(now, cluster_id, tuple(members), listed.tiflash, found.is_any_foreign, presence)
+        return _ClusterSnapshot(now, cluster_id, tuple(members), listed.tiflash, found.is_any_foreign, presence)
 
-    async def _discover(self, plan: AttachedPlan) -> asking.Discovered:
+    async def _discover(self, plan: AttachedPlan) -> asking.DiscoveryResult:
         """Get the current member list from PD, and store it if it has changed.
 
         The addresses that the user gave may no longer belong to the cluster, so they are tried only if no known PD
         responds.
         """
         attachment, members = plan.attachment, [one.addresses["client"] for one in plan.members if one.role is Role.PD]
-        _secure(attachment, (*members, *attachment.pd))
+        _configure_tls(attachment, (*members, *attachment.pd))
         # Writes can go to any PD, so every PD must be checked for the right cluster ID.
         is_careful = attachment.may_write or attachment.may_act
         found = await asking.discover(members, attachment.cluster_id, waits_for_all=is_careful)
@@ -199,17 +199,17 @@ class AttachedRuntime:
             try:
                 _ = replace(plan, members=found.listed.members).topology
             except TopologyError:
-                return asking.Discovered(is_any_foreign=found.is_any_foreign)
-            self._remember(plan, found.listed)
+                return asking.DiscoveryResult(is_any_foreign=found.is_any_foreign)
+            self._save_members(plan, found.listed)
         return found
 
-    def _remember(self, before: AttachedPlan, listed: Listed) -> None:
+    def _save_members(self, before: AttachedPlan, listed: MemberListing) -> None:
         """Save the new member list.
 
         The plan is reloaded first, because another command may have changed the permissions or detached the cluster.
         """
-        with self.home.planning():
-            plan = self.remembered(before.name)
+        with self.home.planning_lock():
+            plan = self.load_plan(before.name)
             if plan is not None and plan.attachment.cluster_id == before.attachment.cluster_id:
                 plans.save(replace(plan, members=listed.members))
 
@@ -219,18 +219,18 @@ class AttachedRuntime:
         for event in events:
             yield event
 
-    async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
+    async def log_tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
         return (LogTail("on its host", ()),)
 
     async def diagnostics(self, name: str) -> Mapping[str, bytes]:
         return {}
 
     @asynccontextmanager
-    async def reach(self, deployment: Deployment) -> AsyncIterator[Reach]:
-        yield Reach()
+    async def reach(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
+        yield MemberRoute()
 
-    async def direct_reach(self, deployment: Deployment) -> Reach:
-        return Reach()
+    async def direct_reach(self, deployment: Deployment) -> MemberRoute:
+        return MemberRoute()
 
     async def has_data(self, name: str) -> bool:
         return True
@@ -243,52 +243,52 @@ class AttachedRuntime:
         `up` only checks the health of an attached cluster, so other options are rejected.
         """
         if request != UpRequest(request.name, timeout_s=request.timeout_s):
-            _refuse(request.name)
-        return self._existing(request.name)
+            _raise_not_managed(request.name)
+        return self._require_plan(request.name)
 
     async def start(self, plan: Any, notify: Notify) -> NoReturn:
-        _refuse(plan.name)
+        _raise_not_managed(plan.name)
 
-    async def start_rest(self, name: str) -> NoReturn:
-        _refuse(name)
+    async def start_remaining(self, name: str) -> NoReturn:
+        _raise_not_managed(name)
 
     async def act(self, name: str, member: str, operation: Operation) -> NoReturn:
-        _refuse(name)
+        _raise_not_managed(name)
 
     def follow(self, name: str, member: str | None) -> NoReturn:
-        _refuse(name)
+        _raise_not_managed(name)
 
     async def prepare_faults(self) -> None:
         """Do nothing: attached clusters do not support faults."""
 
-    def _nothing(self, name: str) -> NoReturn:
-        _refuse(name)
+    def _unsupported(self, name: str) -> NoReturn:
+        _raise_not_managed(name)
 
-    runs = links = disks = strays = clocks = resizing = _nothing
+    runs = links = disks = strays = clocks = resizing = _unsupported
 
 
-def _refuse(name: str) -> NoReturn:
+def _raise_not_managed(name: str) -> NoReturn:
     raise NotSupported(
         f"{name} is attached, so Drillyard does not manage its members",
         "use the tool that runs the cluster, such as tiup, systemd or kubectl",
     )
 
 
-def _addresses(request: AttachRequest) -> tuple[str, ...]:
-    if len(request.pd) > MOST_ADDRESSES:
-        raise Misuse(f"too many PD addresses ({len(request.pd)})", f"give at most {MOST_ADDRESSES}; one is enough")
+def _parse_pd_addresses(request: AttachRequest) -> tuple[str, ...]:
+    if len(request.pd) > MAX_PD_ADDRESSES:
+        raise Misuse(f"too many PD addresses ({len(request.pd)})", f"give at most {MAX_PD_ADDRESSES}; one is enough")
     for url in request.pd:
         scheme = url.rpartition("://")[0]
         if scheme not in ("", "http", "https") or not discovery.is_address(calls.strip_scheme(url)):
-            raise Misuse(f"{quoted(url)} is not a valid PD address", "use HOST:PORT, such as pd0.example.org:2379")
+            raise Misuse(f"{short_repr(url)} is not a valid PD address", "use HOST:PORT, such as pd0.example.org:2379")
         if scheme and (scheme == "https") != bool(request.tls_paths):
             raise Misuse(
-                f"the scheme of {quoted(url)} does not match the TLS options",
+                f"the scheme of {short_repr(url)} does not match the TLS options",
                 "use https with --cacert, --cert and --key, or http without them",
             )
     return tuple(dict.fromkeys(map(calls.strip_scheme, request.pd)))
 
 
-def _secure(attachment: Attachment, addresses: Iterable[str]) -> None:
+def _configure_tls(attachment: Attachment, addresses: Iterable[str]) -> None:
     paths = attachment.tls_paths
-    tls.secure(addresses, tls.TlsFiles(*paths, checks_name=True) if paths else None)
+    tls.configure_addresses(addresses, tls.TlsFiles(*paths, checks_name=True) if paths else None)

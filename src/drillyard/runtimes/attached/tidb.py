@@ -16,11 +16,11 @@ PREFIXES = (
     "/topology/tidb/",  # the TiDB servers
     "/keyspaces/tidb/",  # the same keys, for a TiDB that runs in a keyspace
 )
-ANSWER_S = 2.0
-ELECTION_S = 60.0  # how long an ABSENT result stays valid while no PD responds
+REQUEST_TIMEOUT_S = 2.0
+ELECTION_GRACE_S = 60.0  # how long an ABSENT result stays valid while no PD responds
 
 
-async def detect(pd: str, dial: Dial = calls.directly) -> TidbPresence:
+async def detect(pd: str, dial: Dial = calls.dial_directly) -> TidbPresence:
     """Look for TiDB's keys in this PD's etcd. The result is ABSENT only if every query succeeds."""
     with closing(HttpClient(pd, dial)) as client:
         results = await asyncio.gather(*(_query(client, prefix) for prefix in PREFIXES))
@@ -28,9 +28,11 @@ async def detect(pd: str, dial: Dial = calls.directly) -> TidbPresence:
 
 
 async def _query(client: HttpClient, prefix: str) -> TidbPresence:
-    body = {**etcd.under(prefix), "keys_only": True, "limit": 1}
+    body = {**etcd.prefix_range(prefix), "keys_only": True, "limit": 1}
     try:
-        found = etcd.result_of(await client.send("POST", "/v3/kv/range", body, timeout_s=ANSWER_S), client.address)
+        found = etcd.parse_response(
+            await client.send("POST", "/v3/kv/range", body, timeout_s=REQUEST_TIMEOUT_S), client.address
+        )
     except CallFailed:
         return TidbPresence.UNKNOWN
     if found.get("kvs"):
@@ -54,6 +56,8 @@ class TidbTracker:
         """
         if detected in (TidbPresence.PRESENT, TidbPresence.ABSENT):
             self.presence, self._detected_at = detected, now
-        elif self.presence is TidbPresence.ABSENT and (detected is not None or now - self._detected_at > ELECTION_S):
+        elif self.presence is TidbPresence.ABSENT and (
+            detected is not None or now - self._detected_at > ELECTION_GRACE_S
+        ):
             self.presence = TidbPresence.UNKNOWN
         return self.presence

@@ -7,22 +7,22 @@ import asyncio
 from drillyard.errors import PortTaken, StartRefused
 from drillyard.model.topology import LOOPBACK
 from drillyard.runtimes.compose import compose_file
-from drillyard.runtimes.compose.docker import Docker, DockerRefused, kind_of
+from drillyard.runtimes.compose.docker import Docker, DockerRefused, server_kind
 from drillyard.runtimes.compose.plans import ComposePlan
-from drillyard.runtimes.containers import settings_of
+from drillyard.runtimes.containers import container_settings
 from drillyard.runtimes.contract import Notify
 from drillyard.runtimes.store_settings import KV_FILES, RAFT_FILES
 from drillyard.system import ports
 
-CONFIGS_SINCE = (2, 23, 1)  # the first Compose version that supports inline `configs`
-PULL_S = 1800.0
-TRIAL_S = 120.0  # timeout for the no-op container that tests CPU emulation
+MIN_COMPOSE_VERSION = (2, 23, 1)  # the first Compose version that supports inline `configs`
+PULL_TIMEOUT_S = 1800.0
+EMULATION_TEST_TIMEOUT_S = 120.0  # timeout for the no-op container that tests CPU emulation
 
 
 def check_compose(plan: ComposePlan, version: tuple[int, ...]) -> None:
-    has_settings = any(settings_of(plan.topology, member) for member in plan.topology.members)
-    if has_settings and version and version < CONFIGS_SINCE:
-        told, least = (".".join(str(part) for part in one) for one in (version, CONFIGS_SINCE))
+    has_settings = any(container_settings(plan.topology, member) for member in plan.topology.members)
+    if has_settings and version and version < MIN_COMPOSE_VERSION:
+        told, least = (".".join(str(part) for part in one) for one in (version, MIN_COMPOSE_VERSION))
         fix = f"install {least} or newer"
         raise DockerRefused(f"`docker compose` {told} does not support inline configuration files", fix)
 
@@ -35,7 +35,7 @@ def check_open_files(plan: ComposePlan) -> None:
         raise StartRefused(f"TiKV needs {needed} open files, but {variable} is {limit}", fix)
 
 
-async def have_images(docker: Docker, plan: ComposePlan, host_arch: str, notify: Notify) -> dict[str, str]:
+async def ensure_images(docker: Docker, plan: ComposePlan, host_arch: str, notify: Notify) -> dict[str, str]:
     """Pull any missing images and check that this machine can run them.
 
     Return the server kind (real or emulated) of each image.
@@ -46,11 +46,11 @@ async def have_images(docker: Docker, plan: ComposePlan, host_arch: str, notify:
         if not found:
             notify(f"pulling {image}")
             try:
-                await docker.run("pull", "--quiet", image, timeout_s=PULL_S)
+                await docker.run("pull", "--quiet", image, timeout_s=PULL_TIMEOUT_S)
             except DockerRefused as refused:
-                raise _missing(image, refused) from refused
+                raise _missing_image_error(image, refused) from refused
             found = await docker.inspect("image", image)
-        kinds[image] = kind_of((found[0].get("Config") or {}) if found else {})
+        kinds[image] = server_kind((found[0].get("Config") or {}) if found else {})
         arch = str(found[0].get("Architecture", "")) if found else ""
         if arch and host_arch and arch != host_arch:
             notify(
@@ -63,7 +63,7 @@ async def have_images(docker: Docker, plan: ComposePlan, host_arch: str, notify:
 async def _check_emulation(docker: Docker, image: str, arch: str, host_arch: str) -> None:
     shell = ("--entrypoint", "/bin/sh", image, "-c", "exit 0")
     try:
-        await docker.run("run", "--rm", "--network", "none", *shell, timeout_s=TRIAL_S)
+        await docker.run("run", "--rm", "--network", "none", *shell, timeout_s=EMULATION_TEST_TIMEOUT_S)
     except DockerRefused as refused:
         fix = "use multi-architecture images, such as pingcap/pd and pingcap/tikv"
         wrong = f"{image} is built for {arch}, which this {host_arch} machine cannot emulate"
@@ -73,16 +73,16 @@ async def _check_emulation(docker: Docker, image: str, arch: str, host_arch: str
 async def check_ports(docker: Docker, plan: ComposePlan) -> None:
     for (member, _), port in plan.published.items():
         if not ports.is_free(LOOPBACK, port):
-            raise PortTaken(port, member, await owner_of(docker, port))
+            raise PortTaken(port, member, await find_port_owner(docker, port))
 
 
-async def owner_of(docker: Docker, port: int) -> str:
+async def find_port_owner(docker: Docker, port: int) -> str:
     """Describe the container or process that is using the port."""
     by_docker = (await docker.run("ps", "--filter", f"publish={port}", "--format", "{{.Names}}")).split()
-    return f"container {by_docker[0]}" if by_docker else await asyncio.to_thread(ports.owner_of, port)
+    return f"container {by_docker[0]}" if by_docker else await asyncio.to_thread(ports.describe_owner, port)
 
 
-def _missing(image: str, refused: DockerRefused) -> DockerRefused:
+def _missing_image_error(image: str, refused: DockerRefused) -> DockerRefused:
     text = refused.output
     if image.startswith("drillyard/"):
         fix = "build it with scripts/build-images in your Drillyard checkout"

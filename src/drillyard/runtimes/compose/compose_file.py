@@ -15,10 +15,20 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from drillyard.errors import Misuse
-from drillyard.inputs.quantities import byte_count
-from drillyard.model.topology import LOOPBACK, Config, Files, Member, Profile, Purpose, Role, Topology, render_config
+from drillyard.inputs.quantities import parse_bytes
+from drillyard.model.topology import (
+    LOOPBACK,
+    Config,
+    Member,
+    Profile,
+    Purpose,
+    Role,
+    ServerPaths,
+    Topology,
+    render_config,
+)
 from drillyard.runtimes import store_settings
-from drillyard.runtimes.containers import GRACE_S, IMAGES, MEMORY, PORTS, settings_of
+from drillyard.runtimes.containers import GRACE_S, IMAGES, MEMORY, PORTS, container_settings
 
 PD_IMAGE, TIKV_IMAGE = "PD_IMAGE", "TIKV_IMAGE"
 PD_MEMORY, TIKV_MEMORY = "PD_MEMORY", "TIKV_MEMORY"
@@ -30,15 +40,15 @@ DEFAULTS: Mapping[str, str] = {  # default values of the Compose variables, exce
     TIKV_MEMORY: MEMORY[Role.TIKV],
     TIKV_OPEN_FILES: "4096",  # Linux's default hard limit; a container cannot exceed the Docker daemon's limit
 }
-IMAGE_OF = {Role.PD: PD_IMAGE, Role.TIKV: TIKV_IMAGE}
-MEMORY_OF = {Role.PD: PD_MEMORY, Role.TIKV: TIKV_MEMORY}
+IMAGE_VARIABLES = {Role.PD: PD_IMAGE, Role.TIKV: TIKV_IMAGE}
+MEMORY_VARIABLES = {Role.PD: PD_MEMORY, Role.TIKV: TIKV_MEMORY}
 PORT_VARIABLES: Mapping[tuple[Role, Purpose], str] = {  # apply to the first member of each role
     (Role.PD, Purpose.CLIENT): "PD_PORT",
     (Role.TIKV, Purpose.CLIENT): "TIKV_PORT",
     (Role.TIKV, Purpose.STATUS): "TIKV_STATUS_PORT",
 }
 CONFIG_PATH = "/etc/drillyard/config.toml"
-WAS_UP = "/dev/shm/store-was-up"  # noqa: S108 - a marker in the container, cleared on restart
+STORE_UP_MARKER = "/dev/shm/store-was-up"  # noqa: S108 - a marker in the container, cleared on restart
 HEALTH_PATHS = {Role.PD: "/pd/api/v1/health", Role.TIKV: "/status"}
 HEALTH_PURPOSE = {Role.PD: Purpose.CLIENT, Role.TIKV: Purpose.STATUS}
 CACHE_SHARE = 0.45  # fraction of its memory limit that real TiKV uses for the block cache
@@ -82,7 +92,7 @@ _HEADER = """\
 """
 
 
-def in_containers(asked: Topology) -> Topology:
+def container_topology(asked: Topology) -> Topology:
     """Return the topology with container host names and ports. Raises Misuse for unsupported settings."""
     members = []
     for member in asked.members:
@@ -108,7 +118,7 @@ def default_topology(pd: int = 3, tikv: int = 3, profile: Profile = Profile.UPST
     return Topology.of(pd, tikv, profile)
 
 
-def published(asked: Topology) -> dict[tuple[str, Purpose], int | None]:
+def published_ports(asked: Topology) -> dict[tuple[str, Purpose], int | None]:
     """Map each (member, purpose) to be published to its requested host port, or to None if any port will do.
 
     The first PD and the first TiKV publish all their client-facing ports. Other members publish only requested ports.
@@ -121,7 +131,7 @@ def published(asked: Topology) -> dict[tuple[str, Purpose], int | None]:
     return found
 
 
-def variable_of(topology: Topology, name: str, purpose: Purpose) -> str:
+def port_variable(topology: Topology, name: str, purpose: Purpose) -> str:
     """Return the variable that overrides a published port, or "" if the port is hard-coded in the file."""
     member = topology.member(name)
     is_first = topology.of_role(member.role)[0].name == name
@@ -131,42 +141,44 @@ def variable_of(topology: Topology, name: str, purpose: Purpose) -> str:
 def open_files_needed(topology: Topology) -> int:
     """Return the highest open-file limit that any store requires."""
     stores = topology.of_role(Role.TIKV)
-    return max((store_settings.open_files_needed(settings_of(topology, store)) for store in stores), default=0)
+    return max((store_settings.open_files_needed(container_settings(topology, store)) for store in stores), default=0)
 
 
-def defaults_of(topology: Topology) -> dict[str, str]:
+def default_variables(topology: Topology) -> dict[str, str]:
     """Return `DEFAULTS`, with the open-file limit raised if the stores' settings require it."""
     return {**DEFAULTS, TIKV_OPEN_FILES: str(max(int(DEFAULTS[TIKV_OPEN_FILES]), open_files_needed(topology)))}
 
 
 def render(asked: Topology) -> str:
     """Return the Compose file for the requested topology, whose ports are interpreted as host ports."""
-    topology = in_containers(asked)
-    ports = published(asked)
+    topology = container_topology(asked)
+    ports = published_ports(asked)
     count = {role: len(topology.of_role(role)) for role in Role}
-    limits = {role: byte_count(DEFAULTS[MEMORY_OF[role]]) for role in Role}
+    limits = {role: parse_bytes(DEFAULTS[MEMORY_VARIABLES[role]]) for role in Role}
     total = sum(limits[role] * count[role] for role in Role) / (1 << 30)
     parts = [_HEADER.format(pd=count[Role.PD], tikv=count[Role.TIKV], total=f"{total:g} GiB"), "services:"]
-    parts += ["\n".join(_service(topology, member, ports)) for member in topology.members]
-    parts.append("volumes:\n" + "\n".join(f"  {_key(f'{member.name}-data')}:" for member in topology.members))
-    configs = [(member, settings_of(topology, member)) for member in topology.members]
+    parts += ["\n".join(_render_service(topology, member, ports)) for member in topology.members]
+    parts.append("volumes:\n" + "\n".join(f"  {_yaml_key(f'{member.name}-data')}:" for member in topology.members))
+    configs = [(member, container_settings(topology, member)) for member in topology.members]
     if any(config for _, config in configs):
-        parts.append("configs:\n" + "\n".join(_config(member, config) for member, config in configs if config))
+        parts.append(
+            "configs:\n" + "\n".join(_render_inline_config(member, config) for member, config in configs if config)
+        )
     return "\n".join([parts[0], parts[1], "\n\n".join(parts[2:])]) + "\n"
 
 
-def _service(topology: Topology, member: Member, ports: Mapping[tuple[str, Purpose], int | None]) -> list[str]:
+def _render_service(topology: Topology, member: Member, ports: Mapping[tuple[str, Purpose], int | None]) -> list[str]:
     role = member.role
-    config = settings_of(topology, member)
-    flags = topology.flags_of(member, Files("/data", CONFIG_PATH if config else ""))
+    config = container_settings(topology, member)
+    flags = topology.flags_of(member, ServerPaths("/data", CONFIG_PATH if config else ""))
     lines = [
-        f"  {_key(member.name)}:",
-        f"    image: {_variable(topology, IMAGE_OF[role])}",
+        f"  {_yaml_key(member.name)}:",
+        f"    image: {_variable_with_default(topology, IMAGE_VARIABLES[role])}",
         "    command: >",
-        *(f"      {_literal(shlex.quote(flag))}" for flag in flags),
+        *(f"      {_escape_dollars(shlex.quote(flag))}" for flag in flags),
     ]
     if role is Role.TIKV:
-        waits = ", ".join(f"{_key(pd.name)}: {{condition: service_healthy}}" for pd in topology.of_role(Role.PD))
+        waits = ", ".join(f"{_yaml_key(pd.name)}: {{condition: service_healthy}}" for pd in topology.of_role(Role.PD))
         lines.append(f"    depends_on: {{{waits}}}")
     mapped = [
         f"      - {json.dumps(f'{LOOPBACK}:{_host_port(topology, name, purpose, port)}:{member.ports[purpose]}')}"
@@ -175,9 +187,13 @@ def _service(topology: Topology, member: Member, ports: Mapping[tuple[str, Purpo
     ]
     if mapped:
         lines += ["    ports:", *mapped]
-    lines += ["    volumes:", f"      - {_mount(member.name)}"]
+    lines += ["    volumes:", f"      - {_volume_mount(member.name)}"]
     if config:
-        lines += ["    configs:", f"      - source: {_key(f'{member.name}-config')}", f"        target: {CONFIG_PATH}"]
+        lines += [
+            "    configs:",
+            f"      - source: {_yaml_key(f'{member.name}-config')}",
+            f"        target: {CONFIG_PATH}",
+        ]
     lines += [
         "    healthcheck:",
         *_health_test(topology, member),
@@ -185,8 +201,12 @@ def _service(topology: Topology, member: Member, ports: Mapping[tuple[str, Purpo
         f"      timeout: {3 if role is Role.PD else 15}s",  # a DNS lookup for a stopped PD can take 10 s
         "      retries: 10",
         "      start_period: 30s",
-        f"    mem_limit: {_variable(topology, MEMORY_OF[role])}",
-        *(["    ulimits:", f"      nofile: {_variable(topology, TIKV_OPEN_FILES)}"] if role is Role.TIKV else []),
+        f"    mem_limit: {_variable_with_default(topology, MEMORY_VARIABLES[role])}",
+        *(
+            ["    ulimits:", f"      nofile: {_variable_with_default(topology, TIKV_OPEN_FILES)}"]
+            if role is Role.TIKV
+            else []
+        ),
         f"    stop_grace_period: {GRACE_S[role] + math.ceil(store_settings.leader_wait_s(config))}s",
         "    restart: on-failure",
     ]
@@ -196,7 +216,7 @@ def _service(topology: Topology, member: Member, ports: Mapping[tuple[str, Purpo
 def _health_test(topology: Topology, member: Member) -> list[str]:
     if member.role is Role.PD:
         return [f"      test: {json.dumps(['CMD-SHELL', health_check(Role.PD)])}"]
-    script = _literal(store_health_check(member.address(Purpose.CLIENT), topology.pd_endpoints))
+    script = _escape_dollars(store_health_check(member.address(Purpose.CLIENT), topology.pd_endpoints))
     return ["      test:", "        - CMD-SHELL", "        - |", *(f"          {line}" for line in script.splitlines())]
 
 
@@ -208,14 +228,14 @@ def store_health_check(address: str, pds: Sequence[str]) -> str:
     """
     return f"""\
 {health_check(Role.TIKV)} || exit 1
-[ -e {WAS_UP} ] && exit 0
+[ -e {STORE_UP_MARKER} ] && exit 0
 if command -v curl >/dev/null; then get='curl -fsS -m 1'; else get='wget -q -T 1 -O -'; fi
 for pd in {" ".join(pds)}; do
   stores=$($get http://$pd/pd/api/v1/stores) && break
 done
 echo "$stores" | grep -E '"(address|state_name|uptime)":' | tr -d ' ",' | tr '\\n' ' ' |
   grep -qF 'address:{address} state_name:Up uptime:' || {{ echo 'PD does not list this store as Up'; exit 1; }}
-touch {WAS_UP} || true
+touch {STORE_UP_MARKER} || true
 """
 
 
@@ -234,32 +254,32 @@ def health_check(role: Role) -> str:
     return f"{no_proxy}; if command -v curl >/dev/null; then {curl}; else {wget} {url} || {wget} {numeric}; fi"
 
 
-def _config(member: Member, config: Config) -> str:
+def _render_inline_config(member: Member, config: Config) -> str:
     text = render_config(config)
-    lines = [f"  {_key(f'{member.name}-config')}:", "    content: |"]
-    return "\n".join(lines + [f"      {_literal(line)}".rstrip() for line in text.splitlines()])
+    lines = [f"  {_yaml_key(f'{member.name}-config')}:", "    content: |"]
+    return "\n".join(lines + [f"      {_escape_dollars(line)}".rstrip() for line in text.splitlines()])
 
 
 def _host_port(topology: Topology, name: str, purpose: Purpose, asked: int | None) -> str:
-    variable = variable_of(topology, name, purpose)
+    variable = port_variable(topology, name, purpose)
     default = asked or PORTS[topology.member(name).role, purpose]
     return f"${{{variable}:-{default}}}" if variable else str(default)
 
 
-def _variable(topology: Topology, name: str) -> str:
-    return f"${{{name}:-{defaults_of(topology)[name]}}}"
+def _variable_with_default(topology: Topology, name: str) -> str:
+    return f"${{{name}:-{default_variables(topology)[name]}}}"
 
 
-def _key(name: str) -> str:
+def _yaml_key(name: str) -> str:
     plain = name.removesuffix("-data").removesuffix("-config")
     return name if _PLAIN_KEY.fullmatch(plain) else json.dumps(name)
 
 
-def _mount(name: str) -> str:
+def _volume_mount(name: str) -> str:
     mount = f"{name}-data:/data"
     return mount if _PLAIN_KEY.fullmatch(name) else json.dumps(mount)
 
 
-def _literal(text: str) -> str:
+def _escape_dollars(text: str) -> str:
     """Escape `$` so that Compose does not interpolate variables."""
     return text.replace("$", "$$")

@@ -12,13 +12,13 @@ from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose import plans as compose_plans
 from drillyard.runtimes.compose.docker import Container, Docker, DockerRefused
 from drillyard.runtimes.compose.plans import ComposePlan
-from drillyard.system.waiting import Clock, Deadline, until
+from drillyard.system.waiting import Clock, Deadline, poll_until
 
 BUNDLE_LINES = 5000  # per member
 # The log window before and after an exit. Docker timestamps the last lines slightly late.
 RUN_LOG_S, RUN_LOG_LATE_S = 120.0, 0.05
 FOLLOW_S, FOLLOW_POLL_S = 3600.0, 0.3
-Look = Callable[[], Awaitable[Container | None]]
+ContainerLookup = Callable[[], Awaitable[Container | None]]
 Line = tuple[str, str]  # member name, log line
 
 
@@ -33,10 +33,10 @@ async def tail(docker: Docker, container: str, lines: int, ended_at: float | Non
     return "\n".join(await docker.lines("logs", *which, container)).encode()
 
 
-async def follow(docker: Docker, members: Mapping[str, Look]) -> AsyncGenerator[Line, None]:
+async def follow(docker: Docker, members: Mapping[str, ContainerLookup]) -> AsyncGenerator[Line, None]:
     """Yield new log lines from the members, continuing across restarts."""
     lines: asyncio.Queue[Line | BaseException] = asyncio.Queue(1000)
-    tasks = [asyncio.create_task(_follow_one(docker, member, look, lines)) for member, look in members.items()]
+    tasks = [asyncio.create_task(_follow_member(docker, member, look, lines)) for member, look in members.items()]
     try:
         while True:
             line = await lines.get()
@@ -49,22 +49,24 @@ async def follow(docker: Docker, members: Mapping[str, Look]) -> AsyncGenerator[
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _follow_one(docker: Docker, member: str, look: Look, lines: asyncio.Queue[Line | BaseException]) -> None:
+async def _follow_member(
+    docker: Docker, member: str, look: ContainerLookup, lines: asyncio.Queue[Line | BaseException]
+) -> None:
     async def running() -> Container | None:
         found = await look()
         return found if found is not None and found.is_running else None
 
     try:
-        since = await docker.time()
+        since = await docker.daemon_time()
         while True:
-            container = await until(running, Deadline.after(Clock(), FOLLOW_S), poll_s=FOLLOW_POLL_S)
+            container = await poll_until(running, Deadline.after(Clock(), FOLLOW_S), poll_s=FOLLOW_POLL_S)
             if container is None:
                 continue
             stream = docker.stream("logs", "--follow", "--since", since, container.name)
             async with contextlib.aclosing(stream):
                 async for line in stream:
                     await lines.put((member, line))
-            since = await docker.time()
+            since = await docker.daemon_time()
     except DockerRefused as refused:
         await lines.put(refused)
 
@@ -91,8 +93,8 @@ async def diagnostics(
         member = by_service.get(container.service, container.service)
         content = text if isinstance(text, bytes) else f"unavailable: {text}\n".encode()
         is_whole = content.count(b"\n") + 1 < BUNDLE_LINES
-        told = b"" if is_whole else b"[drillyard: showing the last %d lines; Docker may have more]\n" % BUNDLE_LINES
-        kept[f"logs/{member}.log"] = told + logs.shorten(content, 0, logs.TAIL_BYTES)
+        notice = b"" if is_whole else b"[drillyard: showing the last %d lines; Docker may have more]\n" % BUNDLE_LINES
+        kept[f"logs/{member}.log"] = notice + logs.shorten(content, 0, logs.TAIL_BYTES)
         record = records.get(
             container.id, {"unavailable": "the container was removed while evidence was being collected"}
         )

@@ -1,4 +1,4 @@
-"""Implementation of `contract.Disks` for containers: a sidecar writes a placeholder file to the store's volume."""
+"""Implementation of `contract.DiskControl` for containers: a sidecar writes a placeholder file to the store's volume."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from drillyard.runtimes import data_dirs, placeholder
 from drillyard.runtimes.compose import side
 from drillyard.runtimes.compose.docker import Docker
 from drillyard.runtimes.compose.plans import ComposePlan
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
 
 class VolumeDisks:
@@ -18,18 +18,18 @@ class VolumeDisks:
         self._docker = docker
         self._plan = plan
 
-    def use_of(self, directory: Path) -> data_dirs.DirectoryUse:
-        return data_dirs.use_of(directory)
+    def directory_usage(self, directory: Path) -> data_dirs.DirectoryUsage:
+        return data_dirs.measure_usage(directory)
 
     async def limit(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
         # Shielded so that a cancelled resize cannot complete after the fault has been undone.
-        await to_its_end(self._resize(member, capacity_bytes - limit_bytes))
+        await run_shielded(self._resize_placeholder(member, capacity_bytes - limit_bytes))
 
     async def renew(self, member: DeployedMember, limit_bytes: int) -> bool:
         return True
 
     async def free(self, member: DeployedMember) -> bool:
-        await self._resize(member, 0)
+        await self._resize_placeholder(member, 0)
         return True
 
     async def delay_syncs(self, member: DeployedMember, delay_ms: float) -> float:
@@ -38,10 +38,10 @@ class VolumeDisks:
     async def end_delay(self, member: DeployedMember) -> bool:
         return True
 
-    async def _resize(self, member: DeployedMember, size: int) -> None:
+    async def _resize_placeholder(self, member: DeployedMember, size: int) -> None:
         """Resize the placeholder file in the member's volume. Also works while the member is down."""
         volume = self._plan.volume_of(member.name)
         if await self._docker.inspect("volume", volume):  # mounting a missing volume would create it
-            options = ("--network", "none", "--volume", f"{volume}:/data", *side.with_only("DAC_OVERRIDE"))
+            options = ("--network", "none", "--volume", f"{volume}:/data", *side.capability_options("DAC_OVERRIDE"))
             source = side.source_of(placeholder)
             await self._docker.run(*side.command(self._plan.name, options, source, "/data", str(size)))

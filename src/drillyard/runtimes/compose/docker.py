@@ -20,7 +20,7 @@ from typing import Any
 
 from drillyard.errors import StartRefused
 
-ANSWER_S = 30.0  # default timeout; commands that start, stop or pull set their own
+COMMAND_TIMEOUT_S = 30.0  # default timeout; commands that start, stop or pull set their own
 PROJECT, SERVICE = "com.docker.compose.project", "com.docker.compose.service"
 ONE_OFF = "com.docker.compose.oneoff"  # "True" on containers from `docker compose run`, which are never members
 KIND_LABEL = "drillyard.kind"  # set on Drillyard's own images: whether the server is real or emulated
@@ -36,25 +36,25 @@ class DockerRefused(StartRefused):
         self.output = output
 
     @property
-    def is_gone(self) -> bool:
+    def is_not_found(self) -> bool:
         """True if the target of the command does not exist."""
-        return self._has_text("no such")
+        return self._output_matches("no such")
 
     @property
-    def is_going(self) -> bool:
+    def is_being_removed(self) -> bool:
         """True if another process is already removing the target."""
-        return self._has_text("already in progress")
+        return self._output_matches("already in progress")
 
     @property
     def has_endpoints(self) -> bool:
         """True if Docker refused to remove a network because it still has active endpoints."""
-        return self._has_text("has active endpoints")
+        return self._output_matches("has active endpoints")
 
     @property
     def is_unknown_image(self) -> bool:
-        return self._has_text("manifest unknown|not found|does not exist")
+        return self._output_matches("manifest unknown|not found|does not exist")
 
-    def _has_text(self, pattern: str) -> bool:
+    def _output_matches(self, pattern: str) -> bool:
         return re.search(pattern, self.output, re.IGNORECASE) is not None
 
 
@@ -118,7 +118,7 @@ class Docker:
         self._program = program
 
     async def run(
-        self, *arguments: str, timeout_s: float = ANSWER_S, environment: Mapping[str, str] | None = None
+        self, *arguments: str, timeout_s: float = COMMAND_TIMEOUT_S, environment: Mapping[str, str] | None = None
     ) -> str:
         """Run a command and return its stdout. Raises DockerRefused if it fails or times out."""
         process = await self._start(arguments, environment)
@@ -126,11 +126,11 @@ class Docker:
             async with asyncio.timeout(timeout_s):
                 out, err = await process.communicate()
         except TimeoutError:
-            raise _silent(arguments, timeout_s) from None
+            raise _timeout_error(arguments, timeout_s) from None
         finally:
-            await end(process)
+            await terminate_command(process)
         if process.returncode:
-            raise refusal_of(arguments, err.decode("utf-8", "replace") or out.decode("utf-8", "replace"))
+            raise explain_error(arguments, err.decode("utf-8", "replace") or out.decode("utf-8", "replace"))
         return out.decode("utf-8", "replace")
 
     async def stream(self, *arguments: str) -> AsyncGenerator[str, None]:
@@ -143,12 +143,12 @@ class Docker:
                 yield line.decode("utf-8", "replace").rstrip("\n")
                 last = line
             if await process.wait():
-                raise refusal_of(arguments, last.decode("utf-8", "replace"))
+                raise explain_error(arguments, last.decode("utf-8", "replace"))
         finally:
-            await end(process)
+            await terminate_command(process)
 
     async def compose(
-        self, *arguments: str, timeout_s: float = ANSWER_S, environment: Mapping[str, str] | None = None
+        self, *arguments: str, timeout_s: float = COMMAND_TIMEOUT_S, environment: Mapping[str, str] | None = None
     ) -> str:
         """Run `docker compose` and return its stdout.
 
@@ -159,15 +159,15 @@ class Docker:
             "compose", "--env-file", os.devnull, *arguments, timeout_s=timeout_s, environment=environment
         )
 
-    async def lines(self, *arguments: str, timeout_s: float = ANSWER_S) -> list[str]:
+    async def lines(self, *arguments: str, timeout_s: float = COMMAND_TIMEOUT_S) -> list[str]:
         """Run a command and return its stdout and stderr lines. Raises DockerRefused if it fails or times out."""
         try:
             async with asyncio.timeout(timeout_s), contextlib.aclosing(self.stream(*arguments)) as stream:
                 return [line async for line in stream]
         except TimeoutError:
-            raise _silent(arguments, timeout_s) from None
+            raise _timeout_error(arguments, timeout_s) from None
 
-    async def piped(self, *arguments: str) -> asyncio.subprocess.Process:
+    async def start_with_stdin(self, *arguments: str) -> asyncio.subprocess.Process:
         """Start a command with a stdin pipe that stays open until the caller closes it."""
         return await self._start(arguments, None, asyncio.subprocess.STDOUT, asyncio.subprocess.PIPE)
 
@@ -196,16 +196,16 @@ class Docker:
         try:
             return await asyncio.shield(starting)
         except asyncio.CancelledError:
-            await end(await starting)
+            await terminate_command(await starting)
             raise
 
     # ---- Queries ----
 
-    async def server(self) -> dict[str, Any]:
+    async def server_info(self) -> dict[str, Any]:
         """Return the Server section of `docker version`. Raises DockerRefused if the daemon is unreachable."""
-        told = json.loads(await self.run("version", "--format", "{{json .}}"))
-        server: dict[str, Any] = told.get("Server") or {}
-        return {**server, "Arch": server.get("Arch") or _component(server).get("Arch", "")}
+        version = json.loads(await self.run("version", "--format", "{{json .}}"))
+        server: dict[str, Any] = version.get("Server") or {}
+        return {**server, "Arch": server.get("Arch") or _engine_details(server).get("Arch", "")}
 
     async def compose_version(self) -> tuple[int, ...]:
         """Return the version of the Compose plugin, or () if the version string contains no numbers.
@@ -230,13 +230,13 @@ class Docker:
         """Return all of the project's service containers, including stopped ones."""
         which = ("--filter", f"label={PROJECT}={project}", "--filter", f"label={ONE_OFF}=False")
         ids = (await self.run("ps", "-a", "-q", "--no-trunc", *which)).split()
-        return tuple(_container(record) for record in await self.inspect("container", *ids))
+        return tuple(_parse_container(record) for record in await self.inspect("container", *ids))
 
-    async def names_of(self, label: str) -> tuple[str, ...]:
+    async def container_names(self, label: str) -> tuple[str, ...]:
         """Return the names of all containers with this label."""
         return tuple((await self.run("ps", "-a", "--format", "{{.Names}}", "--filter", f"label={label}")).split())
 
-    async def time(self) -> str:
+    async def daemon_time(self) -> str:
         """Return the daemon's current time, formatted for --since and --until.
 
         It may differ from this machine's time.
@@ -250,7 +250,7 @@ class Docker:
         try:
             text = await self.run(what, "inspect", *names)
         except DockerRefused as refused:
-            if not refused.is_gone:
+            if not refused.is_not_found:
                 raise
             if len(names) == 1:
                 return []
@@ -258,7 +258,7 @@ class Docker:
         records: list[dict[str, Any]] = json.loads(text)
         return records
 
-    async def labelled(self, what: str, project: str) -> tuple[str, ...]:
+    async def project_resources(self, what: str, project: str) -> tuple[str, ...]:
         """Return the names of the project's networks or volumes."""
         listed = await self.run(what, "ls", "--format", "{{.Name}}", "--filter", f"label={PROJECT}={project}")
         return tuple(listed.split())
@@ -269,39 +269,39 @@ class Docker:
 
     async def events(self, project: str, since: str) -> AsyncGenerator[DockerEvent, None]:
         """Stream the project's container events, starting at `since`."""
-        lines = self.stream(*_events_of(project), "--since", since)
+        lines = self.stream(*_events_command(project), "--since", since)
         async with contextlib.aclosing(lines):
             async for line in lines:
-                event = _event(line)
+                event = _parse_event(line)
                 if event is not None:
                     yield event
 
     async def past_events(self, project: str, since: str) -> list[DockerEvent]:
         """Return the project's past container events. The daemon keeps only its last 256 events."""
-        told = await self.lines(*_events_of(project), "--since", since, "--until", await self.time())
-        return [event for line in told if (event := _event(line)) is not None]
+        lines = await self.lines(*_events_command(project), "--since", since, "--until", await self.daemon_time())
+        return [event for line in lines if (event := _parse_event(line)) is not None]
 
 
-def _events_of(project: str) -> list[str]:
+def _events_command(project: str) -> list[str]:
     actions = ("start", "die", "pause", "unpause", "oom", "kill")
     filters = [f"label={PROJECT}={project}", "type=container", *(f"event={action}" for action in actions)]
     return ["events", "--format", "{{json .}}", *(part for one in filters for part in ("--filter", one))]
 
 
-def _silent(arguments: Sequence[str], timeout_s: float) -> DockerRefused:
+def _timeout_error(arguments: Sequence[str], timeout_s: float) -> DockerRefused:
     wrong = f"`docker {_command_text(arguments)}` timed out after {timeout_s:g} s"
     return DockerRefused(wrong, "check whether `docker info` responds, and restart the daemon if it does not")
 
 
-def refusal_of(arguments: Sequence[str], output: str) -> DockerRefused:
+def explain_error(arguments: Sequence[str], output: str) -> DockerRefused:
     """Convert Docker's error output to an exception with an explanation and a suggested fix."""
     text = output.strip()
-    for pattern, wrong, fix in _REFUSALS:
+    for pattern, wrong, fix in _KNOWN_ERRORS:
         found = re.search(pattern, text, re.IGNORECASE | re.DOTALL)
         if found is not None:
-            told = {key: value for key, value in found.groupdict().items() if value is not None}
-            told["at"] = f" at {told['at']}" if "at" in told else ""
-            return DockerRefused(wrong.format_map(told), fix.format_map(told), text)
+            details = {key: value for key, value in found.groupdict().items() if value is not None}
+            details["at"] = f" at {details['at']}" if "at" in details else ""
+            return DockerRefused(wrong.format_map(details), fix.format_map(details), text)
     last = next((line for line in reversed(text.splitlines()) if line.strip()), "no error output")
     fix = "run `docker ps -a` to check the state of the containers"
     return DockerRefused(f"`docker {_command_text(arguments)}` failed: {last.strip()}", fix, text)
@@ -325,7 +325,7 @@ _UNREACHABLE: tuple[tuple[str, str, str], ...] = (
         "start it (`systemctl start docker`, OrbStack, Docker Desktop), or use `--runtime local`",
     ),
 )
-_REFUSALS: tuple[tuple[str, str, str], ...] = (
+_KNOWN_ERRORS: tuple[tuple[str, str, str], ...] = (
     *_UNREACHABLE,
     (
         r"(?:is not a docker command|unknown command: docker compose|unknown (?:shorthand )?flag)",
@@ -361,7 +361,7 @@ _REFUSALS: tuple[tuple[str, str, str], ...] = (
 )
 
 
-def kind_of(config: Mapping[str, Any]) -> str:
+def server_kind(config: Mapping[str, Any]) -> str:
     """Return "emulated" or "real" for an image or container, based on the label on Drillyard's own images."""
     return "emulated" if (config.get("Labels") or {}).get(KIND_LABEL) == "emulated" else "real"
 
@@ -373,7 +373,7 @@ def _command_text(arguments: Sequence[str]) -> str:
     return " ".join(one for one in arguments[:2] if not one.startswith("-"))
 
 
-def _component(server: Mapping[str, Any]) -> dict[str, Any]:
+def _engine_details(server: Mapping[str, Any]) -> dict[str, Any]:
     for component in server.get("Components") or []:
         if component.get("Name") == "Engine":
             details: dict[str, Any] = component.get("Details") or {}
@@ -381,7 +381,7 @@ def _component(server: Mapping[str, Any]) -> dict[str, Any]:
     return {}
 
 
-def _container(record: Mapping[str, Any]) -> Container:
+def _parse_container(record: Mapping[str, Any]) -> Container:
     state, config, host = record["State"], record["Config"], record.get("HostConfig") or {}
     labels = config.get("Labels") or {}
     networks = (record.get("NetworkSettings") or {}).get("Networks") or {}
@@ -392,22 +392,22 @@ def _container(record: Mapping[str, Any]) -> Container:
         name=str(record["Name"]).lstrip("/"),
         service=labels.get(SERVICE, ""),
         image=config.get("Image", ""),
-        kind=kind_of(config),
+        kind=server_kind(config),
         status="restarting" if state.get("Restarting") else state["Status"],
         pid=state.get("Pid") or None,
         exit_code=state.get("ExitCode", 0),
         # OOMKilled alone is unreliable: it stays set after a restart, and is also set if a health check is killed.
         is_oom=bool(state.get("OOMKilled")) and state.get("ExitCode") == KILLED_CODE,
         error=state.get("Error", ""),
-        started_at=_time(state.get("StartedAt")),
+        started_at=_parse_time(state.get("StartedAt")),
         started_text=str(state.get("StartedAt")),
-        finished_at=_time(state.get("FinishedAt")),
+        finished_at=_parse_time(state.get("FinishedAt")),
         restarts=record.get("RestartCount", 0),
         command=(str(record.get("Path", "")), *(record.get("Args") or ())),
         hosts={name: one["IPAddress"] for name, one in networks.items() if one.get("IPAddress")},
         health=health.get("Status", ""),
         probe_output=str((probes[-1] or {}).get("Output", "")).strip(),
-        ended_text=str(state["FinishedAt"]) if _time(state.get("FinishedAt")) is not None else "",
+        ended_text=str(state["FinishedAt"]) if _parse_time(state.get("FinishedAt")) is not None else "",
         config_files=labels.get("com.docker.compose.project.config_files", ""),
         published={
             int(inside.partition("/")[0]): int(bindings[0]["HostPort"])
@@ -417,7 +417,7 @@ def _container(record: Mapping[str, Any]) -> Container:
     )
 
 
-def _time(text: object) -> float | None:
+def _parse_time(text: object) -> float | None:
     """Parse an RFC 3339 timestamp into seconds since the epoch. Return None for Go's zero time or invalid input."""
     match = re.fullmatch(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(\.\d+)?(Z|[+-]\d\d:\d\d)", str(text))
     if match is None or match[1].startswith("0001"):
@@ -426,7 +426,7 @@ def _time(text: object) -> float | None:
     return datetime.fromisoformat(match[1] + zone).timestamp() + float(match[2] or 0)
 
 
-def _event(line: str) -> DockerEvent | None:
+def _parse_event(line: str) -> DockerEvent | None:
     try:
         record = json.loads(line)
         actor = record["Actor"]
@@ -446,7 +446,7 @@ def _event(line: str) -> DockerEvent | None:
         return None  # the line is not an event
 
 
-async def end(process: asyncio.subprocess.Process) -> None:
+async def terminate_command(process: asyncio.subprocess.Process) -> None:
     """Terminate a running command. The whole process group is signalled, because Compose is a child of `docker`."""
     if process.returncode is not None:
         return

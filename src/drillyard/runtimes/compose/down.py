@@ -19,44 +19,44 @@ from drillyard.runtimes import journal, store_settings
 from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose import plans as compose_plans
 from drillyard.runtimes.compose import side
-from drillyard.runtimes.compose.checks import owner_of
+from drillyard.runtimes.compose.checks import find_port_owner
 from drillyard.runtimes.compose.docker import KILLED_CODE, PROJECT, Container, Docker, DockerRefused
-from drillyard.runtimes.compose.plans import ComposePlan, project_of, refuse_strangers
+from drillyard.runtimes.compose.plans import ComposePlan, check_project_ownership, project_name
 from drillyard.runtimes.containers import GRACE_S
 from drillyard.runtimes.home import remove_data
 from drillyard.system import ports
 
-STOP_S = 20.0 + sum(GRACE_S.values())
-STUCK = "empty, but Docker cannot remove it until the daemon is restarted"
+STOP_TIMEOUT_S = 20.0 + sum(GRACE_S.values())
+STUCK_NETWORK_NOTE = "empty, but Docker cannot remove it until the daemon is restarted"
 
 
-def stop_s(plan: ComposePlan | None) -> float:
+def stop_timeout_s(plan: ComposePlan | None) -> float:
     """Return the timeout for `docker stop`, in seconds."""
-    return STOP_S + (store_settings.longest_leader_wait_s(plan.topology) if plan else 0)
+    return STOP_TIMEOUT_S + (store_settings.longest_leader_wait_s(plan.topology) if plan else 0)
 
 
 async def take_down(docker: Docker, directory: Path, *, delete_data: bool) -> StopReport:
     plan = None
     with contextlib.suppress(PlanUnreadable):
         plan = compose_plans.load(directory)
-    project = plan.project if plan else project_of(directory.name)
+    project = plan.project if plan else project_name(directory.name)
     before = await docker.containers(project)
     if plan is None or not plan.adopted:
-        refuse_strangers(project, directory / compose_plans.COMPOSE_FILE, before)
+        check_project_ownership(project, directory / compose_plans.COMPOSE_FILE, before)
     await _stop_containers(docker, directory, plan, before)
     ended = await docker.containers(project)
-    await _remove_side_containers(docker, directory.name)
+    await _remove_sidecars(docker, directory.name)
     stuck = await _remove_project(docker, project, delete_data=delete_data)
-    left = await _volumes(docker, project, plan)
+    left = await _project_volumes(docker, project, plan)
     if delete_data and left:
         await docker.run("volume", "rm", *left)
-    book = journal.Journal(directory / compose_exits.JOURNAL)
-    book.write(compose_exits.DOWN)
-    book.close()
+    writer = journal.Journal(directory / compose_exits.JOURNAL)
+    writer.write(compose_exits.DOWN)
+    writer.close()
     ran = {one.service for one in before if one.is_running}
     killed = [one for one in ended if one.exit_code == KILLED_CODE and not one.is_oom]
     forced = tuple(one.service for one in killed if one.service in ran)
-    report = await _prove(docker, directory, project, plan, before)
+    report = await _verify_cleanup(docker, directory, project, plan, before)
     objects = tuple(one for one in report.left_objects if one not in stuck)
     report = replace(report, stopped=tuple(sorted(ran)), killed=forced, left_objects=objects)
     # Drillyard cannot recreate an adopted project, so its plan is deleted. It can be adopted again.
@@ -64,7 +64,7 @@ async def take_down(docker: Docker, directory: Path, *, delete_data: bool) -> St
     if report.is_clean and (delete_data or is_forgotten):
         removed = await asyncio.to_thread(remove_data, directory, report)
         report = removed if delete_data else replace(report, left_paths=removed.left_paths)
-    return replace(report, kept=(*report.kept, *(f"{one} ({STUCK})" for one in stuck)))
+    return replace(report, kept=(*report.kept, *(f"{one} ({STUCK_NETWORK_NOTE})" for one in stuck)))
 
 
 async def _remove_project(docker: Docker, project: str, *, delete_data: bool) -> list[str]:
@@ -75,11 +75,15 @@ async def _remove_project(docker: Docker, project: str, *, delete_data: bool) ->
     """
     volumes = ("--volumes",) if delete_data else ()  # includes anonymous volumes
     try:
-        await docker.compose("-p", project, "down", "--remove-orphans", *volumes, timeout_s=STOP_S)
+        await docker.compose("-p", project, "down", "--remove-orphans", *volumes, timeout_s=STOP_TIMEOUT_S)
     except DockerRefused as refused:
         if not refused.has_endpoints:
             raise
-        return [f"network {one}" for one in await docker.labelled("network", project) if await _is_stuck(docker, one)]
+        return [
+            f"network {one}"
+            for one in await docker.project_resources("network", project)
+            if await _is_stuck(docker, one)
+        ]
     return []
 
 
@@ -91,7 +95,7 @@ async def _is_stuck(docker: Docker, network: str) -> bool:
     try:
         await docker.run("network", "rm", network)
     except DockerRefused as refused:
-        if not (refused.has_endpoints or refused.is_gone):
+        if not (refused.has_endpoints or refused.is_not_found):
             raise
     return any(not record.get("Containers") for record in await docker.inspect("network", network))
 
@@ -101,59 +105,59 @@ async def _stop_containers(
 ) -> None:
     """Stop all containers gracefully, stores before PD."""
     by_service = {plan.service_of(m.name): m for m in plan.topology.members} if plan else {}
-    book = journal.Journal(directory / compose_exits.JOURNAL)
+    writer = journal.Journal(directory / compose_exits.JOURNAL)
     for one in before:
         if one.is_running:
             member = by_service.get(one.service)
-            book.write(compose_exits.STOPPING, member.name if member else one.service, by="down", run=one.run)
-    book.close()
+            writer.write(compose_exits.STOPPING, member.name if member else one.service, by="down", run=one.run)
+    writer.close()
     alive = [one for one in before if one.is_running or one.status == "restarting"]
     stores = [one for one in alive if (m := by_service.get(one.service)) is not None and m.role is Role.TIKV]
     for chosen in (stores, [one for one in alive if one not in stores]):
-        stops = (_stop_one(docker, one, stop_s(plan)) for one in chosen)
+        stops = (_stop_container(docker, one, stop_timeout_s(plan)) for one in chosen)
         refusals = [one for one in await asyncio.gather(*stops, return_exceptions=True) if one is not None]
         if refusals:
             raise refusals[0]
 
 
-async def _stop_one(docker: Docker, container: Container, timeout_s: float) -> None:
+async def _stop_container(docker: Docker, container: Container, timeout_s: float) -> None:
     try:
         await docker.run("stop", container.id, timeout_s=timeout_s)
     except DockerRefused as refused:
-        if not refused.is_gone:  # another process may have removed the container already
+        if not refused.is_not_found:  # another process may have removed the container already
             raise
 
 
-async def _remove_side_containers(docker: Docker, name: str) -> None:
+async def _remove_sidecars(docker: Docker, name: str) -> None:
     """Remove sidecars left behind by interrupted commands. This must happen before their network is removed."""
-    for relay in await docker.names_of(f"{side.LABEL}={name}"):
+    for relay in await docker.container_names(f"{side.LABEL}={name}"):
         try:
             await docker.run("rm", "-f", relay)
         except DockerRefused as refused:
-            if not (refused.is_gone or refused.is_going):
+            if not (refused.is_not_found or refused.is_being_removed):
                 raise
 
 
-async def _volumes(docker: Docker, project: str, plan: ComposePlan | None) -> tuple[str, ...]:
+async def _project_volumes(docker: Docker, project: str, plan: ComposePlan | None) -> tuple[str, ...]:
     """Return the project's volumes, including any that the Compose file uses but Compose did not create."""
-    found = list(await docker.labelled("volume", project))
+    found = list(await docker.project_resources("volume", project))
     if plan is not None and not plan.adopted:
         ours = {plan.volume_of(member.name) for member in plan.topology.members}
         found += [one for one in await docker.volumes() if one in ours and one not in found]
     return tuple(found)
 
 
-async def _prove(
+async def _verify_cleanup(
     docker: Docker, directory: Path, project: str, plan: ComposePlan | None, before: Iterable[Container]
 ) -> StopReport:
     containers, relays, networks, volumes = await asyncio.gather(
-        docker.names_of(f"{PROJECT}={project}"),
-        docker.names_of(f"{side.LABEL}={directory.name}"),
-        docker.labelled("network", project),
-        _volumes(docker, project, plan),
+        docker.container_names(f"{PROJECT}={project}"),
+        docker.container_names(f"{side.LABEL}={directory.name}"),
+        docker.project_resources("network", project),
+        _project_volumes(docker, project, plan),
     )
     published = [port for _, port in plan.published.items()] if plan else []
-    held = {port: await owner_of(docker, port) for port in published if not ports.is_free(LOOPBACK, port)}
+    held = {port: await find_port_owner(docker, port) for port in published if not ports.is_free(LOOPBACK, port)}
     kept = [path for part in ("evidence",) if (path := directory / part).is_dir()]
     left = (*(f"container {one}" for one in (*containers, *relays)), *(f"network {one}" for one in networks))
     return StopReport(

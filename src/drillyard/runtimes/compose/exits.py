@@ -23,9 +23,9 @@ JOURNAL = "journal.jsonl"
 UP, DOWN, ADOPTED = "up", "down", "adopted"  # journal record types for the whole cluster
 ADDED = "added"  # members were added, possibly reusing the names of removed members
 STARTED, STOPPING = "started", "stopping"  # journal record types for one member
-NEEDED = {ADDED: "kinds", STOPPING: "run by"}  # required fields for each record type
-STOPS = (EndedBy.STOP, EndedBy.RESTART, EndedBy.DOWN)  # commands that allow a grace period
-ENDING_SIGNALS = {"2", "3", "6", "9", "15"}  # signals that request termination, as they appear in Docker events
+REQUIRED_FIELDS = {ADDED: "kinds", STOPPING: "run by"}  # required fields for each record type
+GRACEFUL_STOPS = (EndedBy.STOP, EndedBy.RESTART, EndedBy.DOWN)  # commands that allow a grace period
+TERMINATION_SIGNALS = {"2", "3", "6", "9", "15"}  # signals that request termination, as they appear in Docker events
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class JournalSummary:
         restarts: dict[str, int] = {}
         known_ends: dict[str, str] = {}
         kinds: dict[str, str] = {}
-        for record in journal.complete(journal.read(directory / JOURNAL), NEEDED):
+        for record in journal.filter_complete(journal.read(directory / JOURNAL), REQUIRED_FIELDS):
             what, member = record["what"], str(record.get("member", ""))
             if what in (UP, ADOPTED):
                 up_at = float(record["at"]) if what == UP else None
@@ -77,13 +77,13 @@ class JournalSummary:
                 asked[str(record["run"])] = str(record["by"])
         return cls(up_at, is_down, asked, starts, started_at, restarts, known_ends, kinds)
 
-    def knows_end(self, member: str, container: Container) -> bool:
+    def is_old_exit(self, member: str, container: Container) -> bool:
         """True if the container's last exit happened before Drillyard last started it."""
         return bool(container.ended_text) and self.known_ends.get(member) == container.ended_text
 
 
 @dataclass(frozen=True, slots=True)
-class RecentEnd:
+class RecentExit:
     """A container's last exit, according to recent Docker events. `signal` is any signal sent through Docker."""
 
     code: int
@@ -91,36 +91,36 @@ class RecentEnd:
     signal: str = ""
 
 
-def is_worth_asking(member: str, container: Container, book: JournalSummary) -> bool:
+def needs_event_lookup(member: str, container: Container, book: JournalSummary) -> bool:
     """True if Docker's events may have details about the last exit that `docker inspect` lacks."""
-    if container.finished_at is None or book.knows_end(member, container):
+    if container.finished_at is None or book.is_old_exit(member, container):
         return False
     return container.is_running or container.run not in book.asked
 
 
-def recent_ends(events: Iterable[DockerEvent]) -> dict[str, RecentEnd]:
+def recent_exits(events: Iterable[DockerEvent]) -> dict[str, RecentExit]:
     """Return the last exit of each container, keyed by container ID."""
-    found: dict[str, RecentEnd] = {}
+    found: dict[str, RecentExit] = {}
     oom: set[str] = set()
     signals: dict[str, str] = {}
     for event in events:
         one = event.container_id
         if event.action == "oom":
             oom.add(one)
-        elif event.action == "kill" and event.signal in ENDING_SIGNALS:
+        elif event.action == "kill" and event.signal in TERMINATION_SIGNALS:
             signals[one] = event.signal
         elif event.action == "start":
             signals.pop(one, None)
         elif event.action == "die" and event.exit_code is not None:
             is_oom = one in oom and event.exit_code == KILLED_CODE
-            found[one] = RecentEnd(event.exit_code, is_oom, signals.pop(one, ""))
+            found[one] = RecentExit(event.exit_code, is_oom, signals.pop(one, ""))
             oom.discard(one)
     return found
 
 
-def exit_of(member: str, container: Container, book: JournalSummary, recent: RecentEnd | None = None) -> Exit | None:
+def last_exit(member: str, container: Container, book: JournalSummary, recent: RecentExit | None = None) -> Exit | None:
     """Return the member's last exit, or None if it has not exited since Drillyard last started it."""
-    is_known = book.knows_end(member, container)
+    is_known = book.is_old_exit(member, container)
     if not container.is_running and container.error and (container.finished_at is None or is_known):
         at = container.finished_at or book.started_at.get(member, 0.0)
         note = f"could not be started: {container.error}"
@@ -133,22 +133,22 @@ def exit_of(member: str, container: Container, book: JournalSummary, recent: Rec
             note = "restarted by Docker" + ("" if container.restarts == 1 else f" {container.restarts} times")
         if recent is None:
             return Exit(None, None, False, container.finished_at, note)
-        return _exit(recent.code, container.finished_at, note, is_oom=recent.is_oom)
+        return _build_exit(recent.code, container.finished_at, note, is_oom=recent.is_oom)
     by = EndedBy(book.asked.get(container.run, ""))
     sent = recent.signal if recent else ""
-    is_forced = by in STOPS and container.exit_code == KILLED_CODE
-    note = by.value or container.error or _sent(sent)
+    is_forced = by in GRACEFUL_STOPS and container.exit_code == KILLED_CODE
+    note = by.value or container.error or _signal_note(sent)
     if is_forced:
         note = f"{by.value}, killed after the grace period"
     elif container.status == "restarting":
         note = "Docker will restart it"
     # `docker inspect` reports OOM kills with a delay.
     is_oom = container.is_oom or (recent is not None and recent.is_oom)
-    how = _exit(container.exit_code, container.finished_at, note, is_oom=is_oom, by=by, sent=sent)
+    how = _build_exit(container.exit_code, container.finished_at, note, is_oom=is_oom, by=by, sent=sent)
     return replace(how, is_forced=is_forced, error=container.error)
 
 
-def removed(member: str, book: JournalSummary, *, is_adopted: bool) -> Exit | None:
+def removal_exit(member: str, book: JournalSummary, *, is_adopted: bool) -> Exit | None:
     """Return the exit of a member whose container was removed externally, or None if no container is expected."""
     if book.is_down or not (is_adopted or book.starts.get(member)):
         return None
@@ -171,20 +171,20 @@ class ContainerWatcher:
         self._signals: dict[str, str] = {}  # service -> the last signal sent to it through Docker
         self._oom: set[str] = set()
 
-    def replays(self) -> Iterable[MemberEvent]:
+    def initial_events(self) -> Iterable[MemberEvent]:
         book = JournalSummary.read(self._directory)
         for one in self._containers:
             member = self._members.get(one.service)
             if member is None:
                 continue
-            how = None if one.is_running else exit_of(member, one, book)
+            how = None if one.is_running else last_exit(member, one, book)
             if how is not None:
                 yield MemberEvent(self._deployment, member, RuntimeEventKind.EXITED, how.at, None, how, is_replay=True)
             elif one.is_running:
                 kind = RuntimeEventKind.PAUSED if one.status == "paused" else RuntimeEventKind.STARTED
                 yield MemberEvent(self._deployment, member, kind, one.started_at or 0.0, one.pid, is_replay=True)
 
-    def see(self, event: DockerEvent, now: Container | None) -> MemberEvent | None:
+    def translate(self, event: DockerEvent, now: Container | None) -> MemberEvent | None:
         """Return the member event for a Docker event, if any. `now` is the container's state after a start or exit."""
         member = self._members.get(event.service)
         if member is None:
@@ -196,10 +196,10 @@ class ContainerWatcher:
         }
         if event.action == "oom":
             self._oom.add(event.service)
-        elif event.action == "kill" and event.signal in ENDING_SIGNALS:
+        elif event.action == "kill" and event.signal in TERMINATION_SIGNALS:
             self._signals[event.service] = event.signal
         elif event.action == "die":
-            how = self._exit(event, now)
+            how = self._exit_from_event(event, now)
             return MemberEvent(self._deployment, member, RuntimeEventKind.EXITED, event.at, None, how)
         elif event.action in kinds:
             if event.action == "start" and now is not None:
@@ -208,20 +208,24 @@ class ContainerWatcher:
             return MemberEvent(self._deployment, member, kinds[event.action], event.at, now.pid if now else None)
         return None
 
-    def _exit(self, event: DockerEvent, now: Container | None) -> Exit:
+    def _exit_from_event(self, event: DockerEvent, now: Container | None) -> Exit:
         service = event.service
         by = EndedBy(JournalSummary.read(self._directory).asked.get(self._runs.get(service, ""), ""))
         is_oom = event.exit_code == KILLED_CODE and (service in self._oom or (now is not None and now.is_oom))
         self._oom.discard(service)
         sent = self._signals.get(service, "")
-        return _exit(event.exit_code or 0, event.at, by.value or _sent(sent), is_oom=is_oom, by=by, sent=sent)
+        return _build_exit(
+            event.exit_code or 0, event.at, by.value or _signal_note(sent), is_oom=is_oom, by=by, sent=sent
+        )
 
 
-def _sent(signal: str) -> str:
+def _signal_note(signal: str) -> str:
     return f"signal {signal} through Docker" if signal else ""
 
 
-def _exit(code: int, at: float, note: str, *, is_oom: bool, by: EndedBy = EndedBy.UNKNOWN, sent: str = "") -> Exit:
+def _build_exit(
+    code: int, at: float, note: str, *, is_oom: bool, by: EndedBy = EndedBy.UNKNOWN, sent: str = ""
+) -> Exit:
     """Build an `Exit` from a Docker exit code, in which signal N is encoded as 128 + N.
 
     `by` is the Drillyard command that requested the exit, and `sent` is the signal sent through Docker.

@@ -13,21 +13,21 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from drillyard.model.deployment import Deployment
-from drillyard.model.links import CLIENTS, Conditions, LinkMeasure, Way
+from drillyard.model.links import CLIENTS, Conditions, LinkDirection, LinkStats
 from drillyard.model.member import MemberContainer
 from drillyard.runtimes.compose import side
 from drillyard.runtimes.compose.docker import Docker
 from drillyard.runtimes.compose.programs import packets
-from drillyard.runtimes.compose.side import SideContainer
-from drillyard.system.waiting import to_its_end
+from drillyard.runtimes.compose.side import Sidecar
+from drillyard.system.waiting import run_shielded
 
 LABEL = "drillyard.links"  # its value is the cluster name
 KERNEL_FIX = "the Docker daemon needs Linux 5.12 or newer, with nf_tables and nfnetlink_queue"
 
-Rules = dict[Way, dict[str, Any]]
+Rules = dict[LinkDirection, dict[str, Any]]
 
 
-def rules_of(member: str, conditions: Conditions, hosts: Mapping[str, str]) -> Rules:
+def build_rules(member: str, conditions: Conditions, hosts: Mapping[str, str]) -> Rules:
     """Return the ordered packet rules for a member's sidecar, or an empty dict if no sidecar is needed."""
     rules: Rules = {}
     for peer, address in (*(host for host in hosts.items() if host[0] != member), (CLIENTS, "")):
@@ -43,13 +43,13 @@ def rules_of(member: str, conditions: Conditions, hosts: Mapping[str, str]) -> R
 class _Shaper:
     """The traffic-shaping sidecar for one run of a member."""
 
-    container: SideContainer
+    container: Sidecar
     rules: Rules = field(default_factory=dict)
 
-    async def send(self) -> dict[Way, Any]:
+    async def send(self) -> dict[LinkDirection, Any]:
         """Send the rules to the sidecar and return its measurements for each rule."""
         rules = self.rules
-        return dict(zip(rules, await self.container.ask(list(rules.values())), strict=True))
+        return dict(zip(rules, await self.container.request(list(rules.values())), strict=True))
 
 
 class ContainerLinks:
@@ -59,33 +59,33 @@ class ContainerLinks:
         self.lock = asyncio.Lock()
 
     async def apply(self, deployment: Deployment, conditions: Conditions, *, is_all: bool = False) -> bool:
-        await to_its_end(self._apply(deployment, conditions))
+        await run_shielded(self._apply(deployment, conditions))
         # A fault guard that crashed may have left sidecars behind.
-        return bool(conditions) or not await self._docker.names_of(f"{LABEL}={deployment.name}")
+        return bool(conditions) or not await self._docker.container_names(f"{LABEL}={deployment.name}")
 
     async def _apply(self, deployment: Deployment, conditions: Conditions) -> None:
         hosts = deployment.network.hosts if deployment.network else {}
         running = [(one.name, one.container) for one in deployment.members if one.running and one.container]
-        wanted = {container: rules for name, container in running if (rules := rules_of(name, conditions, hosts))}
+        wanted = {container: rules for name, container in running if (rules := build_rules(name, conditions, hosts))}
         runs = {container.run for container in wanted}
-        over = [run for run, shaper in self._shapers.items() if run not in runs or shaper.container.is_over]
+        over = [run for run, shaper in self._shapers.items() if run not in runs or shaper.container.has_exited]
         await asyncio.gather(*[self._shapers.pop(run).container.close() for run in over])
-        changes = (self._change(deployment.name, container, rules) for container, rules in wanted.items())
+        changes = (self._update_sidecar(deployment.name, container, rules) for container, rules in wanted.items())
         for failure in filter(None, await asyncio.gather(*changes, return_exceptions=True)):
             raise failure
 
-    async def _change(self, name: str, container: MemberContainer, rules: Rules) -> None:
+    async def _update_sidecar(self, name: str, container: MemberContainer, rules: Rules) -> None:
         if container.run not in self._shapers:
             where = ("--network", f"container:{container.id}", "--label", f"{LABEL}={name}")
-            options, program = (*where, *side.with_only("NET_ADMIN")), [side.source_of(packets)]
+            options, program = (*where, *side.capability_options("NET_ADMIN")), [side.source_of(packets)]
             title = f"the sidecar for {container.name}"
-            started = await SideContainer.start(self._docker, name, options, program, title, KERNEL_FIX)
+            started = await Sidecar.start(self._docker, name, options, program, title, KERNEL_FIX)
             self._shapers[container.run] = _Shaper(started)
         shaper = self._shapers[container.run]
         if shaper.rules != rules:
             shaper.rules = rules
             await shaper.send()
 
-    async def measure(self, deployment: Deployment, ways: Collection[Way]) -> LinkMeasure:
+    async def measure(self, deployment: Deployment, ways: Collection[LinkDirection]) -> LinkStats:
         answers = await asyncio.gather(*(shaper.send() for shaper in self._shapers.values()))
-        return LinkMeasure.total(part for answer in answers for way, part in answer.items() if part and way in ways)
+        return LinkStats.total(part for answer in answers for way, part in answer.items() if part and way in ways)

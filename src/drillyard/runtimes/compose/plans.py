@@ -22,7 +22,7 @@ from drillyard.model.topology import LOOPBACK, Member, Purpose, Role, Topology
 from drillyard.runtimes.compose import compose_file
 from drillyard.runtimes.containers import PORTS
 from drillyard.runtimes.contract import Images
-from drillyard.runtimes.plan_files import read_plan, topology_in, topology_out, write_private
+from drillyard.runtimes.plan_files import decode_topology, encode_topology, read_plan, write_private
 from drillyard.runtimes.registry import COMPOSE
 from drillyard.system import ports
 
@@ -34,7 +34,7 @@ COMPOSE_FILE = "docker-compose.yaml"
 FORMAT = 1
 _SERVER = re.compile(r"(?:^|[/.])(pd|tikv)[-.]server$")  # matches the official binaries and the emulator modules
 
-Published = Mapping[tuple[str, Purpose], int]
+PublishedPorts = Mapping[tuple[str, Purpose], int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ class ComposePlan:
     directory: Path
     project: str
     asked: Topology  # the requested topology; its ports are host ports
-    published: Published = field(default_factory=dict)
+    published: PublishedPorts = field(default_factory=dict)
     variables: Mapping[str, str] = field(default_factory=dict)  # Compose variables for images and limits
     adopted: bool = False
     services: Mapping[str, str] = field(default_factory=dict)  # member name -> service name, if they differ
@@ -51,7 +51,7 @@ class ComposePlan:
     @property
     def topology(self) -> Topology:
         """The topology inside the container network, with all ports assigned."""
-        return self.asked if self.adopted else compose_file.in_containers(self.asked)
+        return self.asked if self.adopted else compose_file.container_topology(self.asked)
 
     @property
     def file(self) -> Path:
@@ -68,9 +68,9 @@ class ComposePlan:
         ports = {
             variable: str(port)
             for (name, purpose), port in self.published.items()
-            if (variable := compose_file.variable_of(self.asked, name, purpose))
+            if (variable := compose_file.port_variable(self.asked, name, purpose))
         }
-        return {**compose_file.defaults_of(self.asked), **self.variables, **ports}
+        return {**compose_file.default_variables(self.asked), **self.variables, **ports}
 
     def service_of(self, member: str) -> str:
         return self.services.get(member, member)
@@ -83,7 +83,7 @@ class ComposePlan:
         return f"{self.project}_{member}-data"
 
     def image_of(self, role: Role) -> str:
-        return self.environment[compose_file.IMAGE_OF[role]]
+        return self.environment[compose_file.IMAGE_VARIABLES[role]]
 
     def write_file(self) -> None:
         """Write the Compose file, and an `.env` file for users who run `docker compose` by hand."""
@@ -102,7 +102,7 @@ def save(plan: ComposePlan) -> None:
         "format": FORMAT,
         "name": plan.name,
         "project": plan.project,
-        "asked": topology_out(plan.asked),
+        "asked": encode_topology(plan.asked),
         "published": [[name, purpose.value, port] for (name, purpose), port in plan.published.items()],
         "variables": dict(plan.variables),
         "adopted": plan.adopted,
@@ -113,15 +113,15 @@ def save(plan: ComposePlan) -> None:
 
 def load(directory: Path) -> ComposePlan | None:
     """Load the plan, or return None if there is none. Raises PlanUnreadable if it is corrupt."""
-    return read_plan(directory / FILE, FORMAT, lambda content: _plan_in(directory, content))
+    return read_plan(directory / FILE, FORMAT, lambda content: _parse_plan(directory, content))
 
 
-def _plan_in(directory: Path, content: dict[str, Any]) -> ComposePlan:
+def _parse_plan(directory: Path, content: dict[str, Any]) -> ComposePlan:
     return ComposePlan(
         name=directory.name,
         directory=directory,
         project=str(content["project"]),
-        asked=topology_in(content["asked"]),
+        asked=decode_topology(content["asked"]),
         published={(str(name), Purpose(purpose)): int(port) for name, purpose, port in content["published"]},
         variables={str(key): str(value) for key, value in content["variables"].items()},
         adopted=bool(content["adopted"]),
@@ -132,7 +132,7 @@ def _plan_in(directory: Path, content: dict[str, Any]) -> ComposePlan:
 # ---- Building a plan from a request or from an existing project ----
 
 
-def variables_of(before: ComposePlan | None, images: Images) -> dict[str, str]:
+def resolve_variables(before: ComposePlan | None, images: Images) -> dict[str, str]:
     """Return the Compose variables. Requested images override the environment, which overrides the stored plan."""
     remembered = dict(before.variables) if before else {}
     wanted = {name: value for name in compose_file.DEFAULTS if (value := os.environ.get(name))}
@@ -140,7 +140,7 @@ def variables_of(before: ComposePlan | None, images: Images) -> dict[str, str]:
     return remembered | wanted | {variable: image for variable, image in asked.items() if image is not None}
 
 
-def with_asked_ports(asked: Topology) -> Topology:
+def with_env_ports(asked: Topology) -> Topology:
     """Apply port variables such as PD_PORT from the environment, as plain `docker compose` would."""
     members = {member.name: member for member in asked.members}
     for (role, purpose), variable in compose_file.PORT_VARIABLES.items():
@@ -154,36 +154,36 @@ def with_asked_ports(asked: Topology) -> Topology:
     return replace(asked, members=tuple(members.values()))
 
 
-def choose_ports(asked: Topology, reserved: Mapping[int, str], kept: Published) -> Published:
+def choose_ports(asked: Topology, reserved: Mapping[int, str], kept: PublishedPorts) -> PublishedPorts:
     """Choose a host port for each published port: the requested one, otherwise the previous one, otherwise a free
     one.
     """
     chosen: dict[tuple[str, Purpose], int] = {}
     used = set(reserved)
-    for key, port in compose_file.published(asked).items():
+    for key, port in compose_file.published_ports(asked).items():
         if port is not None:
             if port in reserved:
-                raise PortTaken(port, key[0], reserved[port], ports.OF_ANOTHER)
+                raise PortTaken(port, key[0], reserved[port], ports.RESERVED_PORT_FIX)
             chosen[key] = port
             used.add(port)
-    for key, port in compose_file.published(asked).items():
+    for key, port in compose_file.published_ports(asked).items():
         if port is not None:
             continue
         before = kept.get(key)
         if before is not None and before not in used:
             chosen[key] = before
         else:
-            wanted, step = ports.preferred(asked.member(key[0]).role, key[1])
-            while wanted <= ports.HIGHEST and (wanted in used or not ports.is_free(LOOPBACK, wanted)):
+            wanted, step = ports.preferred_port_and_step(asked.member(key[0]).role, key[1])
+            while wanted <= ports.MAX_PORT and (wanted in used or not ports.is_free(LOOPBACK, wanted)):
                 wanted += step
-            if wanted > ports.HIGHEST:
+            if wanted > ports.MAX_PORT:
                 raise StartRefused(f"no free port is left for {key[0]}", "remove an unused cluster")
             chosen[key] = wanted
         used.add(chosen[key])
     return chosen
 
 
-def members_of(
+def infer_members(
     containers: Iterable[Container],
 ) -> tuple[tuple[Member, ...], dict[str, str], dict[tuple[str, Purpose], int]]:
     """Identify the PD and TiKV containers by their command lines. Return the members, services and published ports."""
@@ -191,8 +191,8 @@ def members_of(
     services: dict[str, str] = {}
     published: dict[tuple[str, Purpose], int] = {}
     for container in sorted(containers, key=lambda one: one.service):
-        flags = _flags(container.command)
-        role = _role_of(container.command, flags)
+        flags = _parse_flags(container.command)
+        role = _infer_role(container.command, flags)
         if role is None:
             continue
         name = flags.get("name", container.service) if role is Role.PD else container.service
@@ -202,7 +202,7 @@ def members_of(
             Purpose.STATUS: "advertise-status-addr",
         }
         addresses = {
-            purpose: _address(flags.get(names[purpose], ""), container.service, port)
+            purpose: _parse_address(flags.get(names[purpose], ""), container.service, port)
             for (of, purpose), port in PORTS.items()
             if of is role
         }
@@ -216,7 +216,7 @@ def members_of(
     return tuple(ordered), services, published
 
 
-def _role_of(command: tuple[str, ...], flags: Mapping[str, str]) -> Role | None:
+def _infer_role(command: tuple[str, ...], flags: Mapping[str, str]) -> Role | None:
     """Infer a container's role from its executable name or, if a script starts the server, from its flags.
 
     TiCDC and other programs also take `--pd` and `--addr`, but are excluded because they give PD's address as a URL.
@@ -232,7 +232,7 @@ def _role_of(command: tuple[str, ...], flags: Mapping[str, str]) -> Role | None:
     return Role.TIKV if pd and "://" not in pd else None
 
 
-def _flags(command: Iterable[str]) -> dict[str, str]:
+def _parse_flags(command: Iterable[str]) -> dict[str, str]:
     """Parse `--flag=value` and `--flag value` arguments into a dict keyed by flag name."""
     found: dict[str, str] = {}
     rest = list(command)
@@ -246,18 +246,18 @@ def _flags(command: Iterable[str]) -> dict[str, str]:
     return found
 
 
-def _address(text: str, host: str, port: int) -> tuple[str, int]:
+def _parse_address(text: str, host: str, port: int) -> tuple[str, int]:
     """Return the host and port of an advertised URL or address, falling back to `host` and `port`."""
     last = text.split(",")[0].rpartition("//")[2].rstrip("/")
     name, colon, number = last.rpartition(":")
     return (name, int(number)) if colon and number.isdigit() else (host, port)
 
 
-def project_of(name: str) -> str:
+def project_name(name: str) -> str:
     return f"drillyard-{name}"
 
 
-def refuse_strangers(project: str, file: Path, containers: Iterable[Container]) -> None:
+def check_project_ownership(project: str, file: Path, containers: Iterable[Container]) -> None:
     """Raise PlanDiffers if any container was created from a different Compose file.
 
     Such containers belong to the user or to another Drillyard home directory, and must not be touched.
@@ -272,11 +272,11 @@ def refuse_strangers(project: str, file: Path, containers: Iterable[Container]) 
             )
 
 
-def memory_limits(plan: ComposePlan) -> str:
+def describe_memory_limits(plan: ComposePlan) -> str:
     parts = []
     for role in Role:
         count = len(plan.topology.of_role(role))
         if count:
-            parts.append(f"{count} {role.title} with {plan.environment[compose_file.MEMORY_OF[role]]} each")
+            parts.append(f"{count} {role.title} with {plan.environment[compose_file.MEMORY_VARIABLES[role]]} each")
     share = f"{compose_file.CACHE_SHARE:.0%}"
     return f"memory limits: {', '.join(parts)} (TiKV uses {share} of its limit for the block cache)"

@@ -16,15 +16,15 @@ from drillyard.model.deployment import Deployment, Network
 from drillyard.model.topology import LOOPBACK
 from drillyard.runtimes.compose import side
 from drillyard.runtimes.compose.docker import Docker
-from drillyard.runtimes.contract import Reach
+from drillyard.runtimes.contract import MemberRoute
 
-WAYS = BY_ADDRESS, BY_RELAY = "addresses", "relay"
-TRY_S = 1.0  # a local bridge network accepts or refuses a connection immediately
+ROUTE_MODES = BY_ADDRESS, BY_RELAY = "addresses", "relay"
+CONNECT_TIMEOUT_S = 1.0  # a local bridge network accepts or refuses a connection immediately
 FIRST_PORT = 40000  # inside the relay
 
 # Source of the relay. It forwards consecutive ports, starting at FIRST_PORT, to the given addresses until stdin
 # closes.
-RELAY = """
+RELAY_SOURCE = """
 import asyncio, sys
 async def passed_on(reader, writer):
     try:
@@ -55,13 +55,13 @@ asyncio.run(main(int(sys.argv[1]), sys.argv[2:]))
 """
 
 
-class ByAddress(Reach):
+class ContainerIpRoute(MemberRoute):
     """Connects directly to the containers' IP addresses."""
 
     words = "at their container IP addresses"
 
     def __init__(self, deployment: Deployment) -> None:
-        self._dials = dials_of(deployment)
+        self._dials = container_addresses(deployment)
 
     def dial(self, address: str) -> str:
         try:
@@ -70,10 +70,10 @@ class ByAddress(Reach):
             raise ConnectionRefusedError(f"no running container has the address {address}") from None
 
     def renew(self, deployment: Deployment) -> None:
-        self._dials = dials_of(deployment)
+        self._dials = container_addresses(deployment)
 
 
-class ByRelay(Reach):
+class RelayRoute(MemberRoute):
     """Connects through loopback ports that the relay forwards into the container network."""
 
     def __init__(self, container: str, ports: dict[str, int]) -> None:
@@ -87,7 +87,7 @@ class ByRelay(Reach):
             raise ConnectionRefusedError(f"the relay does not forward {address}") from None
 
 
-def dials_of(deployment: Deployment) -> dict[str, str]:
+def container_addresses(deployment: Deployment) -> dict[str, str]:
     """Map each member's advertised addresses to its container's current IP address and port."""
     hosts = deployment.network.hosts if deployment.network else {}
     return {
@@ -99,20 +99,20 @@ def dials_of(deployment: Deployment) -> dict[str, str]:
 
 
 @asynccontextmanager
-async def reach(docker: Docker, deployment: Deployment, decided: str | None = None) -> AsyncIterator[Reach]:
+async def reach(docker: Docker, deployment: Deployment, decided: str | None = None) -> AsyncIterator[MemberRoute]:
     """Provide a route to the members for the duration of the block. Pass `decided` to skip auto-detection."""
-    if decided == BY_ADDRESS or (decided is None and await is_reachable(dials_of(deployment).values())):
-        yield ByAddress(deployment)
+    if decided == BY_ADDRESS or (decided is None and await is_reachable(container_addresses(deployment).values())):
+        yield ContainerIpRoute(deployment)
         return
     assert deployment.network is not None
     addresses = [address for member in deployment.members for address in member.addresses.values()]
-    async with _relay(docker, deployment.network, addresses, deployment.name) as relay:
+    async with _run_relay(docker, deployment.network, addresses, deployment.name) as relay:
         yield relay
 
 
 async def is_reachable(dials: Iterable[str]) -> bool:
     """True if any address accepts or actively refuses a connection, or if there are no addresses to try."""
-    trials = [asyncio.ensure_future(_answers(dial)) for dial in dials]
+    trials = [asyncio.ensure_future(_responds(dial)) for dial in dials]
     if not trials:
         return True
     try:
@@ -126,10 +126,10 @@ async def is_reachable(dials: Iterable[str]) -> bool:
         await asyncio.gather(*trials, return_exceptions=True)
 
 
-async def _answers(dial: str) -> bool:
+async def _responds(dial: str) -> bool:
     host, _, port = dial.rpartition(":")
     try:
-        async with asyncio.timeout(TRY_S):
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
             _, writer = await asyncio.open_connection(host, int(port))
     except ConnectionRefusedError:
         return True
@@ -140,16 +140,18 @@ async def _answers(dial: str) -> bool:
 
 
 @asynccontextmanager
-async def _relay(docker: Docker, network: Network, addresses: Sequence[str], name: str) -> AsyncIterator[Reach]:
-    await side.have_image(docker)
+async def _run_relay(
+    docker: Docker, network: Network, addresses: Sequence[str], name: str
+) -> AsyncIterator[MemberRoute]:
+    await side.ensure_image(docker)
     container = f"drillyard-relay-{name}-{os.urandom(4).hex()}"
     ports = [part for at in range(len(addresses)) for part in ("-p", f"{LOOPBACK}::{FIRST_PORT + at}")]
     options = ("--name", container, "--network", network.name, *ports)
-    program = RELAY, str(FIRST_PORT), *addresses
-    relay = await side.SideContainer.start(docker, name, options, program, f"the relay into {network.name}")
+    program = RELAY_SOURCE, str(FIRST_PORT), *addresses
+    relay = await side.Sidecar.start(docker, name, options, program, f"the relay into {network.name}")
     try:
         bindings = (await docker.inspect("container", container))[0]["NetworkSettings"]["Ports"]
         given = [int(bindings[f"{FIRST_PORT + at}/tcp"][0]["HostPort"]) for at in range(len(addresses))]
-        yield ByRelay(container, dict(zip(addresses, given, strict=True)))
+        yield RelayRoute(container, dict(zip(addresses, given, strict=True)))
     finally:
         await relay.close()

@@ -1,4 +1,4 @@
-"""Build `Deployment` and `DeployedMember` records from the state of a project's containers."""
+"""Build `BenchCluster` and `DeployedMember` records from the state of a project's containers."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from drillyard.model.member import REAL, DeployedMember, Exit, MemberContainer
 from drillyard.model.topology import LOOPBACK, Member
 from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose.docker import Container
-from drillyard.runtimes.compose.exits import JournalSummary, RecentEnd
+from drillyard.runtimes.compose.exits import JournalSummary, RecentExit
 from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.runtimes.registry import COMPOSE
 
 ABILITIES = frozenset(Operation)
 
 
-def by_member(plan: ComposePlan, containers: Iterable[Container]) -> list[tuple[Member, Container]]:
+def pair_with_members(plan: ComposePlan, containers: Iterable[Container]) -> list[tuple[Member, Container]]:
     by_service = {one.service: one for one in containers}
     found = ((member, by_service.get(plan.service_of(member.name))) for member in plan.topology.members)
     return [(member, one) for member, one in found if one is not None]
 
 
-def deployment_of(
-    plan: ComposePlan, containers: Mapping[str, Container], book: JournalSummary, ends: Mapping[str, RecentEnd]
+def build_deployment(
+    plan: ComposePlan, containers: Mapping[str, Container], book: JournalSummary, ends: Mapping[str, RecentExit]
 ) -> Deployment:
     topology = plan.topology
     members = []
@@ -32,10 +32,10 @@ def deployment_of(
     for member in topology.members:
         container = containers.get(plan.service_of(member.name))
         if container is None:
-            end = compose_exits.removed(member.name, book, is_adopted=plan.adopted)
+            end = compose_exits.removal_exit(member.name, book, is_adopted=plan.adopted)
         else:
-            end = compose_exits.exit_of(member.name, container, book, ends.get(container.id))
-        members.append(_member(plan, member, container, book, end))
+            end = compose_exits.last_exit(member.name, container, book, ends.get(container.id))
+        members.append(_build_member(plan, member, container, book, end))
         if container is not None and container.is_running and container.hosts:
             network, hosts[member.name] = next(iter(container.hosts.items()))
             networks.add(network)
@@ -57,16 +57,16 @@ def deployment_of(
     )
 
 
-def _member(
+def _build_member(
     plan: ComposePlan, member: Member, container: Container | None, book: JournalSummary, end: Exit | None
 ) -> DeployedMember:
     restarts = book.restarts.get(member.name, 0) + (container.restarts if container else 0)
     was_running = 1 if plan.adopted and book.up_at is None else 0  # count the start before adoption
     starts = was_running + book.starts.get(member.name, 0) + restarts
-    told = None
+    container_info = None
     if container is not None:
-        words = (container.image, container.health, container.probe_output, container.run)
-        told = MemberContainer(container.name, container.id[:12], *words)
+        details = (container.image, container.health, container.probe_output, container.run)
+        container_info = MemberContainer(container.name, container.id[:12], *details)
     kind = container.kind if container else book.kinds.get(member.name, REAL)
     return DeployedMember(
         name=member.name,
@@ -80,7 +80,7 @@ def _member(
         started_at=container.started_at if container else None,
         addresses=member.addresses,
         argv=container.command if container else (),
-        container=told,
+        container=container_info,
         restarts=restarts,
         abilities=COMPOSE.abilities.get(kind, frozenset()),
     )

@@ -21,44 +21,44 @@ from drillyard.model.topology import Config, Role, Topology
 from drillyard.runtimes import journal
 from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose import plans as compose_plans
-from drillyard.runtimes.compose.compose_file import in_containers
+from drillyard.runtimes.compose.compose_file import container_topology
 from drillyard.runtimes.compose.docker import Docker
 from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.runtimes.home import Home
-from drillyard.runtimes.releases import other_release
+from drillyard.runtimes.releases import release_mismatch_error
 from drillyard.system.locks import command_lock
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
 
-class _Deployments(Protocol):
+class _ResizableRuntime(Protocol):
     """The part of the Compose runtime that resizing depends on."""
 
     home: Home
 
-    def existing(self, name: str) -> ComposePlan: ...
+    def require_plan(self, name: str) -> ComposePlan: ...
     async def deployment(self, name: str) -> Deployment: ...
     async def act(self, name: str, member: str, operation: Operation) -> DeployedMember: ...
-    async def start_rest(self, name: str) -> None: ...
+    async def start_remaining(self, name: str) -> None: ...
 
 
 class ComposeResizing:
-    """Implementation of `contract.Resizing` for a Compose cluster."""
+    """Implementation of `contract.ClusterResizer` for a Compose cluster."""
 
-    def __init__(self, runtime: _Deployments, docker: Docker, name: str) -> None:
+    def __init__(self, runtime: _ResizableRuntime, docker: Docker, name: str) -> None:
         self._runtime = runtime
         self._docker = docker
         self._name = name
         self._directory = runtime.home.directory(name)
 
     @contextlib.contextmanager
-    def alone(self) -> Iterator[None]:
+    def exclusive(self) -> Iterator[None]:
         with command_lock(self._directory, "scale", "scale.lock"):
             yield
 
     def check_growth(self, topology: Topology) -> None:
         """Do nothing: container addresses do not depend on the topology."""
 
-    async def renew(self, member: str, suffix: str) -> str:
+    async def reset_member(self, member: str, suffix: str) -> str:
         raise NotSupported(
             f"{member} is a container, so Drillyard cannot move its data aside", "empty its volume yourself"
         )
@@ -87,7 +87,7 @@ class ComposeResizing:
                 raise WrongState(f"{self._name} was taken down during the operation", "see `drillyard status`")
             await self._check_images(deployment)
             kind = deployment.of_role(role)[-1].kind
-            await to_its_end(self._add(role, wanted, kind))
+            await run_shielded(self._add(role, wanted, kind))
 
     async def _check_images(self, deployment: Deployment) -> None:
         """Raise OtherRelease if the emulated members' image tag now points to a different image."""
@@ -95,15 +95,15 @@ class ComposeResizing:
         for image, container in {one.image: one.id for one in emulated}.items():
             used = [found["Image"] for found in await self._docker.inspect("container", container)]
             if used != [found["Id"] for found in await self._docker.inspect("image", image)]:
-                raise other_release(self._name)
+                raise release_mismatch_error(self._name)
 
     async def _add(self, role: Role, wanted: int, kind: str) -> None:
-        await asyncio.to_thread(self._change, lambda plan: grown(plan, role, wanted), kind)
-        await self._runtime.start_rest(self._name)
+        await asyncio.to_thread(self._update_plan, lambda plan: scale_out_plan(plan, role, wanted), kind)
+        await self._runtime.start_remaining(self._name)
 
     async def remove(self, member: str) -> None:
         with command_lock(self._directory, "scale"):
-            await to_its_end(self._remove(member))
+            await run_shielded(self._remove(member))
 
     async def _remove(self, member: str) -> None:
         with contextlib.suppress(WrongState):  # the member has already exited
@@ -111,15 +111,15 @@ class ComposeResizing:
         container = (await self._runtime.deployment(self._name)).member(member).container
         if container is not None:
             await self._docker.run("rm", "--force", "--volumes", container.id)
-        await self._docker.run("volume", "rm", "--force", self._runtime.existing(self._name).volume_of(member))
-        await asyncio.to_thread(self._change, lambda plan: shrunk(plan, member))
+        await self._docker.run("volume", "rm", "--force", self._runtime.require_plan(self._name).volume_of(member))
+        await asyncio.to_thread(self._update_plan, lambda plan: plan_without_member(plan, member))
 
-    def _change(self, change: Callable[[ComposePlan], ComposePlan], kind: str = "") -> None:
+    def _update_plan(self, change: Callable[[ComposePlan], ComposePlan], kind: str = "") -> None:
         """Apply `change` to the plan and save it. `kind` is the server kind (real or emulated) of any new members."""
-        with self._runtime.home.planning():
-            before = self._runtime.existing(self._name)
+        with self._runtime.home.planning_lock():
+            before = self._runtime.require_plan(self._name)
             plan = change(before)
-            reserved = self._runtime.home.reserved(self._name)
+            reserved = self._runtime.home.reserved_ports(self._name)
             plan = replace(plan, published=compose_plans.choose_ports(plan.asked, reserved, before.published))
             new = {member.name for member in plan.asked.members} - {member.name for member in before.asked.members}
             if new:
@@ -130,15 +130,17 @@ class ComposeResizing:
             plan.write_file()
 
 
-def grown(plan: ComposePlan, role: Role, wanted: int) -> ComposePlan:
+def scale_out_plan(plan: ComposePlan, role: Role, wanted: int) -> ComposePlan:
     """Return the plan scaled out to `wanted` members of the role. New PDs join the existing ones."""
-    asked = resize.grown(plan.asked, role, wanted)
+    asked = resize.add_members(plan.asked, role, wanted)
     if role is Role.PD and asked != plan.asked:
-        asked = resize.with_kept_memberships(asked, resize.joining(in_containers(asked), plan.topology))
+        asked = resize.with_kept_memberships(asked, resize.with_join_flags(container_topology(asked), plan.topology))
     return replace(plan, asked=asked)
 
 
-def shrunk(plan: ComposePlan, member: str) -> ComposePlan:
+def plan_without_member(plan: ComposePlan, member: str) -> ComposePlan:
     """Return the plan without the member. The remaining PDs keep their original membership flags."""
-    asked = resize.with_kept_memberships(resize.without(plan.asked, member), resize.with_memberships(plan.topology))
+    asked = resize.with_kept_memberships(
+        resize.remove_member(plan.asked, member), resize.with_memberships(plan.topology)
+    )
     return replace(plan, asked=asked)

@@ -1,4 +1,7 @@
-"""Implementation of `contract.Runs` for containers. States come from the `Deployment` passed in, not from Docker."""
+"""Implementation of `contract.ProcessControl` for containers.
+
+States come from the `BenchCluster` passed in, not from Docker.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +10,10 @@ from drillyard.model.member import DeployedMember
 from drillyard.runtimes.compose import side
 from drillyard.runtimes.compose.docker import Docker
 from drillyard.runtimes.compose.programs import stops
-from drillyard.runtimes.compose.side import SideContainer
-from drillyard.runtimes.containers import run_of, state_of_run
+from drillyard.runtimes.compose.side import Sidecar
+from drillyard.runtimes.containers import container_run, container_run_state
 from drillyard.runtimes.contract import Run, RunState
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
 # The Docker subcommand for each operation.
 COMMANDS = {Operation.KILL: "kill", Operation.PAUSE: "pause", Operation.RESUME: "unpause"}
@@ -23,16 +26,16 @@ class ContainerRuns:
     def __init__(self, docker: Docker, name: str) -> None:
         self._docker = docker
         self._name = name
-        self._stutters: dict[str, SideContainer] = {}  # keyed by run
+        self._stutters: dict[str, Sidecar] = {}  # keyed by run
 
-    def of(self, member: DeployedMember) -> Run:
-        return run_of(member)
+    def current_run(self, member: DeployedMember) -> Run:
+        return container_run(member)
 
     def title(self, run: Run) -> str:
         return f"container {run['container']}"
 
     def state(self, deployment: Deployment, run: Run) -> RunState:
-        return state_of_run(deployment, run)
+        return container_run_state(deployment, run)
 
     async def send(self, deployment: Deployment, run: Run, operation: Operation) -> bool:
         state = self.state(deployment, run)
@@ -45,17 +48,23 @@ class ContainerRuns:
 
     async def stutter(self, run: Run, stop_s: float, run_s: float) -> None:
         """Repeatedly stop and resume the member from a sidecar, which shares its PID namespace and exits with it."""
-        options = ("--pid", f"container:{run['container']}", "--network", "none", *side.with_only("SYS_PTRACE"))
+        options = (
+            "--pid",
+            f"container:{run['container']}",
+            "--network",
+            "none",
+            *side.capability_options("SYS_PTRACE"),
+        )
         program = side.source_of(stops), str(stop_s), str(run_s)
         title = f"the sidecar for {run['container']}"
-        container = await SideContainer.start(self._docker, self._name, options, program, title, PTRACE_FIX)
+        container = await Sidecar.start(self._docker, self._name, options, program, title, PTRACE_FIX)
         self._stutters[run["run"]] = container
         try:
             await container.wait()
         finally:
             del self._stutters[run["run"]]
-            await to_its_end(container.close())
+            await run_shielded(container.close())
 
-    async def stopped_share(self, run: Run) -> float:
+    async def stopped_fraction(self, run: Run) -> float:
         container = self._stutters.get(run["run"])
-        return float(await container.ask(None)) if container else 0.0
+        return float(await container.request(None)) if container else 0.0

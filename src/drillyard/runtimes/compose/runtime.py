@@ -1,7 +1,7 @@
 """Runtime that runs members as containers in a Compose project, supervised by the Docker daemon.
 
 - Member state is always queried from Docker. The cluster's journal records which exits were requested.
-- `start` creates all containers but starts only PD. The stores wait for `start_rest`, because TiKV crashes if it
+- `start` creates all containers but starts only PD. The stores wait for `start_remaining`, because TiKV crashes if it
   requests timestamps during a PD election.
 - Creating or removing containers runs to completion even if the caller is cancelled, and `stop` verifies the cleanup.
 - A project that was created from another Compose file is rejected, unless the user has adopted it. The Compose file
@@ -39,23 +39,23 @@ from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose import plans as compose_plans
 from drillyard.runtimes.compose.disks import VolumeDisks
 from drillyard.runtimes.compose.docker import PROJECT, Container, Docker, DockerRefused
-from drillyard.runtimes.compose.down import STOP_S, stop_s, take_down
-from drillyard.runtimes.compose.exits import ContainerWatcher, JournalSummary, RecentEnd
+from drillyard.runtimes.compose.down import STOP_TIMEOUT_S, stop_timeout_s, take_down
+from drillyard.runtimes.compose.exits import ContainerWatcher, JournalSummary, RecentExit
 from drillyard.runtimes.compose.links import ContainerLinks
-from drillyard.runtimes.compose.plans import ComposePlan, project_of, refuse_strangers
-from drillyard.runtimes.compose.reach import WAYS, ByAddress, dials_of, is_reachable, reach
-from drillyard.runtimes.compose.records import by_member, deployment_of
+from drillyard.runtimes.compose.plans import ComposePlan, check_project_ownership, project_name
+from drillyard.runtimes.compose.reach import ROUTE_MODES, ContainerIpRoute, container_addresses, is_reachable, reach
+from drillyard.runtimes.compose.records import build_deployment, pair_with_members
 from drillyard.runtimes.compose.resizing import ComposeResizing
 from drillyard.runtimes.compose.runs import COMMANDS, ContainerRuns
-from drillyard.runtimes.contract import Images, Notify, Reach, UpRequest
+from drillyard.runtimes.contract import Images, MemberRoute, Notify, UpRequest
 from drillyard.runtimes.home import Home
 from drillyard.system.locks import command_lock
-from drillyard.system.waiting import Clock, Deadline, to_its_end, until
+from drillyard.system.waiting import Clock, Deadline, poll_until, run_shielded
 
-STARTING = (Operation.START, Operation.RESTART)
-ENDING = (Operation.STOP, Operation.KILL, Operation.RESTART)
-PAUSING = (Operation.PAUSE, Operation.RESUME)
-CREATE_S = 120.0
+START_OPERATIONS = (Operation.START, Operation.RESTART)
+STOP_OPERATIONS = (Operation.STOP, Operation.KILL, Operation.RESTART)
+PAUSE_OPERATIONS = (Operation.PAUSE, Operation.RESUME)
+CREATE_TIMEOUT_S = 120.0
 
 
 def create(home: Home) -> ComposeRuntime:
@@ -74,7 +74,7 @@ class ComposeRuntime:
         self._runs: dict[str, ContainerRuns] = {}
         self._links: dict[str, ContainerLinks] = {}
 
-    def remembered(self, name: str = DEFAULT_NAME) -> ComposePlan | None:
+    def load_plan(self, name: str = DEFAULT_NAME) -> ComposePlan | None:
         """Return the cluster's stored plan, or None if the cluster does not exist."""
         return compose_plans.load(self.home.directory(name))
 
@@ -92,7 +92,7 @@ class ComposeRuntime:
             )
         topology = request.topology
         if request.port is not None:
-            before = self.remembered(request.name)
+            before = self.load_plan(request.name)
             topology = topology or (before.asked if before else compose_file.default_topology())
             topology = topology.with_pd_ports(request.port, count=1)  # only the first PD is published
         return await self.plan(topology, request.name, request.images)
@@ -104,27 +104,27 @@ class ComposeRuntime:
 
         An existing cluster keeps its ports, images and data. Ports and images can be changed only while it is down.
         """
-        before = self.remembered(name)
+        before = self.load_plan(name)
         if before is not None and before.adopted:
             if topology is None and images is None:
                 return before
             raise PlanDiffers(f"{before.project} was started outside Drillyard", "change its own Compose file instead")
         usual = before.asked if before else compose_file.default_topology()
-        asked = compose_plans.with_asked_ports(topology or usual)
+        asked = compose_plans.with_env_ports(topology or usual)
         if has_same_members(asked, usual):
             asked = with_kept_memberships(asked, usual)
-        variables = compose_plans.variables_of(before, images or Images())
+        variables = compose_plans.resolve_variables(before, images or Images())
         if before is not None and (before.asked, dict(before.variables)) == (asked, variables):
             return before
-        compose_file.in_containers(asked)  # rejects settings that containers do not support
+        compose_file.container_topology(asked)  # rejects settings that containers do not support
         await (self._check_change(before, asked) if before is not None else self._check_unused(name))
         return await asyncio.to_thread(self._make_plan, name, asked, variables)
 
     async def _check_unused(self, name: str) -> None:
         """Raise PlanDiffers if containers or volumes already exist under the new cluster's project name."""
-        project = project_of(name)
-        left = [f"container {one}" for one in await self._docker.names_of(f"{PROJECT}={project}")]
-        left += [f"volume {one}" for one in await self._docker.labelled("volume", project)]
+        project = project_name(name)
+        left = [f"container {one}" for one in await self._docker.container_names(f"{PROJECT}={project}")]
+        left += [f"volume {one}" for one in await self._docker.project_resources("volume", project)]
         if left:
             fix = "use another name (--name), or remove these resources if they are no longer needed"
             raise PlanDiffers(
@@ -134,59 +134,59 @@ class ComposeRuntime:
             )
 
     async def _check_change(self, before: ComposePlan, asked: Topology) -> None:
-        if any(container.is_running for container in await self._containers(before)):
-            raise plan_files.refusal_while_up(before.name, before.asked, asked)
-        if not has_same_members(before.asked, asked) and await self._docker.labelled("volume", before.project):
-            raise plan_files.refusal_of_members(before.name, before.asked, asked)
+        if any(container.is_running for container in await self._list_containers(before)):
+            raise plan_files.already_running_error(before.name, before.asked, asked)
+        if not has_same_members(before.asked, asked) and await self._docker.project_resources("volume", before.project):
+            raise plan_files.different_members_error(before.name, before.asked, asked)
 
     def _make_plan(self, name: str, asked: Topology, variables: Mapping[str, str]) -> ComposePlan:
         directory = self.home.directory(name)
-        with self.home.planning():
-            before = self.remembered(name)
+        with self.home.planning_lock():
+            before = self.load_plan(name)
             kept = before.published if before else {}
-            published = compose_plans.choose_ports(asked, self.home.reserved(name), kept)
-            plan = ComposePlan(name, directory, project_of(name), asked, published, variables)
+            published = compose_plans.choose_ports(asked, self.home.reserved_ports(name), kept)
+            plan = ComposePlan(name, directory, project_name(name), asked, published, variables)
             compose_plans.save(plan)
             return plan
 
     async def start(self, plan: ComposePlan, notify: Notify = lambda _: None) -> Deployment:
-        """Start the PD members, leaving the stores for `start_rest`.
+        """Start the PD members, leaving the stores for `start_remaining`.
 
         If the cluster is already running, start only the PDs that an interrupted start missed. `notify` receives
         messages about image pulls, CPU emulation and memory limits. Cancellation takes effect immediately until
         container creation begins.
         """
         with command_lock(plan.directory, "start"):
-            server, version = await asyncio.gather(self._docker.server(), self._docker.compose_version())
-            before = await self._containers(plan)
+            server, version = await asyncio.gather(self._docker.server_info(), self._docker.compose_version())
+            before = await self._list_containers(plan)
             if any(one.is_running for one in before):
-                await to_its_end(self._start_left_over(plan, before))
+                await run_shielded(self._start_missed_pds(plan, before))
             elif plan.adopted:
-                await to_its_end(self._start_adopted(plan, before))
+                await run_shielded(self._start_adopted(plan, before))
             else:
-                kinds = await self._prepare(plan, server, version, notify)
-                await to_its_end(self._create(plan, before, kinds))
+                kinds = await self._run_preflight_checks(plan, server, version, notify)
+                await run_shielded(self._create(plan, before, kinds))
         return await self.deployment(plan.name)
 
-    async def _prepare(
+    async def _run_preflight_checks(
         self, plan: ComposePlan, server: Mapping[str, Any], version: tuple[int, ...], notify: Notify
     ) -> dict[str, str]:
         """Run the preflight checks and return each member's server kind (real or emulated)."""
         checks.check_compose(plan, version)
         checks.check_open_files(plan)
-        kinds = await checks.have_images(self._docker, plan, str(server.get("Arch", "")), notify)
+        kinds = await checks.ensure_images(self._docker, plan, str(server.get("Arch", "")), notify)
         await checks.check_ports(self._docker, plan)
-        notify(compose_plans.memory_limits(plan))
+        notify(compose_plans.describe_memory_limits(plan))
         return {member.name: kinds[plan.image_of(member.role)] for member in plan.topology.members}
 
     async def _create(self, plan: ComposePlan, before: Iterable[Container], kinds: Mapping[str, str]) -> None:
         plan.write_file()
         compose_plans.save(plan)
-        self._write(plan, compose_exits.UP, ends=self._ends(plan, before), kinds=dict(kinds))
-        await self._compose(plan, "create", "--remove-orphans")
+        self._write_journal(plan, compose_exits.UP, ends=self._last_exit_times(plan, before), kinds=dict(kinds))
+        await self._run_compose(plan, "create", "--remove-orphans")
         await self._start_services(plan, [member.name for member in plan.topology.of_role(Role.PD)], "start")
 
-    async def _start_left_over(self, plan: ComposePlan, before: Iterable[Container]) -> None:
+    async def _start_missed_pds(self, plan: ComposePlan, before: Iterable[Container]) -> None:
         created = {one.service for one in before if one.status == "created"}
         left = [pd.name for pd in plan.topology.of_role(Role.PD) if plan.service_of(pd.name) in created]
         if left and not plan.adopted:
@@ -196,13 +196,13 @@ class ComposeRuntime:
         if not before:
             fix = "recreate them with `docker compose up`"
             raise WrongState(f"the containers of project {plan.project!r} are gone", fix)
-        self._write(plan, compose_exits.UP, ends=self._ends(plan, before))
+        self._write_journal(plan, compose_exits.UP, ends=self._last_exit_times(plan, before))
         pds = [member.name for member in plan.topology.of_role(Role.PD)]
         await asyncio.gather(*(self._start_container(plan, name) for name in pds))
 
-    async def start_rest(self, name: str) -> None:
+    async def start_remaining(self, name: str) -> None:
         """Start the members that have not run since the cluster was started."""
-        plan = self.existing(name)
+        plan = self.require_plan(name)
         deployment = await self.deployment(name)
         rest = [member.name for member in deployment.members if member.is_held_back]
         if plan.adopted:
@@ -213,10 +213,10 @@ class ComposeRuntime:
     async def _start_services(self, plan: ComposePlan, members: Iterable[str], *command: str) -> None:
         """Record each member's start in the journal, then start the members with Compose."""
         chosen = list(members)
-        containers = {one.service: one for one in await self._containers(plan)}
+        containers = {one.service: one for one in await self._list_containers(plan)}
         for member in chosen:
-            self._write_start(plan, member, containers.get(plan.service_of(member)))
-        await self._compose(plan, *command, *chosen)
+            self._record_start(plan, member, containers.get(plan.service_of(member)))
+        await self._run_compose(plan, *command, *chosen)
 
     async def adopt(self, project: str, name: str) -> Deployment:
         """Register a project that was started with plain `docker compose` as the cluster `name`."""
@@ -233,7 +233,7 @@ class ComposeRuntime:
         services_seen = [one.service for one in containers]
         if scaled := sorted({service for service in services_seen if services_seen.count(service) > 1}):
             raise Misuse(f"service {scaled[0]!r} has several containers", "scale the service to one container")
-        members, services, published = compose_plans.members_of(containers)
+        members, services, published = compose_plans.infer_members(containers)
         if not members:
             raise Misuse(
                 f"project {project!r} has no PD or TiKV containers", "specify a project that runs a TiKV cluster"
@@ -248,86 +248,86 @@ class ComposeRuntime:
             services=services,
         )
         compose_plans.save(plan)
-        kinds = {member.name: one.kind for member, one in by_member(plan, containers)}
-        self._write(plan, compose_exits.ADOPTED, ends=self._ends(plan, containers), kinds=kinds)
+        kinds = {member.name: one.kind for member, one in pair_with_members(plan, containers)}
+        self._write_journal(plan, compose_exits.ADOPTED, ends=self._last_exit_times(plan, containers), kinds=kinds)
         return await self.deployment(name)
 
     # ---- Status and logs ----
 
     async def deployment(self, name: str = DEFAULT_NAME) -> Deployment:
         """Return the cluster's current state, as reported by Docker."""
-        plan = self.existing(name)
-        containers = await self._containers(plan)
+        plan = self.require_plan(name)
+        containers = await self._list_containers(plan)
         book = JournalSummary.read(plan.directory)
-        ends = await self._recent_ends(plan, containers, book)
-        return deployment_of(plan, {one.service: one for one in containers}, book, ends)
+        ends = await self._fetch_recent_exits(plan, containers, book)
+        return build_deployment(plan, {one.service: one for one in containers}, book, ends)
 
-    async def _recent_ends(
+    async def _fetch_recent_exits(
         self, plan: ComposePlan, containers: Iterable[Container], book: JournalSummary
-    ) -> Mapping[str, RecentEnd]:
+    ) -> Mapping[str, RecentExit]:
         """Look up recent exits in Docker's events, if `docker inspect` lacks their details."""
-        found = by_member(plan, containers)
-        asked = [one for member, one in found if compose_exits.is_worth_asking(member.name, one, book)]
+        found = pair_with_members(plan, containers)
+        asked = [one for member, one in found if compose_exits.needs_event_lookup(member.name, one, book)]
         if not asked:
             return {}
-        since = min(one.finished_at or 0.0 for one in asked) - STOP_S
-        return compose_exits.recent_ends(await self._docker.past_events(plan.project, f"{since:.3f}"))
+        since = min(one.finished_at or 0.0 for one in asked) - STOP_TIMEOUT_S
+        return compose_exits.recent_exits(await self._docker.past_events(plan.project, f"{since:.3f}"))
 
     async def watch(self, name: str = DEFAULT_NAME) -> AsyncGenerator[MemberEvent, None]:
         """Yield the current state of each member as a replayed event, then stream new events from Docker."""
-        plan = self.existing(name)
-        since = await self._docker.time()
+        plan = self.require_plan(name)
+        since = await self._docker.daemon_time()
         members = plan.members_by_service
-        watcher = ContainerWatcher(plan.name, plan.directory, members, await self._containers(plan))
-        for event in watcher.replays():
+        watcher = ContainerWatcher(plan.name, plan.directory, members, await self._list_containers(plan))
+        for event in watcher.initial_events():
             yield event
         async with contextlib.aclosing(self._docker.events(plan.project, since)) as events:
-            async for happened in events:
-                if happened.service not in members:  # added since the watch began
-                    members |= (self.remembered(name) or plan).members_by_service
+            async for docker_event in events:
+                if docker_event.service not in members:  # added since the watch began
+                    members |= (self.load_plan(name) or plan).members_by_service
                 now = None
-                if happened.action in ("start", "die"):
-                    found = await self._containers(plan)
-                    now = next((one for one in found if one.service == happened.service), None)
-                told = watcher.see(happened, now)
-                if told is not None:
-                    yield told
+                if docker_event.action in ("start", "die"):
+                    found = await self._list_containers(plan)
+                    now = next((one for one in found if one.service == docker_event.service), None)
+                member_event = watcher.translate(docker_event, now)
+                if member_event is not None:
+                    yield member_event
 
-    async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
+    async def log_tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
         """Return the last lines of the container's log, or the lines leading up to the exit at `ended_at`."""
-        container = await self._container(self.existing(name), member)
+        container = await self._find_container(self.require_plan(name), member)
         text = await container_logs.tail(self._docker, container.name, lines, ended_at) if container and lines else b""
         where = f"docker logs {container.name}" if container else f"{member} has no container"
         return (LogTail(where, logs.last_lines(text, lines)),)
 
     async def follow(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
         """Yield new log lines from the members, continuing across restarts."""
-        plan = self.existing(name)
+        plan = self.require_plan(name)
         deployment = await self.deployment(name)
         chosen = deployment.members if member is None else (deployment.member(member),)
-        looks = {one.name: partial(self._container, plan, one.name) for one in chosen}
+        looks = {one.name: partial(self._find_container, plan, one.name) for one in chosen}
         async with contextlib.aclosing(container_logs.follow(self._docker, looks)) as lines:
             async for line in lines:
                 yield line
 
     async def diagnostics(self, name: str) -> dict[str, bytes]:
-        plan = self.existing(name)
-        return await container_logs.diagnostics(self._docker, plan, partial(self._containers, plan))
+        plan = self.require_plan(name)
+        return await container_logs.diagnostics(self._docker, plan, partial(self._list_containers, plan))
 
     @asynccontextmanager
-    async def reach(self, deployment: Deployment) -> AsyncIterator[Reach]:
+    async def reach(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
         """Provide a route to the members: direct if the container IP addresses are reachable, otherwise via a relay."""
         decided = os.environ.get("DRILLYARD_REACH") or None
-        if decided not in (None, *WAYS):
-            raise Misuse(f"DRILLYARD_REACH={decided!r} is not valid", f"use {' or '.join(WAYS)}")
+        if decided not in (None, *ROUTE_MODES):
+            raise Misuse(f"DRILLYARD_REACH={decided!r} is not valid", f"use {' or '.join(ROUTE_MODES)}")
         async with reach(self._docker, deployment, decided) as way:
             yield way
 
-    async def direct_reach(self, deployment: Deployment) -> Reach | None:
-        return ByAddress(deployment) if await is_reachable(dials_of(deployment).values()) else None
+    async def direct_reach(self, deployment: Deployment) -> MemberRoute | None:
+        return ContainerIpRoute(deployment) if await is_reachable(container_addresses(deployment).values()) else None
 
     async def prepare_faults(self) -> None:
-        await side.have_image(self._docker)
+        await side.ensure_image(self._docker)
 
     def runs(self, name: str) -> ContainerRuns:
         return self._runs.setdefault(name, ContainerRuns(self._docker, name))
@@ -336,7 +336,7 @@ class ComposeRuntime:
         return self._links.setdefault(name, ContainerLinks(self._docker))
 
     def disks(self, name: str) -> VolumeDisks:
-        return VolumeDisks(self._docker, self.existing(name))
+        return VolumeDisks(self._docker, self.require_plan(name))
 
     def strays(self, name: str) -> NoReturn:
         raise NotSupported("cannot start extra processes in a member's container", "use --runtime local")
@@ -347,11 +347,11 @@ class ComposeRuntime:
         )
 
     async def has_data(self, name: str) -> bool:
-        return bool(await self._docker.labelled("volume", self.existing(name).project))
+        return bool(await self._docker.project_resources("volume", self.require_plan(name).project))
 
     def resizing(self, name: str) -> ComposeResizing:
         """Return the resizing interface. Adopted clusters are rejected without querying Docker."""
-        if self.existing(name).adopted:
+        if self.require_plan(name).adopted:
             fix = "add members in the project's own Compose file, and remove them with `pd-ctl`"
             raise NotSupported(f"{name} was adopted, so Drillyard does not change its members", fix)
         return ComposeResizing(self, self._docker, name)
@@ -359,63 +359,63 @@ class ComposeRuntime:
     # ---- Member operations ----
 
     async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
-        plan = self.existing(name)
-        container = await self._member(plan, member)
-        _refuse_state(member, container, operation, name_option(plan.name))
-        if operation in ENDING and container is not None and container.is_alive:
-            await self._end(plan, member, container, operation)
-        if operation in PAUSING:
+        plan = self.require_plan(name)
+        container = await self._container_for_operation(plan, member)
+        _check_state(member, container, operation, name_option(plan.name))
+        if operation in STOP_OPERATIONS and container is not None and container.is_alive:
+            await self._stop_member(plan, member, container, operation)
+        if operation in PAUSE_OPERATIONS:
             assert container is not None
             await self._docker.run(COMMANDS[operation], container.id)
-        if operation in STARTING:
+        if operation in START_OPERATIONS:
             await self._start_container(plan, member)
         return (await self.deployment(name)).member(member)
 
-    async def _end(self, plan: ComposePlan, member: str, container: Container, operation: Operation) -> None:
+    async def _stop_member(self, plan: ComposePlan, member: str, container: Container, operation: Operation) -> None:
         """Record the request in the journal, stop or kill the container, and wait until it has exited."""
         if container.is_running:  # a restarting container has crashed, so its exit must not be marked as requested
-            self._write(plan, compose_exits.STOPPING, member, by=operation.value, run=container.run)
+            self._write_journal(plan, compose_exits.STOPPING, member, by=operation.value, run=container.run)
         if operation is Operation.KILL and container.is_running:
             await self._docker.run("kill", container.id)
         else:
-            await self._docker.run("stop", container.id, timeout_s=stop_s(plan))
+            await self._docker.run("stop", container.id, timeout_s=stop_timeout_s(plan))
 
-        async def look() -> Container | None:
-            found = await self._container(plan, member)
+        async def exited_container() -> Container | None:
+            found = await self._find_container(plan, member)
             return found if found is not None and found.status in ("exited", "dead") else None
 
-        if await until(look, Deadline.after(Clock(), STOP_S)) is None:
+        if await poll_until(exited_container, Deadline.after(Clock(), STOP_TIMEOUT_S)) is None:
             raise DockerRefused(f"timed out waiting for {member} to exit", "see `docker ps -a` and the daemon's log")
 
     async def _start_container(self, plan: ComposePlan, member: str) -> None:
-        container = await self._container(plan, member)
+        container = await self._find_container(plan, member)
         if container is None:
             raise WrongState(
                 f"{member} has no container", f"run `drillyard down --name {plan.name}`, then start the cluster again"
             )
-        self._write_start(plan, member, container)
-        await self._docker.run("start", container.id, timeout_s=CREATE_S)
+        self._record_start(plan, member, container)
+        await self._docker.run("start", container.id, timeout_s=CREATE_TIMEOUT_S)
 
-    async def _member(self, plan: ComposePlan, member: str) -> Container | None:
+    async def _container_for_operation(self, plan: ComposePlan, member: str) -> Container | None:
         """Return the member's container. Raises Misuse if the member does not exist or the cluster is down."""
         deployment = await self.deployment(plan.name)
         deployment.member(member)
-        container = await self._container(plan, member)
+        container = await self._find_container(plan, member)
         if not deployment.is_up and (container is None or container.status != "restarting"):
             raise WrongState(
                 f"cluster {plan.name!r} is down", f"bring it up first (`drillyard up{name_option(plan.name)}`)"
             )
         return container
 
-    async def _container(self, plan: ComposePlan, member: str) -> Container | None:
+    async def _find_container(self, plan: ComposePlan, member: str) -> Container | None:
         service = plan.service_of(member)
-        return next((one for one in await self._containers(plan) if one.service == service), None)
+        return next((one for one in await self._list_containers(plan) if one.service == service), None)
 
-    async def _containers(self, plan: ComposePlan) -> tuple[Container, ...]:
+    async def _list_containers(self, plan: ComposePlan) -> tuple[Container, ...]:
         """Return the project's containers. Raises PlanDiffers if they were created from a different Compose file."""
         found = await self._docker.containers(plan.project)
         if not plan.adopted:
-            refuse_strangers(plan.project, plan.file, found)
+            check_project_ownership(plan.project, plan.file, found)
         return found
 
     # ---- Teardown ----
@@ -430,12 +430,12 @@ class ComposeRuntime:
         if not (directory / compose_plans.FILE).exists():
             raise NoSuchDeployment(name, self.home.names())
         with command_lock(directory, "stop"):
-            return await to_its_end(take_down(self._docker, directory, delete_data=delete_data))
+            return await run_shielded(take_down(self._docker, directory, delete_data=delete_data))
 
     # ---- Helpers ----
 
-    def existing(self, name: str) -> ComposePlan:
-        plan = self.remembered(name)
+    def require_plan(self, name: str) -> ComposePlan:
+        plan = self.load_plan(name)
         if plan is None:
             raise NoSuchDeployment(name, self.home.names())
         return plan
@@ -443,46 +443,46 @@ class ComposeRuntime:
     def _project_of(self, name: str) -> str:
         """Return the cluster's project name, or the default name if its plan is corrupt."""
         with contextlib.suppress(PlanUnreadable):
-            if (plan := self.remembered(name)) is not None:
+            if (plan := self.load_plan(name)) is not None:
                 return plan.project
-        return project_of(name)
+        return project_name(name)
 
-    def _write(self, plan: ComposePlan, what: str, member: str = "", **more: object) -> None:
+    def _write_journal(self, plan: ComposePlan, what: str, member: str = "", **more: object) -> None:
         book = journal.Journal(plan.directory / compose_exits.JOURNAL)
         book.write(what, member, **more)
         book.close()
 
-    def _write_start(self, plan: ComposePlan, member: str, container: Container | None) -> None:
+    def _record_start(self, plan: ComposePlan, member: str, container: Container | None) -> None:
         """Record a start in the journal, with the restart count and exit time that Docker is about to overwrite."""
         restarts, ended = (container.restarts, container.ended_text) if container else (0, "")
-        self._write(plan, compose_exits.STARTED, member, restarts=restarts, ended=ended)
+        self._write_journal(plan, compose_exits.STARTED, member, restarts=restarts, ended=ended)
 
-    def _ends(self, plan: ComposePlan, containers: Iterable[Container]) -> dict[str, str]:
+    def _last_exit_times(self, plan: ComposePlan, containers: Iterable[Container]) -> dict[str, str]:
         """Return each member's last exit time, so that exits from before a cluster start can be ignored."""
-        return {member.name: one.ended_text for member, one in by_member(plan, containers) if one.ended_text}
+        return {member.name: one.ended_text for member, one in pair_with_members(plan, containers) if one.ended_text}
 
-    async def _compose(self, plan: ComposePlan, *arguments: str) -> str:
+    async def _run_compose(self, plan: ComposePlan, *arguments: str) -> str:
         files = ("-p", plan.project, "-f", str(plan.file), "--project-directory", str(plan.directory))
-        return await self._docker.compose(*files, *arguments, timeout_s=CREATE_S, environment=plan.environment)
+        return await self._docker.compose(*files, *arguments, timeout_s=CREATE_TIMEOUT_S, environment=plan.environment)
 
 
-def _refuse_state(member: str, container: Container | None, operation: Operation, option: str) -> None:
+def _check_state(member: str, container: Container | None, operation: Operation, option: str) -> None:
     """Raise WrongState if the operation is not valid in the member's current state."""
-    look = f"see `drillyard status{option}`"
+    fix = f"see `drillyard status{option}`"
     is_alive = container is not None and container.is_alive
     if operation is Operation.START:
         if container is not None and container.is_running:
-            raise WrongState(f"{member} is already running", look)
+            raise WrongState(f"{member} is already running", fix)
         if is_alive:
             raise WrongState(
                 f"{member} is crash-looping, and Docker keeps restarting it",
                 f"run `drillyard logs {member}{option}` to see why, or `drillyard stop {member}{option}` to stop it",
             )
     elif not is_alive and operation is not Operation.RESTART:
-        raise WrongState(f"{member} is not running", look)
-    elif operation in PAUSING:
+        raise WrongState(f"{member} is not running", fix)
+    elif operation in PAUSE_OPERATIONS:
         is_paused = container is not None and container.status == "paused"
         if is_paused and operation is Operation.PAUSE:
-            raise WrongState(f"{member} is already paused", look)
+            raise WrongState(f"{member} is already paused", fix)
         if not is_paused and operation is Operation.RESUME:
-            raise WrongState(f"{member} is not paused", look)
+            raise WrongState(f"{member} is not paused", fix)

@@ -15,10 +15,10 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from drillyard.runtimes.compose.docker import ANSWER_S, Docker, DockerRefused, end
-from drillyard.system.waiting import to_its_end
+from drillyard.runtimes.compose.docker import COMMAND_TIMEOUT_S, Docker, DockerRefused, terminate_command
+from drillyard.system.waiting import run_shielded
 
-PULL_S, START_S, END_S = 600.0, 30.0, 10.0
+PULL_TIMEOUT_S, START_TIMEOUT_S, EXIT_TIMEOUT_S = 600.0, 30.0, 10.0
 IMAGE = "python:3-alpine"
 IMAGE_FIX = "set DRILLYARD_RELAY_IMAGE to a local image that contains Python"
 LABEL = "drillyard.relay"
@@ -29,11 +29,11 @@ def image() -> str:
     return os.environ.get("DRILLYARD_RELAY_IMAGE") or IMAGE
 
 
-async def have_image(docker: Docker) -> None:
+async def ensure_image(docker: Docker) -> None:
     """Pull the sidecar image if it is not available locally."""
     if not await docker.inspect("image", image()):
         try:
-            await docker.run("pull", "--quiet", image(), timeout_s=PULL_S)
+            await docker.run("pull", "--quiet", image(), timeout_s=PULL_TIMEOUT_S)
         except DockerRefused as refused:
             wrong = f"the sidecar image {image()} is not available locally and cannot be pulled"
             raise DockerRefused(f"{wrong}: {refused.problem}", IMAGE_FIX, refused.output) from refused
@@ -49,19 +49,19 @@ def command(deployment: str, options: Sequence[str], source: str, *arguments: st
     return ("run", "--rm", "-i", "--label", f"{LABEL}={deployment}", *options, *program)
 
 
-def with_only(capability: str) -> tuple[str, ...]:
+def capability_options(capability: str) -> tuple[str, ...]:
     """Return the `docker run` options that drop all capabilities except this one."""
     return ("--user", "0", "--cap-drop", "ALL", "--cap-add", capability)
 
 
-class SideContainer:
+class Sidecar:
     """A running sidecar. It prints `ready` once it has started, then one response line for each JSON request line."""
 
     def __init__(self, process: asyncio.subprocess.Process, title: str, fix: str) -> None:
         self._process = process
         self._title = title
         self._fix = fix
-        self._asking = asyncio.Lock()
+        self._request_lock = asyncio.Lock()
 
     @classmethod
     async def start(
@@ -72,41 +72,41 @@ class SideContainer:
         program: Sequence[str],
         title: str,
         fix: str = IMAGE_FIX,
-    ) -> SideContainer:
+    ) -> Sidecar:
         """Start a sidecar and wait until it is ready. Raises DockerRefused on failure.
 
         `program` is the source code followed by its arguments. It is sent through stdin so that a process listing
         does not reveal a trial's fault.
         """
-        process = await docker.piped(*command(deployment, options, _FROM_STDIN))
+        process = await docker.start_with_stdin(*command(deployment, options, _FROM_STDIN))
         side = cls(process, title, fix)
         try:
             assert process.stdin is not None
             process.stdin.write(json.dumps(list(program)).encode() + b"\n")
-            await side._read("ready", START_S, "did not start")
+            await side._read("ready", START_TIMEOUT_S, "did not start")
         except BaseException:
-            await to_its_end(side.close())
+            await run_shielded(side.close())
             raise
         return side
 
     @property
-    def is_over(self) -> bool:
+    def has_exited(self) -> bool:
         return self._process.returncode is not None
 
     async def wait(self) -> None:
         await self._process.wait()
 
-    async def ask(self, request: object) -> Any:
+    async def request(self, request: object) -> Any:
         """Send a request and return the response. On failure, close the sidecar and raise DockerRefused."""
         # Shielded because an unread response would be mistaken for the response to the next request.
-        return await to_its_end(self._ask(request))
+        return await run_shielded(self._send_request(request))
 
-    async def _ask(self, request: object) -> Any:
+    async def _send_request(self, request: object) -> Any:
         assert self._process.stdin is not None
-        async with self._asking:
+        async with self._request_lock:
             self._process.stdin.write(json.dumps(request).encode() + b"\n")
             try:
-                return json.loads(await self._read("answer", ANSWER_S, "did not respond"))
+                return json.loads(await self._read("answer", COMMAND_TIMEOUT_S, "did not respond"))
             except DockerRefused:
                 await self.close()
                 raise
@@ -130,6 +130,6 @@ class SideContainer:
         assert self._process.stdin is not None
         self._process.stdin.close()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(END_S):
+            async with asyncio.timeout(EXIT_TIMEOUT_S):
                 await self._process.wait()
-        await end(self._process)
+        await terminate_command(self._process)

@@ -15,11 +15,11 @@ from drillyard.model.deployment import Deployment, TidbPresence, TiFlashStore
 from drillyard.model.member import DeployedMember, EndedBy, Exit
 from drillyard.model.topology import Purpose, Role
 from drillyard.runtimes.attached import asking, tidb
-from drillyard.runtimes.attached.discovery import SILENT
+from drillyard.runtimes.attached.discovery import NO_HEARTBEAT_STATES
 from drillyard.runtimes.attached.plans import KnownMember
 from drillyard.runtimes.containers import PORTS
 from drillyard.runtimes.kubernetes import plans, records
-from drillyard.runtimes.kubernetes.api import Api
+from drillyard.runtimes.kubernetes.api import KubernetesApi
 from drillyard.runtimes.kubernetes.forwarding import forwarding
 from drillyard.runtimes.kubernetes.manifests import Object
 from drillyard.runtimes.kubernetes.namespace import network_of
@@ -43,7 +43,7 @@ def _role_of(pod: Object) -> Role | None:
     )
 
 
-async def find(api: Api, cluster: str) -> Adoption:
+async def find(api: KubernetesApi, cluster: str) -> Adoption:
     """Find the cluster's pods and members. Raises Misuse if it has no pods, or NotServed if no PD responds."""
     known = set[str]()
     for prefix, key in LABELS:
@@ -51,7 +51,7 @@ async def find(api: Api, cluster: str) -> Adoption:
         names = {pod["metadata"]["labels"].get(prefix + key, "") for pod in (await api.list("pods", managed)).values()}
         if cluster in names:
             adoption = Adoption({**managed, prefix + key: cluster})
-            members, _, _ = await _members(api, adoption, await api.list("pods", adoption.labels), None)
+            members, _, _ = await _discover_members(api, adoption, await api.list("pods", adoption.labels), None)
             if not any(one.role is Role.PD for one in members.values()):
                 raise NotServed(
                     f"cannot get the member list from any PD in {cluster!r}",
@@ -63,9 +63,9 @@ async def find(api: Api, cluster: str) -> Adoption:
     raise Misuse(problem, f"clusters in this namespace: {', '.join(sorted(known))}" if known else "check --namespace")
 
 
-async def _members(
-    api: Api, adoption: Adoption, pods: dict[str, Object], cluster_id: int | None
-) -> tuple[dict[str, KnownMember], asking.Discovered, TidbPresence | None]:
+async def _discover_members(
+    api: KubernetesApi, adoption: Adoption, pods: dict[str, Object], cluster_id: int | None
+) -> tuple[dict[str, KnownMember], asking.DiscoveryResult, TidbPresence | None]:
     """Return the members keyed by pod name, the discovery result, and whether TiDB uses the cluster.
 
     PD's list is authoritative: a listed member without a pod is included, and an unlisted pod is not. The TiDB result
@@ -90,28 +90,30 @@ async def _members(
     return members, found, detected
 
 
-class Adopted:
-    def __init__(self, api: Api) -> None:
+class AdoptedCluster:
+    def __init__(self, api: KubernetesApi) -> None:
         environment.raise_open_files_limit()  # every address of every member gets a forwarded port
         self._api = api
-        self._asked_at = -POLL_S
+        self._refreshed_at = -POLL_S
         self._tiflash: tuple[TiFlashStore, ...] = ()
         self._is_foreign = False
         self._tidb = tidb.TidbTracker()
-        self._silent: set[str] = set()  # addresses of stores that have stopped sending heartbeats
+        self._silent_stores: set[str] = set()  # addresses of stores that have stopped sending heartbeats
 
     async def deployment(self, plan: KubernetesPlan, cluster_id: int | None) -> Deployment:
         assert plan.adoption is not None
         adoption, pods = plan.adoption, await self._api.list("pods", plan.labels)
-        if CLOCK.monotonic() - self._asked_at > POLL_S:
-            members, found, detected = await _members(self._api, adoption, pods, cluster_id)
-            self._asked_at, self._is_foreign = CLOCK.monotonic(), found.is_any_foreign
-            self._tidb.update(detected, self._asked_at)
+        if CLOCK.monotonic() - self._refreshed_at > POLL_S:
+            members, found, detected = await _discover_members(self._api, adoption, pods, cluster_id)
+            self._refreshed_at, self._is_foreign = CLOCK.monotonic(), found.is_any_foreign
+            self._tidb.update(detected, self._refreshed_at)
             self._tiflash = found.listed.tiflash if found.listed else ()
-            self._silent = (
-                {one.address for one in found.listed.stores.values() if one.state in SILENT} if found.listed else set()
+            self._silent_stores = (
+                {one.address for one in found.listed.stores.values() if one.state in NO_HEARTBEAT_STATES}
+                if found.listed
+                else set()
             )
-            plan = plans.change(plan.directory, lambda now: now.with_adoption(members=members))
+            plan = plans.update(plan.directory, lambda now: now.with_adoption(members=members))
             adoption = plan.adoption or adoption
         return Deployment(
             name=plan.name,
@@ -119,7 +121,9 @@ class Adopted:
             abilities=frozenset(),
             directory=plan.directory,
             topology=plan.topology,
-            members=tuple(_member(known, pods.get(pod), self._silent) for pod, known in adoption.members.items()),
+            members=tuple(
+                _build_member(known, pods.get(pod), self._silent_stores) for pod, known in adoption.members.items()
+            ),
             keeper_pid=None,
             started_at=None,
             network=network_of(plan),
@@ -133,7 +137,7 @@ class Adopted:
         )
 
 
-def _member(known: KnownMember, pod: Object | None, silent: set[str]) -> DeployedMember:
+def _build_member(known: KnownMember, pod: Object | None, silent: set[str]) -> DeployedMember:
     """Build a member's state from its pod.
 
     A member without a pod is considered down only once its heartbeats stop, because its pod may be about to be
@@ -141,9 +145,9 @@ def _member(known: KnownMember, pod: Object | None, silent: set[str]) -> Deploye
     """
     member = DeployedMember(known.name, known.role, known.kind, addresses=known.addresses, is_attached=True)
     if pod is not None:
-        return records.member_of(member, pod, CLOCK.now())
+        return records.build_member(member, pod, CLOCK.now())
     if member.address not in silent:
-        return records.starting(member, "it has no pod with the cluster's labels", CLOCK.now())
+        return records.mark_starting(member, "it has no pod with the cluster's labels", CLOCK.now())
     return replace(
         member, running=False, exit=Exit(None, None, False, 1.0, by=EndedBy.UNREACHED, error="it has no pod")
     )

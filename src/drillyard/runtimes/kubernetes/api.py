@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Any
 
 from drillyard.errors import MissingPermission, Misuse, RuntimeRefusal
-from drillyard.inputs.limits import quoted
+from drillyard.inputs.limits import short_repr
 from drillyard.runtimes.kubernetes.manifests import Object
-from drillyard.runtimes.kubernetes.plans import KubePlace
+from drillyard.runtimes.kubernetes.plans import KubeLocation
 
 try:
     import httpx2
@@ -32,12 +32,12 @@ except ModuleNotFoundError as missing:
     _FIX = "run `pip install '.[kubernetes]'` in your Drillyard checkout"
     raise Misuse(f"the Kubernetes runtime needs the package {missing.name}", _FIX) from missing
 
-ANSWER_S = 30.0
-MOST_LOG_BYTES = 8 << 20
-OUTCOME = 3  # the exec channel that carries a command's exit status
+REQUEST_TIMEOUT_S = 30.0
+MAX_LOG_BYTES = 8 << 20
+STATUS_CHANNEL = 3  # the exec channel that carries a command's exit status
 GROUPS = {"statefulsets": "apps", "deployments": "apps", "jobs": "batch", "poddisruptionbudgets": "policy"}
 # Distinguishes RBAC denials from the 403 responses of quotas and admission controllers.
-_OF_RBAC = re.compile(r'User ".*" cannot |^cannot open a stream to ')
+_RBAC_DENIAL = re.compile(r'User ".*" cannot |^cannot open a stream to ')
 _BAD_CONFIG = (ConfigError, OSError, ValueError, LookupError, TypeError, AttributeError, AssertionError, yaml.YAMLError)
 
 
@@ -47,17 +47,17 @@ class KubernetesRefused(RuntimeRefusal):
         self.status = status  # HTTP status, or 0 if there was no response
 
 
-def kubeconfig_with(context: str) -> str:
+def find_kubeconfig(context: str) -> str:
     """Return the first file in KUBECONFIG that defines the context. Raises Misuse if none does."""
     listed = filter(None, os.environ.get("KUBECONFIG", "").split(os.pathsep))
     paths = [Path(one).expanduser().absolute() for one in listed] or [Path.home() / ".kube" / "config"]
     known: list[str] = []
     for path in filter(Path.exists, paths):
-        with _reading(str(path)):
+        with _translate_config_errors(str(path)):
             known += KubeConfig.from_file(path).contexts
         if context in known:
             return str(path)
-    problem = f"there is no context {quoted(context)}" if context else "no Kubernetes context was specified"
+    problem = f"there is no context {short_repr(context)}" if context else "no Kubernetes context was specified"
     there = (
         f"pass --context with one of: {', '.join(known)}"
         if known
@@ -67,7 +67,7 @@ def kubeconfig_with(context: str) -> str:
 
 
 @contextmanager
-def _reading(kubeconfig: str) -> Iterator[None]:
+def _translate_config_errors(kubeconfig: str) -> Iterator[None]:
     try:
         yield
     except _BAD_CONFIG as error:  # parser errors may quote a secret, so only their type is shown
@@ -75,26 +75,28 @@ def _reading(kubeconfig: str) -> Iterator[None]:
         raise Misuse(f"{kubeconfig} cannot be used: {why}", "see `kubectl config view`") from None
 
 
-class Api:
+class KubernetesApi:
     """Kubernetes API client. It keeps one HTTP client per event loop, which is closed when that loop shuts down."""
 
-    def __init__(self, place: KubePlace) -> None:
+    def __init__(self, place: KubeLocation) -> None:
         self.place = place
         self._clients: dict[asyncio.AbstractEventLoop, tuple[httpx2.AsyncClient, AsyncGenerator[None, None]]] = {}
 
     async def _client(self) -> httpx2.AsyncClient:
         loop = asyncio.get_running_loop()
         if loop not in self._clients:
-            with _reading(self.place.kubeconfig):
+            with _translate_config_errors(self.place.kubeconfig):
                 config: SingleConfig | None = KubeConfig.from_file(self.place.kubeconfig).get(self.place.context)
                 assert config is not None
-                options = ConnectionParams(timeout=httpx2.Timeout(ANSWER_S)).httpx_params(config)
+                options = ConnectionParams(timeout=httpx2.Timeout(REQUEST_TIMEOUT_S)).httpx_params(config)
             client = httpx2.AsyncClient(**options, limits=httpx2.Limits(max_connections=None))
-            self._clients[loop] = client, self._closing(loop, client)
+            self._clients[loop] = client, self._close_with_loop(loop, client)
             await anext(self._clients[loop][1])
         return self._clients[loop][0]
 
-    async def _closing(self, loop: asyncio.AbstractEventLoop, client: httpx2.AsyncClient) -> AsyncGenerator[None, None]:
+    async def _close_with_loop(
+        self, loop: asyncio.AbstractEventLoop, client: httpx2.AsyncClient
+    ) -> AsyncGenerator[None, None]:
         """Close the client at loop shutdown, when asyncio finalises this suspended generator."""
         try:
             yield
@@ -108,7 +110,7 @@ class Api:
         return "/".join((root, *place, plural, *more))
 
     @contextmanager
-    def _asking(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
         except (httpx2.HTTPError, HTTPXWSException, ProtocolError, ConfigError, OSError, ExceptionGroup) as error:
@@ -118,7 +120,7 @@ class Api:
             if isinstance(first, RuntimeRefusal):
                 raise first from None
             if isinstance(first, WebSocketUpgradeError):
-                raise self._refusal(
+                raise self._status_error(
                     first.response.status_code, f"cannot open a stream to {first.response.url.path}"
                 ) from error
             problem = (
@@ -127,27 +129,27 @@ class Api:
             )
             raise KubernetesRefused(problem, f"see `kubectl --context {self.place.context} version`") from error
 
-    def _refusal(self, status: int, message: str) -> RuntimeRefusal:
-        if status == httpx2.codes.FORBIDDEN and _OF_RBAC.search(message):
+    def _status_error(self, status: int, message: str) -> RuntimeRefusal:
+        if status == httpx2.codes.FORBIDDEN and _RBAC_DENIAL.search(message):
             return MissingPermission(f"Kubernetes denied the request: {message}")
         return KubernetesRefused(f"Kubernetes returned HTTP {status}: {message:.400}", status=status)
 
-    def _check(self, answer: httpx2.Response) -> None:
+    def _raise_for_status(self, answer: httpx2.Response) -> None:
         if not answer.is_success:
             try:
                 message = str(answer.json()["message"])
             except (ValueError, LookupError, TypeError):
                 message = answer.text
-            raise self._refusal(answer.status_code, message)
+            raise self._status_error(answer.status_code, message)
 
     async def _send(self, method: str, path: str, body: object = None, kind: str = "json", **params: Any) -> Any:
         """Send a request and return the decoded response. A 404 returns None, except for patches."""
         content, headers = None if body is None else json.dumps(body), {"Content-Type": f"application/{kind}"}
-        with self._asking():
+        with self._translate_errors():
             answer = await (await self._client()).request(method, path, content=content, headers=headers, params=params)
         if answer.status_code == httpx2.codes.NOT_FOUND and kind == "json":
             return None
-        self._check(answer)
+        self._raise_for_status(answer)
         try:
             return answer.json()
         except ValueError:
@@ -193,7 +195,7 @@ class Api:
             if refused.status != httpx2.codes.CONFLICT:
                 raise
 
-    async def may(self, verb: str, resource: str) -> bool:
+    async def is_allowed(self, verb: str, resource: str) -> bool:
         plural, _, part = resource.partition("/")
         asked = {"verb": verb, "group": GROUPS.get(plural, ""), "resource": plural, "subresource": part}
         asked |= {"name": self.place.namespace} if plural == "namespaces" else {}
@@ -203,37 +205,37 @@ class Api:
 
     # ---- Streams ----
 
-    async def lines(self, plural: str, *more: str, **params: Any) -> AsyncGenerator[str, None]:
+    async def stream_lines(self, plural: str, *more: str, **params: Any) -> AsyncGenerator[str, None]:
         """Yield the lines of a streaming response, such as a watch or a followed log."""
-        with self._asking():
-            timeout = httpx2.Timeout(ANSWER_S, read=None)
+        with self._translate_errors():
+            timeout = httpx2.Timeout(REQUEST_TIMEOUT_S, read=None)
             async with (await self._client()).stream(
                 "GET", self._path(plural, *more), params=params, timeout=timeout
             ) as answer:
                 if not answer.is_success:
                     await answer.aread()
-                    self._check(answer)
+                    self._raise_for_status(answer)
                 async for line in answer.aiter_lines():
                     yield line
 
-    def changes_of_pods(self, labels: Mapping[str, str]) -> AsyncGenerator[str, None]:
-        return self.lines("pods", watch=True, labelSelector=_selector(labels))
+    def watch_pods(self, labels: Mapping[str, str]) -> AsyncGenerator[str, None]:
+        return self.stream_lines("pods", watch=True, labelSelector=_selector(labels))
 
     async def log(self, pod: str, container: str, lines: int, *, is_previous: bool) -> bytes:
         """Return the last lines of a container's log, or b"" if the container does not exist."""
-        params: dict[str, Any] = {"container": container, "tailLines": lines, "limitBytes": MOST_LOG_BYTES}
-        with self._asking():
+        params: dict[str, Any] = {"container": container, "tailLines": lines, "limitBytes": MAX_LOG_BYTES}
+        with self._translate_errors():
             path = self._path("pods", pod, "log")
             answer = await (await self._client()).get(path, params=params | {"previous": is_previous})
         if answer.status_code in (httpx2.codes.BAD_REQUEST, httpx2.codes.NOT_FOUND):
             return b""
-        self._check(answer)
+        self._raise_for_status(answer)
         return answer.content
 
     @asynccontextmanager
-    async def channels(self, pod: str, what: str, **params: Any) -> AsyncIterator[AsyncWebSocketSession]:
+    async def open_websocket(self, pod: str, what: str, **params: Any) -> AsyncIterator[AsyncWebSocketSession]:
         """Open a WebSocket to a pod's exec or portforward endpoint. Each message starts with a channel number."""
-        with self._asking():
+        with self._translate_errors():
             async with (await self._client()).websocket(
                 self._path("pods", pod, what),
                 params=params,
@@ -244,15 +246,15 @@ class Api:
 
     async def run(self, pod: str, container: str, command: Sequence[str]) -> None:
         """Run a command in a container. Raises KubernetesRefused if its exit code is not 0."""
-        said = b""
-        async with self.channels(
+        output = b""
+        async with self.open_websocket(
             pod, "exec", container=container, command=command, stdout=True, stderr=True
         ) as session:
-            while (message := await session.receive_bytes(ANSWER_S))[0] != OUTCOME or not message[1:]:
-                said += message[1:]
+            while (message := await session.receive_bytes(REQUEST_TIMEOUT_S))[0] != STATUS_CHANNEL or not message[1:]:
+                output += message[1:]
         outcome = json.loads(message[1:])
         if outcome.get("status") != "Success":
-            why = said.decode(errors="replace").strip() or outcome.get("message")
+            why = output.decode(errors="replace").strip() or outcome.get("message")
             raise KubernetesRefused(f"a command in pod {pod} failed: {why!s:.300}")
 
 

@@ -16,14 +16,14 @@ from drillyard.clients.calls import split_address
 from drillyard.errors import MissingPermission, RuntimeRefusal, StartRefused
 from drillyard.model.deployment import Deployment
 from drillyard.model.topology import LOOPBACK
-from drillyard.runtimes.contract import Reach
-from drillyard.runtimes.kubernetes.api import Api
+from drillyard.runtimes.contract import MemberRoute
+from drillyard.runtimes.kubernetes.api import KubernetesApi
 
-DATA = b"\0"  # prefix of the data channel; channel 1 carries errors
+DATA_CHANNEL = b"\0"  # prefix of the data channel; channel 1 carries errors
 CHUNK = 32 << 10
 
 
-class Forwarded(Reach):
+class ForwardedRoute(MemberRoute):
     words = "by port forwarding"
 
     def __init__(self, dials: Mapping[str, str]) -> None:
@@ -47,13 +47,15 @@ def local_host(host: str) -> str:
 
 
 @asynccontextmanager
-async def forwarding(api: Api, pods: Mapping[str, str], *, is_for_clients: bool = False) -> AsyncIterator[Forwarded]:
+async def forwarding(
+    api: KubernetesApi, pods: Mapping[str, str], *, is_for_clients: bool = False
+) -> AsyncIterator[ForwardedRoute]:
     """Forward a local port for each entry in `pods`, which maps member addresses to pod names.
 
     With `is_for_clients`, each listener uses the member's own port on its `local_host` address. Otherwise it uses an
     ephemeral port.
     """
-    if not await api.may("get", "pods/portforward"):
+    if not await api.is_allowed("get", "pods/portforward"):
         raise MissingPermission(f"the user of context {api.place.context!r} lacks permission to get pods/portforward")
     connections: set[asyncio.Task[None]] = set()
 
@@ -74,19 +76,23 @@ async def forwarding(api: Api, pods: Mapping[str, str], *, is_for_clients: bool 
                     raise StartRefused(f"cannot listen on {here[0]}:{here[1]}: {error.strerror}", fix) from error
                 listening.callback(server.close)
                 dials[address] = f"{here[0]}:{server.sockets[0].getsockname()[1]}"
-            yield Forwarded(dials)
+            yield ForwardedRoute(dials)
     finally:
         for task in connections:
             task.cancel()
         await asyncio.gather(*connections, return_exceptions=True)
 
 
-async def _forward(api: Api, pod: str, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _forward(
+    api: KubernetesApi, pod: str, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
     """Forward one connection to a pod. Errors are reported to the client by closing the connection."""
     try:
         with suppress(RuntimeRefusal):
-            async with api.channels(pod, "portforward", ports=port) as session:
-                ways = [asyncio.create_task(way) for way in (_to_pod(reader, session), _from_pod(session, writer))]
+            async with api.open_websocket(pod, "portforward", ports=port) as session:
+                ways = [
+                    asyncio.create_task(way) for way in (_copy_to_pod(reader, session), _copy_from_pod(session, writer))
+                ]
                 try:
                     await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
                 finally:
@@ -97,14 +103,14 @@ async def _forward(api: Api, pod: str, port: int, reader: asyncio.StreamReader, 
         writer.close()
 
 
-async def _to_pod(reader: asyncio.StreamReader, session: Any) -> None:
+async def _copy_to_pod(reader: asyncio.StreamReader, session: Any) -> None:
     while data := await reader.read(CHUNK):
-        await session.send_bytes(DATA + data)
+        await session.send_bytes(DATA_CHANNEL + data)
 
 
-async def _from_pod(session: Any, writer: asyncio.StreamWriter) -> None:
+async def _copy_from_pod(session: Any, writer: asyncio.StreamWriter) -> None:
     for _ in range(2):  # skip the first message on each channel, which holds the port number
         await session.receive_bytes()
-    while (message := await session.receive_bytes()).startswith(DATA):
+    while (message := await session.receive_bytes()).startswith(DATA_CHANNEL):
         writer.write(message[1:])
         await writer.drain()

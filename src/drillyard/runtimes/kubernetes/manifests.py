@@ -17,34 +17,34 @@ from typing import Any
 from msgspec import Struct, field
 
 from drillyard.errors import Misuse
-from drillyard.inputs.quantities import byte_count
-from drillyard.model.topology import LOOPBACK, Files, Purpose, Role, Topology, render_config, tolerated
+from drillyard.inputs.quantities import parse_bytes
+from drillyard.model.topology import LOOPBACK, Purpose, Role, ServerPaths, Topology, render_config, tolerated_failures
 from drillyard.runtimes import store_settings
-from drillyard.runtimes.containers import GRACE_S, IMAGES, MEMORY, PORTS, settings_of
+from drillyard.runtimes.containers import GRACE_S, IMAGES, MEMORY, PORTS, container_settings
 
 Object = dict[str, Any]
 
 MANAGER, COMPONENT = "app.kubernetes.io/managed-by", "app.kubernetes.io/component"
 CONFIG, STATE, VOLUME = "/etc/drillyard", "/run/drillyard", "/data"
 DATA = f"{VOLUME}/server"  # a subdirectory, because the volume root may contain other files
-HOLD, PID = f"{STATE}/hold", f"{STATE}/pid"
+HOLD_FILE, PID_FILE = f"{STATE}/hold", f"{STATE}/pid"
 CLAIM = "data"
 # The container's entry point. Kubernetes always restarts containers, so the script waits while the HOLD file exists
 # in order to keep a stopped server down.
-START = f"""\
-while [ -e {HOLD} ] || [ ! -e "{CONFIG}/$POD.flags" ]; do sleep 1; done
+START_SCRIPT = f"""\
+while [ -e {HOLD_FILE} ] || [ ! -e "{CONFIG}/$POD.flags" ]; do sleep 1; done
 while IFS= read -r flag; do set -- "$@" "$flag"; done <"{CONFIG}/$POD.flags"
-echo $$ >{PID}
+echo $$ >{PID_FILE}
 exec "$0" "$@"
 """
-READY = {Role.PD: ("/health", Purpose.CLIENT), Role.TIKV: ("/status", Purpose.STATUS)}
+READINESS_ENDPOINTS = {Role.PD: ("/health", Purpose.CLIENT), Role.TIKV: ("/status", Purpose.STATUS)}
 
 
 class PodSettings(Struct, frozen=True):
     """Pod images and resources. A memory value of 0 means no limit, and an empty storage class selects the default."""
 
     images: dict[Role, str] = field(default_factory=lambda: dict(IMAGES))
-    memory: dict[Role, int] = field(default_factory=lambda: {role: byte_count(MEMORY[role]) for role in Role})
+    memory: dict[Role, int] = field(default_factory=lambda: {role: parse_bytes(MEMORY[role]) for role in Role})
     volume_bytes: int = 10 << 30
     storage_class: str = ""
 
@@ -57,14 +57,14 @@ def labels_of(name: str) -> dict[str, str]:
     return {MANAGER: "drillyard", "app.kubernetes.io/instance": namespace_of(name)}
 
 
-def pods_of(topology: Topology) -> dict[str, str]:
+def pod_names(topology: Topology) -> dict[str, str]:
     """Map each member name to its pod name."""
     return {one.name: f"{role.value}-{at}" for role in Role for at, one in enumerate(topology.of_role(role))}
 
 
-def in_pods(name: str, asked: Topology) -> Topology:
+def pod_topology(name: str, asked: Topology) -> Topology:
     """Return the topology with pod host names and ports. Raises Misuse for unsupported settings."""
-    pods, members = pods_of(asked), []
+    pods, members = pod_names(asked), []
     for member in asked.members:
         if member.host != LOOPBACK or member.ports:
             raise Misuse(
@@ -82,30 +82,35 @@ def in_pods(name: str, asked: Topology) -> Topology:
     return replace(asked, members=tuple(members))
 
 
-def objects_of(name: str, asked: Topology, settings: PodSettings) -> list[Object]:
+def build_objects(name: str, asked: Topology, settings: PodSettings) -> list[Object]:
     """Return the cluster's Kubernetes objects in creation order."""
-    topology, labels = in_pods(name, asked), labels_of(name)
+    topology, labels = pod_topology(name, asked), labels_of(name)
 
-    def made(api: str, kind: str, own_name: str, **parts: object) -> Object:
+    def build_object(api: str, kind: str, own_name: str, **parts: object) -> Object:
         place = {} if kind == "Namespace" else {"namespace": namespace_of(name)}
         return {"apiVersion": api, "kind": kind, "metadata": {"name": own_name, **place, "labels": labels}, **parts}
 
-    found = [made("v1", "Namespace", namespace_of(name)), made("v1", "ConfigMap", "members", data=_files(topology))]
+    found = [
+        build_object("v1", "Namespace", namespace_of(name)),
+        build_object("v1", "ConfigMap", "members", data=_config_map_files(topology)),
+    ]
     for role in Role:
         own = {**labels, COMPONENT: role.value}
         found += [
-            made("v1", "Service", role.value, spec=_service(role, own)),
-            made("policy/v1", "PodDisruptionBudget", role.value, spec=_budget(topology, role, own)),
-            made("apps/v1", "StatefulSet", role.value, spec=_stateful_set(topology, role, own, settings)),
+            build_object("v1", "Service", role.value, spec=_service_spec(role, own)),
+            build_object(
+                "policy/v1", "PodDisruptionBudget", role.value, spec=_disruption_budget_spec(topology, role, own)
+            ),
+            build_object("apps/v1", "StatefulSet", role.value, spec=_stateful_set(topology, role, own, settings)),
         ]
     return found
 
 
-def _files(topology: Topology) -> dict[str, str]:
-    files, pods = {}, pods_of(topology)
+def _config_map_files(topology: Topology) -> dict[str, str]:
+    files, pods = {}, pod_names(topology)
     for member in topology.members:
-        pod, config = pods[member.name], settings_of(topology, member)
-        flags = topology.flags_of(member, Files(DATA, f"{CONFIG}/{pod}.toml" if config else ""))
+        pod, config = pods[member.name], container_settings(topology, member)
+        flags = topology.flags_of(member, ServerPaths(DATA, f"{CONFIG}/{pod}.toml" if config else ""))
         files[f"{pod}.flags"] = "".join(f"{flag}\n" for flag in flags)
         files |= {f"{pod}.toml": render_config(config)} if config else {}
     return files
@@ -115,16 +120,16 @@ def _ports(role: Role) -> list[tuple[str, int]]:
     return [(purpose.value, port) for (of_role, purpose), port in PORTS.items() if of_role is role]
 
 
-def _service(role: Role, labels: Mapping[str, str]) -> Object:
+def _service_spec(role: Role, labels: Mapping[str, str]) -> Object:
     """Build a headless Service spec. It includes unready pods, because members must connect to become ready."""
     ports = [{"name": name, "port": port} for name, port in _ports(role)]
     return {"clusterIP": "None", "publishNotReadyAddresses": True, "selector": dict(labels), "ports": ports}
 
 
-def _budget(topology: Topology, role: Role, labels: Mapping[str, str]) -> Object:
+def _disruption_budget_spec(topology: Topology, role: Role, labels: Mapping[str, str]) -> Object:
     """Build a PodDisruptionBudget spec. It always allows at least one eviction, so that nodes can be drained."""
     voters = len(topology.of_role(role)) if role is Role.PD else topology.replicas
-    return {"maxUnavailable": max(1, tolerated(voters)), "selector": {"matchLabels": dict(labels)}}
+    return {"maxUnavailable": max(1, tolerated_failures(voters)), "selector": {"matchLabels": dict(labels)}}
 
 
 def grace_s(topology: Topology, role: Role) -> int:
@@ -140,12 +145,12 @@ def _stateful_set(topology: Topology, role: Role, labels: Mapping[str, str], set
         "enableServiceLinks": False,
         "terminationGracePeriodSeconds": grace_s(topology, role),
         "affinity": {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [apart]}},
-        "containers": [_container(role, settings)],
+        "containers": [_container_spec(role, settings)],
         "volumes": [{"name": "members", "configMap": {"name": "members"}}, {"name": "state", "emptyDir": {}}],
     }
     claim = {
         "accessModes": ["ReadWriteOnce"],
-        "resources": {"requests": {"storage": quantity(settings.volume_bytes)}},
+        "resources": {"requests": {"storage": format_quantity(settings.volume_bytes)}},
         **({"storageClassName": settings.storage_class} if settings.storage_class else {}),
     }
     return {
@@ -158,18 +163,18 @@ def _stateful_set(topology: Topology, role: Role, labels: Mapping[str, str], set
     }
 
 
-def _container(role: Role, settings: PodSettings) -> Object:
+def _container_spec(role: Role, settings: PodSettings) -> Object:
     """Build the server's container spec.
 
     There is no liveness probe, because a restart does not help a recovering store or a PD that has lost quorum.
     """
-    path, purpose = READY[role]
-    memory = {"memory": quantity(settings.memory[role])}
+    path, purpose = READINESS_ENDPOINTS[role]
+    memory = {"memory": format_quantity(settings.memory[role])}
     mounts = {CLAIM: VOLUME, "members": CONFIG, "state": STATE}
     return {
         "name": role.value,
         "image": settings.images[role],
-        "command": ["/bin/sh", "-c", START.replace("$$", "$$$$"), f"/{role.value}-server"],
+        "command": ["/bin/sh", "-c", START_SCRIPT.replace("$$", "$$$$"), f"/{role.value}-server"],
         "env": [{"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
         "ports": [{"name": name, "containerPort": port} for name, port in _ports(role)],
         "readinessProbe": {"httpGet": {"path": path, "port": purpose.value}, "periodSeconds": 5, "timeoutSeconds": 3},
@@ -179,7 +184,7 @@ def _container(role: Role, settings: PodSettings) -> Object:
     }
 
 
-def quantity(size: int) -> str:
+def format_quantity(size: int) -> str:
     return next(
         (f"{size >> bits}{unit}" for bits, unit in ((30, "Gi"), (20, "Mi")) if not size % (1 << bits)), str(size)
     )

@@ -14,22 +14,22 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from drillyard.errors import Misuse, NoSuchDeployment
-from drillyard.inputs.limits import BadInput, quoted
-from drillyard.inputs.quantities import byte_count
+from drillyard.inputs.limits import BadInput, short_repr
+from drillyard.inputs.quantities import parse_bytes
 from drillyard.model.topology import Role, Topology
-from drillyard.runtimes.attached.plans import KnownMember, topology_of
+from drillyard.runtimes.attached.plans import KnownMember, build_topology
 from drillyard.runtimes.contract import Images
 from drillyard.runtimes.kubernetes import manifests
 from drillyard.runtimes.kubernetes.manifests import PodSettings
-from drillyard.runtimes.plan_files import read_plan, topology_in, topology_out, write_private
+from drillyard.runtimes.plan_files import decode_topology, encode_topology, read_plan, write_private
 from drillyard.runtimes.registry import KUBERNETES
-from drillyard.system.locks import holding
+from drillyard.system.locks import hold_lock
 
 FORMAT = 1
 NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?")  # a valid Kubernetes object name
 
 
-class KubePlace(Struct, frozen=True):
+class KubeLocation(Struct, frozen=True):
     kubeconfig: str
     context: str
     namespace: str
@@ -48,7 +48,7 @@ class KubernetesPlan(Struct, frozen=True):
     """Implementation of `contract.StoredPlan` for Kubernetes. Exactly one of `asked` and `adoption` is set."""
 
     directory: Path
-    place: KubePlace
+    place: KubeLocation
     asked: Topology | None = None
     settings: PodSettings = PodSettings()
     adoption: Adoption | None = None
@@ -71,46 +71,46 @@ class KubernetesPlan(Struct, frozen=True):
         return replace(self, adoption=self.adoption and replace(self.adoption, **fields))
 
     @property
-    def own(self) -> Topology:
+    def requested_topology(self) -> Topology:
         assert self.asked is not None, "an adopted cluster has no requested topology"
         return self.asked
 
     @property
     def topology(self) -> Topology:
         if self.adoption is not None:
-            return topology_of(self.adoption.members.values())
-        return manifests.in_pods(self.name, self.own)
+            return build_topology(self.adoption.members.values())
+        return manifests.pod_topology(self.name, self.requested_topology)
 
     @property
     def pods(self) -> dict[str, str]:
         """A mapping from member name to pod name."""
         if self.adoption is not None:
             return {member.name: pod for pod, member in self.adoption.members.items()}
-        return manifests.pods_of(self.own)
+        return manifests.pod_names(self.requested_topology)
 
     @property
     def labels(self) -> dict[str, str]:
         return self.adoption.labels if self.adoption is not None else manifests.labels_of(self.name)
 
 
-def settings_for(before: PodSettings, images: Images | None) -> PodSettings:
+def resolve_settings(before: PodSettings, images: Images | None) -> PodSettings:
     """Apply the environment variables and requested images to the settings. Raises Misuse for invalid values."""
     asked = {Role.PD: images and images.pd, Role.TIKV: images and images.tikv}
     storage_class = os.environ.get("STORAGE_CLASS") or before.storage_class
     if storage_class and not NAME.fullmatch(storage_class):
-        raise Misuse(f"STORAGE_CLASS={quoted(storage_class)} is not a valid name", "see `kubectl get storageclass`")
+        raise Misuse(f"STORAGE_CLASS={short_repr(storage_class)} is not a valid name", "see `kubectl get storageclass`")
     return replace(
         before,
         images={role: asked[role] or os.environ.get(f"{role.name}_IMAGE") or before.images[role] for role in Role},
-        memory={role: _size(f"{role.name}_MEMORY", before.memory[role]) for role in Role},
-        volume_bytes=_size("VOLUME_SIZE", before.volume_bytes) or before.volume_bytes,
+        memory={role: _size_from_env(f"{role.name}_MEMORY", before.memory[role]) for role in Role},
+        volume_bytes=_size_from_env("VOLUME_SIZE", before.volume_bytes) or before.volume_bytes,
         storage_class=storage_class,
     )
 
 
-def _size(variable: str, usual: int) -> int:
+def _size_from_env(variable: str, usual: int) -> int:
     try:
-        return byte_count(os.environ[variable]) if os.environ.get(variable) else usual
+        return parse_bytes(os.environ[variable]) if os.environ.get(variable) else usual
     except BadInput as error:
         raise Misuse(f"{variable}: {error.problem}", error.fix) from None
 
@@ -122,8 +122,8 @@ def load(directory: Path) -> KubernetesPlan | None:
         try:
             plan = KubernetesPlan(
                 directory,
-                msgspec.convert(content["place"], KubePlace),
-                content["asked"] and topology_in(content["asked"]),
+                msgspec.convert(content["place"], KubeLocation),
+                content["asked"] and decode_topology(content["asked"]),
                 msgspec.convert(content["settings"], PodSettings, str_keys=True),
                 msgspec.convert(content["adoption"], Adoption | None),
                 str(content["owner"]),
@@ -139,9 +139,9 @@ def load(directory: Path) -> KubernetesPlan | None:
     return read_plan(directory / KUBERNETES.plan_file, FORMAT, parse)
 
 
-def change(directory: Path, changed: Callable[[KubernetesPlan], KubernetesPlan]) -> KubernetesPlan:
+def update(directory: Path, changed: Callable[[KubernetesPlan], KubernetesPlan]) -> KubernetesPlan:
     """Reload, update and save the plan under a lock, and return it. Raises NoSuchDeployment if it is gone."""
-    with holding(directory.parents[1] / "kubernetes.lock"):
+    with hold_lock(directory.parents[1] / "kubernetes.lock"):
         if (before := load(directory)) is None:
             raise NoSuchDeployment(directory.name, ())
         if (plan := changed(before)) != before:
@@ -150,7 +150,7 @@ def change(directory: Path, changed: Callable[[KubernetesPlan], KubernetesPlan])
 
 
 def save(plan: KubernetesPlan) -> None:
-    content = {"format": FORMAT, **msgspec.structs.asdict(plan), "asked": plan.asked and topology_out(plan.asked)}
+    content = {"format": FORMAT, **msgspec.structs.asdict(plan), "asked": plan.asked and encode_topology(plan.asked)}
     del content["directory"]
     (plan.directory / "data").mkdir(mode=0o700, parents=True, exist_ok=True)
     plan.directory.chmod(0o700)

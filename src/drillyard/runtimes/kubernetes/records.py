@@ -19,38 +19,38 @@ from drillyard.model.deployment import Deployment, MemberEvent, RuntimeEventKind
 from drillyard.model.member import DeployedMember, EndedBy, Exit, MemberContainer
 from drillyard.runtimes.kubernetes.manifests import Object
 
-HELD, PAUSED = "drillyard/held", "drillyard/paused"
+HOLD_ANNOTATION, PAUSE_ANNOTATION = "drillyard/held", "drillyard/paused"
 STUCK_S = 20.0  # how long a pod may stay unscheduled while a volume or node is provisioned
-SIGNALLED = 128
+SIGNAL_EXIT_BASE = 128
 _NO_IMAGE = ("ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName")
 _NOT_STARTED = ("CreateContainerConfigError", "CreateContainerError", "RunContainerError")
 # Matches scheduler messages about unbound volumes.
-_OF_CLAIMS = re.compile(r"PersistentVolumeClaim|persistent volumes? to bind", re.IGNORECASE)
+_UNBOUND_VOLUME_MESSAGE = re.compile(r"PersistentVolumeClaim|persistent volumes? to bind", re.IGNORECASE)
 
 
-def held_by(container_id: str, by: EndedBy, at: float, *, is_forced: bool = False) -> dict[str, str]:
+def hold_annotation(container_id: str, by: EndedBy, at: float, *, is_forced: bool = False) -> dict[str, str]:
     """Return the annotation that marks a server as kept down. `by` is UNKNOWN if the exit was not requested."""
-    return {HELD: json.dumps({"container": container_id, "by": by.value, "at": at, "is_forced": is_forced})}
+    return {HOLD_ANNOTATION: json.dumps({"container": container_id, "by": by.value, "at": at, "is_forced": is_forced})}
 
 
-def status_of(pod: Object, container: str) -> Object:
+def container_status(pod: Object, container: str) -> Object:
     """Return a container's status, or an empty dict if it has not been created yet."""
     return next((one for one in pod["status"].get("containerStatuses", ()) if one["name"] == container), {})
 
 
-def hold_of(pod: Object, container: str) -> Object | None:
-    """Return the parsed `HELD` annotation if the run that it refers to has exited, otherwise None."""
-    status = status_of(pod, container)
+def active_hold(pod: Object, container: str) -> Object | None:
+    """Return the parsed `HOLD_ANNOTATION` annotation if the run that it refers to has exited, otherwise None."""
+    status = container_status(pod, container)
     with suppress(ValueError, LookupError, TypeError):
-        hold: Object = json.loads(pod["metadata"]["annotations"][HELD])
+        hold: Object = json.loads(pod["metadata"]["annotations"][HOLD_ANNOTATION])
         is_over = hold["container"] != status.get("containerID") or "running" not in status["state"]
         return {**hold, "at": float(hold["at"]), "by": EndedBy(hold["by"])} if is_over else None
     return None
 
 
-def member_of(planned: DeployedMember, pod: Object, now: float) -> DeployedMember:
+def build_member(planned: DeployedMember, pod: Object, now: float) -> DeployedMember:
     """Combine the pod's current state with `planned`, which supplies the name, role, addresses and abilities."""
-    name, status = pod["metadata"]["name"], status_of(pod, planned.role.value)
+    name, status = pod["metadata"]["name"], container_status(pod, planned.role.value)
     state, run = status.get("state", {}), status.get("containerID", "")
     spec: Object = next((one for one in pod["spec"]["containers"] if one["name"] == planned.role.value), {})
     health = "healthy" if status.get("ready") else "unhealthy" if "running" in state else ""
@@ -58,57 +58,57 @@ def member_of(planned: DeployedMember, pod: Object, now: float) -> DeployedMembe
     member = replace(
         planned,
         container=MemberContainer(f"pod/{name}", pod["metadata"]["uid"], spec.get("image", ""), health, run=run),
-        started_at=_time((state.get("running") or ended or {}).get("startedAt")),
+        started_at=_parse_time((state.get("running") or ended or {}).get("startedAt")),
         starts=1 + status.get("restartCount", 0),
         restarts=status.get("restartCount", 0),
-        exit=_exit(ended) if ended else None,
+        exit=_parse_exit(ended) if ended else None,
     )
-    if (hold := hold_of(pod, planned.role.value)) is not None:
+    if (hold := active_hold(pod, planned.role.value)) is not None:
         end = member.exit or Exit(None, None, False, 0.0)
         end = replace(end, asked=bool(hold["by"]), at=hold["at"], by=hold["by"], is_forced=bool(hold.get("is_forced")))
         if "deletionTimestamp" not in pod["metadata"]:
             return replace(
-                member, running=False, exit=end, restarts=0, started_at=_time((ended or {}).get("startedAt"))
+                member, running=False, exit=end, restarts=0, started_at=_parse_time((ended or {}).get("startedAt"))
             )
     if "deletionTimestamp" in pod["metadata"] and (hold is not None or "running" not in state):
-        return starting(planned, "its pod is being replaced", now)
+        return mark_starting(planned, "its pod is being replaced", now)
     if "running" in state:
-        return replace(member, paused=pod["metadata"].get("annotations", {}).get(PAUSED) == run)
-    if (stuck := _stuck(pod, state.get("waiting", {}), now)) is not None:
+        return replace(member, paused=pod["metadata"].get("annotations", {}).get(PAUSE_ANNOTATION) == run)
+    if (stuck := _start_failure(pod, state.get("waiting", {}), now)) is not None:
         return replace(member, running=False, exit=stuck)
     if member.exit is not None:
         is_loop = member.restarts > 0 or state.get("waiting", {}).get("reason") == "CrashLoopBackOff"
         return replace(member, running=False, is_in_crash_loop=is_loop)
-    why = _unscheduled(pod).get("message") or state.get("waiting", {}).get("reason") or "pending"
-    return starting(member, f"its pod is waiting: {why}", now)
+    why = _unscheduled_condition(pod).get("message") or state.get("waiting", {}).get("reason") or "pending"
+    return mark_starting(member, f"its pod is waiting: {why}", now)
 
 
-def starting(member: DeployedMember, why: str, now: float) -> DeployedMember:
+def mark_starting(member: DeployedMember, why: str, now: float) -> DeployedMember:
     return replace(member, running=True, pending=why, started_at=now, exit=None)
 
 
-def made_at(pod: Object) -> float:
-    return _time(pod["metadata"]["creationTimestamp"]) or 0.0
+def created_at(pod: Object) -> float:
+    return _parse_time(pod["metadata"]["creationTimestamp"]) or 0.0
 
 
-def is_lasting(event: Object, now: float) -> bool:
+def is_recurring(event: Object, now: float) -> bool:
     """True if a Kubernetes event has been recurring for a while and is still recent."""
-    first, last = (_time(event.get(name)) or 0.0 for name in ("firstTimestamp", "lastTimestamp"))
+    first, last = (_parse_time(event.get(name)) or 0.0 for name in ("firstTimestamp", "lastTimestamp"))
     # Retries back off exponentially, so the allowed gap grows with the event's age.
     return last - first >= STUCK_S / 4 and now - last <= last - first + STUCK_S
 
 
-def _unscheduled(pod: Object) -> Object:
+def _unscheduled_condition(pod: Object) -> Object:
     conditions = pod["status"].get("conditions", ())
     return next((one for one in conditions if (one["type"], one["status"]) == ("PodScheduled", "False")), {})
 
 
-def _stuck(pod: Object, waiting: Mapping[str, Any], now: float) -> Exit | None:
+def _start_failure(pod: Object, waiting: Mapping[str, Any], now: float) -> Exit | None:
     """Return an `Exit` that explains why the pod cannot start, or None if it may still start."""
-    since, reason = made_at(pod), waiting.get("reason")
-    if (condition := _unscheduled(pod)) and now - since >= STUCK_S:
+    since, reason = created_at(pod), waiting.get("reason")
+    if (condition := _unscheduled_condition(pod)) and now - since >= STUCK_S:
         message = condition.get("message", "")
-        by = EndedBy.UNBOUND if _OF_CLAIMS.search(message) else EndedBy.UNSCHEDULABLE
+        by = EndedBy.UNBOUND if _UNBOUND_VOLUME_MESSAGE.search(message) else EndedBy.UNSCHEDULABLE
         return Exit(None, None, False, since, by=by, error=message)
     if reason in (*_NO_IMAGE, *_NOT_STARTED):
         by = EndedBy.NO_IMAGE if reason in _NO_IMAGE else EndedBy.NOT_STARTED
@@ -116,16 +116,16 @@ def _stuck(pod: Object, waiting: Mapping[str, Any], now: float) -> Exit | None:
     return None
 
 
-def _exit(ended: Object) -> Exit:
-    code, at, reason = ended.get("exitCode"), _time(ended.get("finishedAt")) or 0.0, ended.get("reason")
+def _parse_exit(ended: Object) -> Exit:
+    code, at, reason = ended.get("exitCode"), _parse_time(ended.get("finishedAt")) or 0.0, ended.get("reason")
     if reason == "StartError":
         return Exit(None, None, False, at, by=EndedBy.NOT_STARTED, error=ended.get("message", ""))
-    if code is not None and SIGNALLED < code <= SIGNALLED + signal.SIGSYS:
-        return Exit(None, code - SIGNALLED, False, at, is_oom=reason == "OOMKilled")
+    if code is not None and SIGNAL_EXIT_BASE < code <= SIGNAL_EXIT_BASE + signal.SIGSYS:
+        return Exit(None, code - SIGNAL_EXIT_BASE, False, at, is_oom=reason == "OOMKilled")
     return Exit(code, None, False, at, is_oom=reason == "OOMKilled")
 
 
-def _time(text: str | None) -> float | None:
+def _parse_time(text: str | None) -> float | None:
     return datetime.fromisoformat(text).timestamp() if text else None
 
 
@@ -134,19 +134,19 @@ def events_between(before: Deployment | None, after: Deployment, now: float) -> 
     earlier = {one.name: one for one in before.members} if before else {}
     for member in after.members:
         was = earlier.get(member.name)
-        run, run_before = _run_of(member), _run_of(was)
+        run, run_before = _run_id(member), _run_id(was)
         is_new_end = member.is_down and (was is None or not was.is_down)
-        told: list[tuple[RuntimeEventKind, Exit | None]] = []
+        events: list[tuple[RuntimeEventKind, Exit | None]] = []
         if is_new_end or (run_before and run != run_before):
-            told.append((RuntimeEventKind.EXITED, member.exit or Exit(None, None, False, now, by=EndedBy.REMOVED)))
+            events.append((RuntimeEventKind.EXITED, member.exit or Exit(None, None, False, now, by=EndedBy.REMOVED)))
         if run and run != run_before:
-            told.append((RuntimeEventKind.STARTED, None))
+            events.append((RuntimeEventKind.STARTED, None))
         if run and member.paused != (was is not None and was.paused and run == run_before):
-            told.append((RuntimeEventKind.PAUSED if member.paused else RuntimeEventKind.RESUMED, None))
-        for kind, end in told:
+            events.append((RuntimeEventKind.PAUSED if member.paused else RuntimeEventKind.RESUMED, None))
+        for kind, end in events:
             yield MemberEvent(after.name, member.name, kind, now, None, end, is_replay=before is None)
 
 
-def _run_of(member: DeployedMember | None) -> str:
+def _run_id(member: DeployedMember | None) -> str:
     """Return the ID of the member's current run, or "" if its server is not running."""
     return member.container.run if member and member.running and not member.pending and member.container else ""

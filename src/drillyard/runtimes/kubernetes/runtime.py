@@ -20,27 +20,35 @@ from typing import NoReturn
 from msgspec import structs
 
 from drillyard.errors import Misuse, NoSuchDeployment, NotSupported, PlanDiffers, PlanUnreadable, RuntimeRefusal
-from drillyard.model.deployment import Deployment, LogTail, MemberEvent, Operation, StopReport, name_option, removal_of
+from drillyard.model.deployment import (
+    Deployment,
+    LogTail,
+    MemberEvent,
+    Operation,
+    StopReport,
+    name_option,
+    removal_command,
+)
 from drillyard.model.member import DeployedMember
 from drillyard.model.resize import has_same_members, with_kept_memberships
 from drillyard.model.topology import Topology
 from drillyard.runtimes import plan_files
-from drillyard.runtimes.cluster_ids import cluster_id_in
-from drillyard.runtimes.contract import AttachRequest, Notify, Reach, UpRequest
+from drillyard.runtimes.cluster_ids import read_cluster_id
+from drillyard.runtimes.contract import AttachRequest, MemberRoute, Notify, UpRequest
 from drillyard.runtimes.home import Home, remove_data
 from drillyard.runtimes.kubernetes import adopted, manifests, plans, pod_logs, records
-from drillyard.runtimes.kubernetes.api import Api, KubernetesRefused, kubeconfig_with
+from drillyard.runtimes.kubernetes.api import KubernetesApi, KubernetesRefused, find_kubeconfig
 from drillyard.runtimes.kubernetes.forwarding import forwarding
-from drillyard.runtimes.kubernetes.members import Pods
+from drillyard.runtimes.kubernetes.members import PodControl
 from drillyard.runtimes.kubernetes.namespace import CLAIMS, Namespace
-from drillyard.runtimes.kubernetes.plans import KubePlace, KubernetesPlan
+from drillyard.runtimes.kubernetes.plans import KubeLocation, KubernetesPlan
 from drillyard.runtimes.kubernetes.resizing import PodResizing
 from drillyard.runtimes.registry import KUBERNETES
 from drillyard.system.locks import command_lock
-from drillyard.system.waiting import CLOCK, to_its_end
+from drillyard.system.waiting import CLOCK, run_shielded
 
 CONTEXT = "DRILLYARD_CONTEXT"
-WATCH_AGAIN_S = 1.0
+WATCH_RETRY_S = 1.0
 
 
 def create(home: Home) -> KubernetesRuntime:
@@ -50,81 +58,85 @@ def create(home: Home) -> KubernetesRuntime:
 class KubernetesRuntime:
     def __init__(self, home: Home) -> None:
         self.home = home
-        self._namespaces: dict[tuple[str, KubePlace], Namespace] = {}
-        self._adopted: dict[tuple[str, KubePlace], adopted.Adopted] = {}
+        self._namespaces: dict[tuple[str, KubeLocation], Namespace] = {}
+        self._adopted: dict[tuple[str, KubeLocation], adopted.AdoptedCluster] = {}
 
-    def remembered(self, name: str) -> KubernetesPlan | None:
+    def load_plan(self, name: str) -> KubernetesPlan | None:
         return plans.load(self.home.directory(name))
 
-    def _of(self, plan: KubernetesPlan) -> Namespace:
-        namespace = self._namespaces.setdefault((plan.name, plan.place), Namespace(Api(plan.place), plan))
+    def _namespace_for(self, plan: KubernetesPlan) -> Namespace:
+        namespace = self._namespaces.setdefault((plan.name, plan.place), Namespace(KubernetesApi(plan.place), plan))
         namespace.plan = plan
         return namespace
 
-    def _read(self, name: str) -> Namespace:
+    def _load_namespace(self, name: str) -> Namespace:
         """Return the cluster's namespace with a freshly loaded plan."""
-        if (plan := self.remembered(name)) is None:
+        if (plan := self.load_plan(name)) is None:
             raise NoSuchDeployment(name, self.home.names())
-        return self._of(plan)
+        return self._namespace_for(plan)
 
-    def _own(self, name: str) -> Namespace:
+    def _managed_namespace(self, name: str) -> Namespace:
         """Return the cluster's namespace for modification. Raises NotSupported if the cluster was adopted."""
-        if (namespace := self._read(name)).plan.is_attached:
+        if (namespace := self._load_namespace(name)).plan.is_attached:
             raise NotSupported(f"{name} was adopted, so Drillyard does not manage its pods", "use kubectl")
         return namespace
 
     # ---- Planning and starting ----
 
     async def prepare(self, request: UpRequest) -> KubernetesPlan:
-        name, before = request.name, self.remembered(request.name)
+        name, before = request.name, self.load_plan(request.name)
         if before is not None and before.is_attached:
-            return before if request == UpRequest(name, timeout_s=request.timeout_s) else self._own(name).plan
+            return (
+                before
+                if request == UpRequest(name, timeout_s=request.timeout_s)
+                else self._managed_namespace(name).plan
+            )
         if request.pd_binary or request.tikv_binary or request.port is not None:
             raise Misuse(
                 "the Kubernetes runtime does not support server executables or --port",
                 "remove those options, and select the servers with `--pd-image` and `--tikv-image`",
             )
         if before is not None and request.context not in (None, before.place.context):
-            fix = f"use another name, or remove the cluster and its data first ({removal_of(name)})"
+            fix = f"use another name, or remove the cluster and its data first ({removal_command(name)})"
             raise PlanDiffers(f"cluster {name!r} already exists in context {before.place.context!r}", fix)
-        usual = before.own if before else Topology.of(profile=KUBERNETES.profile)
+        usual = before.requested_topology if before else Topology.of(profile=KUBERNETES.profile)
         asked = request.topology or usual
         asked = with_kept_memberships(asked, usual) if has_same_members(asked, usual) else asked
-        manifests.in_pods(name, asked)  # rejects settings that pods do not support
-        settings = plans.settings_for(before.settings if before else manifests.PodSettings(), request.images)
+        manifests.pod_topology(name, asked)  # rejects settings that pods do not support
+        settings = plans.resolve_settings(before.settings if before else manifests.PodSettings(), request.images)
         if before is None:
-            place = _place(request.context, manifests.namespace_of(name))
+            place = _resolve_location(request.context, manifests.namespace_of(name))
             plan = KubernetesPlan(self.home.directory(name), place, asked, settings, owner=secrets.token_hex(8))
-            await self._of(plan).check_permissions()
-            await self._of(plan).own_namespace()
+            await self._namespace_for(plan).check_permissions()
+            await self._namespace_for(plan).own_namespace()
         else:
             plan = structs.replace(before, asked=asked, settings=settings)
             if plan != before:
                 await self._check_change(before, asked)
         if plan != before:
-            with self.home.planning():
+            with self.home.planning_lock():
                 plans.save(plan)
         return plan
 
     async def _check_change(self, before: KubernetesPlan, asked: Topology) -> None:
         if (await self.deployment(before.name)).is_up:
-            raise plan_files.refusal_while_up(before.name, before.own, asked)
-        is_same = manifests.pods_of(before.own) == manifests.pods_of(asked)
+            raise plan_files.already_running_error(before.name, before.requested_topology, asked)
+        is_same = manifests.pod_names(before.requested_topology) == manifests.pod_names(asked)
         if not is_same and await self.has_data(before.name):
-            raise plan_files.refusal_of_members(before.name, before.own, asked)
+            raise plan_files.different_members_error(before.name, before.requested_topology, asked)
 
     async def start(self, plan: KubernetesPlan, notify: Notify) -> Deployment:
         with command_lock(plan.directory, "start"):
-            namespace = self._own(plan.name)
+            namespace = self._managed_namespace(plan.name)
             await namespace.check_permissions()
             notify(f"namespace {plan.place.namespace} in context {plan.place.context}")
             if await namespace.own_namespace() is not None:
-                await to_its_end(namespace.remove(with_data=False))  # clear any stopped or stuck pods
-            await to_its_end(namespace.apply(lambda now: structs.replace(now, holds_stores=True), is_start=True))
+                await run_shielded(namespace.remove(with_data=False))  # clear any stopped or stuck pods
+            await run_shielded(namespace.apply(lambda now: structs.replace(now, holds_stores=True), is_start=True))
         return await self.deployment(plan.name)
 
-    async def start_rest(self, name: str) -> None:
-        if (namespace := self._own(name)).plan.holds_stores:
+    async def start_remaining(self, name: str) -> None:
+        if (namespace := self._managed_namespace(name)).plan.holds_stores:
             await namespace.apply(lambda now: structs.replace(now, holds_stores=False))
 
     async def adopt_pods(self, cluster: str, name: str, context: str | None, namespace: str) -> None:
@@ -132,40 +144,42 @@ class KubernetesRuntime:
             raise Misuse(f"cluster {name!r} already exists", "choose another name")
         if not plans.NAME.fullmatch(namespace):
             raise Misuse(f"{namespace!r:.70} is not a valid namespace name", "see `kubectl get namespaces`")
-        place = _place(context, namespace)
-        plan = KubernetesPlan(self.home.directory(name), place, adoption=await adopted.find(Api(place), cluster))
+        place = _resolve_location(context, namespace)
+        plan = KubernetesPlan(
+            self.home.directory(name), place, adoption=await adopted.find(KubernetesApi(place), cluster)
+        )
         _ = plan.topology  # validates the members
-        with self.home.planning():
+        with self.home.planning_lock():
             plans.save(plan)
 
     async def attach(self, request: AttachRequest) -> None:
         """Set the permissions of an adopted cluster."""
-        plan = self._read(request.name).plan
+        plan = self._load_namespace(request.name).plan
         if plan.adoption is None or request.pd or request.tls_paths:
             raise Misuse(f"cluster {request.name!r} already exists", "choose another name")
-        plans.change(
+        plans.update(
             plan.directory, lambda now: now.with_adoption(may_write=request.may_write, may_act=request.may_act)
         )
 
     # ---- Status and logs ----
 
     async def deployment(self, name: str) -> Deployment:
-        namespace = self._read(name)
+        namespace = self._load_namespace(name)
         if not (plan := namespace.plan).is_attached:
             return await namespace.deployment()
-        cluster = self._adopted.setdefault((name, plan.place), adopted.Adopted(namespace.api))
-        return await cluster.deployment(plan, cluster_id_in(plan.directory))
+        cluster = self._adopted.setdefault((name, plan.place), adopted.AdoptedCluster(namespace.api))
+        return await cluster.deployment(plan, read_cluster_id(plan.directory))
 
     async def watch(self, name: str) -> AsyncGenerator[MemberEvent, None]:
         """Yield member events by rereading the cluster's state whenever a pod changes."""
-        namespace, before, changed = self._read(name), None, asyncio.Event()
+        namespace, before, changed = self._load_namespace(name), None, asyncio.Event()
 
         async def listen() -> None:
             while True:
                 with contextlib.suppress(RuntimeRefusal):  # status queries will report the same error
-                    async for _ in namespace.api.changes_of_pods(namespace.plan.labels):
+                    async for _ in namespace.api.watch_pods(namespace.plan.labels):
                         changed.set()
-                await asyncio.sleep(WATCH_AGAIN_S)
+                await asyncio.sleep(WATCH_RETRY_S)
 
         listening = asyncio.create_task(listen())
         try:
@@ -183,25 +197,25 @@ class KubernetesRuntime:
             listening.cancel()
             await asyncio.gather(listening, return_exceptions=True)
 
-    async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
-        return (await pod_logs.tail(self._read(name), member, lines, of_end=ended_at is not None),)
+    async def log_tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
+        return (await pod_logs.tail(self._load_namespace(name), member, lines, of_end=ended_at is not None),)
 
     async def follow(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
         deployment = await self.deployment(name)
         chosen = [one.name for one in (deployment.members if member is None else (deployment.member(member),))]
-        async with contextlib.aclosing(pod_logs.follow(partial(self._read, name), chosen)) as lines:
+        async with contextlib.aclosing(pod_logs.follow(partial(self._load_namespace, name), chosen)) as lines:
             async for line in lines:
                 yield line
 
     async def diagnostics(self, name: str) -> Mapping[str, bytes]:
-        return await pod_logs.diagnostics(self._read(name))
+        return await pod_logs.diagnostics(self._load_namespace(name))
 
     async def has_data(self, name: str) -> bool:
-        return bool(await self._read(name).ours(CLAIMS))
+        return bool(await self._load_namespace(name).list_owned(CLAIMS))
 
     @asynccontextmanager
-    async def reach(self, deployment: Deployment, *, is_for_clients: bool = False) -> AsyncIterator[Reach]:
-        namespace = self._read(deployment.name)
+    async def reach(self, deployment: Deployment, *, is_for_clients: bool = False) -> AsyncIterator[MemberRoute]:
+        namespace = self._load_namespace(deployment.name)
         names = namespace.plan.pods
         members = (one for one in deployment.members if one.name in names)
         pods = {address: names[one.name] for one in members for address in one.addresses.values()}
@@ -209,7 +223,7 @@ class KubernetesRuntime:
             reach.renew(deployment)
             yield reach
 
-    def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[Reach]:
+    def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:
         return self.reach(deployment, is_for_clients=True)
 
     async def direct_reach(self, deployment: Deployment) -> None:
@@ -223,25 +237,25 @@ class KubernetesRuntime:
     async def prepare_faults(self) -> None:
         """Do nothing: faults need only the shell in each member's container."""
 
-    def runs(self, name: str) -> Pods:
-        return Pods(partial(self._own, name))
+    def runs(self, name: str) -> PodControl:
+        return PodControl(partial(self._managed_namespace, name))
 
     disks = runs
 
     def resizing(self, name: str) -> PodResizing:
-        return PodResizing(partial(self._own, name))
+        return PodResizing(partial(self._managed_namespace, name))
 
-    def _not_in_pods(self, name: str) -> NoReturn:
+    def _unsupported(self, name: str) -> NoReturn:
         raise NotSupported("the Kubernetes runtime does not support this fault", "use --runtime local")
 
-    links = strays = clocks = _not_in_pods
+    links = strays = clocks = _unsupported
 
     # ---- Teardown ----
 
     async def stop(self, name: str, *, delete_data: bool = False) -> StopReport:
         directory = self.home.directory(name)
         try:
-            namespace = self._read(name)
+            namespace = self._load_namespace(name)
         except PlanUnreadable as damaged:
             fix = f"delete namespace {manifests.namespace_of(name)} with kubectl, then the directory {directory}"
             raise RuntimeRefusal(f"{damaged.problem}, so the cluster's Kubernetes context is unknown", fix) from damaged
@@ -251,7 +265,7 @@ class KubernetesRuntime:
                 raise NotSupported(f"{name} was adopted, so Drillyard never deletes its data", fix)
             return StopReport(name, (), (), kept=remove_data(directory, StopReport(name, (), ())).kept)
         with command_lock(directory, "stop"):
-            return await to_its_end(self._take_down(namespace, delete_data=delete_data))
+            return await run_shielded(self._take_down(namespace, delete_data=delete_data))
 
     async def _take_down(self, namespace: Namespace, *, delete_data: bool) -> StopReport:
         plan = namespace.plan
@@ -265,7 +279,7 @@ class KubernetesRuntime:
             if member.paused:
                 await self.runs(plan.name).act(member.name, Operation.RESUME)
         if is_there and not delete_data:
-            await pod_logs.keep(namespace)
+            await pod_logs.save_logs(namespace)
         left, kept = await namespace.remove(with_data=delete_data) if is_there else ([], [])
         stopped = tuple(one.name for one in members if one.running)
         pods = tuple(one.container.name for one in members if one.container)
@@ -274,6 +288,6 @@ class KubernetesRuntime:
         return replace(report, kept=(*report.kept, *kept))
 
 
-def _place(context: str | None, namespace: str) -> KubePlace:
+def _resolve_location(context: str | None, namespace: str) -> KubeLocation:
     named = context or os.environ.get(CONTEXT, "")
-    return KubePlace(kubeconfig_with(named), named, namespace)
+    return KubeLocation(find_kubeconfig(named), named, namespace)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from drillyard.errors import PlanDiffers
-from drillyard.model.deployment import removal_of
+from drillyard.model.deployment import removal_command
 from drillyard.model.member import EMULATED
 from drillyard.model.topology import Member, Purpose, Role, Topology
 from drillyard.runtimes.local.plans import Plan
@@ -15,7 +15,7 @@ def check_urls(before: Plan, asked: Topology) -> None:
     _check_stores(before, asked)
 
 
-def _with_data(plan: Plan, role: Role) -> dict[str, Member]:
+def _members_with_data(plan: Plan, role: Role) -> dict[str, Member]:
     return {one.name: one for one in plan.topology.of_role(role) if any(plan.data_dir(one.name).glob("*"))}
 
 
@@ -24,7 +24,9 @@ def _check_stores(before: Plan, asked: Topology) -> None:
 
     PD would refuse to register it, which would look as if the store had lost its data.
     """
-    owners = {(one.host, one.ports[Purpose.CLIENT]): name for name, one in _with_data(before, Role.TIKV).items()}
+    owners = {
+        (one.host, one.ports[Purpose.CLIENT]): name for name, one in _members_with_data(before, Role.TIKV).items()
+    }
     for new in asked.of_role(Role.TIKV):
         port = new.ports.get(Purpose.CLIENT, 0)
         if (owner := owners.get((new.host, port), new.name)) != new.name:
@@ -36,7 +38,7 @@ def _check_stores(before: Plan, asked: Topology) -> None:
 
 def _check_pds(before: Plan, asked: Topology) -> None:
     """Reject changes to a PD's peer URL, which the other PDs have stored."""
-    pds = _with_data(before, Role.PD)
+    pds = _members_with_data(before, Role.PD)
     may_move = len(pds) == 1 and before.executables.pd.kind != EMULATED  # a single PD has no peers
     for old, new in ((pds[pd.name], pd) for pd in asked.of_role(Role.PD) if pd.name in pds):
         port = old.ports[Purpose.PEER]
@@ -48,5 +50,5 @@ def _check_pds(before: Plan, asked: Topology) -> None:
             continue
         raise PlanDiffers(
             f"{change} for cluster {before.name!r}: its data records {old.name} at {old.url(Purpose.PEER)}",
-            f"use another name, or remove the cluster and its data first ({removal_of(before.name)})",
+            f"use another name, or remove the cluster and its data first ({removal_command(before.name)})",
         )

@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 
 LINE_LIMIT = 1 << 20
 UNSENT_LIMIT = 1 << 20
-LAST_SEND_S = 1.0
+FINAL_SEND_TIMEOUT_S = 1.0
 
 
-class Client:
+class KeeperConnection:
     def __init__(self, connection: socket.socket) -> None:
         connection.setblocking(False)
         self.socket = connection
@@ -49,10 +49,10 @@ class Client:
     def finish(self) -> None:
         """Send the remaining output before the keeper exits. This is the only method that blocks."""
         with contextlib.suppress(OSError):
-            self.socket.settimeout(LAST_SEND_S)
+            self.socket.settimeout(FINAL_SEND_TIMEOUT_S)
             self.socket.sendall(self.unsent)
 
-    def lines(self) -> list[bytes]:
+    def read_lines(self) -> list[bytes]:
         """Return the complete lines received since the last call."""
         try:
             data = self.socket.recv(1 << 16)

@@ -12,11 +12,11 @@ from drillyard.system.waiting import CLOCK
 from drillyard.wire import controls
 
 TTL_S = 6.0
-ANSWER_S = 2.0
+REQUEST_TIMEOUT_S = 2.0
 
 
-def expiring(**settings: object) -> dict[str, object]:
-    return {**settings, "ttl_s": TTL_S, "not_after": CLOCK.now() + ANSWER_S}
+def with_expiry(**settings: object) -> dict[str, object]:
+    return {**settings, "ttl_s": TTL_S, "not_after": CLOCK.now() + REQUEST_TIMEOUT_S}
 
 
 def secret_headers(directory: Path) -> dict[str, str]:
@@ -30,22 +30,22 @@ def secret_headers(directory: Path) -> dict[str, str]:
         return {}
 
 
-async def ask_emulator(directory: Path, member: DeployedMember, path: str, settings: object = None) -> Any:
+async def call_control_endpoint(directory: Path, member: DeployedMember, path: str, settings: object = None) -> Any:
     """Send `settings`, if given, to an emulator's control endpoint and return its state. Raises CallFailed."""
     from drillyard.clients.http import HttpClient  # imported lazily to keep `up` fast
 
     method, headers = "GET" if settings is None else "PUT", tuple(secret_headers(directory).items())
     with closing(HttpClient(member.status_address or member.address)) as client:
-        answer = await client.send(method, path, settings, timeout_s=ANSWER_S, headers=headers)
-    return answer.success()
+        answer = await client.send(method, path, settings, timeout_s=REQUEST_TIMEOUT_S, headers=headers)
+    return answer.json_or_raise()
 
 
-def process_of(member: DeployedMember) -> tuple[int | None, str]:
+def process_key(member: DeployedMember) -> tuple[int | None, str]:
     """Return a unique key for the member's process. Its identity alone may be just a start time in seconds."""
     return member.pid, member.identity
 
 
-class Silences:
+class UnresponsiveMembers:
     """Tracks how long each member has been unresponsive."""
 
     def __init__(self) -> None:
@@ -57,10 +57,10 @@ class Silences:
         Return True if the member has been silent long enough for its settings to expire.
         """
         now = CLOCK.monotonic()
-        return now - self._since.setdefault(process_of(member), now) > TTL_S + ANSWER_S
+        return now - self._since.setdefault(process_key(member), now) > TTL_S + REQUEST_TIMEOUT_S
 
-    def end(self, member: DeployedMember) -> None:
-        self._since.pop(process_of(member), None)
+    def mark_responsive(self, member: DeployedMember) -> None:
+        self._since.pop(process_key(member), None)
 
 
 class LocalClocks:
@@ -68,4 +68,4 @@ class LocalClocks:
         self._directory = directory
 
     async def shift(self, member: DeployedMember, offset_s: float) -> None:
-        await ask_emulator(self._directory, member, controls.CLOCK, expiring(offset_s=offset_s))
+        await call_control_endpoint(self._directory, member, controls.CLOCK, with_expiry(offset_s=offset_s))

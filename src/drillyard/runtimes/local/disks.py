@@ -1,4 +1,4 @@
-"""Implementation of `contract.Disks` for local members.
+"""Implementation of `contract.DiskControl` for local members.
 
 An emulated member receives a space limit or fsync delay over HTTP, which expires unless it is renewed. A real store's
 space is limited with a sparse placeholder file.
@@ -12,21 +12,21 @@ from drillyard.clients.calls import CallFailed
 from drillyard.errors import RuntimeRefusal
 from drillyard.model.member import EMULATED, DeployedMember
 from drillyard.runtimes import data_dirs, placeholder
-from drillyard.runtimes.local.controls import Silences, ask_emulator, expiring
+from drillyard.runtimes.local.controls import UnresponsiveMembers, call_control_endpoint, with_expiry
 from drillyard.wire.controls import SPACE, SYNCS
 
 
 class LocalDisks:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._silences = Silences()
+        self._unresponsive = UnresponsiveMembers()
 
-    def use_of(self, directory: Path) -> data_dirs.DirectoryUse:
-        return data_dirs.use_of(directory)
+    def directory_usage(self, directory: Path) -> data_dirs.DirectoryUsage:
+        return data_dirs.measure_usage(directory)
 
     async def limit(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
         if member.kind == EMULATED:
-            await ask_emulator(self._directory, member, SPACE, expiring(limit_bytes=limit_bytes))
+            await call_control_endpoint(self._directory, member, SPACE, with_expiry(limit_bytes=limit_bytes))
             return
         try:
             placeholder.resize(member.data_dir, capacity_bytes - limit_bytes)
@@ -41,30 +41,30 @@ class LocalDisks:
 
     async def renew(self, member: DeployedMember, limit_bytes: int) -> bool:
         if member.kind != EMULATED:
-            return placeholder.path_in(member.data_dir).exists()
+            return placeholder.file_path(member.data_dir).exists()
         if member.running:
-            await ask_emulator(self._directory, member, SPACE, expiring(limit_bytes=limit_bytes))
+            await call_control_endpoint(self._directory, member, SPACE, with_expiry(limit_bytes=limit_bytes))
         return True
 
     async def free(self, member: DeployedMember) -> bool:
         if member.kind == EMULATED:
-            return await self._end(member, SPACE, limit_bytes=None)
+            return await self._clear_fault(member, SPACE, limit_bytes=None)
         placeholder.resize(member.data_dir, 0)
         return True
 
     async def delay_syncs(self, member: DeployedMember, delay_ms: float) -> float:
-        state = await ask_emulator(self._directory, member, SYNCS, expiring(delay_ms=delay_ms))
+        state = await call_control_endpoint(self._directory, member, SYNCS, with_expiry(delay_ms=delay_ms))
         return float(state["measured_ms"])
 
     async def end_delay(self, member: DeployedMember) -> bool:
-        return await self._end(member, SYNCS, delay_ms=0)
+        return await self._clear_fault(member, SYNCS, delay_ms=0)
 
-    async def _end(self, member: DeployedMember, path: str, **settings: object) -> bool:
+    async def _clear_fault(self, member: DeployedMember, path: str, **settings: object) -> bool:
         """Send settings that clear a fault. Return True if they were applied or the fault has certainly expired."""
         if member.running:
             try:
-                await ask_emulator(self._directory, member, path, expiring(**settings))
+                await call_control_endpoint(self._directory, member, path, with_expiry(**settings))
             except CallFailed:
-                return self._silences.has_expired(member)
-            self._silences.end(member)
+                return self._unresponsive.has_expired(member)
+            self._unresponsive.mark_responsive(member)
         return True

@@ -29,10 +29,10 @@ def check(plan: Plan, members: Iterable[Member], keeper_pid: int | None = None) 
             continue  # the store will report the invalid file itself
         limit = _hard_limit(keeper_pid)
         if limit == resource.RLIM_INFINITY:  # macOS reports no limit, although its kernel has one
-            if _may_raise(needed, needed):
+            if _can_raise_limit(needed, needed):
                 continue
             problem, fix = "the system limit is lower", f"raise kern.maxfilesperproc (`sysctl`) to {needed}"
-        elif limit >= needed or _may_raise(limit, needed):
+        elif limit >= needed or _can_raise_limit(limit, needed):
             continue
         else:
             problem, fix = f"the limit is {limit}", f"raise the hard limit (`ulimit -Hn`) to {needed}"
@@ -49,7 +49,7 @@ def _hard_limit(pid: int | None) -> int:
     return resource.getrlimit(resource.RLIMIT_NOFILE)[1]
 
 
-def _may_raise(limit: int, needed: int) -> bool:
+def _can_raise_limit(limit: int, needed: int) -> bool:
     """Test in a shell whether the hard limit can be raised to `needed`, as TiKV does when it runs as root."""
     trial = ["/bin/sh", "-c", 'ulimit -n "$1" && ulimit -n "$2"', "sh", str(limit), str(needed)]
     return subprocess.run(trial, capture_output=True, check=False).returncode == 0

@@ -23,7 +23,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from drillyard.runtimes.local.spawn import PR_SET_PDEATHSIG, RELAYED, spawn
+from drillyard.runtimes.local.spawn import PR_SET_PDEATHSIG, RELAY_MODULE, spawn
 from drillyard.system.processes import IS_LINUX
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ PR_SET_MM, PR_SET_MM_MAP = 35, 14
 
 
 def can_start(argv: list[str]) -> bool:
-    return IS_LINUX and argv[:3] == [sys.executable, "-P", "-m"] and argv[3] != RELAYED
+    return IS_LINUX and argv[:3] == [sys.executable, "-P", "-m"] and argv[3] != RELAY_MODULE
 
 
 def start(members: list[Record]) -> dict[str, int]:
@@ -79,10 +79,10 @@ def serve(connection: socket.socket) -> None:
         gc.freeze()  # keep the garbage collector from touching copy-on-write pages
         for spec in members:
             if spec["argv"][3] == module:
-                _fork(keeper, spec, run, connection)
+                _fork_member(keeper, spec, run, connection)
 
 
-def _fork(keeper: int, spec: Record, run: Callable[[list[str]], int], connection: socket.socket) -> None:
+def _fork_member(keeper: int, spec: Record, run: Callable[[list[str]], int], connection: socket.socket) -> None:
     """Double-fork a member. It waits until the intermediate process has exited, so that the keeper is its parent."""
     reader, writer = os.pipe()
     between = os.fork()
@@ -91,14 +91,14 @@ def _fork(keeper: int, spec: Record, run: Callable[[list[str]], int], connection
             os.close(writer)
             os.read(reader, 1)
             os.close(reader)
-            _live(keeper, spec, run, connection)
+            _run_member(keeper, spec, run, connection)
         os._exit(0)
     os.waitpid(between, 0)
     os.close(reader)
     os.close(writer)
 
 
-def _live(keeper: int, spec: Record, run: Callable[[list[str]], int], connection: socket.socket) -> NoReturn:
+def _run_member(keeper: int, spec: Record, run: Callable[[list[str]], int], connection: socket.socket) -> NoReturn:
     code = 1
     try:
         libc: Any = ctypes.CDLL(None)

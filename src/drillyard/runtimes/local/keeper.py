@@ -32,8 +32,8 @@ from typing import TYPE_CHECKING
 
 from drillyard.runtimes import journal
 from drillyard.runtimes.local import fork_server
-from drillyard.runtimes.local.connections import Client
-from drillyard.runtimes.local.spawn import NOT_STARTED, SECRET_FILE, Guard, mark_start, spawn
+from drillyard.runtimes.local.connections import KeeperConnection
+from drillyard.runtimes.local.spawn import NOT_STARTED, SECRET_FILE, KeeperWatchdog, mark_start, spawn
 from drillyard.system import release
 from drillyard.system.processes import identity
 from drillyard.wire.controls import SECRET_FILE_VARIABLE
@@ -43,11 +43,11 @@ if TYPE_CHECKING:
 
     from drillyard.runtimes.journal import Record
 
-LOCK_PATIENCE_S = 10  # another command may be cleaning up after a dead keeper
+LOCK_TIMEOUT_S = 10  # another command may be cleaning up after a dead keeper
 BRIEF_STOP_S = 0.25  # an external SIGSTOP shorter than this counts as slowness, not as a pause
 
 
-class Refused(Exception):
+class KeeperRequestError(Exception):
     """The request is not valid in the current state. The message is returned to the client."""
 
 
@@ -64,10 +64,10 @@ class Keeper:
     def __init__(self, launch: Record, journal_file: journal.Journal, lock: int, path: Path | None = None) -> None:
         self.path = path  # launch.json, which is reloaded when members are added or removed
         self.specs: dict[str, Record] = {spec["name"]: spec for spec in launch["members"]}
-        self.guard = Guard(lock) if launch["guard"] == "pipe" else None
-        self.state = journal.State()
+        self.guard = KeeperWatchdog(lock) if launch["guard"] == "pipe" else None
+        self.state = journal.JournalState()
         self.journal_file = journal_file
-        self.clients: list[Client] = []
+        self.clients: list[KeeperConnection] = []
         self.waiters: list[Waiter] = []
         self.deadlines: dict[str, float] = {}  # member -> end of its grace period
         self.stops: dict[str, float] = {}  # member -> time at which an external SIGSTOP counts as a pause
@@ -130,11 +130,11 @@ class Keeper:
             if member is None:
                 continue
             if os.WIFSTOPPED(status) or os.WIFCONTINUED(status):
-                self._turned(member, pid, is_stop=os.WIFSTOPPED(status))
+                self._on_stop_or_continue(member, pid, is_stop=os.WIFSTOPPED(status))
             else:
-                self._exited(member, pid, os.waitstatus_to_exitcode(status))
+                self._on_exit(member, pid, os.waitstatus_to_exitcode(status))
 
-    def _turned(self, member: str, pid: int, *, is_stop: bool) -> None:
+    def _on_stop_or_continue(self, member: str, pid: int, *, is_stop: bool) -> None:
         """Handle a member being stopped or continued by a signal.
 
         An external stop is recorded only if it lasts, because a stutter fault stops a member many times a second.
@@ -155,13 +155,13 @@ class Keeper:
             self.record(journal.PAUSED, member, pid=self.state.runs[member]["pid"])
         return min(self.stops.values()) - now if self.stops else None
 
-    def _exited(self, member: str, pid: int, code: int) -> None:
+    def _on_exit(self, member: str, pid: int, code: int) -> None:
         run, spec = self.state.runs[member], self.specs[member]
         self.deadlines.pop(member, None)
         self.stops.pop(member, None)
         if self.guard is not None:
             self.guard.forget(pid)
-        self.record(journal.EXITED, member, pid=pid, **journal.end_of(run, code, spec["grace_s"]))
+        self.record(journal.EXITED, member, pid=pid, **journal.exit_fields(run, code, spec["grace_s"]))
         is_wanted_again = self._will_restart(member)
         self.restarting.discard(member)
         if is_wanted_again:
@@ -169,7 +169,7 @@ class Keeper:
         if self.closing is not None:
             self._stop_next_rank()
 
-    def handle(self, client: Client, line: bytes) -> None:
+    def handle(self, client: KeeperConnection, line: bytes) -> None:
         try:
             request = json.loads(line)
             number, do = request["id"], str(request["do"])
@@ -191,13 +191,13 @@ class Keeper:
                 answer({"ok": True})
             else:
                 self._handle_member(do, str(request.get("member")), answer)
-        except Refused as refusal:
+        except KeeperRequestError as refusal:
             answer({"ok": False, "error": str(refusal)})
 
     def reload(self) -> None:
         """Reload the member list without starting or stopping anything. Running members are never dropped."""
         if self.path is None:
-            raise Refused("there is no member list to reload")
+            raise KeeperRequestError("there is no member list to reload")
         specs = {spec["name"]: spec for spec in json.loads(self.path.read_text())["members"]}
         for member in self.specs.keys() - specs.keys():
             if self.state.runs.get(member, journal.new_run())["pid"] is not None:
@@ -208,31 +208,31 @@ class Keeper:
 
     def _handle_member(self, do: str, member: str, answer: Callable[[Record], None]) -> None:
         if member not in self.specs:
-            raise Refused(f"there is no member {member!r}")
+            raise KeeperRequestError(f"there is no member {member!r}")
         if self.closing is not None:
-            raise Refused("the cluster is stopping")
+            raise KeeperRequestError("the cluster is stopping")
         run = self.state.runs.get(member) or journal.new_run()
         if do in ("start", "restart") and run["pid"] is None:
             self.waiters.append(Waiter(answer, member, journal.STARTED))
             self.start(member)
         elif do == "start":
-            raise Refused(f"{member} is stopping" if run["stopping"] else f"{member} is already running")
+            raise KeeperRequestError(f"{member} is stopping" if run["stopping"] else f"{member} is already running")
         elif run["pid"] is None:
-            raise Refused(f"{member} is not running")
+            raise KeeperRequestError(f"{member} is not running")
         elif do in ("stop", "restart", "kill"):
             self.waiters.append(Waiter(answer, member, journal.STARTED if do == "restart" else journal.EXITED))
             (self.restarting.add if do == "restart" else self.restarting.discard)(member)
-            self.end(member, do, signal.SIGKILL if do == "kill" else signal.SIGTERM)
+            self.stop_member(member, do, signal.SIGKILL if do == "kill" else signal.SIGTERM)
         elif do in ("pause", "resume"):
             is_pause = do == "pause"
             if run["paused"] == is_pause:
-                raise Refused(f"{member} is already paused" if is_pause else f"{member} is not paused")
+                raise KeeperRequestError(f"{member} is already paused" if is_pause else f"{member} is not paused")
             self.waiters.append(Waiter(answer, member, journal.PAUSED if is_pause else journal.RESUMED))
             os.kill(run["pid"], signal.SIGSTOP if is_pause else signal.SIGCONT)
         else:
-            raise Refused(f"unknown operation {do!r}")
+            raise KeeperRequestError(f"unknown operation {do!r}")
 
-    def end(self, member: str, by: str, number: int) -> None:
+    def stop_member(self, member: str, by: str, number: int) -> None:
         """Record the stop request in the journal, then signal the member."""
         run = self.state.runs[member]
         self.record(journal.STOPPING, member, by=by, pid=run["pid"])
@@ -241,7 +241,7 @@ class Keeper:
             os.kill(run["pid"], signal.SIGCONT)  # a paused member cannot handle SIGTERM
             self.deadlines.setdefault(member, time.monotonic() + self.specs[member]["grace_s"])
 
-    def escalate(self) -> float | None:
+    def kill_overdue_members(self) -> float | None:
         """Kill members whose grace period has expired. Return the seconds until the next deadline, or None."""
         now = time.monotonic()
         for member in [name for name, deadline in self.deadlines.items() if deadline <= now]:
@@ -264,7 +264,7 @@ class Keeper:
         for name in running:
             if self.specs[name]["rank"] == first and name not in self.stopped:
                 self.stopped.append(name)
-                self.end(name, self.closed_by, signal.SIGTERM)
+                self.stop_member(name, self.closed_by, signal.SIGTERM)
         if not running and not self.is_done:
             self.is_done = True
             self.journal_file.write(journal.KEEPER_STOPPED)
@@ -273,9 +273,9 @@ class Keeper:
 
     def serve(self, listener: socket.socket, wakeups: socket.socket) -> None:
         self.selector.register(listener, selectors.EVENT_READ, self._accept)
-        self.selector.register(wakeups, selectors.EVENT_READ, self._woken)
+        self.selector.register(wakeups, selectors.EVENT_READ, self._on_signal)
         while not self.is_done:
-            waits = [wait for wait in (self.escalate(), self.record_lasting_stops()) if wait is not None]
+            waits = [wait for wait in (self.kill_overdue_members(), self.record_lasting_stops()) if wait is not None]
             for key, _ in self.selector.select(max(0.0, min(waits)) if waits else None):
                 key.data(key.fileobj)
             for client in [c for c in self.clients if not c.is_open]:
@@ -289,10 +289,10 @@ class Keeper:
             if client.unsent:
                 client.finish()
 
-    def hold(self, lifeline: int) -> None:
-        self.selector.register(lifeline, selectors.EVENT_READ, self._owner_gone)
+    def watch_owner(self, lifeline: int) -> None:
+        self.selector.register(lifeline, selectors.EVENT_READ, self._on_owner_exit)
 
-    def _owner_gone(self, lifeline: int) -> None:
+    def _on_owner_exit(self, lifeline: int) -> None:
         self.selector.unregister(lifeline)
         if self.closing is None:
             self.closed_by = "owner gone"
@@ -300,18 +300,18 @@ class Keeper:
 
     def _accept(self, listener: socket.socket) -> None:
         try:
-            client = Client(listener.accept()[0])
+            client = KeeperConnection(listener.accept()[0])
         except OSError:  # the client left or file descriptors ran out; crashing here would kill the members
             return
         self.clients.append(client)
-        self.selector.register(client.socket, selectors.EVENT_READ, lambda _: self._exchange(client))
+        self.selector.register(client.socket, selectors.EVENT_READ, lambda _: self._serve_client(client))
 
-    def _exchange(self, client: Client) -> None:
+    def _serve_client(self, client: KeeperConnection) -> None:
         client.flush()
-        for line in client.lines():
+        for line in client.read_lines():
             self.handle(client, line)
 
-    def _woken(self, wakeups: socket.socket) -> None:
+    def _on_signal(self, wakeups: socket.socket) -> None:
         numbers = wakeups.recv(4096)
         self.reap()
         if signal.SIGTERM in numbers or signal.SIGINT in numbers:
@@ -323,7 +323,7 @@ def main(directory: Path, command: int, ready: int, *lifelines: int) -> None:
     for handle in (command, ready, *lifelines):
         os.set_inheritable(handle, False)
     lock = os.open(directory / "keeper.lock", os.O_RDWR | os.O_CREAT, 0o600)
-    signal.alarm(LOCK_PATIENCE_S)
+    signal.alarm(LOCK_TIMEOUT_S)
     fcntl.flock(lock, fcntl.LOCK_EX)
     signal.alarm(0)
     path = directory / "launch.json"
@@ -341,7 +341,7 @@ def main(directory: Path, command: int, ready: int, *lifelines: int) -> None:
     listener.bind(launch["socket"])
     listener.listen(64)
     os.environ[SECRET_FILE_VARIABLE] = str(directory / SECRET_FILE)
-    os.environ[release.VARIABLE] = ours = release.of_members()
+    os.environ[release.RELEASE_ENV_VAR] = ours = release.member_checksum()
     keeper.record(journal.KEEPER_STARTED, keeper=os.getpid(), identity=identity(os.getpid()), release=ours)
     keeper.start(*keeper.specs)
     # Unlock explicitly, because a member between fork and exec still has a copy of the descriptor.
@@ -351,7 +351,7 @@ def main(directory: Path, command: int, ready: int, *lifelines: int) -> None:
         os.write(ready, b"!")
     os.close(ready)
     for lifeline in lifelines:
-        keeper.hold(lifeline)
+        keeper.watch_owner(lifeline)
     keeper.serve(listener, wakeups)
     Path(launch["socket"]).unlink(missing_ok=True)
 

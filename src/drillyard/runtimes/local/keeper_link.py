@@ -23,14 +23,14 @@ from typing import Any
 from drillyard.errors import KeeperFailed, WrongState
 from drillyard.model.member import EndedBy
 from drillyard.runtimes import journal
-from drillyard.system.locks import is_held, take
+from drillyard.system.locks import is_held, try_lock
 from drillyard.system.processes import identity, signal_if_same
 
-ANSWER_S = 5.0  # the keeper responds within milliseconds unless it is stopped or stuck
-START_S = 60.0  # mostly for importing the members' modules on a busy machine
-SWEEP_S = 10.0
+REQUEST_TIMEOUT_S = 5.0  # the keeper responds within milliseconds unless it is stopped or stuck
+START_TIMEOUT_S = 60.0  # mostly for importing the members' modules on a busy machine
+CLEANUP_TIMEOUT_S = 10.0
 # How long the lock may be held without a socket, during keeper start-up, shutdown or cleanup.
-NO_SOCKET_S = SWEEP_S + 2.0
+NO_SOCKET_S = CLEANUP_TIMEOUT_S + 2.0
 
 
 class KeeperGone(Exception):
@@ -61,8 +61,8 @@ def launch(directory: Path, command: int, held: tuple[int, ...], lifeline: int |
         os.close(out)
         os.close(writer)
     try:
-        starter.wait(START_S)  # the starter forks the keeper and exits
-        if _wait_readable(reader, START_S) and os.read(reader, 1):
+        starter.wait(START_TIMEOUT_S)  # the starter forks the keeper and exits
+        if _wait_readable(reader, START_TIMEOUT_S) and os.read(reader, 1):
             return
     except subprocess.TimeoutExpired:
         starter.kill()
@@ -74,29 +74,29 @@ def launch(directory: Path, command: int, held: tuple[int, ...], lifeline: int |
     raise KeeperFailed(f"the keeper did not start: {why}", f"see {directory / 'keeper.out'}")
 
 
-def sweep(directory: Path) -> bool:
+def clean_up_dead_keeper(directory: Path) -> bool:
     """If the keeper has died, kill its remaining members and journal their exits.
 
     Return False if it is still alive.
     """
-    if journal.fold(journal.read(directory / "journal.jsonl")).keeper is None:
+    if journal.replay(journal.read(directory / "journal.jsonl")).keeper is None:
         return not is_alive(directory)
     handle = os.open(directory / "keeper.lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
-        if not take(handle):
+        if not try_lock(handle):
             return False
-        state = journal.fold(journal.read(directory / "journal.jsonl"))
+        state = journal.replay(journal.read(directory / "journal.jsonl"))
         if state.keeper is not None:
-            _sweep(state, journal.Journal(directory / "journal.jsonl"))
+            _kill_leftover_members(state, journal.Journal(directory / "journal.jsonl"))
         return True
     finally:
         os.close(handle)
 
 
-def _sweep(state: journal.State, book: journal.Journal) -> None:
+def _kill_leftover_members(state: journal.JournalState, book: journal.Journal) -> None:
     left = {name: run for name, run in state.runs.items() if run["pid"] is not None}
     swept = {n for n, run in left.items() if signal_if_same(run["pid"], run["identity"] or "", signal.SIGKILL)}
-    wait_gone([(run["pid"], run["identity"]) for run in left.values()], SWEEP_S)
+    wait_for_exits([(run["pid"], run["identity"]) for run in left.values()], CLEANUP_TIMEOUT_S)
     for name, run in left.items():
         note = "keeper lost, killed during cleanup" if name in swept else "keeper lost"
         who = {"asked": bool(run["stopping"]), "by": EndedBy.KEEPER_LOST, "note": note}
@@ -105,16 +105,16 @@ def _sweep(state: journal.State, book: journal.Journal) -> None:
     book.close()
 
 
-def wait_gone(processes: list[tuple[int, str | None]], timeout_s: float) -> tuple[int, ...]:
+def wait_for_exits(processes: list[tuple[int, str | None]], timeout_s: float) -> tuple[int, ...]:
     """Block until the processes exit or the timeout expires. Return the PIDs that are still running."""
     deadline = time.monotonic() + timeout_s
     for pid, known in processes:
         while known is not None and identity(pid) == known and (rest := deadline - time.monotonic()) > 0:
-            _wait_for_end(pid, rest)
+            _wait_for_exit(pid, rest)
     return tuple(pid for pid, known in processes if known is not None and identity(pid) == known)
 
 
-def _wait_for_end(pid: int, timeout_s: float) -> None:
+def _wait_for_exit(pid: int, timeout_s: float) -> None:
     """Wait for the process to exit, or just sleep briefly on systems without pidfd."""
     if not hasattr(os, "pidfd_open"):
         time.sleep(0.02)
@@ -135,7 +135,7 @@ def _wait_readable(handle: int, timeout_s: float) -> bool:
     return bool(poll.poll(timeout_s * 1000))
 
 
-async def ask(socket: Path, do: str, member: str = "", timeout_s: float | None = None) -> dict[str, Any]:
+async def send_request(socket: Path, do: str, member: str = "", timeout_s: float | None = None) -> dict[str, Any]:
     """Send a request to the keeper and return its response.
 
     Raises KeeperGone if the keeper is not listening, KeeperFailed on timeout, and WrongState if it rejects the
@@ -144,7 +144,7 @@ async def ask(socket: Path, do: str, member: str = "", timeout_s: float | None =
     try:
         async with _connection(socket) as (reader, writer):
             writer.write(json.dumps({"id": 1, "do": do, "member": member}).encode() + b"\n")
-            answer = await _answer(reader, timeout_s or ANSWER_S)
+            answer = await _read_response(reader, timeout_s or REQUEST_TIMEOUT_S)
     except TimeoutError:
         raise KeeperFailed(f"the keeper process at {socket} is not responding", "take the cluster down") from None
     if answer is None:
@@ -154,7 +154,7 @@ async def ask(socket: Path, do: str, member: str = "", timeout_s: float | None =
     return answer
 
 
-async def _answer(reader: asyncio.StreamReader, timeout_s: float) -> dict[str, Any] | None:
+async def _read_response(reader: asyncio.StreamReader, timeout_s: float) -> dict[str, Any] | None:
     """Read the next message, or raise TimeoutError.
 
     The timeout is split into two halves. If this process is suspended or the machine sleeps, only one half expires,

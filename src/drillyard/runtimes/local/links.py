@@ -16,9 +16,16 @@ from typing import Any
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.model.deployment import Deployment
-from drillyard.model.links import CLIENT_PORT, CLIENTS, Conditions, LinkMeasure, Way
+from drillyard.model.links import CLIENT_PORT, CLIENTS, Conditions, LinkDirection, LinkStats
 from drillyard.model.member import EMULATED, Ability, DeployedMember
-from drillyard.runtimes.local.controls import ANSWER_S, TTL_S, Silences, ask_emulator, expiring, process_of
+from drillyard.runtimes.local.controls import (
+    REQUEST_TIMEOUT_S,
+    TTL_S,
+    UnresponsiveMembers,
+    call_control_endpoint,
+    process_key,
+    with_expiry,
+)
 from drillyard.runtimes.local.sockets import relay_socket
 from drillyard.system.waiting import CLOCK
 from drillyard.wire.controls import LINKS
@@ -28,7 +35,7 @@ RENEW_S = TTL_S / 3
 Rules = list[dict[str, Any]]
 
 
-def rules_of(member: str, conditions: Conditions, pids: Mapping[str, int | None], client_port: int = 0) -> Rules:
+def build_rules(member: str, conditions: Conditions, pids: Mapping[str, int | None], client_port: int = 0) -> Rules:
     """Build a member's link rules from the members' current PIDs. The first matching rule applies."""
     running = {name: pid for name, pid in pids.items() if pid is not None}
     callers: dict[str, dict[str, Any]] = {
@@ -47,35 +54,40 @@ def rules_of(member: str, conditions: Conditions, pids: Mapping[str, int | None]
 class LocalLinks:
     def __init__(self) -> None:
         self._sent: dict[tuple[int | None, str], tuple[Rules, float]] = {}  # process -> (rules, time sent)
-        self._silences = Silences()
+        self._unresponsive = UnresponsiveMembers()
         self.lock = asyncio.Lock()
 
     async def apply(self, deployment: Deployment, conditions: Conditions, *, is_all: bool = False) -> bool:
         pids = {one.name: one.pid for one in deployment.members}
-        wanted = [(one, rules_of(one.name, conditions, pids, _port_of(one))) for one in _with_rules(deployment)]
-        sends = [self._send(deployment, one, rules) for one, rules in wanted if is_all or self._is_due(one, rules)]
+        wanted = [
+            (one, build_rules(one.name, conditions, pids, _port_of(one)))
+            for one in _members_with_link_control(deployment)
+        ]
+        sends = [
+            self._send(deployment, one, rules) for one, rules in wanted if is_all or self._needs_update(one, rules)
+        ]
         return all(await asyncio.gather(*sends))
 
-    def _is_due(self, member: DeployedMember, rules: Rules) -> bool:
-        sent, at = self._sent.get(process_of(member), ([], 0.0))
+    def _needs_update(self, member: DeployedMember, rules: Rules) -> bool:
+        sent, at = self._sent.get(process_key(member), ([], 0.0))
         return sent != rules or (bool(rules) and CLOCK.monotonic() - at >= RENEW_S)
 
     async def _send(self, deployment: Deployment, member: DeployedMember, rules: Rules) -> bool:
         """Send the rules to a member. Return True if its previous rules were replaced or have certainly expired."""
         now = CLOCK.monotonic()
         try:
-            await _ask(deployment, member, expiring(rules=rules))
+            await _call_link_control(deployment, member, with_expiry(rules=rules))
         except CallFailed:
-            return self._silences.has_expired(member)
-        self._silences.end(member)
-        self._sent[process_of(member)] = (rules, now)
+            return self._unresponsive.has_expired(member)
+        self._unresponsive.mark_responsive(member)
+        self._sent[process_key(member)] = (rules, now)
         return True
 
-    async def measure(self, deployment: Deployment, ways: Collection[Way]) -> LinkMeasure:
+    async def measure(self, deployment: Deployment, ways: Collection[LinkDirection]) -> LinkStats:
         names, links = {one.pid: one.name for one in deployment.members}, {frozenset(way) for way in ways}
-        ends = [one for one in _with_rules(deployment) if any(one.name in link for link in links)]
-        answers = await asyncio.gather(*(_ask(deployment, one) for one in ends), return_exceptions=True)
-        return LinkMeasure.total(
+        ends = [one for one in _members_with_link_control(deployment) if any(one.name in link for link in links)]
+        answers = await asyncio.gather(*(_call_link_control(deployment, one) for one in ends), return_exceptions=True)
+        return LinkStats.total(
             rule
             for member, answer in zip(ends, answers, strict=True)
             if not isinstance(answer, BaseException)  # a paused member cannot respond
@@ -88,16 +100,16 @@ def _port_of(member: DeployedMember) -> int:
     return int(member.address.rpartition(":")[2])
 
 
-def _with_rules(deployment: Deployment) -> list[DeployedMember]:
+def _members_with_link_control(deployment: Deployment) -> list[DeployedMember]:
     return [one for one in deployment.members if one.running and Ability.LINK_RULES in one.abilities]
 
 
-async def _ask(deployment: Deployment, member: DeployedMember, settings: object = None) -> Any:
+async def _call_link_control(deployment: Deployment, member: DeployedMember, settings: object = None) -> Any:
     """Send `settings`, if given, and return the member's rules with their measurements. Raises CallFailed."""
     if member.kind == EMULATED:
-        return await ask_emulator(deployment.directory, member, LINKS, settings)
+        return await call_control_endpoint(deployment.directory, member, LINKS, settings)
     try:
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(REQUEST_TIMEOUT_S):
             path = relay_socket(deployment.directory, member.name)
             reader, writer = await asyncio.open_unix_connection(path)
             with closing(writer):

@@ -20,17 +20,17 @@ from drillyard.model.member import EMULATED, REAL
 from drillyard.model.topology import (
     LOOPBACK,
     Config,
-    Files,
     Member,
     Role,
+    ServerPaths,
     Topology,
     render_config,
 )
 from drillyard.runtimes import data_dirs, store_settings
 from drillyard.runtimes.containers import REAL_PD_GRACE_S
 from drillyard.runtimes.local.sockets import relay_socket
-from drillyard.runtimes.local.spawn import RELAYED, SECRET_FILE
-from drillyard.runtimes.plan_files import read_plan, topology_in, topology_out, write_private
+from drillyard.runtimes.local.spawn import RELAY_MODULE, SECRET_FILE
+from drillyard.runtimes.plan_files import decode_topology, encode_topology, read_plan, write_private
 from drillyard.runtimes.registry import LOCAL
 from drillyard.system import ports
 
@@ -38,7 +38,7 @@ FILE = LOCAL.plan_file
 PLAN_FORMAT = 1
 SECRET_BYTES = 32
 GRACE_S = {Role.TIKV: 10.0, Role.PD: 20.0}  # real PD uses REAL_PD_GRACE_S instead
-RANK = {Role.TIKV: 0, Role.PD: 1}  # stores are stopped before PD
+STOP_ORDER = {Role.TIKV: 0, Role.PD: 1}  # stores are stopped before PD
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,9 +74,9 @@ class Executables:
     has_relays: bool = False  # run each real server behind a relay, to support network faults
 
     def is_relayed(self, role: Role) -> bool:
-        return self.has_relays and self.of(role).kind == REAL
+        return self.has_relays and self.for_role(role).kind == REAL
 
-    def of(self, role: Role) -> Executable:
+    def for_role(self, role: Role) -> Executable:
         return self.pd if role is Role.PD else self.tikv
 
 
@@ -91,7 +91,7 @@ class Plan:
 
     @property
     def claims(self) -> dict[int, str]:
-        return ports.claims(self.topology)
+        return ports.assigned_ports(self.topology)
 
     def data_dir(self, member: str) -> Path:
         return self.directory / "data" / self.data_dirs.get(member, member)
@@ -125,18 +125,18 @@ class Plan:
 
     def argv(self, member: Member) -> tuple[str, ...]:
         paths = (self.data_dir(member.name), self.config_path(member.name), self.log_path(member.name))
-        files = Files(*(str(path) for path in paths))
+        files = ServerPaths(*(str(path) for path in paths))
         if self.executables.is_relayed(member.role):
-            member = replace(member, listen=_behind_relay(member.host))
-        return (*self.executables.of(member.role).command(member.role), *self.topology.flags_of(member, files))
+            member = replace(member, listen=_backend_host(member.host))
+        return (*self.executables.for_role(member.role).command(member.role), *self.topology.flags_of(member, files))
 
     def _relay_argv(self, member: Member) -> tuple[str, ...]:
         """Return the command prefix that runs the server behind a relay, or () if it has no relay."""
         if not self.executables.is_relayed(member.role):
             return ()
         control, numbers = relay_socket(self.directory, member.name), ",".join(map(str, member.ports.values()))
-        program = (sys.executable, "-P", "-m", RELAYED)
-        return (*program, str(control), member.host, _behind_relay(member.host), numbers)
+        program = (sys.executable, "-P", "-m", RELAY_MODULE)
+        return (*program, str(control), member.host, _backend_host(member.host), numbers)
 
     def write_member_files(self) -> None:
         """Create the members' directories and control secret, and regenerate their configuration files."""
@@ -155,7 +155,7 @@ class Plan:
                 "name": member.name,
                 "argv": (*self._relay_argv(member), *self.argv(member)),
                 "out": str(self.out_path(member.name)),
-                "rank": RANK[member.role],
+                "rank": STOP_ORDER[member.role],
                 "grace_s": self.grace_s(member),
             }
             for member in self.topology.members
@@ -164,7 +164,7 @@ class Plan:
         write_private(self.directory / "launch.json", json.dumps(launch, indent=1))
 
 
-def _behind_relay(host: str) -> str:
+def _backend_host(host: str) -> str:
     """Return a different loopback address, so that a server can use the same ports as its relay.
 
     Only Linux has several IPv4 loopback addresses by default, so other systems use ::1.
@@ -178,8 +178,8 @@ def save(plan: Plan, file: str = FILE) -> None:
     content = {
         "format": PLAN_FORMAT,
         "name": plan.name,
-        "asked": topology_out(plan.asked),
-        "topology": topology_out(plan.topology),
+        "asked": encode_topology(plan.asked),
+        "topology": encode_topology(plan.topology),
         "executables": asdict(plan.executables),
         **({"data_dirs": dict(plan.data_dirs)} if plan.data_dirs else {}),
     }
@@ -188,7 +188,7 @@ def save(plan: Plan, file: str = FILE) -> None:
 
 def load(directory: Path, file: str = FILE) -> Plan | None:
     """Load the plan, or return None if there is none. Raises PlanUnreadable if it is corrupt."""
-    return read_plan(directory / file, PLAN_FORMAT, lambda content: _plan_in(directory, content))
+    return read_plan(directory / file, PLAN_FORMAT, lambda content: _parse_plan(directory, content))
 
 
 def longest_stop_s(directory: Path) -> float:
@@ -202,17 +202,17 @@ def longest_stop_s(directory: Path) -> float:
     return sum(max(map(plan.grace_s, plan.topology.of_role(role)), default=0.0) for role in Role)
 
 
-def _plan_in(directory: Path, content: dict[str, Any]) -> Plan:
-    asked, topology = topology_in(content["asked"]), topology_in(content["topology"])
-    pd, tikv = (_executable_in(content["executables"][role]) for role in ("pd", "tikv"))
+def _parse_plan(directory: Path, content: dict[str, Any]) -> Plan:
+    asked, topology = decode_topology(content["asked"]), decode_topology(content["topology"])
+    pd, tikv = (_parse_executable(content["executables"][role]) for role in ("pd", "tikv"))
     if not topology.is_settled:
         raise ValueError("a port is missing")
     executables = Executables(pd, tikv, bool(content["executables"].get("has_relays")))
     names = content.get("data_dirs", {})
-    if not all(data_dirs.is_of(member, name) for member, name in names.items()):
+    if not all(data_dirs.is_data_dir_name(member, name) for member, name in names.items()):
         raise ValueError("a data directory name does not match its member")
     return Plan(directory.name, directory, asked, topology, executables, names)
 
 
-def _executable_in(content: dict[str, Any]) -> Executable:
+def _parse_executable(content: dict[str, Any]) -> Executable:
     return Executable(str(content["kind"]), tuple(str(part) for part in content["argv"]))

@@ -1,4 +1,4 @@
-"""Build `Deployment` records and member events from a plan and the keeper's journal."""
+"""Build `BenchCluster` records and member events from a plan and the keeper's journal."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from drillyard.runtimes.local.plans import Plan
 from drillyard.runtimes.registry import RuntimeEntry
 
 
-def deployment_of(entry: RuntimeEntry, plan: Plan, state: journal.State) -> Deployment:
-    members = tuple(_member(entry, plan, member, state.runs.get(member.name)) for member in plan.topology.members)
+def build_deployment(entry: RuntimeEntry, plan: Plan, state: journal.JournalState) -> Deployment:
+    members = tuple(_build_member(entry, plan, member, state.runs.get(member.name)) for member in plan.topology.members)
     keeper = state.keeper["keeper"] if state.keeper else None
     return Deployment(
         name=plan.name,
@@ -34,8 +34,8 @@ def deployment_of(entry: RuntimeEntry, plan: Plan, state: journal.State) -> Depl
     )
 
 
-def _member(entry: RuntimeEntry, plan: Plan, member: Member, run: dict[str, Any] | None) -> DeployedMember:
-    run, kind = run or journal.new_run(), plan.executables.of(member.role).kind
+def _build_member(entry: RuntimeEntry, plan: Plan, member: Member, run: dict[str, Any] | None) -> DeployedMember:
+    run, kind = run or journal.new_run(), plan.executables.for_role(member.role).kind
     return DeployedMember(
         name=member.name,
         role=member.role,
@@ -43,7 +43,7 @@ def _member(entry: RuntimeEntry, plan: Plan, member: Member, run: dict[str, Any]
         pid=run["pid"],
         running=run["pid"] is not None,
         paused=run["paused"],
-        exit=_exit_of(plan, member, run["exit"]) if run["exit"] else None,
+        exit=_exit_with_oom_flag(plan, member, run["exit"]) if run["exit"] else None,
         starts=run["starts"],
         started_at=run["started_at"],
         addresses=member.addresses,
@@ -54,15 +54,15 @@ def _member(entry: RuntimeEntry, plan: Plan, member: Member, run: dict[str, Any]
     )
 
 
-def _exit_of(plan: Plan, member: Member, record: dict[str, Any]) -> Exit:
-    end = exit_in(record)
-    is_oom = end.signal == signal.SIGKILL and oom_kills.is_noted(plan.directory, member.name, record.get("pid"))
+def _exit_with_oom_flag(plan: Plan, member: Member, record: dict[str, Any]) -> Exit:
+    end = parse_exit(record)
+    is_oom = end.signal == signal.SIGKILL and oom_kills.was_oom_killed(plan.directory, member.name, record.get("pid"))
     return replace(end, is_oom=is_oom)
 
 
-def exit_in(record: dict[str, Any]) -> Exit:
+def parse_exit(record: dict[str, Any]) -> Exit:
     """Convert an exit record from the journal to an `Exit`."""
-    facts = record if "by" in record else _facts_of_old_note(record["note"])
+    facts = record if "by" in record else _parse_legacy_note(record["note"])
     return Exit(
         code=record["code"],
         signal=record["signal"],
@@ -75,7 +75,7 @@ def exit_in(record: dict[str, Any]) -> Exit:
     )
 
 
-def _facts_of_old_note(note: str) -> dict[str, Any]:
+def _parse_legacy_note(note: str) -> dict[str, Any]:
     """Parse the cause of an exit from its note. Journals from release 0.1.0 have no separate fields for it."""
     head, _, rest = note.partition(": ")
     if head == "could not be started":
@@ -84,25 +84,25 @@ def _facts_of_old_note(note: str) -> dict[str, Any]:
     return {"by": by if by in set(EndedBy) else EndedBy.UNKNOWN, "forced": how.startswith("killed after")}
 
 
-def events_in(deployment: str, seen: journal.State, message: dict[str, Any]) -> Iterator[MemberEvent]:
+def parse_events(deployment: str, seen: journal.JournalState, message: dict[str, Any]) -> Iterator[MemberEvent]:
     """Yield the events in a keeper message. The first message is a full snapshot, and later ones are changes."""
     if "runs" in message:
         seen.runs = message["runs"]
-        yield from _replays(deployment, seen.runs)
+        yield from _initial_events(deployment, seen.runs)
         return
     seen.apply(message)
     with contextlib.suppress(ValueError):  # some records, such as a SIGKILL escalation, have no matching event
         kind = RuntimeEventKind(message["what"])
-        how = exit_in(message) if kind is RuntimeEventKind.EXITED else None
+        how = parse_exit(message) if kind is RuntimeEventKind.EXITED else None
         yield MemberEvent(deployment, message["member"], kind, message["at"], message.get("pid"), how)
 
 
-def _replays(deployment: str, runs: dict[str, dict[str, Any]]) -> Iterator[MemberEvent]:
+def _initial_events(deployment: str, runs: dict[str, dict[str, Any]]) -> Iterator[MemberEvent]:
     for member, run in runs.items():
         if run["pid"] is None and run["exit"] is not None:
             ended = run["exit"]
             yield MemberEvent(
-                deployment, member, RuntimeEventKind.EXITED, ended["at"], None, exit_in(ended), is_replay=True
+                deployment, member, RuntimeEventKind.EXITED, ended["at"], None, parse_exit(ended), is_replay=True
             )
         elif run["pid"] is not None:
             kind = RuntimeEventKind.PAUSED if run["paused"] else RuntimeEventKind.STARTED

@@ -1,4 +1,4 @@
-"""Implementation of `contract.Runs` for local processes, which are identified by PID and start time."""
+"""Implementation of `contract.ProcessControl` for local processes, which are identified by PID and start time."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ SIGNALS = {Operation.KILL: signal.SIGKILL, Operation.PAUSE: signal.SIGSTOP, Oper
 class ProcessRuns:
     poll_s = 0.0
 
-    def of(self, member: DeployedMember) -> Run:
+    def current_run(self, member: DeployedMember) -> Run:
         return {"member": member.name, "pid": member.pid, "identity": member.identity}
 
     def title(self, run: Run) -> str:
         return f"process {run['pid']}"
 
     def state(self, deployment: Deployment, run: Run) -> RunState:
-        process = _process_of(run)
-        return RunState.OVER if process is None else _state_of(process)
+        process = _find_process(run)
+        return RunState.OVER if process is None else _process_state(process)
 
     async def send(self, deployment: Deployment, run: Run, operation: Operation) -> bool:
         return signal_if_same(run["pid"], run["identity"], SIGNALS[operation])
@@ -38,9 +38,9 @@ class ProcessRuns:
     async def stutter(self, run: Run, stop_s: float, run_s: float) -> None:
         import psutil
 
-        process = _process_of(run)
+        process = _find_process(run)
         with contextlib.suppress(psutil.NoSuchProcess):
-            while process is not None and _state_of(process) is not RunState.OVER:
+            while process is not None and _process_state(process) is not RunState.OVER:
                 process.suspend()
                 try:
                     await asyncio.sleep(stop_s)
@@ -49,15 +49,15 @@ class ProcessRuns:
                         process.resume()
                 await asyncio.sleep(run_s)
 
-    async def stopped_share(self, run: Run) -> float:
-        process, stopped = _process_of(run), 0
+    async def stopped_fraction(self, run: Run) -> float:
+        process, stopped = _find_process(run), 0
         for _ in range(SAMPLES):
-            stopped += process is not None and _state_of(process) is RunState.PAUSED
+            stopped += process is not None and _process_state(process) is RunState.PAUSED
             await asyncio.sleep(SAMPLE_S)
         return stopped / SAMPLES
 
 
-def _process_of(run: Run) -> psutil.Process | None:
+def _find_process(run: Run) -> psutil.Process | None:
     """Return the run's process, or None if it has exited.
 
     psutil checks the start time before sending each signal. Unlike `identity`, it needs no subprocess for this on
@@ -72,7 +72,7 @@ def _process_of(run: Run) -> psutil.Process | None:
     return process if identity(process.pid) == str(run["identity"]) else None
 
 
-def _state_of(process: psutil.Process) -> RunState:
+def _process_state(process: psutil.Process) -> RunState:
     import psutil
 
     try:

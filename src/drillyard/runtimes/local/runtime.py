@@ -45,7 +45,7 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.resize import has_same_members, with_kept_memberships
 from drillyard.model.topology import Member, Role, Topology
 from drillyard.runtimes import journal, logs, plan_files, releases
-from drillyard.runtimes.contract import Notify, Reach, UpRequest
+from drillyard.runtimes.contract import MemberRoute, Notify, UpRequest
 from drillyard.runtimes.home import Home, remove_data
 from drillyard.runtimes.local import file_limits, keeper_link, plans
 from drillyard.runtimes.local.addresses import check_urls
@@ -54,7 +54,7 @@ from drillyard.runtimes.local.disks import LocalDisks
 from drillyard.runtimes.local.keeper_link import KeeperGone
 from drillyard.runtimes.local.links import LocalLinks
 from drillyard.runtimes.local.plans import Executable, Executables, Plan
-from drillyard.runtimes.local.records import deployment_of, events_in, exit_in
+from drillyard.runtimes.local.records import build_deployment, parse_events, parse_exit
 from drillyard.runtimes.local.resizing import LocalResizing
 from drillyard.runtimes.local.runs import ProcessRuns
 from drillyard.runtimes.local.sockets import keeper_socket, relay_socket
@@ -63,13 +63,13 @@ from drillyard.runtimes.registry import LOCAL
 from drillyard.system import ports, release
 from drillyard.system.locks import command_lock
 from drillyard.system.processes import identity, signal_if_same
-from drillyard.system.waiting import CLOCK, Deadline, to_its_end, until
+from drillyard.system.waiting import CLOCK, Deadline, poll_until, run_shielded
 from drillyard.wire import tls
 
 MEMBER_MARGIN_S = 10.0  # added to a member's grace period to get the request timeout
-RELAY_END_S = 10.0
+RELAY_EXIT_TIMEOUT_S = 10.0
 STOP_MARGIN_S = 10.0  # added to the store and PD grace periods to get the shutdown timeout
-KEEPER_LEAVES_S = 5.0
+KEEPER_EXIT_TIMEOUT_S = 5.0
 GUARD = "pdeathsig" if sys.platform == "linux" else "pipe"  # how members are killed if the keeper dies
 
 
@@ -82,11 +82,13 @@ class LocalRuntime:
 
     def __init__(self, home: Path | Home | None = None) -> None:
         self.home = home if isinstance(home, Home) else Home(home)
-        self._holds: dict[str, ports.Hold] = {}  # port reservations of clusters that are planned but not started
+        self._port_reservations: dict[
+            str, ports.PortReservation
+        ] = {}  # port reservations of clusters that are planned but not started
         self._links: dict[str, LocalLinks] = defaultdict(LocalLinks)
         self._disks: dict[str, LocalDisks] = {}
 
-    def remembered(self, name: str = DEFAULT_NAME) -> Plan | None:
+    def load_plan(self, name: str = DEFAULT_NAME) -> Plan | None:
         """Return the cluster's stored plan, or None if the cluster does not exist."""
         return plans.load(self.home.directory(name))
 
@@ -101,7 +103,7 @@ class LocalRuntime:
                 "add `--runtime compose`, or specify an executable instead",
             )
         topology, binaries = request.topology, (request.pd_binary, request.tikv_binary)
-        before, executables = self.remembered(request.name), None
+        before, executables = self.load_plan(request.name), None
         if request.port is not None:
             topology = (topology or (before.asked if before else Topology.of())).with_pd_ports(request.port)
         if binaries != (None, None):
@@ -123,7 +125,7 @@ class LocalRuntime:
         with the same members replaces the profile, flags and settings. A topology with different members is rejected
         if the cluster has data.
         """
-        before = self.remembered(name)
+        before = self.load_plan(name)
         if before is not None and topology is None and executables in (None, before.executables):
             return before
         if before is not None and topology == before.asked and executables in (None, before.executables):
@@ -131,7 +133,7 @@ class LocalRuntime:
         if before is not None and await self._is_up(before):
             if topology is not None and has_same_members(before.topology, topology):
                 check_urls(before, topology)  # report address conflicts first, because `down` would not fix them
-            raise plan_files.refusal_while_up(name, before.topology, topology)
+            raise plan_files.already_running_error(name, before.topology, topology)
         asked = topology or (before.asked if before else Topology.of())
         chosen = executables or (before.executables if before else Executables())
         return await asyncio.to_thread(self._make_plan, name, asked, chosen)
@@ -141,8 +143,8 @@ class LocalRuntime:
             if not _is_loopback(member.host):
                 wrong = f"{member.name}: host {member.host!r} is not a loopback address"
                 raise Misuse(wrong, "use 127.0.0.1, because a local cluster is reachable only from this machine")
-        with self.home.planning(), contextlib.ExitStack() as held:
-            before = self.remembered(name)
+        with self.home.planning_lock(), contextlib.ExitStack() as held:
+            before = self.load_plan(name)
             kept = {}
             if before is not None:
                 # Another command may have just saved the same plan.
@@ -150,17 +152,17 @@ class LocalRuntime:
                     return before
                 held.enter_context(command_lock(before.directory, "start"))
                 if keeper_link.is_alive(before.directory):
-                    raise plan_files.refusal_while_up(name, before.topology, asked)
+                    raise plan_files.already_running_error(name, before.topology, asked)
                 if not has_same_members(before.topology, asked) and any(before.directory.glob("data/*")):
-                    raise plan_files.refusal_of_members(name, before.topology, asked)
+                    raise plan_files.different_members_error(name, before.topology, asked)
                 check_urls(before, asked)
                 kept = {(m.name, purpose): port for m in before.topology.members for purpose, port in m.ports.items()}
-            self._holds.pop(name, None)
-            hold = ports.Hold()
-            settled = ports.assign(asked, self.home.reserved(name), kept, hold)
+            self._port_reservations.pop(name, None)
+            hold = ports.PortReservation()
+            settled = ports.assign(asked, self.home.reserved_ports(name), kept, hold)
             if before is not None:
                 settled = with_kept_memberships(settled, before.topology)
-            self._holds[name] = hold
+            self._port_reservations[name] = hold
             data_dirs = before.data_dirs if before else {}
             made = Plan(name, self.home.directory(name), asked, settled, executables, data_dirs)
             plans.save(made)
@@ -173,15 +175,15 @@ class LocalRuntime:
         exited, so that a single failure is left for the user to investigate.
         """
         with command_lock(plan.directory, "start") as lock:
-            if _content(self.remembered(plan.name) or plan) != _content(plan):
+            if _comparison_key(self.load_plan(plan.name) or plan) != _comparison_key(plan):
                 raise Busy(f"another command has just changed the plan of {plan.name!r}", "try again")
-            await to_its_end(self._start(plan, lock))
+            await run_shielded(self._start(plan, lock))
         return await self.deployment(plan.name)
 
     async def _start(self, plan: Plan, lock: int) -> None:
-        state = await self._state(plan.directory)
+        state = await self._read_state(plan.directory)
         is_idle = all(run["pid"] is None for run in state.runs.values())
-        if state.keeper is not None and is_idle and state.keeper.get("release") != release.of_members():
+        if state.keeper is not None and is_idle and state.keeper.get("release") != release.member_checksum():
             state.is_closing = True  # replace the idle keeper with one from this release
         if state.is_closing:  # finish any shutdown in progress before starting again
             await self._stop_keeper(plan.directory, state)
@@ -189,23 +191,23 @@ class LocalRuntime:
             await asyncio.to_thread(self._launch, plan, lock)
         elif is_idle:
             for member in plan.topology.members:
-                await self._ask(plan, "start", member.name)
+                await self._send_to_keeper(plan, "start", member.name)
 
     def _launch(self, plan: Plan, lock: int) -> None:
         for role in Role:
             if plan.topology.of_role(role):
-                plan.executables.of(role).check()
-        reserved = self.home.reserved(plan.name)
+                plan.executables.for_role(role).check()
+        reserved = self.home.reserved_ports(plan.name)
         ports.check_free(plan.topology.members, reserved)
         if not (plan.directory / plans.FILE).exists():
             plans.save(plan)
         socket = keeper_socket(plan.directory)
         plan.write_files(socket, GUARD)
         file_limits.check(plan, plan.topology.members)
-        hold = self._holds.pop(plan.name, None) or ports.Hold()
+        hold = self._port_reservations.pop(plan.name, None) or ports.PortReservation()
         for member in plan.topology.members:
             for port in member.ports.values():
-                hold.take(member.host, port)
+                hold.reserve(member.host, port)
         try:
             keeper_link.launch(plan.directory, lock, hold.handles, self.home.lifeline(plan.name))
         finally:
@@ -213,11 +215,11 @@ class LocalRuntime:
 
     async def deployment(self, name: str = DEFAULT_NAME) -> Deployment:
         """Return the cluster's current state, cleaning up first if its keeper has died."""
-        plan = self.existing(name)
+        plan = self.require_plan(name)
         for member in plan.topology.members:
             paths = member.tls_paths
-            tls.secure(member.addresses.values(), tls.TlsFiles(*paths) if paths else None)
-        return deployment_of(LOCAL, plan, await self._state(plan.directory))
+            tls.configure_addresses(member.addresses.values(), tls.TlsFiles(*paths) if paths else None)
+        return build_deployment(LOCAL, plan, await self._read_state(plan.directory))
 
     async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
         """Send the operation to the keeper, and return the member's new state.
@@ -225,14 +227,16 @@ class LocalRuntime:
         A start is rejected if another process is using one of the member's ports, because the member would just exit
         without identifying that process.
         """
-        plan = self.existing(name)
-        state = await self._state(plan.directory)
+        plan = self.require_plan(name)
+        state = await self._read_state(plan.directory)
         run = state.runs.get(member)
         if operation in (Operation.START, Operation.RESTART):
-            releases.check_start(deployment_of(LOCAL, plan, state), member)
+            releases.check_start(build_deployment(LOCAL, plan, state), member)
         if operation in (Operation.START, Operation.RESTART) and run is not None and run["pid"] is None:
-            await _check_ports(plan.topology.member(member), RELAY_END_S if plan.executables.has_relays else 0.0)
-        await self._ask_member(name, operation.value, member)
+            await _check_ports(
+                plan.topology.member(member), RELAY_EXIT_TIMEOUT_S if plan.executables.has_relays else 0.0
+            )
+        await self._request_operation(name, operation.value, member)
         return (await self.deployment(name)).member(member)
 
     async def watch(self, name: str = DEFAULT_NAME) -> AsyncGenerator[MemberEvent, None]:
@@ -241,55 +245,55 @@ class LocalRuntime:
         The stream begins with a replay of each member's current state, so no change since an earlier status query is
         missed. If the keeper dies, the stream ends with the exits that were recorded during cleanup.
         """
-        plan = self.existing(name)
-        state = await self._state(plan.directory)
-        seen = journal.State()
+        plan = self.require_plan(name)
+        state = await self._read_state(plan.directory)
+        seen = journal.JournalState()
         while state.keeper is not None:  # the keeper disconnects slow clients, so resubscribe while it is alive
             with contextlib.suppress(KeeperGone):
                 messages = keeper_link.subscribe(keeper_socket(plan.directory))
                 async with contextlib.aclosing(messages):
                     async for message in messages:
-                        for event in events_in(name, seen, message):
+                        for event in parse_events(name, seen, message):
                             yield event
-            state = await self._state(plan.directory)
+            state = await self._read_state(plan.directory)
         for member, run in seen.runs.items():
             after = state.runs.get(member)
             if run["pid"] is not None and after is not None and after["pid"] is None and after["exit"] is not None:
                 yield MemberEvent(
-                    name, member, RuntimeEventKind.EXITED, after["exit"]["at"], run["pid"], exit_in(after["exit"])
+                    name, member, RuntimeEventKind.EXITED, after["exit"]["at"], run["pid"], parse_exit(after["exit"])
                 )
 
-    async def start_rest(self, name: str) -> None:
+    async def start_remaining(self, name: str) -> None:
         """Do nothing: all local members start together, and emulated stores retry until PD responds."""
 
-    async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
+    async def log_tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
         """Return the last lines of the member's log file and output file, with the most recently written file last."""
         found = (await self.deployment(name)).member(member)
         return tuple(
             LogTail(str(path), logs.tail_lines(path, lines))
-            for path in logs.by_last_written((found.log_path, found.out_path))
+            for path in logs.sort_by_mtime((found.log_path, found.out_path))
         )
 
     async def follow(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
         """Yield new lines from the members' log files and output files."""
         deployment = await self.deployment(name)
         chosen = deployment.members if member is None else (deployment.member(member),)
-        files = [(one.name, path) for one in chosen for path in logs.by_last_written((one.log_path, one.out_path))]
+        files = [(one.name, path) for one in chosen for path in logs.sort_by_mtime((one.log_path, one.out_path))]
         async for line in logs.follow(files):
             yield line
 
     async def diagnostics(self, name: str) -> dict[str, bytes]:
         """Collect the logs, configuration files, plan and journal for an evidence bundle."""
-        plan = self.existing(name)
-        return await asyncio.to_thread(_diagnostics, plan)
+        plan = self.require_plan(name)
+        return await asyncio.to_thread(_collect_diagnostics, plan)
 
     @asynccontextmanager
-    async def reach(self, deployment: Deployment) -> AsyncIterator[Reach]:
+    async def reach(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
         """Provide a direct route, since local members listen on loopback."""
-        yield Reach()
+        yield MemberRoute()
 
-    async def direct_reach(self, deployment: Deployment) -> Reach:
-        return Reach()
+    async def direct_reach(self, deployment: Deployment) -> MemberRoute:
+        return MemberRoute()
 
     async def prepare_faults(self) -> None:
         """Do nothing: local faults need no downloads."""
@@ -329,65 +333,67 @@ class LocalRuntime:
             with contextlib.suppress(PlanUnreadable):
                 plan = plans.load(directory)
                 topology = plan.topology if plan else None
-            known = _processes(journal.fold(journal.read(directory / "journal.jsonl")))
-            before = await self._state(directory, may_kill=True)
+            known = _processes(journal.replay(journal.read(directory / "journal.jsonl")))
+            before = await self._read_state(directory, may_kill=True)
             answer: dict[str, Any] = {"stopped": [], "killed": []}
             if before.keeper is not None:
                 answer = await self._stop_keeper(directory, before)
-            await _relays_ended(directory, topology)
-            report = await asyncio.to_thread(_prove, directory, known, topology)
+            await _wait_for_relays(directory, topology)
+            report = await asyncio.to_thread(_verify_cleanup, directory, known, topology)
             report = replace(report, stopped=tuple(answer["stopped"]), killed=tuple(answer["killed"]))
             if delete_data and report.is_clean:
                 report = await asyncio.to_thread(remove_data, directory, report)
             return report
 
-    async def _stop_keeper(self, directory: Path, state: journal.State) -> dict[str, Any]:
+    async def _stop_keeper(self, directory: Path, state: journal.JournalState) -> dict[str, Any]:
         socket = keeper_socket(directory)
         patience = plans.longest_stop_s(directory) + STOP_MARGIN_S
         try:
-            answer = await keeper_link.ask(socket, "stop-all", timeout_s=patience)
+            answer = await keeper_link.send_request(socket, "stop-all", timeout_s=patience)
         except KeeperGone:  # the keeper has died, or its socket file was deleted
-            return await self._end_keeper(directory, state, signal.SIGTERM, patience)
+            return await self._terminate_keeper(directory, state, signal.SIGTERM, patience)
         except KeeperFailed:
-            return await self._end_keeper(directory, state, signal.SIGKILL, KEEPER_LEAVES_S)
+            return await self._terminate_keeper(directory, state, signal.SIGKILL, KEEPER_EXIT_TIMEOUT_S)
         keeper = _processes(state)[-1:]
-        if await asyncio.to_thread(keeper_link.wait_gone, keeper, KEEPER_LEAVES_S):
-            await self._end_keeper(directory, state, signal.SIGKILL, KEEPER_LEAVES_S)
+        if await asyncio.to_thread(keeper_link.wait_for_exits, keeper, KEEPER_EXIT_TIMEOUT_S):
+            await self._terminate_keeper(directory, state, signal.SIGKILL, KEEPER_EXIT_TIMEOUT_S)
         return answer
 
-    async def _end_keeper(
-        self, directory: Path, state: journal.State, number: int, patience_s: float
+    async def _terminate_keeper(
+        self, directory: Path, state: journal.JournalState, number: int, patience_s: float
     ) -> dict[str, Any]:
         """Terminate an unresponsive keeper with a signal, then kill any members that survive it."""
-        for signal_number, wait_s in ((number, patience_s), (signal.SIGKILL, KEEPER_LEAVES_S)):
+        for signal_number, wait_s in ((number, patience_s), (signal.SIGKILL, KEEPER_EXIT_TIMEOUT_S)):
             pid, known = _processes(state)[-1]
             if known is not None and signal_if_same(pid, known, signal_number):
-                await asyncio.to_thread(keeper_link.wait_gone, [(pid, known)], wait_s)
-        await asyncio.to_thread(keeper_link.sweep, directory)
+                await asyncio.to_thread(keeper_link.wait_for_exits, [(pid, known)], wait_s)
+        await asyncio.to_thread(keeper_link.clean_up_dead_keeper, directory)
         ran = [name for name, run in state.runs.items() if run["pid"] is not None]
-        after = journal.fold(journal.read(directory / "journal.jsonl")).runs
+        after = journal.replay(journal.read(directory / "journal.jsonl")).runs
         ended = {name: after[name]["exit"] for name in ran if after[name]["exit"] is not None}
         return {"stopped": ran, "killed": [name for name, end in ended.items() if end["code"] is None]}
 
-    def existing(self, name: str) -> Plan:
+    def require_plan(self, name: str) -> Plan:
         """Return the cluster's plan. Raises NoSuchDeployment if there is none."""
-        plan = self.remembered(name)
+        plan = self.load_plan(name)
         if plan is None:
             raise NoSuchDeployment(name, self.names())
         return plan
 
     async def _is_up(self, plan: Plan) -> bool:
-        return (await self._state(plan.directory)).keeper is not None
+        return (await self._read_state(plan.directory)).keeper is not None
 
-    async def _state(self, directory: Path, *, may_kill: bool = False) -> journal.State:
+    async def _read_state(self, directory: Path, *, may_kill: bool = False) -> journal.JournalState:
         """Get the member state from the keeper. If no keeper is running, clean up and read the journal instead."""
-        book = directory / "journal.jsonl"
+        journal_path = directory / "journal.jsonl"
         deadline = asyncio.get_running_loop().time() + keeper_link.NO_SOCKET_S
         while True:
-            if not keeper_link.is_alive(directory) and await asyncio.to_thread(keeper_link.sweep, directory):
-                return journal.fold(journal.read(book))
+            if not keeper_link.is_alive(directory) and await asyncio.to_thread(
+                keeper_link.clean_up_dead_keeper, directory
+            ):
+                return journal.replay(journal.read(journal_path))
             try:
-                answer = await keeper_link.ask(keeper_socket(directory), "status")
+                answer = await keeper_link.send_request(keeper_socket(directory), "status")
             except KeeperGone:
                 if asyncio.get_running_loop().time() < deadline:
                     await asyncio.sleep(0.02)  # the keeper is still starting, or another command is cleaning up
@@ -397,33 +403,33 @@ class LocalRuntime:
                         "the keeper process is running, but its socket is missing",
                         f"run `drillyard down{name_option(directory.name)}` to stop it",
                     ) from None
-                return journal.fold(journal.read(book))
+                return journal.replay(journal.read(journal_path))
             except KeeperFailed:
                 if not may_kill:
                     raise
-                return journal.fold(journal.read(book))
-            state = journal.fold(journal.read(book))
+                return journal.replay(journal.read(journal_path))
+            state = journal.replay(journal.read(journal_path))
             state.runs, state.is_closing = answer["runs"], answer["closing"]
             return state
 
-    async def _ask_member(self, name: str, do: str, member: str) -> dict[str, Any]:
-        plan = self.existing(name)
+    async def _request_operation(self, name: str, do: str, member: str) -> dict[str, Any]:
+        plan = self.require_plan(name)
         try:
             plan.topology.member(member)
         except KeyError:
             known = tuple(m.name for m in plan.topology.members)
             raise NoSuchMember(name, member, known) from None
-        if (await self._state(plan.directory)).keeper is None:
+        if (await self._read_state(plan.directory)).keeper is None:
             raise WrongState(f"cluster {name!r} is down", f"bring it up first (`drillyard up{name_option(name)}`)")
-        return await self._ask(plan, do, member)
+        return await self._send_to_keeper(plan, do, member)
 
-    async def _ask(self, plan: Plan, do: str, member: str) -> dict[str, Any]:
+    async def _send_to_keeper(self, plan: Plan, do: str, member: str) -> dict[str, Any]:
         if do in ("start", "restart") and plan.is_real_store(store := plan.topology.member(member)):
             file_limits.check(plan, [store], (await self.deployment(plan.name)).keeper_pid)
         patience = plan.grace_s(plan.topology.member(member)) + MEMBER_MARGIN_S
         socket = keeper_socket(plan.directory)
         try:
-            answer = await keeper_link.ask(socket, do, member, timeout_s=patience)
+            answer = await keeper_link.send_request(socket, do, member, timeout_s=patience)
         except KeeperGone:
             raise KeeperFailed(
                 f"the keeper process of {plan.name!r} exited during the request", "see `drillyard status`"
@@ -432,17 +438,17 @@ class LocalRuntime:
         return record
 
 
-def _content(plan: Plan) -> tuple[str, Executables]:
+def _comparison_key(plan: Plan) -> tuple[str, Executables]:
     """Return a comparison key for the plan that is unchanged by saving and reloading it."""
-    return json.dumps(plan_files.topology_out(plan.topology), sort_keys=True), plan.executables
+    return json.dumps(plan_files.encode_topology(plan.topology), sort_keys=True), plan.executables
 
 
-def _diagnostics(plan: Plan) -> dict[str, bytes]:
+def _collect_diagnostics(plan: Plan) -> dict[str, bytes]:
     names = [member.name for member in plan.topology.members]
     kept = {f"deployment/{name}": plan.directory / name for name in (plans.FILE, "launch.json", "journal.jsonl")}
     kept |= {f"deployment/config/{path.name}": path for path in sorted(plan.directory.glob("config/*.toml"))}
     kept |= {f"logs/{path.name}": path for name in names for path in (plan.log_path(name), plan.out_path(name))}
-    return {name: logs.both_ends(path) for name, path in kept.items() if path.is_file()}
+    return {name: logs.head_and_tail(path) for name, path in kept.items() if path.is_file()}
 
 
 def _is_loopback(host: str) -> bool:
@@ -452,7 +458,7 @@ def _is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def _processes(state: journal.State) -> list[tuple[int, str | None]]:
+def _processes(state: journal.JournalState) -> list[tuple[int, str | None]]:
     """Return the (PID, identity) of each of the cluster's processes, with the keeper last."""
     known = [(run["pid"], run["identity"]) for run in state.runs.values() if run["pid"] is not None]
     if state.keeper is not None:
@@ -460,19 +466,19 @@ def _processes(state: journal.State) -> list[tuple[int, str | None]]:
     return known
 
 
-async def _relays_ended(directory: Path, topology: Topology | None) -> None:
+async def _wait_for_relays(directory: Path, topology: Topology | None) -> None:
     """Wait for the relays, which exit and delete their sockets shortly after their servers exit."""
     sockets = [relay_socket(directory, member.name) for member in (topology.members if topology else ())]
 
     async def have_ended() -> bool | None:
         return not any(path.exists() for path in sockets) or None
 
-    await until(have_ended, Deadline.after(CLOCK, KEEPER_LEAVES_S))
+    await poll_until(have_ended, Deadline.after(CLOCK, KEEPER_EXIT_TIMEOUT_S))
     for path in sockets:
         path.unlink(missing_ok=True)  # a relay that was killed leaves its socket behind
 
 
-def _prove(directory: Path, known: list[tuple[int, str | None]], topology: Topology | None) -> StopReport:
+def _verify_cleanup(directory: Path, known: list[tuple[int, str | None]], topology: Topology | None) -> StopReport:
     """Report any of the cluster's processes, ports and sockets that remain after a stop.
 
     Ports that an unrelated program has since taken are ignored.
@@ -489,9 +495,9 @@ def _prove(directory: Path, known: list[tuple[int, str | None]], topology: Topol
         killed=(),
         left_pids=tuple(pid for pid, start in known if start is not None and identity(pid) == start),
         left_ports={
-            port: ports.owner_of(port)
+            port: ports.describe_owner(port)
             for host, port in addresses
-            if not ports.is_free(host, port) and ports.is_held_from(port, directory)
+            if not ports.is_free(host, port) and ports.has_listener_from_directory(port, directory)
         },
         left_paths=(socket,) if socket.exists() else (),
         kept=kept,

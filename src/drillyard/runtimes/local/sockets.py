@@ -13,15 +13,15 @@ SOCKET_PATH_LIMIT = 100  # the lowest platform limit is 104 bytes, including the
 
 
 def keeper_socket(directory: Path) -> Path:
-    return _short_enough(directory / "keeper.sock", directory)
+    return _fit_socket_path(directory / "keeper.sock", directory)
 
 
 def relay_socket(directory: Path, member: str) -> Path:
     path = directory / f"{member}.relay"
-    return _short_enough(path, path)
+    return _fit_socket_path(path, path)
 
 
-def _short_enough(path: Path, key: Path) -> Path:
+def _fit_socket_path(path: Path, key: Path) -> Path:
     if len(os.fsencode(path)) <= SOCKET_PATH_LIMIT:
         return path
     short = Path(f"/tmp/drillyard-{os.getuid()}")  # noqa: S108 - TMPDIR may differ between commands

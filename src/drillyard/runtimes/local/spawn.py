@@ -12,10 +12,10 @@ from drillyard.system.processes import IS_LINUX, identity, signal_if_same
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-RELAYED = "drillyard.emulator.relayed"  # the module that starts a real server behind a relay
+RELAY_MODULE = "drillyard.emulator.relayed"  # the module that starts a real server behind a relay
 SECRET_FILE = "controls.secret"  # noqa: S105 - the file that holds the control endpoints' secret
 PR_SET_PDEATHSIG = 1
-GUARD_FILES = 256  # upper bound on the keeper's file descriptor numbers when it forks the watchdog
+WATCHDOG_MAX_FD = 256  # upper bound on the keeper's file descriptor numbers when it forks the watchdog
 NOT_STARTED = 127  # exit code for an executable that cannot be run, as in a shell
 
 
@@ -74,7 +74,7 @@ def _load_prctl() -> Callable[..., int]:
     return ctypes.CDLL(None, use_errno=True).prctl
 
 
-class Guard:
+class KeeperWatchdog:
     """A watchdog process that kills the members when the keeper dies, for systems without PR_SET_PDEATHSIG.
 
     It detects the keeper's exit as EOF on a pipe. It keeps `lock` open so that no new keeper can start before it has
@@ -85,11 +85,11 @@ class Guard:
         reader, self._writer = os.pipe()
         self.pid = os.fork()
         if self.pid == 0:
-            for number in range(3, GUARD_FILES):
+            for number in range(3, WATCHDOG_MAX_FD):
                 if number not in (reader, lock):
                     with contextlib.suppress(OSError):
                         os.close(number)
-            _stand_guard(reader)
+            _run_watchdog(reader)
         os.close(reader)
 
     def watch(self, pid: int) -> None:
@@ -99,7 +99,7 @@ class Guard:
         os.write(self._writer, f"- {pid} -\n".encode())
 
 
-def _stand_guard(reader: int) -> None:
+def _run_watchdog(reader: int) -> None:
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     watched: dict[int, str] = {}

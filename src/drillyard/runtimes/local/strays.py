@@ -1,4 +1,4 @@
-"""Implementation of `contract.Strays`: local processes that occupy a member's port.
+"""Implementation of `contract.StrayProcesses`: local processes that occupy a member's port.
 
 A record file in the cluster directory holds each process's PID and identity. The process exits when that file is
 deleted, so it cannot outlive its cluster.
@@ -18,9 +18,9 @@ from drillyard.errors import RuntimeRefusal
 from drillyard.model.member import DeployedMember
 from drillyard.runtimes.plan_files import write_private
 from drillyard.system.processes import identity, signal_if_same
-from drillyard.system.waiting import CLOCK, Deadline, until
+from drillyard.system.waiting import CLOCK, Deadline, poll_until
 
-END_S = 10.0
+TIMEOUT_S = 10.0
 # The program forks to detach itself. The record's path is passed in the environment, because operators can see
 # command lines.
 PROGRAM = """
@@ -40,21 +40,21 @@ class LocalStrays:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
-    def _record(self, member: str) -> Path:
+    def _record_path(self, member: str) -> Path:
         return self._directory / f"listener-{member}.json"
 
-    def _process(self, member: str) -> tuple[int, str] | None:
+    def _find_process(self, member: str) -> tuple[int, str] | None:
         try:
-            pid, known = json.loads(self._record(member).read_text(encoding="utf-8"))
+            pid, known = json.loads(self._record_path(member).read_text(encoding="utf-8"))
         except (OSError, ValueError):
             return None
         return (pid, known) if known and identity(pid) == known else None
 
     def pid_of(self, member: str) -> int | None:
-        return process[0] if (process := self._process(member)) else None
+        return process[0] if (process := self._find_process(member)) else None
 
     async def start(self, member: DeployedMember) -> None:
-        if self._process(member.name) is None:
+        if self._find_process(member.name) is None:
             try:
                 await asyncio.to_thread(self._spawn, member)
             except (OSError, subprocess.SubprocessError) as error:
@@ -62,7 +62,7 @@ class LocalStrays:
 
     def _spawn(self, member: DeployedMember) -> None:
         host, _, port = member.address.rpartition(":")
-        record, family = self._record(member.name), socket.AF_INET6 if ":" in host else socket.AF_INET
+        record, family = self._record_path(member.name), socket.AF_INET6 if ":" in host else socket.AF_INET
         write_private(record, "")
         with socket.create_server((host.strip("[]"), int(port)), family=family) as listener:
             printed = subprocess.check_output(
@@ -72,15 +72,15 @@ class LocalStrays:
                 env={"RECORD": str(record)},
                 pass_fds=[listener.fileno()],
                 start_new_session=True,
-                timeout=END_S,
+                timeout=TIMEOUT_S,
             )
         write_private(record, json.dumps([int(printed), identity(int(printed))]))
 
-    async def end(self, member: str) -> None:
+    async def stop(self, member: str) -> None:
         async def has_ended() -> bool | None:
-            return self._process(member) is None or None
+            return self._find_process(member) is None or None
 
-        if process := self._process(member):
+        if process := self._find_process(member):
             signal_if_same(*process, signal.SIGKILL)
-            await until(has_ended, Deadline.after(CLOCK, END_S))
-        self._record(member).unlink(missing_ok=True)
+            await poll_until(has_ended, Deadline.after(CLOCK, TIMEOUT_S))
+        self._record_path(member).unlink(missing_ok=True)

@@ -1,4 +1,5 @@
-"""Implementations of `contract.Runs`, `Disks`, `Strays` and `Resizing` for virtual members.
+"""Implementations of `contract.ProcessControl`, `DiskControl`, `StrayProcesses` and `ClusterResizer` for virtual
+members.
 
 As on the local runtime, link rules, space limits and fsync delays are sent to the servers' control endpoints.
 """
@@ -15,15 +16,15 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Topology
 from drillyard.runtimes import journal
 from drillyard.runtimes.contract import Run, RunState
-from drillyard.runtimes.data_dirs import DirectoryUse
+from drillyard.runtimes.data_dirs import DirectoryUsage
 from drillyard.runtimes.local.disks import LocalDisks
 from drillyard.runtimes.local.plans import Plan
-from drillyard.runtimes.local.resizing import Deployments, LocalResizing
+from drillyard.runtimes.local.resizing import LocalResizing, ResizableRuntime
 from drillyard.runtimes.local.runs import SAMPLE_S, SAMPLES
 from drillyard.runtimes.virtual import plans
 from drillyard.runtimes.virtual.keeper import VirtualKeeper
 from drillyard.runtimes.virtual.members import MemberRun
-from drillyard.runtimes.virtual.storage import use_in
+from drillyard.runtimes.virtual.storage import read_saved_usage
 
 
 class VirtualRuns:
@@ -32,31 +33,31 @@ class VirtualRuns:
     def __init__(self, keeper: VirtualKeeper) -> None:
         self._keeper = keeper
 
-    def of(self, member: DeployedMember) -> Run:
+    def current_run(self, member: DeployedMember) -> Run:
         return {"member": member.name, "pid": member.pid}
 
     def title(self, run: Run) -> str:
         return f"process {run['pid']}"
 
-    def _found(self, run: Run) -> MemberRun | None:
+    def _find_run(self, run: Run) -> MemberRun | None:
         found = self._keeper.runs.get(run["member"])
         return found if found is not None and found.host.environment.pid() == run["pid"] else None
 
     def state(self, deployment: Deployment, run: Run) -> RunState:
-        found = self._found(run)
+        found = self._find_run(run)
         return RunState.OVER if found is None else RunState.PAUSED if found.host.is_paused else RunState.RUNNING
 
     async def send(self, deployment: Deployment, run: Run, operation: Operation) -> bool:
-        if (found := self._found(run)) is None:
+        if (found := self._find_run(run)) is None:
             return False
         if operation is Operation.KILL:
-            found.end(-signal.SIGKILL)
+            found.exit(-signal.SIGKILL)
         else:
             self._keeper.pause(run["member"], is_paused=operation is Operation.PAUSE)
         return True
 
     async def stutter(self, run: Run, stop_s: float, run_s: float) -> None:
-        while (found := self._found(run)) is not None:
+        while (found := self._find_run(run)) is not None:
             found.host.is_paused = True
             try:
                 await asyncio.sleep(stop_s)
@@ -64,10 +65,10 @@ class VirtualRuns:
                 found.host.resume()
             await asyncio.sleep(run_s)
 
-    async def stopped_share(self, run: Run) -> float:
+    async def stopped_fraction(self, run: Run) -> float:
         stopped = 0
         for _ in range(SAMPLES):
-            stopped += (found := self._found(run)) is not None and found.host.is_paused
+            stopped += (found := self._find_run(run)) is not None and found.host.is_paused
             await asyncio.sleep(SAMPLE_S)
         return stopped / SAMPLES
 
@@ -77,10 +78,12 @@ class VirtualDisks(LocalDisks):
         super().__init__(keeper.plan.directory)
         self._keeper = keeper
 
-    def use_of(self, directory: Path) -> DirectoryUse:
+    def directory_usage(self, directory: Path) -> DirectoryUsage:
         opened = (run.storage for run in self._keeper.runs.values())
-        use = next((one.use for one in opened if one is not None and one.path == directory), use_in(directory))
-        return use or DirectoryUse(0, 0, self._keeper.records[-1]["at"], None)
+        use = next(
+            (one.usage for one in opened if one is not None and one.path == directory), read_saved_usage(directory)
+        )
+        return use or DirectoryUsage(0, 0, self._keeper.records[-1]["at"], None)
 
 
 class VirtualStrays:
@@ -91,34 +94,34 @@ class VirtualStrays:
         if member.name not in self._keeper.strays:
             name, _, port = member.address.rpartition(":")
             host = self._keeper.new_host(name)
-            await host.create_server(_Closing, name, int(port))
+            await host.create_server(_CloseOnConnect, name, int(port))
             self._keeper.strays[member.name] = host
 
     def pid_of(self, member: str) -> int | None:
         return host.environment.pid() if (host := self._keeper.strays.get(member)) else None
 
-    async def end(self, member: str) -> None:
+    async def stop(self, member: str) -> None:
         if host := self._keeper.strays.pop(member, None):
             host.close()
 
 
-class _Closing(asyncio.Protocol):
+class _CloseOnConnect(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport.close()
 
 
 class VirtualResizing(LocalResizing):
-    def __init__(self, runtime: Deployments, keeper: VirtualKeeper) -> None:
+    def __init__(self, runtime: ResizableRuntime, keeper: VirtualKeeper) -> None:
         super().__init__(runtime, keeper.plan.name, guard="")
         self._keeper = keeper
 
     def check_growth(self, topology: Topology) -> None:
         """Do nothing: virtual members keep their addresses when the cluster grows."""
 
-    def _settled(self, topology: Topology, before: Topology) -> Topology:
-        return plans.settled(topology, before)
+    def _assign_addresses(self, topology: Topology, before: Topology) -> Topology:
+        return plans.assign_addresses(topology, before)
 
-    async def _change(self, change: Callable[[Plan], Plan]) -> None:
+    async def _update_plan(self, change: Callable[[Plan], Plan]) -> None:
         keeper = self._keeper
         keeper.plan = change(keeper.plan)
         plans.save(keeper.plan)

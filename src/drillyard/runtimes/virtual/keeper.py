@@ -11,12 +11,12 @@ from functools import partial
 from drillyard.errors import WrongState
 from drillyard.model.deployment import Operation
 from drillyard.runtimes import journal
-from drillyard.runtimes.local.plans import RANK, Plan
+from drillyard.runtimes.local.plans import STOP_ORDER, Plan
 from drillyard.runtimes.local.spawn import mark_start
 from drillyard.runtimes.virtual.members import MemberRun
 from drillyard.runtimes.virtual.network import VirtualHost
 from drillyard.system import environment
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
 Records = asyncio.Queue["journal.Record"]
 
@@ -26,13 +26,13 @@ class VirtualKeeper:
 
     def __init__(self, plan: Plan, new_host: Callable[[str], VirtualHost]) -> None:
         self.plan = plan
-        self.state = journal.State()
+        self.state = journal.JournalState()
         self.records: list[journal.Record] = []
         self.runs: dict[str, MemberRun] = {}  # running members, keyed by name
         self.strays: dict[str, VirtualHost] = {}  # keyed by the member whose port they occupy
         self.new_host = new_host
         self._subscribers: list[Records] = []
-        self._ends: dict[str, asyncio.Event] = {}
+        self._exit_events: dict[str, asyncio.Event] = {}
 
     def record(self, what: str, member: str = "", **more: object) -> None:
         record = {"at": environment.now(), "what": what, **({"member": member} if member else {}), **more}
@@ -57,7 +57,7 @@ class VirtualKeeper:
     async def stop_all(self) -> tuple[str, ...]:
         """Stop the stores and then PD. Return the names of the members that were running."""
         ran, self.state.is_closing = tuple(self.runs), True
-        for role in sorted(RANK, key=RANK.__getitem__):
+        for role in sorted(STOP_ORDER, key=STOP_ORDER.__getitem__):
             names = [one.name for one in self.plan.topology.of_role(role) if one.name in self.runs]
             await asyncio.gather(*(self._stop(name, "down") for name in names))
         self.state.is_closing = False
@@ -79,9 +79,9 @@ class VirtualKeeper:
             )
         elif operation is Operation.KILL:
             self.record(journal.STOPPING, member, by=operation.value, pid=self._pid(member))
-            run.end(-signal.SIGKILL)
+            run.exit(-signal.SIGKILL)
         elif operation in (Operation.STOP, Operation.RESTART):
-            await to_its_end(self._stop(member, operation.value))
+            await run_shielded(self._stop(member, operation.value))
         elif not self.pause(member, is_paused=operation is Operation.PAUSE):
             raise WrongState(
                 f"{member} is already paused" if operation is Operation.PAUSE else f"{member} is not paused"
@@ -104,14 +104,14 @@ class VirtualKeeper:
     def _start(self, name: str) -> None:
         member = self.plan.topology.member(name)
         mark_start(str(self.plan.out_path(name)))
-        self.runs[name] = MemberRun(self.plan, member, self.new_host(member.host), partial(self._ended, name))
-        self._ends[name] = asyncio.Event()
+        self.runs[name] = MemberRun(self.plan, member, self.new_host(member.host), partial(self._on_exit, name))
+        self._exit_events[name] = asyncio.Event()
         self.record(journal.STARTED, name, pid=self._pid(name), identity="")
 
     async def _stop(self, member: str, by: str) -> None:
         if (run := self.runs.get(member)) is None:
             return
-        ended = self._ends[member]
+        ended = self._exit_events[member]
         self.record(journal.STOPPING, member, by=by, pid=self._pid(member))
         run.terminate()
         try:
@@ -119,16 +119,16 @@ class VirtualKeeper:
                 await ended.wait()
         except TimeoutError:
             self.record(journal.ESCALATED, member)
-            run.end(-signal.SIGKILL)
+            run.exit(-signal.SIGKILL)
         is_wanted_again = self.state.runs[member]["exit"]["by"] == Operation.RESTART and not self.state.is_closing
         if is_wanted_again and member not in self.runs:
             self._start(member)
 
-    def _ended(self, member: str, code: int) -> None:
+    def _on_exit(self, member: str, code: int) -> None:
         pid, run = self._pid(member), self.state.runs[member]
         del self.runs[member]
-        self.record(journal.EXITED, member, pid=pid, **journal.end_of(run, code, self._grace_s(member)))
-        self._ends[member].set()
+        self.record(journal.EXITED, member, pid=pid, **journal.exit_fields(run, code, self._grace_s(member)))
+        self._exit_events[member].set()
 
     def _grace_s(self, member: str) -> float:
         return self.plan.grace_s(self.plan.topology.member(member))

@@ -27,10 +27,10 @@ T = TypeVar("T")
 
 SECOND_US = 1_000_000
 BOOTED_AT = 1_767_600_000  # 2026-01-05 08:00 UTC
-UP_US = 3600 * SECOND_US  # simulated uptime at the start of a trial
-MOST_ROUNDS = 1000  # per turn, so that a task that never sleeps cannot freeze the clock
-ROUNDS_US = 100
-NOT_HERE = (
+INITIAL_UPTIME_US = 3600 * SECOND_US  # simulated uptime at the start of a trial
+MAX_ROUNDS_PER_TURN = 1000  # per turn, so that a task that never sleeps cannot freeze the clock
+BUSY_TURN_DELAY_US = 100
+NO_REAL_IO_MESSAGE = (
     "asyncio cannot use real sockets or subprocesses in virtual time; use `asyncio.to_thread` or the local runtime"
 )
 
@@ -39,7 +39,7 @@ class Schedule:
     """The virtual clock and the queue of scheduled events for all loops."""
 
     def __init__(self) -> None:
-        self.now_us = UP_US
+        self.now_us = INITIAL_UPTIME_US
         self.is_stopped = False
         self._due: list[tuple[int, int, VirtualLoop, asyncio.Handle | None]] = []
         self._numbers = count()
@@ -60,7 +60,7 @@ class Schedule:
                 at_us, _, loop, handle = heappop(due)
                 if handle is None or not handle._cancelled:
                     self.now_us = at_us
-                    loop.turn(handle)
+                    loop.run_turn(handle)
                     turns -= 1
         finally:
             events._set_running_loop(outer)
@@ -118,7 +118,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._ready: deque[asyncio.Handle] = deque()
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._task_numbers = count(1)
-        self._is_due = False  # a turn is already scheduled or running
+        self._is_turn_scheduled = False  # a turn is already scheduled or running
         self._is_closed = False
         self._context = Context()
         self._on_error: Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object] | None = None
@@ -142,8 +142,8 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     ) -> asyncio.Handle:
         handle = asyncio.Handle(callback, args, self, context)
         self._ready.append(handle)
-        if not self._is_due:
-            self._plan_turn()
+        if not self._is_turn_scheduled:
+            self._schedule_turn()
         return handle
 
     def call_later(  # type: ignore[override]
@@ -182,10 +182,10 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             future.set_result(done.result())
         return future
 
-    def _refuse(self, *_: Any, **__: Any) -> NoReturn:
-        raise OSError(errno.ENOTSUP, NOT_HERE)
+    def _unsupported(self, *_: Any, **__: Any) -> NoReturn:
+        raise OSError(errno.ENOTSUP, NO_REAL_IO_MESSAGE)
 
-    call_soon_threadsafe = subprocess_exec = subprocess_shell = getaddrinfo = sock_connect = add_reader = _refuse  # type: ignore[assignment]
+    call_soon_threadsafe = subprocess_exec = subprocess_shell = getaddrinfo = sock_connect = add_reader = _unsupported  # type: ignore[assignment]
 
     def add_signal_handler(self, sig: int, callback: Callable[..., object], *args: Any) -> None:  # type: ignore[override]
         self.signal_handlers[sig] = lambda: callback(*args)
@@ -201,12 +201,12 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     # ---- Interface for the virtual runtime ----
 
-    def after(self, delay_us: int, callback: Callable[..., object], *args: Any) -> None:
+    def call_after_us(self, delay_us: int, callback: Callable[..., object], *args: Any) -> None:
         self.schedule.add(self.schedule.now_us + delay_us, self, asyncio.Handle(callback, args, self, self._context))
 
     def resume(self) -> None:
         self.is_paused = False
-        self._plan_turn()
+        self._schedule_turn()
 
     def close(self) -> None:
         """Close the loop. Its tasks are cancelled on the next turn to free their resources.
@@ -216,18 +216,18 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._is_closed = True
         self.resume()
 
-    def turn(self, handle: asyncio.Handle | None) -> None:
+    def run_turn(self, handle: asyncio.Handle | None) -> None:
         """Run all ready callbacks, including any that they schedule to run immediately."""
         ready = self._ready
         if handle is not None and not self._is_closed:
             ready.append(handle)
         if self.is_paused:
             return
-        self._is_due = True
+        self._is_turn_scheduled = True
         events._set_running_loop(self)
         sys.set_asyncgen_hooks(None, self._finalize)
         try:
-            for _ in range(MOST_ROUNDS):
+            for _ in range(MAX_ROUNDS_PER_TURN):
                 if self._is_closed:
                     self._cancel_tasks()
                 if not ready:
@@ -237,12 +237,12 @@ class VirtualLoop(asyncio.AbstractEventLoop):
                     if not handle._cancelled:
                         handle._run()
         finally:
-            self._is_due = False
+            self._is_turn_scheduled = False
             if ready and not self._is_closed:
-                self._plan_turn(ROUNDS_US)
+                self._schedule_turn(BUSY_TURN_DELAY_US)
 
-    def _plan_turn(self, delay_us: int = 0) -> None:
-        self._is_due = True
+    def _schedule_turn(self, delay_us: int = 0) -> None:
+        self._is_turn_scheduled = True
         self.schedule.add(self.schedule.now_us + delay_us, self)
 
     def _cancel_tasks(self) -> None:

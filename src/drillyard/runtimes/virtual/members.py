@@ -13,7 +13,7 @@ from typing import cast
 
 from drillyard.emulator.host.data_directory import Kind
 from drillyard.emulator.host.flags import BadFlag
-from drillyard.emulator.host.links import Links
+from drillyard.emulator.host.links import LinkFaultController
 from drillyard.emulator.host.logs import Logger, open_log
 from drillyard.emulator.host.member import ServerProcess, log_failure
 from drillyard.emulator.host.signals import PD_SIGNALS, TIKV_SIGNALS
@@ -21,7 +21,7 @@ from drillyard.emulator.host.storage import Storage, StorageOptions
 from drillyard.emulator.pd import server as pd_server
 from drillyard.emulator.tikv import server as tikv_server
 from drillyard.emulator.tikv.configuration import configure
-from drillyard.model.topology import Files, Member, Role
+from drillyard.model.topology import Member, Role, ServerPaths
 from drillyard.runtimes.local.plans import Plan
 from drillyard.runtimes.local.spawn import SECRET_FILE
 from drillyard.runtimes.virtual.network import Socket, VirtualHost
@@ -44,7 +44,7 @@ class MemberRun:
         self._member = member
         self._on_end = on_end
         self._log = open_log(plan.log_path(member.name))
-        host.create_task(self._live())
+        host.create_task(self._run_server())
 
     def terminate(self) -> None:
         """Simulate SIGTERM followed by SIGCONT."""
@@ -52,9 +52,9 @@ class MemberRun:
             self.host.call_soon(handler)
             self.host.resume()
         else:
-            self.end(-signal.SIGTERM)
+            self.exit(-signal.SIGTERM)
 
-    def end(self, code: int) -> None:
+    def exit(self, code: int) -> None:
         """Exit immediately with `code`. Anything that the server does afterwards has no visible effect."""
         if not self.host.is_closed():
             self.host.close()
@@ -63,32 +63,32 @@ class MemberRun:
                 self.storage.close()
             self._on_end(code)
 
-    async def _live(self) -> None:
+    async def _run_server(self) -> None:
         await asyncio.sleep(START_S)
         try:
-            main = self._configured()
-            shell = _Shell(self, self._log, self._member.role, self._plan.directory)
-            await shell.live(main)
+            main = self._build_main()
+            shell = _VirtualServerProcess(self, self._log, self._member.role, self._plan.directory)
+            await shell.supervise(main)
         except BadFlag as error:
             self._fail(BAD_FLAG, str(error))
         except Exception as error:  # mirrors the top-level exception handler of a member process
             self._fail(1, log_failure(self._log, error))
         else:
             self._log.info("stopped")
-            self.end(shell.exit_code)
+            self.exit(shell.exit_code)
 
     def _fail(self, code: int, line: str) -> None:
         if not self.host.is_closed():
             with self._plan.out_path(self._member.name).open("a", encoding="utf-8") as out:
                 out.write(f"{line}\n")
-        self.end(code)
+        self.exit(code)
 
-    def _configured(self) -> Main:
+    def _build_main(self) -> Main:
         plan, name, log = self._plan, self._member.name, self._log
         data, log_file = (ROOT / one.relative_to(plan.directory) for one in (plan.data_dir(name), plan.log_path(name)))
-        flags = plan.topology.flags_of(self._member, Files(str(data), str(plan.config_path(name)), str(log_file)))
+        flags = plan.topology.flags_of(self._member, ServerPaths(str(data), str(plan.config_path(name)), str(log_file)))
         if self._member.role is Role.PD:
-            if (options := pd_server.options_of(flags)) is None:
+            if (options := pd_server.parse_options(flags)) is None:
                 raise BadFlag("these flags do not start a server")
             log.set_level(options.log_level)
             return pd_server.PdServer(options, log).main
@@ -98,12 +98,15 @@ class MemberRun:
         return lambda shell: tikv_server.TikvServer(shell, configuration).run()
 
 
-class _Shell(ServerProcess):
+class _VirtualServerProcess(ServerProcess):
     """Simulates the operating system services that the server uses."""
 
     def __init__(self, run: MemberRun, log: Logger, role: Role, directory: Path) -> None:
         super().__init__(
-            log, PD_SIGNALS if role is Role.PD else TIKV_SIGNALS, _Links(), (directory / SECRET_FILE).read_bytes()
+            log,
+            PD_SIGNALS if role is Role.PD else TIKV_SIGNALS,
+            _VirtualLinks(),
+            (directory / SECRET_FILE).read_bytes(),
         )
         self._run = run
         self._directory = directory
@@ -113,21 +116,21 @@ class _Shell(ServerProcess):
         storage = self._run.storage = VirtualStorage.open(place, kind, VirtualStorage.options_for(options))
         return storage
 
-    def try_port(self, host: str, port: int) -> None:
+    def check_port_free(self, host: str, port: int) -> None:
         self._run.host.check_free((host, port))
 
-    def keep(self) -> None:
+    def freeze_gc(self) -> None:
         """Do nothing: garbage collection takes no virtual time, so it needs no tuning."""
 
     def exit(self, code: int) -> None:
-        self._run.end(code)
+        self._run.exit(code)
 
 
-class _Links(Links):
+class _VirtualLinks(LinkFaultController):
     """Link rules for the virtual network, where a socket is identified by the PID of its process."""
 
-    def sockets_of(self, pids: Iterable[int]) -> set[int]:
+    def socket_ids(self, pids: Iterable[int]) -> set[int]:
         return set(pids)
 
-    def far_socket_of(self, transport: asyncio.Transport) -> int:
+    def peer_socket_id(self, transport: asyncio.Transport) -> int:
         return cast(Socket, transport).peer.host.environment.pid()

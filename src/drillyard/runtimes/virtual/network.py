@@ -15,7 +15,7 @@ from collections.abc import Callable
 from itertools import count
 from typing import Any, cast
 
-from drillyard.runtimes.virtual.loop import NOT_HERE, SECOND_US, Schedule, VirtualEnvironment, VirtualLoop
+from drillyard.runtimes.virtual.loop import NO_REAL_IO_MESSAGE, SECOND_US, Schedule, VirtualEnvironment, VirtualLoop
 
 SUBNET = "192.0.2."  # reserved for documentation, so no real host uses it
 LATENCY_US = (200, 300)  # range of the one-way latency, sampled for each write
@@ -68,7 +68,7 @@ class VirtualHost(VirtualLoop):
 
     async def create_server(self, factory: Factory, host: str, port: int, **_: Any) -> ListeningSocket:  # type: ignore[override]
         if host != self.name or self.is_closed():
-            raise OSError(errno.EADDRNOTAVAIL, NOT_HERE)
+            raise OSError(errno.EADDRNOTAVAIL, NO_REAL_IO_MESSAGE)
         self.check_free((host, port))
         listener = self.listeners[host, port] = ListeningSocket(self, (host, port), factory)
         return listener
@@ -81,7 +81,7 @@ class VirtualHost(VirtualLoop):
         self, factory: Factory, host: str = "", port: int = 0, **_: Any
     ) -> tuple[Socket, asyncio.BaseProtocol]:
         if not host.startswith(SUBNET):
-            raise OSError(errno.ENETUNREACH, NOT_HERE)
+            raise OSError(errno.ENETUNREACH, NO_REAL_IO_MESSAGE)
         await asyncio.sleep(2 * self.delay_us(0) / SECOND_US)
         listener = self.listeners.get((host, port))
         if listener is None:
@@ -114,8 +114,8 @@ class Socket(asyncio.Transport):
         self._unread: deque[bytes] = deque()  # data received while reading is paused
         self._is_reading = True
         self._is_closed = False
-        self._has_sent_end = False
-        self._arrives_us = 0  # arrival time of the last write
+        self._has_sent_eof = False
+        self._last_arrival_us = 0  # arrival time of the last write
         self._sent_bytes = 0  # bytes sent that the peer has not yet read
         self._high_water = HIGH_WATER
         self._is_writing_paused = False
@@ -139,7 +139,7 @@ class Socket(asyncio.Transport):
     # ---- Writing ----
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        if not data or self._has_sent_end:
+        if not data or self._has_sent_eof:
             return
         self._send(bytes(data))
         if self._sent_bytes > BUFFER_BYTES + self._high_water and not self._is_writing_paused:
@@ -149,18 +149,18 @@ class Socket(asyncio.Transport):
     def _send(self, data: bytes) -> None:
         now_us = self.host.schedule.now_us
         self._sent_bytes += len(data)
-        self._arrives_us = max(self._arrives_us, now_us + self.host.delay_us(len(data)))
+        self._last_arrival_us = max(self._last_arrival_us, now_us + self.host.delay_us(len(data)))
         if not self.peer._is_closed:
-            self.peer.host.after(self._arrives_us - now_us, self.peer._arrive, data)
+            self.peer.host.call_after_us(self._last_arrival_us - now_us, self.peer._on_data, data)
         elif data:
-            self.host.after(2 * (self._arrives_us - now_us), self._reset)
+            self.host.call_after_us(2 * (self._last_arrival_us - now_us), self._reset)
 
     def can_write_eof(self) -> bool:
         return True
 
     def write_eof(self) -> None:
-        if not self._has_sent_end:
-            self._has_sent_end = True
+        if not self._has_sent_eof:
+            self._has_sent_eof = True
             self._send(b"")
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
@@ -176,7 +176,7 @@ class Socket(asyncio.Transport):
 
     # ---- Reading ----
 
-    def _arrive(self, data: bytes) -> None:
+    def _on_data(self, data: bytes) -> None:
         if self._is_closed:
             return
         if self._is_reading and not self._unread:
@@ -194,7 +194,7 @@ class Socket(asyncio.Transport):
         elif not self.get_protocol().eof_received():
             self.close()
 
-    def _read_on(self) -> None:
+    def _drain_unread(self) -> None:
         while self._unread and self._is_reading and not self._is_closed:
             self._read(self._unread.popleft())
 
@@ -207,7 +207,7 @@ class Socket(asyncio.Transport):
     def resume_reading(self) -> None:
         if not self._is_reading:
             self._is_reading = True
-            self.host.call_soon(self._read_on)
+            self.host.call_soon(self._drain_unread)
 
     # ---- Closing ----
 
@@ -215,14 +215,14 @@ class Socket(asyncio.Transport):
         return self._is_closed
 
     def close(self) -> None:
-        self._end(None)
+        self._close_with_error(None)
 
     abort = close
 
     def _reset(self) -> None:
-        self._end(ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET)))
+        self._close_with_error(ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET)))
 
-    def _end(self, error: OSError | None) -> None:
+    def _close_with_error(self, error: OSError | None) -> None:
         if not self._is_closed:
             self.release()
             self.host.call_soon(lambda: self.get_protocol().connection_lost(error))
@@ -233,4 +233,6 @@ class Socket(asyncio.Transport):
         del self.host.sockets[self]
         self.write_eof()
         if self.peer._sent_bytes:  # closing with unread data resets the connection
-            self.peer.host.after(max(0, self._arrives_us - self.host.schedule.now_us) + LATENCY_US[0], self.peer._reset)
+            self.peer.host.call_after_us(
+                max(0, self._last_arrival_us - self.host.schedule.now_us) + LATENCY_US[0], self.peer._reset
+            )

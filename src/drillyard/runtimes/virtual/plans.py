@@ -16,7 +16,7 @@ from drillyard.runtimes.virtual.network import SUBNET
 FIRST_HOST = {Role.PD: 10, Role.TIKV: 100}
 
 
-def settled(topology: Topology, before: Topology | None = None) -> Topology:
+def assign_addresses(topology: Topology, before: Topology | None = None) -> Topology:
     """Assign hosts and ports, keeping the hosts of members in `before`. Raises Misuse if TLS is requested."""
     if any(member.tls_paths for member in topology.members):
         raise Misuse("the virtual runtime does not support TLS", "use --runtime local")
@@ -26,10 +26,10 @@ def settled(topology: Topology, before: Topology | None = None) -> Topology:
             host for number in count(FIRST_HOST[member.role]) if (host := f"{SUBNET}{number}") not in hosts.values()
         )
         hosts.setdefault(member.name, next(free))
-    return replace(topology, members=tuple(_on(hosts[member.name], member) for member in topology.members))
+    return replace(topology, members=tuple(_place_on_host(hosts[member.name], member) for member in topology.members))
 
 
-def _on(host: str, member: Member) -> Member:
+def _place_on_host(host: str, member: Member) -> Member:
     ports = {purpose: PREFERRED_PORTS[member.role, purpose][0] for purpose in PURPOSES[member.role]}
     return replace(member, host=host, listen="", ports=ports)
 

@@ -16,12 +16,12 @@ from drillyard.model.deployment import Deployment, LogTail, MemberEvent, Operati
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Topology
 from drillyard.runtimes import journal, logs
-from drillyard.runtimes.contract import Notify, Reach, UpRequest
+from drillyard.runtimes.contract import MemberRoute, Notify, UpRequest
 from drillyard.runtimes.home import Home, remove_data
 from drillyard.runtimes.local.controls import LocalClocks
 from drillyard.runtimes.local.links import LocalLinks
 from drillyard.runtimes.local.plans import Executables, Plan
-from drillyard.runtimes.local.records import deployment_of, events_in
+from drillyard.runtimes.local.records import build_deployment, parse_events
 from drillyard.runtimes.registry import VIRTUAL
 from drillyard.runtimes.virtual import plans
 from drillyard.runtimes.virtual.abilities import VirtualDisks, VirtualResizing, VirtualRuns, VirtualStrays
@@ -44,41 +44,41 @@ class VirtualRuntime:
         self._links: dict[str, LocalLinks] = defaultdict(LocalLinks)
         self._disks: dict[str, VirtualDisks] = {}
         # name -> (cache key, cached state)
-        self._reported: dict[str, tuple[tuple[Plan, int, bool], Deployment]] = {}
+        self._deployment_cache: dict[str, tuple[tuple[Plan, int, bool], Deployment]] = {}
 
     def _keeper(self, name: str) -> VirtualKeeper:
         if name not in self.keepers:
             raise NoSuchDeployment(name, tuple(self.keepers))
         return self.keepers[name]
 
-    def remembered(self, name: str) -> Plan | None:
+    def load_plan(self, name: str) -> Plan | None:
         return self.keepers[name].plan if name in self.keepers else None
 
-    def existing(self, name: str) -> Plan:
+    def require_plan(self, name: str) -> Plan:
         return self._keeper(name).plan
 
     async def prepare(self, request: UpRequest) -> Plan:
         if request.name not in self.keepers:
             asked, directory = request.topology or Topology.of(), self.home.directory(request.name)
-            plan = Plan(request.name, directory, asked, plans.settled(asked), Executables())
+            plan = Plan(request.name, directory, asked, plans.assign_addresses(asked), Executables())
             plans.save(plan)
             self.keepers[request.name] = VirtualKeeper(plan, self._new_host)
-        return self.existing(request.name)
+        return self.require_plan(request.name)
 
     async def start(self, plan: Plan, notify: Notify) -> Deployment:
         if not (keeper := self._keeper(plan.name)).runs:
             keeper.start_all()
         return await self.deployment(plan.name)
 
-    async def start_rest(self, name: str) -> None:
+    async def start_remaining(self, name: str) -> None:
         """Do nothing: all virtual members start together."""
 
     async def deployment(self, name: str) -> Deployment:
         keeper = self._keeper(name)
         source = keeper.plan, len(keeper.records), keeper.state.is_closing
-        if name not in self._reported or self._reported[name][0] != source:
-            self._reported[name] = source, deployment_of(VIRTUAL, keeper.plan, keeper.state)
-        return self._reported[name][1]
+        if name not in self._deployment_cache or self._deployment_cache[name][0] != source:
+            self._deployment_cache[name] = source, build_deployment(VIRTUAL, keeper.plan, keeper.state)
+        return self._deployment_cache[name][1]
 
     async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
         deployment = await self.deployment(name)
@@ -100,17 +100,17 @@ class VirtualRuntime:
         return remove_data(keeper.plan.directory, report)
 
     async def watch(self, name: str) -> AsyncGenerator[MemberEvent, None]:
-        keeper, seen = self._keeper(name), journal.State()
+        keeper, seen = self._keeper(name), journal.JournalState()
         if keeper.state.keeper is None:
             return
         with keeper.subscription() as records:
             record: journal.Record = {"runs": {member: dict(run) for member, run in keeper.state.runs.items()}}
             while record.get("what") != journal.KEEPER_STOPPED:
-                for event in list(events_in(name, seen, record)):
+                for event in list(parse_events(name, seen, record)):
                     yield event
                 record = await records.get()
 
-    async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
+    async def log_tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
         """Return the last lines of the member's log and output. The output holds only errors from failed runs."""
         found = (await self.deployment(name)).member(member)
         has_failed = found.is_down and found.exit is not None and bool(found.exit.code)
@@ -125,15 +125,15 @@ class VirtualRuntime:
 
     async def diagnostics(self, name: str) -> dict[str, bytes]:
         keeper = self._keeper(name)
-        found = {f"logs/{path.name}": logs.both_ends(path) for path in sorted(keeper.plan.directory.glob("logs/*"))}
+        found = {f"logs/{path.name}": logs.head_and_tail(path) for path in sorted(keeper.plan.directory.glob("logs/*"))}
         return found | {"deployment/journal.jsonl": "".join(f"{json.dumps(one)}\n" for one in keeper.records).encode()}
 
     @asynccontextmanager
-    async def reach(self, deployment: Deployment) -> AsyncIterator[Reach]:
-        yield Reach()
+    async def reach(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
+        yield MemberRoute()
 
-    async def direct_reach(self, deployment: Deployment) -> Reach:
-        return Reach()
+    async def direct_reach(self, deployment: Deployment) -> MemberRoute:
+        return MemberRoute()
 
     async def prepare_faults(self) -> None:
         """Do nothing: virtual faults need no downloads."""

@@ -16,14 +16,14 @@ from typing import Any
 
 import msgspec
 
-from drillyard.emulator.host.storage import Batch, Order, Storage, StorageOptions
-from drillyard.runtimes.data_dirs import DirectoryUse
+from drillyard.emulator.host.storage import Batch, FsyncRequest, Storage, StorageOptions
+from drillyard.runtimes.data_dirs import DirectoryUsage
 from drillyard.system import environment
 
 DISK_BYTES = 100 << 30
 SYNC_S = (0.001, 0.002)  # range of the fsync latency, sampled for each call
 BYTES_PER_S = 200e6
-USE_FILE = "USE"  # stores a data directory's simulated usage, because file timestamps are in real time
+USAGE_FILE = "USE"  # stores a data directory's simulated usage, because file timestamps are in real time
 _CACHE = "rocksdb.block-cache-usage"  # simulated, because RocksDB's value includes allocator overhead
 
 
@@ -44,16 +44,16 @@ class VirtualStorage(Storage):
     def _start_syncer(self) -> None:
         self._environment = environment.current()
         self._delay_s = 0.0
-        self._delayed: tuple[asyncio.TimerHandle, Order] | None = None
+        self._delayed: tuple[asyncio.TimerHandle, FsyncRequest] | None = None
         self._unsynced_bytes = self._read_bytes = 0
         self._count_pairs()
         self._changed_at = self._environment.now()
-        before = use_in(self._directory.path)
+        before = read_saved_usage(self._directory.path)
         self._oldest_at = before.oldest_at if before else self._changed_at
 
-    def _end_syncer(self) -> None:
+    def _stop_syncer(self) -> None:
         with suppress(OSError):  # the directory was removed
-            (self._directory.path / USE_FILE).write_bytes(msgspec.json.encode(self.use))
+            (self._directory.path / USAGE_FILE).write_bytes(msgspec.json.encode(self.usage))
 
     def write(self, batch: Batch, *, lazily: bool = False) -> None:
         size = batch.raw.size_in_bytes()
@@ -86,17 +86,17 @@ class VirtualStorage(Storage):
 
     # ---- Simulated fsync ----
 
-    def _order_sync(self, order: Order) -> None:
+    def _submit_sync(self, order: FsyncRequest) -> None:
         self._sync_began = self._environment.monotonic()
         if self._delay_s:
             self._delayed = asyncio.get_running_loop().call_later(self._delay_s, self._begin_sync, order), order
         else:
             self._begin_sync(order)
 
-    def _begin_sync(self, order: Order) -> None:
+    def _begin_sync(self, order: FsyncRequest) -> None:
         took_s = self._environment.random.uniform(*SYNC_S) + self._unsynced_bytes / BYTES_PER_S
         self._delayed, self._unsynced_bytes = None, 0
-        asyncio.get_running_loop().call_later(took_s, lambda: self._report(self.syncing_s, *order))
+        asyncio.get_running_loop().call_later(took_s, lambda: self._on_sync_done(self.syncing_s, *order))
 
     def delay_syncs(self, delay_s: float) -> None:
         self._delay_s = delay_s
@@ -108,7 +108,7 @@ class VirtualStorage(Storage):
     def _sync_once(self) -> None:
         """Skip the real fsync, because power failures are not simulated."""
 
-    def _note(self) -> None:
+    def _save_sync_position(self) -> None:
         """Do nothing: file corruption is not simulated, so nothing needs to be recorded to detect it."""
 
     # ---- Disk usage ----
@@ -123,18 +123,20 @@ class VirtualStorage(Storage):
     def _free_bytes(self) -> int:
         return DISK_BYTES - self.used_bytes
 
-    def number(self, name: str) -> int:
-        return min(self._cache_bytes, self._read_bytes, self.used_bytes) if name == _CACHE else super().number(name)
+    def int_property(self, name: str) -> int:
+        return (
+            min(self._cache_bytes, self._read_bytes, self.used_bytes) if name == _CACHE else super().int_property(name)
+        )
 
     @property
-    def use(self) -> DirectoryUse:
+    def usage(self) -> DirectoryUsage:
         files = sum(path.is_file() for path in self.path.rglob("*"))
-        return DirectoryUse(files, self.used_bytes, self._changed_at, self._oldest_at)
+        return DirectoryUsage(files, self.used_bytes, self._changed_at, self._oldest_at)
 
 
-def use_in(directory: Path) -> DirectoryUse | None:
+def read_saved_usage(directory: Path) -> DirectoryUsage | None:
     """Return the usage recorded when the data directory was last closed, or None if there is no record."""
     try:
-        return msgspec.json.decode((directory / USE_FILE).read_bytes(), type=DirectoryUse)
+        return msgspec.json.decode((directory / USAGE_FILE).read_bytes(), type=DirectoryUsage)
     except FileNotFoundError:
         return None

@@ -22,7 +22,7 @@ from drillyard.runtimes.virtual.loop import Schedule, VirtualEnvironment
 from drillyard.runtimes.virtual.network import SUBNET, Address, ListeningSocket, VirtualHost
 from drillyard.runtimes.virtual.runtime import VirtualRuntime
 from drillyard.system import locks
-from drillyard.system.waiting import to_its_end
+from drillyard.system.waiting import run_shielded
 
 T = TypeVar("T")
 
@@ -37,12 +37,12 @@ def create(home: Path, seed: int) -> Iterator[VirtualWorld]:
     folder = home / "virtual"
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with ExitStack() as stack:
-        with locks.holding(folder / LOCK_FILE):
+        with locks.hold_lock(folder / LOCK_FILE):
             for left in folder.iterdir():
                 if left.is_dir() and not locks.is_held(left / LOCK_FILE):
                     shutil.rmtree(left, ignore_errors=True)
             own = Path(tempfile.mkdtemp(dir=folder, prefix=""))
-            stack.enter_context(locks.holding(own / LOCK_FILE))
+            stack.enter_context(locks.hold_lock(own / LOCK_FILE))
         stack.callback(shutil.rmtree, own, ignore_errors=True)
         yield VirtualWorld(own, seed)
 
@@ -52,14 +52,14 @@ class VirtualWorld:
         self.home = home
         self.runtime = VirtualRuntime(Home(home), self._new_host)
         self._seed = seed
-        self._real = asyncio.get_running_loop()
+        self._real_loop = asyncio.get_running_loop()
         self._schedule = Schedule()
         self._listeners: dict[Address, ListeningSocket] = {}
         self._pids = count(FIRST_PID)
         self._client = self._new_host(f"{SUBNET}1")
-        self._client.set_exception_handler(lambda _, context: self._real.call_exception_handler(context))
+        self._client.set_exception_handler(lambda _, context: self._real_loop.call_exception_handler(context))
         self._slice: asyncio.Handle | None = None
-        self._is_ending = False
+        self._is_shutting_down = False
 
     def _new_host(self, name: str) -> VirtualHost:
         pid = next(self._pids)
@@ -70,44 +70,44 @@ class VirtualWorld:
         return self._client.time()
 
     def stop_clock(self) -> None:
-        self._schedule.is_stopped = not self._is_ending
+        self._schedule.is_stopped = not self._is_shutting_down
 
     def start_clock(self) -> None:
         self._schedule.is_stopped = False
-        self._plan_slice()
+        self._schedule_slice()
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
-        return self._result_of(self._client.create_task(work))
+        return self._real_future_for(self._client.create_task(work))
 
-    def _result_of(self, task: asyncio.Task[T]) -> asyncio.Future[T]:
-        result = self._real.create_future()
-        task.add_done_callback(partial(_pass_on, result))
+    def _real_future_for(self, task: asyncio.Task[T]) -> asyncio.Future[T]:
+        result = self._real_loop.create_future()
+        task.add_done_callback(partial(_copy_outcome, result))
         return result
 
     async def run(self, work: Coroutine[Any, Any, T]) -> T:
-        result = self._result_of(task := self._client.create_task(work))
+        result = self._real_future_for(task := self._client.create_task(work))
         self.start_clock()
         try:
             return await asyncio.shield(result)
         finally:
-            await to_its_end(self._end(task, result))
+            await run_shielded(self._shut_down(task, result))
 
-    async def _end(self, task: asyncio.Task[Any], result: asyncio.Future[Any]) -> None:
-        self._is_ending = True
+    async def _shut_down(self, task: asyncio.Task[Any], result: asyncio.Future[Any]) -> None:
+        self._is_shutting_down = True
         self.start_clock()
         task.cancel()
         await asyncio.gather(result, return_exceptions=True)
         for keeper in self.runtime.keepers.values():
             for run in tuple(keeper.runs.values()):
-                run.end(-signal.SIGKILL)
+                run.exit(-signal.SIGKILL)
         self._client.close()
         self.start_clock()
         while self._schedule.can_advance:  # noqa: ASYNC110  # each real loop iteration runs one slice
             await asyncio.sleep(0)
 
-    def _plan_slice(self) -> None:
+    def _schedule_slice(self) -> None:
         if self._slice is None:
-            self._slice = self._real.call_soon(self._run_slice)
+            self._slice = self._real_loop.call_soon(self._run_slice)
 
     def _run_slice(self) -> None:
         try:
@@ -115,10 +115,10 @@ class VirtualWorld:
         finally:  # keep scheduling slices after SystemExit or KeyboardInterrupt, because shutdown needs them
             self._slice = None
             if self._schedule.can_advance:
-                self._plan_slice()
+                self._schedule_slice()
 
 
-def _pass_on(result: asyncio.Future[T], task: asyncio.Task[T]) -> None:
+def _copy_outcome(result: asyncio.Future[T], task: asyncio.Task[T]) -> None:
     if task.cancelled() or result.cancelled():
         result.cancel()
     elif (error := task.exception()) is not None:

@@ -16,7 +16,7 @@ from drillyard.emulator.pd.metrics import PdMetrics
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.config import CurrentSettings, PdOptions
 from drillyard.emulator.placement.coordinator import Coordinator
-from drillyard.emulator.placement.events import Events
+from drillyard.emulator.placement.events import PdEventCounters
 from drillyard.emulator.tikv.raft_metrics import RaftMetrics, RegionMetrics
 from drillyard.wire import drillpb, metapb, pdpb
 from tests.support.pd_processes import PdProcesses
@@ -37,7 +37,7 @@ class Pd:
         self.cluster = ClusterState()
         options = PdOptions("pd0", "", "", "", "", "", "")
         self.settings = CurrentSettings(options, lambda: self.cluster.settings)
-        self.events = Events()
+        self.events = PdEventCounters()
         self.coordinator = Coordinator(self.cluster, self.settings, (1, 1000))
         self.metrics = PdMetrics(self._member(), self.registry)
         self._fill(regions)
@@ -147,7 +147,7 @@ def slow_disk(pd: Pd) -> None:
 
 def slow_network(pd: Pd) -> None:
     for _ in range(5):
-        pd.metrics.answered(2, 3.0)
+        pd.metrics.observe_round_trip(2, 3.0)
 
 
 def clock_behind(pd: Pd) -> None:
@@ -179,11 +179,11 @@ def watched(spoil: Callable[[Pd], None] | None) -> History:
     pd.events.timestamps["system_time_slow"] += 1  # long ago
     pd.events.timestamps["save"] += 1
     pd.metrics.synced(0.003)
-    pd.metrics.answered(2, 0.001)
+    pd.metrics.observe_round_trip(2, 0.001)
     pd.scrape()
     pd.wait(60, 1, 2, 3)
     pd.metrics.synced(0.003)
-    pd.metrics.answered(2, 0.001)
+    pd.metrics.observe_round_trip(2, 0.001)
     pd.events.timestamps["save"] += 1
     if spoil is not None:
         spoil(pd)
@@ -218,13 +218,13 @@ def _observe_raft(registry: Registry, more: dict[str, int]) -> None:
     """What the store's own classes make of what happens to it."""
     engine: Any = SimpleNamespace(store=SimpleNamespace(replicas={}))
     raft, regions = RaftMetrics(registry), RegionMetrics(registry, engine)
-    raft.watch(engine)
+    raft.instrument_engine(engine)
     raft.overflows = lambda: more.get("overflows", 0)
     matches = {1: SimpleNamespace(match=9000), 2: SimpleNamespace(match=9000 - more.get("lag", 0))}
     engine.store.replicas[1] = SimpleNamespace(raft=SimpleNamespace(progress=lambda: matches))
     for _ in range(3 if more else 0):
-        regions.reported(1)
-        regions.measured(more.get("region_size", 1 << 20), 1)
+        regions.record_heartbeat(1)
+        regions.record_size(more.get("region_size", 1 << 20), 1)
         raft.write.done(more.get("write_s", 0))
         raft.snapshot.done(more.get("read_s", 0))
         engine.on_applied(more.get("apply_s", 0))

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from drillyard.emulator.placement.cluster import ClusterState, RegionTree, bootstrap_mistake, state_name
+from drillyard.emulator.placement.cluster import ClusterState, RegionTree, find_bootstrap_error, store_state_name
 from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.stores import parse_version
 from drillyard.wire import drillpb, metapb, pdpb
@@ -59,16 +59,16 @@ def bootstrapped() -> ClusterState:
 def test_the_state_of_a_store(state: metapb.StoreState, silent_s: float, name: str) -> None:
     now_ns = 10**18
     heard = metapb.Store(state=state, last_heartbeat=now_ns - int(silent_s * SECOND))
-    assert state_name(heard, now_ns, 1800 * SECOND) == name
+    assert store_state_name(heard, now_ns, 1800 * SECOND) == name
 
 
 def test_a_store_that_never_sent_a_heartbeat_is_down() -> None:
-    assert state_name(store(1), 10**18, 1800 * SECOND) == "Down"
+    assert store_state_name(store(1), 10**18, 1800 * SECOND) == "Down"
 
 
 def test_a_short_down_time_comes_before_disconnected() -> None:
     heard = metapb.Store(last_heartbeat=10**18 - 15 * SECOND)
-    assert state_name(heard, 10**18, 10 * SECOND) == "Down"
+    assert store_state_name(heard, 10**18, 10 * SECOND) == "Down"
 
 
 def test_a_cluster_is_bootstrapped_once() -> None:
@@ -95,7 +95,7 @@ def test_a_cluster_is_bootstrapped_once() -> None:
     ],
 )
 def test_what_may_not_bootstrap(request_: pdpb.BootstrapRequest, mistake: str) -> None:
-    said = bootstrap_mistake(request_, 77)
+    said = find_bootstrap_error(request_, 77)
     assert mistake in said
     assert bool(said) == bool(mistake)
 
@@ -214,8 +214,8 @@ def test_look_ups() -> None:
         3,
         3,
     ]
-    assert [id_of(tree.before(key)) for key in (b"", b"d", b"q", b"n")] == [0, 1, 0, 0]
-    assert [id_of(tree.after(each)) for each in tree] == [2, 0, 0]
+    assert [id_of(tree.previous_region(key)) for key in (b"", b"d", b"q", b"n")] == [0, 1, 0, 0]
+    assert [id_of(tree.next_region(each)) for each in tree] == [2, 0, 0]
     assert [each.id for each in tree.scan(b"d", b"", 0)] == [2, 3]
     assert [each.id for each in tree.scan(b"", b"", 2)] == [1, 2]
     assert [each.id for each in tree.scan(b"n", b"p", 0)] == []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drillyard.emulator.pd.routes.go import NoJson, json_of
+from drillyard.emulator.pd.routes.go import InvalidJson, parse_json
 from drillyard.emulator.placement.sections import json_kind
 
 
@@ -29,15 +29,15 @@ from drillyard.emulator.placement.sections import json_kind
     ],
 )
 def test_json(body: bytes, message: str, offset: int) -> None:
-    with pytest.raises(NoJson) as caught:
-        json_of(body)
+    with pytest.raises(InvalidJson) as caught:
+        parse_json(body)
     assert (caught.value.mistake.message, caught.value.mistake.offset) == (message, offset)
 
 
 def test_broken_text_is_mended_and_not_guessed_at() -> None:
-    assert json_of(b'["\xff"]') == ["\ufffd"]
-    with pytest.raises(NoJson):
-        json_of('"x"'.encode("utf-16"))
+    assert parse_json(b'["\xff"]') == ["\ufffd"]
+    with pytest.raises(InvalidJson):
+        parse_json('"x"'.encode("utf-16"))
 
 
 def test_kinds() -> None:

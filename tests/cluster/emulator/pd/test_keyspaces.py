@@ -25,7 +25,7 @@ def create(keyspaces: Keyspaces, name: str, **config: str) -> drillpb.PdKeyspace
 def test_the_first_is_always_there(keyspaces: Keyspaces) -> None:
     keyspaces.add_default(6)
     assert (
-        keyspaces.named("DEFAULT")
+        keyspaces.get_by_name("DEFAULT")
         == keyspaces.get(0)
         == drillpb.PdKeyspace(name="DEFAULT", created_at=5, state_changed_at=5)
     )
@@ -36,7 +36,7 @@ def test_new_ones_are_numbered(keyspaces: Keyspaces) -> None:
     assert [each.name for each in keyspaces.range()] == ["DEFAULT", "one", "two"]
     assert [each.name for each in keyspaces.range(1, 1)] == ["one"]
     with pytest.raises(KeyspaceRefused, match="keyspace does not exist"):
-        keyspaces.named("three")
+        keyspaces.get_by_name("three")
 
 
 @pytest.mark.parametrize(
@@ -78,4 +78,4 @@ def test_what_clients_write_there_breaks_nothing() -> None:
     store.put(etcd_keys.keyspace_id(7, "odd"), b"no number")
     assert create(keyspaces, "one").id == 1
     with pytest.raises(KeyspaceRefused, match="does not exist"):
-        keyspaces.named("odd")
+        keyspaces.get_by_name("odd")

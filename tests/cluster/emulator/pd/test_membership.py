@@ -10,16 +10,16 @@ import pytest
 from drillyard.emulator.host.logs import open_log
 from drillyard.emulator.pd.member import PdMember, PdMemberIdentity
 from drillyard.emulator.placement.membership import (
-    INCOMPLETE,
+    INCOMPLETE_MEMBER,
     NO_MEMBER,
-    NOT_ENOUGH,
+    NOT_ENOUGH_MEMBERS,
     SAME_ADDRESS,
     SAME_NAME,
     UNHEALTHY,
     Membership,
-    join_mistake,
-    removal_mistake,
-    successor,
+    find_join_error,
+    find_preferred_leader,
+    find_removal_error,
 )
 from drillyard.wire import drillpb
 from drillyard.wire.rpc import RpcError, Status
@@ -39,14 +39,14 @@ def roll(voters: str, active: str) -> Membership:
         ("123", "123", 4, NO_MEMBER),
         ("12", "12", 2, ""),
         ("12", "12", 1, ""),
-        ("1", "1", 1, NOT_ENOUGH),
+        ("1", "1", 1, NOT_ENOUGH_MEMBERS),
         ("12345", "123", 4, ""),
         ("12345", "123", 3, UNHEALTHY),
         ("12345", "1234", 4, ""),
     ],
 )
 def test_a_removal_leaves_a_quorum(voters: str, active: str, member: int, mistake: str) -> None:
-    assert removal_mistake(roll(voters, active), member) == mistake
+    assert find_removal_error(roll(voters, active), member) == mistake
 
 
 KNOWN = [
@@ -60,11 +60,11 @@ KNOWN = [
     [
         (drillpb.PdMember(id=4, name="pd4", peer_urls=["http://h:4"]), "123", ""),
         (drillpb.PdMember(id=4, name="pd4", peer_urls=["http://h:4"]), "12", UNHEALTHY),
-        (drillpb.PdMember(name="pd4", peer_urls=["http://h:4"]), "123", INCOMPLETE),
-        (drillpb.PdMember(id=4, peer_urls=["http://h:4"]), "123", INCOMPLETE),
-        (drillpb.PdMember(id=4, name="pd4"), "123", INCOMPLETE),
-        (drillpb.PdMember(id=4, name="pd4", peer_urls=["http://h:4", "http://"]), "123", INCOMPLETE),
-        (drillpb.PdMember(id=4, name="pd4", peer_urls=["http://h:99999"]), "123", INCOMPLETE),
+        (drillpb.PdMember(name="pd4", peer_urls=["http://h:4"]), "123", INCOMPLETE_MEMBER),
+        (drillpb.PdMember(id=4, peer_urls=["http://h:4"]), "123", INCOMPLETE_MEMBER),
+        (drillpb.PdMember(id=4, name="pd4"), "123", INCOMPLETE_MEMBER),
+        (drillpb.PdMember(id=4, name="pd4", peer_urls=["http://h:4", "http://"]), "123", INCOMPLETE_MEMBER),
+        (drillpb.PdMember(id=4, name="pd4", peer_urls=["http://h:99999"]), "123", INCOMPLETE_MEMBER),
         (drillpb.PdMember(id=4, name="pd2", peer_urls=["http://h:4"]), "123", SAME_NAME),
         (drillpb.PdMember(id=4, name="pd4", peer_urls=["http://h:2"]), "123", SAME_ADDRESS),
         (drillpb.PdMember(id=2, name="pd2", peer_urls=["http://h:2"], incarnation=2), "12", ""),  # is in already
@@ -72,7 +72,7 @@ KNOWN = [
     ],
 )
 def test_who_may_come_in(new: drillpb.PdMember, active: str, mistake: str) -> None:
-    assert join_mistake(roll("123", active), new, KNOWN) == mistake
+    assert find_join_error(roll("123", active), new, KNOWN) == mistake
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_who_may_come_in(new: drillpb.PdMember, active: str, mistake: str) -> No
     ],
 )
 def test_who_should_lead(priorities: dict[int, int], active: str, chosen: int) -> None:
-    assert successor(priorities, roll("123", active)) == chosen
+    assert find_preferred_leader(priorities, roll("123", active)) == chosen
 
 
 class Newcomer(PdMember):

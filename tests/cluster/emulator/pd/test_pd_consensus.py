@@ -21,9 +21,9 @@ from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.peers import Transport
 from drillyard.emulator.host.storage import Storage, StorageOptions
 from drillyard.emulator.pd import consensus
-from drillyard.emulator.pd.consensus import SNAPSHOT_EVERY, Consensus, MemberConfig
+from drillyard.emulator.pd.consensus import SNAPSHOT_EVERY, Consensus, PdRaftConfig
 from drillyard.emulator.placement.etcd.store import KeyValue
-from drillyard.emulator.placement.replication import SnapshotPolicy, Undetermined
+from drillyard.emulator.placement.replication import SnapshotPolicy, UndeterminedOutcome
 from drillyard.emulator.raft.types import ProposalDropped, RaftNotLeader, RaftOptions
 from drillyard.wire import drillpb, etcdserverpb
 from tests.support.waiting import until_async
@@ -91,7 +91,7 @@ class Group:
                 SMALL.memtable_bytes, SMALL.cache_bytes, reserve_bytes=0, low_water_bytes=0, on_synced=record
             )
             storage = self.storages[member] = Storage.open(self.home / str(member), "pd", options)
-            config = MemberConfig(
+            config = PdRaftConfig(
                 member, MEMBERS, member == 1, self.tick_s, RaftOptions(election_ticks=10, heartbeat_ticks=2)
             )
             node = self.nodes[member] = Consensus(config, storage, random.Random(member).randrange, Logger(2, "fatal"))
@@ -107,13 +107,15 @@ class Group:
         """One that a majority follows: after a start on a slow disk, the first leader may be replaced at once."""
 
         def find() -> Consensus | None:
-            leading = [node for member, node in self.nodes.items() if node.leads and member not in self.network.cut_off]
+            leading = [
+                node for member, node in self.nodes.items() if node.is_leader and member not in self.network.cut_off
+            ]
             return max(leading, key=lambda node: node.term, default=None)
 
         while True:
             found: Consensus = await until_async(find, "a leader")
             with contextlib.suppress(RaftNotLeader):
-                await found.confirm()
+                await found.confirm_leadership()
                 return found
 
     def lose_power(self, where: Path) -> None:
@@ -224,8 +226,8 @@ def test_a_command_whose_leader_was_cut_off_is_not_acknowledged(tmp_path: Path) 
         assert (await old.submit(safe_point(5))).value == 5
         group.network.cut_off = {member for member, node in group.nodes.items() if node is old}
         lost = old.submit(safe_point(50))
-        reading = asyncio.create_task(old.confirm())
-        with pytest.raises((Undetermined, RaftNotLeader)):
+        reading = asyncio.create_task(old.confirm_leadership())
+        with pytest.raises((UndeterminedOutcome, RaftNotLeader)):
             await asyncio.wait_for(lost, 20)
         with pytest.raises(RaftNotLeader):
             await asyncio.wait_for(reading, 20)
@@ -241,12 +243,12 @@ def test_a_command_whose_leader_was_cut_off_is_not_acknowledged(tmp_path: Path) 
 def test_only_the_leader_takes_commands_and_confirms(tmp_path: Path) -> None:
     async def work(group: Group) -> None:
         leader = await group.leader()
-        await leader.confirm()
+        await leader.confirm_leadership()
         follower = next(node for node in group.nodes.values() if node is not leader)
         with pytest.raises(ProposalDropped):
             await follower.submit(safe_point(1))
         with pytest.raises(RaftNotLeader):
-            await follower.confirm()
+            await follower.confirm_leadership()
 
     run(work, tmp_path)
 
@@ -343,7 +345,7 @@ def test_a_leader_that_resigns_is_followed_at_once(tmp_path: Path) -> None:
         leader = await group.leader()
         await leader.submit(safe_point(1))
         await leader.resign()
-        assert not leader.leads
+        assert not leader.is_leader
         assert await group.leader() is not leader
 
     run(work, tmp_path)
@@ -356,7 +358,7 @@ def test_a_leader_that_resigns_waits_for_no_heir_that_is_gone(tmp_path: Path, mo
         leader = await group.leader()
         await leader.submit(safe_point(1))
         others = [member for member, node in group.nodes.items() if node is not leader]
-        await until_async(lambda: leader.active() >= set(others), "both others are heard")
+        await until_async(lambda: leader.active_members() >= set(others), "both others are heard")
         successor, third = max(others), min(others)
         group.network.cut_off = {successor}
         asyncio.get_running_loop().call_later(0.01, leader.report_unreachable, successor)
@@ -373,12 +375,12 @@ def test_the_last_of_a_group_resigns_to_nobody(tmp_path: Path, monkeypatch: pyte
     async def work(group: Group) -> None:
         leader = await group.leader()
         others = [member for member, node in group.nodes.items() if node is not leader]
-        await until_async(lambda: leader.active() >= set(others), "both others are heard")
+        await until_async(lambda: leader.active_members() >= set(others), "both others are heard")
         group.network.cut_off = set(others)
         for number, other in enumerate(others):  # one before it is asked to take the lead, one after
             asyncio.get_running_loop().call_later(0.01 * number, leader.report_unreachable, other)
         async with asyncio.timeout(10):
             await leader.resign()
-        assert leader.leads
+        assert leader.is_leader
 
     run(work, tmp_path)

@@ -30,13 +30,16 @@ def carry_out(cluster: ClusterState, proposals: list[Proposal]) -> None:
 def test_the_first_file_counts_for_good() -> None:
     cluster = ClusterState()
     settings, proposals = lead(cluster, OURS)
-    assert (settings.placing(), proposals) == (OURS, [])  # nothing is kept before the cluster is bootstrapped
+    assert (settings.placement_settings(), proposals) == (
+        OURS,
+        [],
+    )  # nothing is kept before the cluster is bootstrapped
     cluster.bootstrapped = True
     settings, proposals = lead(cluster, OURS)
     assert len(proposals) == 1
     carry_out(cluster, proposals)
     settings, proposals = lead(cluster, PlacementSettings(max_replicas=5))
-    assert (settings.placing(), proposals) == (OURS, [])
+    assert (settings.placement_settings(), proposals) == (OURS, [])
     assert ClusterState.from_message(cluster.to_message()).settings == cluster.settings
 
 
@@ -48,4 +51,6 @@ def test_a_change_counts_before_the_file() -> None:
     cluster.apply(drillpb.PdCommand(setting=change).SerializeToString())  # it overtakes the leader's command
     carry_out(cluster, proposals)
     settings, _ = lead(cluster, OURS)
-    assert settings.placing() == PlacementSettings(3, OURS.location_labels, max_store_down_time=1200 * SECOND_NS)
+    assert settings.placement_settings() == PlacementSettings(
+        3, OURS.location_labels, max_store_down_time=1200 * SECOND_NS
+    )

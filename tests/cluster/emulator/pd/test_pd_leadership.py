@@ -11,18 +11,18 @@ import pytest
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.pd.consensus import Consensus
 from drillyard.emulator.pd.leadership import (
-    STORE_STREAM_RESPONSES,
+    STORE_STREAM_CAPACITY,
     MemberContext,
     PdLeadership,
     StoreStream,
     WallClock,
-    begin,
+    begin_leadership,
 )
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.config import CurrentSettings, PdOptions
 from drillyard.emulator.placement.coordinator import Candidate
 from drillyard.emulator.placement.outcomes import CommandOutcome
-from drillyard.emulator.placement.replication import Undetermined
+from drillyard.emulator.placement.replication import UndeterminedOutcome
 from drillyard.emulator.raft.types import RaftNotLeader
 from drillyard.wire import drillpb, metapb, pdpb
 
@@ -42,7 +42,7 @@ class Agreement:
         answer: asyncio.Future[CommandOutcome] = loop.create_future()
         self.commands.append(command.WhichOneof("kind") or "")
         if self.is_lost:
-            answer.set_exception(Undetermined("lost"))
+            answer.set_exception(UndeterminedOutcome("lost"))
         else:
             loop.call_soon(answer.set_result, self.cluster.apply(command.SerializeToString()))
         return answer
@@ -60,7 +60,7 @@ def with_lead(work: Callable[[PdLeadership, Agreement], Awaitable[None]], clock:
         agreement = Agreement()
         consensus = cast(Consensus, agreement)
         now = clock or WallClock(lambda: 1_000_000 * 10**6)
-        start = await begin(consensus, now, Candidate(1, 7))
+        start = await begin_leadership(consensus, now, Candidate(1, 7))
         lead = PdLeadership(consensus, MemberContext(CurrentSettings(options, dict), now, Logger(2, "fatal")), start)
         try:
             await work(lead, agreement)
@@ -72,8 +72,8 @@ def with_lead(work: Callable[[PdLeadership, Agreement], Awaitable[None]], clock:
 
 def test_ids_start_at_one_and_come_in_windows() -> None:
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
-        assert await lead.ids(3) == [1, 2, 3]
-        rest = await lead.ids(2500)
+        assert await lead.allocate_ids(3) == [1, 2, 3]
+        rest = await lead.allocate_ids(2500)
         assert rest == list(range(4, 2504))
         assert agreement.cluster.ids_end > 2504
         assert agreement.commands.count("allot_ids") >= 2
@@ -84,7 +84,7 @@ def test_ids_start_at_one_and_come_in_windows() -> None:
 def test_a_window_that_does_not_join_leaves_the_rest_of_the_old_one_out() -> None:
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
         agreement.cluster.ids_end = 5001  # somebody else had a window in between
-        ids = await lead.ids(2000)
+        ids = await lead.allocate_ids(2000)
         assert len(set(ids)) == 2000
         assert not [each for each in ids if 1001 <= each < 5001]
 
@@ -94,19 +94,19 @@ def test_a_window_that_does_not_join_leaves_the_rest_of_the_old_one_out() -> Non
 def test_no_id_without_agreement() -> None:
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
         agreement.is_lost = True
-        with pytest.raises(Undetermined):
-            await lead.ids(1001)
-        assert lead.coordinator.take_id() == 0
+        with pytest.raises(UndeterminedOutcome):
+            await lead.allocate_ids(1001)
+        assert lead.coordinator.allocate_id() == 0
 
     with_lead(work)
 
 
 def test_no_timestamp_once_the_lead_is_lost() -> None:
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
-        assert await lead.timestamp(1)
+        assert await lead.allocate_timestamp(1)
         agreement.is_lost = True
         with pytest.raises(RaftNotLeader):
-            await lead.timestamp(1)
+            await lead.allocate_timestamp(1)
 
     with_lead(work)
 
@@ -115,9 +115,9 @@ def test_a_lead_that_ended_grants_nothing_even_if_its_member_leads_again() -> No
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
         lead.end()
         with pytest.raises(RaftNotLeader):
-            await lead.timestamp(1)
+            await lead.allocate_timestamp(1)
         with pytest.raises(RaftNotLeader):
-            await lead.ids(1)
+            await lead.allocate_ids(1)
 
     with_lead(work)
 
@@ -142,11 +142,11 @@ def test_a_window_that_is_there_but_not_taken_in_yet_is_waited_for(monkeypatch: 
     """Whoever asks in just this moment lets the others run; and if the lead ends in it, hears so."""
 
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
-        await lead.ids(950)  # the next window is on its way
-        while lead.coordinator.take_id():
+        await lead.allocate_ids(950)  # the next window is on its way
+        while lead.coordinator.allocate_id():
             pass
-        monkeypatch.setattr(lead, "carry_out", Turns().counted(lead.carry_out))
-        waiting = asyncio.create_task(lead.ids(1))
+        monkeypatch.setattr(lead, "flush_output", Turns().counted(lead.flush_output))
+        waiting = asyncio.create_task(lead.allocate_ids(1))
         if ends:
             lead.end()
             with pytest.raises(RaftNotLeader):
@@ -159,10 +159,10 @@ def test_a_window_that_is_there_but_not_taken_in_yet_is_waited_for(monkeypatch: 
 
 def test_a_lead_that_ends_while_it_waits_for_a_window_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
-        while lead.coordinator.take_id():
+        while lead.coordinator.allocate_id():
             pass
-        monkeypatch.setattr(lead, "carry_out", Turns().counted(lead.carry_out))
-        waiting = asyncio.create_task(lead.ids(1))
+        monkeypatch.setattr(lead, "flush_output", Turns().counted(lead.flush_output))
+        waiting = asyncio.create_task(lead.allocate_ids(1))
         await asyncio.sleep(0)  # it has asked, and the answer is on its way
         lead.end()
         with pytest.raises(RaftNotLeader):
@@ -177,9 +177,12 @@ def test_a_bound_that_is_there_but_not_taken_in_yet_is_waited_for(monkeypatch: p
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
         nonlocal now_ms
         now_ms += 60_000
-        raise_bound = lead._raise_bound
-        monkeypatch.setattr(lead, "_raise_bound", Turns().counted(raise_bound))
-        first, second = asyncio.create_task(lead.timestamp(1)), asyncio.create_task(_later(lead.timestamp(1)))
+        raise_bound = lead._extend_tso_bound
+        monkeypatch.setattr(lead, "_extend_tso_bound", Turns().counted(raise_bound))
+        first, second = (
+            asyncio.create_task(lead.allocate_timestamp(1)),
+            asyncio.create_task(_later(lead.allocate_timestamp(1))),
+        )
         stamps = [await first, await second]
         assert len({(each.physical, each.logical) for each in stamps}) == 2
 
@@ -196,7 +199,7 @@ def test_the_bound_rises_before_it_is_passed() -> None:
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
         nonlocal now_ms
         for _ in range(200):
-            stamp = await lead.timestamp(1)
+            stamp = await lead.allocate_timestamp(1)
             assert stamp.physical < agreement.cluster.bound_ms
             now_ms += 97
         assert 5 <= agreement.commands.count("raise_bound_ms") <= 20
@@ -216,10 +219,10 @@ def test_a_wait_that_is_given_up_does_not_take_the_others_along() -> None:
             settle.append(lambda: answer.set_result(outcome))
             return answer
 
-        await lead.ids(890)
+        await lead.allocate_ids(890)
         agreement.submit = submit  # type: ignore[method-assign]
-        first = asyncio.create_task(lead.ids(200))
-        second = asyncio.create_task(lead.ids(200))
+        first = asyncio.create_task(lead.allocate_ids(200))
+        second = asyncio.create_task(lead.allocate_ids(200))
         await asyncio.sleep(0)
         first.cancel()
         await asyncio.sleep(0)
@@ -244,7 +247,7 @@ def bound(lead: PdLeadership) -> StoreStream:
     """The way to both stores."""
     store_stream = StoreStream()
     for store_id in (1, 2):
-        lead.bind(store_id, store_stream)
+        lead.bind_stream(store_id, store_stream)
         assert store_stream.queue.get_nowait() == pdpb.RegionHeartbeatResponse(header=pdpb.ResponseHeader(cluster_id=7))
     return store_stream
 
@@ -254,12 +257,12 @@ def test_what_waits_for_a_store_that_stands_still_is_bounded() -> None:
         agreement.submit(drillpb.PdCommand(bootstrap=drillpb.PdBootstrap(store=metapb.Store(id=1, address="a"))))
         store_stream = bound(lead)
         lead.on_region_heartbeat(heartbeat(7, leader=6))
-        for _ in range(STORE_STREAM_RESPONSES + 1):
+        for _ in range(STORE_STREAM_CAPACITY + 1):
             lead.on_region_heartbeat(heartbeat(6))
             for _ in range(5):  # it may go through the log
                 await asyncio.sleep(0)
-        assert store_stream.queue.qsize() == STORE_STREAM_RESPONSES
-        assert lead.events.messages["a", 1, "push", "ok"] == STORE_STREAM_RESPONSES
+        assert store_stream.queue.qsize() == STORE_STREAM_CAPACITY
+        assert lead.events.messages["a", 1, "push", "ok"] == STORE_STREAM_CAPACITY
         assert lead.events.messages["a", 1, "push", "err"] == 1
 
     with_lead(work)
@@ -301,14 +304,14 @@ def test_a_store_is_written_down_now_and_then() -> None:
         first = drillpb.PdBootstrap(store=metapb.Store(id=1, address="a"), region=heartbeat(1).region)
         agreement.submit(drillpb.PdCommand(bootstrap=first))
         store = agreement.cluster.stores[1]
-        assert lead.state_of(store) == "Down"
+        assert lead.store_state(store) == "Down"
         for _ in range(21):
             assert lead.on_store_heartbeat(pdpb.StoreStats(store_id=1)) is None
             now_ns += 10**9
         assert 3 <= agreement.commands.count("store_beat") <= 5
-        assert lead.state_of(store) == "Up"
+        assert lead.store_state(store) == "Up"
         now_ns += 20 * 10**9
-        assert lead.state_of(store) == "Disconnected"
+        assert lead.store_state(store) == "Disconnected"
 
     with_lead(work, WallClock(lambda: now_ns))
 

@@ -13,7 +13,7 @@ def test_a_leader_shows_what_it_was_told() -> None:
     pd.apply(label_store=drillpb.PdStoreLabels(store_id=1, labels=[metapb.StoreLabel(key="zone", value="z1")]))
     pd.apply(limit_store=drillpb.PdStoreLimit(store_id=2, rate=7, add_peer=True))
     schedulers = pd.coordinator.placement.schedulers
-    schedulers.follow(pd.cluster.settings)
+    schedulers.sync_with_settings(pd.cluster.settings)
     schedulers.pause("balance-region-scheduler", pd.now_ns(), 60)
     lines = pd.registry.render().decode().splitlines()
     for line in (

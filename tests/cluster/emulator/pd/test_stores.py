@@ -5,10 +5,15 @@ from __future__ import annotations
 import pytest
 
 from drillyard.emulator.placement.cluster import ClusterState
-from drillyard.emulator.placement.departures import CHECK_EVERY_NS, FOREVER_S, Departures
+from drillyard.emulator.placement.departures import CHECK_EVERY_NS, FOREVER_S, StoreRemovalTracker
 from drillyard.emulator.placement.outcomes import CommandOutcome
-from drillyard.emulator.placement.reports import Reports
-from drillyard.emulator.placement.stores import UNLIMITED_RATE, label_mistake, merged_labels, strict_mistake
+from drillyard.emulator.placement.reports import HeartbeatCache
+from drillyard.emulator.placement.stores import (
+    UNLIMITED_RATE,
+    find_label_format_error,
+    find_strict_label_error,
+    merged_labels,
+)
 from drillyard.wire import drillpb, metapb, pdpb
 
 MIB = 1 << 20
@@ -190,16 +195,16 @@ def test_labels_are_merged(known: str, new: str, merged: str) -> None:
     ],
 )
 def test_labels_that_must_match(given: str, wanted: list[str], mistake: str) -> None:
-    assert strict_mistake(labels(given), wanted) == mistake
+    assert find_strict_label_error(labels(given), wanted) == mistake
 
 
 @pytest.mark.parametrize(("text", "is_right"), [("a=b", True), ("$a=", True), ("-a=b", False), ("a=b!", False)])
 def test_the_form_of_labels(text: str, is_right: bool) -> None:
-    assert (label_mistake(labels(text)) == "") is is_right
+    assert (find_label_format_error(labels(text)) == "") is is_right
 
 
-def reported(cluster: ClusterState, size_mib: int) -> Reports:
-    reports = Reports()
+def reported(cluster: ClusterState, size_mib: int) -> HeartbeatCache:
+    reports = HeartbeatCache()
     region = next(iter(cluster.regions))
     reports.on_region_heartbeat(
         pdpb.RegionHeartbeatRequest(region=region, leader=region.peers[0], approximate_size=size_mib * MIB)
@@ -208,7 +213,7 @@ def reported(cluster: ClusterState, size_mib: int) -> Reports:
 
 
 def test_how_far_a_store_has_come() -> None:
-    cluster, departures = cluster_of(4), Departures()
+    cluster, departures = cluster_of(4), StoreRemovalTracker()
     now = 10**18
     assert departures.check(cluster, reported(cluster, 100), now) == []
     remove(cluster, 1)
@@ -230,15 +235,15 @@ def test_how_far_a_store_has_come() -> None:
 
 def test_sizes_are_summed_only_while_a_store_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
     """That is a walk over all regions, of milliseconds with a thousand of them."""
-    cluster, reports = cluster_of(4), Reports()
-    monkeypatch.setattr(Reports, "totals", lambda *given: pytest.fail("nobody leaves"))
-    assert Departures().check(cluster, reports, 10**18) == []
+    cluster, reports = cluster_of(4), HeartbeatCache()
+    monkeypatch.setattr(HeartbeatCache, "totals", lambda *given: pytest.fail("nobody leaves"))
+    assert StoreRemovalTracker().check(cluster, reports, 10**18) == []
 
 
 def test_an_old_tombstone_is_forgotten() -> None:
-    cluster, departures = cluster_of(4), Departures()
+    cluster, departures = cluster_of(4), StoreRemovalTracker()
     remove(cluster, 4)
     apply(cluster, bury_store=4)
     month_ns = 30 * 24 * 3600 * 10**9
-    assert departures.check(cluster, Reports(), month_ns) == []
-    assert departures.check(cluster, Reports(), month_ns + CHECK_EVERY_NS) == [drillpb.PdCommand(forget_store=4)]
+    assert departures.check(cluster, HeartbeatCache(), month_ns) == []
+    assert departures.check(cluster, HeartbeatCache(), month_ns + CHECK_EVERY_NS) == [drillpb.PdCommand(forget_store=4)]

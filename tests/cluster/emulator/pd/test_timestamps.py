@@ -9,45 +9,45 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from drillyard.emulator.placement.cluster import ClusterState
-from drillyard.emulator.placement.timestamps import LOGICAL_END, Oracle
+from drillyard.emulator.placement.timestamps import LOGICAL_END, TimestampOracle
 from drillyard.wire import drillpb
 
 WINDOW_MS = 3000
 
 
 def test_a_batch_is_answered_with_its_last_stamp() -> None:
-    oracle = Oracle(1000, 4000)
-    stamps = [oracle.grant(count, 1500) for count in (3, 1, 5)]
+    oracle = TimestampOracle(1000, 4000)
+    stamps = [oracle.allocate(count, 1500) for count in (3, 1, 5)]
     assert [(stamp.physical, stamp.logical) for stamp in stamps if stamp] == [(1500, 3), (1500, 4), (1500, 9)]
 
 
 def test_time_stands_still_when_the_clock_goes_back() -> None:
-    oracle = Oracle(1000, 4000)
-    assert oracle.grant(1, 2000) is not None
-    stamp = oracle.grant(1, 1200)
+    oracle = TimestampOracle(1000, 4000)
+    assert oracle.allocate(1, 2000) is not None
+    stamp = oracle.allocate(1, 1200)
     assert stamp is not None
     assert (stamp.physical, stamp.logical) == (2000, 2)
 
 
 def test_a_full_counter_takes_the_next_millisecond() -> None:
-    oracle = Oracle(1000, 4000)
-    oracle.grant(LOGICAL_END - 2, 1000)
-    stamps = [oracle.grant(1, 1000), oracle.grant(1, 1000)]
+    oracle = TimestampOracle(1000, 4000)
+    oracle.allocate(LOGICAL_END - 2, 1000)
+    stamps = [oracle.allocate(1, 1000), oracle.allocate(1, 1000)]
     assert [(stamp.physical, stamp.logical) for stamp in stamps if stamp] == [(1000, LOGICAL_END - 1), (1001, 1)]
 
 
 def test_nothing_is_granted_at_the_bound() -> None:
-    oracle = Oracle(1000, 2000)
-    assert oracle.grant(1, 2000) is None
-    assert oracle.is_short(1500, 1000)
-    oracle.raise_bound(oracle.wanted_bound(2000, WINDOW_MS))
+    oracle = TimestampOracle(1000, 2000)
+    assert oracle.allocate(1, 2000) is None
+    assert oracle.is_near_bound(1500, 1000)
+    oracle.raise_bound(oracle.next_bound(2000, WINDOW_MS))
     assert oracle.bound_ms == 5000
-    assert oracle.grant(1, 2000) is not None
-    assert not oracle.is_short(2000, 1000)
+    assert oracle.allocate(1, 2000) is not None
+    assert not oracle.is_near_bound(2000, 1000)
 
 
 def test_the_bound_never_falls() -> None:
-    oracle = Oracle(1000, 2000)
+    oracle = TimestampOracle(1000, 2000)
     oracle.raise_bound(1500)
     assert oracle.bound_ms == 2000
 
@@ -55,7 +55,7 @@ def test_the_bound_never_falls() -> None:
 @pytest.mark.parametrize("count", [0, -1, LOGICAL_END])
 def test_batches_of_an_impossible_size(count: int) -> None:
     with pytest.raises(ValueError, match="a batch holds"):
-        Oracle(1000, 2000).grant(count, 1000)
+        TimestampOracle(1000, 2000).allocate(count, 1000)
 
 
 class Members:
@@ -63,26 +63,26 @@ class Members:
 
     def __init__(self) -> None:
         self.cluster = ClusterState()
-        self.oracles: list[Oracle] = []
+        self.oracles: list[TimestampOracle] = []
 
     def lead(self, now_ms: int) -> None:
         command = drillpb.PdCommand(lead=drillpb.PdLead(member_id=1, now_ms=now_ms, window_ms=WINDOW_MS))
         first = self.cluster.apply(command.SerializeToString()).value
-        self.oracles.append(Oracle(first, first + WINDOW_MS))
+        self.oracles.append(TimestampOracle(first, first + WINDOW_MS))
 
     def grant(self, count: int, now_ms: int) -> tuple[int, int]:
         """The newest leader grants."""
         oracle = self.oracles[-1]
-        stamp = oracle.grant(count, now_ms)
+        stamp = oracle.allocate(count, now_ms)
         while stamp is None:
-            command = drillpb.PdCommand(raise_bound_ms=oracle.wanted_bound(now_ms, WINDOW_MS))
+            command = drillpb.PdCommand(raise_bound_ms=oracle.next_bound(now_ms, WINDOW_MS))
             oracle.raise_bound(self.cluster.apply(command.SerializeToString()).value)
-            stamp = oracle.grant(count, now_ms)
+            stamp = oracle.allocate(count, now_ms)
         return stamp.physical, stamp.logical
 
     def grant_old(self, count: int, now_ms: int) -> tuple[int, int] | None:
         """A deposed leader that has not noticed: it has its window, and cannot widen it."""
-        stamp = self.oracles[-2].grant(count, now_ms) if len(self.oracles) > 1 else None
+        stamp = self.oracles[-2].allocate(count, now_ms) if len(self.oracles) > 1 else None
         return None if stamp is None else (stamp.physical, stamp.logical)
 
 

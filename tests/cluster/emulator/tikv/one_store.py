@@ -12,12 +12,12 @@ from drillyard.emulator.host.metrics import Registry
 from drillyard.emulator.host.storage import Storage, StorageOptions
 from drillyard.emulator.store.region import Epoch, Peer, Region
 from drillyard.emulator.store.settings import StoreSettings
-from drillyard.emulator.tikv.access import Access
+from drillyard.emulator.tikv.access import RegionAccess
 from drillyard.emulator.tikv.api_version import ApiVersion
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.engine import Engine, StoreIds
 from drillyard.emulator.tikv.heartbeats import Traffic
-from drillyard.emulator.tikv.lock_waits import LockWaits
+from drillyard.emulator.tikv.lock_waits import LockWaitManager
 from drillyard.emulator.tikv.raft_metrics import RaftMetrics
 from drillyard.emulator.tikv.raw import RawKv
 from drillyard.emulator.tikv.service import RequestHandlers, TikvService
@@ -50,10 +50,10 @@ class OneStore:
         self.last_ts = 1 << 40
         nobody: Any = Nobody()
         raft = RaftMetrics(registry)
-        raft.watch(engine)
-        access = Access(engine, raft)
+        raft.instrument_engine(engine)
+        access = RegionAccess(engine, raft)
         raw = RawKv(engine, access, Traffic(), (lambda: self.now_s) if version.has_ttl else None, version)
-        waits = LockWaits(access, nobody)
+        waits = LockWaitManager(access, nobody)
         txn = TxnKv(waits, ConcurrencyManager(access, self.latest_ts), Traffic(), TxnMetrics(registry), version)
         tools = DebugRequests(engine, access, waits, Logger(2, "fatal"))
         self.handlers = TikvService(RequestHandlers(raw, txn, nobody, nobody, tools), engine, registry).handlers()

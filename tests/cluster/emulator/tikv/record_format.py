@@ -1,6 +1,7 @@
 """Records the data directory of one store as the version writes it that runs this: what later versions must open.
 
-    python tests/cluster/emulator/tikv/record_format.py FILE.tar.xz  with the repository and the version's `src` on PYTHONPATH
+    python tests/cluster/emulator/tikv/record_format.py FILE.tar.xz  with the repository and the version's `src` on
+    PYTHONPATH
 
 It is made when the number of the on-disk format is raised, of the version before, and kept under recorded/.
 """

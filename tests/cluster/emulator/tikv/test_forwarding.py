@@ -10,7 +10,7 @@ from typing import Any
 import grpc
 import pytest
 
-from drillyard.emulator.tikv.forwarding import ADDRESS, Forwarding
+from drillyard.emulator.tikv.forwarding import FORWARDED_HOST_HEADER, RequestForwarder
 from drillyard.wire import kvrpcpb, tikvpb
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import ServerStream, protocol_factory
@@ -33,7 +33,7 @@ async def store(name: bytes) -> AsyncIterator[str]:
             answer.responses.add().raw_get.value = name
             await stream.send(answer)
 
-    forwarding, port = Forwarding(), free_port()
+    forwarding, port = RequestForwarder(), free_port()
     factory = protocol_factory({TIKV.RawGet: get, TIKV.BatchCommands: batch}, reroute=forwarding.handler)
     server = await asyncio.get_running_loop().create_server(factory, "127.0.0.1", port)
     try:
@@ -59,7 +59,7 @@ def test_a_read_is_answered_by_the_store_that_it_names() -> None:
     async def scenario() -> None:
         async with store(b"one") as one, store(b"two") as two:
             assert await read(one, ()) == b"one"
-            assert await read(one, ((ADDRESS, two),)) == b"two"
+            assert await read(one, ((FORWARDED_HOST_HEADER, two),)) == b"two"
 
     asyncio.run(scenario())
 
@@ -67,7 +67,9 @@ def test_a_read_is_answered_by_the_store_that_it_names() -> None:
 def test_a_stream_is_answered_by_the_store_that_it_names() -> None:
     async def scenario() -> None:
         async with store(b"one") as one, store(b"two") as two, grpc.aio.insecure_channel(one) as channel:
-            stream = call(channel, TIKV.BatchCommands, "stream_stream")(metadata=((ADDRESS, two),), timeout=WAIT_S)
+            stream = call(channel, TIKV.BatchCommands, "stream_stream")(
+                metadata=((FORWARDED_HOST_HEADER, two),), timeout=WAIT_S
+            )
             for number in range(3):
                 await stream.write(tikvpb.BatchCommandsRequest(request_ids=[number]))
                 answer = await stream.read()
@@ -83,7 +85,7 @@ def test_a_store_that_cannot_be_reached_is_unavailable(address: str) -> None:
     async def scenario() -> None:
         async with store(b"one") as one:
             with pytest.raises(grpc.RpcError) as raised:
-                await read(one, ((ADDRESS, address),))
+                await read(one, ((FORWARDED_HOST_HEADER, address),))
             assert raised.value.code() is grpc.StatusCode.UNAVAILABLE
 
     asyncio.run(scenario())

@@ -64,7 +64,7 @@ def test_no_scan_of_the_newest_version_waits_for_writers() -> None:
     async def scenario() -> None:
         nobody: Any = Nobody()
         concurrency = ConcurrencyManager(nobody, nobody)
-        concurrency.state.begin([b"k"])
+        concurrency.state.begin_prewrite([b"k"])
         async with asyncio.timeout(5):
             await concurrency.before_scan(b"", b"", MAX_TS)
 

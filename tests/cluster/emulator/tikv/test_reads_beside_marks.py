@@ -9,11 +9,11 @@ import pytest
 from one_store import OneStore, play
 
 from drillyard.emulator.host import storage as storage_module
-from drillyard.emulator.host.storage import Batch, Storage, TooManyMarks
-from drillyard.emulator.store.mvcc import MAX_TS, WriteKind, WriteRecord, encode_write, versioned
+from drillyard.emulator.host.storage import Batch, Storage, TooManyTombstones
+from drillyard.emulator.store.mvcc import MAX_TS, WriteKind, WriteRecord, encode_write, versioned_key
 from drillyard.emulator.store.state import FAMILIES, ColumnFamily
-from drillyard.emulator.tikv.records import data_place
-from drillyard.emulator.tikv.splitting import survey
+from drillyard.emulator.tikv.records import to_storage_key
+from drillyard.emulator.tikv.splitting import measure_region
 from drillyard.wire import keys, kvrpcpb
 from drillyard.wire.services import TIKV
 
@@ -21,18 +21,18 @@ MOST = 100
 
 
 @pytest.fixture
-def compactions(monkeypatch: pytest.MonkeyPatch) -> list[TooManyMarks]:
-    found: list[TooManyMarks] = []
-    clear = Storage._clear
+def compactions(monkeypatch: pytest.MonkeyPatch) -> list[TooManyTombstones]:
+    found: list[TooManyTombstones] = []
+    clear = Storage._compact_tombstones
 
-    async def counted(storage: Storage, marks: TooManyMarks) -> None:
+    async def counted(storage: Storage, marks: TooManyTombstones) -> None:
         found.append(marks)
         assert len(found) < 10, "compactions do not remove the marks"
         await clear(storage, marks)
 
-    monkeypatch.setattr(storage_module, "_MOST_MARKS", MOST)
-    monkeypatch.setattr(storage_module, "_MOST_MARKS_BACK", MOST)
-    monkeypatch.setattr(Storage, "_clear", counted)
+    monkeypatch.setattr(storage_module, "_MAX_TOMBSTONES", MOST)
+    monkeypatch.setattr(storage_module, "_MAX_TOMBSTONES_REVERSE", MOST)
+    monkeypatch.setattr(Storage, "_compact_tombstones", counted)
     return found
 
 
@@ -43,13 +43,13 @@ def fill(storage: Storage, *deleted: bytes) -> None:
         for prefix in deleted:
             batch = Batch()
             for number in range(5 * MOST):
-                batch.delete(data_place(b"%s%04d" % (prefix, number), family))
+                batch.delete(to_storage_key(b"%s%04d" % (prefix, number), family))
             storage.write(batch)
             storage._database.flush()
     batch = Batch()
-    batch.put(data_place(b"m"), b"v")
+    batch.put(to_storage_key(b"m"), b"v")
     record = encode_write(WriteRecord(WriteKind.PUT, 10, b"v"))
-    batch.put(data_place(versioned(keys.encode(b"m"), 20), ColumnFamily.WRITE), record)
+    batch.put(to_storage_key(versioned_key(keys.encode(b"m"), 20), ColumnFamily.WRITE), record)
     storage.write(batch)
 
 
@@ -64,7 +64,7 @@ def fill(storage: Storage, *deleted: bytes) -> None:
     ids=["backward without an end", "backward", "forward", "forward without an end"],
 )
 def test_marks_outside_of_a_scan_need_no_compaction(
-    tmp_path: Path, compactions: list[TooManyMarks], deleted: tuple[bytes, ...], ends: dict[str, Any]
+    tmp_path: Path, compactions: list[TooManyTombstones], deleted: tuple[bytes, ...], ends: dict[str, Any]
 ) -> None:
     async def scenario(store: OneStore) -> None:
         fill(store.engine.storage, *deleted)
@@ -78,10 +78,12 @@ def test_marks_outside_of_a_scan_need_no_compaction(
     assert compactions == []
 
 
-def test_measuring_a_region_meets_no_marks_of_other_regions(tmp_path: Path, compactions: list[TooManyMarks]) -> None:
+def test_measuring_a_region_meets_no_marks_of_other_regions(
+    tmp_path: Path, compactions: list[TooManyTombstones]
+) -> None:
     async def scenario(store: OneStore) -> None:
         fill(store.engine.storage, b"a", b"z")
-        assert (await survey(store.engine.storage, store.region, store.engine.store.settings.split)).count == 2
+        assert (await measure_region(store.engine.storage, store.region, store.engine.store.settings.split)).count == 2
 
     play(scenario, tmp_path, b"l", b"n")
     assert compactions == []
@@ -89,7 +91,7 @@ def test_measuring_a_region_meets_no_marks_of_other_regions(tmp_path: Path, comp
 
 @pytest.mark.parametrize("reverse", [False, True])
 def test_marks_beside_the_ranges_of_a_batch_need_at_most_one_compaction(
-    tmp_path: Path, compactions: list[TooManyMarks], reverse: bool
+    tmp_path: Path, compactions: list[TooManyTombstones], reverse: bool
 ) -> None:
     """Its ranges share one view of the whole region."""
 

@@ -193,7 +193,7 @@ def test_an_answer_without_a_field_for_the_refusal_ends_the_stream_and_not_the_m
     def no_field(answer: Any, name: str) -> None:
         raise RpcError(Status.UNIMPLEMENTED, name)
 
-    monkeypatch.setattr(tikv_service, "refuse", no_field)
+    monkeypatch.setattr(tikv_service, "set_unsupported_error", no_field)
 
     async def scenario() -> None:
         alarms: list[dict[str, Any]] = []

@@ -7,13 +7,13 @@ from typing import Any, cast
 
 import pytest
 
-from drillyard.emulator.store.draft import Released
-from drillyard.emulator.store.lock_waiting import Wait, WaitCycle
+from drillyard.emulator.store.draft import ReleasedLock
+from drillyard.emulator.store.lock_waiting import WaitCycle, WaitForEdge
 from drillyard.emulator.store.mvcc import Lock, LockKind
 from drillyard.emulator.store.refusals import KeyIsLocked
-from drillyard.emulator.tikv.access import Access
-from drillyard.emulator.tikv.deadlocks import Deadlocks
-from drillyard.emulator.tikv.lock_waits import LockWaits
+from drillyard.emulator.tikv.access import RegionAccess
+from drillyard.emulator.tikv.deadlocks import DeadlockDetector
+from drillyard.emulator.tikv.lock_waits import LockWaitManager
 from drillyard.wire import drillpb, keys, kvrpcpb
 from drillyard.wire.rpc import RpcError, Status
 from drillyard.wire.services import DEADLOCKS
@@ -30,7 +30,7 @@ class Stores:
         self.closed = 0
         self.each = {number: self._make(number) for number in range(1, count + 1)}
 
-    def _make(self, number: int) -> Deadlocks:
+    def _make(self, number: int) -> DeadlockDetector:
         stores = self
 
         class Replica:
@@ -57,7 +57,7 @@ class Stores:
 
         engine: Any = Engine()
         transport: Any = Transport()
-        return Deadlocks(engine, transport, find)
+        return DeadlockDetector(engine, transport, find)
 
 
 class Channel:
@@ -81,12 +81,14 @@ def run(scenario: Any) -> None:
 def test_a_circle_over_three_stores() -> None:
     async def scenario() -> None:
         stores = Stores(3)
-        assert await stores.each[2].detect(Wait(1, 2, b"b")) is None
-        assert await stores.each[3].detect(Wait(2, 3, b"c")) is None
-        assert await stores.each[1].detect(Wait(3, 1, b"a")) == WaitCycle((Wait(1, 2, b"b"), Wait(2, 3, b"c")))
-        stores.each[3].leave(Wait(2, 3, b"c"))
+        assert await stores.each[2].detect(WaitForEdge(1, 2, b"b")) is None
+        assert await stores.each[3].detect(WaitForEdge(2, 3, b"c")) is None
+        assert await stores.each[1].detect(WaitForEdge(3, 1, b"a")) == WaitCycle(
+            (WaitForEdge(1, 2, b"b"), WaitForEdge(2, 3, b"c"))
+        )
+        stores.each[3].remove_wait(WaitForEdge(2, 3, b"c"))
         await asyncio.gather(*stores.each[3]._tasks)
-        assert await stores.each[2].detect(Wait(3, 1, b"a")) is None
+        assert await stores.each[2].detect(WaitForEdge(3, 1, b"a")) is None
         for each in stores.each.values():
             each.close()
 
@@ -96,10 +98,12 @@ def test_a_circle_over_three_stores() -> None:
 def test_a_detector_that_moves_is_found_again_and_begins_anew() -> None:
     async def scenario() -> None:
         stores = Stores(3)
-        assert await stores.each[2].detect(Wait(1, 2, b"b")) is None
+        assert await stores.each[2].detect(WaitForEdge(1, 2, b"b")) is None
         stores.leads = stores.detector = 3
-        assert await stores.each[2].detect(Wait(2, 1, b"a")) is None  # the new one has not heard of the first wait
-        assert await stores.each[2].detect(Wait(1, 2, b"b")) == WaitCycle((Wait(2, 1, b"a"),))
+        assert (
+            await stores.each[2].detect(WaitForEdge(2, 1, b"a")) is None
+        )  # the new one has not heard of the first wait
+        assert await stores.each[2].detect(WaitForEdge(1, 2, b"b")) == WaitCycle((WaitForEdge(2, 1, b"a"),))
         assert stores.closed == 1
 
     run(scenario)
@@ -110,11 +114,11 @@ def test_a_detector_that_leads_again_begins_anew() -> None:
 
     async def scenario() -> None:
         stores = Stores(3)
-        assert await stores.each[1].detect(Wait(1, 2, b"b")) is None
+        assert await stores.each[1].detect(WaitForEdge(1, 2, b"b")) is None
         stores.leads, stores.term = 3, 2
         stores.leads, stores.term = 1, 3
-        assert await stores.each[2].detect(Wait(2, 1, b"a")) is None
-        assert await stores.each[1].detect(Wait(1, 2, b"b")) == WaitCycle((Wait(2, 1, b"a"),))
+        assert await stores.each[2].detect(WaitForEdge(2, 1, b"a")) is None
+        assert await stores.each[1].detect(WaitForEdge(1, 2, b"b")) == WaitCycle((WaitForEdge(2, 1, b"a"),))
 
     run(scenario)
 
@@ -123,27 +127,27 @@ def test_the_end_of_a_wait_is_told_after_the_question_about_it() -> None:
     async def scenario() -> None:
         stores = Stores(2)
         for asking in stores.each.values():
-            asked = asyncio.create_task(asking.detect(Wait(1, 2, b"b")))  # begins after what follows
-            asking.leave(Wait(1, 2, b"b"), asked)
+            asked = asyncio.create_task(asking.detect(WaitForEdge(1, 2, b"b")))  # begins after what follows
+            asking.remove_wait(WaitForEdge(1, 2, b"b"), asked)
             await asyncio.gather(*asking._tasks)
             assert asked.done()
-            assert await stores.each[1].detect(Wait(2, 1, b"a")) is None
-            stores.each[1].leave(Wait(2, 1, b"a"))
+            assert await stores.each[1].detect(WaitForEdge(2, 1, b"a")) is None
+            stores.each[1].remove_wait(WaitForEdge(2, 1, b"a"))
 
     run(scenario)
 
 
 class SilentDetector:
-    """In place of `Deadlocks`: the question is never answered."""
+    """In place of `DeadlockDetector`: the question is never answered."""
 
     def __init__(self) -> None:
-        self.left: list[Wait] = []
+        self.left: list[WaitForEdge] = []
 
-    async def detect(self, wait: Wait) -> WaitCycle | None:
+    async def detect(self, wait: WaitForEdge) -> WaitCycle | None:
         never: asyncio.Future[WaitCycle | None] = asyncio.get_running_loop().create_future()
         return await never
 
-    def leave(self, wait: Wait, asked: asyncio.Task[WaitCycle | None] | None) -> None:
+    def leave(self, wait: WaitForEdge, asked: asyncio.Task[WaitCycle | None] | None) -> None:
         assert asked is not None
         asked.cancel()
         self.left.append(wait)
@@ -153,15 +157,15 @@ class SilentDetector:
 def test_a_wait_does_not_wait_for_a_detector_that_is_silent(is_released: bool) -> None:
     async def scenario() -> None:
         detector, engine = SilentDetector(), type("Engine", (), {"check": lambda _, context: None})
-        waits = LockWaits(cast(Access, engine()), cast(Deadlocks, detector))
+        waits = LockWaitManager(cast(RegionAccess, engine()), cast(DeadlockDetector, detector))
         blocked = KeyIsLocked(keys.encode(b"k"), Lock(LockKind.PUT, b"k", 5, 1000))
         waiting = waits.begin(9, blocked, asyncio.get_running_loop().time() + (1000 if is_released else 0.05))
-        ending = asyncio.create_task(waits.end(waiting, kvrpcpb.Context(), may_deadlock=True))
-        released = Released(keys.encode(b"k"), 5, 6)
+        ending = asyncio.create_task(waits.wait_for_outcome(waiting, kvrpcpb.Context(), may_deadlock=True))
+        released = ReleasedLock(keys.encode(b"k"), 5, 6)
         if is_released:
             asyncio.get_running_loop().call_later(0.01, waits.release, released)
         assert await ending == (released if is_released else None)
-        assert detector.left == [Wait(9, 5, b"k")]
+        assert detector.left == [WaitForEdge(9, 5, b"k")]
         assert waits.count == 0
 
     run(scenario)
@@ -177,8 +181,8 @@ def test_without_a_detector_nobody_is_refused(trouble: str) -> None:
             stores.detector = 0
         else:
             stores.leads = 9
-        assert await stores.each[2].detect(Wait(1, 2, b"b")) is None
-        assert await stores.each[2].detect(Wait(2, 1, b"a")) is None
+        assert await stores.each[2].detect(WaitForEdge(1, 2, b"b")) is None
+        assert await stores.each[2].detect(WaitForEdge(2, 1, b"a")) is None
 
     run(scenario)
 

@@ -14,21 +14,21 @@ from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.storage import Batch, Storage, StorageOptions
 from drillyard.emulator.raft.types import Message, MessageKind, SnapshotMeta
 from drillyard.emulator.store.messages import Envelope
-from drillyard.emulator.store.region import Epoch, Peer, Region, configuration_of
+from drillyard.emulator.store.region import Epoch, Peer, Region, raft_configuration
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.state import ColumnFamily
 from drillyard.emulator.tikv import engine as engine_module
-from drillyard.emulator.tikv.engine import KEPT_REFUSALS, RECORDS_AT_ONCE, Engine, StoreIds
+from drillyard.emulator.tikv.engine import MAX_REMEMBERED_SNAPSHOT_ERRORS, REPLICA_SCAN_BATCH_SIZE, Engine, StoreIds
 from drillyard.emulator.tikv.records import NORMAL, pack_region, pack_replica, replica_key, unpack_envelope
-from drillyard.emulator.tikv.snapshots import MAX_PART_BYTES, _framed
+from drillyard.emulator.tikv.snapshots import MAX_PART_BYTES, _frame_part
 from drillyard.wire import drillpb
 from drillyard.wire.rpc import RpcError, Status
 from tests.support.waiting import until_async
 
 REGION = Region(7, b"", b"", Epoch(1, 2), (Peer(3, 1), Peer(4, 2)))
-META = SnapshotMeta(9, 6, configuration_of(REGION))
+META = SnapshotMeta(9, 6, raft_configuration(REGION))
 SNAPSHOT = Message(MessageKind.SNAPSHOT, 3, 4, 6, snapshot=META)
-PAIRS = _framed(
+PAIRS = _frame_part(
     drillpb.SnapshotPart(
         pairs=[drillpb.Pair(key=b"k", value=b"v"), drillpb.Pair(key=b"k", value=b"l", family=ColumnFamily.LOCK)]
     )
@@ -68,7 +68,7 @@ def packed(message: Message) -> bytes:
 
 
 async def chunks(*parts: bytes) -> AsyncIterator[bytes]:
-    yield _framed(drillpb.SnapshotPart(region=pack_region(REGION)))
+    yield _frame_part(drillpb.SnapshotPart(region=pack_region(REGION)))
     for part in parts:
         yield part
 
@@ -90,7 +90,7 @@ def test_a_snapshot_is_moved_into_place(tmp_path: Path) -> None:
 
 def test_a_snapshot_is_kept_until_a_busy_store_comes_to_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A turn ends when its time is up, here after one region; the others' work comes first."""
-    monkeypatch.setattr(engine_module, "TURN_S", -1.0)
+    monkeypatch.setattr(engine_module, "MAX_TURN_S", -1.0)
 
     async def scenario(engine: Engine) -> None:
         for region_id in range(100, 120):
@@ -157,7 +157,7 @@ def test_a_part_that_cannot_be_read_is_refused_before_anything_is_replaced(tmp_p
 
 def test_many_replicas_are_taken_up_in_parts(tmp_path: Path) -> None:
     async def scenario(engine: Engine) -> None:
-        count = 3 * RECORDS_AT_ONCE
+        count = 3 * REPLICA_SCAN_BATCH_SIZE
         batch = Batch()
         for region_id in range(1, count + 1):
             region = Region(region_id, b"%06d" % region_id, b"%06d" % (region_id + 1), Epoch(1, 1), REGION.peers)
@@ -182,10 +182,10 @@ def test_many_replicas_are_taken_up_in_parts(tmp_path: Path) -> None:
 
 def test_why_snapshots_were_refused_is_not_remembered_for_ever(tmp_path: Path) -> None:
     async def scenario(engine: Engine) -> None:
-        for peer_id in range(100, 100 + 2 * KEPT_REFUSALS):
+        for peer_id in range(100, 100 + 2 * MAX_REMEMBERED_SNAPSHOT_ERRORS):
             message = Message(MessageKind.SNAPSHOT, 3, peer_id, 6, snapshot=META)
             engine.send_snapshot(Envelope(REGION.id, REGION.epoch, Peer(3, 2), Peer(peer_id, 1), message, REGION))
             await until_async(lambda: engine.snapshot_counts() == (0, 0, 0), "the refusal", interval_s=0)
-        assert len(engine._refused) == KEPT_REFUSALS
+        assert len(engine._snapshot_errors) == MAX_REMEMBERED_SNAPSHOT_ERRORS
 
     play(scenario, tmp_path)

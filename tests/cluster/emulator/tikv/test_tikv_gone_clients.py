@@ -8,20 +8,22 @@ from typing import Any
 import pytest
 
 from drillyard.emulator.host.metrics import Registry
-from drillyard.emulator.store.messages import Readable
+from drillyard.emulator.store.messages import ReadPermit
 from drillyard.emulator.store.mvcc import Lock, LockKind
 from drillyard.emulator.store.refusals import KeyIsLocked
 from drillyard.emulator.store.region import Region
-from drillyard.emulator.store.transactions import Transacted
-from drillyard.emulator.tikv.access import Access
+from drillyard.emulator.store.transactions import TxnCommandResult
+from drillyard.emulator.tikv.access import RegionAccess
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
-from drillyard.emulator.tikv.lock_waits import LockWaits
+from drillyard.emulator.tikv.lock_waits import LockWaitManager
 from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.emulator.tikv.txn_metrics import TxnMetrics
 from drillyard.wire import kvrpcpb
 from tests.support.waiting import until_async
 
-BLOCKED = Transacted(kvrpcpb.PessimisticLockResponse(), blocked=KeyIsLocked(b"k", Lock(LockKind.PUT, b"k", 5, 1000)))
+BLOCKED = TxnCommandResult(
+    kvrpcpb.PessimisticLockResponse(), blocked=KeyIsLocked(b"k", Lock(LockKind.PUT, b"k", 5, 1000))
+)
 
 
 class Proposals:
@@ -40,7 +42,7 @@ def test_nobody_waits_for_a_client_that_has_gone(is_applied_first: bool) -> None
     async def scenario() -> None:
         engine: Any = Proposals()
         nobody: Any = None
-        waits = LockWaits(Access(engine), nobody)
+        waits = LockWaitManager(RegionAccess(engine), nobody)
         kv = TxnKv(waits, ConcurrencyManager(waits.access, nobody), nobody, TxnMetrics(Registry()))
         request = kvrpcpb.PessimisticLockRequest(start_version=9, primary_lock=b"k", wait_timeout=1000)
         request.mutations.add(op=kvrpcpb.Op.PessimisticLock, key=b"k")
@@ -76,12 +78,12 @@ def test_no_view_is_kept_for_a_client_that_has_gone() -> None:
         engine: Any = Reads()
 
         async def ask() -> None:
-            async with Access(engine).viewing(kvrpcpb.Context()):
+            async with RegionAccess(engine).open_snapshot(kvrpcpb.Context()):
                 pass
 
         asked = asyncio.create_task(ask())
         await asyncio.sleep(0)
-        engine.tickets[0](Readable(Region(7)))
+        engine.tickets[0](ReadPermit(Region(7)))
         asked.cancel()
         with pytest.raises(asyncio.CancelledError):
             await asked

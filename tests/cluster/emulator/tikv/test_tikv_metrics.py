@@ -11,7 +11,7 @@ import pytest
 from one_store import OneStore, play
 
 from drillyard.emulator.host.metrics import Registry
-from drillyard.emulator.tikv.pd_metrics import answers_of_pd
+from drillyard.emulator.tikv.pd_metrics import register_pd_metrics
 from drillyard.emulator.tikv.raft_metrics import STATUSES, RegionMetrics
 from drillyard.emulator.tikv.rocksdb_metrics import RocksDbMetrics
 from drillyard.emulator.tikv.thread_metrics import ThreadMetrics
@@ -125,9 +125,9 @@ def test_regions_are_counted_when_they_are_measured_and_reported(tmp_path: Path)
     async def scenario(store: OneStore) -> None:
         registry = Registry()
         regions = RegionMetrics(registry, store.engine)
-        regions.measured(3 << 20, 1000)
-        regions.reported(store.region.id)
-        regions.reported(99)  # has left meanwhile
+        regions.record_size(3 << 20, 1000)
+        regions.record_heartbeat(store.region.id)
+        regions.record_heartbeat(99)  # has left meanwhile
         found = values(registry)
         assert found['tikv_raftstore_region_size_bucket{le="2097152"}'] == 0
         assert found['tikv_raftstore_region_size_bucket{le="4194304"}'] == 1
@@ -140,7 +140,7 @@ def test_regions_are_counted_when_they_are_measured_and_reported(tmp_path: Path)
 
 def test_answers_of_pd() -> None:
     registry = Registry()
-    answered = answers_of_pd(registry)
+    answered = register_pd_metrics(registry)
     answered("GetRegionByID", 0.25)
     found = values(registry)
     assert found['tikv_pd_request_duration_seconds_sum{type="get_region_by_id"}'] == 0.25

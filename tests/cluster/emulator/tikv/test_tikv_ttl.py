@@ -183,4 +183,4 @@ def test_a_region_is_shown_as_tikv_shows_it(store: Cluster) -> None:
 def test_the_clock_of_expiries_is_that_of_the_machine(store: Cluster) -> None:
     put(store, b"clock", b"v", LONG_S)
     left = ttl_of(store, b"clock").ttl
-    assert abs(expiry.expiry_of(left, int(time.time())) - expiry.expiry_of(LONG_S, int(time.time()))) <= 60
+    assert abs(expiry.expiry_time(left, int(time.time())) - expiry.expiry_time(LONG_S, int(time.time()))) <= 60

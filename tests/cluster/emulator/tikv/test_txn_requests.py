@@ -9,7 +9,7 @@ import pytest
 from one_store import OneStore, play
 
 from drillyard.emulator.store import memory_locks
-from drillyard.emulator.tikv.access import Access
+from drillyard.emulator.tikv.access import RegionAccess
 from drillyard.emulator.tikv.api_version import ApiVersion
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
@@ -53,7 +53,7 @@ def test_scans(tmp_path: Path) -> None:
 
 
 def test_resolving_without_keys_leaves_locks_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(memory_locks, "REGION_BYTES", 1000)
+    monkeypatch.setattr(memory_locks, "MAX_LOCK_BYTES_PER_REGION", 1000)
 
     async def scenario(store: OneStore) -> None:
         async def lock(*keys: bytes) -> None:
@@ -76,7 +76,7 @@ def test_resolving_without_keys_leaves_locks_in_memory(tmp_path: Path, monkeypat
         await prewrite(store, 5, b"b", for_update_ts=5, pessimistic_actions=[1])
         assert await left_by_resolving() == [b"c", b"d"]
         assert await left_by_resolving(b"c") == [b"d"]
-        monkeypatch.setattr(Access, "leader_epoch", lambda access, region_id: (99, 1))  # a later term
+        monkeypatch.setattr(RegionAccess, "leader_epoch", lambda access, region_id: (99, 1))  # a later term
         assert await left_by_resolving() == []
 
     play(scenario, tmp_path)

@@ -13,29 +13,29 @@ from drillyard.wire import drillpb, etcdserverpb
 def test_a_lease_lives_for_its_time_after_each_renewal() -> None:
     leases = {1: Lease(10), 2: Lease(20)}
     lessor = Lessor(leases, now_s=0, extra_s=0)
-    assert lessor.expired(9.9) == []
+    assert lessor.expired_ids(9.9) == []
     assert lessor.renew(1, 9.9)
-    assert lessor.expired(19.8) == []
-    assert lessor.expired(19.9) == [1]
+    assert lessor.expired_ids(19.8) == []
+    assert lessor.expired_ids(19.9) == [1]
     assert not lessor.renew(1, 19.9), "it has expired, though its end is not agreed on yet"
-    assert lessor.left_s(1, 19.9) == 0
+    assert lessor.remaining_s(1, 19.9) == 0
     assert not lessor.renew(3, 0)
-    assert lessor.left_s(3, 0) is None
+    assert lessor.remaining_s(3, 0) is None
 
 
 def test_a_new_leader_gives_every_lease_its_full_time() -> None:
     leases = {1: Lease(10)}
     before = Lessor(leases, now_s=0, extra_s=0)
-    assert before.left_s(1, 9) == 1
+    assert before.remaining_s(1, 9) == 1
     after = Lessor(leases, now_s=500, extra_s=3)
-    assert after.left_s(1, 500) == 13
+    assert after.remaining_s(1, 500) == 13
 
 
 def test_a_lease_that_is_granted_again_is_new() -> None:
     leases = {1: Lease(10)}
     lessor = Lessor(leases, now_s=0, extra_s=0)
     leases[1] = Lease(10)
-    assert lessor.left_s(1, 8) == 10
+    assert lessor.remaining_s(1, 8) == 10
 
 
 def test_a_revoked_lease_takes_its_keys_along() -> None:
@@ -54,7 +54,7 @@ def test_a_revoked_lease_takes_its_keys_along() -> None:
     before = etcd.store.revision
     assert etcd.apply(drillpb.EtcdCommand(revoke=7)) is None
     assert etcd.store.revision == before + 1
-    assert [each.key for each in etcd.store.changes(before + 1)] == [b"a", b"c"]
+    assert [each.key for each in etcd.store.changes_since(before + 1)] == [b"a", b"c"]
     assert etcd.store.get(b"b") is not None
 
 
@@ -72,7 +72,7 @@ def test_history_is_cut_each_hour_to_an_hour_ago() -> None:
     for minute in range(0, 200, 5):
         store.put(b"k", b"")
         store.commit()
-        if revision := compactor.revision(store, minute * 60):
+        if revision := compactor.due_revision(store, minute * 60):
             store.compact(revision)
             cuts[minute] = revision
     assert list(cuts) == [60, 120, 180]
@@ -81,8 +81,8 @@ def test_history_is_cut_each_hour_to_an_hour_ago() -> None:
 
 def test_a_history_that_is_too_long_is_halved() -> None:
     store, compactor = filled(MAX_VERSIONS + 1), Compactor(now_s=0)
-    revision = compactor.revision(store, 1)
+    revision = compactor.due_revision(store, 1)
     assert abs(revision - store.revision // 2) <= 1
     store.compact(revision)
     store.sweep(MAX_VERSIONS)
-    assert compactor.revision(store, 2) == 0
+    assert compactor.due_revision(store, 2) == 0

@@ -1,7 +1,7 @@
 """The size of the database file, and what an alarm refuses."""
 
 from drillyard.emulator.placement.etcd.errors import EtcdError
-from drillyard.emulator.placement.etcd.quota import MOST_QUOTA_BYTES, DatabaseFile, bytes_in_use, quota_of
+from drillyard.emulator.placement.etcd.quota import MAX_QUOTA_BYTES, DatabaseFile, bytes_in_use, effective_quota
 from drillyard.emulator.placement.etcd.state import EtcdState
 from drillyard.emulator.placement.etcd.store import EtcdStore
 from drillyard.wire import drillpb
@@ -37,7 +37,7 @@ def test_a_replay_does_not_undo_a_defragmentation() -> None:
 
 
 def test_the_quota_has_an_upper_bound() -> None:
-    assert [quota_of(size) for size in (0, 4 << 20, 8 << 30)] == [MOST_QUOTA_BYTES, 4 << 20, MOST_QUOTA_BYTES]
+    assert [effective_quota(size) for size in (0, 4 << 20, 8 << 30)] == [MAX_QUOTA_BYTES, 4 << 20, MAX_QUOTA_BYTES]
 
 
 def test_an_alarm_is_kept_and_refuses_only_what_needs_space() -> None:

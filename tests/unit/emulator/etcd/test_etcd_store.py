@@ -11,7 +11,7 @@ from drillyard.emulator.placement.etcd.store import EtcdRange, EtcdStore, KeyVal
 
 KEYS = [b"a", b"a\0", b"aa", b"b", b"c", b"d"]
 ENDS = [b"", b"\0", *KEYS]
-ALL = EtcdRange.of(b"\0", b"\0")
+ALL = EtcdRange.from_request(b"\0", b"\0")
 
 
 class Model:
@@ -68,7 +68,7 @@ def test_every_revision_can_be_read_until_it_is_compacted(steps: list[tuple]) ->
     for kind, *arguments in steps:
         if kind == "write":
             puts, first, end = arguments
-            span = EtcdRange.of(first, end)
+            span = EtcdRange.from_request(first, end)
             store.delete(span)
             for key, value in puts.items():
                 store.put(key, value)
@@ -108,17 +108,17 @@ def check(store: EtcdStore, model: Model) -> None:
     assert store.revision == model.revision
     for span in (
         ALL,
-        EtcdRange.of(b"a", b""),
-        EtcdRange.of(b"aa", b"c"),
-        EtcdRange.of(b"c", b"a"),
-        EtcdRange.of(b"b", b"\0"),
+        EtcdRange.from_request(b"a", b""),
+        EtcdRange.from_request(b"aa", b"c"),
+        EtcdRange.from_request(b"c", b"a"),
+        EtcdRange.from_request(b"b", b"\0"),
     ):
         assert plain(store.range(span)) == model.range(span, model.revision)
         assert store.count(span) == len(model.range(span, model.revision))
         for revision in range(max(1, model.compacted), model.revision + 1):
             assert plain(store.range_at(span, revision)) == model.range(span, revision), revision
     for revision in range(max(1, model.compacted), model.revision + 1):
-        made = [(each.key, None if each.is_deletion else each.value) for each in store.changes(revision)]
+        made = [(each.key, None if each.is_deletion else each.value) for each in store.changes_since(revision)]
         wanted = [change for each in sorted(model.changes) if each >= revision for change in model.changes[each]]
         assert sorted(made, key=repr) == sorted(wanted, key=repr)
     if model.compacted > 1:
@@ -132,16 +132,16 @@ def test_what_was_superseded_is_forgotten() -> None:
         store.put(b"k", b"%d" % number)
         store.put(b"gone", b"x")
         store.commit()
-        store.delete(EtcdRange.of(b"gone", b""))
+        store.delete(EtcdRange.from_request(b"gone", b""))
         store.commit()
     store.compact(store.revision)
-    while store.has_leftovers:
+    while store.needs_sweep:
         store.sweep(7)
     assert {each.key for each in store.versions()} == {b"k", b"gone"}  # the deletion is of the last revision
     store.put(b"k", b"last")
     store.commit()
     store.compact(store.revision)
-    while store.has_leftovers:
+    while store.needs_sweep:
         store.sweep(7)
     assert [each.value for each in store.versions()] == [b"last"]
     assert store.size == store.present_size == store.versions()[0].size
@@ -152,7 +152,7 @@ def test_what_is_kept_one_by_one_is_the_whole() -> None:
     store, kept = EtcdStore(), {}
     for number in range(50):
         store.put(b"%d" % (number % 7), b"x")
-        store.delete(EtcdRange.of(b"%d" % (number % 5), b""))
+        store.delete(EtcdRange.from_request(b"%d" % (number % 5), b""))
         store.commit()
         if number % 10 == 9:
             store.compact(store.revision - 3)
@@ -174,12 +174,12 @@ def test_the_previous_version_is_known_until_it_is_compacted() -> None:
     for value in (b"1", b"2", b"3"):
         store.put(b"k", value)
         store.commit()
-    first, second, third = store.changes(2)
-    assert store.before(first) is None
-    assert store.before(third) is second
+    first, second, third = store.changes_since(2)
+    assert store.previous_version(first) is None
+    assert store.previous_version(third) is second
     store.compact(3)
-    assert store.before(second) is None
-    assert store.before(third) is second
+    assert store.previous_version(second) is None
+    assert store.previous_version(third) is second
 
 
 def test_changes_come_in_whole_revisions() -> None:
@@ -188,10 +188,10 @@ def test_changes_come_in_whole_revisions() -> None:
         for number in range(900):
             store.put(b"%d" % number, b"")
         store.commit()
-    assert {each.mod_revision for each in store.changes(2)} == {2, 3}
-    assert len(store.changes(2)) == 1800
-    assert len(store.changes(4)) == 900
-    assert store.changes(5) == []
+    assert {each.mod_revision for each in store.changes_since(2)} == {2, 3}
+    assert len(store.changes_since(2)) == 1800
+    assert len(store.changes_since(4)) == 900
+    assert store.changes_since(5) == []
 
 
 def test_a_key_belongs_to_the_lease_of_its_last_put() -> None:

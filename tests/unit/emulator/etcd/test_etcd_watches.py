@@ -37,7 +37,7 @@ def test_nothing_is_missed_and_nothing_comes_twice(seed: int) -> None:
         keys = dice.sample([b"a", b"b", b"c"], dice.randint(1, 3))
         for key in keys:
             if dice.random() < 0.3 and store.get(key) is not None:
-                store.delete(EtcdRange.of(key, b""))
+                store.delete(EtcdRange.from_request(key, b""))
                 written.append((store.revision + 1, key, mvccpb.Event.DELETE))
             else:
                 store.put(key, b"")

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from drillyard.emulator.host.http import HttpRequest
-from drillyard.emulator.pd.services.etcd_gateway import answer
+from drillyard.emulator.pd.services.etcd_gateway import handle_gateway_request
 from drillyard.wire import etcdserverpb as pb
 from drillyard.wire import mvccpb
 from drillyard.wire.etcdserverpb_services import KV
@@ -25,7 +25,7 @@ async def get(request: pb.RangeRequest) -> pb.RangeResponse:
 
 def post(name: str, body: bytes) -> tuple[int, Any]:
     request = HttpRequest("POST", f"/v3/{name}", f"/v3/{name}", {}, {}, body)
-    told = asyncio.run(answer({KV.Range: get}, name, request))
+    told = asyncio.run(handle_gateway_request({KV.Range: get}, name, request))
     return told.status, json.loads(told.body) if told.status != 404 else told.body
 
 

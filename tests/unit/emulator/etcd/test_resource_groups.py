@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from drillyard.emulator.pd.services.resource_groups import GroupRefused, check_new, patched, view
+from drillyard.emulator.pd.services.resource_groups import (
+    GroupRefused,
+    format_group,
+    validate_group_update,
+    validate_new_group,
+)
 from drillyard.wire import resource_manager as pb
 
 
@@ -18,7 +23,7 @@ def group(name: str = "g", priority: int = 0, rate: int | None = 100) -> pb.Reso
 @pytest.mark.parametrize("wrong", [group(""), group("g" * 33), group(priority=17)])
 def test_a_new_group_is_checked(wrong: pb.ResourceGroup) -> None:
     with pytest.raises(GroupRefused, match="ErrInvalidGroup"):
-        check_new(wrong)
+        validate_new_group(wrong)
 
 
 @pytest.mark.parametrize(
@@ -32,11 +37,11 @@ def test_a_new_group_is_checked(wrong: pb.ResourceGroup) -> None:
 )
 def test_a_change_is_checked(known: pb.ResourceGroup | None, wanted: pb.ResourceGroup, message: str) -> None:
     with pytest.raises(GroupRefused, match=message):
-        patched(known, wanted)
+        validate_group_update(known, wanted)
 
 
 def test_a_group_is_shown_without_what_is_zero() -> None:
-    assert view(patched(group(), group(priority=3, rate=200))) == {
+    assert format_group(validate_group_update(group(), group(priority=3, rate=200))) == {
         "name": "g",
         "mode": 1,
         "r_u_settings": {"r_u": {"settings": {"fill_rate": 200}, "state": {"initialized": False}}},

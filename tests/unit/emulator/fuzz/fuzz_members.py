@@ -17,7 +17,7 @@ import grpc
 
 from drillyard.emulator.host.logs import open_log
 from drillyard.emulator.host.member import ServerProcess
-from drillyard.emulator.pd.server import PdServer, options_of
+from drillyard.emulator.pd.server import PdServer, parse_options
 from drillyard.emulator.tikv.server import TikvServer, configure
 from drillyard.wire import kvrpcpb, pdpb
 from drillyard.wire.services import PD, TIKV
@@ -107,7 +107,7 @@ class Members:
             f"--peer-urls=http://127.0.0.1:{self._peer_port}",
             f"--initial-cluster=pd=http://127.0.0.1:{self._peer_port}",
         ]
-        options = options_of(pd)
+        options = parse_options(pd)
         assert options is not None
         log = open_log(self._home / "pd.log")
         self._run(PdServer(options, log).main, log)

@@ -2,7 +2,7 @@
 
 A message of the same cluster, from a peer of the region to the right peer, is trusted to mean what it says: one that
 contradicts what the group had promised (a commit beyond the log, another entry where one was committed) is a disk that
-lost data or a broken peer, and ends the member as `ProtocolBroken`, as it ends a TiKV. Nothing else may.
+lost data or a broken peer, and ends the member as `RaftInvariantError`, as it ends a TiKV. Nothing else may.
 """
 
 from __future__ import annotations
@@ -25,26 +25,26 @@ from drillyard.emulator.raft.types import (
     LogEntry,
     Message,
     MessageKind,
-    ProtocolBroken,
-    Restored,
+    RaftInvariantError,
+    RestoredRaftState,
     SnapshotMeta,
 )
 from drillyard.emulator.store.commands import Put, Write, encode_write
 from drillyard.emulator.store.messages import Envelope
-from drillyard.emulator.store.region import Epoch, Peer, Region, configuration_of
+from drillyard.emulator.store.region import Epoch, Peer, Region, raft_configuration
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.state import MemoryState
 from drillyard.emulator.store.store import RestoredReplica, Store
 from drillyard.emulator.tikv.engine import Engine, StoreIds
 from drillyard.emulator.tikv.records import pack_region, unpack_envelope
-from drillyard.emulator.tikv.snapshots import _framed
+from drillyard.emulator.tikv.snapshots import _frame_part
 from drillyard.wire import drillpb
 from drillyard.wire.rpc import RpcError
 
 ME, SECOND, THIRD = Peer(3, 1), Peer(4, 2), Peer(5, 3)
 REGION = Region(2, b"b", b"y", Epoch(1, 3), (ME, SECOND, THIRD))
 ENTRIES = tuple(LogEntry(6, index, encode_write(Write((Put(b"k%d" % index, b"v"),)), REGION)) for index in range(6, 10))
-RESTORED = Restored(configuration_of(REGION), HardState(6, 0, 8), 5, 5, ENTRIES, applied=8)
+RESTORED = RestoredRaftState(raft_configuration(REGION), HardState(6, 0, 8), 5, 5, ENTRIES, applied=8)
 NEAR = st.integers(0, 12)
 
 
@@ -133,9 +133,9 @@ def settle(made: Store, state: MemoryState) -> None:
             for sent in (*work.messages, *work.deferred, *work.snapshots):
                 raft_codec.pack_message(sent)
             if work.install and work.ready is not None:
-                made.installed(work.region.id, work.peer_id, work.ready.number)
+                made.on_snapshot_installed(work.region.id, work.peer_id, work.ready.number)
             elif work.ready is not None:
-                made.persisted(work.region.id, work.peer_id, work.ready.number)
+                made.on_persisted(work.region.id, work.peer_id, work.ready.number)
 
 
 @fuzz(150)
@@ -144,7 +144,7 @@ def check_store(envelopes: list[bytes], ticks: int) -> None:
     made = store()
     try:
         play(made, envelopes, ticks)
-    except ProtocolBroken:
+    except RaftInvariantError:
         return
     for replica in made.replicas.values():
         raft = replica.raft
@@ -164,12 +164,12 @@ class Nowhere:
 
 
 PARTS = (
-    _framed(drillpb.SnapshotPart(region=pack_region(REGION))),
-    _framed(drillpb.SnapshotPart(pairs=[drillpb.Pair(key=b"c", value=b"v" * 50), drillpb.Pair(key=b"d")])),
-    _framed(drillpb.SnapshotPart(pairs=[drillpb.Pair(key=b"e", value=b"w")])),
+    _frame_part(drillpb.SnapshotPart(region=pack_region(REGION))),
+    _frame_part(drillpb.SnapshotPart(pairs=[drillpb.Pair(key=b"c", value=b"v" * 50), drillpb.Pair(key=b"d")])),
+    _frame_part(drillpb.SnapshotPart(pairs=[drillpb.Pair(key=b"e", value=b"w")])),
 )
 WHOLE = b"".join(PARTS)
-META = SnapshotMeta(9, 6, configuration_of(REGION))
+META = SnapshotMeta(9, 6, raft_configuration(REGION))
 BRINGS = raft_codec.pack_message(
     Envelope(REGION.id, REGION.epoch, SECOND, ME, Message(MessageKind.SNAPSHOT, 4, 3, 6, snapshot=META))
 )
@@ -244,5 +244,5 @@ def test_an_entry_that_makes_no_sense_ends_the_member_by_name(command: drillpb.C
     made, state = store(), MemoryState()
     state.put(b"c", b"v" * 8)
     made.step(unpack_envelope(aimed(SECOND, numbers, [command.SerializeToString()], {})))
-    with pytest.raises(ProtocolBroken, match="entry 10 of region 2 makes no sense"):
+    with pytest.raises(RaftInvariantError, match="entry 10 of region 2 makes no sense"):
         settle(made, state)

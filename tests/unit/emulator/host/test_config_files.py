@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from drillyard.emulator.host import flags
-from drillyard.emulator.host.config_files import Configured, load_config
+from drillyard.emulator.host.config_files import LoadedConfig, load_config
 from drillyard.emulator.host.flags import BadFlag, Key
 from drillyard.emulator.pd import server as pd
 from drillyard.emulator.tikv import configuration as tikv
 
 KEYS = (
-    Key("lease", 3, flags.positive(flags.integer)),
-    Key("raftstore.raft-base-tick-interval", 1.0, flags.duration),
+    Key("lease", 3, flags.positive(flags.parse_int)),
+    Key("raftstore.raft-base-tick-interval", 1.0, flags.parse_duration),
     Key("server.labels", None, dict),
 )
 KNOWN = """# a comment
@@ -32,7 +32,7 @@ any: tables
 """
 
 
-def configured(tmp_path: Path, text: str | bytes) -> Configured:
+def configured(tmp_path: Path, text: str | bytes) -> LoadedConfig:
     path, known = tmp_path / "member.toml", tmp_path / "known.txt"
     path.write_bytes(text if isinstance(text, bytes) else text.encode())
     known.write_text(KNOWN)
@@ -59,7 +59,7 @@ mine = 1
             "server.labels": {"zone": "z1"},
         }
         assert file.without_effect == ("name", "metric.job", "rocksdb.tables.mine")
-    assert configured(tmp_path, "") == Configured({"lease": 3, KEYS[1].name: 1.0, "server.labels": None})
+    assert configured(tmp_path, "") == LoadedConfig({"lease": 3, KEYS[1].name: 1.0, "server.labels": None})
 
 
 def test_all_problems_are_named_with_their_lines(tmp_path: Path) -> None:
@@ -165,8 +165,8 @@ def test_a_usual_file_of_tikv(tmp_path: Path) -> None:
     assert [endpoint.port for endpoint in found.pd] == [2379, 2382]
     assert found.log_level == "warn"
     assert (found.keys["raftstore.capacity"], found.wait_limits.timeout_s) == (10 << 30, 2.0)
-    assert {"rocksdb.max-open-files", "readpool.unified.max-thread-count"} <= set(found.without_effect)
-    assert not {"server.labels", "raftstore.capacity", "log.level"} & set(found.without_effect)
+    assert {"rocksdb.max-open-files", "readpool.unified.max-thread-count"} <= set(found.ignored_keys)
+    assert not {"server.labels", "raftstore.capacity", "log.level"} & set(found.ignored_keys)
 
 
 def test_a_usual_file_of_pd(tmp_path: Path) -> None:
@@ -189,7 +189,7 @@ location-labels = ["zone", "host"]
 [dashboard]
 internal-proxy = false
 """)
-    options: Any = pd.options_of([f"--config={path}"])
+    options: Any = pd.parse_options([f"--config={path}"])
     assert (options.placing.max_replicas, options.log_level) == (1, "error")
     assert options.placing.location_labels == ("zone", "host")
     assert options.placing.max_store_down_time == 20 * 60 * 10**9
@@ -204,9 +204,9 @@ def test_the_tables_of_known_keys_can_be_read(tmp_path: Path, server: Path) -> N
 
 
 def test_the_sample_can_be_used(tmp_path: Path) -> None:
-    (tmp_path / "sample.toml").write_text(tikv.sample())
+    (tmp_path / "sample.toml").write_text(tikv.sample_config())
     found = tikv.configure([f"--config={tmp_path / 'sample.toml'}", "--pd=127.0.0.1:2379"])
-    assert found.without_effect == ()
+    assert found.ignored_keys == ()
     assert found.keys == tikv.configure(["--pd=127.0.0.1:2379"]).keys
 
 
@@ -221,9 +221,9 @@ def test_tls_needs_all_of_its_files(tmp_path: Path) -> None:
         tikv.configure([f"--config={path}"])
     urls = ("--client-urls=https://127.0.0.1:2379", "--peer-urls=https://127.0.0.1:2380")
     with pytest.raises(BadFlag, match="needs a certificate"):
-        pd.options_of(urls)
+        pd.parse_options(urls)
     with pytest.raises(BadFlag, match="some URLs are http:// and some https://"):
-        pd.options_of(urls[:1])
+        pd.parse_options(urls[:1])
 
 
 @pytest.mark.parametrize(

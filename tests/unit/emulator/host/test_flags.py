@@ -10,16 +10,16 @@ from drillyard.emulator.host import flags
 from drillyard.emulator.host.flags import BadFlag, Flag, Key
 
 FLAGS = [
-    Flag("name", "default", flags.text),
-    Flag("addr", ("127.0.0.1", 20160), flags.address, "where it listens"),
+    Flag("name", "default", flags.parse_string),
+    Flag("addr", ("127.0.0.1", 20160), flags.parse_address, "where it listens"),
     Flag("log-level", "info", flags.one_of("debug", "info", "warn", "error", "fatal"), short="L"),
     Flag("version", False, None, "print the version and exit", short="V"),
 ]
 KEYS = [
-    Key("lease", 3, flags.positive(flags.integer)),
-    Key("raftstore.raft-base-tick-interval", 1.0, flags.positive(flags.duration)),
-    Key("storage.reserve-space", 0, flags.size),
-    Key("schedule.enable", True, flags.boolean),
+    Key("lease", 3, flags.positive(flags.parse_int)),
+    Key("raftstore.raft-base-tick-interval", 1.0, flags.positive(flags.parse_duration)),
+    Key("storage.reserve-space", 0, flags.parse_size),
+    Key("schedule.enable", True, flags.parse_bool),
 ]
 
 
@@ -71,13 +71,13 @@ def test_flags_that_are_refused(arguments: list[str], message: str) -> None:
     [("100ms", 0.1), ("1s", 1), ("1h30m", 5400), ("2d", 172_800), ("1.5s", 1.5), ("10us", 1e-5), ("1m 5s", 65)],
 )
 def test_durations(text: str, seconds: float) -> None:
-    assert flags.duration(text) == pytest.approx(seconds)
+    assert flags.parse_duration(text) == pytest.approx(seconds)
 
 
 @pytest.mark.parametrize("text", ["", "s", "1", "1x", "-1s", "1s2", "ms1"])
 def test_bad_durations(text: str) -> None:
     with pytest.raises(ValueError, match="a duration is written like"):
-        flags.duration(text)
+        flags.parse_duration(text)
 
 
 @pytest.mark.parametrize(
@@ -85,17 +85,17 @@ def test_bad_durations(text: str) -> None:
     [("0", 0), (4096, 4096), ("5GiB", 5 << 30), ("512MB", 512 << 20), ("1.5KB", 1536), ("2 TiB", 2 << 40), ("7B", 7)],
 )
 def test_sizes(text: Any, count: int) -> None:
-    assert flags.size(text) == count
+    assert flags.parse_size(text) == count
 
 
 @pytest.mark.parametrize("text", ["", "GiB", "-1", "5XB", "five", True])
 def test_bad_sizes(text: Any) -> None:
     with pytest.raises(ValueError, match="a size is written like"):
-        flags.size(text)
+        flags.parse_size(text)
 
 
 def test_usage_names_every_flag() -> None:
-    shown = flags.usage("tikv-server", FLAGS)
+    shown = flags.format_usage("tikv-server", FLAGS)
     for flag in FLAGS:
         assert f"--{flag.name}" in shown
         assert flag.about in shown

@@ -15,7 +15,7 @@ from drillyard.emulator.host.signals import PD_SIGNALS
 PRELUDE = """
 import asyncio, sys
 from drillyard.emulator.host.logs import open_log
-from drillyard.emulator.host.member import NamedStop, ServerProcess, run
+from drillyard.emulator.host.member import FatalServerError, ServerProcess, run
 from drillyard.emulator.host.signals import PD_SIGNALS, TIKV_SIGNALS
 SIGNALS = TIKV_SIGNALS
 """
@@ -85,12 +85,12 @@ def test_a_second_signal_does_not_break_into_the_cleaning_up(tmp_path: Path) -> 
     ("main", "line"),
     [
         (
-            "async def main(member):\n    raise NamedStop('the disk is full', 'make room')",
+            "async def main(member):\n    raise FatalServerError('the disk is full', 'make room')",
             "the disk is full; make room",
         ),
         (
             "async def main(member):\n"
-            "    member.loop.call_later(0.01, member.fail, NamedStop('the disk is full', 'make room'))\n"
+            "    member.loop.call_later(0.01, member.fail, FatalServerError('the disk is full', 'make room'))\n"
             "    await member.until_stopped()",
             "the disk is full; make room",
         ),

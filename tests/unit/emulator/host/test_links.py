@@ -17,9 +17,9 @@ import httpx
 import pytest
 
 from drillyard.emulator.host import far_sockets
-from drillyard.emulator.host.controls import Controls
+from drillyard.emulator.host.controls import ControlEndpoints
 from drillyard.emulator.host.http import Router, text_response
-from drillyard.emulator.host.links import HELD_BYTES, LinkRules, Links, Rule, RuleCondition
+from drillyard.emulator.host.links import MAX_QUEUED_BYTES, LinkFaultController, LinkRules, Rule, RuleCondition
 from drillyard.emulator.host.logs import open_log
 from drillyard.emulator.host.member import PortListener
 from drillyard.wire import kvrpcpb, services
@@ -51,10 +51,10 @@ async def raw_get(request: kvrpcpb.RawGetRequest) -> kvrpcpb.RawGetResponse:
 
 
 @asynccontextmanager
-async def member(tmp_path: Path) -> AsyncIterator[tuple[Links, Channel, str]]:
+async def member(tmp_path: Path) -> AsyncIterator[tuple[LinkFaultController, Channel, str]]:
     """Its links, a client's connection that is there already, and where it takes HTTP."""
-    links, router, controls = Links(), Router(), Controls(b"sesame")
-    controls.add(PATH, links.answer)
+    links, router, controls = LinkFaultController(), Router(), ControlEndpoints(b"sesame")
+    controls.add(PATH, links.handle_request)
 
     async def page(request: Any) -> Any:
         return text_response("hello")
@@ -79,13 +79,13 @@ async def get(channel: Channel, key: bytes) -> bytes:
 def test_a_cut_link_goes_on_where_it_was(run: Any, tmp_path: Path, rule: Rule) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, url):
-            links.order(LinkRules((rule,), 60))
+            links.set_rules(LinkRules((rule,), 60))
             asked = [asyncio.create_task(get(channel, b"%d" % number)) for number in range(5)]
             other = Channel(*url.removeprefix("http://").split(":"))  # type: ignore[arg-type]
             asked.append(asyncio.create_task(get(other, b"new")))  # a connection that is made meanwhile
             done, _ = await asyncio.wait(asked, timeout=SHORT_S)
             assert not done
-            links.order(LinkRules((), 0))
+            links.set_rules(LinkRules((), 0))
             assert await asyncio.gather(*asked) == [b"0", b"1", b"2", b"3", b"4", b"new"]
             assert await get(channel, b"after") == b"after"
             other.close()
@@ -97,7 +97,7 @@ def test_a_delay_counts_for_each_direction(run: Any, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, _):
             late = RuleCondition(delay_ms=100, jitter_ms=5)
-            links.order(LinkRules((Rule(ME, incoming=late, outgoing=late),), 60))
+            links.set_rules(LinkRules((Rule(ME, incoming=late, outgoing=late),), 60))
             began = time.monotonic()
             await get(channel, b"k")
             assert time.monotonic() - began >= 0.2
@@ -108,8 +108,8 @@ def test_a_delay_counts_for_each_direction(run: Any, tmp_path: Path) -> None:
 def test_a_delayed_link_reads_on_after_it_held_too_much(run: Any, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, _):
-            links.order(LinkRules((Rule(ME, incoming=RuleCondition(delay_ms=300)),), 60))
-            assert len(await get(channel, bytes(2 * HELD_BYTES))) == 2 * HELD_BYTES
+            links.set_rules(LinkRules((Rule(ME, incoming=RuleCondition(delay_ms=300)),), 60))
+            assert len(await get(channel, bytes(2 * MAX_QUEUED_BYTES))) == 2 * MAX_QUEUED_BYTES
 
     run(scenario())
 
@@ -118,7 +118,7 @@ def test_what_was_sent_before_a_connection_is_closed_arrives(run: Any, tmp_path:
     async def scenario() -> None:
         async with member(tmp_path) as (links, _, url), httpx.AsyncClient(base_url=url, timeout=20) as client:
             late = RuleCondition(delay_ms=50)
-            links.order(LinkRules((Rule(ME, incoming=late, outgoing=late),), 60))
+            links.set_rules(LinkRules((Rule(ME, incoming=late, outgoing=late),), 60))
             assert (await client.get("/page", headers={"Connection": "close"})).text == "hello"
 
     run(scenario())
@@ -134,16 +134,16 @@ def test_the_far_end_of_a_connection_belongs_to_a_process(monkeypatch: pytest.Mo
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as here:
         there, _ = server.accept()
         with there:
-            number = far_sockets.number_of(there.getpeername(), there.getsockname())
-            assert number in far_sockets.numbers_of(os.getpid())
-            assert number not in far_sockets.numbers_of(os.getppid())
-            assert number != far_sockets.number_of(here.getpeername(), here.getsockname())
+            number = far_sockets.remote_socket_id(there.getpeername(), there.getsockname())
+            assert number in far_sockets.process_socket_ids(os.getpid())
+            assert number not in far_sockets.process_socket_ids(os.getppid())
+            assert number != far_sockets.remote_socket_id(here.getpeername(), here.getsockname())
 
 
 def test_others_are_not_touched(run: Any, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, _):
-            links.order(LinkRules((Rule(ME, is_inverted=True, incoming=CUT), Rule((1,), incoming=CUT)), 60))
+            links.set_rules(LinkRules((Rule(ME, is_inverted=True, incoming=CUT), Rule((1,), incoming=CUT)), 60))
             assert await get(channel, b"k") == b"k"
 
     run(scenario())
@@ -152,7 +152,7 @@ def test_others_are_not_touched(run: Any, tmp_path: Path) -> None:
 def test_rules_end_by_themselves(run: Any, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, _):
-            links.order(LinkRules((Rule(ME, incoming=CUT),), 0.05))
+            links.set_rules(LinkRules((Rule(ME, incoming=CUT),), 0.05))
             assert await get(channel, b"k") == b"k"
 
     run(scenario())
@@ -169,11 +169,11 @@ def test_without_the_secret_a_control_path_is_like_an_unknown_one(tmp_path: Path
         async with member(tmp_path) as (links, _, url):
             for method in ("GET", "PUT", "POST", "HEAD"):
                 assert await ask(url + PATH, method) == await ask(f"{url}/other/path", method)
-            links.order(LinkRules((Rule(ME, incoming=CUT),), 60))
+            links.set_rules(LinkRules((Rule(ME, incoming=CUT),), 60))
             asked = asyncio.create_task(ask(url + PATH, "GET"))
             done, _ = await asyncio.wait([asked], timeout=SHORT_S)
             assert not done, "it is held back like any other request"
-            links.order(LinkRules((), 0))
+            links.set_rules(LinkRules((), 0))
             assert (await asked)[0] == 404
 
     asyncio.run(scenario())
@@ -181,7 +181,9 @@ def test_without_the_secret_a_control_path_is_like_an_unknown_one(tmp_path: Path
 
 def test_a_member_without_a_secret_has_no_control_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def is_opened(secret: str) -> bool:
-        return Controls.of_environment().is_opened_by(f"GET / HTTP/1.1\r\n{SECRET_HEADER}: {secret}\r\n\r\n".encode())
+        return ControlEndpoints.from_environment().has_valid_secret(
+            f"GET / HTTP/1.1\r\n{SECRET_HEADER}: {secret}\r\n\r\n".encode()
+        )
 
     monkeypatch.delenv(SECRET_FILE_VARIABLE, raising=False)
     assert not is_opened("")

@@ -17,7 +17,7 @@ import pytest
 from drillyard.emulator.host import http, member
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, Router, json_response, text_response
 from drillyard.emulator.host.logs import Logger, open_log
-from drillyard.emulator.host.member import NamedStop, PortListener
+from drillyard.emulator.host.member import FatalServerError, PortListener
 from drillyard.wire import kvrpcpb, services
 from tests.support.waiting import until_async
 
@@ -45,7 +45,7 @@ def log(tmp_path: Path) -> Logger:
 
 
 async def store(request: HttpRequest) -> HttpResponse:
-    return json_response({"id": request.params["id"], "asked": request.first("x"), "body": request.body.decode()})
+    return json_response({"id": request.params["id"], "asked": request.query_param("x"), "body": request.body.decode()})
 
 
 async def defect(request: HttpRequest) -> HttpResponse:
@@ -232,7 +232,7 @@ def test_a_client_that_closes_after_asking_still_gets_its_answer(run: Any, log: 
         (b"GET / HTTP/1.1\r\nHost: x\r\nContent-Length: -1\r\n\r\n", 400),
         (b"GET / HTTP/1.1\r\nHost: x\r\nbad header\r\n\r\n", 400),
         (b"POST /store/4 HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n", 400),
-        (b"GET / HTTP/1.1\r\nHost: x\r\nA: " + b"a" * (http.MAX_HEAD + 1), 431),
+        (b"GET / HTTP/1.1\r\nHost: x\r\nA: " + b"a" * (http.MAX_HEADER_BYTES + 1), 431),
         (b"POST /store/4 HTTP/1.1\r\nHost: x\r\nContent-Length: 9000000\r\n\r\n" + b"x" * 8_500_000, 413),
         (b"PRI * HTTP/1.1\r\n\r\n", 400),
     ],
@@ -388,7 +388,7 @@ def test_closing_ends_every_connection(run: Any, log: Logger) -> None:
 def test_a_taken_port_is_a_named_stop(run: Any, log: Logger) -> None:
     async def check() -> None:
         async with listening(log) as first:
-            with pytest.raises(NamedStop, match=rf"cannot listen on 127.0.0.1:{first.port}: .*in use"):
+            with pytest.raises(FatalServerError, match=rf"cannot listen on 127.0.0.1:{first.port}: .*in use"):
                 await PortListener(log).start("127.0.0.1", first.port, {})
 
     run(check())

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from drillyard.emulator.tikv.configuration import TikvConfig, configure
-from drillyard.emulator.tikv.online_config import ConfigRefused, OnlineConfig
+from drillyard.emulator.tikv.online_config import ConfigChangeRejected, OnlineConfig
 from tests.support.recordings import RECORDED
 
 RECORDED_WITH = """
@@ -76,6 +76,6 @@ def test_a_change_is_applied_and_shown() -> None:
 def test_a_refused_change_changes_nothing(name: str, text: str, why: str) -> None:
     online = OnlineConfig(configure([]), lambda changed: pytest.fail("it was applied"))
     before = online.document(is_full=True)
-    with pytest.raises(ConfigRefused, match=why):
+    with pytest.raises(ConfigChangeRejected, match=why):
         online.change({"raftstore.raft-log-gc-threshold": "7", name: text})
     assert online.document(is_full=True) == before

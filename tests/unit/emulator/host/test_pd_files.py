@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from drillyard.emulator.host.flags import BadFlag
-from drillyard.emulator.pd.server import options_of
+from drillyard.emulator.pd.server import parse_options
 from drillyard.emulator.placement.config import PdOptions
 
 
 def started(directory: Path, text: str) -> PdOptions:
     file = directory / "pd.toml"
     file.write_text(text)
-    options = options_of([f"--config={file}"])
+    options = parse_options([f"--config={file}"])
     assert options is not None
     return options
 

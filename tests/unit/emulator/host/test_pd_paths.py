@@ -22,5 +22,5 @@ from drillyard.emulator.pd.http import PdRouter
     ],
 )
 def test_a_path_is_cleaned(target: str, status: int, location: str | None) -> None:
-    answer = asyncio.run(PdRouter().answer(HttpRequest("GET", target.partition("?")[0], target, {}, {})))
+    answer = asyncio.run(PdRouter().dispatch(HttpRequest("GET", target.partition("?")[0], target, {}, {})))
     assert (answer.status, dict(answer.headers).get("Location")) == (status, location)

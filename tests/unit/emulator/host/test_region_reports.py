@@ -6,7 +6,7 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
-from drillyard.emulator.tikv.heartbeats import Heartbeats, Periods
+from drillyard.emulator.tikv.heartbeats import HeartbeatIntervals, HeartbeatSender
 
 
 def test_the_parts_of_a_split_are_reported_before_they_have_leaders() -> None:
@@ -19,8 +19,8 @@ def test_the_parts_of_a_split_are_reported_before_they_have_leaders() -> None:
     async def run() -> None:
         splitting = SimpleNamespace()
         engine = SimpleNamespace(store=SimpleNamespace(report=report))
-        parts: list[Any] = [None, engine, splitting, Periods(), None]
-        heartbeats = Heartbeats(*parts)
+        parts: list[Any] = [None, engine, splitting, HeartbeatIntervals(), None]
+        heartbeats = HeartbeatSender(*parts)
         sending = asyncio.create_task(heartbeats._send_reports(cast(Any, None)))
         splitting.on_led_split({20, 21})
         heartbeats.report_soon({4})

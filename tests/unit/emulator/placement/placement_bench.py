@@ -9,10 +9,10 @@ from typing import Any
 
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView
-from drillyard.emulator.placement.hotspots import READ, WRITE, Flow, HotPeers
+from drillyard.emulator.placement.hotspots import READ, WRITE, HotPeerCache, TrafficReport
 from drillyard.emulator.placement.operators import PlacementOperator
 from drillyard.emulator.placement.placement import Placement
-from drillyard.emulator.placement.reports import Reports
+from drillyard.emulator.placement.reports import HeartbeatCache
 from drillyard.emulator.placement.schedulers import SchedulerContext
 from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.wire import drillpb, metapb, pdpb
@@ -42,10 +42,10 @@ class Bench:
         self.cluster = ClusterState()
         self.cluster.lead = drillpb.PdLead(term=1)
         self.cluster.bootstrapped = True
-        self.reports = Reports()
+        self.reports = HeartbeatCache()
         self.placing = PlacementSettings(**placing)
         self.ids = count(1000)
-        self.hot = HotPeers(WRITE)
+        self.hot = HotPeerCache(WRITE)
         self.placement = Placement(self.cluster, self.reports, lambda: self.placing, lambda: next(self.ids))
 
     def store(self, store_id: int, silent_s: int = 0, state: metapb.StoreState = metapb.Up, **stats: Any) -> None:
@@ -104,10 +104,10 @@ class Bench:
         assert meta is not None
         leader = self.reports.regions[region_id].leader
         for minute in range(5):
-            flow = Flow(megabytes_s * MIB * 60, 6000, 60, self.now_ns - (4 - minute) * 60 * SECOND_NS)
+            flow = TrafficReport(megabytes_s * MIB * 60, 6000, 60, self.now_ns - (4 - minute) * 60 * SECOND_NS)
             for peer in meta.peers:
                 self.hot.on_heartbeat(meta, leader, peer.store_id, flow)
-        self.placement.flows.watch(self.hot, HotPeers(READ))
+        self.placement.flows.set_statistics(self.hot, HotPeerCache(READ))
 
     # ---- looks ----
 
@@ -124,10 +124,10 @@ class Bench:
         cluster_view = self.cluster_view()
         region = cluster_view.region(region_id)
         assert region is not None
-        return list(self.placement._wanted(self.placement.check_of(region, cluster_view)))
+        return list(self.placement._run_checkers(self.placement.new_region_check(region, cluster_view)))
 
     def context(self) -> SchedulerContext:
-        return self.placement._scene(self.cluster_view())
+        return self.placement._new_scheduler_context(self.cluster_view())
 
 
 def told(operators: list[PlacementOperator]) -> list[str]:

@@ -14,8 +14,14 @@ from dataclasses import dataclass, field
 
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.config import CurrentSettings, PdOptions
-from drillyard.emulator.placement.coordinator import Candidate, Coordinator, StoreResponse, first_command, start_of
-from drillyard.emulator.placement.settings import READERS
+from drillyard.emulator.placement.coordinator import (
+    Candidate,
+    Coordinator,
+    StoreResponse,
+    build_lead_command,
+    read_leadership_start,
+)
+from drillyard.emulator.placement.settings import SETTING_PARSERS
 from drillyard.emulator.random_numbers import RandomNumbers
 from drillyard.wire import drillpb, eraftpb, metapb, pdpb
 
@@ -82,8 +88,8 @@ class World:
         """A leader of PD that knows what was agreed on, and nothing else."""
         self._term += 1
         self._late.clear()
-        command = first_command(Candidate(1, 7), self._term, self.now_ns // 10**6)
-        start = start_of(self.cluster.apply(command.SerializeToString()), self.cluster)
+        command = build_lead_command(Candidate(1, 7), self._term, self.now_ns // 10**6)
+        start = read_leadership_start(self.cluster.apply(command.SerializeToString()), self.cluster)
         settings = CurrentSettings(PdOptions("pd0", "", "", "", "", "", ""), lambda: self.cluster.settings)
         for region in self.regions.values():
             region.beat_ns = 0
@@ -98,7 +104,7 @@ class World:
 
     def set(self, values: Mapping[str, object]) -> None:
         for key, value in values.items():
-            own = (name for name in READERS if name.endswith(f".{key}"))
+            own = (name for name in SETTING_PARSERS if name.endswith(f".{key}"))
             name = key if key.startswith("scheduler.") else next(own)
             self.apply(drillpb.PdCommand(setting=drillpb.PdSetting(key=name, value=json.dumps(value))))
 
@@ -135,10 +141,10 @@ class World:
         self.apply(drillpb.PdCommand(label_store=drillpb.PdStoreLabels(store_id=store_id, labels=pairs)))
 
     def take_id(self) -> int:
-        taken = self.mind.take_id()
+        taken = self.mind.allocate_id()
         if not taken:
             self._drive()
-            taken = self.mind.take_id()
+            taken = self.mind.allocate_id()
         assert taken
         return taken
 
@@ -194,7 +200,7 @@ class World:
         while (output := self.mind.take_output()).proposals or output.sends:
             for proposal in output.proposals:
                 outcome = self.cluster.apply(proposal.command.SerializeToString())
-                self.mind.settle(proposal, outcome, self.now_ns)
+                self.mind.on_proposal_applied(proposal, outcome, self.now_ns)
             for send in output.sends:
                 if send.response.HasField("header") and send.response.header.HasField("error"):
                     continue

@@ -315,7 +315,7 @@ def test_what_was_done_lately_is_forgotten_though_nothing_is_balanced() -> None:
         )
         assert not controller.running
         bench.now_ns += SECOND_NS
-    assert len(controller._just_done) <= 11
+    assert len(controller._recently_finished) <= 11
 
 
 def test_one_way_merges_go_to_the_next_region() -> None:

@@ -13,15 +13,15 @@ import pytest
 from placement_world import Trouble, V, World
 
 from drillyard.emulator.placement import checkers, placement
-from drillyard.emulator.placement.builder import Builder
+from drillyard.emulator.placement.builder import OperatorBuilder
 from drillyard.emulator.placement.checkers import RegionCheck, ReplicaChecker
 from drillyard.emulator.placement.cluster_view import RegionView, StoreView
-from drillyard.emulator.placement.controller import Controller
+from drillyard.emulator.placement.controller import OperatorController
 from drillyard.emulator.placement.coordinator import LeadershipStart
-from drillyard.emulator.placement.fit import Chooser, Fit
-from drillyard.emulator.placement.operators import OperatorKind, OperatorState, PlacementOperator, merge_operators
+from drillyard.emulator.placement.fit import RuleFit, StoreSelector
+from drillyard.emulator.placement.operators import OperatorKind, OperatorState, PlacementOperator, build_merge_operators
 from drillyard.emulator.placement.schedulers import StoreComparison
-from drillyard.emulator.placement.steps import AddLearner, Influence, LeaveJoint, RemovePeer
+from drillyard.emulator.placement.steps import AddLearner, LeaveJoint, OperatorInfluence, RemovePeer
 
 SEEDS = range(12)
 REPLICAS = (1, 3, 3, 3, 5)
@@ -119,7 +119,7 @@ def judge(world: World, replicas: int) -> None:
     for region in world.regions.values():
         for peer in region.meta.peers:
             sizes[peer.store_id] += region.size
-    is_labelled = bool(world.mind.settings.placing().location_labels)
+    is_labelled = bool(world.mind.settings.placement_settings().location_labels)
     average = sum(region.size for region in world.regions.values()) / len(world.regions)
     for region in world.regions.values():
         held = {peer.store_id for peer in region.meta.peers}
@@ -151,11 +151,11 @@ Patch = Callable[[pytest.MonkeyPatch], None]
 
 
 def learners_count_as_voters(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Fit, "loose", property(lambda self: []))
+    patch.setattr(RuleFit, "learners", property(lambda self: []))
 
 
 def orphans_stay(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(ReplicaChecker, "_give_up_orphans", lambda self, check, counted: None)
+    patch.setattr(ReplicaChecker, "_remove_orphan_peer", lambda self, check, counted: None)
 
 
 def learners_are_promoted_before_they_caught_up(patch: pytest.MonkeyPatch) -> None:
@@ -167,9 +167,9 @@ def learners_are_promoted_before_they_caught_up(patch: pytest.MonkeyPatch) -> No
 
 
 def leaders_do_not_hand_over(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Builder, "_transfer", lambda self, target: None)
-    patch.setattr(RemovePeer, "hindrance", lambda self, region, stores: "")
-    patch.setattr(LeaveJoint, "hindrance", lambda self, region, stores: "")
+    patch.setattr(OperatorBuilder, "_add_leader_transfer", lambda self, target: None)
+    patch.setattr(RemovePeer, "failure_reason", lambda self, region, stores: "")
+    patch.setattr(LeaveJoint, "failure_reason", lambda self, region, stores: "")
 
 
 def balance_without_tolerance(patch: pytest.MonkeyPatch) -> None:
@@ -181,10 +181,10 @@ def balance_without_tolerance(patch: pytest.MonkeyPatch) -> None:
 
 def balance_by_what_reports_say_alone(patch: pytest.MonkeyPatch) -> None:
     """Peers on their way to the emptiest store do not count, and there is no limit on how many go there."""
-    patch.setattr(Controller, "influence", lambda self, cluster_view, with_done=False: Influence())
-    patch.setattr(Chooser, "may_take", lambda self, store: True)
-    patch.setattr(Chooser, "may_give", lambda self, store: True)
-    patch.setattr(Controller, "_fits_limits", lambda self, cluster_view, operators: True)
+    patch.setattr(OperatorController, "influence", lambda self, cluster_view, with_done=False: OperatorInfluence())
+    patch.setattr(StoreSelector, "can_add_peer_now", lambda self, store: True)
+    patch.setattr(StoreSelector, "can_remove_peer_now", lambda self, store: True)
+    patch.setattr(OperatorController, "_fits_limits", lambda self, cluster_view, operators: True)
     patch.setattr(StoreComparison, "_tolerance", lambda self: 0)
 
 
@@ -192,34 +192,39 @@ def merges_without_aligning(patch: pytest.MonkeyPatch) -> None:
     def merge(
         desc: str, check: RegionCheck, target: RegionView, kind: OperatorKind
     ) -> tuple[PlacementOperator, PlacementOperator]:
-        return merge_operators(desc, check.region, target, kind, ())
+        return build_merge_operators(desc, check.region, target, kind, ())
 
-    patch.setattr(checkers, "merge", merge)
+    patch.setattr(checkers, "plan_merge", merge)
 
 
 def operators_of_merged_regions_stay(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Controller, "_disappear", lambda self, operator, now_ns: None)
+    patch.setattr(OperatorController, "_cancel_for_missing_region", lambda self, operator, now_ns: None)
 
     def remove(
-        self: Controller, operator: PlacementOperator, status: OperatorState, reason: str, now_ns: int, **_: bool
+        self: OperatorController,
+        operator: PlacementOperator,
+        status: OperatorState,
+        reason: str,
+        now_ns: int,
+        **_: bool,
     ) -> None:
         self._drop(operator)
         self._end_operator(operator, status, reason, now_ns)
 
-    patch.setattr(Controller, "_remove", remove)
+    patch.setattr(OperatorController, "_submit_removal", remove)
 
 
 def ids_from_the_beginning(patch: pytest.MonkeyPatch) -> None:
     """Every lead begins its ids where the first one did."""
     patch.setattr(
         placement_world,
-        "start_of",
+        "read_leadership_start",
         lambda outcome, cluster: LeadershipStart(outcome.value, outcome.value, (1, 1001), outcome.answer),
     )
 
 
 def a_joint_state_is_left_alone(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(placement, "joint_state", lambda check: None)
+    patch.setattr(placement, "check_joint_state", lambda check: None)
 
 
 BUGS: list[Patch] = [

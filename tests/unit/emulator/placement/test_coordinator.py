@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.config import CurrentSettings, PdOptions
-from drillyard.emulator.placement.coordinator import Candidate, Coordinator, StoreResponse, first_command, start_of
+from drillyard.emulator.placement.coordinator import (
+    Candidate,
+    Coordinator,
+    StoreResponse,
+    build_lead_command,
+    read_leadership_start,
+)
 from drillyard.wire import drillpb, metapb, pdpb
 
 SECOND_NS = 10**9
@@ -15,8 +21,8 @@ class Lead:
 
     def __init__(self) -> None:
         self.cluster = ClusterState()
-        outcome = self.cluster.apply(first_command(Candidate(1, 7), 1, 1000).SerializeToString())
-        start = start_of(outcome, self.cluster)
+        outcome = self.cluster.apply(build_lead_command(Candidate(1, 7), 1, 1000).SerializeToString())
+        start = read_leadership_start(outcome, self.cluster)
         self.mind = Coordinator(
             self.cluster, CurrentSettings(PdOptions("pd0", "", "", "", "", "", ""), dict), start.ids
         )
@@ -28,7 +34,9 @@ class Lead:
         while (output := self.mind.take_output()).proposals or output.sends:
             sends += output.sends
             for proposal in output.proposals:
-                self.mind.settle(proposal, self.cluster.apply(proposal.command.SerializeToString()), self.now_ns)
+                self.mind.on_proposal_applied(
+                    proposal, self.cluster.apply(proposal.command.SerializeToString()), self.now_ns
+                )
         return sends
 
     def bootstrap(self, stores: int) -> metapb.Region:
@@ -78,7 +86,7 @@ def test_a_meta_that_is_not_agreed_on_is_not_acted_on() -> None:
     assert not output.sends
     (proposal,) = output.proposals
     assert proposal.command.put_region == moved
-    lead.mind.settle(proposal, lead.cluster.apply(proposal.command.SerializeToString()), lead.now_ns)
+    lead.mind.on_proposal_applied(proposal, lead.cluster.apply(proposal.command.SerializeToString()), lead.now_ns)
     assert [send.response.region_epoch.conf_ver for send in lead.drive()] == [2]
 
 
@@ -95,16 +103,16 @@ def test_no_heartbeat_overtakes_the_one_that_brings_a_new_meta() -> None:
     (proposal,) = lead.mind.take_output().proposals
     outcome = lead.cluster.apply(proposal.command.SerializeToString())
     lead.mind.on_region_heartbeat(pdpb.RegionHeartbeatRequest(region=moved, leader=moved.peers[0], term=6), lead.now_ns)
-    lead.mind.settle(proposal, outcome, lead.now_ns)
+    lead.mind.on_proposal_applied(proposal, outcome, lead.now_ns)
     lead.drive()
     assert not lead.mind.reports.regions[100].request.pending_peers
 
 
 def test_ids_that_run_out_are_asked_for_once() -> None:
     lead = Lead()
-    taken = [lead.mind.take_id() for _ in range(1001)]
+    taken = [lead.mind.allocate_id() for _ in range(1001)]
     assert taken[-2:] == [1000, 0]
     output = lead.mind.take_output()
     (proposal,) = output.proposals
-    lead.mind.settle(proposal, lead.cluster.apply(proposal.command.SerializeToString()), lead.now_ns)
-    assert lead.mind.take_id() == 1001
+    lead.mind.on_proposal_applied(proposal, lead.cluster.apply(proposal.command.SerializeToString()), lead.now_ns)
+    assert lead.mind.allocate_id() == 1001

@@ -5,9 +5,9 @@ from __future__ import annotations
 from itertools import count
 
 from drillyard.emulator.placement.cluster import RegionTree
-from drillyard.emulator.placement.recovery.aftermath import in_the_way
+from drillyard.emulator.placement.recovery.aftermath import find_conflicting_regions
 from drillyard.emulator.placement.recovery.stages import RecoveryStage, UnsafeRecovery
-from drillyard.emulator.placement.reports import Reports
+from drillyard.emulator.placement.reports import HeartbeatCache
 from drillyard.emulator.placement.steps import SECOND_NS
 from drillyard.wire import keys, metapb, pdpb
 
@@ -76,12 +76,15 @@ def test_an_outdated_replica_is_removed_and_its_keys_get_an_empty_region():
     (made,) = rounds.plans[2].creates
     assert (made.id, made.start_key, made.end_key, made.peers[0].store_id) == (100, table, b"", 2)
     assert rounds.report([], [newer, replica(100, (2,), table, version=1)]) is RecoveryStage.FINISHED
-    assert rounds.recovery.show(0)[-1]["details"] == ["affected table ids: 42", "newly created empty regions: 100"]
+    assert rounds.recovery.progress_report(0)[-1]["details"] == [
+        "affected table ids: 42",
+        "newly created empty regions: 100",
+    ]
 
     known = RegionTree()
     known.put(newer.region_state.region)
     known.put(replica(7, (3, 4, 5), table, version=6).region_state.region)
-    assert in_the_way(rounds.recovery.result, known, Reports()) == [7]
+    assert find_conflicting_regions(rounds.recovery.result, known, HeartbeatCache()) == [7]
 
 
 def test_a_hole_waits_for_ids():
@@ -97,7 +100,7 @@ def test_no_region_is_made_over_a_replica_that_may_still_serve():
     reports = [replica(7, (1, 2, 3))], [replica(8, (2,), end=b"m", version=6)]
     assert rounds.report(*reports) is RecoveryStage.EXIT
     assert rounds.report(*reports) is RecoveryStage.FAILED
-    assert rounds.recovery.show(0)[-1]["info"].startswith("Unsafe recovery Failed: Find overlap peer")
+    assert rounds.recovery.progress_report(0)[-1]["info"].startswith("Unsafe recovery Failed: Find overlap peer")
 
 
 def test_a_plan_is_repeated_and_a_silent_store_ends_in_a_failure():
@@ -105,7 +108,7 @@ def test_a_plan_is_repeated_and_a_silent_store_ends_in_a_failure():
     assert recovery.on_heartbeat(1, pdpb.StoreReport(step=9), 40 * SECOND_NS) is None
     assert recovery.on_heartbeat(1, None, 41 * SECOND_NS) == pdpb.RecoveryPlan(step=1)
     recovery.on_heartbeat(1, pdpb.StoreReport(step=1), 42 * SECOND_NS)
-    assert recovery.show(43 * SECOND_NS)[-1] == {
+    assert recovery.progress_report(43 * SECOND_NS)[-1] == {
         "info": "Collecting reports from alive stores(1/2)",
         "time": "1970-01-01 00:00:43.000",
         "details": [
@@ -115,4 +118,4 @@ def test_a_plan_is_repeated_and_a_silent_store_ends_in_a_failure():
         ],
     }
     assert recovery.on_heartbeat(1, None, 601 * SECOND_NS) == pdpb.RecoveryPlan(step=2)
-    assert recovery.show(682 * SECOND_NS)[-1]["info"].startswith("Unsafe recovery Failed: Exceeds timeout")
+    assert recovery.progress_report(682 * SECOND_NS)[-1]["info"].startswith("Unsafe recovery Failed: Exceeds timeout")

@@ -6,7 +6,14 @@ from typing import Any
 
 import pytest
 
-from drillyard.emulator.placement.region_labels import KEPT_AS, changed, is_fixed, labels_of, read_rule, rules_of
+from drillyard.emulator.placement.region_labels import (
+    LABEL_RULES_KEY,
+    is_scheduling_denied,
+    labels_for_region,
+    load_label_rules,
+    parse_label_rule,
+    updated_rules_json,
+)
 from drillyard.emulator.placement.sections import SettingRefused
 from drillyard.wire import metapb
 
@@ -35,24 +42,28 @@ NOW_S = 1_700_000_000
 )
 def test_a_rule_is_checked(change: dict[str, Any], message: str) -> None:
     with pytest.raises(SettingRefused) as refused:
-        read_rule(RULE | change, NOW_S)
+        parse_label_rule(RULE | change, NOW_S)
     assert str(refused.value) == message
 
 
 def test_a_region_has_the_labels_of_the_ranges_that_it_lies_in() -> None:
-    more = read_rule(RULE | {"id": "b", "index": 3, "labels": [LABEL | {"value": "allow"}]}, NOW_S)
-    kept = changed({}, [read_rule(RULE, NOW_S), more], ())
-    rules = rules_of({KEPT_AS: kept}, [0], NOW_S)
+    more = parse_label_rule(RULE | {"id": "b", "index": 3, "labels": [LABEL | {"value": "allow"}]}, NOW_S)
+    kept = updated_rules_json({}, [parse_label_rule(RULE, NOW_S), more], ())
+    rules = load_label_rules({LABEL_RULES_KEY: kept}, [0], NOW_S)
     assert list(rules) == ["keyspaces/0", "a", "b"]
-    assert labels_of(rules, metapb.Region(start_key=b"a", end_key=b"b")) == {"schedule": "allow"}
-    assert labels_of(rules, metapb.Region(start_key=b"a", end_key=b"d")) == {}
-    kept = changed({KEPT_AS: kept}, (), ["b", "keyspaces/0"])
-    assert list(rules_of({KEPT_AS: kept}, [0], NOW_S)) == ["a"]
+    assert labels_for_region(rules, metapb.Region(start_key=b"a", end_key=b"b")) == {"schedule": "allow"}
+    assert labels_for_region(rules, metapb.Region(start_key=b"a", end_key=b"d")) == {}
+    kept = updated_rules_json({LABEL_RULES_KEY: kept}, (), ["b", "keyspaces/0"])
+    assert list(load_label_rules({LABEL_RULES_KEY: kept}, [0], NOW_S)) == ["a"]
 
 
 def test_a_label_keeps_schedulers_away_until_it_ends() -> None:
     region = metapb.Region(start_key=b"a", end_key=b"b")
-    assert not is_fixed({}, region, NOW_S)
-    settings = {KEPT_AS: changed({}, [read_rule(RULE | {"labels": [LABEL | {"ttl": "5m"}]}, NOW_S)], ())}
-    assert is_fixed(settings, region, NOW_S)
-    assert not is_fixed(settings, region, NOW_S + 301)
+    assert not is_scheduling_denied({}, region, NOW_S)
+    settings = {
+        LABEL_RULES_KEY: updated_rules_json(
+            {}, [parse_label_rule(RULE | {"labels": [LABEL | {"ttl": "5m"}]}, NOW_S)], ()
+        )
+    }
+    assert is_scheduling_denied(settings, region, NOW_S)
+    assert not is_scheduling_denied(settings, region, NOW_S + 301)

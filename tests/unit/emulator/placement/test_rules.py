@@ -7,14 +7,14 @@ from typing import Any
 import pytest
 
 from drillyard.emulator.placement.rules import (
-    KEPT_AS,
-    RuleBook,
+    PLACEMENT_RULES_KEY,
+    PlacementRuleSet,
     RuleRefused,
     default_rule,
-    matches,
-    mistake_in,
-    read_rule,
-    replication_mistake,
+    find_replication_change_error,
+    find_rule_error,
+    matches_constraints,
+    parse_placement_rule,
 )
 from drillyard.emulator.placement.settings import PlacementSettings
 
@@ -25,11 +25,11 @@ LATER = "7480000000000000FF0600000000000000F8"
 
 
 def rule(**fields: Any) -> Any:
-    return read_rule({"group_id": "a", "id": "b", "role": "voter", "count": 1} | fields)
+    return parse_placement_rule({"group_id": "a", "id": "b", "role": "voter", "count": 1} | fields)
 
 
-def book() -> RuleBook:
-    return RuleBook.of({}, PlacementSettings())
+def book() -> PlacementRuleSet:
+    return PlacementRuleSet.from_settings({}, PlacementSettings())
 
 
 @pytest.mark.parametrize(
@@ -53,55 +53,55 @@ def book() -> RuleBook:
     ],
 )
 def test_a_rule_is_checked(fields: dict[str, Any], mistake: str) -> None:
-    assert mistake_in(rule(**fields), "table", [{"zone": "z1"}, {"zone": "z2"}], 3) == mistake
+    assert find_rule_error(rule(**fields), "table", [{"zone": "z1"}, {"zone": "z2"}], 3) == mistake
 
 
 def test_a_store_with_an_exclusive_label_has_to_be_named() -> None:
     tiflash = {"engine": "tiflash", "zone": "z1"}
-    assert not matches(tiflash, [])
-    assert matches(tiflash, [{"key": "engine", "op": "in", "values": ["tiflash"]}])
-    assert not matches({"zone": "z1"}, [{"key": "zone", "op": "notIn", "values": ["z1"]}])
+    assert not matches_constraints(tiflash, [])
+    assert matches_constraints(tiflash, [{"key": "engine", "op": "in", "values": ["tiflash"]}])
+    assert not matches_constraints({"zone": "z1"}, [{"key": "zone", "op": "notIn", "values": ["z1"]}])
 
 
 def test_versions_count_changes() -> None:
-    made = book().changed(lambda wanted: wanted.put(rule(role="learner")), now_s=7)
+    made = book().with_change(lambda wanted: wanted.put(rule(role="learner")), now_s=7)
     assert made.rules["a", "b"]["create_timestamp"] == 7
     assert "version" not in made.rules["a", "b"]
-    again = made.changed(lambda wanted: wanted.put(made.rules["a", "b"]), now_s=8)
+    again = made.with_change(lambda wanted: wanted.put(made.rules["a", "b"]), now_s=8)
     assert again == made
-    more = made.changed(lambda wanted: wanted.put(rule(role="learner", count=2)), now_s=8)
+    more = made.with_change(lambda wanted: wanted.put(rule(role="learner", count=2)), now_s=8)
     assert (more.rules["a", "b"]["version"], more.rules["a", "b"]["create_timestamp"]) == (1, 7)
 
 
 def test_every_key_needs_a_voter() -> None:
     with pytest.raises(RuleRefused, match="no rule left"):
-        book().changed(lambda wanted: wanted.drop(lambda group, _: group == "pd"), now_s=0)
+        book().with_change(lambda wanted: wanted.drop(lambda group, _: group == "pd"), now_s=0)
 
-    def only_a_part(wanted: RuleBook) -> None:
+    def only_a_part(wanted: PlacementRuleSet) -> None:
         wanted.drop(lambda group, _: group == "pd")
         wanted.put(rule(start_key=KEY))
 
     with pytest.raises(RuleRefused) as refused:
-        book().changed(only_a_part, now_s=0)
+        book().with_change(only_a_part, now_s=0)
     assert (str(refused.value), refused.value.status) == (f"{BUILD} no rule for range {{, {KEY}}}", 500)
 
 
 def test_a_group_can_put_those_before_it_out_of_force() -> None:
-    def change(wanted: RuleBook) -> None:
+    def change(wanted: PlacementRuleSet) -> None:
         wanted.put(rule(group_id="z"))
         wanted.put_group("z", 3, override=True)
 
-    made = book().changed(change, now_s=0)
+    made = book().with_change(change, now_s=0)
     assert [each["group_id"] for each in made.sorted()] == ["pd", "z"]
-    assert [each["group_id"] for each in made.applied_to(b"", b"") or ()] == ["z"]
+    assert [each["group_id"] for each in made.rules_for_range(b"", b"") or ()] == ["z"]
     assert made.bundle("z")["group_override"] is True
-    assert RuleBook.of({KEPT_AS: made.to_json()}, PlacementSettings()) == made
+    assert PlacementRuleSet.from_settings({PLACEMENT_RULES_KEY: made.to_json()}, PlacementSettings()) == made
 
 
 def test_the_settings_make_the_default_rule_as_long_as_nobody_changes_it() -> None:
     before, after = PlacementSettings(), PlacementSettings(max_replicas=5)
-    assert replication_mistake(book(), before, after) == ""
-    changed = book().changed(
+    assert find_replication_change_error(book(), before, after) == ""
+    changed = book().with_change(
         lambda wanted: wanted.put(default_rule(PlacementSettings(location_labels=("zone",)))), now_s=0
     )
-    assert "do not consistent with replication config" in replication_mistake(changed, before, after)
+    assert "do not consistent with replication config" in find_replication_change_error(changed, before, after)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from placement_world import World
 
-from drillyard.emulator.placement.rules import KEPT_AS, RuleBook, default_rule
+from drillyard.emulator.placement.rules import PLACEMENT_RULES_KEY, PlacementRuleSet, default_rule
 from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.wire import drillpb, metapb
 
@@ -149,8 +149,8 @@ def test_a_rule_moves_regions_to_the_stores_that_it_names() -> None:
     for store_id in world.cluster.stores:
         world.label(store_id, disk="ssd" if store_id <= 3 else "hdd")
     rule = default_rule(PlacementSettings()) | {"label_constraints": [{"key": "disk", "op": "in", "values": ["ssd"]}]}
-    book = RuleBook.of({}, PlacementSettings()).changed(lambda wanted: wanted.put(rule), now_s=0)
-    setting = drillpb.PdSetting(key=KEPT_AS, value=book.to_json())
+    book = PlacementRuleSet.from_settings({}, PlacementSettings()).with_change(lambda wanted: wanted.put(rule), now_s=0)
+    setting = drillpb.PdSetting(key=PLACEMENT_RULES_KEY, value=book.to_json())
     world.apply(drillpb.PdCommand(setting=setting))
     until_calm(world)
     assert world.counts() == {1: 12, 2: 12, 3: 12, 4: 0, 5: 0}

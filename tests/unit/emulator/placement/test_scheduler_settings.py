@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 
 from drillyard.emulator.placement.scheduler_settings import (
-    changed,
-    made,
-    mistake_in,
-    payload,
-    replaced,
-    shown,
-    stored,
+    find_settings_error,
+    parse_new_scheduler,
+    patch_settings,
+    replace_settings,
+    schedulers_payload,
+    settings_with_defaults,
+    visible_settings,
 )
 from drillyard.emulator.placement.sections import SettingRefused
 
@@ -22,14 +22,14 @@ WRONG = "[PD:scheduler:ErrSchedulerConfig]wrong scheduler config"
 
 
 def test_a_change_is_shown() -> None:
-    state = changed(HOT, {}, {"min-hot-byte-rate": 200, "strict-picking-store": "false", "nosuch": 1})
+    state = patch_settings(HOT, {}, {"min-hot-byte-rate": 200, "strict-picking-store": "false", "nosuch": 1})
     assert state == {"min-hot-byte-rate": 200, "strict-picking-store": "false"}
-    assert shown(HOT, state)["min-hot-byte-rate"] == 200
-    assert "forbid-rw-type" not in shown(HOT, state)
-    assert shown(HOT, {"forbid-rw-type": "read"})["forbid-rw-type"] == "read"
-    assert shown("shuffle-region-scheduler", {}) == ["leader", "follower", "learner"]
-    assert shown("evict-slow-store-scheduler", {}) == {"recovery-duration": 600, "evict-stores": None}
-    assert shown("random-merge-scheduler", {}) is None
+    assert visible_settings(HOT, state)["min-hot-byte-rate"] == 200
+    assert "forbid-rw-type" not in visible_settings(HOT, state)
+    assert visible_settings(HOT, {"forbid-rw-type": "read"})["forbid-rw-type"] == "read"
+    assert visible_settings("shuffle-region-scheduler", {}) == ["leader", "follower", "learner"]
+    assert visible_settings("evict-slow-store-scheduler", {}) == {"recovery-duration": 600, "evict-stores": None}
+    assert visible_settings("random-merge-scheduler", {}) is None
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,7 @@ def test_a_change_is_shown() -> None:
     ],
 )
 def test_settings_of_the_hot_region_scheduler_are_checked(change: dict[str, Any], mistake: str) -> None:
-    assert mistake_in(HOT, stored(HOT, changed(HOT, {}, change))) == mistake
+    assert find_settings_error(HOT, settings_with_defaults(HOT, patch_settings(HOT, {}, change))) == mistake
 
 
 def test_a_value_of_another_type_is_refused() -> None:
@@ -52,18 +52,18 @@ def test_a_value_of_another_type_is_refused() -> None:
         "json: cannot unmarshal string into Go struct field hotRegionSchedulerConfig.min-hot-byte-rate of type float64"
     )
     with pytest.raises(SettingRefused) as refused:
-        changed(HOT, {}, {"min-hot-byte-rate": "x"})
+        patch_settings(HOT, {}, {"min-hot-byte-rate": "x"})
     assert str(refused.value) == message
 
 
 def test_schedulers_that_do_nothing_here_can_be_made() -> None:
     wanted = {"start_key": "a", "end_key": "b", "range_name": "test"}
-    name, state = made("scatter-range", wanted)
+    name, state = parse_new_scheduler("scatter-range", wanted)
     assert name == "scatter-range-test"
-    assert shown(name, state) == {"range-name": "test", "start-key": "a", "end-key": "b"}
-    assert replaced(name, state, {"start-key": "c"})["start-key"] == "c"
-    name, state = made("grant-hot-region-scheduler", {"store-leader-id": "1", "store-id": "1,2"})
-    assert shown(name, state) == {"store-id": [1, 2], "store-leader-id": 1}
+    assert visible_settings(name, state) == {"range-name": "test", "start-key": "a", "end-key": "b"}
+    assert replace_settings(name, state, {"start-key": "c"})["start-key"] == "c"
+    name, state = parse_new_scheduler("grant-hot-region-scheduler", {"store-leader-id": "1", "store-id": "1,2"})
+    assert visible_settings(name, state) == {"store-id": [1, 2], "store-leader-id": 1}
 
 
 @pytest.mark.parametrize(
@@ -81,13 +81,13 @@ def test_schedulers_that_do_nothing_here_can_be_made() -> None:
 )
 def test_a_scheduler_needs_its_arguments(name: str, wanted: dict[str, Any], message: str, status: str) -> None:
     with pytest.raises(SettingRefused) as refused:
-        made(name, wanted)
+        parse_new_scheduler(name, wanted)
     assert (str(refused.value), refused.value.kind) == (message, status)
 
 
 def test_the_settings_of_all_schedulers_are_in_the_order_of_their_names() -> None:
     whole = [{"end-key": "", "start-key": ""}]
-    assert payload({"label-scheduler": {}, "balance-leader-scheduler": {"batch": 3}}) == {
+    assert schedulers_payload({"label-scheduler": {}, "balance-leader-scheduler": {"batch": 3}}) == {
         "balance-leader-scheduler": {"batch": 3, "ranges": whole},
         "label-scheduler": {"name": "label-scheduler", "ranges": whole},
     }

@@ -8,8 +8,8 @@ import pytest
 from placement_bench import Bench, Health, told
 from placement_world import World
 
-from drillyard.emulator.placement.operators import CannotBuild, PlacementOperator
-from drillyard.emulator.placement.schedulers import KINDS, Schedulers, existing
+from drillyard.emulator.placement.operators import OperatorBuildError, PlacementOperator
+from drillyard.emulator.placement.schedulers import SCHEDULER_CLASSES, Schedulers, configured_schedulers
 from drillyard.wire import drillpb, metapb
 
 
@@ -27,8 +27,8 @@ def filled(leaders: dict[int, int], others: str = "1 2 3", **placing: Any) -> Be
 
 def turn(bench: Bench, name: str, args: dict[str, Any] | None = None) -> list[PlacementOperator]:
     context = bench.context()
-    scheduler = KINDS[f"{name}-scheduler"](f"{name}-scheduler", args or {})
-    context.chooser.unled = scheduler.unled()
+    scheduler = SCHEDULER_CLASSES[f"{name}-scheduler"](f"{name}-scheduler", args or {})
+    context.chooser.unled = scheduler.leader_transfer_blocked_stores()
     return scheduler.run(context) if scheduler.is_due(context) else []
 
 
@@ -148,8 +148,8 @@ def test_hot_regions_are_nobody_elses_business() -> None:
         bench.flow(region_id, 1)
     assert turn(bench, "balance-leader") == []
     assert turn(bench, "balance-region") == []
-    with pytest.raises(CannotBuild, match="region 10 is hot"):
-        bench.placement.scatterer.scatter(bench.placement.check_of(bench.view(10), bench.cluster_view()), "")
+    with pytest.raises(OperatorBuildError, match="region 10 is hot"):
+        bench.placement.scatterer.scatter(bench.placement.new_region_check(bench.view(10), bench.cluster_view()), "")
 
 
 # ---- what people ask for ----
@@ -166,7 +166,7 @@ def test_nobody_brings_leaders_to_an_evicted_store() -> None:
     bench = filled({1: 0, 2: 30, 3: 0})
     context = bench.context()
     context.chooser.unled = frozenset({1})
-    moved = KINDS["balance-leader-scheduler"]("balance-leader-scheduler", {}).run(context)
+    moved = SCHEDULER_CLASSES["balance-leader-scheduler"]("balance-leader-scheduler", {}).run(context)
     assert {each.brief for each in moved} == {"transfer leader: store 2 to 3"}
 
 
@@ -182,7 +182,7 @@ def test_a_slow_store_is_evicted_if_it_is_the_only_one(scores: dict[int, int], e
     bench, schedulers = filled({1: 3, 2: 3, 3: 3}), Schedulers()
     for store_id, score in scores.items():
         bench.store(store_id, slow_score=score)
-    schedulers.follow({})
+    schedulers.sync_with_settings({})
     schedulers.run("evict-slow-store-scheduler", bench.context())
     assert [store for change in schedulers.take_changes() for store in change.args["evict-stores"]] == evicted
 
@@ -216,7 +216,7 @@ def test_disorder(name: str) -> None:
 
 def test_a_scheduler_that_finds_nothing_comes_back_later_and_later() -> None:
     bench = filled({1: 1, 2: 1, 3: 1})
-    scheduler = KINDS["balance-leader-scheduler"]("balance-leader-scheduler", {})
+    scheduler = SCHEDULER_CLASSES["balance-leader-scheduler"]("balance-leader-scheduler", {})
     waits: list[int] = []
     for _ in range(40):
         scheduler.run(bench.context())
@@ -228,20 +228,20 @@ def test_a_scheduler_that_finds_nothing_comes_back_later_and_later() -> None:
 
 
 def test_which_there_are_is_agreed_on() -> None:
-    defaults = list(existing({}))
+    defaults = list(configured_schedulers({}))
     assert defaults[:2] == ["balance-region-scheduler", "balance-leader-scheduler"]
     settings = {"scheduler.balance-region-scheduler": "null", "scheduler.shuffle-leader-scheduler": "{}", "x": "1"}
-    assert list(existing(settings)) == [*defaults[1:], "shuffle-leader-scheduler"]
+    assert list(configured_schedulers(settings)) == [*defaults[1:], "shuffle-leader-scheduler"]
 
 
 def test_a_pause_ends_by_itself_or_when_somebody_says_so() -> None:
     schedulers = Schedulers()
-    schedulers.follow({})
+    schedulers.sync_with_settings({})
     schedulers.pause("balance-leader-scheduler", 5, 10)
-    assert schedulers.pause_of("balance-leader-scheduler", 6) == (5, 5 + 10 * 10**9)
-    assert schedulers.pause_of("balance-leader-scheduler", 6 + 10 * 10**9) is None
+    assert schedulers.active_pause("balance-leader-scheduler", 6) == (5, 5 + 10 * 10**9)
+    assert schedulers.active_pause("balance-leader-scheduler", 6 + 10 * 10**9) is None
     schedulers.pause("balance-leader-scheduler", 5, 0)
-    assert schedulers.pause_of("balance-leader-scheduler", 6) is None
+    assert schedulers.active_pause("balance-leader-scheduler", 6) is None
 
 
 # ---- scattering ----
@@ -250,7 +250,9 @@ def test_a_pause_ends_by_itself_or_when_somebody_says_so() -> None:
 def test_a_group_is_spread_evenly() -> None:
     bench = filled({1: 8, 2: 0, 3: 0})
     for region_id in range(10, 18):
-        bench.placement.scatterer.scatter(bench.placement.check_of(bench.view(region_id), bench.cluster_view()), "g")
+        bench.placement.scatterer.scatter(
+            bench.placement.new_region_check(bench.view(region_id), bench.cluster_view()), "g"
+        )
     group = bench.placement.scatterer._groups["g"]
     assert {store_id: group.peers[store_id] for store_id in (1, 2, 3, 4)} == {1: 6, 2: 6, 3: 6, 4: 6}
     assert {store_id: group.leaders[store_id] for store_id in (1, 2, 3, 4)} == {1: 2, 2: 2, 3: 2, 4: 2}
@@ -259,12 +261,15 @@ def test_a_group_is_spread_evenly() -> None:
 def test_what_is_not_whole_is_not_scattered() -> None:
     bench = Bench().stores(1, 2, 3)
     bench.region(7, "1 2")
-    with pytest.raises(CannotBuild, match="region 7 is not fully replicated"):
-        bench.placement.scatterer.scatter(bench.placement.check_of(bench.view(7), bench.cluster_view()), "")
+    with pytest.raises(OperatorBuildError, match="region 7 is not fully replicated"):
+        bench.placement.scatterer.scatter(bench.placement.new_region_check(bench.view(7), bench.cluster_view()), "")
 
 
 def test_a_region_alone_stays_where_it_is() -> None:
     bench = Bench().stores(1, 2, 3)
     bench.region(7, "1 2 3")
-    assert bench.placement.scatterer.scatter(bench.placement.check_of(bench.view(7), bench.cluster_view()), "") is None
+    assert (
+        bench.placement.scatterer.scatter(bench.placement.new_region_check(bench.view(7), bench.cluster_view()), "")
+        is None
+    )
     assert bench.cluster.stores[1].state == metapb.Up

@@ -11,12 +11,12 @@ from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.config import (
     CurrentSettings,
     PdOptions,
-    document,
-    rejecting_leaders,
-    section,
+    render_config,
+    render_section,
+    stores_rejecting_leaders,
 )
-from drillyard.emulator.placement.sections import ITEMS, SettingRefused, mistake_in
-from drillyard.emulator.placement.settings import READERS
+from drillyard.emulator.placement.sections import CONFIG_FIELDS, SettingRefused, find_section_error
+from drillyard.emulator.placement.settings import SETTING_PARSERS
 from drillyard.wire import metapb
 
 SECOND_NS = 10**9
@@ -41,9 +41,9 @@ def settings(kept: dict[str, str] | None = None, temporary=dict, **options: Any)
     ],
 )
 def test_a_value_is_kept_as_it_is_shown(name: str, value: Any, shown: Any) -> None:
-    assert ITEMS[name].read(value) == shown
-    if name in READERS:
-        READERS[name](shown)
+    assert CONFIG_FIELDS[name].parse(value) == shown
+    if name in SETTING_PARSERS:
+        SETTING_PARSERS[name](shown)
 
 
 @pytest.mark.parametrize(
@@ -74,7 +74,7 @@ def test_a_value_is_kept_as_it_is_shown(name: str, value: Any, shown: Any) -> No
 )
 def test_a_value_of_another_type_is_refused(name: str, value: Any, message: str) -> None:
     with pytest.raises(SettingRefused) as refused:
-        ITEMS[name].read(value)
+        CONFIG_FIELDS[name].parse(value)
     assert str(refused.value) == message
 
 
@@ -99,9 +99,9 @@ def test_a_value_of_another_type_is_refused(name: str, value: Any, message: str)
     ],
 )
 def test_settings_have_to_go_together(name: str, change: dict[str, Any], message: str) -> None:
-    now = section(name, settings(), ClusterState())
-    assert mistake_in(name, now) == ""
-    assert mistake_in(name, now | change) == message
+    now = render_section(name, settings(), ClusterState())
+    assert find_section_error(name, now) == ""
+    assert find_section_error(name, now | change) == message
 
 
 def test_a_setting_without_effect_is_shown_as_it_was_set() -> None:
@@ -109,7 +109,7 @@ def test_a_setting_without_effect_is_shown_as_it_was_set() -> None:
     cluster.settings = {"schedule.enable-witness": '"true"', "replication-mode.dr-auto-sync.label-key": '"zone"'}
     file = {"schedule.enable-witness": "false", "pd-server.flow-round-by-digit": 5, "quota-backend-bytes": "4GiB"}
     file |= {"labels.zone": "z1", "enable-prevote": False, "schedule.schedulers": [{"type": "evict-leader"}]}
-    shown = document(settings(cluster.settings, shown=file), cluster)
+    shown = render_config(settings(cluster.settings, shown=file), cluster)
     assert shown["schedule"]["enable-witness"] == "true"
     assert shown["pd-server"]["flow-round-by-digit"] == 5
     assert shown["replication-mode"]["dr-auto-sync"]["label-key"] == "zone"
@@ -120,18 +120,18 @@ def test_a_setting_without_effect_is_shown_as_it_was_set() -> None:
 
 
 def test_keys_of_a_merged_region_follow_its_size() -> None:
-    shown = section("schedule", settings({"schedule.max-merge-region-size": "50"}), ClusterState())
+    shown = render_section("schedule", settings({"schedule.max-merge-region-size": "50"}), ClusterState())
     assert (shown["max-merge-region-size"], shown["max-merge-region-keys"]) == (50, 500_000)
 
 
 def test_a_temporary_setting_ends() -> None:
     temporary = {"schedule.leader-schedule-limit": "0", "schedule.region-schedule-limit": "x", "add-peer-1": "5"}
     now = settings({"schedule.leader-schedule-limit": "8"}, lambda: temporary)
-    assert (now.placing().leader_schedule_limit, now.placing().region_schedule_limit) == (0, 2048)
+    assert (now.placement_settings().leader_schedule_limit, now.placement_settings().region_schedule_limit) == (0, 2048)
     assert now.is_temporary("schedule.leader-schedule-limit")
-    assert section("schedule", now, ClusterState())["leader-schedule-limit"] == 8
+    assert render_section("schedule", now, ClusterState())["leader-schedule-limit"] == 8
     temporary.clear()
-    assert now.placing().leader_schedule_limit == 8
+    assert now.placement_settings().leader_schedule_limit == 8
     assert not now.is_temporary("schedule.leader-schedule-limit")
 
 
@@ -140,6 +140,6 @@ def test_a_label_can_keep_leaders_away() -> None:
     for store_id, zone in ((1, "a"), (2, "b")):
         label = metapb.StoreLabel(key="zone", value=zone)
         cluster.stores[store_id] = metapb.Store(id=store_id, labels=[label])
-    assert rejecting_leaders(cluster) == frozenset()
+    assert stores_rejecting_leaders(cluster) == frozenset()
     cluster.settings["label-property"] = json.dumps({"reject-leader": [{"key": "zone", "value": "b"}]})
-    assert rejecting_leaders(cluster) == {2}
+    assert stores_rejecting_leaders(cluster) == {2}

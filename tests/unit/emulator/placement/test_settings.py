@@ -7,7 +7,12 @@ from typing import Any
 
 import pytest
 
-from drillyard.emulator.placement.settings import READERS, PlacementSettings, parse_duration, placing_of
+from drillyard.emulator.placement.settings import (
+    SETTING_PARSERS,
+    PlacementSettings,
+    apply_replicated_settings,
+    parse_duration,
+)
 
 
 @pytest.mark.parametrize(
@@ -28,8 +33,8 @@ from drillyard.emulator.placement.settings import READERS, PlacementSettings, pa
     ],
 )
 def test_a_change_is_read(key: str, value: Any, expected: Any) -> None:
-    name = next(name for name in READERS if key in (name, name.partition(".")[2]))
-    placing = placing_of(PlacementSettings(), {name: json.dumps(value)})
+    name = next(name for name in SETTING_PARSERS if key in (name, name.partition(".")[2]))
+    placing = apply_replicated_settings(PlacementSettings(), {name: json.dumps(value)})
     assert getattr(placing, name.partition(".")[2].replace("-", "_")) == expected
 
 
@@ -49,13 +54,15 @@ def test_a_change_is_read(key: str, value: Any, expected: Any) -> None:
     ],
 )
 def test_what_makes_no_sense_is_refused(key: str, value: Any) -> None:
-    read = next(read for name, read in READERS.items() if name.endswith(f".{key}"))
+    read = next(read for name, read in SETTING_PARSERS.items() if name.endswith(f".{key}"))
     with pytest.raises(ValueError, match="wanted"):
         read(value)
 
 
 def test_every_setting_is_in_one_section() -> None:
-    assert len(READERS) == len(PlacementSettings.__struct_fields__) - 1  # the constraints come from a placement rule
+    assert (
+        len(SETTING_PARSERS) == len(PlacementSettings.__struct_fields__) - 1
+    )  # the constraints come from a placement rule
 
 
 @pytest.mark.parametrize(("text", "span"), [("1h30m", 5400 * 10**9), ("10ms", 10**7), ("1m1.5s", 61_500_000_000)])

@@ -26,9 +26,9 @@ def test_a_running_operator_and_its_end() -> None:
         f"1:{{use joint consensus, {change}}}, 2:{{leave joint state, {change}}}, 3:{{remove peer on store 3}}], "
         "timeout:[17m0s])"
     )
-    assert views.operator(running) == text
-    assert views.operator_status(running) == f"status: RUNNING, operator: {text}"
-    assert views.operator_object(running) == {
+    assert views.format_operator(running) == text
+    assert views.format_operator_status(running) == f"status: RUNNING, operator: {text}"
+    assert views.render_operator(running) == {
         "desc": "admin-move-peer",
         "brief": "mv peer: store [3] to [4]",
         "region_id": 7,
@@ -39,6 +39,6 @@ def test_a_running_operator_and_its_end() -> None:
     }
     bench.placement.controller.cancel(7, CancelReason.ADMIN_STOP, bench.now_ns + 5 * 10**9)
     finish = "2001-09-09 01:46:45 +0000 UTC"
-    assert views.operator_record(running) == f"{text} (finishAt:{finish}, duration:5s)"
-    assert views.operator_status(running).startswith("status: CANCEL, ")
-    assert json.dumps(views.operator_object(running)["status"]) == "3"
+    assert views.format_operator_record(running) == f"{text} (finishAt:{finish}, duration:5s)"
+    assert views.format_operator_status(running).startswith("status: CANCEL, ")
+    assert json.dumps(views.render_operator(running)["status"]) == "3"

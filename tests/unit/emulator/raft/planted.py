@@ -28,7 +28,7 @@ from drillyard.emulator.raft import (
     RaftOptions,
     RaftRole,
     Ready,
-    Restored,
+    RestoredRaftState,
     core,
     leadership,
 )
@@ -76,7 +76,7 @@ def _vote_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     rightly = Raft.__init__
 
     def begin(
-        raft: Raft, node: int, restored: Restored, options: RaftOptions, random_below: Callable[[int], int]
+        raft: Raft, node: int, restored: RestoredRaftState, options: RaftOptions, random_below: Callable[[int], int]
     ) -> None:
         state = HardState(restored.hard_state.term, 0, restored.hard_state.commit)
         rightly(raft, node, replace(restored, hard_state=state), options, random_below)
@@ -88,7 +88,7 @@ def _term_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     rightly = Raft.__init__
 
     def begin(
-        raft: Raft, node: int, restored: Restored, options: RaftOptions, random_below: Callable[[int], int]
+        raft: Raft, node: int, restored: RestoredRaftState, options: RaftOptions, random_below: Callable[[int], int]
     ) -> None:
         term = restored.entries[-1].term if restored.entries else restored.snapshot_term
         rightly(
@@ -104,15 +104,15 @@ def _term_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def _older_term_by_counting(monkeypatch: pytest.MonkeyPatch) -> None:
     def advance(leader: Leadership) -> bool:
-        reached = arithmetic.agreed(leader._configuration, lambda node: leader.progress[node].match)
-        leader._due = leader._due or reached > leader._log.commit
+        reached = arithmetic.quorum_value(leader._configuration, lambda node: leader.progress[node].match)
+        leader._needs_flush = leader._needs_flush or reached > leader._log.commit
         return leader._log.commit_to(reached)
 
     monkeypatch.setattr(Leadership, "_advance_commit", advance)
 
 
 def _read_without_round(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Leadership._open_batch
+    rightly = Leadership._start_read_batch
 
     def confirm_at_once(leader: Leadership) -> None:
         rightly(leader)
@@ -120,11 +120,11 @@ def _read_without_round(monkeypatch: pytest.MonkeyPatch) -> None:
             progress.acknowledged_reads = leader._read_batch
         leader._confirm_reads()
 
-    monkeypatch.setattr(Leadership, "_open_batch", confirm_at_once)
+    monkeypatch.setattr(Leadership, "_start_read_batch", confirm_at_once)
 
 
 def _read_before_own_commit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Leadership, "knows_commit", lambda leader: True)
+    monkeypatch.setattr(Leadership, "has_committed_in_term", lambda leader: True)
 
 
 def _acknowledge_before_sync(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -152,16 +152,16 @@ def _own_copy_before_sync(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def _one_majority_of_joint(monkeypatch: pytest.MonkeyPatch) -> None:
     def agreed(configuration: Configuration, value_of: Callable[[int], int]) -> int:
-        return arithmetic.agreed(replace(configuration, outgoing=frozenset()), value_of)
+        return arithmetic.quorum_value(replace(configuration, outgoing=frozenset()), value_of)
 
-    monkeypatch.setattr(leadership, "agreed", agreed)
+    monkeypatch.setattr(leadership, "quorum_value", agreed)
 
 
 def _elected_by_one_half_of_joint(monkeypatch: pytest.MonkeyPatch) -> None:
     def tally(configuration: Configuration, votes: dict[int, bool]) -> arithmetic.VoteResult:
-        return arithmetic.tally(replace(configuration, outgoing=frozenset()), votes)
+        return arithmetic.tally_votes(replace(configuration, outgoing=frozenset()), votes)
 
-    monkeypatch.setattr(core, "tally", tally)
+    monkeypatch.setattr(core, "tally_votes", tally)
 
 
 def _two_changes_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -183,28 +183,28 @@ def _longer_log_wins(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _no_consistency_check(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = EntryLog.accept
+    rightly = EntryLog.maybe_append
 
     def accept(log: EntryLog, index: int, term: int, entries: tuple[LogEntry, ...]) -> bool:
         known = log.term_at(index)
         return rightly(log, index, term if known is None else known, entries)
 
-    monkeypatch.setattr(EntryLog, "accept", accept)
+    monkeypatch.setattr(EntryLog, "maybe_append", accept)
 
 
 def _every_append_cuts(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = EntryLog.accept
+    rightly = EntryLog.maybe_append
 
     def accept(log: EntryLog, index: int, term: int, entries: tuple[LogEntry, ...]) -> bool:
         if log.term_at(index) == term and index + len(entries) < log.last_index:
-            log._cut_from(index + len(entries) + 1)
+            log._truncate_from(index + len(entries) + 1)
         return rightly(log, index, term, entries)
 
-    monkeypatch.setattr(EntryLog, "accept", accept)
+    monkeypatch.setattr(EntryLog, "maybe_append", accept)
 
 
 def _apply_before_commit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Raft, "_may_give", lambda raft: raft._log.stable)
+    monkeypatch.setattr(Raft, "_max_applicable_index", lambda raft: raft._log.stable)
 
 
 def _old_snapshot_installed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -214,21 +214,21 @@ def _old_snapshot_installed(monkeypatch: pytest.MonkeyPatch) -> None:
         raft._log.restore(message.snapshot.index, message.snapshot.term)
         raft.configuration = message.snapshot.configuration
         raft._snapshot = message.snapshot
-        raft._given = message.snapshot.index
+        raft._delivered_index = message.snapshot.index
         raft._acknowledge(message.sender, message.snapshot.index)
 
     monkeypatch.setattr(Raft, "_on_snapshot", install)
 
 
 def _own_vote_before_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Raft._seek_votes
+    rightly = Raft._start_election
 
     def seek(raft: Raft, *, forced: bool) -> None:
         rightly(raft, forced=forced)
         if raft.role is RaftRole.CANDIDATE:
             raft._count_vote(raft.node, granted=True)
 
-    monkeypatch.setattr(Raft, "_seek_votes", seek)
+    monkeypatch.setattr(Raft, "_start_election", seek)
 
 
 def _lost_probe_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -245,12 +245,12 @@ def _lost_probe_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _heartbeats_tell_no_commit(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Leadership._heartbeat
-    monkeypatch.setattr(Leadership, "_heartbeat", lambda leader, node: replace(rightly(leader, node), commit=0))
+    rightly = Leadership._build_heartbeat
+    monkeypatch.setattr(Leadership, "_build_heartbeat", lambda leader, node: replace(rightly(leader, node), commit=0))
 
 
 def _joint_learner_never_joins(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Leadership._adopt
+    rightly = Leadership._set_configuration
 
     def adopt(leader: Leadership, configuration: Configuration) -> None:
         known = {node: progress for node, progress in leader.progress.items() if node != leader._node}
@@ -260,7 +260,7 @@ def _joint_learner_never_joins(monkeypatch: pytest.MonkeyPatch) -> None:
                 leader.progress[node].probe_sent = True
                 leader.progress[node].state = ProgressState.SNAPSHOT
 
-    monkeypatch.setattr(Leadership, "_adopt", adopt)
+    monkeypatch.setattr(Leadership, "_set_configuration", adopt)
 
 
 def _send_before_sync(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -269,8 +269,8 @@ def _send_before_sync(monkeypatch: pytest.MonkeyPatch) -> None:
     def carry_out(replication: Replication, ready: Ready) -> None:
         rightly(replication, replace(ready, messages=ready.messages + ready.deferred, deferred=()))
 
-    rightly = Replication._carry_out
-    monkeypatch.setattr(Replication, "_carry_out", carry_out)
+    rightly = Replication._handle_ready
+    monkeypatch.setattr(Replication, "_handle_ready", carry_out)
 
 
 LIVENESS = frozenset({"liveness"})

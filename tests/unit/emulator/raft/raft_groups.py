@@ -36,20 +36,20 @@ from drillyard.emulator.raft import (
     Message,
     MessageKind,
     ProposalDropped,
-    ProtocolBroken,
     Raft,
+    RaftInvariantError,
     RaftNotLeader,
     RaftOptions,
     RaftRole,
     Ready,
     SnapshotMeta,
-    electors,
+    all_voters,
     is_joint,
     members,
 )
 from drillyard.emulator.simulation.group_members import GroupMember
 from drillyard.emulator.simulation.network import SimulatedNetwork
-from drillyard.emulator.simulation.raft_invariants import RaftWitness
+from drillyard.emulator.simulation.raft_invariants import RaftInvariantChecker
 from drillyard.emulator.simulation.world import (
     FAULT_FREE,
     MILLISECOND_US,
@@ -164,7 +164,7 @@ class RaftMember(GroupMember):
             value = self.cluster.settings.get(key.decode()) if leads else None
             answer("ok" if leads else "failed", None if value is None else value.encode())
 
-        self.replication.confirm(confirmed)
+        self.replication.confirm_leadership(confirmed)
 
     def change_members(self, change: ConfigurationChange) -> bool:
         """Whether the change was proposed."""
@@ -177,15 +177,15 @@ class RaftMember(GroupMember):
     # ---- what the replication asks for ----
 
     def put_log(self, ready: Ready) -> None:
-        if self.raft.role is RaftRole.LEADER and self._witness.see_leader(self.raft):
+        if self.raft.role is RaftRole.LEADER and self._witness.check_leader(self.raft):
             self.world.failpoint("election", self)
         if ready.entries:
-            self._witness.see_entries(self.raft, ready.entries)
+            self._witness.check_log_matching(self.raft, ready.entries)
         super().put_log(ready)
 
     def send(self, message: Message) -> None:
         if message.kind is MessageKind.VOTE_REPLY and not message.reject:
-            self._witness.see_vote(message)
+            self._witness.check_vote(message)
         super().send(message)
 
     def send_snapshot(self, message: Message, state: bytes) -> None:
@@ -198,12 +198,12 @@ class RaftMember(GroupMember):
     def entry_applied(self, entry: LogEntry, outcome: CommandOutcome) -> None:
         if entry.change is not None and self.raft.role is RaftRole.LEADER:
             self.world.failpoint("membership change", self)
-        self._witness.see_applied(self.raft, entry)
+        self._witness.check_applied_entry(self.raft, entry)
         self._applied = entry.index
-        self.world.note(f"{self.number} applied {entry.index}")
+        self.world.add_to_trace(f"{self.number} applied {entry.index}")
 
-    def installed(self, meta: SnapshotMeta) -> None:
-        self._witness.see_installed(self.raft, meta, self._applied)
+    def snapshot_installed(self, meta: SnapshotMeta) -> None:
+        self._witness.check_installed_snapshot(self.raft, meta, self._applied)
         self._applied = meta.index
 
 
@@ -227,7 +227,7 @@ class RaftSimulation:
         self.world.failpoint = self._on_failpoint
         self.random = self.world.random
         self.network = SimulatedNetwork(self.world)
-        self.witness = RaftWitness()
+        self.witness = RaftInvariantChecker()
         self.history: list[RaftCall] = []
         self.options = self.scale.options or self._draw_options()
         self.snapshot_policy = self.scale.snapshots or self._draw_snapshot_policy()
@@ -249,15 +249,15 @@ class RaftSimulation:
         for member in self.members.values():
             member.start()
         for client in self._clients:
-            world.after(self.random.below(50 * MILLISECOND_US), partial(self._begin_operation, client))
-        world.after(self._fault_rates.fault_every_ms * MILLISECOND_US, self._inject_fault)
+            world.schedule(self.random.below(50 * MILLISECOND_US), partial(self._begin_operation, client))
+        world.schedule(self._fault_rates.fault_every_ms * MILLISECOND_US, self._inject_fault)
         try:
             world.run(scale.fault_phase_ms * MILLISECOND_US)
             self._heal()
             has_converged = world.run(
                 world.now_us + scale.healing_ms * MILLISECOND_US, self._has_converged, check_every_us=5 * TICK_US
             )
-        except ProtocolBroken as broken:
+        except RaftInvariantError as broken:
             raise Violation("a member stopped itself", str(broken)) from broken
         if not has_converged:
             raise Violation("liveness", self._why_not_converged())
@@ -335,15 +335,15 @@ class RaftSimulation:
         value = b"v%d" % operation if is_put else None
         kind = "put" if is_put else "get"
         self._calls[operation] = RaftCall(client.number, kind, key, value, world.now_us, 0, "unknown")
-        world.note(f"client {client.number} {kind} {key!r} at {client.target}")
+        world.add_to_trace(f"client {client.number} {kind} {key!r} at {client.target}")
         target = self.members[client.target]
-        world.after(self.random.between(1, MILLISECOND_US), partial(self._ask, target, operation))
-        world.after(150 * MILLISECOND_US, partial(self._give_up, client, operation))
+        world.schedule(self.random.between(1, MILLISECOND_US), partial(self._ask, target, operation))
+        world.schedule(150 * MILLISECOND_US, partial(self._give_up, client, operation))
 
     def _ask(self, target: RaftMember, operation: int) -> None:
         answer = partial(self._answer, operation)
         if target.is_up:
-            target.take(partial(self._carry_out, target, operation, answer))
+            target.deliver_event(partial(self._carry_out, target, operation, answer))
         else:
             answer("failed", None)
 
@@ -359,7 +359,7 @@ class RaftSimulation:
     def _answer(self, operation: int, outcome: str, value: bytes | None) -> None:
         """The client may have given up on it."""
         delay_us = self.random.between(1, MILLISECOND_US)
-        self.world.after(delay_us, partial(self._end_operation, operation, outcome, value))
+        self.world.schedule(delay_us, partial(self._end_operation, operation, outcome, value))
 
     def _give_up(self, client: RaftClient, operation: int) -> None:
         if client.operation == operation:
@@ -377,7 +377,7 @@ class RaftSimulation:
         if not self.world.in_fault_phase and outcome == "ok":
             client.has_put |= call.kind == "put"
             client.has_got |= call.kind == "get"
-        self.world.note(f"client {client.number} {outcome} {seen!r}")
+        self.world.add_to_trace(f"client {client.number} {outcome} {seen!r}")
         self._move_on(client, outcome)
 
     def _move_on(self, client: RaftClient, outcome: str) -> None:
@@ -387,7 +387,7 @@ class RaftSimulation:
             follows_hint = hint in self.members and hint != client.target and self.random.happens(800)
             client.target = hint if follows_hint else self.random.pick(sorted(self.members))
         pause_ms = self.random.between(1, 15 if outcome == "ok" else 40)
-        self.world.after(pause_ms * MILLISECOND_US, partial(self._begin_operation, client))
+        self.world.schedule(pause_ms * MILLISECOND_US, partial(self._begin_operation, client))
 
     # ---- faults ----
 
@@ -398,12 +398,12 @@ class RaftSimulation:
         self.world.log(fault.__name__.strip("_"))
         fault()
         delay_ms = self.random.between(1, 2 * self._fault_rates.fault_every_ms)
-        self.world.after(delay_ms * MILLISECOND_US, self._inject_fault)
+        self.world.schedule(delay_ms * MILLISECOND_US, self._inject_fault)
 
     def _on_failpoint(self, occasion: str, member: SimulatedMember) -> None:
         if self.world.in_fault_phase and self.random.happens(self._fault_rates.failpoint):
             delay_us = self.random.below(self.random.pick((1, TICK_US // 4, 4 * TICK_US)))
-            self.world.after(delay_us, partial(self._inject_at_failpoint, occasion, self.members[member.address]))
+            self.world.schedule(delay_us, partial(self._inject_at_failpoint, occasion, self.members[member.address]))
 
     def _inject_at_failpoint(self, occasion: str, leader: RaftMember) -> None:
         if not self.world.in_fault_phase:
@@ -430,7 +430,7 @@ class RaftSimulation:
         others = [member for member in self.members.values() if member.number not in side]
         self.network.cut([self.members[number] for number in side], others)
         if self.random.happens(800):
-            self.world.after(self.random.between(1, at_most_ticks) * TICK_US, self._reconnect)
+            self.world.schedule(self.random.between(1, at_most_ticks) * TICK_US, self._reconnect)
 
     def _cut_leader_off(self) -> None:
         leader = self._random_leader()
@@ -474,7 +474,7 @@ class RaftSimulation:
             self._crashes += 1
             member.crash()
             if self.random.happens(900):
-                self.world.after(self.random.below(20) * TICK_US, lambda: None if member.is_up else member.start())
+                self.world.schedule(self.random.below(20) * TICK_US, lambda: None if member.is_up else member.start())
 
     def _restart(self) -> None:
         down = [member for member in self.members.values() if not member.is_up]
@@ -486,13 +486,13 @@ class RaftSimulation:
 
     def _random_leader(self) -> RaftMember | None:
         """Any member that believes that it leads, even if it is the only one to believe it."""
-        leaders = [member for member in self.members.values() if member.is_up and member.replication.leads]
+        leaders = [member for member in self.members.values() if member.is_up and member.replication.is_leader]
         return self.random.pick(leaders) if leaders else None
 
     def _transfer(self) -> None:
         leader = self._random_leader()
         if leader is not None:
-            leader.transfer_leader(self.random.pick(sorted(electors(leader.raft.configuration))))
+            leader.transfer_leader(self.random.pick(sorted(all_voters(leader.raft.configuration))))
 
     def _compact(self) -> None:
         """From now on, until it starts again, a member compacts its log at other moments and keeps more or less."""
@@ -502,7 +502,7 @@ class RaftSimulation:
     def _change_membership(self) -> None:
         leader = self._random_leader()
         if leader is None:
-            self.world.after(5 * TICK_US, lambda: self._change_membership() if self.world.in_fault_phase else None)
+            self.world.schedule(5 * TICK_US, lambda: self._change_membership() if self.world.in_fault_phase else None)
             return
         kinds = (ChangeKind.ADD_VOTER, ChangeKind.ADD_VOTER, ChangeKind.ADD_LEARNER, ChangeKind.REMOVE)
         count = 0 if is_joint(leader.raft.configuration) else self.random.pick((1, 1, 2, 2, 3))
@@ -543,9 +543,9 @@ class RaftSimulation:
     def _leave_joint(self) -> None:
         """End a joint configuration that was left, as PD does."""
         for member in self.members.values():
-            if member.replication.leads and is_joint(member.raft.configuration):
+            if member.replication.is_leader and is_joint(member.raft.configuration):
                 self._changes += member.change_members(ConfigurationChange())
-        self.world.after(10 * TICK_US, self._leave_joint)
+        self.world.schedule(10 * TICK_US, self._leave_joint)
 
     def _has_converged(self) -> bool:
         return not self._why_not_converged()
@@ -554,7 +554,7 @@ class RaftSimulation:
         waiting = [client.number for client in self._clients if not (client.has_put and client.has_got)]
         if waiting:
             return f"clients {waiting} are not served"
-        leaders = [member for member in self.members.values() if member.replication.leads]
+        leaders = [member for member in self.members.values() if member.replication.is_leader]
         if len(leaders) != 1:
             return f"{len(leaders)} members lead"
         leader = leaders[0]

@@ -9,7 +9,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from drillyard.emulator.raft import ChangeKind, Configuration, ConfigurationChange, MemberChange
-from drillyard.emulator.raft.configuration import VoteResult, agreed, changed, electors, has_quorum, members, tally
+from drillyard.emulator.raft.configuration import (
+    VoteResult,
+    all_voters,
+    apply_configuration_change,
+    has_quorum,
+    members,
+    quorum_value,
+    tally_votes,
+)
 
 nodes = st.integers(1, 6)
 sets = st.frozensets(nodes, max_size=5)
@@ -19,7 +27,7 @@ changes = st.lists(st.builds(MemberChange, st.sampled_from(ChangeKind), nodes), 
 
 def quorums(configuration: Configuration) -> list[frozenset[int]]:
     """Every set of electors that is a quorum, by the definition."""
-    everybody = sorted(electors(configuration))
+    everybody = sorted(all_voters(configuration))
     subsets = chain.from_iterable(combinations(everybody, size) for size in range(len(everybody) + 1))
     halves = [half for half in (configuration.voters, configuration.outgoing) if half]
     return [
@@ -37,14 +45,14 @@ def test_a_quorum_is_a_majority_of_each_half(configuration: Configuration, some:
 @given(configurations, st.lists(st.integers(0, 9), min_size=7, max_size=7))
 def test_agreed_is_the_best_that_some_quorum_has_reached(configuration: Configuration, reached: list[int]) -> None:
     best = max(min(reached[node] for node in quorum) for quorum in quorums(configuration))
-    assert agreed(configuration, reached.__getitem__) == best
+    assert quorum_value(configuration, reached.__getitem__) == best
 
 
 @given(configurations, st.dictionaries(nodes, st.booleans()))
 def test_tally_knows_the_outcome_as_soon_as_it_is_certain(configuration: Configuration, votes: dict[int, bool]) -> None:
     granted = {node for node, vote in votes.items() if vote}
     refused = {node for node, vote in votes.items() if not vote}
-    outcome = tally(configuration, votes)
+    outcome = tally_votes(configuration, votes)
     is_won = any(quorum <= granted for quorum in quorums(configuration))
     is_possible = any(not quorum & refused for quorum in quorums(configuration))
     assert outcome is (VoteResult.WON if is_won else VoteResult.OPEN if is_possible else VoteResult.LOST)
@@ -57,13 +65,13 @@ def test_quorums_of_neighbouring_configurations_always_meet(
     configuration = Configuration(voters)
     for step in steps:
         try:
-            after = changed(configuration, ConfigurationChange(tuple(step)))
+            after = apply_configuration_change(configuration, ConfigurationChange(tuple(step)))
         except ValueError:
             after = configuration
         else:
             assert all(one & other for one in quorums(configuration) for other in quorums(after))
         if after.outgoing:
-            left = changed(after, ConfigurationChange())
+            left = apply_configuration_change(after, ConfigurationChange())
             assert all(one & other for one in quorums(after) for other in quorums(left))
             assert not left.outgoing
             assert not left.learners_next
@@ -74,18 +82,20 @@ def test_quorums_of_neighbouring_configurations_always_meet(
 
 
 def test_nobody_agrees_on_nothing() -> None:
-    assert agreed(Configuration(), lambda node: 7) == 0
+    assert quorum_value(Configuration(), lambda node: 7) == 0
     assert not has_quorum(Configuration(), {1, 2})
-    assert tally(Configuration(), {1: True}) is VoteResult.LOST
+    assert tally_votes(Configuration(), {1: True}) is VoteResult.LOST
 
 
 def test_a_voter_that_is_demoted_votes_in_the_old_half_until_the_joint_state_is_left() -> None:
     before = Configuration(frozenset({1, 2, 3}))
     demote = ConfigurationChange((MemberChange(ChangeKind.ADD_LEARNER, 3), MemberChange(ChangeKind.ADD_VOTER, 4)))
-    joint = changed(before, demote)
+    joint = apply_configuration_change(before, demote)
     assert joint == Configuration(frozenset({1, 2, 4}), frozenset(), frozenset({1, 2, 3}), frozenset({3}))
     assert members(joint) == {1, 2, 3, 4}
-    assert changed(joint, ConfigurationChange()) == Configuration(frozenset({1, 2, 4}), frozenset({3}))
+    assert apply_configuration_change(joint, ConfigurationChange()) == Configuration(
+        frozenset({1, 2, 4}), frozenset({3})
+    )
 
 
 @pytest.mark.parametrize(
@@ -114,4 +124,4 @@ def test_a_change_that_makes_no_sense_says_why(
     configuration: Configuration, change: ConfigurationChange, reason: str
 ) -> None:
     with pytest.raises(ValueError, match=reason):
-        changed(configuration, change)
+        apply_configuration_change(configuration, change)

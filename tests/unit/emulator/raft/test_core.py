@@ -1,4 +1,7 @@
-"""The core's contract with its shell, one promise at a time. Conversations are in tests/unit/emulator/raft/transcripts."""
+"""The core's contract with its shell, one promise at a time.
+
+Conversations are in tests/unit/emulator/raft/transcripts.
+"""
 
 from __future__ import annotations
 
@@ -15,21 +18,21 @@ from drillyard.emulator.raft import (
     MessageKind,
     ProgressState,
     ProposalDropped,
-    ProtocolBroken,
     Raft,
+    RaftInvariantError,
     RaftNotLeader,
     RaftOptions,
     RaftRole,
     Ready,
-    Restored,
+    RestoredRaftState,
     SnapshotMeta,
 )
 
 THREE = Configuration(frozenset({1, 2, 3}))
 
 
-def make(restored: Restored | None = None, options: RaftOptions | None = None, node: int = 1) -> Raft:
-    return Raft(node, restored or Restored(THREE), options or RaftOptions(), lambda n: 0)
+def make(restored: RestoredRaftState | None = None, options: RaftOptions | None = None, node: int = 1) -> Raft:
+    return Raft(node, restored or RestoredRaftState(THREE), options or RaftOptions(), lambda n: 0)
 
 
 def role_of(raft: Raft) -> RaftRole:
@@ -76,7 +79,7 @@ def acknowledge(raft: Raft, node: int, index: int) -> None:
 
 
 def test_a_single_voter_elects_itself_and_commits_as_soon_as_it_is_durable() -> None:
-    raft = make(Restored(Configuration(frozenset({1}))))
+    raft = make(RestoredRaftState(Configuration(frozenset({1}))))
     raft.campaign()
     ready = raft.ready()
     assert ready.hard_state == HardState(1, 1, 0)
@@ -92,7 +95,7 @@ def test_a_single_voter_elects_itself_and_commits_as_soon_as_it_is_durable() -> 
 
 
 def test_a_single_voter_answers_reads_without_asking_anybody() -> None:
-    raft = make(Restored(Configuration(frozenset({1}))))
+    raft = make(RestoredRaftState(Configuration(frozenset({1}))))
     raft.campaign()
     raft.persisted(raft.ready().number)
     raft.read_index(b"early")
@@ -136,17 +139,17 @@ def test_a_commit_index_alone_is_not_written() -> None:
 
 
 def test_a_disk_that_lost_something_stops_the_node() -> None:
-    with pytest.raises(ProtocolBroken):
-        make(Restored(THREE, HardState(3, 1, 5), entries=(LogEntry(3, 1),)))
-    with pytest.raises(ProtocolBroken):
-        make(Restored(THREE, applied=4))
+    with pytest.raises(RaftInvariantError):
+        make(RestoredRaftState(THREE, HardState(3, 1, 5), entries=(LogEntry(3, 1),)))
+    with pytest.raises(RaftInvariantError):
+        make(RestoredRaftState(THREE, applied=4))
     raft = make(node=2)
-    with pytest.raises(ProtocolBroken, match="data was lost"):
+    with pytest.raises(RaftInvariantError, match="data was lost"):
         raft.step(Message(MessageKind.HEARTBEAT, 1, 2, 1, commit=9))
 
 
 def test_answers_of_older_terms_do_not_count() -> None:
-    raft = make(Restored(THREE, HardState(4, 0, 0)))
+    raft = make(RestoredRaftState(THREE, HardState(4, 0, 0)))
     lead(raft)
     raft.propose(b"x")
     raft.read_index(b"r")
@@ -160,7 +163,7 @@ def test_answers_of_older_terms_do_not_count() -> None:
 def test_two_leaders_in_one_term_stop_the_node() -> None:
     raft = make(node=3)
     raft.step(Message(MessageKind.HEARTBEAT, 1, 3, 1))
-    with pytest.raises(ProtocolBroken, match="two leaders"):
+    with pytest.raises(RaftInvariantError, match="two leaders"):
         raft.step(Message(MessageKind.HEARTBEAT, 2, 3, 1))
 
 
@@ -197,7 +200,7 @@ def test_a_candidate_is_ignored_while_the_leader_is_heard_unless_it_was_sent() -
 
 
 def test_after_the_minimum_timeout_a_candidate_is_heard() -> None:
-    raft = Raft(2, Restored(THREE), RaftOptions(), lambda n: n - 1)
+    raft = Raft(2, RestoredRaftState(THREE), RaftOptions(), lambda n: n - 1)
     raft.step(Message(MessageKind.HEARTBEAT, 1, 2, 1))
     for _ in range(10):
         raft.tick()
@@ -207,7 +210,7 @@ def test_after_the_minimum_timeout_a_candidate_is_heard() -> None:
 
 def test_timeouts_are_spread_by_chance() -> None:
     def ticks_until_campaign(draw: int) -> int:
-        raft = Raft(1, Restored(THREE), RaftOptions(), lambda n: draw)
+        raft = Raft(1, RestoredRaftState(THREE), RaftOptions(), lambda n: draw)
         for tick in range(1, 100):
             raft.tick()
             if raft.role is not RaftRole.FOLLOWER:
@@ -231,7 +234,7 @@ def crossed() -> list[RaftRole]:
 
 def test_of_two_that_ask_at_the_same_moment_one_is_elected(monkeypatch: pytest.MonkeyPatch) -> None:
     assert crossed() == [RaftRole.FOLLOWER, RaftRole.LEADER]
-    monkeypatch.setattr(Raft, "_goes_before", lambda raft, rival: False)
+    monkeypatch.setattr(Raft, "_wins_pre_vote_tie", lambda raft, rival: False)
     assert crossed() == [RaftRole.CANDIDATE, RaftRole.CANDIDATE]
 
 
@@ -258,7 +261,7 @@ def test_who_has_just_asked_holds_a_rival_back(rival: Message, ticks: int, is_re
 
 @pytest.mark.parametrize("configuration", [Configuration(), Configuration(frozenset({2}), frozenset({1}))])
 def test_nobody_campaigns_without_a_vote(configuration: Configuration) -> None:
-    raft = make(Restored(configuration))
+    raft = make(RestoredRaftState(configuration))
     raft.campaign()
     for _ in range(100):
         raft.tick()
@@ -267,7 +270,9 @@ def test_nobody_campaigns_without_a_vote(configuration: Configuration) -> None:
 
 def test_nobody_campaigns_before_applying_the_changes_that_are_committed() -> None:
     change = ConfigurationChange((MemberChange(ChangeKind.REMOVE, 3),))
-    raft = make(Restored(THREE, HardState(1, 0, 2), entries=(LogEntry(1, 1), LogEntry(1, 2, b"", change)), applied=1))
+    raft = make(
+        RestoredRaftState(THREE, HardState(1, 0, 2), entries=(LogEntry(1, 1), LogEntry(1, 2, b"", change)), applied=1)
+    )
     raft.campaign()
     raft.step(Message(MessageKind.TIMEOUT_NOW, 2, 1, 1))
     assert role_of(raft) is RaftRole.FOLLOWER
@@ -278,7 +283,7 @@ def test_nobody_campaigns_before_applying_the_changes_that_are_committed() -> No
 
 
 def test_answers_to_an_earlier_question_do_not_count() -> None:
-    raft = make(Restored(THREE, HardState(5, 0, 0)))
+    raft = make(RestoredRaftState(THREE, HardState(5, 0, 0)))
     raft.campaign()
     raft.step(Message(MessageKind.PRE_VOTE_REPLY, 2, 1, 9))
     assert role_of(raft) is RaftRole.PRE_CANDIDATE
@@ -411,7 +416,7 @@ def test_a_lost_round_is_repeated_by_the_next_heartbeat_and_later_reads_have_to_
     lead(raft)
     raft.read_index(b"a")
     carry_out(raft)
-    assert raft.is_reading
+    assert raft.has_read_in_flight
     raft.read_index(b"b")
     assert sent(carry_out(raft)) == []
     raft.tick()
@@ -426,7 +431,7 @@ def test_a_lost_round_is_repeated_by_the_next_heartbeat_and_later_reads_have_to_
     assert not [read for ready in carry_out(raft) for read in ready.reads]
     raft.step(Message(MessageKind.HEARTBEAT_REPLY, 3, 1, 1, context=second[0].context))
     assert [read.context for ready in carry_out(raft) for read in ready.reads] == [b"b"]
-    assert not raft.is_reading
+    assert not raft.has_read_in_flight
 
 
 def test_reads_are_given_up_with_the_leadership() -> None:
@@ -443,7 +448,7 @@ def test_reads_are_given_up_with_the_leadership() -> None:
 
 
 def test_a_snapshot_replaces_log_state_and_membership() -> None:
-    raft = make(Restored(Configuration()), node=4)
+    raft = make(RestoredRaftState(Configuration()), node=4)
     four = Configuration(frozenset({1, 2, 3, 4}))
     raft.step(Message(MessageKind.SNAPSHOT, 1, 4, 3, snapshot=SnapshotMeta(7, 2, four)))
     raft.step(Message(MessageKind.APPEND, 1, 4, 3, 7, 2, 8, (LogEntry(3, 8, b"x"),)))
@@ -460,7 +465,9 @@ def test_a_snapshot_replaces_log_state_and_membership() -> None:
 
 
 def test_a_snapshot_that_says_nothing_new_is_only_acknowledged() -> None:
-    restored = Restored(THREE, HardState(2, 0, 2), entries=tuple(LogEntry(2, at) for at in (1, 2, 3)), applied=2)
+    restored = RestoredRaftState(
+        THREE, HardState(2, 0, 2), entries=tuple(LogEntry(2, at) for at in (1, 2, 3)), applied=2
+    )
     raft = make(restored, node=2)
     for index in (1, 3):
         raft.step(Message(MessageKind.SNAPSHOT, 1, 2, 2, snapshot=SnapshotMeta(index, 2, THREE)))
@@ -472,7 +479,7 @@ def test_a_snapshot_that_says_nothing_new_is_only_acknowledged() -> None:
 
 def test_one_change_at_a_time_and_none_before_the_old_entries_are_applied() -> None:
     add = ConfigurationChange((MemberChange(ChangeKind.ADD_LEARNER, 4),))
-    raft = make(Restored(THREE, HardState(1, 0, 0), entries=(LogEntry(1, 1, b"", add),)))
+    raft = make(RestoredRaftState(THREE, HardState(1, 0, 0), entries=(LogEntry(1, 1, b"", add),)))
     raft.campaign()
     carry_out(raft)
     raft.step(Message(MessageKind.PRE_VOTE_REPLY, 2, 1, 2))

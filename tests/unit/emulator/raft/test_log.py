@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from drillyard.emulator.raft import LogEntry, ProtocolBroken
-from drillyard.emulator.raft.log import ENTRY_OVERHEAD_BYTES, EntryLog, size_of
+from drillyard.emulator.raft import LogEntry, RaftInvariantError
+from drillyard.emulator.raft.log import ENTRY_OVERHEAD_BYTES, EntryLog, entry_size
 
 rising = st.lists(st.integers(1, 4), max_size=8).map(sorted)
 
@@ -22,13 +22,13 @@ def test_accept_makes_the_log_agree_or_refuses(ours: list[int], theirs: list[int
     leader = (0, *theirs)
     index = min(index, len(theirs))
     entries = entries_of(theirs)[index:]
-    if log.accept(index, leader[index], entries):
+    if log.maybe_append(index, leader[index], entries):
         assert (index == 0) or ours[index - 1] == leader[index]
         kept = [log.term_at(place) for place in range(1, index + len(entries) + 1)]
         assert kept[index:] == theirs[index:]
         if ours[index : len(theirs)] == theirs[index:]:
             assert log.last_index == max(len(ours), len(theirs)), "an old message must not shorten the log"
-        assert log.bytes == sum(map(size_of, log.slice(1, log.last_index, 1 << 20)))
+        assert log.bytes == sum(map(entry_size, log.slice(1, log.last_index, 1 << 20)))
     else:
         assert index > len(ours) or ours[index - 1] != leader[index]
         assert log.last_index == len(ours)
@@ -39,8 +39,8 @@ def test_the_hints_lead_to_agreement_without_passing_it(ours: list[int], theirs:
     follower, leader = EntryLog(0, 0, entries_of(ours), 0), EntryLog(0, 0, entries_of(theirs), 0)
     following, exchanges = len(theirs), 0
     while follower.term_at(following) != leader.term_at(following):
-        index, term = follower.last_not_after(following, leader.term_at(following) or 0)
-        after, _ = leader.last_not_after(index, term) if term else (index, 0)
+        index, term = follower.find_conflict_by_term(following, leader.term_at(following) or 0)
+        after, _ = leader.find_conflict_by_term(index, term) if term else (index, 0)
         assert after < following
         for place in range(after + 1, min(following, len(ours)) + 1):
             assert ours[place - 1] != theirs[place - 1], "an entry on which both agree must not be passed"
@@ -53,7 +53,7 @@ def test_last_not_after_by_brute_force(terms: list[int], index: int, term: int) 
     log = EntryLog(0, 0, entries_of(terms), 0)
     fitting = [place for place in range(1, min(index, len(terms)) + 1) if terms[place - 1] <= term]
     expected = max(fitting, default=0)
-    assert log.last_not_after(index, term) == (expected, terms[expected - 1] if expected else 0)
+    assert log.find_conflict_by_term(index, term) == (expected, terms[expected - 1] if expected else 0)
 
 
 @given(rising, st.integers(1, 9), st.integers(0, 9), st.integers(0, 400))
@@ -63,7 +63,7 @@ def test_slice_is_a_prefix_within_the_limit(terms: list[int], start: int, end: i
     cut = log.slice(start, end, limit)
     assert list(cut) == list(entries_of(terms)[start - 1 : end])[: len(cut)]
     assert bool(cut) == (start <= end)
-    assert len(cut) <= 1 or sum(map(size_of, cut)) <= limit
+    assert len(cut) <= 1 or sum(map(entry_size, cut)) <= limit
 
 
 @settings(max_examples=300)
@@ -81,11 +81,11 @@ def test_stable_never_claims_what_the_disk_does_not_hold(steps: list[tuple[str, 
             index = min(index, log.last_index)
             term += 1
             new = max(term - back, log.term_at(index - 1) or 0)
-            log.accept(index - 1, log.term_at(index - 1) or 0, (LogEntry(new, index),))
+            log.maybe_append(index - 1, log.term_at(index - 1) or 0, (LogEntry(new, index),))
         elif kind == "m" and log.unsaved <= log.last_index:
             number += 1
             batches.append((number, log.take_unsaved()))
-            log.mark(number)
+            log.record_write_batch(number)
         elif kind == "p" and batches:
             done, entries = batches.pop(0)
             disk[entries[0].index - 1 :] = entries
@@ -104,9 +104,9 @@ def test_stable_never_claims_what_the_disk_does_not_hold(steps: list[tuple[str, 
 def test_an_overwritten_batch_does_not_count_when_the_same_entry_comes_back() -> None:
     log = EntryLog(0, 0, (), 0)
     for number, term in enumerate((1, 2, 1), 1):
-        log.accept(0, 0, (LogEntry(term, 1),))
+        log.maybe_append(0, 0, (LogEntry(term, 1),))
         log.take_unsaved()
-        log.mark(number)
+        log.record_write_batch(number)
     log.persisted(1)
     assert log.stable == 0, "batch 2 may still overwrite what batch 1 wrote"
     log.persisted(3)
@@ -119,18 +119,18 @@ def test_compaction_forgets_the_front_and_remembers_its_end() -> None:
     log.compact(1)
     assert (log.first_index, log.last_index, log.term_at(3), log.term_at(2)) == (4, 4, 2, None)
     assert log.bytes == ENTRY_OVERHEAD_BYTES + 4
-    assert log.accept(3, 2, ())
-    assert log.last_not_after(2, 9) == (2, 0)
-    assert log.last_not_after(4, 1) == (3, 0)
+    assert log.maybe_append(3, 2, ())
+    assert log.find_conflict_by_term(2, 9) == (2, 0)
+    assert log.find_conflict_by_term(4, 1) == (3, 0)
 
 
 def test_a_snapshot_replaces_everything_and_is_durable_with_its_own_batch() -> None:
     log = EntryLog(0, 0, entries_of([1, 1, 1, 1]), 1)
     log.append(LogEntry(2, 5))
     log.take_unsaved()
-    log.mark(1)
+    log.record_write_batch(1)
     log.restore(3, 2)
-    log.mark(2)
+    log.record_write_batch(2)
     assert (log.first_index, log.last_index, log.commit, log.bytes) == (4, 3, 3, 0)
     log.persisted(1)
     assert log.stable < 3
@@ -140,9 +140,9 @@ def test_a_snapshot_replaces_everything_and_is_durable_with_its_own_batch() -> N
 
 def test_what_is_committed_is_never_replaced_and_never_missing() -> None:
     log = EntryLog(0, 0, entries_of([1, 1]), 2)
-    with pytest.raises(ProtocolBroken, match="is committed"):
-        log.accept(1, 1, (LogEntry(2, 2),))
-    with pytest.raises(ProtocolBroken, match="data was lost"):
+    with pytest.raises(RaftInvariantError, match="is committed"):
+        log.maybe_append(1, 1, (LogEntry(2, 2),))
+    with pytest.raises(RaftInvariantError, match="data was lost"):
         log.commit_to(3)
-    with pytest.raises(ProtocolBroken, match="the log spans"):
+    with pytest.raises(RaftInvariantError, match="the log spans"):
         EntryLog(0, 0, entries_of([1]), 2)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from drillyard.consistency import linearizability
-from drillyard.emulator.simulation.clusters import ClientCall, Scale, SimulationResult, Violation, simulate
+from drillyard.emulator.simulation.clusters import ClientCall, SimulationResult, SimulationScale, Violation, simulate
 
 STEPS_PER_KEY = 100_000
 
@@ -23,7 +23,7 @@ def operation_of(call: ClientCall) -> linearizability.ClientOperation:
     )
 
 
-def run(seed: int, scale: Scale | None = None) -> SimulationResult:
+def run(seed: int, scale: SimulationScale | None = None) -> SimulationResult:
     """Simulates a seed and judges what its clients saw."""
     outcome = simulate(seed, scale)
     judgement = linearizability.check(map(operation_of, outcome.history), steps_per_key=STEPS_PER_KEY)

@@ -16,22 +16,22 @@ from msgspec.structs import replace
 from drillyard.emulator.placement.cluster import ClusterState, RegionTree
 from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.replication import Replication
-from drillyard.emulator.placement.timestamps import Oracle, Stamp
+from drillyard.emulator.placement.timestamps import TimestampOracle, TsoTimestamp
 from drillyard.emulator.raft import Raft, Ready
 from drillyard.emulator.raft.leadership import Leadership
 from drillyard.emulator.raft.types import ReadState
-from drillyard.emulator.simulation.clusters import Scale
+from drillyard.emulator.simulation.clusters import SimulationScale
 from drillyard.emulator.simulation.pds import SimulatedPd
 from drillyard.emulator.simulation.stores import SimulatedStore
 from drillyard.emulator.simulation.world import FaultRates
 from drillyard.emulator.store import applying, commands, envelopes, merging, shared_heartbeats
-from drillyard.emulator.store.commands import Written
-from drillyard.emulator.store.execution import Execution
+from drillyard.emulator.store.commands import WriteApplied
+from drillyard.emulator.store.execution import ReadyExecutor
 from drillyard.emulator.store.lease import LeaderLease
-from drillyard.emulator.store.messages import Context, Readable
+from drillyard.emulator.store.messages import Context, ReadPermit
 from drillyard.emulator.store.region import Epoch, Region
 from drillyard.emulator.store.replica import Replica
-from drillyard.emulator.store.requests import Requests
+from drillyard.emulator.store.requests import RequestRouter
 from drillyard.emulator.store.steps import RegionStep
 from drillyard.emulator.store.store import Store
 from drillyard.emulator.store.write_queue import WriteQueue
@@ -55,12 +55,12 @@ class Planted:
     patch: Patch
     seed: int  # that killed it last; it is tried first
     expected: frozenset[str]
-    scale: Scale | None = None
+    scale: SimulationScale | None = None
     seeds: int = 150  # that are tried when that one does not any more: any change of the code gives it another course
 
 
 # Where a bug needs a rare coincidence, the simulation looks for that kind of trouble; a sound cluster must survive it.
-DEPOSED = Scale(
+DEPOSED = SimulationScale(
     clients=6,
     keys=2,
     fault_phase_s=10,
@@ -68,7 +68,7 @@ DEPOSED = Scale(
     faults=("stall_leader", "isolate_leader"),
 )
 # Replies are on their way when the leader stops, and reach it after the next election.
-LATE_REPLIES = Scale(
+LATE_REPLIES = SimulationScale(
     stores=3,
     clients=6,
     keys=2,
@@ -77,28 +77,28 @@ LATE_REPLIES = Scale(
     faults=("stall_leader",),
 )
 # Turns come late, so that each has several writes and several regions.
-FULL_TURNS = Scale(
+FULL_TURNS = SimulationScale(
     stores=3,
     clients=8,
     fault_rates=FaultRates(delay_us=1_000, fault_every_ms=1_000, turn_us=30_000),
     faults=("cut_power",),
     steps=("split",),
 )
-POWER_CUTS = Scale(
+POWER_CUTS = SimulationScale(
     fault_rates=FaultRates(delay_us=1_000, fault_every_ms=400, sync_us=60_000),
     faults=("cut_power", "crash_leader", "crash_store", "restart", "restart"),
 )
-PD_POWER_CUTS = Scale(
+PD_POWER_CUTS = SimulationScale(
     fault_rates=FaultRates(delay_us=1_000, fault_every_ms=300, sync_us=60_000),
     faults=("crash_pd", "crash_pd", "cut_power", "restart"),
 )
-CLOCKS = Scale(
+CLOCKS = SimulationScale(
     fault_phase_s=10,
     fault_rates=FaultRates(delay_us=1_000, fault_every_ms=300),
     faults=("jump_clock", "jump_clock", "move_pd_leader", "isolate_leader", "restart"),
 )
 # What was proposed before a split or a merge is applied after it: writers, and rounds of the log that last.
-RACES = Scale(
+RACES = SimulationScale(
     stores=3,
     clients=8,
     keys=4,
@@ -108,7 +108,7 @@ RACES = Scale(
     steps=("split", "merge", "merge"),
 )
 # Another leader takes over, and the old one does not know it for a while, nor do some clients.
-HANDOVERS = Scale(
+HANDOVERS = SimulationScale(
     stores=3,
     clients=8,
     keys=2,
@@ -118,7 +118,7 @@ HANDOVERS = Scale(
     steps=("transfer",),
 )
 # The others elect a leader while the old one, which they cannot reach, is asked by clients.
-LEFT_BEHIND = Scale(
+LEFT_BEHIND = SimulationScale(
     stores=3,
     clients=8,
     keys=1,
@@ -127,13 +127,13 @@ LEFT_BEHIND = Scale(
     faults=("isolate_leader", "isolate_leader", "crash_store", "restart", "restart"),
 )
 # A step comes late, or again, when others have changed the region.
-LATE_STEPS = Scale(
+LATE_STEPS = SimulationScale(
     stores=5,
     fault_rates=FaultRates(delay_us=30_000, duplication=200, straggling=200),
     faults=("reconnect",),
     steps=("add", "remove"),
 )
-SPLITS = Scale(
+SPLITS = SimulationScale(
     stores=3,
     fault_rates=FaultRates(delay_us=5_000, fault_every_ms=500),
     faults=("reconnect", "isolate", "crash_store"),
@@ -155,23 +155,23 @@ def _tombstone_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _stale_peer_answers_reads(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Requests.read
+    rightly = RequestRouter.read
 
-    def read(requests: Requests, ticket: Any, context: Context) -> Any:
+    def read(requests: RequestRouter, ticket: Any, context: Context) -> Any:
         replica = requests._replicas.get(context.region_id)
         if replica is None or replica.is_destroyed or replica.is_installing or not replica.raft.leader:
             return rightly(requests, ticket, context)
         assert callable(ticket)
-        ticket(Readable(replica.region))
+        ticket(ReadPermit(replica.region))
         return None
 
-    monkeypatch.setattr(Requests, "read", read)
+    monkeypatch.setattr(RequestRouter, "read", read)
 
 
 def _follower_does_not_catch_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Requests.read_at
+    rightly = RequestRouter.read_at
     monkeypatch.setattr(
-        Requests, "read_at", lambda requests, ticket, context, index: rightly(requests, ticket, context, 0)
+        RequestRouter, "read_at", lambda requests, ticket, context, index: rightly(requests, ticket, context, 0)
     )
 
 
@@ -181,7 +181,7 @@ def _acknowledged_when_proposed(monkeypatch: pytest.MonkeyPatch) -> None:
     def write(replica: Replica, ticket: Any, context: Context, command: Any) -> Any:
         error = rightly(replica, ticket, context, command)
         if error is None:
-            ticket(Written())
+            ticket(WriteApplied())
         return error
 
     monkeypatch.setattr(Replica, "write", write)
@@ -209,9 +209,9 @@ def _write_at_a_wrong_version(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def _applied_before_data(monkeypatch: pytest.MonkeyPatch) -> None:
     """The index is in a batch of its own, before the pairs: a crash between the two loses them for ever."""
-    rightly = Execution.write
+    rightly = ReadyExecutor.write
 
-    def write(execution: Execution, work: Any) -> None:
+    def write(execution: ReadyExecutor, work: Any) -> None:
         disk: Any = execution._batch
         if work.applied and not work.destroyed and not work.install and disk._open:
             pairs, disk._open = disk._open, []
@@ -220,7 +220,7 @@ def _applied_before_data(monkeypatch: pytest.MonkeyPatch) -> None:
             disk._open = pairs
         rightly(execution, work)
 
-    monkeypatch.setattr(Execution, "write", write)
+    monkeypatch.setattr(ReadyExecutor, "write", write)
 
 
 def _durable_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -246,17 +246,17 @@ def _shared_entry_loses_writes(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def _last_region_decides_on_the_sync(monkeypatch: pytest.MonkeyPatch) -> None:
     """A batch of several regions is written lazily when the last of them only applied entries."""
-    rightly = Execution.write
+    rightly = ReadyExecutor.write
 
-    def write(execution: Execution, work: Any) -> None:
+    def write(execution: ReadyExecutor, work: Any) -> None:
         execution._needs_sync = False
         rightly(execution, work)
 
-    monkeypatch.setattr(Execution, "write", write)
+    monkeypatch.setattr(ReadyExecutor, "write", write)
 
 
 def _no_snapshot_for_who_needs_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(envelopes, "_snapshots", lambda replica, ready: ())
+    monkeypatch.setattr(envelopes, "_snapshot_envelopes", lambda replica, ready: ())
 
 
 def _snapshot_of_a_later_state(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -264,7 +264,7 @@ def _snapshot_of_a_later_state(monkeypatch: pytest.MonkeyPatch) -> None:
     rightly = SimulatedStore.send_snapshot
 
     def send(member: SimulatedStore, envelope: Any) -> None:
-        member.later(20_000, lambda: rightly(member, envelope))
+        member.call_later(20_000, lambda: rightly(member, envelope))
 
     monkeypatch.setattr(SimulatedStore, "send_snapshot", send)
 
@@ -276,17 +276,17 @@ def _merge_without_catching_up(monkeypatch: pytest.MonkeyPatch) -> None:
         source = here.get(record.commit_merge.source.id)
         return source is None or not (source.is_installing or source.is_destroyed)
 
-    monkeypatch.setattr(applying, "_has_source", has_source)
+    monkeypatch.setattr(applying, "_is_merge_source_ready", has_source)
 
 
 def _merge_into_a_changed_target(monkeypatch: pytest.MonkeyPatch) -> None:
     """The commit of a merge does not ask whether the target is still what the source was ended for."""
-    rightly = applying._is_late
+    rightly = applying._has_stale_epoch
 
     def is_late(replica: Replica, record: drillpb.Command, *arguments: Any) -> bool:
         return False if record.HasField("commit_merge") else rightly(replica, record, *arguments)
 
-    monkeypatch.setattr(applying, "_is_late", is_late)
+    monkeypatch.setattr(applying, "_has_stale_epoch", is_late)
 
 
 def _source_takes_late_writes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -295,7 +295,7 @@ def _source_takes_late_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     def ended(source: Region) -> Region:
         return replace(source, epoch=Epoch(source.epoch.version, source.epoch.conf_ver + 1))
 
-    monkeypatch.setattr(merging, "ended", ended)
+    monkeypatch.setattr(merging, "after_prepare_merge", ended)
 
 
 def _read_index_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -329,10 +329,10 @@ def _lease_renewed_by_sending(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _lease_counted_from_the_reply(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = LeaderLease.on_promise
+    rightly = LeaderLease.on_heartbeat_ack
     monkeypatch.setattr(
         LeaderLease,
-        "on_promise",
+        "on_heartbeat_ack",
         lambda lease, raft, peer, _, lasts_s: rightly(lease, raft, peer, lease.now(), lasts_s),
     )
 
@@ -343,7 +343,7 @@ def _lease_survives_a_handover(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def _lease_by_a_clock_that_stops(monkeypatch: pytest.MonkeyPatch) -> None:
     """As the clock of an event loop does while its process is stopped: it is set when the loop begins to wait."""
-    monkeypatch.setattr(LeaderLease, "holds", lambda lease, raft: lease._term == raft.term and raft.may_lease)
+    monkeypatch.setattr(LeaderLease, "is_valid", lambda lease, raft: lease._term == raft.term and raft.may_lease)
 
 
 def _step_at_a_wrong_epoch(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -369,7 +369,7 @@ def _ids_given_again(monkeypatch: pytest.MonkeyPatch) -> None:
         cluster.ids_end = max(before, command.ids + 1)
         return outcome
 
-    monkeypatch.setattr(ClusterState, "_lead", lead)
+    monkeypatch.setattr(ClusterState, "_require_leadership", lead)
 
 
 def _bound_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -383,18 +383,18 @@ def _leader_starts_by_its_clock(monkeypatch: pytest.MonkeyPatch) -> None:
         cluster.bound_ms = 0
         return rightly(cluster, command)
 
-    monkeypatch.setattr(ClusterState, "_lead", lead)
+    monkeypatch.setattr(ClusterState, "_require_leadership", lead)
 
 
 def _stamps_follow_the_clock_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Oracle.grant
+    rightly = TimestampOracle.allocate
 
-    def grant(oracle: Oracle, count: int, now_ms: int) -> Stamp | None:
+    def grant(oracle: TimestampOracle, count: int, now_ms: int) -> TsoTimestamp | None:
         if now_ms < oracle._physical:
             oracle._physical, oracle._logical = now_ms, 0
         return rightly(oracle, count, now_ms)
 
-    monkeypatch.setattr(Oracle, "grant", grant)
+    monkeypatch.setattr(TimestampOracle, "allocate", grant)
 
 
 def _stamps_without_a_round(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -403,21 +403,21 @@ def _stamps_without_a_round(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def _pd_durable_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """The group learns that a PD member's log is durable as soon as it is written."""
-    rightly = Replication._carry_out
+    rightly = Replication._handle_ready
 
     def carry_out(replication: Replication, ready: Ready) -> None:
         rightly(replication, ready)
         if ready.waits_for_disk:
-            replication._persisted(ready)
+            replication._on_persisted(ready)
 
-    monkeypatch.setattr(Replication, "_carry_out", carry_out)
+    monkeypatch.setattr(Replication, "_handle_ready", carry_out)
 
 
 def _older_heartbeat_taken(monkeypatch: pytest.MonkeyPatch) -> None:
     def no_staleness(tree: RegionTree, region: metapb.Region) -> str:
         return ""
 
-    monkeypatch.setattr(RegionTree, "staleness", no_staleness)
+    monkeypatch.setattr(RegionTree, "staleness_error", no_staleness)
 
 
 STAMPS = frozenset({"timestamps rise"})

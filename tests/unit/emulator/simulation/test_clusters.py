@@ -1,6 +1,7 @@
 """Whole clusters from seeds: some hundreds here; more with
 
-DRILLYARD_SEEDS=20000 DRILLYARD_FIRST_SEED=5000 pytest -n auto tests/unit/emulator/simulation/test_clusters.py --timeout=0
+DRILLYARD_SEEDS=20000 DRILLYARD_FIRST_SEED=5000 pytest -n auto tests/unit/emulator/simulation/test_clusters.py
+--timeout=0
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import pytest
 from cluster_histories import run
 
 from drillyard.emulator.simulation.clients import SimulatedClient
-from drillyard.emulator.simulation.clusters import Scale, simulate
+from drillyard.emulator.simulation.clusters import SimulationScale, simulate
 from drillyard.emulator.simulation.faults import FaultInjector
 from drillyard.emulator.simulation.world import FaultRates
 
@@ -54,7 +55,7 @@ def test_faults_hit_sleeping_regions(monkeypatch: pytest.MonkeyPatch) -> None:
         strike(faults)
 
     monkeypatch.setattr(FaultInjector, "_inject", count)
-    quiet = Scale(
+    quiet = SimulationScale(
         clients=0, fault_phase_s=20, fault_rates=FaultRates(delay_us=1_000, fault_every_ms=3_000), steps=("transfer",)
     )
     for seed in range(20):

@@ -12,7 +12,7 @@ from drillyard.emulator.simulation.world import SECOND_US, Violation, World
 
 def _process(seed: int = 0) -> Process:
     process = Process("program", 1, World(seed))
-    process.begin_life()
+    process.mark_started()
     return process
 
 
@@ -67,7 +67,7 @@ def test_a_crash_runs_nothing_any_further() -> None:
 
     kept = process.run(work())
     process.world.run(SECOND_US)
-    process.end_life()
+    process.mark_stopped()
     process.world.run(10 * SECOND_US)
     assert seen == []
     assert not kept.done()

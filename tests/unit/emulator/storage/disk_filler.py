@@ -17,7 +17,7 @@ import resource
 from pathlib import Path
 from typing import Any
 
-from drillyard.emulator.host.storage import Batch, Storage, StorageFailed, StorageOptions, StorageRefused
+from drillyard.emulator.host.storage import Batch, Storage, StorageFailed, StorageOpenError, StorageOptions
 
 MIB = 1 << 20
 OPTIONS = StorageOptions(memtable_bytes=MIB, reserve_bytes=6 * MIB, low_water_bytes=6 * MIB)
@@ -32,7 +32,7 @@ async def fill(storage: Storage) -> dict[str, Any]:
             batch = Batch()
             batch.put(b"key %08d" % acknowledged, random.randbytes(4_000))
             storage.write(batch)
-            await storage.durable()
+            await storage.wait_durable()
             acknowledged += 1
             warned = warned or storage.is_almost_full()
     except StorageFailed as failure:
@@ -47,7 +47,7 @@ async def fill(storage: Storage) -> dict[str, Any]:
 def reopen(path: Path) -> str:
     try:
         storage = Storage.open(path, "tikv", OPTIONS)
-    except StorageRefused as refused:
+    except StorageOpenError as refused:
         return refused.cause.name
     released = storage.reserve_released
     storage.close()

@@ -46,7 +46,7 @@ class DyingDisk:
 
 
 def plant(bug: str) -> None:
-    correct, report = Storage.when_durable, Storage._take_report
+    correct, report = Storage.when_durable, Storage._run_durable_callbacks
 
     def without_sync(self: Storage, call: Callable[[], None]) -> None:
         asyncio.get_running_loop().call_soon(call)
@@ -68,7 +68,7 @@ def plant(bug: str) -> None:
         "all-lazily": ("write", all_lazily),
         "without-sync": ("when_durable", without_sync),
         "when-sync-begins": ("when_durable", when_sync_begins),
-        "with-the-sync-under-way": ("_take_report", with_the_sync_under_way),
+        "with-the-sync-under-way": ("_run_durable_callbacks", with_the_sync_under_way),
     }
     setattr(Storage, *bugs[bug])
 

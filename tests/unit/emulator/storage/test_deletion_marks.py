@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from drillyard.emulator.host import storage as storage_module
-from drillyard.emulator.host.storage import Batch, Storage, StorageOptions, TooManyMarks
-from drillyard.emulator.store.mvcc import WriteKind, newest_version, versioned
+from drillyard.emulator.host.storage import Batch, Storage, StorageOptions, TooManyTombstones
+from drillyard.emulator.store.mvcc import WriteKind, newest_version, versioned_key
 from drillyard.emulator.store.state import ColumnFamily, Span
-from drillyard.emulator.tikv.records import data_place
+from drillyard.emulator.tikv.records import to_storage_key
 from drillyard.emulator.tikv.storage_batch import StorageBatch
 from drillyard.wire import keys
 
@@ -30,8 +30,8 @@ def gone(number: int) -> bytes:
 @pytest.fixture
 def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Storage]:
     """`a` and `z` live; between them 1,000 keys were deleted."""
-    monkeypatch.setattr(storage_module, "_MOST_MARKS", MOST)
-    monkeypatch.setattr(storage_module, "_MOST_MARKS_BACK", MOST)
+    monkeypatch.setattr(storage_module, "_MAX_TOMBSTONES", MOST)
+    monkeypatch.setattr(storage_module, "_MAX_TOMBSTONES_REVERSE", MOST)
     storage = Storage.open(tmp_path, "tikv", OPTIONS)
     written, deleted = Batch(), Batch()
     for key in (b"a", b"z"):
@@ -63,7 +63,7 @@ def test_a_range_ends_before_the_marks_behind_it(storage: Storage) -> None:
 
 @pytest.mark.parametrize("reverse", [False, True])
 def test_a_reader_on_the_loop_stops_and_begins_again_when_the_marks_are_gone(storage: Storage, reverse: bool) -> None:
-    with pytest.raises(TooManyMarks):
+    with pytest.raises(TooManyTombstones):
         storage.scan(b"a", None, 2, reverse=reverse, may_stop=True)
     tries = 0
 
@@ -76,7 +76,7 @@ def test_a_reader_on_the_loop_stops_and_begins_again_when_the_marks_are_gone(sto
         finally:
             view.close()
 
-    assert asyncio.run(storage.past_marks(read)) == ([b"z", b"a"] if reverse else [b"a", b"z"])
+    assert asyncio.run(storage.read_with_compaction(read)) == ([b"z", b"a"] if reverse else [b"a", b"z"])
     assert tries == 2
     assert len(storage.scan(b"a", None, 3, reverse=reverse, may_stop=True)) == 2
 
@@ -93,7 +93,7 @@ def test_a_backward_read_between_marks_finds_each_pair(storage: Storage, alive: 
         return [key for key, _ in storage.scan(start, None, 99, reverse=True, may_stop=True)]
 
     wanted = [key for key in (b"a", *map(gone, alive), b"z") if key >= start]
-    assert asyncio.run(storage.past_marks(read)) == wanted[::-1]
+    assert asyncio.run(storage.read_with_compaction(read)) == wanted[::-1]
 
 
 @pytest.mark.parametrize("reverse", [False, True])
@@ -101,7 +101,7 @@ def test_marks_that_a_view_still_needs_are_passed_at_last(
     storage: Storage, monkeypatch: pytest.MonkeyPatch, reverse: bool
 ) -> None:
     """Whoever is sent a snapshot slowly must not keep others from reading."""
-    monkeypatch.setattr(storage_module, "_MOST_MARKS", 4 * MOST)
+    monkeypatch.setattr(storage_module, "_MAX_TOMBSTONES", 4 * MOST)
     batch = Batch()
     for number in range(1000):
         batch.put(gone(number), b"new")
@@ -115,7 +115,7 @@ def test_marks_that_a_view_still_needs_are_passed_at_last(
     async def read() -> int:
         return len(storage.scan(b"a", None, 3, reverse=reverse, may_stop=True))
 
-    assert asyncio.run(storage.past_marks(read)) == 2
+    assert asyncio.run(storage.read_with_compaction(read)) == 2
     assert slow.get(gone(1)) == b"new"
     assert len(slow.scan(b"a", None, 2000)) == 1002
     slow.close()
@@ -126,7 +126,7 @@ def test_a_storage_closes_while_it_clears_marks(storage: Storage) -> None:
         return storage.scan(b"a", None, 2, may_stop=True)
 
     async def scenario() -> None:
-        reading = asyncio.create_task(storage.past_marks(read))
+        reading = asyncio.create_task(storage.read_with_compaction(read))
         while storage._compactor is None:  # noqa: ASYNC110
             await asyncio.sleep(0)
         storage.close()
@@ -140,10 +140,10 @@ def test_versions_of_one_key_pass_no_marks_of_others(storage: Storage, monkeypat
     """As commands read them when they are applied."""
     live, dead = keys.encode(b"live"), [keys.encode(b"dead%04d" % number) for number in range(1000)]
     written, deleted = Batch(), Batch()
-    written.put(data_place(versioned(live, 20), ColumnFamily.WRITE), b"P\x0av\x01x")
+    written.put(to_storage_key(versioned_key(live, 20), ColumnFamily.WRITE), b"P\x0av\x01x")
     for key in dead:
-        written.put(data_place(versioned(key, 20), ColumnFamily.WRITE), b"P\x0av\x01x")
-        deleted.delete(data_place(versioned(key, 20), ColumnFamily.WRITE))
+        written.put(to_storage_key(versioned_key(key, 20), ColumnFamily.WRITE), b"P\x0av\x01x")
+        deleted.delete(to_storage_key(versioned_key(key, 20), ColumnFamily.WRITE))
     storage.write(written)
     storage.write(deleted)
     scan = storage.scan
@@ -153,5 +153,5 @@ def test_versions_of_one_key_pass_no_marks_of_others(storage: Storage, monkeypat
     found = newest_version(pairs, live)
     assert found is not None
     assert found.write.kind is WriteKind.PUT
-    with pytest.raises(TooManyMarks):
+    with pytest.raises(TooManyTombstones):
         pairs.scan(Span(dead[0], b"", ColumnFamily.WRITE), 1)

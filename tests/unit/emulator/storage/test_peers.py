@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.member import PortListener
-from drillyard.emulator.host.peer_streams import PREFACE, SLICE_FRAMES, framed
+from drillyard.emulator.host.peer_streams import FRAMES_PER_ITERATION, PREFACE, encode_frame
 from drillyard.emulator.host.peers import Transport, TransportOptions
 from drillyard.emulator.host.raft_codec import pack_message, unpack_message
 from drillyard.emulator.raft.types import Message, MessageKind
@@ -77,8 +77,8 @@ class Receiver:
 
     async def start(self, lines: Lines, port: int = 0) -> str:
         self.transport = Transport(Address().resolve, lambda member: None, lines.log, self.options)
-        self.transport.identify(CLUSTER, self.member)
-        make = self.transport.receiver(self._deliver)
+        self.transport.set_identity(CLUSTER, self.member)
+        make = self.transport.receiver_factory(self._deliver)
 
         def connection() -> asyncio.Protocol:
             self.connections.append(make())
@@ -125,7 +125,7 @@ def play(scenario: Callable[[Scene], Awaitable[None]], options: TransportOptions
             unreachable: list[int] = []
             sender = Transport(address.resolve, unreachable.append, lines.log, options)
             sender.observer = StoreConnectionLog(lines.log, 1)
-            sender.identify(CLUSTER, 1)
+            sender.set_identity(CLUSTER, 1)
             try:
                 await scenario(Scene(lines, address, receiver, sender, unreachable))
             finally:
@@ -272,13 +272,13 @@ def test_a_message_from_the_other_side_ends_the_pause() -> None:
     async def scenario(scene: Scene) -> None:
         """The pause would last longer than the test."""
         server = PortListener(scene.lines.log)
-        await server.start("127.0.0.1", 0, {}, raft=scene.sender.receiver(lambda each: None))
+        await server.start("127.0.0.1", 0, {}, raft=scene.sender.receiver_factory(lambda each: None))
         working, scene.address.known = scene.address.known, None
         scene.sender.send(2, envelope(1))
         await until_async(lambda: scene.unreachable == [2], interval_s=0.002)
         scene.address.known = working
         back = Transport(Address(f"127.0.0.1:{server.port}").resolve, lambda member: None, scene.lines.log, QUICK)
-        back.identify(CLUSTER, 2)
+        back.set_identity(CLUSTER, 2)
         back.send(1, envelope(5))
         await until_async(lambda: scene.receiver.arrived == [1], interval_s=0.002)
         await back.close()
@@ -341,7 +341,7 @@ def test_a_queue_is_bounded_in_envelopes_too() -> None:
 @pytest.mark.parametrize("stranger", [(CLUSTER + 1, 2), (CLUSTER, 3)])
 def test_messages_for_another_cluster_or_member_are_refused_and_logged(stranger: tuple[int, int]) -> None:
     async def scenario(scene: Scene) -> None:
-        scene.receiver.transport.identify(*stranger)
+        scene.receiver.transport.set_identity(*stranger)
         scene.sender.send(2, envelope(1))
         await until_async(lambda: bool(scene.unreachable), interval_s=0.002)
         assert scene.lines.count("refused raft messages") >= 1
@@ -351,7 +351,7 @@ def test_messages_for_another_cluster_or_member_are_refused_and_logged(stranger:
             await scene.sender.send_snapshot(2, envelope(1), chunks(10))
         assert raised.value.status is Status.FAILED_PRECONDITION
         assert scene.receiver.states == []
-        scene.receiver.transport.identify(CLUSTER, 2)
+        scene.receiver.transport.set_identity(CLUSTER, 2)
         scene.sender.send(2, envelope(2))  # the next stream is as good as any
         await until_async(lambda: scene.receiver.arrived == [2], interval_s=0.002)
 
@@ -360,10 +360,10 @@ def test_messages_for_another_cluster_or_member_are_refused_and_logged(stranger:
 
 def test_a_member_that_does_not_know_yet_who_it_is_takes_nothing_in() -> None:
     async def scenario(scene: Scene) -> None:
-        scene.receiver.transport.identify(0, 0)
+        scene.receiver.transport.set_identity(0, 0)
         scene.sender.send(2, envelope(0))
         await until_async(lambda: bool(scene.unreachable), interval_s=0.002)
-        scene.receiver.transport.identify(CLUSTER, 2)
+        scene.receiver.transport.set_identity(CLUSTER, 2)
         scene.sender.send(2, envelope(1))
         await until_async(lambda: 1 in scene.receiver.arrived, interval_s=0.002)
         assert 0 not in scene.receiver.arrived
@@ -371,21 +371,21 @@ def test_a_member_that_does_not_know_yet_who_it_is_takes_nothing_in() -> None:
     play(scenario)
 
 
-HELLO = PREFACE + framed(drillpb.PeerHello(cluster_id=CLUSTER, sender=1, to=2).SerializeToString())
+HELLO = PREFACE + encode_frame(drillpb.PeerHello(cluster_id=CLUSTER, sender=1, to=2).SerializeToString())
 
 
 @pytest.mark.parametrize(
     ("data", "refusal"),
     [
-        (HELLO + framed(b"\xff\xff"), b"cannot be read"),
-        (PREFACE + framed(b"\xff\xff"), b"begins with its sender"),
+        (HELLO + encode_frame(b"\xff\xff"), b"cannot be read"),
+        (PREFACE + encode_frame(b"\xff\xff"), b"begins with its sender"),
         (HELLO + b"\xff" * 4, b""),
     ],
 )
 def test_bytes_that_are_no_envelope_end_their_stream_only(data: bytes, refusal: bytes) -> None:
     async def scenario(scene: Scene) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", scene.receiver.server.port)
-        writer.write(data + framed(envelope(7)))
+        writer.write(data + encode_frame(envelope(7)))
         assert refusal in await asyncio.wait_for(reader.read(), 30)
         writer.close()
         scene.sender.send(2, envelope(1))
@@ -397,14 +397,14 @@ def test_bytes_that_are_no_envelope_end_their_stream_only(data: bytes, refusal: 
 def test_a_stream_may_arrive_byte_by_byte_and_a_flood_is_read_in_slices() -> None:
     async def scenario(scene: Scene) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", scene.receiver.server.port)
-        for byte in HELLO + framed(envelope(0)) + framed(b""):
+        for byte in HELLO + encode_frame(envelope(0)) + encode_frame(b""):
             writer.write(bytes([byte]))
             await asyncio.sleep(0.001)
-        assert await reader.readexactly(4) == framed(b"")
-        writer.write(b"".join(framed(envelope(number)) for number in range(1, 5000)))
+        assert await reader.readexactly(4) == encode_frame(b"")
+        writer.write(b"".join(encode_frame(envelope(number)) for number in range(1, 5000)))
         while (before := len(scene.receiver.arrived)) < 5000:
             await asyncio.sleep(0)
-            assert len(scene.receiver.arrived) - before <= 2 * SLICE_FRAMES
+            assert len(scene.receiver.arrived) - before <= 2 * FRAMES_PER_ITERATION
         assert scene.receiver.arrived == list(range(5000))
         writer.close()
 
@@ -428,8 +428,8 @@ def test_a_forgotten_member_is_not_tried_any_more() -> None:
     async def scenario(scene: Scene) -> None:
         scene.sender.send(2, envelope(1))
         await until_async(lambda: scene.receiver.arrived == [1], interval_s=0.002)
-        scene.sender.forget(2)
-        scene.sender.forget(3)
+        scene.sender.remove_peer(2)
+        scene.sender.remove_peer(3)
         await until_async(lambda: bool(scene.receiver.connections[0].failure), interval_s=0.002)
         await scene.sender.close()
         scene.sender.send(2, envelope(2))
@@ -581,7 +581,7 @@ def test_a_receiver_that_dies_or_refuses_is_an_error_for_the_sender() -> None:
 def test_only_a_few_snapshots_are_sent_and_received_at_once() -> None:
     async def scenario(scene: Scene) -> None:
         second = Transport(scene.address.resolve, lambda member: None, scene.lines.log, QUICK)
-        second.identify(CLUSTER, 3)
+        second.set_identity(CLUSTER, 3)
         tasks = [asyncio.create_task(scene.sender.send_snapshot(2, envelope(n), chunks(5))) for n in range(3)]
         await until_async(lambda: scene.receiver.states == ["begun"] * 2, interval_s=0.002)
         with pytest.raises(RpcError) as raised:

@@ -19,7 +19,7 @@ OPTIONS = StorageOptions(memtable_bytes=1 << 20, reserve_bytes=0)
 
 
 async def put(syncs: SlowSyncs, body: object) -> Any:
-    answer = await syncs.answer(HttpRequest("PUT", SYNCS, SYNCS, {}, {}, json.dumps(body).encode()))
+    answer = await syncs.handle_request(HttpRequest("PUT", SYNCS, SYNCS, {}, {}, json.dumps(body).encode()))
     return json.loads(answer.body) if answer.status == 200 else answer.status
 
 
@@ -27,7 +27,7 @@ async def write_s(storage: Storage) -> float:
     began, batch = time.monotonic(), Batch()
     batch.put(b"k", b"v")
     storage.write(batch)
-    await asyncio.wait_for(storage.durable(), 30)
+    await asyncio.wait_for(storage.wait_durable(), 30)
     return time.monotonic() - began
 
 

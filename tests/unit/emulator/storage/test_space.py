@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from drillyard.emulator.host.http import HttpRequest
-from drillyard.emulator.host.space import Limit, Space
+from drillyard.emulator.host.space import DiskSpaceLimiter, SpaceLimitRequest
 from drillyard.emulator.host.storage import Batch, Storage, StorageOptions
 from tests.support.waiting import until_async
 
@@ -18,28 +18,28 @@ MIB = 1 << 20
 OPTIONS = StorageOptions(memtable_bytes=MIB, reserve_bytes=0, low_water_bytes=8 * MIB)
 
 
-def asked(space: Space, body: object) -> tuple[int, Any]:
+def asked(space: DiskSpaceLimiter, body: object) -> tuple[int, Any]:
     request = HttpRequest("PUT", "/drillyard/space", "/drillyard/space", {}, {}, json.dumps(body).encode())
-    answer = asyncio.run(space.answer(request))
+    answer = asyncio.run(space.handle_request(request))
     return answer.status, json.loads(answer.body) if answer.status == 200 else answer.body
 
 
 def test_a_limit_leaves_so_much_and_writes_use_it_up(tmp_path: Path) -> None:
     async def scenario() -> None:
         storage = Storage.open(tmp_path, "tikv", OPTIONS)
-        space, capacity, free = Space(storage), storage.capacity, storage.available
-        space.limit(Limit(storage.used_bytes + 10 * MIB, ttl_s=60))
+        space, capacity, free = DiskSpaceLimiter(storage), storage.capacity, storage.available
+        space.set_limit(SpaceLimitRequest(storage.used_bytes + 10 * MIB, ttl_s=60))
         before = storage.available
         assert 9 * MIB < before <= 10 * MIB
         assert not storage.is_almost_full()
         batch = Batch()
         batch.put(b"k", b"v" * 3 * MIB)
         storage.write(batch)
-        space.limit(Limit(storage.limit_bytes, ttl_s=60))  # the same again
+        space.set_limit(SpaceLimitRequest(storage.limit_bytes, ttl_s=60))  # the same again
         assert storage.available <= before - 3 * MIB
         assert storage.is_almost_full()
         assert storage.capacity == capacity
-        space.limit(Limit(None))
+        space.set_limit(SpaceLimitRequest(None))
         assert storage.available > 10 * MIB or free <= 10 * MIB
         storage.close()
 
@@ -49,7 +49,7 @@ def test_a_limit_leaves_so_much_and_writes_use_it_up(tmp_path: Path) -> None:
 def test_a_limit_ends_by_itself(tmp_path: Path) -> None:
     async def scenario() -> None:
         storage = Storage.open(tmp_path, "tikv", OPTIONS)
-        Space(storage).limit(Limit(0, ttl_s=0.05))
+        DiskSpaceLimiter(storage).set_limit(SpaceLimitRequest(0, ttl_s=0.05))
         assert storage.is_full()
         await until_async(lambda: storage.limit_bytes is None)
         assert not storage.is_full()
@@ -61,6 +61,6 @@ def test_a_limit_ends_by_itself(tmp_path: Path) -> None:
 @pytest.mark.parametrize("wrong", [{"limit_bytes": 5}, {"limit_bytes": -1, "ttl_s": 1}, {"limit": 5}, [], 7])
 def test_what_is_no_limit_is_refused(tmp_path: Path, wrong: object) -> None:
     storage = Storage.open(tmp_path, "tikv", OPTIONS)
-    status, _ = asked(Space(storage), wrong)
+    status, _ = asked(DiskSpaceLimiter(storage), wrong)
     assert (status, storage.limit_bytes) == (400, None)
     storage.close()

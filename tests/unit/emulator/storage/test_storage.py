@@ -130,7 +130,7 @@ def test_a_view_is_read_on_another_thread_while_the_loop_writes(tmp_path: Path) 
         rounds = 0
         while not reading.done():
             put(storage, *keys[:100], value=b"new %d" % rounds)
-            await storage.durable()
+            await storage.wait_durable()
             rounds += 1
         for seen in await reading:
             assert seen == [(key, b"old") for key in keys]
@@ -272,7 +272,7 @@ def test_the_last_of_many_syncs_is_noted_soon_after_it(tmp_path: Path) -> None:
     async def scenario(storage: Storage) -> None:
         for number in range(20):
             put(storage, b"key %d" % number)
-            await storage.durable()
+            await storage.wait_durable()
         await until_async(lambda: noted() == storage._database.latest_sequence_number(), interval_s=0.001)
 
     with opened(tmp_path) as storage:
@@ -283,7 +283,7 @@ def test_a_table_that_is_written_out_after_the_last_sync_is_noted_too(tmp_path: 
     """The log that it was made of is gone by then: without a note its loss would be taken for a torn write."""
 
     def noted() -> int:
-        return (storage._directory.noted_manifest() or (0, 0))[1]
+        return (storage._directory.load_manifest_position() or (0, 0))[1]
 
     def length() -> int:
         (manifest,) = (tmp_path / "db").glob("MANIFEST-*")
@@ -291,7 +291,7 @@ def test_a_table_that_is_written_out_after_the_last_sync_is_noted_too(tmp_path: 
 
     async def scenario() -> None:
         put(storage, b"key")
-        await storage.durable()
+        await storage.wait_durable()
         await until_async(lambda: noted() == length(), interval_s=0.001)
         before = length()
         for number in range(40):
@@ -321,7 +321,7 @@ def test_many_writers_at_once_find_all_they_wrote(tmp_path: Path) -> None:
     async def writer(storage: Storage, name: int) -> None:
         for number in range(40):
             put(storage, b"%02d/%02d" % (name, number))
-            await storage.durable()
+            await storage.wait_durable()
 
     async def scenario(storage: Storage) -> None:
         disk = Disk(storage)
@@ -342,7 +342,7 @@ def test_each_completed_sync_tells_how_far_every_log_file_is_durable(tmp_path: P
     async def scenario(storage: Storage) -> None:
         for number in range(3):
             put(storage, b"key %d" % number, value=b"x" * 1000)
-            await storage.durable()
+            await storage.wait_durable()
             assert len(told) == number + 1
             (length,) = told[-1].values()
             assert length >= 1000 * (number + 1)
@@ -362,7 +362,7 @@ def test_a_failed_sync_ends_the_storage_acknowledges_nothing_and_is_not_tried_ag
         disk.failure = Exception("IO error: While fdatasync: /data/000004.log: Input/output error")
         storage.when_durable(lambda: called.append("acknowledged"))
         with pytest.raises(StorageFailed) as raised:
-            await storage.durable()
+            await storage.wait_durable()
         assert raised.value.cause is StorageProblem.BROKEN_DISK
         assert failures == [raised.value]
         assert raised.value is storage.failure
@@ -438,7 +438,7 @@ def test_a_view_on_another_thread_reports_damage_on_the_loop(tmp_path: Path) -> 
         told: list[tuple[int, Exception]] = []
         storage.on_failure = lambda failure: told.append((threading.get_ident(), failure))
         put(storage, b"a")
-        await storage.durable()
+        await storage.wait_durable()
         view = storage.view()
         view._cursor = None  # as good as any damage
         with pytest.raises(StorageFailed):

@@ -17,7 +17,7 @@ import pytest
 
 from drillyard.emulator.host.data_directory import DataDirectory
 from drillyard.emulator.host.rocksdb_logs import intact_length
-from drillyard.emulator.host.storage import Storage, StorageFailed, StorageOptions, StorageProblem, StorageRefused
+from drillyard.emulator.host.storage import Storage, StorageFailed, StorageOpenError, StorageOptions, StorageProblem
 
 OPTIONS = StorageOptions(memtable_bytes=64 << 10, cache_bytes=64 << 10, reserve_bytes=0, low_water_bytes=0)
 WRITER = """
@@ -59,8 +59,8 @@ def is_noted(data: Path) -> bool:
     """Whether the last sync knew the whole MANIFEST."""
     (manifest,) = (data / "db").glob("MANIFEST-*")
     directory = DataDirectory(data)
-    directory.claim("tikv", 0)
-    noted = directory.noted_manifest()
+    directory.acquire("tikv", 0)
+    noted = directory.load_manifest_position()
     directory.release()
     return noted is not None and noted[1] == manifest.stat().st_size
 
@@ -94,7 +94,7 @@ def test_no_flip_of_bytes_gives_wrong_data(intact: Path, tmp_path: Path) -> None
         where = flip(sorted((data / "db").glob(kinds[seed % len(kinds)])), random_below)
         try:
             found = read(data)
-        except (StorageRefused, StorageFailed) as error:
+        except (StorageOpenError, StorageFailed) as error:
             outcomes[f"{type(error).__name__} {error.cause.name}"] += 1
         else:
             assert found == right, (seed, where)
@@ -111,7 +111,7 @@ def test_a_manifest_that_ends_too_early_is_refused(intact: Path, tmp_path: Path)
     whole = manifest.read_bytes()
     assert intact_length(manifest) == len(whole)
     manifest.write_bytes(whole[:-20])
-    with pytest.raises(StorageRefused) as refused:
+    with pytest.raises(StorageOpenError) as refused:
         read(data)
     assert refused.value.cause is StorageProblem.CORRUPTED
     manifest.write_bytes(whole + whole[:5])  # behind what was durable, a write may be torn

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from drillyard.emulator.host import data_directory
-from drillyard.emulator.host.storage import Batch, Storage, StorageOptions, StorageProblem, StorageRefused
+from drillyard.emulator.host.storage import Batch, Storage, StorageOpenError, StorageOptions, StorageProblem
 from drillyard.emulator.version import ON_DISK_FORMAT
 
 MIB = 1 << 20
@@ -35,8 +35,8 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-def refusal(path: Path, kind: data_directory.Kind = "tikv") -> StorageRefused:
-    with pytest.raises(StorageRefused) as raised:
+def refusal(path: Path, kind: data_directory.Kind = "tikv") -> StorageOpenError:
+    with pytest.raises(StorageOpenError) as raised:
         Storage.open(path, kind, SMALL)
     assert str(path) in raised.value.reason
     assert raised.value.fix

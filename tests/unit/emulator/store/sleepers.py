@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from drillyard.emulator.raft.types import MessageKind, RaftOptions, Restored
+from drillyard.emulator.raft.types import MessageKind, RaftOptions, RestoredRaftState
 from drillyard.emulator.store.commands import Put, Write
 from drillyard.emulator.store.lease import no_clock
-from drillyard.emulator.store.messages import Context, Envelope, Outcome, Readable
-from drillyard.emulator.store.neighbours import Pulse
-from drillyard.emulator.store.new_regions import beginning
-from drillyard.emulator.store.region import Epoch, Peer, Region, configuration_of
+from drillyard.emulator.store.messages import Context, Envelope, Outcome, ReadPermit
+from drillyard.emulator.store.neighbours import StorePulse
+from drillyard.emulator.store.new_regions import initial_raft_state
+from drillyard.emulator.store.region import Epoch, Peer, Region, raft_configuration
 from drillyard.emulator.store.replica import Replica
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.state import ColumnFamily, Pair, Span
@@ -76,7 +76,7 @@ class Night:
             store = self.there[store_id] = self._new_store(store_id)
             for number in range(self.regions):
                 region = self.region(100 + number)
-                store.restore(RestoredReplica(region, 10 * region.id + store_id, beginning(region)))
+                store.restore(RestoredReplica(region, 10 * region.id + store_id, initial_raft_state(region)))
 
     def _new_store(self, store_id: int) -> Store:
         now = (lambda: self.ticks * self.settings.tick_ms / 1000) if self.has_leases else no_clock
@@ -114,14 +114,14 @@ class Night:
 
     def _turn(self, store: Store) -> None:
         for message in store.take_messages():
-            self.pulses += isinstance(message, Pulse)
-            self.sent += not isinstance(message, Pulse)
+            self.pulses += isinstance(message, StorePulse)
+            self.sent += not isinstance(message, StorePulse)
             self.queue.append(message)
         while store.has_ready:
             for said in store.ready(self.pairs[store.id]):
                 work = said.work
                 if work.ready is not None:
-                    store.persisted(work.region.id, work.peer_id, work.ready.number)
+                    store.on_persisted(work.region.id, work.peer_id, work.ready.number)
                 for envelope in (*work.messages, *work.deferred):
                     self.sent += 1
                     self.queue.append(envelope)
@@ -161,9 +161,11 @@ class Night:
             entries = tuple(raft._log.slice(raft.first_index, raft.last_index, 1 << 30))
             term = raft.term_at(raft.first_index - 1)
             assert term is not None
-            state = replace(beginning(replica.region).hard_state, term=raft.term, vote=raft._vote, commit=raft.commit)
-            restored = Restored(
-                configuration_of(replica.region), state, raft.first_index - 1, term, entries, raft.applied
+            state = replace(
+                initial_raft_state(replica.region).hard_state, term=raft.term, vote=raft._vote, commit=raft.commit
+            )
+            restored = RestoredRaftState(
+                raft_configuration(replica.region), state, raft.first_index - 1, term, entries, raft.applied
             )
             store.restore(RestoredReplica(replica.region, replica.me.id, restored))
         self.down.discard(store_id)
@@ -234,4 +236,4 @@ class Night:
         answers: list[Outcome] = []
         outcome = store.requests.read(answers.append, self.context(store, region_id))
         self.settle()
-        return any(isinstance(answer, Readable) for answer in (outcome, *answers))
+        return any(isinstance(answer, ReadPermit) for answer in (outcome, *answers))

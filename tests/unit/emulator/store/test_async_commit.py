@@ -8,7 +8,7 @@ import pytest
 from txn_bench import Bench, apply_transaction, delete, kind_of, put
 
 from drillyard.emulator.store.mvcc import MAX_TS
-from drillyard.emulator.store.transactions import Kind, transact
+from drillyard.emulator.store.transactions import Kind, build_txn_command
 from drillyard.wire import kvrpcpb
 
 K, L, M = b"k", b"l", b"m"
@@ -19,7 +19,7 @@ class AsyncBench(Bench):
     def commit_with(self, start: int, *mutations: kvrpcpb.Mutation, read_ts: int = READ_TS, **fields: Any) -> Any:
         fields.setdefault("primary_lock", mutations[0].key)
         request = kvrpcpb.PrewriteRequest(start_version=start, mutations=mutations, lock_ttl=3000, **fields)
-        command = transact(Kind.PREWRITE, request, read_ts=read_ts)
+        command = build_txn_command(Kind.PREWRITE, request, read_ts=read_ts)
         self.outcome = apply_transaction(command.record, self.state, lambda key, value: None)
         return self.outcome.answer
 

@@ -2,41 +2,41 @@
 
 from __future__ import annotations
 
-from drillyard.emulator.store.concurrency import KNOWN_COMMITS, Concurrency
+from drillyard.emulator.store.concurrency import MAX_RECENT_COMMITS, ConcurrencyState
 from drillyard.emulator.store.mvcc import MAX_TS
 
 
 def test_a_prewrite_commits_after_all_reads() -> None:
-    state = Concurrency()
+    state = ConcurrencyState()
     for ts in (10, 7, MAX_TS):
         state.on_read(ts)
     assert state.read_ts == 10
-    assert state.begin([b"k"]).least_commit_ts == 11
+    assert state.begin_prewrite([b"k"]).least_commit_ts == 11
 
 
 def test_readers_wait_for_what_they_may_have_to_see() -> None:
-    state, ended = Concurrency(), []
+    state, ended = ConcurrencyState(), []
     state.on_read(10)
-    first = state.begin([b"a", b"k"])
+    first = state.begin_prewrite([b"a", b"k"])
     state.on_read(20)
-    second = state.begin([b"k"])
-    assert state.blocking_key(b"k", 10) is None
-    assert state.blocking_key(b"k", 11) is first
-    assert state.blocking_key(b"j", 99) is None
-    assert state.blocking_range(b"b", b"", 20) is first
-    assert state.blocking_range(b"b", b"k", 20) is None
-    state.when_over(first, lambda: ended.append("first"))
-    state.end(first)
-    state.end(first)
+    second = state.begin_prewrite([b"k"])
+    assert state.prewrite_blocking_key(b"k", 10) is None
+    assert state.prewrite_blocking_key(b"k", 11) is first
+    assert state.prewrite_blocking_key(b"j", 99) is None
+    assert state.prewrite_blocking_range(b"b", b"", 20) is first
+    assert state.prewrite_blocking_range(b"b", b"k", 20) is None
+    state.add_done_callback(first, lambda: ended.append("first"))
+    state.end_prewrite(first)
+    state.end_prewrite(first)
     assert ended == ["first"]
-    assert state.blocking_key(b"k", 20) is None
-    assert state.blocking_range(b"", b"", 21) is second
-    state.end(second)
-    assert state.blocking_range(b"", b"", MAX_TS) is None
+    assert state.prewrite_blocking_key(b"k", 20) is None
+    assert state.prewrite_blocking_range(b"", b"", 21) is second
+    state.end_prewrite(second)
+    assert state.prewrite_blocking_range(b"", b"", MAX_TS) is None
 
 
 def test_each_new_leader_needs_a_timestamp() -> None:
-    state = Concurrency()
+    state = ConcurrencyState()
     assert not state.is_synced(2, (6, 1))
     state.sync(2, (6, 1), 500)
     assert state.read_ts == 500
@@ -46,7 +46,7 @@ def test_each_new_leader_needs_a_timestamp() -> None:
 
 
 def test_old_commits_are_forgotten() -> None:
-    state = Concurrency()
-    for start in range(KNOWN_COMMITS + 1):
+    state = ConcurrencyState()
+    for start in range(MAX_RECENT_COMMITS + 1):
         state.on_commit(start)
-    assert [state.was_committed(start) for start in (0, 1, KNOWN_COMMITS)] == [False, True, True]
+    assert [state.was_committed(start) for start in (0, 1, MAX_RECENT_COMMITS)] == [False, True, True]

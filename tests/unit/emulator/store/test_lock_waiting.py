@@ -6,12 +6,12 @@ import random
 
 import pytest
 
-from drillyard.emulator.store.draft import Released
+from drillyard.emulator.store.draft import ReleasedLock
 from drillyard.emulator.store.lock_waiting import (
-    FORGET_AFTER_MS,
+    WAIT_EDGE_TTL_MS,
     LockWaiter,
-    Wait,
     WaitCycle,
+    WaitForEdge,
     WaitForGraph,
     WaitQueue,
     WokenWaiters,
@@ -24,14 +24,14 @@ def test_the_oldest_is_woken_first_and_only_those_who_wait_for_this_lock() -> No
     elsewhere = LockWaiter(4, b"l", 5, 10)
     for waiter in (young, old, other_lock, elsewhere):
         queue.add(waiter)
-    assert queue.release(Released(b"k", 10, 40)) == WokenWaiters(old, (young,))
-    assert queue.release(Released(b"k", 10, 40)) == WokenWaiters()
+    assert queue.release(ReleasedLock(b"k", 10, 40)) == WokenWaiters(old, (young,))
+    assert queue.release(ReleasedLock(b"k", 10, 40)) == WokenWaiters()
     assert queue.count == 2
-    queue.leave(other_lock)
-    queue.leave(other_lock)
-    queue.leave(old)
+    queue.remove(other_lock)
+    queue.remove(other_lock)
+    queue.remove(old)
     assert queue.count == 1
-    assert queue.release(Released(b"k", 11, 0)) == WokenWaiters()
+    assert queue.release(ReleasedLock(b"k", 11, 0)) == WokenWaiters()
 
 
 @pytest.mark.parametrize(
@@ -48,21 +48,21 @@ def test_the_oldest_is_woken_first_and_only_those_who_wait_for_this_lock() -> No
 def test_circles(waits: list[tuple[int, int]], last: tuple[int, int], circle: list[tuple[int, int]] | None) -> None:
     graph = WaitForGraph()
     for txn, holder in waits:
-        assert graph.detect(Wait(txn, holder, b"%d" % holder), 0) is None
-    expected = None if circle is None else WaitCycle(tuple(Wait(a, b, b"%d" % b) for a, b in circle))
-    assert graph.detect(Wait(*last, b"last"), 0) == expected
+        assert graph.detect(WaitForEdge(txn, holder, b"%d" % holder), 0) is None
+    expected = None if circle is None else WaitCycle(tuple(WaitForEdge(a, b, b"%d" % b) for a, b in circle))
+    assert graph.detect(WaitForEdge(*last, b"last"), 0) == expected
 
 
 def test_waits_end_by_being_told_or_by_not_being_repeated() -> None:
     graph = WaitForGraph()
-    graph.detect(Wait(2, 1, b"k"), 0)
-    graph.leave(Wait(2, 1, b"k"))
-    assert graph.detect(Wait(1, 2, b"l"), 0) is None
-    assert graph.detect(Wait(2, 1, b"k"), FORGET_AFTER_MS) is not None
-    assert graph.detect(Wait(2, 1, b"k"), FORGET_AFTER_MS + 1) is None
-    graph.forget(FORGET_AFTER_MS + 1)
+    graph.detect(WaitForEdge(2, 1, b"k"), 0)
+    graph.remove(WaitForEdge(2, 1, b"k"))
+    assert graph.detect(WaitForEdge(1, 2, b"l"), 0) is None
+    assert graph.detect(WaitForEdge(2, 1, b"k"), WAIT_EDGE_TTL_MS) is not None
+    assert graph.detect(WaitForEdge(2, 1, b"k"), WAIT_EDGE_TTL_MS + 1) is None
+    graph.remove_expired(WAIT_EDGE_TTL_MS + 1)
     assert len(graph) == 1
-    graph.forget(3 * FORGET_AFTER_MS)
+    graph.remove_expired(3 * WAIT_EDGE_TTL_MS)
     assert len(graph) == 0
 
 
@@ -73,14 +73,14 @@ def test_whatever_is_let_in_the_graph_has_no_circle(seed: int) -> None:
     for _ in range(60):
         txn, holder = random_below.sample(range(8), 2)
         reach = _reach(edges, holder)
-        refused = graph.detect(Wait(txn, holder, b""), 0)
+        refused = graph.detect(WaitForEdge(txn, holder, b""), 0)
         assert (refused is not None) == (txn in reach)
         if refused is None:
             edges.add((txn, holder))
         elif random_below.random() < 0.5 and edges:
             gone = random_below.choice(sorted(edges))
             edges.discard(gone)
-            graph.leave(Wait(*gone, b""))
+            graph.remove(WaitForEdge(*gone, b""))
 
 
 def _reach(edges: set[tuple[int, int]], start: int) -> set[int]:

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from txn_bench import apply_transaction
 
-from drillyard.emulator.store.mvcc import versions
+from drillyard.emulator.store.mvcc import iter_versions
 from drillyard.emulator.store.state import MemoryState
-from drillyard.emulator.store.transactions import Kind, transact
+from drillyard.emulator.store.transactions import Kind, build_txn_command
 from drillyard.wire import keys, kvrpcpb
 
 
@@ -17,11 +17,11 @@ def records_after(*commands: tuple[Kind, Any], is_old: bool) -> list[int]:
     """The transactions that have a record on the key `k`."""
     state = MemoryState()
     for kind, request in commands:
-        record = transact(kind, request, read_ts=1).record
+        record = build_txn_command(kind, request, read_ts=1).record
         if is_old:
             record.ClearField("rules")
         apply_transaction(record, state, lambda key, value: None)
-    return [version.write.start_ts for version in versions(state, keys.encode(b"k"))]
+    return [version.write.start_ts for version in iter_versions(state, keys.encode(b"k"))]
 
 
 @pytest.mark.parametrize(("is_old", "records"), [(True, [20, 10]), (False, [20])])

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from txn_bench import Bench, Op, apply_transaction, delete, insert, kind_of, put, ts
 
-from drillyard.emulator.store.commands import needs_space
-from drillyard.emulator.store.draft import Released
+from drillyard.emulator.store.commands import needs_disk_space
+from drillyard.emulator.store.draft import ReleasedLock
 from drillyard.emulator.store.mvcc import MAX_TS, LockKind, WriteKind, WriteRecord
 from drillyard.emulator.store.state import ColumnFamily, Span
-from drillyard.emulator.store.transactions import Kind, garbage_of, transact
+from drillyard.emulator.store.transactions import Kind, build_gc_command, build_txn_command
 from drillyard.wire import keys, kvrpcpb
 
 K, L = b"k", b"l"
@@ -143,7 +143,7 @@ def test_a_commit_needs_its_lock_and_the_least_timestamp(bench: Bench) -> None:
     assert bench.commit(10, 29, K) == "commit_ts_expired"
     assert bench.outcome.answer.error.commit_ts_expired.min_commit_ts == 30
     assert bench.commit(10, 30, K) == ""
-    assert bench.outcome.released == (Released(keys.encode(K), 10, 30),)
+    assert bench.outcome.released == (ReleasedLock(keys.encode(K), 10, 30),)
     assert bench.roll_back(10, K) == "abort"
 
 
@@ -488,9 +488,11 @@ def test_texts_of_errors_are_those_of_a_real_store(bench: Bench, act: Callable[[
 def test_a_prewrite_may_use_what_is_left_of_a_disk(bench: Bench) -> None:
     allowed = kvrpcpb.Context(disk_full_opt=kvrpcpb.DiskFullOpt.AllowedOnAlmostFull)
     for context, needs in ((kvrpcpb.Context(), True), (allowed, False)):
-        assert needs_space(transact(Kind.PREWRITE, kvrpcpb.PrewriteRequest(context=context))) is needs
-        assert needs_space(transact(Kind.PESSIMISTIC_LOCK, kvrpcpb.PessimisticLockRequest(context=context)))
-        assert not needs_space(transact(Kind.COMMIT, kvrpcpb.CommitRequest(context=context)))
+        assert needs_disk_space(build_txn_command(Kind.PREWRITE, kvrpcpb.PrewriteRequest(context=context))) is needs
+        assert needs_disk_space(
+            build_txn_command(Kind.PESSIMISTIC_LOCK, kvrpcpb.PessimisticLockRequest(context=context))
+        )
+        assert not needs_disk_space(build_txn_command(Kind.COMMIT, kvrpcpb.CommitRequest(context=context)))
 
 
 # ---- reading ----
@@ -560,12 +562,12 @@ def test_garbage_collection_changes_nothing_that_a_reader_sees(bench: Bench) -> 
     ask = [(key, at) for key in (K, L) for at in (50, 55, 70, 75, 90, MAX_TS)]
     before = [bench.get(*question) for question in ask]
     both = [keys.encode(K), keys.encode(L)]
-    apply_transaction(garbage_of(both, 50).record, bench.state, lambda key, value: None)
+    apply_transaction(build_gc_command(both, 50).record, bench.state, lambda key, value: None)
     assert [bench.get(*question) for question in ask] == before
     assert set(bench.writes_of(K)) == {40, 70, 90}
     assert bench.writes_of(L) == {}
     assert len(bench.state.scan(Span(b"", b""), 9)) == 1
-    apply_transaction(garbage_of(both, 75).record, bench.state, lambda key, value: None)
+    apply_transaction(build_gc_command(both, 75).record, bench.state, lambda key, value: None)
     assert set(bench.writes_of(K)) == {90}
 
 

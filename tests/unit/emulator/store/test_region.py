@@ -6,14 +6,14 @@ import pytest
 
 from drillyard.emulator.raft.types import ChangeKind, Configuration
 from drillyard.emulator.store.region import (
-    ChangeRefused,
     Epoch,
     Peer,
     PeerChange,
     Region,
+    RegionChangeRejected,
     RegionPeerRole,
     change_peers,
-    configuration_of,
+    raft_configuration,
 )
 
 V, L, IN, OUT = (
@@ -130,15 +130,15 @@ def test_changes_of_peers(before: Region, changes: tuple[PeerChange, ...], after
     ],
 )
 def test_changes_that_do_not_fit(before: Region, changes: tuple[PeerChange, ...], word: str) -> None:
-    with pytest.raises(ChangeRefused, match=word):
+    with pytest.raises(RegionChangeRejected, match=word):
         change_peers(before, changes)
 
 
 def test_who_votes_follows_from_the_roles() -> None:
     simple = region((1, 1, V), (2, 2, L))
-    assert configuration_of(simple) == Configuration(voters=frozenset({1}), learners=frozenset({2}))
+    assert raft_configuration(simple) == Configuration(voters=frozenset({1}), learners=frozenset({2}))
     joint = region((1, 1, V), (2, 2, OUT), (3, 3, IN), (4, 4, L))
-    assert configuration_of(joint) == Configuration(
+    assert raft_configuration(joint) == Configuration(
         voters=frozenset({1, 3}),
         learners=frozenset({4}),
         outgoing=frozenset({1, 2}),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sleepers import Night
 
-from drillyard.emulator.store.resolved import needed_index, position_of
+from drillyard.emulator.store.resolved import peer_position, required_applied_index
 
 
 def test_a_deposed_leader_does_not_count() -> None:
@@ -14,7 +14,9 @@ def test_a_deposed_leader_does_not_count() -> None:
     old = night.leader().id
 
     def needed(*answering: int) -> int | None:
-        return needed_index(replicas[old], {replicas[each].me.id: position_of(replicas[each]) for each in answering})
+        return required_applied_index(
+            replicas[old], {replicas[each].me.id: peer_position(replicas[each]) for each in answering}
+        )
 
     assert needed(1, 2, 3) == replicas[old].raft.commit
     assert needed(old) is None

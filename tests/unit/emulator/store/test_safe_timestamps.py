@@ -2,42 +2,42 @@
 
 from __future__ import annotations
 
-from drillyard.emulator.store.safe_timestamps import KEPT_S, SafeTimestamps
+from drillyard.emulator.store.safe_timestamps import RETENTION_S, SafeTimestamps
 
 
 def test_a_timestamp_is_in_effect_when_its_entry_is_applied() -> None:
     known = SafeTimestamps()
-    assert known.use(7, 1, 0.0)
-    assert not known.use(7, 1, 1.0)
-    known.learn(7, 1, ts=100, index=9)
+    assert known.record_stale_read(7, 1, 0.0)
+    assert not known.record_stale_read(7, 1, 1.0)
+    known.update(7, 1, ts=100, index=9)
     assert known.get(7, 1, applied=8) == 0
     assert known.get(7, 1, applied=9) == 100
-    known.learn(7, 1, ts=90, index=10)
+    known.update(7, 1, ts=90, index=10)
     assert known.get(7, 1, applied=10) == 100  # it never goes back
 
 
 def test_a_replica_that_lags_behind_gets_on() -> None:
     known = SafeTimestamps()
-    known.use(7, 1, 0.0)
+    known.record_stale_read(7, 1, 0.0)
     for index in range(10, 20):  # the leader is always further
-        known.learn(7, 1, ts=index * 10, index=index)
+        known.update(7, 1, ts=index * 10, index=index)
         known.get(7, 1, applied=index - 3)
     assert known.get(7, 1, applied=17) >= 130
 
 
 def test_a_region_that_changed_its_range_begins_again() -> None:
     known = SafeTimestamps()
-    known.use(7, 1, 0.0)
-    known.learn(7, 1, ts=100, index=9)
+    known.record_stale_read(7, 1, 0.0)
+    known.update(7, 1, ts=100, index=9)
     assert known.get(7, 2, applied=9) == 0
-    assert known.use(7, 2, 1.0)
-    known.learn(7, 1, ts=200, index=10)  # an answer that comes late
+    assert known.record_stale_read(7, 2, 1.0)
+    known.update(7, 1, ts=200, index=10)  # an answer that comes late
     assert known.get(7, 2, applied=99) == 0
 
 
 def test_regions_that_nobody_reads_so_are_forgotten() -> None:
     known = SafeTimestamps()
-    known.use(7, 1, 0.0)
-    known.use(8, 3, KEPT_S)
-    assert list(known.in_use(KEPT_S + 1)) == [(8, 3)]
-    assert list(known.in_use(2 * KEPT_S + 1)) == []
+    known.record_stale_read(7, 1, 0.0)
+    known.record_stale_read(8, 3, RETENTION_S)
+    assert list(known.active_regions(RETENTION_S + 1)) == [(8, 3)]
+    assert list(known.active_regions(2 * RETENTION_S + 1)) == []

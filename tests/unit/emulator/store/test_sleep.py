@@ -9,15 +9,21 @@ from msgspec.structs import replace
 from sleepers import ELECTION, HEARTBEAT, SETTINGS, Night
 
 from drillyard.emulator.raft import Raft
-from drillyard.emulator.raft.types import ChangeKind, LogEntry, Message, MessageKind, ProtocolBroken
+from drillyard.emulator.raft.types import ChangeKind, LogEntry, Message, MessageKind, RaftInvariantError
 from drillyard.emulator.store import campaigns as campaigns_module
 from drillyard.emulator.store import hibernation
 from drillyard.emulator.store import neighbours as neighbours_module
-from drillyard.emulator.store.campaigns import CAMPAIGNS_A_TICK
-from drillyard.emulator.store.commands import Written
+from drillyard.emulator.store.campaigns import MAX_ELECTION_WINDOW
+from drillyard.emulator.store.commands import WriteApplied
 from drillyard.emulator.store.hibernation import MAX_WAKING_LEADERS, Hibernation
 from drillyard.emulator.store.messages import Envelope
-from drillyard.emulator.store.neighbours import Neighbours, Pulse, StoreAlarm, StoreFailure, mark_of
+from drillyard.emulator.store.neighbours import (
+    StoreAlarm,
+    StoreFailure,
+    StoreLivenessMonitor,
+    StorePulse,
+    region_fingerprint,
+)
 from drillyard.emulator.store.region import PeerChange
 from drillyard.emulator.store.steps import ChangePeers, RegionStep, TransferLeader
 
@@ -68,7 +74,7 @@ def test_the_region_with_work_stays_awake_and_the_others_sleep() -> None:
     night = Night(regions=5)
     night.fall_asleep()
     for _ in range(5 * ELECTION):
-        assert isinstance(night.write()[0], Written)
+        assert isinstance(night.write()[0], WriteApplied)
         night.tick()
         assert not night.asleep(100)
         assert all(night.asleep(region_id) == {1, 2, 3} for region_id in (101, 102, 103, 104))
@@ -78,7 +84,7 @@ def test_the_region_with_work_stays_awake_and_the_others_sleep() -> None:
 def test_a_leader_does_not_sleep_over_a_lagging_peer(night: Night) -> None:
     leader, follower = leader_of(night), other_than(leader_of(night))
     night.cut = {(leader, follower)}
-    assert isinstance(night.write()[0], Written)  # by the other one
+    assert isinstance(night.write()[0], WriteApplied)  # by the other one
     night.tick(3 * ELECTION)
     assert leader not in night.asleep()
 
@@ -117,7 +123,7 @@ def test_one_lost_answer_keeps_the_leader_awake_until_it_is_given_again(night: N
 
 
 def test_a_write_and_a_read_are_served_without_a_tick(night: Night) -> None:
-    assert isinstance(night.write()[0], Written)
+    assert isinstance(night.write()[0], WriteApplied)
     assert not night.asleep()
     night.fall_asleep()
     assert night.is_served()
@@ -314,13 +320,13 @@ def test_leaders_greet_a_store_that_is_back_in_turn() -> None:
 
 
 def test_campaigns_take_their_turns_and_none_waits_for_those_that_cannot_be_won() -> None:
-    night = Night(regions=3 * CAMPAIGNS_A_TICK)
+    night = Night(regions=3 * MAX_ELECTION_WINDOW)
     campaigns = 0
     for _ in range(3 * ELECTION):
         before = night.elections
         night.tick()
         campaigns = max(campaigns, night.elections - before)
-    assert campaigns <= 3 * 2 * CAMPAIGNS_A_TICK  # three stores, two votes asked for by each
+    assert campaigns <= 3 * 2 * MAX_ELECTION_WINDOW  # three stores, two votes asked for by each
     assert all(night.leader(region_id) is not None for region_id in night.ids)
     night.part(1)  # nothing there can be won any more
     night.tick(6 * ELECTION)
@@ -372,27 +378,29 @@ def test_a_sleeping_leader_tells_the_seconds_for_which_a_peer_is_down(night: Nig
 
 
 def _follower_sleeps_with_an_open_entry(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Hibernation._follow_asleep
+    rightly = Hibernation._maybe_hibernate_follower
     monkeypatch.setattr(
-        Hibernation, "_follow_asleep", lambda sleep, replica, _: rightly(sleep, replica, replica.raft.last_index)
+        Hibernation,
+        "_maybe_hibernate_follower",
+        lambda sleep, replica, _: rightly(sleep, replica, replica.raft.last_index),
     )
     monkeypatch.setattr(Raft, "is_settled", property(lambda raft: raft.leader != 0))
 
 
 def _pulse_hides_a_dead_store(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Neighbours.tick
+    rightly = StoreLivenessMonitor.tick
 
-    def tick(neighbours: Neighbours) -> list[StoreAlarm]:
-        for neighbour in neighbours._known.values():
+    def tick(neighbours: StoreLivenessMonitor) -> list[StoreAlarm]:
+        for neighbour in neighbours._neighbours.values():
             neighbour.last_contact, neighbour.suspected = neighbours.ticks + 1, None
         return rightly(neighbours)
 
-    monkeypatch.setattr(Neighbours, "tick", tick)
+    monkeypatch.setattr(StoreLivenessMonitor, "tick", tick)
 
 
 def _leader_sleeps_over_a_lagging_peer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Hibernation, "_is_settled", lambda sleep, replica: replica.raft.is_settled)
-    monkeypatch.setattr(Hibernation, "_may_sleep", lambda sleep, replica: True)
+    monkeypatch.setattr(Hibernation, "_is_region_idle", lambda sleep, replica: replica.raft.is_settled)
+    monkeypatch.setattr(Hibernation, "_can_leader_hibernate", lambda sleep, replica: True)
 
 
 def _leader_sleeps_without_a_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -400,11 +408,11 @@ def _leader_sleeps_without_a_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _digest_says_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(neighbours_module, "mark_of", lambda region_id, term: 0)
+    monkeypatch.setattr(neighbours_module, "region_fingerprint", lambda region_id, term: 0)
 
 
 def _silence_wakes_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Hibernation, "_take", lambda sleep, alarm, box: None)
+    monkeypatch.setattr(Hibernation, "_handle_store_failure", lambda sleep, alarm, box: None)
 
 
 def _leaders_of_returned_store_sleep_on(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -412,7 +420,7 @@ def _leaders_of_returned_store_sleep_on(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def _everybody_wakes_for_one_dead_store(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Hibernation, "reaches_quorum", lambda sleep, replica: False)
+    monkeypatch.setattr(Hibernation, "can_reach_quorum", lambda sleep, replica: False)
 
 
 def _all_greet_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -420,11 +428,11 @@ def _all_greet_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _campaigns_without_a_window(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(campaigns_module, "FEWEST", CAMPAIGNS_A_TICK)
+    monkeypatch.setattr(campaigns_module, "MIN_ELECTION_WINDOW", MAX_ELECTION_WINDOW)
 
 
 def _time_stands_still(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Hibernation, "pass_time", lambda sleep, replica: None)
+    monkeypatch.setattr(Hibernation, "catch_up_clock", lambda sleep, replica: None)
 
 
 def _sleeper_ignores_its_deposition(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -476,34 +484,34 @@ def whole_nights() -> None:
 @pytest.mark.parametrize("bug", PLANTED)
 def test_a_planted_bug_shows(bug: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch) -> None:
     bug(monkeypatch)
-    with pytest.raises((AssertionError, ProtocolBroken)):
+    with pytest.raises((AssertionError, RaftInvariantError)):
         whole_nights()
 
 
 # ---- neighbours ----
 
 
-def asker() -> Neighbours:
-    watch = Neighbours(1, SETTINGS.raft, 50)
-    watch.add_leader_there(7, 5, 2)
-    watch.add_leader_there(8, 6, 2)
+def asker() -> StoreLivenessMonitor:
+    watch = StoreLivenessMonitor(1, SETTINGS.raft, 50)
+    watch.add_hibernating_follower(7, 5, 2)
+    watch.add_hibernating_follower(8, 6, 2)
     return watch
 
 
-def question_of(watch: Neighbours) -> Pulse:
+def question_of(watch: StoreLivenessMonitor) -> StorePulse:
     watch.tick()
-    (pulse,) = watch.pulses()
+    (pulse,) = watch.take_due_pulses()
     return pulse
 
 
 def test_only_an_answer_ends_a_doubt() -> None:
     for says_more in (False, True):
-        watch, other = asker(), Neighbours(2, SETTINGS.raft, 50)
+        watch, other = asker(), StoreLivenessMonitor(2, SETTINGS.raft, 50)
         watch.suspect(2)
         question = question_of(watch)
-        answer = other.answer(question, [(7, 5), (9, 9)])
-        watch.take(answer if says_more else Pulse(2, 1, 0))
-        assert watch.denied_by(answer) == (8,)
+        answer = other.respond_to_query(question, [(7, 5), (9, 9)])
+        watch.on_pulse(answer if says_more else StorePulse(2, 1, 0))
+        assert watch.regions_not_led_by_sender(answer) == (8,)
         alarms = [alarm.trouble for _ in range(2 * HEARTBEAT) for alarm in watch.tick()]
         assert alarms == ([] if says_more else [StoreFailure.SILENT])
 
@@ -512,12 +520,12 @@ def test_whoever_is_heard_and_does_not_agree_is_asked_and_nobody_woken() -> None
     watch = asker()
     alarms, asked = [], []
     for _ in range(ELECTION + 2):
-        watch.take(Pulse(2, 1, 12345))
+        watch.on_pulse(StorePulse(2, 1, 12345))
         alarms += watch.tick()
-        asked += [pulse for pulse in watch.pulses() if pulse.trusted]
+        asked += [pulse for pulse in watch.take_due_pulses() if pulse.trusted]
     assert alarms == []
     assert len(asked) == 1
-    assert set(asked[0].trusted) == {mark_of(7, 5), mark_of(8, 6)}
+    assert set(asked[0].trusted) == {region_fingerprint(7, 5), region_fingerprint(8, 6)}
 
 
 def test_a_sleeping_peer_that_was_removed_unheard_does_not_sleep_on_in_its_leader_s_trust() -> None:
@@ -545,39 +553,39 @@ def test_a_sleeping_peer_that_was_removed_unheard_does_not_sleep_on_in_its_leade
 
 def test_a_store_that_holds_nothing_answers_who_believes_that_it_sleeps() -> None:
     """Else it stays silent to the leader, which sleeps without it, and is never given its replica."""
-    leader, empty = Neighbours(1, SETTINGS.raft, 50), Neighbours(2, SETTINGS.raft, 50)
-    leader.contact((2,))
+    leader, empty = StoreLivenessMonitor(1, SETTINGS.raft, 50), StoreLivenessMonitor(2, SETTINGS.raft, 50)
+    leader.track_stores((2,))
     for _ in range(ELECTION + 1):
         leader.tick()
         empty.tick()
     assert leader.is_silent(2)
-    leader.add_leader_here(7, 5, (1, 2))
+    leader.add_hibernating_leader(7, 5, (1, 2))
     woken: list[int] = []
     for _ in range(2 * HEARTBEAT):
-        for pulse in leader.pulses():
-            empty.take(pulse)
-        for pulse in empty.pulses():
-            woken += leader.take(pulse)
+        for pulse in leader.take_due_pulses():
+            empty.on_pulse(pulse)
+        for pulse in empty.take_due_pulses():
+            woken += leader.on_pulse(pulse)
         leader.tick()
         empty.tick()
     assert woken == [7]
 
 
 def test_stores_that_no_sleeper_connects_are_quiet() -> None:
-    one = Neighbours(1, SETTINGS.raft, 50)
+    one = StoreLivenessMonitor(1, SETTINGS.raft, 50)
     for _ in range(2 * ELECTION):
         one.tick()
-        one.take(Pulse(2, 1, 0))
-        assert one.ticks <= ELECTION or one.pulses() == []
+        one.on_pulse(StorePulse(2, 1, 0))
+        assert one.ticks <= ELECTION or one.take_due_pulses() == []
 
 
 def test_a_follower_asleep_under_nobody_is_found_out(night: Night) -> None:
     """However it came to be: its leader took no part, and nobody asks for votes."""
     leader, other = leader_of(night), other_than(leader_of(night))
-    night.replicas()[leader].raft._follow(night.replicas()[leader].raft.term, 0)
+    night.replicas()[leader].raft._become_follower(night.replicas()[leader].raft.term, 0)
     night.there[leader]._hibernation.wake(night.replicas()[leader])
     for store_id in {1, 2, 3} - {other}:
-        night.there[store_id]._hibernation._fall_asleep(night.replicas()[store_id])  # they stand still
+        night.there[store_id]._hibernation._hibernate(night.replicas()[store_id])  # they stand still
     night.until(lambda: other not in night.asleep(), 3 * ELECTION)
 
 
@@ -585,11 +593,11 @@ def test_digests_tell_regions_and_terms_apart() -> None:
     seen = set()
     for region_id in range(1, 200):
         for term in range(5, 10):
-            watch = Neighbours(1, SETTINGS.raft, 50)
-            watch.add_leader_here(region_id, term, (1, 2))
+            watch = StoreLivenessMonitor(1, SETTINGS.raft, 50)
+            watch.add_hibernating_leader(region_id, term, (1, 2))
             for _ in range(HEARTBEAT):
                 watch.tick()
-            seen.add(watch.pulses()[0].digest)
+            seen.add(watch.take_due_pulses()[0].digest)
     assert len(seen) == 199 * 5
 
 
@@ -629,11 +637,11 @@ def test_a_restart_long_ago_does_not_delay_the_next_election() -> None:
 
 
 def test_a_promise_lasts_no_shorter_in_sleep(night: Night) -> None:
-    store = next(store for store in night.there.values() if not store.leads(100))
+    store = next(store for store in night.there.values() if not store.is_leader_of(100))
     replica = store.replicas[100]
-    store._hibernation.pass_time(replica)
-    replica.raft._promised = 7
+    store._hibernation.catch_up_clock(replica)
+    replica.raft._promised_ticks = 7
     night.tick(3)
     store._hibernation.wake(replica)
     replica.tick()  # the tick that wakes a replica is also its first
-    assert replica.raft.promised == 7 - 3
+    assert replica.raft.promised_ticks == 7 - 3

@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 
 from drillyard.emulator.store.region import Region
-from drillyard.emulator.store.split_keys import RegionSurvey, SplitLimits, valid_keys, without_version
+from drillyard.emulator.store.split_keys import SplitChecker, SplitLimits, strip_timestamp, valid_split_keys
 from drillyard.wire import keys
 
 WHOLE = Region(2)
 
 
-def walked(count: int, limits: SplitLimits, size: int = 10) -> RegionSurvey:
-    survey = RegionSurvey(limits)
+def walked(count: int, limits: SplitLimits, size: int = 10) -> SplitChecker:
+    survey = SplitChecker(limits)
     for number in range(count):
-        survey.pass_by(b"%06d" % number, size)
+        survey.add_key(b"%06d" % number, size)
     return survey
 
 
@@ -34,13 +34,15 @@ def test_a_large_region_is_cut_into_parts_and_the_rest_is_not_made_too_small(cou
     by_keys = walked(count, SplitLimits(split_keys=10, max_keys=15))
     for survey in (by_size, by_keys):
         assert (survey.size, survey.count) == (10 * count, count)
-        cuts = [int(key) for key in survey.oversize_keys(WHOLE)]
+        cuts = [int(key) for key in survey.split_keys_if_oversized(WHOLE)]
         ends = [*cuts, count]
         assert [end - start for start, end in zip([0, *cuts], ends, strict=True)] == parts
 
 
 def test_so_many_regions_are_made_at_once() -> None:
-    assert len(walked(400, SplitLimits(split_keys=10, max_keys=15, new_regions=100)).oversize_keys(WHOLE)) == 39
+    assert (
+        len(walked(400, SplitLimits(split_keys=10, max_keys=15, new_regions=100)).split_keys_if_oversized(WHOLE)) == 39
+    )
 
 
 @pytest.mark.parametrize("count", [2, 3, 50, 1000, 40_000])
@@ -55,17 +57,19 @@ def test_what_holds_less_than_two_keys_has_no_middle(count: int) -> None:
 
 
 def test_the_middle_is_one_of_bytes_not_of_keys() -> None:
-    survey = RegionSurvey(SplitLimits())
+    survey = SplitChecker(SplitLimits())
     for number in range(100):
-        survey.pass_by(b"%06d" % number, 1000 if number < 10 else 1)
+        survey.add_key(b"%06d" % number, 1000 if number < 10 else 1)
     (key,) = survey.middle_key(WHOLE)
     assert int(key) < 10
 
 
 def test_versions_of_one_key_stay_together() -> None:
     encoded = keys.encode(b"a key of some length")
-    assert without_version(encoded + b"\xff" * 8) == without_version(encoded) == encoded
-    assert without_version(b"plain") == b"plain"
+    assert strip_timestamp(encoded + b"\xff" * 8) == strip_timestamp(encoded) == encoded
+    assert strip_timestamp(b"plain") == b"plain"
     region = Region(2, encoded, b"")
-    assert valid_keys(region, [encoded + b"\x01" * 8, b"zz", b"zz"]) == (b"zz",), "the start of a region is no cut"
-    assert valid_keys(Region(2, b"", b"m"), [b"", b"a", b"m"]) == (b"a",)
+    assert valid_split_keys(region, [encoded + b"\x01" * 8, b"zz", b"zz"]) == (b"zz",), (
+        "the start of a region is no cut"
+    )
+    assert valid_split_keys(Region(2, b"", b"m"), [b"", b"a", b"m"]) == (b"a",)

@@ -7,15 +7,22 @@ from msgspec.structs import replace
 from test_store import GOOD, REGION, SETTINGS, Bench, acknowledge_all, alone, from_peer, lead, of_three
 
 from drillyard.emulator.raft import Raft
-from drillyard.emulator.raft.types import HardState, LogEntry, Message, MessageKind, Restored
-from drillyard.emulator.store.applying import first_state
-from drillyard.emulator.store.commands import Put, Write, Written, encode_split
+from drillyard.emulator.raft.types import HardState, LogEntry, Message, MessageKind, RestoredRaftState
+from drillyard.emulator.store.applying import initial_hard_state
+from drillyard.emulator.store.commands import Put, Write, WriteApplied, encode_split
 from drillyard.emulator.store.errors import EpochNotMatch, ProposalInMergingMode, ReadIndexNotReady
-from drillyard.emulator.store.merging import MergeStatus, ended, fate_of, joined, resumed, why_not
-from drillyard.emulator.store.messages import Context, Envelope, Merging
-from drillyard.emulator.store.new_regions import FIRST_STATE
-from drillyard.emulator.store.pending_votes import KEPT_REGIONS, KEPT_TIMEOUTS, PendingVotes
-from drillyard.emulator.store.region import Epoch, Peer, Region, RegionPeerRole, SplitIds, configuration_of
+from drillyard.emulator.store.merging import (
+    MergeStatus,
+    after_commit_merge,
+    after_prepare_merge,
+    after_rollback_merge,
+    merge_rejection_reason,
+    merge_status,
+)
+from drillyard.emulator.store.messages import Context, Envelope, PendingMerge
+from drillyard.emulator.store.new_regions import INITIAL_HARD_STATE
+from drillyard.emulator.store.pending_votes import MAX_BUFFERED_REGIONS, RETENTION_TIMEOUTS, PendingVotes
+from drillyard.emulator.store.region import Epoch, Peer, Region, RegionPeerRole, SplitIds, raft_configuration
 from drillyard.emulator.store.replica import Replica
 from drillyard.emulator.store.steps import Merge, PeerValidity, RegionStep, Split
 from drillyard.emulator.store.store import Store
@@ -77,10 +84,10 @@ def test_a_question_about_a_region_that_never_comes_is_dropped() -> None:
     """The sender may have been wrong about the split, or long gone by the time it is applied."""
     questions = PendingVotes()
     first, second = question((b"", b"m")), replace(question((b"", b"m")), region_id=30)
-    questions.keep(first)
-    for _ in range(KEPT_TIMEOUTS * 10):
+    questions.add(first)
+    for _ in range(RETENTION_TIMEOUTS * 10):
         questions.tick(10)
-    questions.keep(second)
+    questions.add(second)
     questions.tick(10)
     assert list(questions.take(20)) == []
     assert list(questions.take(30)) == [second]
@@ -89,25 +96,25 @@ def test_a_question_about_a_region_that_never_comes_is_dropped() -> None:
 
 def test_questions_are_kept_for_so_many_regions() -> None:
     questions = PendingVotes()
-    for region_id in range(2 * KEPT_REGIONS):
-        questions.keep(replace(question((b"", b"m")), region_id=region_id))
-    assert len(questions) == KEPT_REGIONS
+    for region_id in range(2 * MAX_BUFFERED_REGIONS):
+        questions.add(replace(question((b"", b"m")), region_id=region_id))
+    assert len(questions) == MAX_BUFFERED_REGIONS
     again = replace(question((b"", b"n")), region_id=0)
-    questions.keep(again)
+    questions.add(again)
     assert list(questions.take(0)) == [again]
 
 
 def replica_of(peer_id: int, state: HardState, peers: tuple[Peer, ...] = ()) -> Replica:
     region = Region(20, b"", b"m", Epoch(2, 3), peers)
-    raft = Raft(peer_id, Restored(configuration_of(region), state), SETTINGS.raft, lambda n: 0)
+    raft = Raft(peer_id, RestoredRaftState(raft_configuration(region), state), SETTINGS.raft, lambda n: 0)
     return Replica(region, Peer(peer_id, 1), raft, SETTINGS)
 
 
 @pytest.mark.parametrize(
     ("known", "begins"),
     [
-        (None, FIRST_STATE),
-        (replica_of(21, HardState()), FIRST_STATE),
+        (None, INITIAL_HARD_STATE),
+        (replica_of(21, HardState()), INITIAL_HARD_STATE),
         (replica_of(21, HardState(9, 22, 0)), HardState(9, 22, 5)),
         (replica_of(21, HardState(5, 22, 0)), HardState(5, 22, 5)),
         (replica_of(30, HardState()), None),
@@ -115,7 +122,7 @@ def replica_of(peer_id: int, state: HardState, peers: tuple[Peer, ...] = ()) -> 
     ],
 )
 def test_what_a_new_peer_begins_with(known: Replica | None, begins: HardState | None) -> None:
-    assert first_state(known, 21) == begins
+    assert initial_hard_state(known, 21) == begins
 
 
 def test_what_became_durable_of_the_replica_before_is_not_the_new_ones() -> None:
@@ -126,13 +133,13 @@ def test_what_became_durable_of_the_replica_before_is_not_the_new_ones() -> None
     bench.step(from_peer(4, Message(MessageKind.APPEND, 4, 3, 6, 5, 5, commit=6, entries=(split,))))
     after = bench.store.replicas[20].raft
     assert after is not before
-    assert after.number >= before.number > 0
+    assert after.ready_number >= before.ready_number > 0
 
 
 def test_a_split_does_not_raise_the_dead() -> None:
     bench = alone()
     bench.store.tombstones[20] = 21
-    assert bench.write(Write((Put(b"a", b"1"), Put(b"x", b"2")))) == Written()
+    assert bench.write(Write((Put(b"a", b"1"), Put(b"x", b"2")))) == WriteApplied()
     assert (
         bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, Split((b"m",), (SplitIds(20, (21,)),)))) == ""
     )
@@ -174,17 +181,17 @@ def test_a_region_becomes_a_part_of_its_neighbour() -> None:
     assert [(region.id, peer_id) for region, peer_id in work.merged] == [(20, 21)]
     assert isinstance(dict(bench.outcomes)["late"], EpochNotMatch)
     assert "not here" in bench.store.apply_step(step)
-    assert bench.write(Write((Put(b"b", b""),)), replace(GOOD, version=4)) == Written()
+    assert bench.write(Write((Put(b"b", b""),)), replace(GOOD, version=4)) == WriteApplied()
 
 
 def test_an_ended_region_serves_nothing_and_is_not_changed() -> None:
     bench = of_two()
     source = bench.store.replicas[20]
-    source.merging = Merging(replace(bench.region, epoch=Epoch(9, 9)), 6, 7)
+    source.merging = PendingMerge(replace(bench.region, epoch=Epoch(9, 9)), 6, 7)
     context = Context(20, 2, 21, 1)
     assert bench.store.requests.write("write", context, Write((Put(b"b", b""),))) == ProposalInMergingMode(20)
     assert isinstance(bench.store.requests.read("read", context), ReadIndexNotReady)
-    assert bench.store.requests.check(context, 1) == ProposalInMergingMode(20)
+    assert bench.store.requests.check_admin_request(context, 1) == ProposalInMergingMode(20)
     for action in (Split((b"b",)), Merge(bench.region)):
         assert "merged" in bench.store.apply_step(RegionStep(20, source.region.epoch, 21, action))
 
@@ -208,17 +215,17 @@ RIGHT = Region(7, b"m", b"", Epoch(3, 5), tuple(replace(peer, id=peer.id + 10) f
     ],
 )
 def test_which_regions_may_be_merged(source: Region, target: Region, wanted: Region, word: str) -> None:
-    reason = why_not(source, target, wanted)
+    reason = merge_rejection_reason(source, target, wanted)
     assert word in reason
     assert bool(word) is bool(reason)
 
 
 def test_the_epochs_of_a_merge() -> None:
-    assert ended(LEFT).epoch == Epoch(3, 4)
-    assert resumed(ended(LEFT)).epoch == Epoch(4, 4)
-    whole = joined(RIGHT, replace(ended(LEFT), absorbed=(9,)))
+    assert after_prepare_merge(LEFT).epoch == Epoch(3, 4)
+    assert after_rollback_merge(after_prepare_merge(LEFT)).epoch == Epoch(4, 4)
+    whole = after_commit_merge(RIGHT, replace(after_prepare_merge(LEFT), absorbed=(9,)))
     assert (whole.start, whole.end, whole.epoch, whole.absorbed) == (b"", b"", Epoch(4, 5), (9, 20))
-    assert joined(LEFT, ended(RIGHT)) == Region(20, b"", b"", Epoch(5, 3), THREE, (7,))
+    assert after_commit_merge(LEFT, after_prepare_merge(RIGHT)) == Region(20, b"", b"", Epoch(5, 3), THREE, (7,))
 
 
 @pytest.mark.parametrize(
@@ -238,21 +245,21 @@ def test_the_epochs_of_a_merge() -> None:
     ],
 )
 def test_how_a_merge_ended(here: list[Region], fate: MergeStatus) -> None:
-    assert fate_of(20, Merging(RIGHT, 6, 7), here) is fate
+    assert merge_status(20, PendingMerge(RIGHT, 6, 7), here) is fate
 
 
 def test_a_merge_whose_target_has_moved_is_rolled_back() -> None:
     bench = of_two()
     source = bench.store.replicas[20]
     last = source.raft.last_index
-    source.region = ended(source.region)
-    source.merging = Merging(replace(bench.region, epoch=Epoch(1, 1)), last, last)
+    source.region = after_prepare_merge(source.region)
+    source.merging = PendingMerge(replace(bench.region, epoch=Epoch(1, 1)), last, last)
     for _ in range(SETTINGS.merge_check_ticks):
         bench.store.tick()
     bench.turn()
     assert source.merging is None
     assert source_of(bench).epoch == Epoch(4, 2)
-    assert bench.write(Write((Put(b"b", b""),)), Context(20, 4, 21, 1)) == Written()
+    assert bench.write(Write((Put(b"b", b""),)), Context(20, 4, 21, 1)) == WriteApplied()
 
 
 # ---- peers without a leader ----
@@ -277,13 +284,13 @@ def test_what_pd_says_of_a_peer_that_hears_no_leader(
     store: Store = bench.store
     store.settings = replace(SETTINGS, leader_missing_ticks=25)
     for _ in range(25):
-        assert store.leaderless() == []
+        assert store.leaderless_replicas() == []
         store.tick()
-    ((region, peer_id),) = store.leaderless()
-    assert store.validate(region.id, peer_id, {REGION: known} if known else {}, covering) is verdict
+    ((region, peer_id),) = store.leaderless_replicas()
+    assert store.validate_peer(region.id, peer_id, {REGION: known} if known else {}, covering) is verdict
     bench.turn()
     assert (REGION in store.replicas) is (verdict is not PeerValidity.STALE)
-    assert store.leaderless() == [], "it is not asked about again at once"
+    assert store.leaderless_replicas() == [], "it is not asked about again at once"
 
 
 @pytest.mark.parametrize(
@@ -301,9 +308,9 @@ def test_a_peer_that_holds_nothing_goes_with_its_region(covering: Region, verdic
     first_word = Message(MessageKind.APPEND, leader.id, learner.id, 6)
     store.step(Envelope(REGION, Epoch(3, 4), leader, learner, first_word, range=(b"c", b"m")))
     store.replicas[REGION].leaderless_ticks = 1
-    ((region, peer_id),) = store.leaderless()
+    ((region, peer_id),) = store.leaderless_replicas()
     assert covering.has_key(region.start)
-    assert store.validate(region.id, peer_id, {}, covering) is verdict
+    assert store.validate_peer(region.id, peer_id, {}, covering) is verdict
     assert store.replicas[REGION].is_destroyed is (verdict is PeerValidity.STALE)
 
 
@@ -312,11 +319,11 @@ def test_a_source_is_kept_while_its_target_here_is_behind() -> None:
     store = bench.store
     source = store.replicas[20]
     source.leaderless_ticks = 1
-    whole = joined(bench.region, ended(source.region))
-    assert store.validate(20, 21, {REGION: whole}, whole) is PeerValidity.UNKNOWN
+    whole = after_commit_merge(bench.region, after_prepare_merge(source.region))
+    assert store.validate_peer(20, 21, {REGION: whole}, whole) is PeerValidity.UNKNOWN
     source.leaderless_ticks = 1
     elsewhere = replace(whole, peers=(Peer(99, 9),))
-    assert store.validate(20, 21, {REGION: elsewhere}, elsewhere) is PeerValidity.STALE
+    assert store.validate_peer(20, 21, {REGION: elsewhere}, elsewhere) is PeerValidity.STALE
 
 
 @pytest.mark.parametrize(
@@ -329,7 +336,7 @@ def test_a_source_is_kept_for_its_target_here_whatever_pd_knows(began_at: Epoch 
     bench = of_two()
     store = bench.store
     source, target = store.replicas[20], store.replicas[REGION].region
-    source.merging = Merging(replace(target, epoch=began_at or target.epoch), 6, 6)
+    source.merging = PendingMerge(replace(target, epoch=began_at or target.epoch), 6, 6)
     source.leaderless_ticks = 1
     child = Region(99, epoch=Epoch(9, 3), peers=THREE)
-    assert store.validate(20, 21, {REGION: target}, child) is verdict
+    assert store.validate_peer(20, 21, {REGION: target}, child) is verdict

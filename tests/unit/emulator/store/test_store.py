@@ -12,11 +12,11 @@ from drillyard.emulator.store.commands import (
     CompareAndSwap,
     Delete,
     DeleteRange,
-    Growth,
     Put,
-    Swapped,
+    RegionSizeEstimate,
+    SwapResult,
     Write,
-    Written,
+    WriteApplied,
     apply_write,
     encode_change,
     encode_write,
@@ -33,8 +33,8 @@ from drillyard.emulator.store.errors import (
     StaleCommand,
     StoreNotMatch,
 )
-from drillyard.emulator.store.messages import Context, Envelope, Outcome, Readable, RegionReady
-from drillyard.emulator.store.new_regions import beginning, first_region
+from drillyard.emulator.store.messages import Context, Envelope, Outcome, ReadPermit, RegionReady
+from drillyard.emulator.store.new_regions import first_region, initial_raft_state
 from drillyard.emulator.store.region import (
     Epoch,
     Peer,
@@ -42,14 +42,14 @@ from drillyard.emulator.store.region import (
     Region,
     RegionPeerRole,
     SplitIds,
-    configuration_of,
     raft_change,
+    raft_configuration,
 )
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.state import ColumnFamily, MemoryState
-from drillyard.emulator.store.steps import ChangePeers, RegionStep, Split, TransferLeader, Unsupported
+from drillyard.emulator.store.steps import ChangePeers, RegionStep, Split, TransferLeader, UnsupportedStep
 from drillyard.emulator.store.store import RestoredReplica, Store
-from drillyard.emulator.store.upkeep import FORGET_AT_ONCE
+from drillyard.emulator.store.upkeep import MAX_COMPACTION_ENTRIES
 from drillyard.wire import drillpb
 
 REGION = 7
@@ -81,7 +81,7 @@ class Bench:
         self.works: list[RegionReady] = []
         self.outcomes: list[tuple[object, Outcome]] = []
         self.notes: list[str] = []
-        restored = replace(beginning(region), hard_state=HardState(5, 0, 5))
+        restored = replace(initial_raft_state(region), hard_state=HardState(5, 0, 5))
         self.store.restore(RestoredReplica(region, peer_id, restored))
         self.turn()
 
@@ -96,7 +96,7 @@ class Bench:
                 self.outcomes += said.answers
                 self.notes += said.notes
                 if work.ready is not None and not work.install:
-                    self.store.persisted(work.region.id, work.peer_id, work.ready.number)
+                    self.store.on_persisted(work.region.id, work.peer_id, work.ready.number)
 
     def step(self, envelope: Envelope) -> tuple[Envelope, ...]:
         answers = self.store.step(envelope)
@@ -148,10 +148,10 @@ def acknowledge_all(bench: Bench, peer_id: int = 4) -> None:
 
 def test_the_only_voter_leads_and_serves_at_once() -> None:
     bench = alone()
-    assert bench.write(Write((Put(b"a", b"1"),))) == Written()
+    assert bench.write(Write((Put(b"a", b"1"),))) == WriteApplied()
     assert bench.store.requests.read("read", GOOD) is None
     bench.turn()
-    assert bench.outcomes[-1] == ("read", Readable(bench.region, 7))
+    assert bench.outcomes[-1] == ("read", ReadPermit(bench.region, 7))
     assert bench.state == {b"a": b"1"}
 
 
@@ -186,7 +186,9 @@ def test_writes_of_one_turn_share_an_entry_and_keep_their_order() -> None:
         assert bench.store.requests.write(ticket, GOOD, command) is None
     bench.turn()
     assert raft.last_index == before + 3
-    assert bench.outcomes == list(enumerate([Written(), Written(), Swapped(True, b"2"), Written(), Written()]))
+    assert bench.outcomes == list(
+        enumerate([WriteApplied(), WriteApplied(), SwapResult(True, b"2"), WriteApplied(), WriteApplied()])
+    )
     assert bench.state == {b"a": b"3"}
 
 
@@ -217,7 +219,7 @@ def test_another_range_than_the_client_believes() -> None:
 
 def test_another_membership_does_not_matter_to_requests() -> None:
     bench = Bench(replace(first_region(REGION, Peer(3, 1)), epoch=Epoch(1, 99)))
-    assert bench.write(Write((Put(b"a", b"1"),))) == Written()
+    assert bench.write(Write((Put(b"a", b"1"),))) == WriteApplied()
 
 
 @pytest.mark.parametrize(
@@ -238,7 +240,7 @@ def test_a_range_is_deleted_only_inside() -> None:
     bench = alone(b"g", b"p")
     for key in (b"a", b"h", b"k", b"q"):
         bench.state.put(key, b"")
-    assert bench.write(Write((DeleteRange(b"h", b""),))) == Written()
+    assert bench.write(Write((DeleteRange(b"h", b""),))) == WriteApplied()
     assert bench.state == {b"a": b"", b"q": b""}
 
 
@@ -289,7 +291,7 @@ def test_a_read_is_answered_even_if_a_snapshot_comes_with_the_loss_of_leadership
     acknowledge_all(bench)
     assert bench.store.requests.read("read", GOOD) is None
     bench.turn()
-    meta = SnapshotMeta(50, 20, configuration_of(bench.region))
+    meta = SnapshotMeta(50, 20, raft_configuration(bench.region))
     message = Message(MessageKind.SNAPSHOT, 5, 3, 20, snapshot=meta)
     bench.step(replace(from_peer(5, message), region=bench.region))
     assert bench.works[-1].install
@@ -305,7 +307,7 @@ def test_a_deposed_leader_reads_nothing_before_others_confirm_it() -> None:
     assert bench.outcomes == []
     asked = next(e.message for e in reversed(bench.sent) if e.message and e.message.kind is MessageKind.HEARTBEAT)
     bench.step(from_peer(4, Message(MessageKind.HEARTBEAT_REPLY, 4, 3, asked.term, context=asked.context)))
-    assert bench.outcomes == [("read", Readable(bench.region, 6))]
+    assert bench.outcomes == [("read", ReadPermit(bench.region, 6))]
 
 
 # ---- leases ----
@@ -320,7 +322,7 @@ def with_lease() -> Bench:
     bench.turn()
     bench.now = SETTINGS.lease_s / 2  # the answer takes its time, and the lease does not wait for it
     confirm_reads(bench)
-    assert bench.outcomes == [("first", Readable(bench.region, 6))]
+    assert bench.outcomes == [("first", ReadPermit(bench.region, 6))]
     return bench
 
 
@@ -333,7 +335,7 @@ def test_a_confirmed_leader_answers_at_once_until_its_lease_ends() -> None:
     bench = with_lease()
     sent = len(bench.sent)
     bench.now = SETTINGS.lease_s - 0.001
-    assert bench.store.requests.read("second", GOOD) == Readable(bench.region, 6)
+    assert bench.store.requests.read("second", GOOD) == ReadPermit(bench.region, 6)
     bench.turn()
     assert len(bench.sent) == sent
     bench.now = SETTINGS.lease_s
@@ -341,7 +343,7 @@ def test_a_confirmed_leader_answers_at_once_until_its_lease_ends() -> None:
     bench.turn()
     assert len(bench.sent) > sent
     confirm_reads(bench)
-    assert bench.outcomes[-1] == ("third", Readable(bench.region, 6))
+    assert bench.outcomes[-1] == ("third", ReadPermit(bench.region, 6))
 
 
 def test_under_a_lease_a_read_still_waits_for_what_is_committed() -> None:
@@ -353,7 +355,7 @@ def test_under_a_lease_a_read_still_waits_for_what_is_committed() -> None:
     assert raft.applied < raft.commit
     assert bench.store.requests.read("read", GOOD) is None
     bench.turn()
-    assert bench.outcomes[-2:] == [("write", Written()), ("read", Readable(bench.region, 7))]
+    assert bench.outcomes[-2:] == [("write", WriteApplied()), ("read", ReadPermit(bench.region, 7))]
 
 
 def test_a_handover_ends_the_lease_for_good() -> None:
@@ -368,7 +370,7 @@ def test_a_handover_ends_the_lease_for_good() -> None:
     assert bench.store.requests.read("after", GOOD) is None
     bench.turn()
     confirm_reads(bench)
-    assert bench.outcomes[-1] == ("after", Readable(bench.region, 6))
+    assert bench.outcomes[-1] == ("after", ReadPermit(bench.region, 6))
     assert bench.store.requests.read("again", GOOD) is None, "peer 4 may still ask for votes"
 
 
@@ -415,7 +417,9 @@ def test_a_successor_that_the_leader_named_is_elected_in_spite_of_the_promise() 
 def test_a_store_that_starts_keeps_promises_that_it_may_have_forgotten() -> None:
     bench = of_three()
     restarted = Store(1, SETTINGS, lambda n: 0)
-    restarted.restore(RestoredReplica(bench.region, 3, replace(beginning(bench.region), hard_state=HardState(6, 4, 5))))
+    restarted.restore(
+        RestoredReplica(bench.region, 3, replace(initial_raft_state(bench.region), hard_state=HardState(6, 4, 5)))
+    )
     bench.store = restarted
     for _ in range(SETTINGS.raft.promise_ticks):
         assert not answers_a_candidate(bench)
@@ -438,16 +442,18 @@ def test_during_a_transfer_writes_are_sent_away_without_a_hint() -> None:
 @pytest.mark.parametrize(
     ("before", "expected", "outcome", "after"),
     [
-        (None, None, Swapped(True, None), b"new"),
-        (None, b"", Swapped(False, None), None),
-        (b"", None, Swapped(False, b""), b""),
-        (b"", b"", Swapped(True, b""), b"new"),
-        (b"old", b"old", Swapped(True, b"old"), b"new"),
-        (b"old", b"other", Swapped(False, b"old"), b"old"),
-        (b"old", None, Swapped(False, b"old"), b"old"),
+        (None, None, SwapResult(True, None), b"new"),
+        (None, b"", SwapResult(False, None), None),
+        (b"", None, SwapResult(False, b""), b""),
+        (b"", b"", SwapResult(True, b""), b"new"),
+        (b"old", b"old", SwapResult(True, b"old"), b"new"),
+        (b"old", b"other", SwapResult(False, b"old"), b"old"),
+        (b"old", None, SwapResult(False, b"old"), b"old"),
     ],
 )
-def test_compare_and_swap(before: bytes | None, expected: bytes | None, outcome: Swapped, after: bytes | None) -> None:
+def test_compare_and_swap(
+    before: bytes | None, expected: bytes | None, outcome: SwapResult, after: bytes | None
+) -> None:
     bench = alone()
     if before is not None:
         bench.state.put(b"k", before)
@@ -461,19 +467,23 @@ def test_a_swap_sees_what_the_entry_before_it_wrote() -> None:
     bench.store.requests.write("swap", GOOD, CompareAndSwap(b"k", b"1", b"2"))
     bench.store.requests.write("again", GOOD, CompareAndSwap(b"k", b"1", b"3"))
     bench.turn()
-    assert bench.outcomes == [("put", Written()), ("swap", Swapped(True, b"1")), ("again", Swapped(False, b"2"))]
+    assert bench.outcomes == [
+        ("put", WriteApplied()),
+        ("swap", SwapResult(True, b"1")),
+        ("again", SwapResult(False, b"2")),
+    ]
     assert bench.state == {b"k": b"2"}
 
 
 def test_a_write_proposed_under_another_range_has_no_effect() -> None:
     region = Region(REGION, b"", b"m", Epoch(2, 1), (Peer(3, 1),))
     older = replace(region, end=b"", epoch=Epoch(1, 1))
-    state, growth = Memory(), Growth()
+    state, growth = Memory(), RegionSizeEstimate()
     for command in (Write((Put(b"a", b"1"),)), CompareAndSwap(b"a", None, b"1")):
         record = drillpb.Command.FromString(encode_write(command, older))
         assert apply_write(record, region, state, growth) == EpochNotMatch((region,))
     assert state == {}
-    assert growth == Growth()
+    assert growth == RegionSizeEstimate()
 
 
 # ---- PD's steps ----
@@ -508,7 +518,7 @@ def test_a_step_is_taken_once() -> None:
         (RegionStep(REGION, Epoch(1, 1), 3, ChangePeers((PeerChange(ChangeKind.ADD_VOTER, Peer(4, 2)),))), "quorum"),
         (RegionStep(REGION, Epoch(1, 1), 3, TransferLeader(Peer(4, 2))), "not in the region"),
         (RegionStep(REGION, Epoch(1, 1), 3, TransferLeader(Peer(3, 1))), "already"),
-        (RegionStep(REGION, Epoch(1, 1), 3, Unsupported("switch witnesses")), "witnesses is not supported"),
+        (RegionStep(REGION, Epoch(1, 1), 3, UnsupportedStep("switch witnesses")), "witnesses is not supported"),
         (RegionStep(REGION, Epoch(1, 1), 3, Split((b"m", b"f"))), "not in order"),
         (RegionStep(REGION, Epoch(1, 1), 3, Split((b"",))), "not inside"),
     ],
@@ -552,7 +562,7 @@ def test_a_region_with_one_peer_is_split() -> None:
     assert isinstance(stale, EpochNotMatch)
     assert set(stale.regions) == {regions[REGION], regions[30]}
     there = Context(30, version=3, peer_id=31, store_id=1)
-    assert bench.write(CompareAndSwap(b"k", b"2", b"4"), there) == Swapped(True, b"2")
+    assert bench.write(CompareAndSwap(b"k", b"2", b"4"), there) == SwapResult(True, b"2")
     assert bench.write(Write((Put(b"x", b""),)), there) == KeyNotInRegion(b"x", regions[30])
 
 
@@ -640,7 +650,7 @@ def test_a_message_makes_a_replica_and_a_snapshot_fills_it() -> None:
     assert said[0].work.has_record
     assert not store.replicas[REGION].region.is_initialized
     region = Region(REGION, b"", b"", Epoch(1, 4), (Peer(3, 1), Peer(6, 2, RegionPeerRole.LEARNER)))
-    meta = SnapshotMeta(9, 6, configuration_of(region))
+    meta = SnapshotMeta(9, 6, raft_configuration(region))
     store.step(replace(HEARTBEAT, message=Message(MessageKind.SNAPSHOT, 3, 6, 6, snapshot=meta), region=region))
     (work,) = [said.work for said in store.ready(state)]
     assert work.install
@@ -648,7 +658,7 @@ def test_a_message_makes_a_replica_and_a_snapshot_fills_it() -> None:
     assert work.applied == 9
     assert work.ready is not None
     assert not store.replicas[REGION].has_ready, "nothing goes on while a snapshot is being installed"
-    store.installed(REGION, 6, work.ready.number)
+    store.on_snapshot_installed(REGION, 6, work.ready.number)
     assert store.replicas[REGION].raft.applied == 9
 
 
@@ -662,7 +672,7 @@ def test_only_what_a_leader_or_candidate_says_makes_a_replica(kind: MessageKind)
 def test_a_snapshot_over_another_region_is_refused() -> None:
     bench = alone(b"", b"m")
     wide = Region(8, b"", b"", Epoch(1, 2), (Peer(20, 3), Peer(21, 1)))
-    meta = SnapshotMeta(9, 6, configuration_of(wide))
+    meta = SnapshotMeta(9, 6, raft_configuration(wide))
     message = Message(MessageKind.SNAPSHOT, 20, 21, 6, snapshot=meta)
     bench.step(Envelope(8, wide.epoch, Peer(20, 3), Peer(21, 1), message, wide))
     assert not bench.store.replicas[8].region.is_initialized
@@ -770,7 +780,7 @@ def test_the_log_is_forgotten_when_everybody_has_it() -> None:
 
 def test_a_long_log_is_forgotten_in_portions_one_after_the_other() -> None:
     bench = alone()
-    writes = 3 * FORGET_AT_ONCE
+    writes = 3 * MAX_COMPACTION_ENTRIES
     for _ in range(writes):
         bench.write(Write((Put(b"k", b""),)))
     raft = bench.store.replicas[REGION].raft
@@ -780,7 +790,7 @@ def test_a_long_log_is_forgotten_in_portions_one_after_the_other() -> None:
     bench.turn()
     assert raft.first_index >= before + writes - SETTINGS.log_gc_threshold
     marks = [before - 1, *(work.compact_to for work in bench.works if work.compact_to)]
-    assert max(after - one for one, after in pairwise(marks)) <= FORGET_AT_ONCE + 1
+    assert max(after - one for one, after in pairwise(marks)) <= MAX_COMPACTION_ENTRIES + 1
 
 
 def test_a_long_log_does_not_wait_for_the_silent() -> None:

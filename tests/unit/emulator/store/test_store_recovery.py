@@ -10,11 +10,11 @@ from sleepers import Night
 from drillyard.emulator.placement.recovery.stages import RecoveryStage, UnsafeRecovery
 from drillyard.emulator.raft.types import ChangeKind
 from drillyard.emulator.store.errors import RecoveryInProgress
-from drillyard.emulator.store.recovery import FORCED_MS
-from drillyard.emulator.store.recovery_plans import ForcePlan, is_force_leader
+from drillyard.emulator.store.recovery import FORCE_LEADER_TIMEOUT_MS
+from drillyard.emulator.store.recovery_plans import ForceLeaderPlan, is_force_leader
 from drillyard.emulator.store.region import Epoch, Peer, PeerChange, Region, RegionPeerRole, SplitIds
 from drillyard.emulator.store.steps import ChangePeers, Merge, RegionStep, Split
-from drillyard.emulator.tikv.recovery import pack_report, plan_of
+from drillyard.emulator.tikv.recovery import pack_report, unpack_recovery_plan
 
 BOUNDS = {100: (b"", b"m"), 101: (b"m", b"")}
 
@@ -45,7 +45,7 @@ def recover(night, failed):
     def has_ended():
         for at in alive:
             if (plan := recovery.on_heartbeat(at, reports.pop(at, None), night.ticks * 10**8)) is not None:
-                night.there[at].recovery.begin(plan_of(plan))
+                night.there[at].recovery.begin(unpack_recovery_plan(plan))
         return not recovery.is_running
 
     night.until(has_ended, 300)
@@ -100,11 +100,11 @@ def test_a_force_leader_refuses_clients_and_gives_up_when_pd_has_forgotten_it():
     night.kill(1)
     night.kill(2)
     store = night.there[3]
-    store.recovery.begin(ForcePlan(2, frozenset({1, 2}), (100,)))
+    store.recovery.begin(ForceLeaderPlan(2, frozenset({1, 2}), (100,)))
     night.until(lambda: is_force_leader(store.replicas[100]))
     assert store.requests.read(None, night.context(store)) == RecoveryInProgress(100)
     assert store.requests.refusal(night.context(store)) == RecoveryInProgress(100)
-    night.tick(FORCED_MS // night.settings.tick_ms + 1)
+    night.tick(FORCE_LEADER_TIMEOUT_MS // night.settings.tick_ms + 1)
     assert night.leader() is None
     assert not store.replicas[100].raft.failed
 
@@ -113,7 +113,7 @@ def test_a_region_that_has_a_quorum_is_not_forced():
     night, lines = settled(), []
     store = night.there[3]
     store.recovery.on_line = lines.append
-    store.recovery.begin(ForcePlan(2, frozenset({1}), (100,)))
+    store.recovery.begin(ForceLeaderPlan(2, frozenset({1}), (100,)))
     night.tick()
     assert [line.message for line in lines if line.is_warning] == [
         "Unsafe recovery, reject pre force leader due to has quorum"

@@ -9,10 +9,10 @@ from txn_world import World
 
 from drillyard.emulator.store import draft as drafts
 from drillyard.emulator.store import mvcc, percolator, pessimistic_locks, prewrite, reads, resolution, transactions
-from drillyard.emulator.store.draft import Draft
+from drillyard.emulator.store.draft import TxnBuffer
 from drillyard.emulator.store.mvcc import Lock, TxnRecord, WriteRecord
-from drillyard.emulator.store.pessimistic_locks import Locked, PessimisticLock
-from drillyard.emulator.store.refusals import TxnLockNotFound, TxnRefused, WriteConflict
+from drillyard.emulator.store.pessimistic_locks import PessimisticLockOptions, PessimisticLockResult
+from drillyard.emulator.store.refusals import TxnLockNotFound, TxnRejected, WriteConflict
 
 STEPS = 700
 Patch = Callable[[pytest.MonkeyPatch], None]
@@ -45,52 +45,52 @@ def test_the_seeds_see_what_they_are_meant_to_see() -> None:
     assert collections > 12
 
 
-def _own_lock_of_anybody(draft: Draft, key: bytes) -> Lock | None:
-    return mvcc.lock_on(draft.reading, key)
+def _own_lock_of_anybody(draft: TxnBuffer, key: bytes) -> Lock | None:
+    return mvcc.load_lock(draft.reading, key)
 
 
-def _collect_too_much(draft: Draft, key: bytes, safe_point: int) -> None:
-    for version in mvcc.versions(draft.reading, key, safe_point):
+def _collect_too_much(draft: TxnBuffer, key: bytes, safe_point: int) -> None:
+    for version in mvcc.iter_versions(draft.reading, key, safe_point):
         draft.delete_write(key, version.commit_ts)
 
 
-def _commit_at_any_time(draft: Draft, key: bytes, commit_ts: int) -> None:
+def _commit_at_any_time(draft: TxnBuffer, key: bytes, commit_ts: int) -> None:
     lock = draft.own_lock(key)
     if lock is None:
-        if not draft.fate(key).is_committed:
-            raise TxnRefused(TxnLockNotFound(key, draft.start_ts, commit_ts))
+        if not draft.txn_record(key).is_committed:
+            raise TxnRejected(TxnLockNotFound(key, draft.start_ts, commit_ts))
         return
     kind = mvcc.WriteKind(lock.kind.value) if lock.kind.value in b"PDL" else mvcc.WriteKind.LOCK
     draft.put_write(key, commit_ts, WriteRecord(kind, draft.start_ts, lock.short_value))
     draft.release(key, commit_ts)
 
 
-LOCK = pessimistic_locks.lock_pessimistically
+LOCK = pessimistic_locks.acquire_pessimistic_lock
 
 
 def _lock_in_spite_of_conflicts(
-    draft: Draft, txn: PessimisticLock, key: bytes, *, needs_absence: bool = False
-) -> Locked:
+    draft: TxnBuffer, txn: PessimisticLockOptions, key: bytes, *, needs_absence: bool = False
+) -> PessimisticLockResult:
     try:
         return LOCK(draft, txn, key, needs_absence=needs_absence)
-    except TxnRefused as refused:
+    except TxnRejected as refused:
         if not isinstance(refused.reason, WriteConflict):
             raise
-        draft.put_lock(key, pessimistic_locks._lock(draft, txn, txn.for_update_ts))
-        return Locked(mvcc.value_at(draft.reading, key, txn.for_update_ts) or b"100")
+        draft.put_lock(key, pessimistic_locks._build_lock(draft, txn, txn.for_update_ts))
+        return PessimisticLockResult(mvcc.value_at(draft.reading, key, txn.for_update_ts) or b"100")
 
 
 BUGS: dict[str, Patch] = {
     "an optimistic prewrite overlooks newer commits": lambda patch: patch.setattr(
-        prewrite, "_check_newest", lambda draft, txn, mutation: None
+        prewrite, "_check_write_conflict", lambda draft, txn, mutation: None
     ),
     "a pessimistic lock overlooks newer commits": lambda patch: patch.setattr(
-        transactions, "lock_pessimistically", _lock_in_spite_of_conflicts
+        transactions, "acquire_pessimistic_lock", _lock_in_spite_of_conflicts
     ),
     "a lost pessimistic lock is always made up for": lambda patch: patch.setattr(
         prewrite, "_check_unchanged", lambda draft, mutation: None
     ),
-    "a reader passes every lock": lambda patch: patch.setattr(reads, "obstacle_of", lambda reader, key, lock: None),
+    "a reader passes every lock": lambda patch: patch.setattr(reads, "lock_conflict", lambda reader, key, lock: None),
     "a rollback leaves no record": lambda patch: patch.setattr(
         percolator, "_write_rollback", lambda draft, key, fate, is_protected: None
     ),
@@ -98,14 +98,14 @@ BUGS: dict[str, Patch] = {
         percolator, "commit", _commit_at_any_time
     ),
     "a check takes a committed primary for rolled back": lambda patch: patch.setattr(
-        resolution, "_check_missing", lambda draft, key, foreign, check: resolution.TxnStatus()
+        resolution, "_check_missing_lock", lambda draft, key, foreign, check: resolution.TxnStatus()
     ),
     "garbage collection drops what is still seen": lambda patch: patch.setattr(
         resolution, "collect_garbage", _collect_too_much
     ),
-    "anybody's lock is one's own": lambda patch: patch.setattr(Draft, "own_lock", _own_lock_of_anybody),
+    "anybody's lock is one's own": lambda patch: patch.setattr(TxnBuffer, "own_lock", _own_lock_of_anybody),
     "the records behind the newest are not looked at": lambda patch: patch.setattr(
-        drafts, "fate_of", lambda reading, key, start_ts: TxnRecord()
+        drafts, "find_txn_record", lambda reading, key, start_ts: TxnRecord()
     ),
 }
 

@@ -5,11 +5,18 @@ from __future__ import annotations
 from typing import Any
 
 from drillyard.emulator.store.key_errors import key_error
-from drillyard.emulator.store.mvcc import LOGICAL_BITS, Lock, WriteRecord, decode_lock, decode_write, split_versioned
-from drillyard.emulator.store.reads import Reader, ScanOptions, get, scan_slice
-from drillyard.emulator.store.refusals import TxnRefused
+from drillyard.emulator.store.mvcc import (
+    LOGICAL_BITS,
+    Lock,
+    WriteRecord,
+    decode_lock,
+    decode_write,
+    split_versioned_key,
+)
+from drillyard.emulator.store.reads import MvccReader, ScanOptions, get, scan_slice
+from drillyard.emulator.store.refusals import TxnRejected
 from drillyard.emulator.store.state import ColumnFamily, MemoryState, Span
-from drillyard.emulator.store.transactions import Kind, Transacted, TxnExecution, transact
+from drillyard.emulator.store.transactions import Kind, TxnCommandResult, TxnExecution, build_txn_command
 from drillyard.wire import keys, kvrpcpb
 
 Op = kvrpcpb.Op
@@ -31,7 +38,7 @@ def insert(key: bytes, value: bytes = b"v") -> kvrpcpb.Mutation:
     return kvrpcpb.Mutation(op=Op.Insert, key=key, value=value)
 
 
-def apply_transaction(record, state, count) -> Transacted:
+def apply_transaction(record, state, count) -> TxnCommandResult:
     """All slices at once."""
     execution = TxnExecution(record, state)
     while (outcome := execution.advance(count)) is None:
@@ -42,10 +49,10 @@ def apply_transaction(record, state, count) -> Transacted:
 class Bench:
     def __init__(self) -> None:
         self.state = MemoryState()
-        self.outcome: Transacted
+        self.outcome: TxnCommandResult
 
     def do(self, kind: Kind, request: Any) -> Any:
-        command = transact(kind, request)
+        command = build_txn_command(kind, request)
         self.outcome = apply_transaction(command.record, self.state, lambda key, value: None)
         return self.outcome.answer
 
@@ -107,8 +114,8 @@ class Bench:
     def get(self, key: bytes, at: int, **reader: Any) -> bytes | str | None:
         """The value, or the kind of the error."""
         try:
-            found = get(Reader(self.state, at, **reader), keys.encode(key))
-        except TxnRefused as refused:
+            found = get(MvccReader(self.state, at, **reader), keys.encode(key))
+        except TxnRejected as refused:
             return kind_of_error(key_error(refused.reason))
         return None if found is None else found.value
 
@@ -117,7 +124,7 @@ class Bench:
         limit = wanted.pop("limit", 1 << 30)
         rows: list[tuple[bytes, bytes | str]] = []
         while span is not None and len(rows) < limit:
-            taken = scan_slice(Reader(self.state, at), span, ScanOptions(limit - len(rows), **wanted))
+            taken = scan_slice(MvccReader(self.state, at), span, ScanOptions(limit - len(rows), **wanted))
             rows += [(keys.decode(row.key)[0], "locked" if row.blocked else row.value) for row in taken.found]
             span = taken.rest
         return rows
@@ -129,7 +136,7 @@ class Bench:
     def writes_of(self, key: bytes) -> dict[int, WriteRecord]:
         encoded = keys.encode(key)
         pairs = self.state.scan(Span(encoded, encoded + b"\xff" * 9, ColumnFamily.WRITE), 1000)
-        return {split_versioned(place)[1]: decode_write(record) for place, record in pairs}
+        return {split_versioned_key(place)[1]: decode_write(record) for place, record in pairs}
 
 
 def kind_of(answer: Any) -> str:

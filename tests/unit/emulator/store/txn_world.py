@@ -16,10 +16,10 @@ from typing import Any
 
 from txn_bench import Bench, apply_transaction, kind_of, kind_of_error, ts
 
-from drillyard.emulator.store.mvcc import MvccDamaged, fate_of
-from drillyard.emulator.store.reads import locks_slice
+from drillyard.emulator.store.mvcc import MvccCorruption, find_txn_record
+from drillyard.emulator.store.reads import scan_locks_slice
 from drillyard.emulator.store.state import ColumnFamily, Span
-from drillyard.emulator.store.transactions import Kind, garbage_of
+from drillyard.emulator.store.transactions import Kind, build_gc_command
 from drillyard.wire import keys, kvrpcpb
 
 Op = kvrpcpb.Op
@@ -139,7 +139,7 @@ class World:
         if isinstance(asked, Look):
             try:
                 found = self.bench.get(asked.key, asked.at, resolved=asked.resolved)
-            except MvccDamaged as damaged:
+            except MvccCorruption as damaged:
                 raise Violation(str(damaged)) from damaged
             return found if isinstance(found, str) or found is None else int(found)
         if isinstance(asked, Ask):
@@ -151,12 +151,12 @@ class World:
     def _collect(self) -> None:
         """Up to where nobody reads any more; only where no lock is left."""
         safe_point = min([*self.starts.values(), *sorted(self.seen)[-3:], self.tick()]) - 1
-        locks = locks_slice(self.bench.state, Span(b"", b""), safe_point).locks
+        locks = scan_locks_slice(self.bench.state, Span(b"", b""), safe_point).locks
         if not locks and safe_point > self.safe_point:
             self.safe_point = safe_point
             self.collections += 1
             encoded = [keys.encode(account) for account in ACCOUNTS]
-            apply_transaction(garbage_of(encoded, safe_point).record, self.bench.state, lambda key, value: None)
+            apply_transaction(build_gc_command(encoded, safe_point).record, self.bench.state, lambda key, value: None)
             self.seen = {at: seen for at, seen in self.seen.items() if at > safe_point}
 
     # ---- clients ----
@@ -385,7 +385,7 @@ class World:
         A check that comes again after that finds nothing, and writes a rollback which means nothing: every lock of the
         transaction was resolved before.
         """
-        fate = fate_of(self.bench.state, keys.encode(key), transfer.start_ts)
+        fate = find_txn_record(self.bench.state, keys.encode(key), transfer.start_ts)
         if fate.version is not None and fate.is_committed:
             return fate.version.commit_ts
         return 0 if transfer.start_ts > self.safe_point else None

@@ -15,14 +15,14 @@ from drillyard.emulator.simulation.world import MILLISECOND_US, World
 from drillyard.emulator.store.region import Epoch, Peer, Region, SplitIds
 from drillyard.emulator.store.state import WritableState
 from drillyard.emulator.store.steps import RegionStep, Split
-from drillyard.emulator.tikv.access import Access
+from drillyard.emulator.tikv.access import RegionAccess
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
-from drillyard.emulator.tikv.deadlocks import Deadlocks
+from drillyard.emulator.tikv.deadlocks import DeadlockDetector
 from drillyard.emulator.tikv.engine import StoreIds
 from drillyard.emulator.tikv.follower_reads import FollowerReads
 from drillyard.emulator.tikv.garbage import GarbageCollector
 from drillyard.emulator.tikv.heartbeats import Traffic
-from drillyard.emulator.tikv.lock_waits import LockWaits, WaitLimits
+from drillyard.emulator.tikv.lock_waits import LockWaitManager, WaitLimits
 from drillyard.emulator.tikv.raw import RawKv
 from drillyard.emulator.tikv.records import pack_region
 from drillyard.emulator.tikv.service import RequestHandlers, TikvService
@@ -111,16 +111,16 @@ class PdLink:
 
         def ask() -> None:
             if self._pd.is_away:
-                world.after(10 * MILLISECOND_US, ask)
+                world.schedule(10 * MILLISECOND_US, ask)
                 return
             answer = question()
-            world.after(self._draw_us(), lambda: arrive(answer))
+            world.schedule(self._draw_us(), lambda: arrive(answer))
 
         def arrive(answer: Any) -> None:
             on_answer(process)
-            loop.arrive(settle, answer)
+            loop.post_event(settle, answer)
 
-        world.after(self._draw_us(), ask)
+        world.schedule(self._draw_us(), ask)
         return await answered
 
     def _draw_us(self) -> int:
@@ -181,7 +181,7 @@ class TxnStore(Server):
         self._cluster = cluster
 
     def start(self) -> None:
-        self.begin_life()
+        self.mark_started()
         self.run(self._serve())
 
     async def _serve(self) -> None:
@@ -193,9 +193,9 @@ class TxnStore(Server):
         splitting: Any = NoSplitting()
         no_pd: Any = None
         pd, registry, traffic = PdLink(self, cluster.pd), Registry(), Traffic()
-        deadlocks = Deadlocks(any_engine, transport, partial(self._first_leader, pd))
-        access = Access(any_engine)
-        waits = LockWaits(access, deadlocks, self._cluster.wait_limits)
+        deadlocks = DeadlockDetector(any_engine, transport, partial(self._first_leader, pd))
+        access = RegionAccess(any_engine)
+        waits = LockWaitManager(access, deadlocks, self._cluster.wait_limits)
         concurrency = ConcurrencyManager(access, pd.timestamp)
         followers = FollowerReads(any_engine, transport, access, concurrency)
         stale = StaleReads(any_engine, access, followers, concurrency, pd.timestamp)
@@ -241,7 +241,7 @@ class Cluster:
 
     def _report(self, region: Region, leader: Peer | None) -> None:
         """PD hears of it soon."""
-        self.world.after(self.world.random.below(50 * MILLISECOND_US), partial(self.pd.on_message, region, leader))
+        self.world.schedule(self.world.random.below(50 * MILLISECOND_US), partial(self.pd.on_message, region, leader))
 
     # ---- what happens to it ----
 
@@ -287,11 +287,11 @@ class Cluster:
         if not store.is_up or sum(other.is_up for other in self.stores.values()) < STORES:
             return
         self.world.log(f"{store} crashes")
-        store.end_life()
+        store.mark_stopped()
         self.regions.stores.pop(store_id, None)
         for group in self.regions.groups.values():
             lead = group.lead
             peer = group.region.peer(lead.node) if lead is not None else None
             if peer is not None and peer.store_id == store_id:
                 self.move_leader(group.region.id)
-        self.world.after(for_us, store.start)
+        self.world.schedule(for_us, store.start)

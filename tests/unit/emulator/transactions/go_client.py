@@ -1,8 +1,9 @@
 """Transactions as client-go carries them out (`txnkv/transaction`, `txnkv/txnsnapshot`), the newest and 2.0.7.
 
-A `GoClient` is a program with the library in it; its `GoTxn`s end in `commit`, with one of three outcomes: a timestamp,
-`Undetermined`, or `Failed`: the transaction is certainly not there. client-go itself claims that too often, because it
-takes an answer such as StaleCommand for a failure when its patience ends; `Failed.is_certain` is False then.
+A `GoClient` is a program with the library in it; its `GoTxn`s end in `commit`, with one of three outcomes: a
+timestamp, `UndeterminedOutcome`, or `Failed`: the transaction is certainly not there. client-go itself claims that
+too often, because it takes an answer such as StaleCommand for a failure when its patience ends; `Failed.is_certain`
+is False then.
 """
 
 from __future__ import annotations

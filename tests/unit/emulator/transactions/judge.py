@@ -19,7 +19,7 @@ from msgspec import Struct, field
 
 from drillyard.emulator.simulation.memory_storage import MemoryStorage, StoredPairs
 from drillyard.emulator.simulation.world import Violation, World
-from drillyard.emulator.store.mvcc import WriteKind, decode_write, split_versioned, versioned
+from drillyard.emulator.store.mvcc import WriteKind, decode_write, split_versioned_key, versioned_key
 from drillyard.emulator.store.state import ColumnFamily
 from drillyard.wire import keys
 
@@ -92,7 +92,7 @@ class Judge:
     # ---- the witness ----
 
     def see_record(self, place: bytes, record: bytes, before: bytes | None, pairs: WitnessedPairs) -> None:
-        encoded, commit_ts = split_versioned(place)
+        encoded, commit_ts = split_versioned_key(place)
         write = decode_write(record)
         old = decode_write(before) if before is not None else None
         key = keys.decode(encoded)[0]
@@ -107,17 +107,17 @@ class Judge:
             return
         packed = write.short_value
         if packed is None:
-            packed = pairs.get(versioned(encoded, write.start_ts)) or b""
+            packed = pairs.get(versioned_key(encoded, write.start_ts)) or b""
         known = self._commits.setdefault(write.start_ts, commit_ts)
         if known != commit_ts:
             raise Violation("one commit", f"{write.start_ts} is committed at {known}, and on {key!r} at {commit_ts}")
-        self._world.note(f"commit {key!r} {write.start_ts} {commit_ts}")
+        self._world.add_to_trace(f"commit {key!r} {write.start_ts} {commit_ts}")
         insort(self.versions.setdefault(key, []), Version(commit_ts, write.start_ts, unpack(packed)))
 
     def see_deletion(self, place: bytes, before: bytes | None) -> None:
         if before is None or decode_write(before).kind is not WriteKind.PUT:
             return
-        encoded, commit_ts = split_versioned(place)
+        encoded, commit_ts = split_versioned_key(place)
         versions = self.versions[keys.decode(encoded)[0]]
         newer = next((one for one in versions if one.commit_ts > commit_ts), None)
         if newer is None or newer.commit_ts > self.safe_point:

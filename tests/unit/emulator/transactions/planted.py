@@ -14,10 +14,18 @@ import pytest
 
 from drillyard.emulator.simulation.calls import CallFaults
 from drillyard.emulator.store import percolator, reads, resolution
-from drillyard.emulator.store.concurrency import Concurrency
-from drillyard.emulator.store.mvcc import MAX_TS, LockKind, WriteKind, WriteRecord, newest_change, plain_of, value_of
+from drillyard.emulator.store.concurrency import ConcurrencyState
+from drillyard.emulator.store.mvcc import (
+    MAX_TS,
+    LockKind,
+    WriteKind,
+    WriteRecord,
+    decode_user_key,
+    load_value,
+    newest_change,
+)
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
-from drillyard.emulator.tikv.lock_waits import LockWaits
+from drillyard.emulator.tikv.lock_waits import LockWaitManager
 from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.wire import kvrpcpb
 from transactions.locks import Version
@@ -61,13 +69,18 @@ def _newest_goes_back(monkeypatch: pytest.MonkeyPatch) -> None:
     """A read of the newest version looks at what was there when the transaction that holds the lock began."""
     rightly = reads.get
 
-    def get(reader: reads.Reader, key: bytes) -> reads.Value | None:
-        lock = reads.lock_on(reader.reading, key)
-        if lock is None or lock.kind is LockKind.PESSIMISTIC or reader.at != MAX_TS or plain_of(key) != lock.primary:
+    def get(reader: reads.MvccReader, key: bytes) -> reads.VersionedValue | None:
+        lock = reads.load_lock(reader.reading, key)
+        if (
+            lock is None
+            or lock.kind is LockKind.PESSIMISTIC
+            or reader.at != MAX_TS
+            or decode_user_key(key) != lock.primary
+        ):
             return rightly(reader, key)
         version = newest_change(reader.reading, key, lock.start_ts - 1)
-        value = None if version is None else value_of(reader.reading, key, version.write)
-        return None if version is None or value is None else reads.Value(value, version.commit_ts)
+        value = None if version is None else load_value(reader.reading, key, version.write)
+        return None if version is None or value is None else reads.VersionedValue(value, version.commit_ts)
 
     monkeypatch.setattr("drillyard.emulator.tikv.txn_reads.get", get)
 
@@ -89,18 +102,18 @@ def _pessimistic_lock_is_committed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def _stale_primary_decides(monkeypatch: pytest.MonkeyPatch) -> None:
     """A pessimistic lock that a late request took beside the commit is believed."""
-    monkeypatch.setattr(resolution, "_status_of", lambda fate: None)
-    rightly = resolution._check_missing
+    monkeypatch.setattr(resolution, "_status_from_record", lambda fate: None)
+    rightly = resolution._check_missing_lock
 
     def check_missing(draft: Any, key: bytes, foreign: Any, check: Any) -> Any:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(resolution, "_status_of", STATUS_OF)
+            patch.setattr(resolution, "_status_from_record", STATUS_OF)
             return rightly(draft, key, foreign, check)
 
-    monkeypatch.setattr(resolution, "_check_missing", check_missing)
+    monkeypatch.setattr(resolution, "_check_missing_lock", check_missing)
 
 
-STATUS_OF = resolution._status_of
+STATUS_OF = resolution._status_from_record
 
 
 def _rollback_without_keys_does_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -131,7 +144,7 @@ def _commit_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _waits_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(LockWaits, "timeout_s", lambda waits, asked_ms: asked_ms / 1000)
+    monkeypatch.setattr(LockWaitManager, "timeout_s", lambda waits, asked_ms: asked_ms / 1000)
 
 
 def _no_sync_with_pd(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -140,12 +153,12 @@ def _no_sync_with_pd(monkeypatch: pytest.MonkeyPatch) -> None:
     async def synchronize(manager: ConcurrencyManager, context: Any) -> None:
         manager.state.on_read(1)
 
-    monkeypatch.setattr(ConcurrencyManager, "synchronize", synchronize)
+    monkeypatch.setattr(ConcurrencyManager, "sync_max_ts", synchronize)
 
 
 def _reads_pass_prewrites_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Concurrency, "blocking_key", lambda state, key, at: None)
-    monkeypatch.setattr(Concurrency, "blocking_range", lambda state, start, end, at: None)
+    monkeypatch.setattr(ConcurrencyState, "prewrite_blocking_key", lambda state, key, at: None)
+    monkeypatch.setattr(ConcurrencyState, "prewrite_blocking_range", lambda state, start, end, at: None)
 
 
 def _reads_are_not_registered(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -158,13 +171,13 @@ def _reads_are_not_registered(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def _newest_passes_async_locks(monkeypatch: pytest.MonkeyPatch) -> None:
     """An asynchronous commit may be over while its primary is still locked."""
-    rightly = reads.obstacle_of
+    rightly = reads.lock_conflict
 
-    def obstacle_of(reader: reads.Reader, key: bytes, lock: Any) -> Any:
-        is_newest = reader.at == MAX_TS and plain_of(key) == lock.primary
+    def obstacle_of(reader: reads.MvccReader, key: bytes, lock: Any) -> Any:
+        is_newest = reader.at == MAX_TS and decode_user_key(key) == lock.primary
         return None if is_newest else rightly(reader, key, lock)
 
-    monkeypatch.setattr(reads, "obstacle_of", obstacle_of)
+    monkeypatch.setattr(reads, "lock_conflict", obstacle_of)
 
 
 PLANTED = (

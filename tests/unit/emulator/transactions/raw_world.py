@@ -1,10 +1,11 @@
-"""Our own RawKV client in one seed: the shipped `clients.tikv.Stores` on simulated stores, and its histories judged.
+"""Our own RawKV client in one seed: the shipped `clients.tikv.StoreChannels` on simulated stores, and its histories
+judged.
 
 The client says of each write that it happened, that it certainly did not, or that nobody knows. The judge takes it at
 its word: a write that is seen although it "certainly did not happen" is no history of a linearizable store.
 
-Where emulated stores answer StaleCommand, real ones also answer `UndeterminedResult`, or a text in the answer's error.
-So a part of the answers is replaced by those on its way.
+Where emulated stores answer StaleCommand, real ones also answer `UndeterminedResult`, or a text in the answer's
+error. So a part of the answers is replaced by those on its way.
 """
 
 from __future__ import annotations
@@ -13,12 +14,12 @@ import asyncio
 from dataclasses import replace
 from typing import Any
 
-from drillyard.clients.pd import ask
-from drillyard.clients.tikv import AttemptResult, CallResult, Route, Stores
+from drillyard.clients.pd import await_rpc
+from drillyard.clients.tikv import AttemptResult, CallResult, Route, StoreChannels
 from drillyard.consistency import linearizability
 from drillyard.consistency.linearizability import ClientOperation, ClientOperationKind
 from drillyard.emulator.simulation.calls import CallFaults
-from drillyard.emulator.simulation.event_loop import Process, forget
+from drillyard.emulator.simulation.event_loop import Process, close_processes
 from drillyard.emulator.simulation.memory_storage import StoredPairs
 from drillyard.emulator.simulation.world import MILLISECOND_US, SECOND_US, FaultRates, Violation, World
 from drillyard.wire import errorpb, kvrpcpb
@@ -49,7 +50,7 @@ class RawWorld:
             cluster.calls.faults = CallFaults(broken=10, unanswered=20, late=10, latest_ms=200)
             for client in self._clients:
                 client.run(client.work())
-            world.after(100 * MILLISECOND_US, self._inject)
+            world.schedule(100 * MILLISECOND_US, self._inject)
             world.run(world.now_us + self._fault_phase_s * SECOND_US)
             self.in_fault_phase = False
             world.run(world.now_us + SECOND_US)
@@ -60,12 +61,12 @@ class RawWorld:
             failure.add_note(f"seed {world.seed} of RawWorld")
             raise
         finally:
-            forget((*cluster.stores.values(), *self._clients))
+            close_processes((*cluster.stores.values(), *self._clients))
 
     def _inject(self) -> None:
         if self.in_fault_phase:
             random, cluster = self.world.random, self.cluster
-            self.world.after(random.below(400 * MILLISECOND_US), self._inject)
+            self.world.schedule(random.below(400 * MILLISECOND_US), self._inject)
             region_id = random.pick(sorted(cluster.regions.groups))
             if random.happens(400):
                 cluster.expel_leader(region_id)
@@ -73,7 +74,7 @@ class RawWorld:
                 cluster.move_leader(region_id, blind_us=random.pick((0, 100, 400)) * MILLISECOND_US)
 
 
-class SimulatedStores(Stores):
+class SimulatedStores(StoreChannels):
     """The shipped client; only its connections are not real."""
 
     def __init__(self, user: Process, cluster: Cluster) -> None:
@@ -83,7 +84,7 @@ class SimulatedStores(Stores):
 
     async def _call(self, method: Any, request: Any, address: str) -> Any:
         channel = Channel(self._cluster.calls, self._user, self._cluster.stores[int(address)])
-        answer = await ask(channel.unary(method, request, timeout_s=TIMEOUT_S), address, TIMEOUT_S)
+        answer = await await_rpc(channel.unary(method, request, timeout_s=TIMEOUT_S), address, TIMEOUT_S)
         random = self._user.world.random
         if method is not TIKV.RawGet and not answer.HasField("region_error") and random.happens(20):
             return method.response(**random.pick(WORDS))
@@ -94,7 +95,7 @@ class RawUser(Process):
     def __init__(self, number: int, raw: RawWorld) -> None:
         super().__init__(f"user{number}", number, raw.world)
         self._raw = raw
-        self.begin_life()
+        self.mark_started()
         self._stores = SimulatedStores(self, raw.cluster)
         self._written = 0
 
@@ -109,14 +110,14 @@ class RawUser(Process):
             called = world.now_us
             if random.happens(500):
                 request = kvrpcpb.RawGetRequest(key=key)
-                outcome, answer = await self._stores.attempt(TIKV.RawGet, request, route, is_write=False)
+                outcome, answer = await self._stores.send_once(TIKV.RawGet, request, route, is_write=False)
                 value = None if answer is None or answer.not_found else answer.value
                 kind = ClientOperationKind.GET
             else:
                 self._written += 1
                 value = f"{self}-{self._written}".encode()
                 request = kvrpcpb.RawPutRequest(key=key, value=value)
-                outcome, _ = await self._stores.attempt(TIKV.RawPut, request, route, is_write=True)
+                outcome, _ = await self._stores.send_once(TIKV.RawPut, request, route, is_write=True)
                 kind = ClientOperationKind.PUT
             self._note(outcome, ClientOperation(kind, key, called, world.now_us, value, client=str(self)))
             if not outcome.is_ok:

@@ -127,7 +127,7 @@ class Group:
     def plan(self, node: Node) -> None:
         if node is self.lead and not self._is_planned:
             self._is_planned = True
-            self._world.after(self._regions.draw_round_us(), partial(self._commit, node))
+            self._world.schedule(self._regions.draw_round_us(), partial(self._commit, node))
 
     def _commit(self, node: Node) -> None:
         """A round of messages has come back: it confirms reads, and commits some or all of what was proposed."""
@@ -157,7 +157,7 @@ class Group:
         self._inherited = old.committed + self._log[:survivors]
         old.committed = []
         self._log = []
-        self._world.after(knows_it_after_us, partial(self._step_down, old))
+        self._world.schedule(knows_it_after_us, partial(self._step_down, old))
 
     def _step_down(self, node: Node) -> None:
         if node is self.lead or node.role is not RaftRole.LEADER:
@@ -182,7 +182,7 @@ class Group:
         peers = tuple(successor if other.id == peer.id else other for other in self.region.peers)
         epoch = replace(self.region.epoch, conf_ver=self.region.epoch.conf_ver + 2)
         self.region = replace(self.region, peers=peers, epoch=epoch)
-        self._world.after(after_us, partial(self._regions.bury, peer, self))
+        self._world.schedule(after_us, partial(self._regions.bury, peer, self))
 
     def elect(self, peer_id: int) -> None:
         """Whoever cannot lead, or still believes to, leaves it to another one."""
@@ -207,11 +207,11 @@ class Group:
         self.plan(node)
         for other in self.nodes.values():
             if other is not node:
-                self._world.after(self._world.random.below(20 * MILLISECOND_US), partial(self._hear, other, node))
+                self._world.schedule(self._world.random.below(20 * MILLISECOND_US), partial(self._hear, other, node))
         self._regions.report(self)
 
     def elect_soon(self, peer_id: int) -> None:
-        self._world.after(self._regions.draw_round_us(), partial(self.elect, peer_id))
+        self._world.schedule(self._regions.draw_round_us(), partial(self.elect, peer_id))
 
     def _hear(self, node: Node, leader: Node) -> None:
         if leader is self.lead and node.role is not RaftRole.LEADER:
@@ -289,7 +289,7 @@ class Regions:
         group.region = region
         self.report(group)
         for store in self.stores.values():
-            self.world.after(self.world.random.below(20 * MILLISECOND_US), partial(self._follow, store, region))
+            self.world.schedule(self.world.random.below(20 * MILLISECOND_US), partial(self._follow, store, region))
 
     @staticmethod
     def _follow(store: RegionStore, region: Region) -> None:
@@ -306,7 +306,7 @@ class Regions:
             return
         store._destroy(replica)
         store._wake(group.region.id)
-        self.world.after(20 * MILLISECOND_US, partial(self._rejoin, store, group))
+        self.world.schedule(20 * MILLISECOND_US, partial(self._rejoin, store, group))
 
     def _rejoin(self, store: RegionStore, group: Group) -> None:
         if self.stores.get(store.id) is store and group.region.id not in store.replicas:

@@ -63,7 +63,7 @@ def test_the_simulation_catches(bug: Planted) -> None:
 
 def test_our_client_knows_which_writes_may_have_been_done(monkeypatch: pytest.MonkeyPatch) -> None:
     RawWorld(0, fault_phase_s=3).run()
-    monkeypatch.setattr(tikv, "_AFTER_PROPOSAL", ("stale_command",))
+    monkeypatch.setattr(tikv, "_AMBIGUOUS_ERRORS", ("stale_command",))
     with pytest.raises(Violation, match="not linearizable"):
         _run_raw(range(20))
 

@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from drillyard.emulator.simulation.calls import NO_FAULTS, CallFaults
-from drillyard.emulator.simulation.event_loop import Process, forget
+from drillyard.emulator.simulation.event_loop import Process, close_processes
 from drillyard.emulator.simulation.world import MILLISECOND_US, SECOND_US, FaultRates, Violation, World
 from drillyard.emulator.store.mvcc import Lock, decode_lock
 from drillyard.emulator.store.state import ColumnFamily, Span
@@ -91,7 +91,7 @@ class BankWorld:
             failure.add_note(f"seed {self.world.seed}, at {at_s:.3f} s; again: {again}")
             raise
         finally:
-            forget((*self.cluster.stores.values(), *self.clients, *self._tellers))
+            close_processes((*self.cluster.stores.values(), *self.clients, *self._tellers))
 
     def _run_phases(self) -> None:
         world, random, cluster = self.world, self.world.random, self.cluster
@@ -110,7 +110,7 @@ class BankWorld:
             client = BankClient(100 + number, self)
             self.clients.append(client)
             client.start()
-        world.after(random.below(SECOND_US), self._inject)
+        world.schedule(random.below(SECOND_US), self._inject)
         world.run(world.now_us + self.scale.fault_phase_s * SECOND_US)
         world.log("the faults are over")
         self._in_fault_phase = False
@@ -161,7 +161,7 @@ class BankWorld:
         if not self._in_fault_phase:
             return
         world, random, cluster = self.world, self.world.random, self.cluster
-        world.after(random.below(self._pause_ms * MILLISECOND_US), self._inject)
+        world.schedule(random.below(self._pause_ms * MILLISECOND_US), self._inject)
         region_id = random.pick(sorted(cluster.regions.groups))
         fate = random.below(100)
         if fate < 40:
@@ -178,8 +178,8 @@ class BankWorld:
     def _kill(self, client: BankClient) -> None:
         if client.is_up:
             self.world.log(f"{client} dies")
-            client.end_life()
-            self.world.after(self.world.random.below(500 * MILLISECOND_US), client.start)
+            client.mark_stopped()
+            self.world.schedule(self.world.random.below(500 * MILLISECOND_US), client.start)
 
     def _on_failpoint(self, caller: Process, method: Method[Any, Any] | None = None) -> None:
         """Clients die, or stand still for a while, most often where it matters: between two steps of a commit."""
@@ -195,7 +195,7 @@ class BankWorld:
         """All who are at work may end it; then every account can be locked, by the newest client, and is free."""
         self.world.run(self.world.now_us + 5 * SECOND_US)
         for client in self.clients:
-            client.end_life()
+            client.mark_stopped()
         teller = Teller(98, self)
 
         async def visit() -> None:
@@ -228,7 +228,7 @@ class Teller(Process):
     def __init__(self, number: int, bank: BankWorld) -> None:
         super().__init__(f"client{number}", number, bank.world)
         self.bank = bank
-        self.begin_life()
+        self.mark_started()
         self.client = GoClient(self, bank.cluster, Options(is_pessimistic=True))
 
     async def visit(self, accounts: list[bytes]) -> None:
@@ -286,7 +286,7 @@ class BankClient(Teller):
 
     def start(self) -> None:
         random = self.world.random
-        self.begin_life()
+        self.mark_started()
         self.start_ts = 0
         options = Options(
             version=random.pick((Version.NEW, Version.NEW, Version.OLD)),

@@ -21,10 +21,10 @@ from drillyard.runtimes.compose.docker import Container, DockerEvent
 from drillyard.runtimes.compose.exits import (
     ContainerWatcher,
     JournalSummary,
-    RecentEnd,
-    exit_of,
-    is_worth_asking,
-    recent_ends,
+    RecentExit,
+    last_exit,
+    needs_event_lookup,
+    recent_exits,
 )
 from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.runtimes.compose.runtime import ComposeRuntime
@@ -50,7 +50,7 @@ def ended(code: int, **changes: Any) -> Container:
 
 # --- one container ---------------------------------------------------------------------------------------------------
 
-EXITS: list[tuple[str, Container, JournalSummary, RecentEnd | None, Exit | None]] = [
+EXITS: list[tuple[str, Container, JournalSummary, RecentExit | None, Exit | None]] = [
     ("it runs", container(), NOTHING, None, None),
     ("it is paused", container(status="paused"), NOTHING, None, None),
     ("it was never started", container(status="created", started_at=None), NOTHING, None, None),
@@ -107,44 +107,44 @@ EXITS: list[tuple[str, Container, JournalSummary, RecentEnd | None, Exit | None]
         "restarted by Docker",
         container(restarts=1, finished_at=AT),
         NOTHING,
-        RecentEnd(1, False),
+        RecentExit(1, False),
         Exit(1, None, False, AT, "restarted by Docker"),
     ),
     (
         "restarted several times",
         container(restarts=3, finished_at=AT),
         NOTHING,
-        RecentEnd(139, False),
+        RecentExit(139, False),
         Exit(None, 11, False, AT, "restarted by Docker 3 times"),
     ),
     (
         "restarted after it was out of memory",
         container(restarts=1, finished_at=AT),
         NOTHING,
-        RecentEnd(137, True),
+        RecentExit(137, True),
         Exit(None, 9, False, AT, "restarted by Docker", True),
     ),
-    ("started by us after an end", container(**ENDED_THEN), KNOWN, RecentEnd(0), None),
+    ("started by us after an end", container(**ENDED_THEN), KNOWN, RecentExit(0), None),
     ("held back, with an end of before", ended(0, ended_text=THEN), KNOWN, None, None),
     (
         "started by somebody else after a later end",
         container(finished_at=AT, ended_text="later"),
         KNOWN,
-        RecentEnd(0, signal="15"),
+        RecentExit(0, signal="15"),
         Exit(0, None, False, AT, "restarted outside Drillyard"),
     ),
     (
         "restarted by Docker after a start of ours",
         container(restarts=1, finished_at=AT, ended_text="later"),
         KNOWN,
-        RecentEnd(1),
+        RecentExit(1),
         Exit(1, None, False, AT, "restarted by Docker"),
     ),
     (
         "docker stop by somebody, seen later",
         ended(0),
         NOTHING,
-        RecentEnd(0, signal="15"),
+        RecentExit(0, signal="15"),
         Exit(0, None, False, AT, "signal 15 through Docker", by=EndedBy.DOCKER),
     ),
     (
@@ -163,14 +163,14 @@ EXITS: list[tuple[str, Container, JournalSummary, RecentEnd | None, Exit | None]
     ("one", "book", "recent", "expected"), [case[1:] for case in EXITS], ids=[case[0] for case in EXITS]
 )
 def test_how_a_container_ended(
-    one: Container, book: JournalSummary, recent: RecentEnd | None, expected: Exit | None
+    one: Container, book: JournalSummary, recent: RecentExit | None, expected: Exit | None
 ) -> None:
-    assert exit_of("tikv0", one, book, recent) == expected
+    assert last_exit("tikv0", one, book, recent) == expected
 
 
 def test_a_container_that_could_not_be_started_says_why() -> None:
     one = container(status="created", exit_code=127, error="exec: no such file", started_at=None)
-    found = exit_of("tikv0", one, NOTHING)
+    found = last_exit("tikv0", one, NOTHING)
     assert found is not None
     assert (found.code, found.asked, found.note) == (127, False, "could not be started: exec: no such file")
 
@@ -194,9 +194,9 @@ def write(plan: ComposePlan, *records: tuple[str, str, dict[str, object]]) -> No
     book.close()
 
 
-def deployed(plan: ComposePlan, *containers: Container, ends: dict[str, RecentEnd] | None = None) -> Deployment:
+def deployed(plan: ComposePlan, *containers: Container, ends: dict[str, RecentExit] | None = None) -> Deployment:
     by_service = {one.service: one for one in containers}
-    return records.deployment_of(plan, by_service, JournalSummary.read(plan.directory), ends or {})
+    return records.build_deployment(plan, by_service, JournalSummary.read(plan.directory), ends or {})
 
 
 def test_nothing_is_there_before_the_first_start(plan: ComposePlan) -> None:
@@ -435,7 +435,7 @@ def test_an_end_that_nobody_watched_is_told_with_the_signal_that_the_daemon_reme
     runtime = ComposeRuntime(Home(tmp_path), fake.docker)
     found = asyncio.run(runtime.deployment("default")).member("tikv0")
     assert found.exit == Exit(0, None, False, 1789892130.0, "signal 15 through Docker", by=EndedBy.DOCKER)
-    assert down.STOP_S == 90.0
+    assert down.STOP_TIMEOUT_S == 90.0
     assert f"--since 1789892040.000 --until {THE_TIME}" in fake.calls[-1], "from before a `docker stop` of it began"
     write(plan, ("stopping", "tikv0", {"by": "stop", "run": RUN}))
     asked = len(fake.calls)
@@ -463,7 +463,7 @@ WORTH: list[tuple[str, Container, JournalSummary, bool]] = [
 def test_what_the_daemon_remembers_is_asked_for_where_it_may_tell_more(
     one: Container, book: JournalSummary, is_worth: bool
 ) -> None:
-    assert is_worth_asking("tikv0", one, book) is is_worth
+    assert needs_event_lookup("tikv0", one, book) is is_worth
 
 
 # --- events ----------------------------------------------------------------------------------------------------------
@@ -599,7 +599,7 @@ def test_events_are_told_as_ours(plan: ComposePlan, by: str, seen: Seen, told: T
     watcher = watching(plan, NOW)
     if by:
         write(plan, ("stopping", "tikv0", {"by": by, "run": NOW.run}))
-    found = [ours for happened, now in seen if (ours := watcher.see(happened, now)) is not None]
+    found = [ours for happened, now in seen if (ours := watcher.translate(happened, now)) is not None]
     assert [(ours.kind, ours.pid, ours.exit) for ours in found] == told
     assert all((ours.deployment, ours.member, ours.at) == ("default", "tikv0", AT) for ours in found)
     assert not any(ours.is_replay for ours in found)
@@ -608,9 +608,9 @@ def test_events_are_told_as_ours(plan: ComposePlan, by: str, seen: Seen, told: T
 def test_a_member_that_is_started_while_it_is_watched_is_known_by_its_run(plan: ComposePlan) -> None:
     """Held back when the watch began, then started, then stopped by us."""
     watcher = watching(plan, container(status="created", started_text=ZERO))
-    watcher.see(start(), NOW)
+    watcher.translate(start(), NOW)
     write(plan, ("stopping", "tikv0", {"by": "stop", "run": NOW.run}))
-    told = watcher.see(died(0), ended(0))
+    told = watcher.translate(died(0), ended(0))
     assert told is not None
     assert told.exit == Exit(0, None, True, AT, "stop", by=EndedBy.STOP)
 
@@ -624,7 +624,7 @@ def test_a_watch_begins_with_how_each_member_is(plan: ComposePlan) -> None:
         "tikv1": container("tikv1", restarts=1, finished_at=AT, started_at=902.0),
         "grafana": container("grafana"),
     }
-    replays = list(watching(plan, *containers.values()).replays())
+    replays = list(watching(plan, *containers.values()).initial_events())
     name = plan.name
     assert replays == [
         MemberEvent(name, "pd0", RuntimeEventKind.STARTED, 900.0, 4711, is_replay=True),
@@ -659,35 +659,35 @@ def of(other: str, happened: DockerEvent) -> DockerEvent:
     return replace(happened, container_id=other)
 
 
-RECENT: list[tuple[str, list[DockerEvent], dict[str, RecentEnd]]] = [
+RECENT: list[tuple[str, list[DockerEvent], dict[str, RecentExit]]] = [
     ("nothing", [], {}),
-    ("it died", [died(1)], {ID: RecentEnd(1)}),
-    ("its latest end", [died(1), start(), died(139), start()], {ID: RecentEnd(139)}),
-    ("docker stop", [kill(15), died(0)], {ID: RecentEnd(0, signal="15")}),
-    ("docker stop, too slow", [kill(15), kill(9), died(137)], {ID: RecentEnd(137, signal="9")}),
-    ("docker restart", [kill(15), died(143), start()], {ID: RecentEnd(143, signal="15")}),
-    ("docker kill, then an end of its own", [kill(9), died(137), start(), died(1)], {ID: RecentEnd(1)}),
-    ("a signal that it outlived, then a start", [kill(15), start(), died(1)], {ID: RecentEnd(1)}),
-    ("a signal that ends nobody", [kill(1), kill(10), died(1)], {ID: RecentEnd(1)}),
-    ("out of memory", [event("oom"), died(137)], {ID: RecentEnd(137, is_oom=True)}),
-    ("a health check out of memory", [event("oom"), died(1)], {ID: RecentEnd(1)}),
-    ("out of memory an end before", [event("oom"), died(137), start(), died(137)], {ID: RecentEnd(137)}),
-    ("a health check out of memory an end before", [event("oom"), died(1), start(), died(137)], {ID: RecentEnd(137)}),
+    ("it died", [died(1)], {ID: RecentExit(1)}),
+    ("its latest end", [died(1), start(), died(139), start()], {ID: RecentExit(139)}),
+    ("docker stop", [kill(15), died(0)], {ID: RecentExit(0, signal="15")}),
+    ("docker stop, too slow", [kill(15), kill(9), died(137)], {ID: RecentExit(137, signal="9")}),
+    ("docker restart", [kill(15), died(143), start()], {ID: RecentExit(143, signal="15")}),
+    ("docker kill, then an end of its own", [kill(9), died(137), start(), died(1)], {ID: RecentExit(1)}),
+    ("a signal that it outlived, then a start", [kill(15), start(), died(1)], {ID: RecentExit(1)}),
+    ("a signal that ends nobody", [kill(1), kill(10), died(1)], {ID: RecentExit(1)}),
+    ("out of memory", [event("oom"), died(137)], {ID: RecentExit(137, is_oom=True)}),
+    ("a health check out of memory", [event("oom"), died(1)], {ID: RecentExit(1)}),
+    ("out of memory an end before", [event("oom"), died(137), start(), died(137)], {ID: RecentExit(137)}),
+    ("a health check out of memory an end before", [event("oom"), died(1), start(), died(137)], {ID: RecentExit(137)}),
     ("an end of which no code is told", [event("die")], {}),
     ("only a start is remembered", [start(), event("pause"), event("unpause")], {}),
     (
         "each container its own",
         [of("a", kill(9)), of("b", event("oom")), of("b", died(137)), of("a", died(137)), of("c", kill(15))],
-        {"a": RecentEnd(137, signal="9"), "b": RecentEnd(137, is_oom=True)},
+        {"a": RecentExit(137, signal="9"), "b": RecentExit(137, is_oom=True)},
     ),
 ]
 
 
 @pytest.mark.parametrize(("events", "ends"), [case[1:] for case in RECENT], ids=[case[0] for case in RECENT])
 def test_the_latest_end_of_each_container_is_taken_from_the_events(
-    events: list[DockerEvent], ends: dict[str, RecentEnd]
+    events: list[DockerEvent], ends: dict[str, RecentExit]
 ) -> None:
-    assert recent_ends(events) == ends
+    assert recent_exits(events) == ends
 
 
 # --- projects that others started ------------------------------------------------------------------------------------
@@ -738,7 +738,7 @@ SEVERAL = ("--client-urls", "http://0.0.0.0:2379", "--advertise-client-urls", "h
     ],
 )
 def test_a_member_is_known_by_the_flags_it_runs_with(service: str, command: tuple[str, ...], member: Member) -> None:
-    members, services, _ = compose_plans.members_of([container(service, command=command)])
+    members, services, _ = compose_plans.infer_members([container(service, command=command)])
     assert members == (member,)
     assert services == ({} if member.name == service else {member.name: service})
 
@@ -752,7 +752,7 @@ def test_a_project_is_taken_with_its_ports_and_without_what_is_no_member() -> No
         container("tso", command=("/pd-server", "services", "tso", "--backend-endpoints=http://pd:2379")),
         container("pd", command=(*WITH_EQUALS, "--name=pd-a"), published={2379: 12379}),
     ]
-    members, services, published = compose_plans.members_of(found)
+    members, services, published = compose_plans.infer_members(found)
     assert [member.name for member in members] == ["pd-a", "kv"], "PD first"
     assert services == {"pd-a": "pd"}
     assert published == {

@@ -14,9 +14,9 @@ from drillyard.api import ClusterOptions
 from drillyard.api.options import render_compose
 from drillyard.errors import Misuse
 from drillyard.inputs.topology_file import parse_topology
-from drillyard.model.topology import Config, Files, Member, Profile, Purpose, Role, Topology, flatten
+from drillyard.model.topology import Config, Member, Profile, Purpose, Role, ServerPaths, Topology, flatten
 from drillyard.runtimes.compose import compose_file
-from drillyard.runtimes.compose.checks import CONFIGS_SINCE
+from drillyard.runtimes.compose.checks import MIN_COMPOSE_VERSION
 
 SUBJECT = Path(__file__).parents[4] / "subjects" / "tikv"
 PD_FLAGS = [
@@ -149,7 +149,7 @@ def test_every_member_has_its_image_its_limit_its_policy_and_its_health_check(na
 
 
 def test_the_file_names_the_compose_that_it_needs_and_runs_on_an_old_daemon() -> None:
-    assert f"requires Docker Compose {'.'.join(map(str, CONFIGS_SINCE))} or newer" in default()
+    assert f"requires Docker Compose {'.'.join(map(str, MIN_COMPOSE_VERSION))} or newer" in default()
     assert not re.search(r"(?m)^\s*(start_interval|name|version|file|env_file):", default())
 
 
@@ -207,7 +207,7 @@ def test_asked_client_ports_become_the_defaults_of_their_variables() -> None:
 
 def test_another_member_is_published_where_that_was_asked_for() -> None:
     asked = parse_topology("[[pd]]\n[[pd]]\nclient-port = 22379\n[[tikv]]\n[[tikv]]\nstatus-port = 20181\n")
-    assert compose_file.published(asked) == {
+    assert compose_file.published_ports(asked) == {
         ("pd0", Purpose.CLIENT): None,
         ("pd1", Purpose.CLIENT): 22379,
         ("tikv0", Purpose.CLIENT): None,
@@ -221,7 +221,7 @@ def test_another_member_is_published_where_that_was_asked_for() -> None:
 
 def test_inside_a_container_everybody_has_the_servers_own_ports() -> None:
     asked = parse_topology("[[pd]]\nclient-port = 12379\n[[tikv]]\nclient-port = 30160\n")
-    inside = compose_file.in_containers(asked)
+    inside = compose_file.container_topology(asked)
     assert inside.is_settled
     assert inside.member("pd0").addresses == {"client": "pd0:2379", "peer": "pd0:2380"}
     assert inside.member("tikv0").addresses == {"client": "tikv0:20160", "status": "tikv0:20180"}
@@ -291,9 +291,9 @@ def test_compose_sees_no_variable_in_a_config() -> None:
 def test_a_flag_arrives_as_it_was_given(flag: str) -> None:
     member = Member("tikv0", Role.TIKV, flags=(flag, "--last"))
     asked = of(Member("pd0", Role.PD, config={"replication.max-replicas": 3}), member)
-    inside = compose_file.in_containers(asked)
+    inside = compose_file.container_topology(asked)
     found = words(blocks(compose_file.render(asked), "services")["tikv0"])
-    assert tuple(found) == inside.flags_of(inside.member("tikv0"), Files("/data", compose_file.CONFIG_PATH))
+    assert tuple(found) == inside.flags_of(inside.member("tikv0"), ServerPaths("/data", compose_file.CONFIG_PATH))
     assert found[-2:] == [flag, "--last"]
 
 
@@ -341,7 +341,7 @@ REFUSED = [
 @pytest.mark.parametrize(("member", "wrong", "fix"), [case[1:] for case in REFUSED], ids=[case[0] for case in REFUSED])
 def test_what_a_container_cannot_have_is_refused_with_its_mend(member: Member, wrong: str, fix: str) -> None:
     asked = of(member, Member("tikv0", Role.TIKV))
-    for make in (compose_file.in_containers, compose_file.render):
+    for make in (compose_file.container_topology, compose_file.render):
         with pytest.raises(Misuse) as raised:
             make(asked)
         assert (raised.value.problem, raised.value.fix) == (wrong, fix)

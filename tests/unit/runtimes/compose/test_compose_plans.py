@@ -14,8 +14,8 @@ from fake_docker import FakeDocker, record
 
 from drillyard.access import Scope
 from drillyard.errors import Misuse, NoSuchDeployment, NotSupported, PlanDiffers, PlanUnreadable, PortTaken
-from drillyard.health.report import Silence
-from drillyard.model.resize import Size
+from drillyard.health.report import NullListener
+from drillyard.model.resize import ClusterSize
 from drillyard.model.topology import PREFERRED_PORTS, Member, Profile, Purpose, Role, Topology
 from drillyard.operations.scale import scale, up_to_size
 from drillyard.runtimes.choice import Runtimes
@@ -39,9 +39,9 @@ PUBLISHED = {("pd0", Purpose.CLIENT): 12379, ("tikv0", Purpose.CLIENT): 30160, (
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A home on a machine whose ports are all free: only what is reserved stands in the way."""
     monkeypatch.setattr(ports, "is_free", lambda host, port: True)
-    monkeypatch.setattr(ports.Hold, "take", lambda hold, host, port: True)
+    monkeypatch.setattr(ports.PortReservation, "reserve", lambda hold, host, port: True)
     monkeypatch.setattr("drillyard.system.ports.PREFERRED_PORTS", PREFERRED_PORTS)
-    monkeypatch.delenv(ports.OFFSET, raising=False)
+    monkeypatch.delenv(ports.OFFSET_ENV_VAR, raising=False)
     return tmp_path / "home"
 
 
@@ -208,7 +208,7 @@ def test_the_usual_plan_has_the_servers_own_ports_and_timings(home: Path, fake: 
         ("tikv0", Purpose.STATUS): 20180,
     }
     assert (plan.project, plan.asked, plan.variables) == ("drillyard-default", compose_file.default_topology(), {})
-    assert compose(home, fake).remembered() == plan
+    assert compose(home, fake).load_plan() == plan
     label = "--filter label=com.docker.compose.project=drillyard-default"
     asked = [f"ps -a --format {{{{.Names}}}} {label}", f"volume ls --format {{{{.Name}}}} {label}"]
     assert fake.calls == asked, "whether somebody else has the project already, and no more"
@@ -343,13 +343,13 @@ def test_a_port_is_one_deployments_over_both_runtimes(home: Path, fake: FakeDock
     local = asyncio.run(LocalRuntime(runtime.home).plan(name="by-process"))
     composed = asyncio.run(runtime.plan(name="by-container"))
     third = asyncio.run(LocalRuntime(runtime.home).plan(name="third"))
-    taken = [set(ports.claims(local.topology)), set(composed.claims), set(ports.claims(third.topology))]
+    taken = [set(ports.assigned_ports(local.topology)), set(composed.claims), set(ports.assigned_ports(third.topology))]
     assert len(set.union(*taken)) == sum(len(some) for some in taken)
-    reserved = runtime.home.reserved("third")
+    reserved = runtime.home.reserved_ports("third")
     assert set(reserved) == taken[0] | taken[1]
     assert reserved[2379] == "pd0 of cluster 'by-process'"
     assert reserved[composed.published["tikv0", Purpose.STATUS]] == "tikv0 of cluster 'by-container'"
-    assert set(runtime.home.reserved("by-process")) == taken[1] | taken[2]
+    assert set(runtime.home.reserved_ports("by-process")) == taken[1] | taken[2]
 
 
 def test_an_asked_port_of_the_other_runtimes_deployment_is_refused(home: Path, fake: FakeDocker) -> None:
@@ -386,7 +386,7 @@ def test_a_damaged_plan_reserves_nothing_and_stops_nobody(home: Path, fake: Fake
     runtime = compose(home, fake)
     asyncio.run(runtime.plan(name="sound"))
     assert runtime.home.names() == ("broken", "sound")
-    assert set(runtime.home.reserved("other")) == {2379, 20160, 20180}
+    assert set(runtime.home.reserved_ports("other")) == {2379, 20160, 20180}
 
 
 @pytest.mark.parametrize("name", ["", "Default", "-x", "a/b", "..", "x" * 33])
@@ -414,9 +414,9 @@ def both(home: Path, fake: FakeDocker) -> Runtimes:
 def test_a_deployment_is_found_on_its_own_runtime(home: Path, fake: FakeDocker) -> None:
     made = both(home, fake)
     assert made.names() == ("by-container", "by-process")
-    assert isinstance(made.remembered("by-process"), Plan)
-    assert isinstance(made.remembered("by-container"), ComposePlan)
-    assert made.remembered("other") is None
+    assert isinstance(made.load_plan("by-process"), Plan)
+    assert isinstance(made.load_plan("by-container"), ComposePlan)
+    assert made.load_plan("other") is None
 
 
 def test_what_exists_needs_no_runtime_to_be_named(home: Path, fake: FakeDocker) -> None:
@@ -428,11 +428,11 @@ def test_what_exists_needs_no_runtime_to_be_named(home: Path, fake: FakeDocker) 
 
 def test_an_adopted_cluster_keeps_its_size(home: Path, fake: FakeDocker) -> None:
     made = both(home, fake)
-    found = compose_file.in_containers(compose_file.default_topology())
+    found = compose_file.container_topology(compose_file.default_topology())
     compose_plans.save(plan_in(made.home.directory("mine"), project="mine", asked=found, adopted=True))
-    calls, scope = len(fake.calls), Scope(made, Clock(), Silence())
+    calls, scope = len(fake.calls), Scope(made, Clock(), NullListener())
     for change in (
-        scale(scope.access("mine"), Size(tikv=4)),
+        scale(scope.access("mine"), ClusterSize(tikv=4)),
         up_to_size(scope.access("mine"), UpRequest("mine", compose_file.default_topology(3, 4))),
     ):
         with pytest.raises(NotSupported, match=r"mine was adopted.*project's own Compose file"):
@@ -489,8 +489,8 @@ WRONG: list[tuple[str, UpRequest, str]] = [
 @pytest.mark.parametrize(("wanted", "words"), [case[1:] for case in WRONG], ids=[case[0] for case in WRONG])
 def test_what_the_other_runtime_is_for_is_refused(home: Path, fake: FakeDocker, wanted: UpRequest, words: str) -> None:
     made = both(home, fake)
-    before = (made.names(), made.remembered(wanted.name))
+    before = (made.names(), made.load_plan(wanted.name))
     with pytest.raises(Misuse) as raised:
         asyncio.run(made.prepare(wanted))
     assert str(raised.value).startswith(words)
-    assert (made.names(), made.remembered(wanted.name)) == before, "and nothing was planned"
+    assert (made.names(), made.load_plan(wanted.name)) == before, "and nothing was planned"

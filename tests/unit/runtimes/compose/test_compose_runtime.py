@@ -25,7 +25,7 @@ from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.runtimes.compose.runtime import ComposeRuntime
 from drillyard.runtimes.home import Home
 from drillyard.system import ports
-from drillyard.system.waiting import Clock, Deadline, until
+from drillyard.system.waiting import Clock, Deadline, poll_until
 
 FOREVER_S = 60.0
 ENDED = "2026-09-20T08:45:00Z"
@@ -108,7 +108,7 @@ ACTS: list[tuple[str, Act]] = [
     ("stop", lambda runtime, plan: runtime.stop()),
     ("stop with the data", lambda runtime, plan: runtime.stop(delete_data=True)),
     ("start", lambda runtime, plan: runtime.start(plan)),
-    ("start of the rest", lambda runtime, plan: runtime.start_rest("default")),
+    ("start of the rest", lambda runtime, plan: runtime.start_remaining("default")),
     ("kill of a member", lambda runtime, plan: runtime.act("default", "pd0", Operation.KILL)),
     ("diagnostics", lambda runtime, plan: runtime.diagnostics("default")),
 ]
@@ -156,7 +156,7 @@ def test_a_home_is_known_by_whichever_way_leads_to_it(
 
 
 def test_an_adopted_project_runs_from_its_owners_file(runtime: ComposeRuntime, fake: FakeDocker) -> None:
-    topology = compose_file.in_containers(compose_file.default_topology(1, 1))
+    topology = compose_file.container_topology(compose_file.default_topology(1, 1))
     planned(runtime, topology, adopted=True, project="mine")
     fake.holds(record("pd0", file="/home/me/docker-compose.yaml"))
     assert asyncio.run(runtime.deployment()).member("pd0").running
@@ -259,7 +259,7 @@ def test_a_start_that_is_interrupted_is_carried_to_its_end(
 
     async def run() -> None:
         starting = asyncio.create_task(runtime.start(plan))
-        assert await until(is_creating, Deadline.after(Clock(), FOREVER_S))
+        assert await poll_until(is_creating, Deadline.after(Clock(), FOREVER_S))
         starting.cancel()
         await asyncio.sleep(0)
         (directory / "go").touch()
@@ -414,7 +414,7 @@ def test_new_members_get_containers_and_the_others_stay_as_they_are(
     asyncio.run(runtime.resizing("default").add(Role.TIKV, 4))
     assert acts_of(fake) == [compose(plan, "up", "-d", "--no-deps", "--no-recreate", "tikv2", "tikv3")]
     assert [entry["kinds"] for entry in written(plan, "added")] == [{"tikv2": "real", "tikv3": "real"}]
-    changed = runtime.existing("default")
+    changed = runtime.require_plan("default")
     assert changed.published == PORTS
     assert changed.file.read_text() == compose_file.render(with_ports(compose_file.default_topology(2, 4)))
     assert asyncio.run(runtime.plan(compose_file.default_topology(2, 4))) == changed, "`up` finds what it asks for"
@@ -434,11 +434,11 @@ def test_a_new_pd_joins_and_the_others_keep_the_flag_of_their_first_start(
     began = "--initial-cluster=pd0=http://pd0:2380,pd1=http://pd1:2380"
     resizing = runtime.resizing("default")
     asyncio.run(resizing.add(Role.PD, 3))
-    assert [pd.membership for pd in runtime.existing("default").topology.of_role(Role.PD)] == [
+    assert [pd.membership for pd in runtime.require_plan("default").topology.of_role(Role.PD)] == [
         *(began, began),
         "--join=http://pd0:2379,http://pd1:2379",
     ]
-    assert asyncio.run(runtime.plan(compose_file.default_topology(3, 2))) == runtime.existing("default")
+    assert asyncio.run(runtime.plan(compose_file.default_topology(3, 2))) == runtime.require_plan("default")
     asyncio.run(resizing.remove("pd2"))
     assert f"      {began}\n" in plan.file.read_text()
 
@@ -455,12 +455,12 @@ def test_a_removal_that_was_cut_short_is_done_by_the_next(
     resizing = runtime.resizing("default")
     with pytest.raises(DockerRefused):
         asyncio.run(resizing.remove("tikv1"))
-    assert runtime.existing("default") == plan
+    assert runtime.require_plan("default") == plan
     fake.program.with_name("free").touch()
     asyncio.run(resizing.remove("tikv1"))
     removal = f"rm --force --volumes {id_of('tikv1')[:12]}"
     assert acts_of(fake) == [removal, removal, "volume rm --force drillyard-default_tikv1-data"]
-    assert [member.name for member in runtime.existing("default").asked.members] == ["pd0", "pd1", "tikv0"]
+    assert [member.name for member in runtime.require_plan("default").asked.members] == ["pd0", "pd1", "tikv0"]
 
 
 def test_nothing_is_added_to_a_cluster_that_was_taken_down(
@@ -469,7 +469,7 @@ def test_nothing_is_added_to_a_cluster_that_was_taken_down(
     fake.holds()
     with pytest.raises(WrongState, match="taken down during the operation"):
         asyncio.run(runtime.resizing("default").add(Role.TIKV, 3))
-    assert runtime.existing("default") == plan
+    assert runtime.require_plan("default") == plan
     assert acts_of(fake) == []
 
 

@@ -16,7 +16,7 @@ from drillyard.model.links import CLIENTS, Conditions, LinkCondition
 from drillyard.model.member import DeployedMember, MemberContainer
 from drillyard.model.topology import Role
 from drillyard.runtimes.compose.docker import Docker, DockerRefused
-from drillyard.runtimes.compose.links import rules_of
+from drillyard.runtimes.compose.links import build_rules
 from drillyard.runtimes.compose.runs import ContainerRuns
 
 KILL, STOP, CONTINUE = Operation.KILL, Operation.PAUSE, Operation.RESUME
@@ -53,7 +53,7 @@ def test_docker_is_told_what_the_run_needs(
     docker: FakeDocker, now: Any, operation: Operation, command: str | None
 ) -> None:
     runs = ContainerRuns(Docker(), "drill")
-    run = runs.of(deployment().member("tikv0"))
+    run = runs.current_run(deployment().member("tikv0"))
     asyncio.run(runs.send(now, run, operation))
     assert docker.calls == ([command] if command else [])
 
@@ -72,14 +72,16 @@ HOSTS = {"pd0": "172.18.0.2", "tikv0": "172.18.0.3"}
 
 
 def changed(member: str, conditions: Conditions) -> list[tuple[str, str]]:
-    return [(rule["chain"], rule["peer"]) for rule in rules_of(member, conditions, HOSTS).values() if rule["condition"]]
+    return [
+        (rule["chain"], rule["peer"]) for rule in build_rules(member, conditions, HOSTS).values() if rule["condition"]
+    ]
 
 
 def test_a_packet_waits_where_it_arrives_unless_that_is_a_client() -> None:
     slow = dict.fromkeys([("tikv0", "pd0"), ("tikv0", CLIENTS)], LinkCondition(delay_ms=50))
     assert changed("pd0", slow) == [("input", "172.18.0.3")]
     assert changed("tikv0", slow) == [("output", "")]
-    assert rules_of("tikv0", {("tikv0", "pd0"): LinkCondition(loss=0.1)}, HOSTS) == {}
+    assert build_rules("tikv0", {("tikv0", "pd0"): LinkCondition(loss=0.1)}, HOSTS) == {}
 
 
 def test_a_cut_is_made_at_both_ends() -> None:
@@ -88,6 +90,6 @@ def test_a_cut_is_made_at_both_ends() -> None:
 
 
 def test_members_are_matched_before_clients() -> None:
-    rules = rules_of("tikv0", {(CLIENTS, "tikv0"): LinkCondition(is_cut=True)}, HOSTS).values()
+    rules = build_rules("tikv0", {(CLIENTS, "tikv0"): LinkCondition(is_cut=True)}, HOSTS).values()
     inputs = [(rule["peer"], bool(rule["condition"])) for rule in rules if rule["chain"] == "input"]
     assert inputs == [("172.18.0.2", False), ("", True)]

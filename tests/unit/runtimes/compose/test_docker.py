@@ -15,8 +15,8 @@ import pytest
 from fake_docker import ID, NOW, STARTED, ZERO, FakeDocker, is_gone, record
 
 from drillyard.runtimes.compose import docker
-from drillyard.runtimes.compose.docker import Docker, DockerEvent, DockerRefused, refusal_of
-from drillyard.system.waiting import Clock, Deadline, until
+from drillyard.runtimes.compose.docker import Docker, DockerEvent, DockerRefused, explain_error
+from drillyard.system.waiting import Clock, Deadline, poll_until
 
 FOREVER_S, GONE_S = 60.0, 10.0
 SOCKET = "unix:///var/run/docker.sock"
@@ -117,7 +117,7 @@ REFUSALS = [
 
 @pytest.mark.parametrize(("words", "wrong", "fix"), REFUSALS, ids=[case[0][-40:] for case in REFUSALS])
 def test_what_docker_refuses_is_told_plainly_with_its_mend(words: str, wrong: str, fix: str) -> None:
-    refused = refusal_of(("compose", "up"), f"{words}\n")
+    refused = explain_error(("compose", "up"), f"{words}\n")
     assert refused.problem == wrong
     assert fix in refused.fix
     assert refused.output == words, "whole, for whoever looks closer"
@@ -133,7 +133,7 @@ def test_what_docker_refuses_is_told_plainly_with_its_mend(words: str, wrong: st
     ],
 )
 def test_any_other_refusal_quotes_its_last_line(arguments: tuple[str, ...], words: str, wrong: str) -> None:
-    refused = refusal_of(arguments, words)
+    refused = explain_error(arguments, words)
     assert refused.problem == wrong
     assert refused.fix == "run `docker ps -a` to check the state of the containers"
 
@@ -188,7 +188,7 @@ async def pids_of(fake: FakeDocker) -> list[int]:
         found = path.read_text().split() if path.exists() else []
         return [int(pid) for pid in found] if len(found) == 2 else None
 
-    found = await until(look, Deadline.after(Clock(), FOREVER_S))
+    found = await poll_until(look, Deadline.after(Clock(), FOREVER_S))
     assert found is not None, "the fake did not start"
     return found
 
@@ -199,7 +199,7 @@ async def ended(pids: list[int]) -> bool:
     async def look() -> bool | None:
         return all(is_gone(pid) for pid in pids) or None
 
-    are_gone = await until(look, Deadline.after(Clock(), GONE_S)) is not None
+    are_gone = await poll_until(look, Deadline.after(Clock(), GONE_S)) is not None
     for pid in [] if are_gone else pids:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
@@ -451,13 +451,13 @@ def test_a_project_without_containers_has_none(fake: FakeDocker) -> None:
 
 def test_containers_of_a_label_are_found_by_their_names(fake: FakeDocker) -> None:
     fake.says("ps -a --format {{.Names}} --filter label=drillyard.relay=x", "a\nb\n")
-    assert asyncio.run(fake.docker.names_of("drillyard.relay=x")) == ("a", "b")
+    assert asyncio.run(fake.docker.container_names("drillyard.relay=x")) == ("a", "b")
 
 
 def test_networks_and_volumes_are_found_by_their_label(fake: FakeDocker) -> None:
     wanted = "volume ls --format {{.Name}} --filter label=com.docker.compose.project=drillyard-x"
     fake.says(wanted, "a\nb\n")
-    assert asyncio.run(fake.docker.labelled("volume", "drillyard-x")) == ("a", "b")
+    assert asyncio.run(fake.docker.project_resources("volume", "drillyard-x")) == ("a", "b")
 
 
 @pytest.mark.parametrize(
@@ -470,7 +470,7 @@ def test_networks_and_volumes_are_found_by_their_label(fake: FakeDocker) -> None
 )
 def test_the_daemons_architecture_is_told_wherever_it_stands(fake: FakeDocker, server: dict[str, Any]) -> None:
     fake.says("version --format *", {"Client": {"Arch": "amd64"}, "Server": server})
-    assert asyncio.run(fake.docker.server())["Arch"] == "arm64"
+    assert asyncio.run(fake.docker.server_info())["Arch"] == "arm64"
 
 
 @pytest.mark.parametrize(
@@ -511,7 +511,7 @@ def test_an_older_compose_or_none_is_refused(fake: FakeDocker, out: str, err: st
     assert "docker-compose-plugin" in raised.value.fix
 
 
-ASKS: list[Callable[[Docker], Awaitable[object]]] = [lambda one: one.compose_version(), lambda one: one.server()]
+ASKS: list[Callable[[Docker], Awaitable[object]]] = [lambda one: one.compose_version(), lambda one: one.server_info()]
 
 
 @pytest.mark.parametrize("ask", ASKS, ids=["compose", "server"])
@@ -532,7 +532,7 @@ def test_a_daemon_that_cannot_be_had_is_told_as_such(
 
 
 def test_a_record_of_a_running_container() -> None:
-    found = docker._container(record())
+    found = docker._parse_container(record())
     assert found == docker.Container(
         id=ID,
         name="drillyard-default-pd0-1",
@@ -563,7 +563,7 @@ def test_a_record_of_a_running_container() -> None:
 def test_a_record_of_a_container_that_never_started() -> None:
     state = {"Status": "created", "Running": False, "Pid": 0, "StartedAt": ZERO, "Health": None}
     settings = {"Networks": {"drillyard-default_default": {"IPAddress": ""}}}
-    found = docker._container(record(state=state, NetworkSettings=settings))
+    found = docker._parse_container(record(state=state, NetworkSettings=settings))
     assert (found.status, found.pid, found.started_at, found.finished_at) == ("created", None, None, None)
     assert (found.health, found.probe_output, found.hosts, found.is_running) == ("", "", {}, False)
 
@@ -571,23 +571,23 @@ def test_a_record_of_a_container_that_never_started() -> None:
 def test_a_record_with_next_to_nothing_in_it() -> None:
     config: dict[str, Any] = {"Labels": None, "Cmd": None}
     bare = {"Id": ID, "Name": "x", "Path": "/x", "Args": None, "State": {"Status": "dead"}, "Config": config}
-    found = docker._container(bare)
+    found = docker._parse_container(bare)
     assert (found.name, found.service, found.command, found.published) == ("x", "", ("/x",), {})
     assert (found.started_at, found.finished_at, found.ended_text, found.restarts) == (None, None, "", 0)
 
 
 def test_a_record_of_a_container_that_ended_tells_when_as_the_daemon_writes_it() -> None:
-    found = docker._container(record(state={"Status": "exited", "FinishedAt": "2026-09-20T10:15:30.5+02:00"}))
+    found = docker._parse_container(record(state={"Status": "exited", "FinishedAt": "2026-09-20T10:15:30.5+02:00"}))
     assert (found.finished_at, found.ended_text) == (1789892130.5, "2026-09-20T10:15:30.5+02:00")
-    again = docker._container(record(state={"FinishedAt": "2026-09-20T08:15:29Z"}))
+    again = docker._parse_container(record(state={"FinishedAt": "2026-09-20T08:15:29Z"}))
     assert (again.is_running, again.ended_text) == (True, "2026-09-20T08:15:29Z"), "also while it runs again"
-    assert docker._container(record(state={"FinishedAt": ZERO})).ended_text == ""
+    assert docker._parse_container(record(state={"FinishedAt": ZERO})).ended_text == ""
 
 
 def test_a_command_is_what_runs_whatever_of_it_is_the_images_own() -> None:
     """An entrypoint in the Compose file leaves `Cmd` empty."""
     config: dict[str, Any] = {"Image": "x", "Cmd": None, "Entrypoint": ["/tikv-server", "--pd=pd:2379"], "Labels": {}}
-    found = docker._container(record(Path="/tikv-server", Args=["--pd=pd:2379"], Config=config))
+    found = docker._parse_container(record(Path="/tikv-server", Args=["--pd=pd:2379"], Config=config))
     assert found.command == ("/tikv-server", "--pd=pd:2379")
 
 
@@ -601,7 +601,7 @@ def test_a_command_is_what_runs_whatever_of_it_is_the_images_own() -> None:
     ],
 )
 def test_a_container_between_two_runs_is_restarting(state: dict[str, Any], status: str) -> None:
-    found = docker._container(record(state=state))
+    found = docker._parse_container(record(state=state))
     assert found.status == status
     assert found.is_running == (status == "paused")
 
@@ -613,7 +613,7 @@ def test_a_container_between_two_runs_is_restarting(state: dict[str, Any], statu
 )
 def test_only_a_killed_container_was_out_of_memory(flag: bool, code: int, is_oom: bool) -> None:
     state = {"Status": "exited", "OOMKilled": flag, "ExitCode": code}
-    assert docker._container(record(state=state)).is_oom is is_oom
+    assert docker._parse_container(record(state=state)).is_oom is is_oom
 
 
 @pytest.mark.parametrize(
@@ -630,7 +630,7 @@ def test_only_a_killed_container_was_out_of_memory(flag: bool, code: int, is_oom
     ids=["none", "exposed only", "left to the daemon", "two"],
 )
 def test_the_ports_that_were_asked_to_be_published(bindings: object, published: dict[int, int]) -> None:
-    assert docker._container(record(HostConfig={"PortBindings": bindings})).published == published
+    assert docker._parse_container(record(HostConfig={"PortBindings": bindings})).published == published
 
 
 @pytest.mark.parametrize(
@@ -638,7 +638,7 @@ def test_the_ports_that_were_asked_to_be_published(bindings: object, published: 
     [({"drillyard.kind": "emulated"}, "emulated"), ({"drillyard.kind": "other"}, "real"), ({}, "real"), (None, "real")],
 )
 def test_our_own_images_say_that_their_server_is_emulated(labels: object, kind: str) -> None:
-    assert docker.kind_of({"Labels": labels}) == kind
+    assert docker.server_kind({"Labels": labels}) == kind
 
 
 @pytest.mark.parametrize(
@@ -655,5 +655,5 @@ def test_our_own_images_say_that_their_server_is_emulated(labels: object, kind: 
     ],
 )
 def test_a_time_as_go_writes_it(text: object, seconds: float | None) -> None:
-    found = docker._time(text)
+    found = docker._parse_time(text)
     assert found == (None if seconds is None else pytest.approx(seconds, abs=1e-6))

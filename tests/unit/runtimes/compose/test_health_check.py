@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from drillyard.model.topology import Role
-from drillyard.runtimes.compose.compose_file import WAS_UP, health_check, store_health_check
+from drillyard.runtimes.compose.compose_file import STORE_UP_MARKER, health_check, store_health_check
 
 CURL, LOCALHOST, NUMERIC = "curl", "wget localhost", "wget 127.0.0.1"
 PATHS = {Role.PD: ":2379/pd/api/v1/health", Role.TIKV: ":20180/status"}
@@ -52,7 +52,7 @@ class Image:
             if not path.with_name(tool).exists():
                 path.with_name(tool).symlink_to(str(shutil.which(tool)))
         script = store_health_check("tikv1:20160", ["pd0:2379", "pd1:2379", "pd2:2379"])
-        return self._run(script.replace(WAS_UP, str(self._directory / "was-up"))) == 0
+        return self._run(script.replace(STORE_UP_MARKER, str(self._directory / "was-up"))) == 0
 
     def check(self, role: Role) -> int:
         """How the health check ends there."""

@@ -24,7 +24,7 @@ from drillyard.runtimes.compose.exits import JournalSummary
 from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.runtimes.compose.runtime import ComposeRuntime
 from drillyard.runtimes.home import Home
-from drillyard.system.waiting import Clock, Deadline, until
+from drillyard.system.waiting import Clock, Deadline, poll_until
 
 PATIENCE_S = 60.0
 Talk = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -82,7 +82,7 @@ async def relay(*addresses: str) -> AsyncIterator[tuple[int, asyncio.subprocess.
 
 async def started(addresses: tuple[str, ...]) -> tuple[int, asyncio.subprocess.Process]:
     first, pipe = two_free_ports(), asyncio.subprocess.PIPE
-    program = (sys.executable, "-c", reach.RELAY, str(first), *addresses)
+    program = (sys.executable, "-c", reach.RELAY_SOURCE, str(first), *addresses)
     return first, await asyncio.create_subprocess_exec(*program, stdin=pipe, stdout=pipe)
 
 
@@ -235,7 +235,7 @@ def test_one_answer_is_enough_and_silence_is_none(
 def test_an_address_that_hangs_is_not_waited_for_when_another_answers(
     monkeypatch: pytest.MonkeyPatch, nowhere: str
 ) -> None:
-    monkeypatch.setattr(reach, "TRY_S", PATIENCE_S)
+    monkeypatch.setattr(reach, "CONNECT_TIMEOUT_S", PATIENCE_S)
     real, hung = asyncio.open_connection, []
 
     async def connect(host: str, port: int) -> Talk:
@@ -262,11 +262,11 @@ def deployment(tmp_path: Path, **hosts: str) -> Deployment:
         name: container(name, "running" if name in hosts else "exited", hosts={"net": hosts.get(name, "")})
         for name in ("pd0", "tikv0")
     }
-    return records.deployment_of(plan, found, JournalSummary(), {})
+    return records.build_deployment(plan, found, JournalSummary(), {})
 
 
 def test_members_are_dialled_where_their_containers_are_now(tmp_path: Path) -> None:
-    way = reach.ByAddress(deployment(tmp_path, pd0="172.18.0.2", tikv0="172.18.0.3"))
+    way = reach.ContainerIpRoute(deployment(tmp_path, pd0="172.18.0.2", tikv0="172.18.0.3"))
     assert way.dial("pd0:2379") == "172.18.0.2:2379"
     assert way.dial("tikv0:20160") == "172.18.0.3:20160"
     assert way.dial("tikv0:20180") == "172.18.0.3:20180"
@@ -279,16 +279,16 @@ def test_members_are_dialled_where_their_containers_are_now(tmp_path: Path) -> N
 @pytest.mark.parametrize("address", ["pd1:2379", "pd0:2378", "172.18.0.2:2379"])
 def test_what_is_no_members_address_is_refused(tmp_path: Path, address: str) -> None:
     with pytest.raises(ConnectionRefusedError, match=f"no running container has the address {address}"):
-        reach.ByAddress(deployment(tmp_path, pd0="172.18.0.2")).dial(address)
+        reach.ContainerIpRoute(deployment(tmp_path, pd0="172.18.0.2")).dial(address)
 
 
 def test_without_a_network_nobody_is_dialled(tmp_path: Path) -> None:
-    assert reach.dials_of(replace(deployment(tmp_path, pd0="172.18.0.2"), network=None)) == {}
-    assert reach.dials_of(replace(deployment(tmp_path), network=Network("net"))) == {}
+    assert reach.container_addresses(replace(deployment(tmp_path, pd0="172.18.0.2"), network=None)) == {}
+    assert reach.container_addresses(replace(deployment(tmp_path), network=Network("net"))) == {}
 
 
 def test_a_relay_is_dialled_at_its_ports_of_this_machine() -> None:
-    way = reach.ByRelay("drillyard-relay-x", {"pd0:2379": 33001})
+    way = reach.RelayRoute("drillyard-relay-x", {"pd0:2379": 33001})
     assert way.dial("pd0:2379") == "127.0.0.1:33001"
     assert way.words == "through the relay drillyard-relay-x"
     with pytest.raises(ConnectionRefusedError, match="the relay does not forward pd1:2379"):
@@ -337,7 +337,7 @@ def test_a_relay_runs_as_long_as_it_is_used(tmp_path: Path, monkeypatch: pytest.
     async def run() -> None:
         async with asyncio.timeout(PATIENCE_S), echo(b"pd") as pd, echo(b"kv") as kv:
             addresses = [pd, kv]
-            async with reach._relay(fake.docker, Network("net"), addresses, "x") as way:
+            async with reach._run_relay(fake.docker, Network("net"), addresses, "x") as way:
                 for at, word in enumerate((b"pd", b"kv")):
                     assert way.dial(addresses[at]) == f"127.0.0.1:{first + at}"
                     reader, writer = await talk(first + at)
@@ -349,7 +349,7 @@ def test_a_relay_runs_as_long_as_it_is_used(tmp_path: Path, monkeypatch: pytest.
             async def look() -> bool | None:
                 return is_gone(pid) or None
 
-            assert await until(look, Deadline.after(Clock(), PATIENCE_S))
+            assert await poll_until(look, Deadline.after(Clock(), PATIENCE_S))
 
     asyncio.run(run())
     call = next(one for one in fake.calls if one.startswith("run "))
@@ -360,7 +360,7 @@ def test_a_relay_runs_as_long_as_it_is_used(tmp_path: Path, monkeypatch: pytest.
 
 def refusal_of_a_relay(docker: Docker) -> DockerRefused:
     async def run() -> None:
-        async with asyncio.timeout(PATIENCE_S), reach._relay(docker, Network("net"), ["pd0:2379"], "x"):
+        async with asyncio.timeout(PATIENCE_S), reach._run_relay(docker, Network("net"), ["pd0:2379"], "x"):
             raise AssertionError("unreachable")
 
     with pytest.raises(DockerRefused) as raised:
@@ -396,8 +396,8 @@ def test_a_relay_that_ends_before_it_is_ready_is_refused_with_its_words(tmp_path
 def test_a_relay_that_says_nothing_is_not_waited_for_and_is_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(side, "START_S", 2.0)
-    monkeypatch.setattr(side, "END_S", 0.2)
+    monkeypatch.setattr(side, "START_TIMEOUT_S", 2.0)
+    monkeypatch.setattr(side, "EXIT_TIMEOUT_S", 0.2)
     fake = FakeDocker(tmp_path)
     fake.says("image inspect *", [{"Id": "sha256:0f3c"}])
     fake.does("run *", 'echo $$ >"$(dirname "$0")/pid"; echo hm; exec sleep 600')

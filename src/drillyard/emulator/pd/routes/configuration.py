@@ -18,33 +18,47 @@ from drillyard.emulator.pd.routes.answers import (
     V1,
     HttpRefused,
     HttpRoute,
-    Routes,
-    answer_json,
-    bad_count,
-    bad_input,
+    RouteGroup,
+    bad_input_response,
     internal_error,
+    invalid_int_response,
+    json_response,
+    parse_int,
     read_object,
-    read_texts_by_name,
-    signed_number,
+    read_string_map,
 )
-from drillyard.emulator.pd.routes.go import NoJson, json_of, wrong_field, wrong_kind
+from drillyard.emulator.pd.routes.go import InvalidJson, parse_json, unmarshal_error_details, unmarshal_error_message
 from drillyard.emulator.placement import config, views
 from drillyard.emulator.placement.cluster import ClusterState
-from drillyard.emulator.placement.rules import KEPT_AS, RuleBook, default_rule, following, replication_mistake
-from drillyard.emulator.placement.sections import ITEMS, SettingRefused, may_be_temporary, mistake_in
-from drillyard.emulator.placement.settings import LEGAL_LEVELS, READERS, PlacementSettings, changed_placing
+from drillyard.emulator.placement.rules import (
+    PLACEMENT_RULES_KEY,
+    PlacementRuleSet,
+    default_rule,
+    find_replication_change_error,
+    sync_default_rule,
+)
+from drillyard.emulator.placement.sections import CONFIG_FIELDS, SettingRefused, find_section_error, supports_ttl
+from drillyard.emulator.placement.settings import (
+    SETTING_PARSERS,
+    VALID_LOG_LEVELS,
+    PlacementSettings,
+    override_settings,
+)
 from drillyard.emulator.placement.stores import parse_version
 from drillyard.emulator.placement.views import Json
 from drillyard.wire import drillpb, metapb
 
 SECTIONS = ("schedule", "replication", "pd-server", "replication-mode", "keyspace", "micro-service")
-OWN = ("cluster-version", "log.level")  # settings that are handled outside `SECTIONS`
+STANDALONE_SETTINGS = ("cluster-version", "log.level")  # settings that are handled outside `SECTIONS`
 UPDATED = "The config is updated."
-CLEAN_UP = "need to clean up TTL first for"
-MAJORITY: Json = {"mode": "majority", "dr-auto-sync": {"label_key": "", "state": "", "acid_consistent": False}}
+TTL_CONFLICT_PREFIX = "need to clean up TTL first for"
+MAJORITY_MODE_STATUS: Json = {
+    "mode": "majority",
+    "dr-auto-sync": {"label_key": "", "state": "", "acid_consistent": False},
+}
 
 
-class ConfigRoutes(Routes):
+class ConfigRoutes(RouteGroup):
     def routes(self) -> Sequence[HttpRoute]:
         return (
             HttpRoute("GET", f"{V1}/cluster", self._get_cluster),
@@ -58,7 +72,11 @@ class ConfigRoutes(Routes):
             HttpRoute("GET", f"{V1}/config/cluster-version", self._get_cluster_version),
             HttpRoute("GET", f"{V1}/config/replication-mode", lambda request: self._get_section("replication-mode")),
             *(
-                HttpRoute(method, f"{V1}/replication_mode/status", cluster_handler=lambda *_: answer_json(MAJORITY))
+                HttpRoute(
+                    method,
+                    f"{V1}/replication_mode/status",
+                    cluster_handler=lambda *_: json_response(MAJORITY_MODE_STATUS),
+                )
                 for method in ("GET", "POST")
             ),
             HttpRoute("POST", f"{V1}/config", self._set_config),
@@ -75,32 +93,32 @@ class ConfigRoutes(Routes):
         client, peer = "http://127.0.0.1:2379", "http://127.0.0.1:2380"
         data_dir = str(Path(f"default.{name}").resolve())
         options = config.PdOptions(name, data_dir, client, client, peer, peer, f"{name}={peer}", log_level="")
-        document = config.document(config.CurrentSettings(options, dict), ClusterState())
+        document = config.render_config(config.CurrentSettings(options, dict), ClusterState())
         document["schedule"] |= {"max-merge-region-keys": 0, "schedulers-payload": None}
         document["label-property"] = None
-        return answer_json(document)
+        return json_response(document)
 
     def _get_section(self, section: str) -> HttpResponse:
-        return answer_json(config.section(section, self._member.settings, self._cluster))
+        return json_response(config.render_section(section, self._member.settings, self._cluster))
 
     def _get_label_property(self, request: HttpRequest) -> HttpResponse:
-        return answer_json(config.label_properties(self._cluster))
+        return json_response(config.label_properties(self._cluster))
 
     def _get_cluster_version(self, request: HttpRequest) -> HttpResponse:
-        return answer_json(self._cluster.cluster_version)
+        return json_response(self._cluster.cluster_version)
 
     def _get_cluster(self, request: HttpRequest) -> HttpResponse:
-        return answer_json(
-            {"id": self._member.cluster_id, "max_peer_count": self._member.settings.agreed().max_replicas}
+        return json_response(
+            {"id": self._member.cluster_id, "max_peer_count": self._member.settings.persistent_settings().max_replicas}
         )
 
     def _get_cluster_status(self, request: HttpRequest) -> HttpResponse:
         cluster = self._cluster
         status: Json = {"raft_bootstrap_time": views.ZERO_TIME, "is_initialized": False, "replication_status": ""}
         if cluster.bootstrapped:
-            status["raft_bootstrap_time"] = views.timestamp(cluster.bootstrapped_at_ns)
+            status["raft_bootstrap_time"] = views.format_rfc3339(cluster.bootstrapped_at_ns)
             status["is_initialized"] = self._is_initialized(cluster)
-        return answer_json(status)
+        return json_response(status)
 
     def _is_initialized(self, cluster: ClusterState) -> bool:
         """True if the first region has been split, or if it has all its voters and no pending peers."""
@@ -112,85 +130,91 @@ class ConfigRoutes(Routes):
         return voters >= self._member.settings.replicas() and report is not None and not report.request.pending_peers
 
     def _get_config(self, request: HttpRequest) -> HttpResponse:
-        return answer_json(config.document(self._member.settings, self._cluster))
+        return json_response(config.render_config(self._member.settings, self._cluster))
 
     # ---- updates ----
 
     async def _set_config(self, request: HttpRequest) -> HttpResponse:
         """Update settings from any section. All values are validated first, so an invalid request changes nothing."""
-        wanted = _object(request)
-        if request.first("ttlSecond"):
-            return await self._set_for_a_while(wanted, request.first("ttlSecond"))
+        wanted = _read_settings_body(request)
+        if request.query_param("ttlSecond"):
+            return await self._set_ttl_config(wanted, request.query_param("ttlSecond"))
         try:
-            named = {self._place_of(key): value for key, value in wanted.items()}
-            changes = self._new({name: value for name, value in named.items() if name not in OWN})
+            named = {self._resolve_setting_name(key): value for key, value in wanted.items()}
+            changes = self._changed_settings(
+                {name: value for name, value in named.items() if name not in STANDALONE_SETTINGS}
+            )
         except SettingRefused as refused:
-            return answer_json(str(refused), 400)
-        mistake = _version_mistake(named.get("cluster-version", "0.0.0")) or _level_mistake(
+            return json_response(str(refused), 400)
+        mistake = _validate_version(named.get("cluster-version", "0.0.0")) or _validate_log_level(
             named.get("log.level", "info")
         )
-        if mistake := mistake or self._mistake_in(changes):
-            return answer_json(mistake, 400)
-        for name in OWN:
+        if mistake := mistake or self._validate_changes(changes):
+            return json_response(mistake, 400)
+        for name in STANDALONE_SETTINGS:
             if name in named:
-                await self._change_own(name, named[name])
-        await self._keep(changes)
-        return answer_json(UPDATED)
+                await self._set_standalone_setting(name, named[name])
+        await self._commit_changes(changes)
+        return json_response(UPDATED)
 
-    async def _set_for_a_while(self, wanted: Mapping[str, Json], seconds: str) -> HttpResponse:
+    async def _set_ttl_config(self, wanted: Mapping[str, Json], seconds: str) -> HttpResponse:
         """Set configuration values that expire after a TTL.
 
         Import and restore tools use this to suspend balancing, and keep renewing the values until they finish.
         """
-        span = signed_number(seconds)
+        span = parse_int(seconds)
         if span is None:
-            return bad_count(seconds)
-        unknown = next((key for key in wanted if not may_be_temporary(key)), None)
+            return invalid_int_response(seconds)
+        unknown = next((key for key in wanted if not supports_ttl(key)), None)
         if unknown is not None:
-            return answer_json(f"unsupported ttl config {unknown}", 400)
-        await self._keep_for_a_while(wanted, span)
-        return answer_json(UPDATED)
+            return json_response(f"unsupported ttl config {unknown}", 400)
+        await self._save_ttl_settings(wanted, span)
+        return json_response(UPDATED)
 
     async def _set_section(self, request: HttpRequest, section: str) -> HttpResponse:
         """Update settings in one section. Unknown keys are ignored, as in real PD."""
-        wanted = _object(request) if section == "schedule" else read_object(request, "config.ReplicationConfig")
+        wanted = (
+            _read_settings_body(request) if section == "schedule" else read_object(request, "config.ReplicationConfig")
+        )
         named = {f"{section}.{key}": value for key, value in wanted.items()}
         for name in named:
             if self._member.settings.is_temporary(name):
-                return answer_json(f"{CLEAN_UP} {name}", 400)
+                return json_response(f"{TTL_CONFLICT_PREFIX} {name}", 400)
         changes: dict[str, Json] = {}
         for key, value in wanted.items():
-            item = ITEMS.get(f"{section}.{key}")
+            item = CONFIG_FIELDS.get(f"{section}.{key}")
             if item is None or value is None:
                 continue
             try:
-                changes[f"{section}.{key}"] = item.read(value)
+                changes[f"{section}.{key}"] = item.parse(value)
             except SettingRefused as refused:
                 if not refused.kind:
                     return internal_error(str(refused))
-                return bad_input(str(refused), wrong_field(request.body, key, value, refused.kind, item.structure))
-        if mistake := self._mistake_in(changes):
-            return answer_json(mistake, 500)
-        await self._keep(changes)
-        return answer_json(UPDATED)
+                return bad_input_response(
+                    str(refused), unmarshal_error_details(request.body, key, value, refused.kind, item.structure)
+                )
+        if mistake := self._validate_changes(changes):
+            return json_response(mistake, 500)
+        await self._commit_changes(changes)
+        return json_response(UPDATED)
 
-    def _place_of(self, key: str) -> str:
+    def _resolve_setting_name(self, key: str) -> str:
         """Resolve a setting's key, with or without its section, to its full name.
 
         Raises `SettingRefused` if unknown.
         """
         if "." not in key:
-            document = config.document(self._member.settings, self._cluster)
-            short = next((name for name in ITEMS if name.endswith(f".{key}")), "")
-            found = key if key in document else short or _tag_of(document, key)
+            document = config.render_config(self._member.settings, self._cluster)
+            short = next((name for name in CONFIG_FIELDS if name.endswith(f".{key}")), "")
+            found = key if key in document else short or _find_key_path(document, key)
             if not found:
                 raise SettingRefused(f"config item {key} not found")
             key = found
         section, _, rest = key.partition(".")
         if section == "log" and key != "log.level":
             raise SettingRefused("only support changing log level")
-        if section in OWN or key in OWN:
-            return section if section in OWN else key
+        if section in STANDALONE_SETTINGS or key in STANDALONE_SETTINGS:
+            return section if section in STANDALONE_SETTINGS else key
         if section not in SECTIONS:
             raise SettingRefused(f"config prefix {section} not found")
         if section == "replication-mode":
@@ -199,13 +223,13 @@ class ConfigRoutes(Routes):
             return key
         return f"{section}.{key.rpartition('.')[2]}"
 
-    def _new(self, wanted: Mapping[str, Json]) -> dict[str, Json]:
+    def _changed_settings(self, wanted: Mapping[str, Json]) -> dict[str, Json]:
         """Decode the requested settings and return only the changed values. Raises `SettingRefused` if invalid."""
-        decoded = self._decoded(wanted)
-        document = config.document(self._member.settings, self._cluster)
-        return {name: value for name, value in decoded.items() if _at(document, name) != value}
+        decoded = self._decode_settings(wanted)
+        document = config.render_config(self._member.settings, self._cluster)
+        return {name: value for name, value in decoded.items() if _get_by_path(document, name) != value}
 
-    def _decoded(self, wanted: Mapping[str, Json]) -> dict[str, Json]:
+    def _decode_settings(self, wanted: Mapping[str, Json]) -> dict[str, Json]:
         """Convert the requested settings to their stored form, skipping nulls and unchanged read-only items.
 
         Raises `SettingRefused` if a setting is invalid.
@@ -213,67 +237,72 @@ class ConfigRoutes(Routes):
         changes = {}
         for name, value in wanted.items():
             if self._member.settings.is_temporary(name):
-                raise SettingRefused(f"{CLEAN_UP} {name}")
+                raise SettingRefused(f"{TTL_CONFLICT_PREFIX} {name}")
             section, _, item = name.partition(".")
             if name == "schedule.schedulers-payload":  # PD reports this value but never stores it
                 continue
-            if name in ITEMS:
+            if name in CONFIG_FIELDS:
                 if value is not None:
-                    changes[name] = ITEMS[name].read(value)
+                    changes[name] = CONFIG_FIELDS[name].parse(value)
                 continue
-            now = config.section(section, self._member.settings, self._cluster)
+            now = config.render_section(section, self._member.settings, self._cluster)
             if item not in now:
                 raise SettingRefused(f"config item {f'[{item}]' if section == 'replication-mode' else item} not found")
             if now[item] != value:
                 raise SettingRefused(f"config item {name} cannot be changed as a whole in the emulator")
         return changes
 
-    def _mistake_in(self, changes: Mapping[str, Json]) -> str:
+    def _validate_changes(self, changes: Mapping[str, Json]) -> str:
         """Validate the configuration that `changes` would produce. Return PD's error message, or "" if it is valid."""
         if any(name.startswith("replication.") for name in changes) and not self._cluster.bootstrapped:
             return NOT_BOOTSTRAPPED
         urls = frozenset(url for member in self._cluster.members.values() for url in member.client_urls)
         for section in dict.fromkeys(name.partition(".")[0] for name in changes):
             own = {name.partition(".")[2]: value for name, value in changes.items() if name.startswith(f"{section}.")}
-            now = config.section(section, self._member.settings, self._cluster)
-            if mistake := mistake_in(section, now | own, urls):
+            now = config.render_section(section, self._member.settings, self._cluster)
+            if mistake := find_section_error(section, now | own, urls):
                 return mistake
-        before = self._member.settings.agreed()
-        book = RuleBook.of(self._cluster.settings, before)
-        return replication_mistake(book, before, self._after(before, changes))
+        before = self._member.settings.persistent_settings()
+        book = PlacementRuleSet.from_settings(self._cluster.settings, before)
+        return find_replication_change_error(book, before, self._settings_with_changes(before, changes))
 
-    def _after(self, before: PlacementSettings, changes: Mapping[str, Json]) -> PlacementSettings:
-        return changed_placing(
-            before, {name: READERS[name](value) for name, value in changes.items() if name in READERS}
+    def _settings_with_changes(self, before: PlacementSettings, changes: Mapping[str, Json]) -> PlacementSettings:
+        return override_settings(
+            before, {name: SETTING_PARSERS[name](value) for name, value in changes.items() if name in SETTING_PARSERS}
         )
 
-    async def _keep(self, changes: Mapping[str, Json]) -> None:
-        before = self._member.settings.agreed()
-        book, after = RuleBook.of(self._cluster.settings, before), self._after(before, changes)
-        await self._keep_settings(changes)
+    async def _commit_changes(self, changes: Mapping[str, Json]) -> None:
+        before = self._member.settings.persistent_settings()
+        book, after = (
+            PlacementRuleSet.from_settings(self._cluster.settings, before),
+            self._settings_with_changes(before, changes),
+        )
+        await self._save_settings(changes)
         if after.enable_placement_rules and default_rule(before) != default_rule(after):
-            kept = following(book, after).to_json()
-            await self._settle(drillpb.PdCommand(setting=drillpb.PdSetting(key=KEPT_AS, value=kept)))
+            kept = sync_default_rule(book, after).to_json()
+            await self._submit_command(
+                drillpb.PdCommand(setting=drillpb.PdSetting(key=PLACEMENT_RULES_KEY, value=kept))
+            )
 
-    async def _keep_settings(self, changes: Mapping[str, Json]) -> None:
+    async def _save_settings(self, changes: Mapping[str, Json]) -> None:
         for name, value in changes.items():
-            await self._settle(drillpb.PdCommand(setting=drillpb.PdSetting(key=name, value=json.dumps(value))))
+            await self._submit_command(drillpb.PdCommand(setting=drillpb.PdSetting(key=name, value=json.dumps(value))))
 
-    async def _change_own(self, name: str, value: str) -> None:
+    async def _set_standalone_setting(self, name: str, value: str) -> None:
         """Set the log level or the cluster version, which are stored separately from the other settings."""
         if name == "log.level":
             self._member.set_log_level(value)
         else:
-            await self._settle(drillpb.PdCommand(cluster_version=value.removeprefix("v")))
+            await self._submit_command(drillpb.PdCommand(cluster_version=value.removeprefix("v")))
 
     async def _set_cluster_version(self, request: HttpRequest) -> HttpResponse:
         version = read_object(request).get("cluster-version")
         if version is None:
-            return bad_input("not set cluster-version")
-        if mistake := _version_mistake(version):
+            return bad_input_response("not set cluster-version")
+        if mistake := _validate_version(version):
             return internal_error(mistake)
-        await self._change_own("cluster-version", version)
-        return answer_json("The cluster version is updated.")
+        await self._set_standalone_setting("cluster-version", version)
+        return json_response("The cluster version is updated.")
 
     async def _set_replication_mode(self, request: HttpRequest) -> HttpResponse:
         wanted = read_object(request, "config.ReplicationModeConfig")
@@ -282,57 +311,57 @@ class ConfigRoutes(Routes):
         if isinstance(inner, dict):
             named |= {f"replication-mode.dr-auto-sync.{key}": value for key, value in inner.items()}
         try:
-            changes = {name: ITEMS[name].read(value) for name, value in named.items() if name in ITEMS}
+            changes = {name: CONFIG_FIELDS[name].parse(value) for name, value in named.items() if name in CONFIG_FIELDS}
         except SettingRefused as refused:
-            return bad_input(str(refused)) if refused.kind else internal_error(str(refused))
-        if mistake := self._mistake_in(changes):
-            return answer_json(mistake, 500)
-        await self._keep(changes)
-        return answer_json("The replication mode config is updated.")
+            return bad_input_response(str(refused)) if refused.kind else internal_error(str(refused))
+        if mistake := self._validate_changes(changes):
+            return json_response(mistake, 500)
+        await self._commit_changes(changes)
+        return json_response("The replication mode config is updated.")
 
     async def _set_label_property(self, request: HttpRequest) -> HttpResponse:
-        wanted = read_texts_by_name(request)
+        wanted = read_string_map(request)
         action, kind = wanted.get("action", ""), wanted.get("type", "")
         if action not in ("set", "delete"):
-            return answer_json(f"unknown action {action}", 500)
+            return json_response(f"unknown action {action}", 500)
         label = {"key": wanted.get("label-key", ""), "value": wanted.get("label-value", "")}
         known = config.label_properties(self._cluster)
         others = [each for each in known.get(kind, []) if each != label]
         changed = known | {kind: [*others, label] if action == "set" else others}
         kept = json.dumps({name: labels for name, labels in sorted(changed.items()) if labels})
-        await self._settle(drillpb.PdCommand(setting=drillpb.PdSetting(key=config.LABEL_PROPERTY, value=kept)))
-        return answer_json(UPDATED)
+        await self._submit_command(drillpb.PdCommand(setting=drillpb.PdSetting(key=config.LABEL_PROPERTY, value=kept)))
+        return json_response(UPDATED)
 
 
-def _at(document: Json, name: str) -> Json:
+def _get_by_path(document: Json, name: str) -> Json:
     """Look up a dotted path in the configuration document."""
     for part in name.split("."):
         document = document.get(part) if isinstance(document, dict) else None
     return document
 
 
-def _tag_of(document: Json, key: str) -> str:
+def _find_key_path(document: Json, key: str) -> str:
     """Search the document for `key` and return its dotted path, or "" if it is not found."""
     for name, value in document.items():
         if name == key:
             return key
-        if isinstance(value, dict) and (path := _tag_of(value, key)):
+        if isinstance(value, dict) and (path := _find_key_path(value, key)):
             return f"{name}.{path}"
     return ""
 
 
-def _object(request: HttpRequest) -> dict[str, Json]:
+def _read_settings_body(request: HttpRequest) -> dict[str, Json]:
     """Parse the request body as a settings object. Like real PD, report errors as a bare JSON string."""
     try:
-        wanted = json_of(request.body)
-    except NoJson as error:
-        raise HttpRefused(answer_json(error.mistake.message, 400)) from error
+        wanted = parse_json(request.body)
+    except InvalidJson as error:
+        raise HttpRefused(json_response(error.mistake.message, 400)) from error
     if wanted is not None and not isinstance(wanted, dict):
-        raise HttpRefused(answer_json(wrong_kind(wanted), 400))
+        raise HttpRefused(json_response(unmarshal_error_message(wanted), 400))
     return wanted or {}
 
 
-def _version_mistake(value: Json) -> str:
+def _validate_version(value: Json) -> str:
     if not isinstance(value, str):
         return f"input value {json.dumps(value)} is illegal"
     if value and parse_version(value) is not None:
@@ -341,7 +370,7 @@ def _version_mistake(value: Json) -> str:
     return f"[PD:semver:ErrSemverNewVersion]{mistake}: {mistake}"
 
 
-def _level_mistake(value: Json) -> str:
+def _validate_log_level(value: Json) -> str:
     if not isinstance(value, str):
         return f"input value {json.dumps(value)} is illegal"
-    return "" if value.lower() in LEGAL_LEVELS else f"log level {value} is illegal"
+    return "" if value.lower() in VALID_LOG_LEVELS else f"log level {value} is illegal"

@@ -10,13 +10,13 @@ from typing import Any
 from msgspec import Struct
 
 from drillyard.emulator.placement.sections import json_kind
-from drillyard.inputs.documents import checked
-from drillyard.inputs.limits import DEPTH
+from drillyard.inputs.documents import validate_document
+from drillyard.inputs.limits import MAX_DEPTH
 
 Json = Any
 
 # Maps the start of a Python JSON error message to the equivalent Go message.
-_EXPECTED = (
+_GO_MESSAGES = (
     ("Expecting value", "looking for beginning of value"),
     ("Unexpected UTF-8 BOM", "looking for beginning of value"),
     ("Expecting property name", "looking for beginning of object key string"),
@@ -29,7 +29,7 @@ _TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|[\[\]{}]|(?P<number>-?[0-9]+(?:\.[0-9]+
 _LITERALS = {literal[0]: literal for literal in ("true", "false", "null")}
 
 
-class JsonMistake(Struct, frozen=True):
+class GoJsonError(Struct, frozen=True):
     """A Go JSON error message and the byte offset where the error was found."""
 
     message: str
@@ -44,75 +44,75 @@ class JsonMistake(Struct, frozen=True):
         return {"Offset": self.offset}
 
 
-class NoJson(Exception):
+class InvalidJson(Exception):
     """The request body is not valid JSON."""
 
-    def __init__(self, mistake: JsonMistake) -> None:
+    def __init__(self, mistake: GoJsonError) -> None:
         super().__init__(mistake.message)
         self.mistake = mistake
 
 
-def json_of(body: bytes) -> Json:
-    """Parse a body as Go does: UTF-8 only, with no NaN or Infinity. Raises `NoJson` if it is invalid.
+def parse_json(body: bytes) -> Json:
+    """Parse a body as Go does: UTF-8 only, with no NaN or Infinity. Raises `InvalidJson` if it is invalid.
 
-    Go allows 10,000 levels of nesting, but this function applies Drillyard's general input limit, `DEPTH`.
+    Go allows 10,000 levels of nesting, but this function applies Drillyard's general input limit, `MAX_DEPTH`.
     """
     text = body.decode("utf-8", "replace")
     try:
-        return checked(json.loads(text, parse_constant=_refuse_constant), "the body")
+        return validate_document(json.loads(text, parse_constant=_reject_non_finite), "the body")
     except json.JSONDecodeError as error:
-        raise NoJson(mistake_of(error)) from error
-    except _Constant as constant:
+        raise InvalidJson(to_go_json_error(error)) from error
+    except _NonFiniteNumber as constant:
         place = text.index(str(constant))
-        message = f"invalid character {quoted(text[place])} looking for beginning of value"
-        raise NoJson(JsonMistake(message, place + 1)) from constant
+        message = f"invalid character {quote_char(text[place])} looking for beginning of value"
+        raise InvalidJson(GoJsonError(message, place + 1)) from constant
     except (RecursionError, ValueError) as error:
-        raise NoJson(_beyond_limits(text)) from error
+        raise InvalidJson(_find_limit_error(text)) from error
 
 
-def _beyond_limits(text: str) -> JsonMistake:
+def _find_limit_error(text: str) -> GoJsonError:
     """Return the error for the first value that is nested too deeply or overflows a float."""
     depth = 0
     for token in _TOKEN.finditer(text):
         word = token[0]
         depth += (word in ("[", "{")) - (word in ("]", "}"))
-        if depth > DEPTH:
-            message = f"invalid character {quoted(word)} exceeded max depth"
-            return JsonMistake(message, len(text[: token.end()].encode()))
+        if depth > MAX_DEPTH:
+            message = f"invalid character {quote_char(word)} exceeded max depth"
+            return GoJsonError(message, len(text[: token.end()].encode()))
         if token["number"] and math.isinf(float(word)):
             message = f"json: cannot unmarshal number {word} into Go value of type float64"
-            return JsonMistake(message, len(text[: token.end()].encode()) + 1, f"number {word}")
-    return JsonMistake("json: cannot unmarshal number into Go value of type float64", 0)
+            return GoJsonError(message, len(text[: token.end()].encode()) + 1, f"number {word}")
+    return GoJsonError("json: cannot unmarshal number into Go value of type float64", 0)
 
 
-class _Constant(Exception):
+class _NonFiniteNumber(Exception):
     """The JSON input contains NaN, Infinity or -Infinity."""
 
 
-def _refuse_constant(name: str) -> None:
-    raise _Constant(name)
+def _reject_non_finite(name: str) -> None:
+    raise _NonFiniteNumber(name)
 
 
-def mistake_of(error: json.JSONDecodeError) -> JsonMistake:
+def to_go_json_error(error: json.JSONDecodeError) -> GoJsonError:
     text, place = error.doc, error.pos
-    expected = next((words for start, words in _EXPECTED if error.msg.startswith(start)), "in JSON input")
-    if (literal := _LITERALS.get(text[place : place + 1])) and expected == _EXPECTED[0][1]:
+    expected = next((words for start, words in _GO_MESSAGES if error.msg.startswith(start)), "in JSON input")
+    if (literal := _LITERALS.get(text[place : place + 1])) and expected == _GO_MESSAGES[0][1]:
         known = next(
             count for count in range(len(literal)) if text[place + count : place + count + 1] != literal[count]
         )
         place += known
         expected = f"in literal {literal} (expecting '{literal[known]}')"
     if place >= len(text.rstrip()) or error.msg.startswith("Unterminated"):
-        return JsonMistake("unexpected end of JSON input", len(text.encode()))
+        return GoJsonError("unexpected end of JSON input", len(text.encode()))
     first_byte = chr(text[place].encode()[0])
-    return JsonMistake(f"invalid character {quoted(first_byte)} {expected}", len(text[:place].encode()) + 1)
+    return GoJsonError(f"invalid character {quote_char(first_byte)} {expected}", len(text[:place].encode()) + 1)
 
 
-def wrong_kind(value: Json, wanted: str = "map[string]interface {}") -> str:
+def unmarshal_error_message(value: Json, wanted: str = "map[string]interface {}") -> str:
     return f"json: cannot unmarshal {json_kind(value)} into Go value of type {wanted}"
 
 
-def wrong_field(body: bytes, name: str, value: Json, kind: str, structure: str) -> Json:
+def unmarshal_error_details(body: bytes, name: str, value: Json, kind: str, structure: str) -> Json:
     """Return the details of Go's `UnmarshalTypeError` for a field, including its byte offset in the body."""
     text = body.decode("utf-8", "replace")
     found = re.search(rf"{re.escape(json.dumps(name, ensure_ascii=False))}\s*:\s*", text)
@@ -122,13 +122,13 @@ def wrong_field(body: bytes, name: str, value: Json, kind: str, structure: str) 
     return {"Value": kind, "Type": {}, "Offset": offset, "Struct": structure, "Field": name if structure else ""}
 
 
-def regexp_mistake(error: re.error) -> str:
+def format_regexp_error(error: re.error) -> str:
     """Describe an invalid regular expression, using Go's error message if the equivalent is known."""
     words = {"missing )": "missing closing )", "unterminated character set": "missing closing ]"}
     known = next((text for start, text in words.items() if error.msg.startswith(start)), error.msg)
     return f"{known}: `{error.pattern!s}`"
 
 
-def quoted(character: str) -> str:
+def quote_char(character: str) -> str:
     """Quote a character as Go does in error messages."""
     return {"'": r"'\''", '"': "'\"'"}.get(character, f"'{character}'")

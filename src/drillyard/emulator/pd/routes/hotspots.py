@@ -13,8 +13,8 @@ from functools import partial
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.pd.routes.answers import V1, HttpRoute, Routes, answer_json, number, signed_number
-from drillyard.emulator.pd.routes.go import NoJson, json_of
+from drillyard.emulator.pd.routes.answers import V1, HttpRoute, RouteGroup, json_response, parse_int, parse_uint
+from drillyard.emulator.pd.routes.go import InvalidJson, parse_json
 from drillyard.emulator.placement import views
 from drillyard.emulator.placement.hotspots import HotPeer
 from drillyard.emulator.placement.operators import PlacementOperator
@@ -26,7 +26,7 @@ from drillyard.wire import metapb
 ZERO_TIME_S = -62135596800  # Go's zero time
 
 
-class HotspotRoutes(Routes):
+class HotspotRoutes(RouteGroup):
     def routes(self) -> Sequence[HttpRoute]:
         return (
             *(
@@ -35,25 +35,27 @@ class HotspotRoutes(Routes):
             ),
             HttpRoute("GET", f"{V1}/hotspot/regions/history", cluster_handler=self._get_history),
             HttpRoute("GET", f"{V1}/hotspot/stores", cluster_handler=self._get_stores),
-            HttpRoute("GET", f"{V1}/hotspot/buckets", cluster_handler=lambda request, leadership: answer_json({})),
+            HttpRoute("GET", f"{V1}/hotspot/buckets", cluster_handler=lambda request, leadership: json_response({})),
             HttpRoute("GET", f"{V1}/trend", cluster_handler=self._get_trend),
         )
 
     # ---- peers ----
 
-    def _hot(self, kind: str, leadership: PdLeadership) -> dict[int, list[HotPeer]]:
-        return leadership.hot[kind].hot(self._member.settings.placing().hot_region_cache_hits_threshold)
+    def _hot_peers_by_store(self, kind: str, leadership: PdLeadership) -> dict[int, list[HotPeer]]:
+        return leadership.hot_peers[kind].hot_peers_by_store(
+            self._member.settings.placement_settings().hot_region_cache_hits_threshold
+        )
 
     def _get_regions(self, kind: str, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         asked: set[int] = set()
         for text in request.query.get("store_id", []):
-            store_id = number(text)
+            store_id = parse_uint(text)
             if store_id is None:
-                return answer_json(f"invalid store id: {text}", 400)
+                return json_response(f"invalid store id: {text}", 400)
             if store_id not in self._cluster.stores:
-                return answer_json(f"[PD:core:ErrStoreNotFound]store {store_id} not found", 500)
+                return json_response(f"[PD:core:ErrStoreNotFound]store {store_id} not found", 500)
             asked.add(store_id)
-        hot = self._hot(kind, leadership)
+        hot = self._hot_peers_by_store(kind, leadership)
         shown = [
             store_id
             for store_id, store in sorted(self._cluster.stores.items())
@@ -61,21 +63,25 @@ class HotspotRoutes(Routes):
         ]
         views_of = {
             role: {
-                str(store_id): self._of_store(leadership, kind, role, hot.get(store_id, []), store_id)
+                str(store_id): self._format_store_stats(leadership, kind, role, hot.get(store_id, []), store_id)
                 for store_id in shown
                 if not asked or store_id in asked
             }
             for role in ("as_peer", "as_leader")
         }
-        return answer_json(views_of)
+        return json_response(views_of)
 
-    def _of_store(self, leadership: PdLeadership, kind: str, role: str, peers: list[HotPeer], store_id: int) -> Json:
+    def _format_store_stats(
+        self, leadership: PdLeadership, kind: str, role: str, peers: list[HotPeer], store_id: int
+    ) -> Json:
         if role == "as_leader":
             peers = [peer for peer in peers if peer.is_leader]
         flow = (sum(peer.byte_rate for peer in peers), sum(peer.key_rate for peer in peers))
         # A store reports only the total writes of all its peers, so leader writes are summed from its hot leaders.
         own = (
-            flow if (kind, role) == ("write", "as_leader") else rates_of(leadership.reports.stores.get(store_id), kind)
+            flow
+            if (kind, role) == ("write", "as_leader")
+            else store_rates(leadership.reports.stores.get(store_id), kind)
         )
         return {
             "store_bytes": own[0],
@@ -85,10 +91,10 @@ class HotspotRoutes(Routes):
             "total_flow_keys": flow[1],
             "total_flow_query": 0,
             "regions_count": len(peers),
-            "statistics": [self._of_peer(leadership, peer) for peer in peers],
+            "statistics": [self._format_peer_stats(leadership, peer) for peer in peers],
         }
 
-    def _of_peer(self, leadership: PdLeadership, peer: HotPeer) -> Json:
+    def _format_peer_stats(self, leadership: PdLeadership, peer: HotPeer) -> Json:
         region = self._cluster.regions.get(peer.region_id)
         roles = {each.store_id: each.role for each in region.peers} if region is not None else {}
         report = leadership.reports.regions.get(peer.region_id)
@@ -104,15 +110,15 @@ class HotspotRoutes(Routes):
             "flow_keys": peer.key_rate,
             "flow_query": 0,
             "anti_count": peer.patience,
-            "last_update_time": views.timestamp(reported_s * 10**9) if reported_s else views.ZERO_TIME,
+            "last_update_time": views.format_rfc3339(reported_s * 10**9) if reported_s else views.ZERO_TIME,
         }
 
     def _get_history(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         try:
-            json_of(request.body)
-        except NoJson as error:
-            return answer_json(error.mistake.message, 400)
-        return answer_json({"history_hot_region": None})
+            parse_json(request.body)
+        except InvalidJson as error:
+            return json_response(error.mistake.message, 400)
+        return json_response({"history_hot_region": None})
 
     # ---- stores ----
 
@@ -121,45 +127,45 @@ class HotspotRoutes(Routes):
         view: dict[str, Json] = {}
         for place, dimension in enumerate(("bytes", "keys")):
             for kind in ("write", "read"):
-                rates = {str(store_id): rates_of(report, kind)[place] for store_id, report in reports}
+                rates = {str(store_id): store_rates(report, kind)[place] for store_id, report in reports}
                 view[f"{dimension}-{kind}-rate"] = rates
         for kind in ("write", "read"):
             view[f"query-{kind}-rate"] = {str(store_id): 0 for store_id, _ in reports}
-        return answer_json({name: rates for name, rates in view.items() if rates})
+        return json_response({name: rates for name, rates in view.items() if rates})
 
     def _get_trend(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        shown = views.StoreViews(
+        shown = views.StoreRenderer(
             self._cluster, leadership.reports, leadership.clock.now_ns(), self._member.settings.down_after_ns()
         )
-        written, read = self._hot("write", leadership), self._hot("read", leadership)
+        written, read = self._hot_peers_by_store("write", leadership), self._hot_peers_by_store("read", leadership)
         stores: list[Json] = []
         for store_id, store in sorted(self._cluster.stores.items()):
-            report, status = leadership.reports.stores.get(store_id), shown.one(store)["status"]
+            report, status = leadership.reports.stores.get(store_id), shown.render_store(store)["status"]
             leaders = [peer for peer in read.get(store_id, []) if peer.is_leader]
             view: dict[str, Json] = {
                 "id": store_id,
                 "address": store.address,
-                "state_name": shown.state_of(store),
+                "state_name": shown.store_state(store),
                 "capacity": report.stats.capacity if report is not None else 0,
                 "available": report.stats.available if report is not None else 0,
                 "region_count": status["region_count"],
                 "leader_count": status["leader_count"],
             }
             view |= {key: status[key] for key in ("start_ts", "last_heartbeat_ts", "uptime") if key in status}
-            view |= _flow_of("write", written.get(store_id, [])) | _flow_of("read", leaders)
+            view |= _format_hot_flow("write", written.get(store_id, [])) | _format_hot_flow("read", leaders)
             stores.append(view)
-        since = request.first("from")
-        since_s = signed_number(since) if since else ZERO_TIME_S
+        since = request.query_param("from")
+        since_s = parse_int(since) if since else ZERO_TIME_S
         if since_s is None:
-            return answer_json(f"strconv.ParseInt: parsing {json.dumps(since)}: invalid syntax", 400)
+            return json_response(f"strconv.ParseInt: parsing {json.dumps(since)}: invalid syntax", 400)
         # PD keeps one record per region
         last = {each.region_id: each for each in leadership.placement.controller.records}
-        entries = _moves(each for each in last.values() if each.ended_ns >= since_s * 10**9)
+        entries = _count_moves(each for each in last.values() if each.ended_ns >= since_s * 10**9)
         history = {"start": since_s, "end": leadership.clock.now_ns() // 10**9, "entries": entries}
-        return answer_json({"stores": stores, "history": history})
+        return json_response({"stores": stores, "history": history})
 
 
-def rates_of(report: StoreReport | None, kind: str) -> tuple[float, float]:
+def store_rates(report: StoreReport | None, kind: str) -> tuple[float, float]:
     """Return a store's bytes per second and keys per second, based on its last heartbeat."""
     if report is None:
         return 0.0, 0.0
@@ -171,12 +177,12 @@ def rates_of(report: StoreReport | None, kind: str) -> tuple[float, float]:
     return amounts[0] / seconds, amounts[1] / seconds
 
 
-def _flow_of(kind: str, peers: list[HotPeer]) -> dict[str, Json]:
+def _format_hot_flow(kind: str, peers: list[HotPeer]) -> dict[str, Json]:
     flows = [peer.byte_rate for peer in peers]
     return {f"hot_{kind}_flow": sum(flows), f"hot_{kind}_region_flows": flows or None}
 
 
-def _moves(ended: Iterable[PlacementOperator]) -> list[Json]:
+def _count_moves(ended: Iterable[PlacementOperator]) -> list[Json]:
     """Count the leader and region moves between each pair of stores in finished scheduling operators."""
     moves: Counter[tuple[int, int, str]] = Counter()
     for operator in ended:

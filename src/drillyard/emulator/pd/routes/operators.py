@@ -10,7 +10,15 @@ from collections.abc import Sequence
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.pd.routes.answers import V1, HttpRoute, Routes, answer_json, bad_number, number, read_object
+from drillyard.emulator.pd.routes.answers import (
+    V1,
+    HttpRoute,
+    RouteGroup,
+    invalid_uint_response,
+    json_response,
+    parse_uint,
+    read_object,
+)
 from drillyard.emulator.placement import views
 from drillyard.emulator.placement.operators import CancelReason, OperatorKind
 from drillyard.emulator.placement.requests import OperatorApi, OperatorRefused
@@ -19,7 +27,7 @@ NO_OPERATOR = "[PD:operator:ErrOperatorNotFound]operator not found"
 KINDS = {"admin": OperatorKind.ADMIN, "leader": OperatorKind.LEADER, "region": OperatorKind.REGION}
 
 
-class OperatorRoutes(Routes):
+class OperatorRoutes(RouteGroup):
     def routes(self) -> Sequence[HttpRoute]:
         return (
             HttpRoute("GET", f"{V1}/operators", cluster_handler=self._get_operators),
@@ -36,45 +44,51 @@ class OperatorRoutes(Routes):
         if kinds is not None:
             running = [each for kind in kinds for each in running if KINDS.get(kind, OperatorKind.NONE) & each.kind]
         if "object" in request.query:
-            return answer_json([views.operator_object(each) for each in running])
-        return answer_json([views.operator(each) for each in running] or (None if kinds is not None else []))
+            return json_response([views.render_operator(each) for each in running])
+        return json_response([views.format_operator(each) for each in running] or (None if kinds is not None else []))
 
     def _get_records(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        since = number(request.first("from", "0"))
+        since = parse_uint(request.query_param("from", "0"))
         if since is None:
-            return answer_json(f"strconv.ParseInt: parsing {json.dumps(request.first('from'))}: invalid syntax", 400)
+            return json_response(
+                f"strconv.ParseInt: parsing {json.dumps(request.query_param('from'))}: invalid syntax", 400
+            )
         # PD keeps one record per region
         last = {each.region_id: each for each in leadership.placement.controller.records}
         ended = [each for each in last.values() if each.ended_ns >= since * 10**9]
-        return answer_json([views.operator_record(each) for each in ended]) if ended else answer_json(NO_OPERATOR, 500)
+        return (
+            json_response([views.format_operator_record(each) for each in ended])
+            if ended
+            else json_response(NO_OPERATOR, 500)
+        )
 
     def _get_operator(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        region_id = number(request.params["id"])
+        region_id = parse_uint(request.params["id"])
         if region_id is None:
-            return bad_number(request.params["id"])
-        found = leadership.placement.controller.status_of(region_id, leadership.clock.now_ns())
-        return answer_json(NO_OPERATOR, 500) if found is None else answer_json(views.operator_status(found))
+            return invalid_uint_response(request.params["id"])
+        found = leadership.placement.controller.latest_operator(region_id, leadership.clock.now_ns())
+        return json_response(NO_OPERATOR, 500) if found is None else json_response(views.format_operator_status(found))
 
     def _add_operator(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         try:
             answer = OperatorApi.at(leadership.placement, leadership.clock.now_ns()).add(read_object(request))
         except OperatorRefused as refused:
-            return answer_json(refused.message, refused.status)
+            return json_response(refused.message, refused.status)
         finally:
-            leadership.carry_out()
-        return answer_json("The operator is created." if answer is None else answer)
+            leadership.flush_output()
+        return json_response("The operator is created." if answer is None else answer)
 
     def _remove_operator(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        region_id = number(request.params["id"])
+        region_id = parse_uint(request.params["id"])
         if region_id is None:
-            return bad_number(request.params["id"])
+            return invalid_uint_response(request.params["id"])
         is_removed = leadership.placement.controller.cancel(
             region_id, CancelReason.ADMIN_STOP, leadership.clock.now_ns()
         )
-        leadership.carry_out()
-        return answer_json("The pending operator is canceled.") if is_removed else answer_json(NO_OPERATOR, 500)
+        leadership.flush_output()
+        return json_response("The pending operator is canceled.") if is_removed else json_response(NO_OPERATOR, 500)
 
     def _remove_all(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         leadership.placement.controller.cancel_all(CancelReason.ADMIN_STOP, leadership.clock.now_ns())
-        leadership.carry_out()
-        return answer_json("All pending operators are canceled.")
+        leadership.flush_output()
+        return json_response("All pending operators are canceled.")

@@ -15,23 +15,23 @@ from drillyard.emulator.pd.routes.answers import (
     V1,
     HttpRefused,
     HttpRoute,
-    Routes,
-    answer_json,
-    answer_text,
-    bad_count,
-    bytes_of_hex,
+    RouteGroup,
+    decode_hex,
+    invalid_int_response,
+    json_response,
+    parse_int,
     read_object,
     read_objects,
-    signed_number,
+    text_response,
 )
 from drillyard.emulator.placement.requests import OperatorRefused
-from drillyard.emulator.placement.scatter import summary
+from drillyard.emulator.placement.scatter import success_percentage
 from drillyard.emulator.placement.views import Json
 
 RETRIES = 5
 
 
-class RegionActionRoutes(Routes):
+class RegionActionRoutes(RouteGroup):
     def routes(self) -> Sequence[HttpRoute]:
         accelerate = f"{V1}/regions/accelerate-schedule"
         return (
@@ -45,40 +45,42 @@ class RegionActionRoutes(Routes):
         wanted = read_object(request)
         texts = wanted.get("split_keys")
         if texts is None:
-            return answer_json("split_keys should be provided.", 400)
+            return json_response("split_keys should be provided.", 400)
         if not isinstance(texts, list) or not all(isinstance(each, str) for each in texts):
-            return answer_json("split_keys should be a list of hex-encoded keys.", 500)
+            return json_response("split_keys should be a list of hex-encoded keys.", 500)
         if not texts:
-            return answer_json("empty split keys.", 400)
-        keys = [_key(text) for text in texts]
-        percentage, region_ids = await region_actions.split(leadership, keys, _retries(wanted))
-        return answer_json({"processed-percentage": percentage, "regions-id": region_ids})
+            return json_response("empty split keys.", 400)
+        keys = [_parse_hex_key(text) for text in texts]
+        percentage, region_ids = await region_actions.split(leadership, keys, _parse_retry_limit(wanted))
+        return json_response({"processed-percentage": percentage, "regions-id": region_ids})
 
     async def _scatter(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         wanted = read_object(request)
         start, end, group = wanted.get("start_key"), wanted.get("end_key"), wanted.get("group")
         if isinstance(start, str) and isinstance(end, str):
-            region_ids = [region.id for region in self._cluster.regions.scan(_key(start), _key(end), 0)]
+            region_ids = [
+                region.id for region in self._cluster.regions.scan(_parse_hex_key(start), _parse_hex_key(end), 0)
+            ]
         else:
             given = wanted.get("regions_id")
             if not isinstance(given, list) or not all(type(each) in (int, float) and each >= 0 for each in given):
-                return answer_json("regions_id is invalid", 500)
+                return json_response("regions_id is invalid", 500)
             region_ids = [int(each) for each in given]
         try:
             named = group if isinstance(group, str) else ""
-            failed = await region_actions.scatter(leadership, region_ids, named, _retries(wanted))
+            failed = await region_actions.scatter(leadership, region_ids, named, _parse_retry_limit(wanted))
         except OperatorRefused as refused:
-            return answer_json(refused.message, 500)
-        return answer_json({"processed-percentage": summary(len(region_ids) - len(failed), len(failed))})
+            return json_response(refused.message, 500)
+        return json_response({"processed-percentage": success_percentage(len(region_ids) - len(failed), len(failed))})
 
     def _accelerate(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         wanted = read_object(request)
         start, end = wanted.get("start_key"), wanted.get("end_key")
         if not isinstance(start, str) or not isinstance(end, str):
-            return answer_json("start_key or end_key is not string", 400)
+            return json_response("start_key or end_key is not string", 400)
         _check_limit(request)
-        _key(start), _key(end)
-        return answer_text(f"Accelerate regions scheduling in a given range [{start},{end})")
+        _parse_hex_key(start), _parse_hex_key(end)
+        return text_response(f"Accelerate regions scheduling in a given range [{start},{end})")
 
     def _accelerate_many(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         wanted = read_objects(request)
@@ -87,27 +89,27 @@ class RegionActionRoutes(Routes):
         for each in wanted:
             for name in ("start_key", "end_key"):
                 if name not in each:
-                    return answer_json(f"missing {name}", 400)
+                    return json_response(f"missing {name}", 400)
                 if not isinstance(each[name], str):
-                    return answer_json(f"bad format {name}", 400)
-                _key(each[name], 400)
+                    return json_response(f"bad format {name}", 400)
+                _parse_hex_key(each[name], 400)
             ranges_shown.append(f"[{each['start_key']},{each['end_key']}), ")
-        return answer_text(f"Accelerate regions scheduling in given ranges: {''.join(ranges_shown)}")
+        return text_response(f"Accelerate regions scheduling in given ranges: {''.join(ranges_shown)}")
 
 
-def _key(text: str, status: int = 500) -> bytes:
+def _parse_hex_key(text: str, status: int = 500) -> bytes:
     try:
-        return bytes_of_hex(text)
+        return decode_hex(text)
     except ValueError as error:
-        raise HttpRefused(answer_json(str(error), status)) from error
+        raise HttpRefused(json_response(str(error), status)) from error
 
 
-def _retries(wanted: Json) -> int:
+def _parse_retry_limit(wanted: Json) -> int:
     limit = wanted.get("retry_limit")
     return int(limit) if type(limit) in (int, float) else RETRIES
 
 
 def _check_limit(request: HttpRequest) -> None:
-    limit = request.first("limit")
-    if limit and signed_number(limit) is None:
-        raise HttpRefused(bad_count(limit))
+    limit = request.query_param("limit")
+    if limit and parse_int(limit) is None:
+        raise HttpRefused(invalid_int_response(limit))

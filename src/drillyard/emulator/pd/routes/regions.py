@@ -15,27 +15,27 @@ from drillyard.emulator.pd.routes.answers import (
     V1,
     ClusterHandler,
     HttpRoute,
-    Routes,
-    answer_compact,
-    answer_json,
-    bad_count,
-    bad_number,
-    bytes_of_hex,
-    number,
-    signed_number,
+    RouteGroup,
+    compact_json_response,
+    decode_hex,
+    invalid_int_response,
+    invalid_uint_response,
+    json_response,
+    parse_int,
+    parse_uint,
 )
 from drillyard.emulator.placement import views
 from drillyard.emulator.placement.keyspaces import KeyspaceRefused, key_ranges
-from drillyard.emulator.placement.reports import RegionHeartbeat, Reports
-from drillyard.emulator.placement.views import CHECKS, Json
+from drillyard.emulator.placement.reports import HeartbeatCache, RegionHeartbeat
+from drillyard.emulator.placement.views import REGION_CHECKS, Json
 from drillyard.wire import metapb
 
-TOP = 16  # default limit for top-N region lists
-Measure = Callable[[metapb.Region, RegionHeartbeat | None], int]
+DEFAULT_LIMIT = 16  # default limit for top-N region lists
+RegionSortKey = Callable[[metapb.Region, RegionHeartbeat | None], int]
 
 
 # The sort key for each top-N route, `regions/<name>`. The largest value comes first.
-MEASURES: Mapping[str, Measure] = {
+SORT_KEYS: Mapping[str, RegionSortKey] = {
     "writeflow": lambda meta, report: report.request.bytes_written if report is not None else 0,
     "readflow": lambda meta, report: report.request.bytes_read if report is not None else 0,
     "confver": lambda meta, report: meta.region_epoch.conf_ver,
@@ -46,159 +46,170 @@ MEASURES: Mapping[str, Measure] = {
 }
 
 
-class RegionRoutes(Routes):
+class RegionRoutes(RouteGroup):
     def routes(self) -> Sequence[HttpRoute]:
         served: dict[str, ClusterHandler] = {
-            "regions": lambda request, leadership: self._regions(leadership, list(self._cluster.regions)),
-            "regions/count": lambda request, leadership: answer_json(
+            "regions": lambda request, leadership: self._region_list_response(leadership, list(self._cluster.regions)),
+            "regions/count": lambda request, leadership: json_response(
                 {"count": len(self._cluster.regions), "regions": None}
             ),
             "regions/key": self._get_regions_by_key,
-            "regions/replicated": self._get_replicated,
-            "regions/store/{id}": self._get_regions_of_store,
-            "regions/keyspace/id/{id}": self._get_regions_of_keyspace,
+            "regions/replicated": self._get_replication_state,
+            "regions/store/{id}": self._get_store_regions,
+            "regions/keyspace/id/{id}": self._get_keyspace_regions,
             "regions/sibling/{id}": self._get_siblings,
-            "regions/range-holes": self._get_holes,
-            "regions/check/hist-size": self._get_sizes,
-            "regions/check/hist-keys": self._get_keys,
-            "regions/check/offline-peer": self._get_offline,
-            "regions/check/{kind}": self._get_check,
-            **{f"regions/{name}": partial(self._get_top, measure) for name, measure in MEASURES.items()},
+            "regions/range-holes": self._get_range_holes,
+            "regions/check/hist-size": self._get_size_histogram,
+            "regions/check/hist-keys": self._get_key_count_histogram,
+            "regions/check/offline-peer": self._get_offline_peer_regions,
+            "regions/check/{kind}": self._get_regions_by_check,
+            **{f"regions/{name}": partial(self._get_top_regions, measure) for name, measure in SORT_KEYS.items()},
             "region/id/{id}": self._get_region_by_id,
             "region/key/{key}": self._get_region_by_key,
             "stats/region": self._get_statistics,
         }
         return [HttpRoute("GET", f"{V1}/{path}", cluster_handler=handler) for path, handler in served.items()]
 
-    def _view(self, meta: metapb.Region, reports: Reports) -> Json:
-        return views.region(meta, reports.regions.get(meta.id), reports.leader_of(meta))
+    def _format_region(self, meta: metapb.Region, reports: HeartbeatCache) -> Json:
+        return views.render_region(meta, reports.regions.get(meta.id), reports.leader_of(meta))
 
-    def _regions(self, leadership: PdLeadership, metas: list[metapb.Region]) -> HttpResponse:
-        return answer_compact(views.regions([self._view(meta, leadership.reports) for meta in metas]))
+    def _region_list_response(self, leadership: PdLeadership, metas: list[metapb.Region]) -> HttpResponse:
+        return compact_json_response(
+            views.render_regions([self._format_region(meta, leadership.reports) for meta in metas])
+        )
 
-    def _region(self, leadership: PdLeadership, meta: metapb.Region | None) -> HttpResponse:
-        return answer_compact(views.NO_REGION if meta is None else self._view(meta, leadership.reports))
+    def _region_response(self, leadership: PdLeadership, meta: metapb.Region | None) -> HttpResponse:
+        return compact_json_response(views.NO_REGION if meta is None else self._format_region(meta, leadership.reports))
 
     def _get_region_by_id(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        region_id = number(request.params["id"])
+        region_id = parse_uint(request.params["id"])
         if region_id is None:
-            return bad_number(request.params["id"])
-        return self._region(leadership, self._cluster.regions.get(region_id))
+            return invalid_uint_response(request.params["id"])
+        return self._region_response(leadership, self._cluster.regions.get(region_id))
 
     def _get_region_by_key(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         key = unquote_to_bytes(urlsplit(request.target).path.rpartition("/")[2].replace("+", " "))
-        if request.first("format") == "hex":
+        if request.query_param("format") == "hex":
             try:
-                key = bytes_of_hex(key.decode("latin-1"))
+                key = decode_hex(key.decode("latin-1"))
             except ValueError as error:
-                return answer_json(str(error), 400)
-        return self._region(leadership, self._cluster.regions.find(key))
+                return json_response(str(error), 400)
+        return self._region_response(leadership, self._cluster.regions.find(key))
 
     def _get_regions_by_key(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        limit = signed_number(request.first("limit", "16"))
+        limit = parse_int(request.query_param("limit", "16"))
         if limit is None:
-            return bad_count(request.first("limit"))
-        start, end = request.first_bytes("key"), request.first_bytes("end_key")
-        return self._regions(leadership, self._cluster.regions.scan(start, end, limit))
+            return invalid_int_response(request.query_param("limit"))
+        start, end = request.query_param_bytes("key"), request.query_param_bytes("end_key")
+        return self._region_list_response(leadership, self._cluster.regions.scan(start, end, limit))
 
-    def _get_replicated(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+    def _get_replication_state(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         """Report whether every region in a hex-encoded key range has exactly the configured number of replicas."""
         if "startKey" not in request.query or "endKey" not in request.query:
             return error_response("404 page not found", 404)
         try:
-            start, end = (bytes_of_hex(request.first(name)) for name in ("startKey", "endKey"))
+            start, end = (decode_hex(request.query_param(name)) for name in ("startKey", "endKey"))
         except ValueError as error:
-            return answer_json(str(error), 400)
+            return json_response(str(error), 400)
         replicas = self._member.settings.replicas()
         regions = self._cluster.regions.scan(start, end, 0)
         whole = all([peer.role for peer in meta.peers] == [metapb.Voter] * replicas for meta in regions)
-        return answer_json("REPLICATED" if whole else "INPROGRESS")
+        return json_response("REPLICATED" if whole else "INPROGRESS")
 
-    def _get_regions_of_store(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        store_id = signed_number(request.params["id"])
+    def _get_store_regions(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+        store_id = parse_int(request.params["id"])
         if store_id is None:
-            return bad_count(request.params["id"])
+            return invalid_int_response(request.params["id"])
         metas = [meta for meta in self._cluster.regions if any(peer.store_id == store_id for peer in meta.peers)]
-        return self._regions(leadership, metas)
+        return self._region_list_response(leadership, metas)
 
-    def _get_regions_of_keyspace(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+    def _get_keyspace_regions(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         """List a keyspace's regions, first for its raw key range and then for its transactional key range."""
-        keyspace_id, limit = number(request.params["id"]), signed_number(request.first("limit", str(TOP)))
+        keyspace_id, limit = (
+            parse_uint(request.params["id"]),
+            parse_int(request.query_param("limit", str(DEFAULT_LIMIT))),
+        )
         if keyspace_id is None:
-            return bad_number(request.params["id"])
+            return invalid_uint_response(request.params["id"])
         if limit is None:
-            return bad_count(request.first("limit"))
+            return invalid_int_response(request.query_param("limit"))
         try:
             ranges = key_ranges(self._cluster.keyspaces.get(keyspace_id).id)
         except KeyspaceRefused as error:
-            return answer_json(str(error), 400)
+            return json_response(str(error), 400)
         regions: list[metapb.Region] = []
         for start, end in ranges:
             if not 0 < limit <= len(regions):
                 regions += self._cluster.regions.scan(start, end, limit - len(regions) if limit > 0 else 0)
-        return self._regions(leadership, regions)
+        return self._region_list_response(leadership, regions)
 
-    def _get_top(self, measure: Measure, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        limit = signed_number(request.first("limit", str(TOP)))
+    def _get_top_regions(self, measure: RegionSortKey, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+        limit = parse_int(request.query_param("limit", str(DEFAULT_LIMIT)))
         if limit is None:
-            return bad_count(request.first("limit"))
+            return invalid_int_response(request.query_param("limit"))
         metas = sorted(
             self._cluster.regions, key=lambda meta: measure(meta, leadership.reports.regions.get(meta.id)), reverse=True
         )
-        return self._regions(leadership, metas[: max(0, limit)])
+        return self._region_list_response(leadership, metas[: max(0, limit)])
 
     def _get_siblings(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        region_id = signed_number(request.params["id"])
+        region_id = parse_int(request.params["id"])
         if region_id is None:
-            return bad_count(request.params["id"])
+            return invalid_int_response(request.params["id"])
         region_id %= 1 << 64
         regions = self._cluster.regions
         meta = regions.get(region_id)
         if meta is None:
-            return answer_json(f"[PD:region:ErrRegionNotFound]region {region_id} not found", 404)
-        neighbours = [regions.before(meta.start_key), regions.after(meta)]
-        shown = [views.NO_REGION if each is None else self._view(each, leadership.reports) for each in neighbours]
-        return answer_compact(views.regions(shown))
+            return json_response(f"[PD:region:ErrRegionNotFound]region {region_id} not found", 404)
+        neighbours = [regions.previous_region(meta.start_key), regions.next_region(meta)]
+        shown = [
+            views.NO_REGION if each is None else self._format_region(each, leadership.reports) for each in neighbours
+        ]
+        return compact_json_response(views.render_regions(shown))
 
     def _get_statistics(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        start, end = (request.first_bytes(name) for name in ("start_key", "end_key"))
+        start, end = (request.query_param_bytes(name) for name in ("start_key", "end_key"))
         regions = self._cluster.regions.scan(start, end, 0)
         if "count" in request.query:
-            return answer_json({**views.NO_STATISTICS, "count": len(regions)})
-        return answer_json(views.statistics(self._cluster, leadership.reports, regions))
+            return json_response({**views.NO_STATISTICS, "count": len(regions)})
+        return json_response(views.render_region_stats(self._cluster, leadership.reports, regions))
 
-    def _get_holes(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+    def _get_range_holes(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         holes: list[list[str]] = []
         reached = b""
         for meta in self._cluster.regions:
             if meta.start_key > reached:
                 holes.append([views.hex_key(reached), views.hex_key(meta.start_key)])
             if not meta.end_key:
-                return answer_json(holes)
+                return json_response(holes)
             reached = meta.end_key
-        return answer_json([*holes, [views.hex_key(reached), ""]])
+        return json_response([*holes, [views.hex_key(reached), ""]])
 
-    def _get_check(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+    def _get_regions_by_check(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         kind = request.params["kind"]
-        if kind not in CHECKS:
+        if kind not in REGION_CHECKS:
             return error_response("404 page not found", 404)
         replicas = self._member.settings.replicas()
-        return self._regions(leadership, views.checked(kind, self._cluster, leadership.reports, replicas))
+        return self._region_list_response(
+            leadership, views.regions_matching_check(kind, self._cluster, leadership.reports, replicas)
+        )
 
-    def _get_offline(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+    def _get_offline_peer_regions(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         leaving = {store.id for store in self._cluster.stores.values() if store.node_state == metapb.Removing}
         metas = [meta for meta in self._cluster.regions if any(peer.store_id in leaving for peer in meta.peers)]
-        return self._regions(leadership, metas)
+        return self._region_list_response(leadership, metas)
 
-    def _get_sizes(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        sizes = [MEASURES["size"](meta, leadership.reports.regions.get(meta.id)) for meta in self._cluster.regions]
-        return self._histogram(request, sizes, 1)
+    def _get_size_histogram(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+        sizes = [SORT_KEYS["size"](meta, leadership.reports.regions.get(meta.id)) for meta in self._cluster.regions]
+        return self._histogram_response(request, sizes, 1)
 
-    def _get_keys(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        keys = [MEASURES["keys"](meta, leadership.reports.regions.get(meta.id)) for meta in self._cluster.regions]
-        return self._histogram(request, keys, 1000)
+    def _get_key_count_histogram(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+        keys = [SORT_KEYS["keys"](meta, leadership.reports.regions.get(meta.id)) for meta in self._cluster.regions]
+        return self._histogram_response(request, keys, 1000)
 
-    def _histogram(self, request: HttpRequest, values: list[int], least: int) -> HttpResponse:
-        asked = request.first("bound", str(least))
-        width = signed_number(asked)
-        return bad_count(asked) if width is None else answer_json(views.histogram(values, max(width, least)))
+    def _histogram_response(self, request: HttpRequest, values: list[int], least: int) -> HttpResponse:
+        asked = request.query_param("bound", str(least))
+        width = parse_int(asked)
+        return (
+            invalid_int_response(asked) if width is None else json_response(views.histogram(values, max(width, least)))
+        )

@@ -11,7 +11,15 @@ from collections.abc import Sequence
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.pd.routes.answers import V1, HttpRefused, HttpRoute, Routes, answer_json, bad_number, number
+from drillyard.emulator.pd.routes.answers import (
+    V1,
+    HttpRefused,
+    HttpRoute,
+    RouteGroup,
+    invalid_uint_response,
+    json_response,
+    parse_uint,
+)
 from drillyard.emulator.placement.safe_points import GC_WORKER
 from drillyard.emulator.placement.views import Json
 from drillyard.wire import drillpb, metapb
@@ -19,13 +27,13 @@ from drillyard.wire import drillpb, metapb
 UNKNOWN_TS = (1 << 64) - 1
 
 
-class SafePointRoutes(Routes):
+class SafePointRoutes(RouteGroup):
     def routes(self) -> Sequence[HttpRoute]:
         return (
             HttpRoute("GET", f"{V1}/gc/safepoint", self._get_safe_points),
             HttpRoute("DELETE", f"{V1}/gc/safepoint/{{service}}", self._delete_safe_point),
-            HttpRoute("GET", f"{V1}/min-resolved-ts", cluster_handler=self._get_resolved),
-            HttpRoute("GET", f"{V1}/min-resolved-ts/{{id}}", cluster_handler=self._get_resolved_of_store),
+            HttpRoute("GET", f"{V1}/min-resolved-ts", cluster_handler=self._get_min_resolved_ts),
+            HttpRoute("GET", f"{V1}/min-resolved-ts/{{id}}", cluster_handler=self._get_store_min_resolved_ts),
         )
 
     def _get_safe_points(self, request: HttpRequest) -> HttpResponse:
@@ -40,43 +48,43 @@ class SafePointRoutes(Routes):
         lowest = min((each.safe_point for each in known if each.expired_at > now_s), default=0)
         if lowest:
             view["min_service_gc_safe_point"] = lowest
-        return answer_json(view | {"gc_safe_point": points.gc})
+        return json_response(view | {"gc_safe_point": points.gc})
 
     async def _delete_safe_point(self, request: HttpRequest) -> HttpResponse:
         service = request.params["service"]
         if service == GC_WORKER:
-            return answer_json("cannot remove service safe point of gc_worker", 500)
-        await self._settle(drillpb.PdCommand(remove_service_safe_point=service))
-        return answer_json("Delete service GC safepoint successfully.")
+            return json_response("cannot remove service safe point of gc_worker", 500)
+        await self._submit_command(drillpb.PdCommand(remove_service_safe_point=service))
+        return json_response("Delete service GC safepoint successfully.")
 
-    def _resolved_of(self, store_id: int, leadership: PdLeadership) -> int:
+    def _store_resolved_ts(self, store_id: int, leadership: PdLeadership) -> int:
         store = self._cluster.stores.get(store_id)
         leads = any(report.leader.store_id == store_id for report in leadership.reports.regions.values())
         is_asked = store is not None and store.state != metapb.Tombstone and leads
         return leadership.reports.resolved_ts.get(store_id, 0) if is_asked else UNKNOWN_TS
 
-    def _get_resolved(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        known = [self._resolved_of(each, leadership) for each in self._cluster.stores]
+    def _get_min_resolved_ts(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+        known = [self._store_resolved_ts(each, leadership) for each in self._cluster.stores]
         lowest = min((each for each in known if each != UNKNOWN_TS), default=0)
         lowest = leadership.reports.min_resolved_ts = max(lowest, leadership.reports.min_resolved_ts)
         stores = None
-        if scope := request.first("scope"):
+        if scope := request.query_param("scope"):
             asked = [str(each) for each in sorted(self._cluster.stores)] if scope == "cluster" else scope.split(",")
             for each in asked:
-                if number(each) is None:
-                    raise HttpRefused(bad_number(each))
-            stores = {each: self._resolved_of(int(each), leadership) for each in asked}
+                if parse_uint(each) is None:
+                    raise HttpRefused(invalid_uint_response(each))
+            stores = {each: self._store_resolved_ts(int(each), leadership) for each in asked}
             lowest = lowest if scope == "cluster" else min(stores.values())
         view = {"is_real_time": True, "min_resolved_ts": lowest, "persist_interval": "1s"}
-        return answer_json({**view, "stores_min_resolved_ts": stores})
+        return json_response({**view, "stores_min_resolved_ts": stores})
 
-    def _get_resolved_of_store(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        store_id = number(request.params["id"])
+    def _get_store_min_resolved_ts(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+        store_id = parse_uint(request.params["id"])
         if store_id is None:
-            return bad_number(request.params["id"])
+            return invalid_uint_response(request.params["id"])
         view = {
             "is_real_time": True,
-            "min_resolved_ts": self._resolved_of(store_id, leadership),
+            "min_resolved_ts": self._store_resolved_ts(store_id, leadership),
             "persist_interval": "1s",
         }
-        return answer_json({**view, "stores_min_resolved_ts": None})
+        return json_response({**view, "stores_min_resolved_ts": None})

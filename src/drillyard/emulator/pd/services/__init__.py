@@ -8,55 +8,57 @@ from __future__ import annotations
 
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.metrics import CallMetrics
-from drillyard.emulator.pd.proposals import Proposals
-from drillyard.wire.rpc import Handlers, LateHandlers
+from drillyard.emulator.pd.proposals import ProposalForwarder
+from drillyard.wire.rpc import Handlers, LazyHandlers
 
-ETCD = ("KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth")
+ETCD_SERVICES = ("KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth")
 
 
-def late_services(member: PdMember, proposals: Proposals, calls: CallMetrics) -> LateHandlers:
+def lazy_services(member: PdMember, proposals: ProposalForwarder, calls: CallMetrics) -> LazyHandlers:
     """Return a lazy handler factory for each service, keyed by the full gRPC service name."""
 
     def etcd() -> Handlers:
         from drillyard.emulator.pd.services.etcd import EtcdService
 
-        return calls.counted(EtcdService(member, proposals).handlers())
+        return calls.instrument(EtcdService(member, proposals).handlers())
 
     def pd() -> Handlers:
         from drillyard.emulator.pd.services.cluster import ClusterService
         from drillyard.emulator.pd.services.gc import GcService
         from drillyard.emulator.pd.services.global_config import GlobalConfigService
         from drillyard.emulator.pd.services.regions import RegionService
-        from drillyard.emulator.pd.services.shared import Keys
+        from drillyard.emulator.pd.services.shared import EtcdAccess
 
-        keys = Keys(member, proposals)
+        keys = EtcdAccess(member, proposals)
         services = (
             GcService(member),
             RegionService(member),
             ClusterService(member, keys),
             GlobalConfigService(member, keys),
         )
-        return calls.counted({method: handle for service in services for method, handle in service.handlers().items()})
+        return calls.instrument(
+            {method: handle for service in services for method, handle in service.handlers().items()}
+        )
 
     def keyspaces() -> Handlers:
         from drillyard.emulator.pd.services.keyspaces import KeyspaceService
 
-        return calls.counted(KeyspaceService(member).handlers())
+        return calls.instrument(KeyspaceService(member).handlers())
 
     def meta_storage() -> Handlers:
         from drillyard.emulator.pd.services.meta_storage import MetaStorageService
-        from drillyard.emulator.pd.services.shared import Keys
+        from drillyard.emulator.pd.services.shared import EtcdAccess
 
-        return calls.counted(MetaStorageService(member, Keys(member, proposals)).handlers())
+        return calls.instrument(MetaStorageService(member, EtcdAccess(member, proposals)).handlers())
 
     def resources() -> Handlers:
         from drillyard.emulator.pd.services.resources import ResourceService
-        from drillyard.emulator.pd.services.shared import Keys
+        from drillyard.emulator.pd.services.shared import EtcdAccess
 
-        return calls.counted(ResourceService(member, Keys(member, proposals)).handlers())
+        return calls.instrument(ResourceService(member, EtcdAccess(member, proposals)).handlers())
 
     return {
-        **{f"etcdserverpb.{name}": etcd for name in ETCD},
+        **{f"etcdserverpb.{name}": etcd for name in ETCD_SERVICES},
         "pdpb.PD": pd,
         "keyspacepb.Keyspace": keyspaces,
         "meta_storagepb.MetaStorage": meta_storage,

@@ -9,14 +9,14 @@ from drillyard.emulator.pd.leadership import PdLeadership
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.placement.cluster import NOT_BOOTSTRAPPED, ClusterState
 from drillyard.emulator.placement.outcomes import CommandOutcome, CommandRefused, Refusal
-from drillyard.emulator.placement.replication import Undetermined
+from drillyard.emulator.placement.replication import UndeterminedOutcome
 from drillyard.emulator.raft.types import ProposalDropped
 from drillyard.wire import drillpb, metapb, pdpb
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import RpcError, Status
 
 NOT_LEADER = "not leader"
-Answer = TypeVar("Answer")
+ResultT = TypeVar("ResultT")
 
 
 class PdServiceBase:
@@ -31,27 +31,29 @@ class PdServiceBase:
         error = None if refusal is None else pdpb.Error(type=refusal.type, message=refusal.message)
         return pdpb.ResponseHeader(cluster_id=self._member.cluster_id, error=error)
 
-    def _check_cluster(self, cluster_id: int) -> None:
+    def _check_cluster_id(self, cluster_id: int) -> None:
         if cluster_id != self._member.cluster_id:
             raise RpcError(
                 Status.FAILED_PRECONDITION,
                 f"mismatch cluster id, need {self._member.cluster_id} but got {cluster_id}",
             )
 
-    def _leadership(self, request: Any, otherwise: str = NOT_LEADER) -> PdLeadership:
+    def _require_leader(self, request: Any, otherwise: str = NOT_LEADER) -> PdLeadership:
         """Return the leader state. Raises `RpcError` if this member is not the leader or the cluster ID is wrong."""
         leadership = self._member.leadership
         if leadership is None:
             raise RpcError(Status.UNAVAILABLE, otherwise)
-        self._check_cluster(request.header.cluster_id)
+        self._check_cluster_id(request.header.cluster_id)
         return leadership
 
-    def _served(self, method: Method[Any, Any], handle: Callable[[PdLeadership, Any], Awaitable[Any]]) -> Any:
+    def _leader_only_handler(
+        self, method: Method[Any, Any], handle: Callable[[PdLeadership, Any], Awaitable[Any]]
+    ) -> Any:
         """Wrap a unary handler to require leadership and a bootstrapped cluster, and to set the response header."""
 
         async def serve(request: Any) -> Any:
-            leadership, response = self._leadership(request), method.response()
-            if (refusal := self._not_bootstrapped()) is None:
+            leadership, response = self._require_leader(request), method.response()
+            if (refusal := self._bootstrap_error()) is None:
                 try:
                     response = await handle(leadership, request)
                 except CommandRefused as error:
@@ -61,30 +63,30 @@ class PdServiceBase:
 
         return serve
 
-    async def _carry_out(self, leadership: PdLeadership, command: drillpb.PdCommand) -> CommandOutcome:
+    async def _submit_command(self, leadership: PdLeadership, command: drillpb.PdCommand) -> CommandOutcome:
         """Submit a command and return its outcome. Raises `CommandRefused` if the command is rejected."""
-        outcome = await self._settle(leadership.consensus.submit(command))
+        outcome = await self._await_as_leader(leadership.consensus.submit(command))
         if outcome.refusal is not None:
             raise CommandRefused(outcome.refusal)
         return outcome
 
-    def _not_bootstrapped(self) -> Refusal | None:
+    def _bootstrap_error(self) -> Refusal | None:
         return None if self._cluster.bootstrapped else Refusal(pdpb.NOT_BOOTSTRAPPED, NOT_BOOTSTRAPPED)
 
-    async def _settle(self, work: Awaitable[Answer]) -> Answer:
+    async def _await_as_leader(self, work: Awaitable[ResultT]) -> ResultT:
         """Await `work`, converting a loss of leadership to UNAVAILABLE so that the client retries on the new leader."""
         try:
             return await work
-        except (ProposalDropped, Undetermined) as error:
+        except (ProposalDropped, UndeterminedOutcome) as error:
             raise RpcError(Status.UNAVAILABLE, f"{NOT_LEADER}: {error}") from error
 
-    def _live(self, leadership: PdLeadership, store: metapb.Store) -> metapb.Store:
+    def _with_last_heartbeat(self, leadership: PdLeadership, store: metapb.Store) -> metapb.Store:
         live = metapb.Store()
         live.CopyFrom(store)
         live.last_heartbeat = leadership.reports.last_heartbeat_ns(store)
         return live
 
-    def _described(self, leadership: PdLeadership, meta: metapb.Region) -> pdpb.Region:
+    def _describe_region(self, leadership: PdLeadership, meta: metapb.Region) -> pdpb.Region:
         report = leadership.reports.regions.get(meta.id)
         if report is None:
             return pdpb.Region(region=meta)

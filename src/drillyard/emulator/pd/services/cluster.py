@@ -7,7 +7,7 @@ from typing import Any
 from drillyard.emulator.pd.leadership import PdLeadership
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.services.base import PdServiceBase
-from drillyard.emulator.pd.services.shared import Keys
+from drillyard.emulator.pd.services.shared import EtcdAccess
 from drillyard.emulator.placement import etcd_keys
 from drillyard.emulator.placement.go_text import go_text
 from drillyard.emulator.placement.outcomes import CommandRefused, Refusal
@@ -20,19 +20,19 @@ from drillyard.wire.rpc import Handlers, RpcError, Status
 
 
 class ClusterService(PdServiceBase):
-    def __init__(self, member: PdMember, keys: Keys) -> None:
+    def __init__(self, member: PdMember, keys: EtcdAccess) -> None:
         super().__init__(member)
         self._keys = keys
 
     def handlers(self) -> Handlers:
         served: dict[Method[Any, Any], Any] = {
             LATEPD.PutClusterConfig: self.put_config,
-            LATEPD.ReportMinResolvedTS: self.report_resolved,
-            LATEPD.GetExternalTimestamp: self.get_external,
-            LATEPD.SetExternalTimestamp: self.set_external,
+            LATEPD.ReportMinResolvedTS: self.report_min_resolved_ts,
+            LATEPD.GetExternalTimestamp: self.get_external_timestamp,
+            LATEPD.SetExternalTimestamp: self.set_external_timestamp,
         }
         return {
-            **{method: self._served(method, handle) for method, handle in served.items()},
+            **{method: self._leader_only_handler(method, handle) for method, handle in served.items()},
             LATEPD.IsSnapshotRecovering: self.is_recovering,
         }
 
@@ -53,7 +53,7 @@ class ClusterService(PdServiceBase):
         await self._put(etcd_keys.cluster(self._member.cluster_id), request.cluster.SerializeToString())
         return pb.PutClusterConfigResponse()
 
-    async def report_resolved(self, leadership: PdLeadership, request: pb.ReportMinResolvedTsRequest) -> Any:
+    async def report_min_resolved_ts(self, leadership: PdLeadership, request: pb.ReportMinResolvedTsRequest) -> Any:
         if request.store_id not in self._cluster.stores:
             raise RpcError(Status.UNKNOWN, f"[PD:core:ErrStoreNotFound]store {request.store_id} not found")
         leadership.reports.resolved_ts[request.store_id] = request.min_resolved_ts
@@ -61,21 +61,21 @@ class ClusterService(PdServiceBase):
 
     # ---- external timestamp (set by replication tools) ----
 
-    async def get_external(self, leadership: PdLeadership, request: pb.GetExternalTimestampRequest) -> Any:
-        await self._settle(leadership.consensus.confirm())
-        return pb.GetExternalTimestampResponse(timestamp=self._external())
+    async def get_external_timestamp(self, leadership: PdLeadership, request: pb.GetExternalTimestampRequest) -> Any:
+        await self._await_as_leader(leadership.consensus.confirm_leadership())
+        return pb.GetExternalTimestampResponse(timestamp=self._read_external_timestamp())
 
-    async def set_external(self, leadership: PdLeadership, request: pb.SetExternalTimestampRequest) -> Any:
+    async def set_external_timestamp(self, leadership: PdLeadership, request: pb.SetExternalTimestampRequest) -> Any:
         """Set the external timestamp. It must increase and must not exceed the current global timestamp."""
-        stamp = await self._settle(leadership.timestamp(1))
+        stamp = await self._await_as_leader(leadership.allocate_timestamp(1))
         if request.timestamp > (stamp.physical << LOGICAL_BITS) + stamp.logical:
-            raise _invalid("the external timestamp should not be larger than global ts")
-        if request.timestamp <= self._external():
-            raise _invalid("the external timestamp should be larger than current external timestamp")
+            raise _invalid_value_error("the external timestamp should not be larger than global ts")
+        if request.timestamp <= self._read_external_timestamp():
+            raise _invalid_value_error("the external timestamp should be larger than current external timestamp")
         await self._put(etcd_keys.external_timestamp(self._member.cluster_id), f"{request.timestamp:x}".encode())
         return pb.SetExternalTimestampResponse()
 
-    def _external(self) -> int:
+    def _read_external_timestamp(self) -> int:
         kept = self._keys.store.get(etcd_keys.external_timestamp(self._member.cluster_id))
         try:
             return 0 if kept is None else int(kept.value, 16)
@@ -87,5 +87,5 @@ class ClusterService(PdServiceBase):
         await self._keys.submit(drillpb.EtcdCommand(put=request.SerializeToString()))
 
 
-def _invalid(message: str) -> CommandRefused:
+def _invalid_value_error(message: str) -> CommandRefused:
     return CommandRefused(Refusal(pdpb.INVALID_VALUE, message))

@@ -16,9 +16,9 @@ from typing import Any, NoReturn
 
 from drillyard.emulator.pd.consensus import MAX_COMMAND_BYTES
 from drillyard.emulator.pd.member import PdMember
-from drillyard.emulator.pd.proposals import Proposals, Unsettled
-from drillyard.emulator.pd.services.etcd_watch import WatchService, message_limit
-from drillyard.emulator.pd.services.shared import Keys, checked, fail
+from drillyard.emulator.pd.proposals import ProposalForwarder, ProposalTimeout
+from drillyard.emulator.pd.services.etcd_watch import WatchService, max_message_bytes
+from drillyard.emulator.pd.services.shared import EtcdAccess, call_etcd, raise_etcd_error
 from drillyard.emulator.placement.etcd import requests
 from drillyard.emulator.placement.etcd.errors import EtcdErrorCode
 from drillyard.emulator.placement.etcd.state import EtcdState, pack_record
@@ -33,21 +33,21 @@ from drillyard.wire.etcdserverpb_services import AUTH, CLUSTER, KV, LEASE, MAINT
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Handlers, RpcError, ServerStream, Status
 
-LARGEST_REQUEST = MAX_COMMAND_BYTES - 512  # leaves room for the enclosing command
-LONGEST_LEASE_S = 9_000_000_000
-SLICE = 1000  # key versions to process before yielding to the event loop
-HAND_OVER_S = 5.0
+REQUEST_HARD_LIMIT_BYTES = MAX_COMMAND_BYTES - 512  # leaves room for the enclosing command
+MAX_LEASE_TTL_S = 9_000_000_000
+BATCH_SIZE = 1000  # key versions to process before yielding to the event loop
+LEADER_TRANSFER_TIMEOUT_S = 5.0
 KeepAliveStream = ServerStream[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]
 
 
 class EtcdService:
-    def __init__(self, member: PdMember, proposals: Proposals) -> None:
+    def __init__(self, member: PdMember, proposals: ProposalForwarder) -> None:
         self._member = member
         self._proposals = proposals
-        self._keys = Keys(member, proposals)
+        self._keys = EtcdAccess(member, proposals)
         options = member.options
         ticks = options.election_ns // options.tick_ns
-        self._shortest_lease_s = math.ceil(3 * ticks // 2 * options.tick_ns / SECOND_NS)
+        self._min_lease_ttl_s = math.ceil(3 * ticks // 2 * options.tick_ns / SECOND_NS)
 
     def handlers(self) -> Handlers:
         served: dict[Method[Any, Any], Any] = {
@@ -72,7 +72,7 @@ class EtcdService:
             AUTH.Authenticate: self.authenticate,
         }
         methods = [each for service in (CLUSTER, MAINTENANCE, AUTH) for each in vars(service).values()]
-        return {**{each: _refusal_of(each) for each in methods if isinstance(each, Method)}, **served}
+        return {**{each: _unimplemented_handler(each) for each in methods if isinstance(each, Method)}, **served}
 
     # ---- shared helpers ----
 
@@ -104,52 +104,52 @@ class EtcdService:
 
         Exceeding the database quota also raises the NOSPACE alarm.
         """
-        if len(data) > (limit := message_limit(self._member)):
+        if len(data) > (limit := max_message_bytes(self._member)):
             raise RpcError(
                 Status.RESOURCE_EXHAUSTED, f"grpc: received message larger than max ({len(data)} vs. {limit})"
             )
-        if len(data) > min(self._member.options.max_request_bytes, LARGEST_REQUEST):
-            fail(EtcdErrorCode.TOO_LARGE)
+        if len(data) > min(self._member.options.max_request_bytes, REQUEST_HARD_LIMIT_BYTES):
+            raise_etcd_error(EtcdErrorCode.TOO_LARGE)
         if grows and not self._member.database.has_room(len(data)):
             if (own_id := self._member.identity.record.id) not in self._etcd.alarms:
                 with contextlib.suppress(RpcError):
                     await self._submit(drillpb.EtcdCommand(raise_alarm=own_id))
-            fail(EtcdErrorCode.NO_SPACE)
+            raise_etcd_error(EtcdErrorCode.NO_SPACE)
         return data
 
     # ---- KV ----
 
     async def range_(self, request: pb.RangeRequest) -> pb.RangeResponse:
-        checked(requests.check_range, request)
+        call_etcd(requests.check_range, request)
         if not request.serializable:
             await self._keys.catch_up()
-        selection = checked(requests.select, self._store, request)
+        selection = call_etcd(requests.select_range, self._store, request)
         response = pb.RangeResponse(header=self.header(), count=selection.count, more=selection.more)
-        for start in range(0, len(selection.versions), SLICE):
+        for start in range(0, len(selection.versions), BATCH_SIZE):
             if start:
                 await asyncio.sleep(0)  # yield to the event loop
-            part = selection.versions[start : start + SLICE]
-            response.kvs.extend(requests.pack(each, request.keys_only) for each in part)
+            part = selection.versions[start : start + BATCH_SIZE]
+            response.kvs.extend(requests.to_kv_message(each, request.keys_only) for each in part)
         return response
 
     async def put(self, request: pb.PutRequest) -> pb.PutResponse:
-        checked(requests.check_put, request)
+        call_etcd(requests.check_put, request)
         data = await self._check_size(request.SerializeToString())
         answer: pb.PutResponse = await self._submit(drillpb.EtcdCommand(put=data))
         return answer
 
     async def delete_range(self, request: pb.DeleteRangeRequest) -> pb.DeleteRangeResponse:
-        checked(requests.check_range, request)
+        call_etcd(requests.check_range, request)
         data = await self._check_size(request.SerializeToString(), grows=False)
         answer: pb.DeleteRangeResponse = await self._submit(drillpb.EtcdCommand(delete_range=data))
         return answer
 
     async def txn(self, request: pb.TxnRequest) -> pb.TxnResponse:
-        checked(requests.check_txn, request)
+        call_etcd(requests.check_txn, request)
         if requests.is_read_only(request):
             if not requests.is_serializable(request):
                 await self._keys.catch_up()
-            read: pb.TxnResponse = checked(requests.txn, self._store, request, self._etcd.leases.__contains__)
+            read: pb.TxnResponse = call_etcd(requests.txn, self._store, request, self._etcd.leases.__contains__)
             read.header.CopyFrom(self.header())
             return read
         data = await self._check_size(request.SerializeToString(), grows=requests.has_puts(request))
@@ -158,19 +158,19 @@ class EtcdService:
 
     async def compact(self, request: pb.CompactionRequest) -> pb.CompactionResponse:
         await self._submit(drillpb.EtcdCommand(compact=request.revision))
-        while request.physical and self._store.has_leftovers:
-            self._store.sweep(SLICE)
+        while request.physical and self._store.needs_sweep:
+            self._store.sweep(BATCH_SIZE)
             await asyncio.sleep(0)
         return pb.CompactionResponse(header=self.header())
 
     # ---- Lease ----
 
     async def grant(self, request: pb.LeaseGrantRequest) -> pb.LeaseGrantResponse:
-        if request.TTL > LONGEST_LEASE_S:
-            fail(EtcdErrorCode.LEASE_TOO_LONG)
+        if request.TTL > MAX_LEASE_TTL_S:
+            raise_etcd_error(EtcdErrorCode.LEASE_TOO_LONG)
         await self._check_size(b"")
         grant = drillpb.EtcdCommand.Grant(
-            id=request.ID or 1 + environment.random().getrandbits(62), ttl_s=max(request.TTL, self._shortest_lease_s)
+            id=request.ID or 1 + environment.random().getrandbits(62), ttl_s=max(request.TTL, self._min_lease_ttl_s)
         )
         await self._submit(drillpb.EtcdCommand(grant=grant))
         return pb.LeaseGrantResponse(header=self.header(), ID=grant.id, TTL=grant.ttl_s)
@@ -183,13 +183,13 @@ class EtcdService:
         async for request in stream:
             # read the revision first, so that a lease never appears alive at the revision that revoked it
             header = self.header()
-            left_s = await self._left_s(request.ID, renew=True)
+            left_s = await self._lease_remaining_s(request.ID, renew=True)
             lease = self._etcd.leases.get(request.ID)
             ttl_s = 0 if left_s is None or lease is None else lease.ttl_s
             await stream.send(pb.LeaseKeepAliveResponse(header=header, ID=request.ID, TTL=ttl_s))
 
     async def time_to_live(self, request: pb.LeaseTimeToLiveRequest) -> pb.LeaseTimeToLiveResponse:
-        left_s = await self._left_s(request.ID, renew=False)
+        left_s = await self._lease_remaining_s(request.ID, renew=False)
         await self._keys.catch_up()
         lease = self._etcd.leases.get(request.ID)
         if left_s is None or lease is None:
@@ -199,11 +199,11 @@ class EtcdService:
             header=self.header(), ID=request.ID, TTL=int(left_s), grantedTTL=lease.ttl_s, keys=keys
         )
 
-    async def _left_s(self, number: int, *, renew: bool) -> float | None:
+    async def _lease_remaining_s(self, number: int, *, renew: bool) -> float | None:
         try:
-            return await self._proposals.lease_left_s(number, renew=renew)
-        except Unsettled:
-            fail(EtcdErrorCode.TIMEOUT)
+            return await self._proposals.lease_remaining_s(number, renew=renew)
+        except ProposalTimeout:
+            raise_etcd_error(EtcdErrorCode.TIMEOUT)
 
     async def leases(self, request: pb.LeaseLeasesRequest) -> pb.LeaseLeasesResponse:
         await self._keys.catch_up()
@@ -216,7 +216,7 @@ class EtcdService:
         """List the members from local state, so that clients can discover endpoints even when some members are down."""
         members = [
             pb.Member(ID=each.id, name=each.name, peerURLs=each.peer_urls, clientURLs=each.client_urls)
-            for each in self._member.records()
+            for each in self._member.member_records()
         ]
         return pb.MemberListResponse(header=self.header(), members=members)
 
@@ -262,26 +262,26 @@ class EtcdService:
         """Hash all readable key versions up to a revision. Every member computes the same hash."""
         store = self._store
         revision, compacted = request.revision or store.revision, store.compacted
-        checked(store.check_revision, revision)
+        call_etcd(store.check_revision, revision)
         digest = 0
-        for place, version in enumerate(store.readable(revision)):
-            if place % SLICE == SLICE - 1:
+        for place, version in enumerate(store.readable_versions(revision)):
+            if place % BATCH_SIZE == BATCH_SIZE - 1:
                 await asyncio.sleep(0)
             digest = zlib.crc32(pack_record(version).SerializeToString(deterministic=True), digest)
         return pb.HashKVResponse(header=self.header(), hash=digest, compact_revision=compacted, hash_revision=revision)
 
     async def move_leader(self, request: pb.MoveLeaderRequest) -> pb.MoveLeaderResponse:
         consensus = self._member.consensus
-        if not consensus.leads:
-            fail(EtcdErrorCode.NOT_LEADER)
+        if not consensus.is_leader:
+            raise_etcd_error(EtcdErrorCode.NOT_LEADER)
         if request.targetID not in consensus.voters:
-            fail(EtcdErrorCode.BAD_TRANSFEREE)
+            raise_etcd_error(EtcdErrorCode.BAD_TRANSFEREE)
         if request.targetID != self._member.identity.record.id:
             try:
-                if not await consensus.hand_over(request.targetID, HAND_OVER_S):
-                    fail(EtcdErrorCode.TIMEOUT)
+                if not await consensus.transfer_leadership(request.targetID, LEADER_TRANSFER_TIMEOUT_S):
+                    raise_etcd_error(EtcdErrorCode.TIMEOUT)
             except ProposalDropped:
-                fail(EtcdErrorCode.NOT_LEADER)
+                raise_etcd_error(EtcdErrorCode.NOT_LEADER)
         return pb.MoveLeaderResponse(header=self.header())
 
     # ---- Auth ----
@@ -291,10 +291,10 @@ class EtcdService:
 
     async def authenticate(self, request: pb.Unserved) -> pb.Unserved:
         """Report that authentication is disabled, so that a client with credentials continues without them."""
-        fail(EtcdErrorCode.AUTH_NOT_ENABLED)
+        raise_etcd_error(EtcdErrorCode.AUTH_NOT_ENABLED)
 
 
-def _refusal_of(method: Method[Any, Any]) -> Any:
+def _unimplemented_handler(method: Method[Any, Any]) -> Any:
     async def refuse(request: Any) -> NoReturn:
         raise RpcError(Status.UNIMPLEMENTED, f"Drillyard's PD does not serve {method.path}")
 

@@ -21,7 +21,7 @@ from google.protobuf import json_format
 from google.protobuf.message import Message
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, WriteChunk
-from drillyard.emulator.pd.routes.go import NoJson, json_of, mistake_of
+from drillyard.emulator.pd.routes.go import InvalidJson, parse_json, to_go_json_error
 from drillyard.wire.etcdserverpb_services import AUTH, CLUSTER, KV, LEASE, MAINTENANCE, WATCH
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Handler, Handlers, RpcError, Status
@@ -57,48 +57,48 @@ STATUSES = {
     Status.UNAVAILABLE: 503,
     Status.RESOURCE_EXHAUSTED: 429,
 }
-UNREADABLE = (ValueError, RecursionError, json_format.ParseError, AttributeError, TypeError)
+PARSE_ERRORS = (ValueError, RecursionError, json_format.ParseError, AttributeError, TypeError)
 NOT_SPACE = re.compile(r"\S")
 JSON_TYPE = "application/json"
 
 
-async def answer(handlers: Handlers, name: str, request: HttpRequest) -> HttpResponse:
+async def handle_gateway_request(handlers: Handlers, name: str, request: HttpRequest) -> HttpResponse:
     if name in STREAMS:
-        return _answer_stream(handlers, STREAMS[name], request)
+        return _handle_stream(handlers, STREAMS[name], request)
     method = METHODS.get(name)
     if method is None:
         return HttpResponse(404, b"Not Found\n", "text/plain; charset=utf-8")
     try:
-        wanted = json_of(request.body) if request.body else {}
+        wanted = parse_json(request.body) if request.body else {}
         message = json_format.ParseDict(wanted, method.request(), ignore_unknown_fields=True)
-    except (NoJson, json_format.ParseError, AttributeError, TypeError) as error:
-        return _refusal(Status.INVALID_ARGUMENT, str(error))
+    except (InvalidJson, json_format.ParseError, AttributeError, TypeError) as error:
+        return _error_response(Status.INVALID_ARGUMENT, str(error))
     try:
         answer = await handlers[method](message)
     except RpcError as error:
-        return _refusal(error.status, error.message)
-    return HttpResponse(200, _json(answer), JSON_TYPE)
+        return _error_response(error.status, error.message)
+    return HttpResponse(200, _encode_json(answer), JSON_TYPE)
 
 
-def _json(message: Message) -> bytes:
+def _encode_json(message: Message) -> bytes:
     shown = json_format.MessageToDict(message, preserving_proto_field_name=True)
     return json.dumps(shown, separators=(",", ":"), ensure_ascii=False).encode()
 
 
-def _answer_stream(handlers: Handlers, method: Method[Any, Any], request: HttpRequest) -> HttpResponse:
+def _handle_stream(handlers: Handlers, method: Method[Any, Any], request: HttpRequest) -> HttpResponse:
     """Serve a streaming method. Invalid JSON is an error in the first request, but later it just ends the input."""
-    requests = _requests(method, request.body.decode(errors="replace"))
+    requests = _parse_requests(method, request.body.decode(errors="replace"))
     try:
         first = list(islice(requests, 1))
     except json.JSONDecodeError as error:
-        return _refusal(Status.UNKNOWN, mistake_of(error).message)
-    except UNREADABLE as error:
-        return _refusal(Status.UNKNOWN, str(error))
+        return _error_response(Status.UNKNOWN, to_go_json_error(error).message)
+    except PARSE_ERRORS as error:
+        return _error_response(Status.UNKNOWN, str(error))
     run = partial(_run_stream, handlers[method], request, chain(first, requests))
     return HttpResponse(200, content_type=JSON_TYPE, stream=run)
 
 
-def _requests(method: Method[Any, Any], text: str) -> Iterator[Message]:
+def _parse_requests(method: Method[Any, Any], text: str) -> Iterator[Message]:
     decoder, place = json.JSONDecoder(), 0
     while start := NOT_SPACE.search(text, place):
         wanted, place = decoder.raw_decode(text, start.start())
@@ -124,7 +124,7 @@ class _JsonStream:
         self._write = write
 
     async def __aiter__(self) -> AsyncIterator[Message]:
-        with contextlib.suppress(*UNREADABLE):
+        with contextlib.suppress(*PARSE_ERRORS):
             for message in self._requests:
                 yield message
                 await asyncio.sleep(0)
@@ -133,9 +133,9 @@ class _JsonStream:
         """Do nothing, because the HTTP headers have already been sent."""
 
     async def send(self, message: Message) -> None:
-        await self._write(b'{"result":%b}\n' % _json(message))
+        await self._write(b'{"result":%b}\n' % _encode_json(message))
 
 
-def _refusal(status: Status, message: str) -> HttpResponse:
+def _error_response(status: Status, message: str) -> HttpResponse:
     body = json.dumps({"error": message, "code": status.value, "message": message}, separators=(",", ":"))
     return HttpResponse(STATUSES.get(status, 500), body.encode(), JSON_TYPE)

@@ -25,7 +25,7 @@ GRPC_OVERHEAD = 512 << 10
 WatchStream = ServerStream[pb.WatchRequest, pb.WatchResponse]
 
 
-def message_limit(member: PdMember) -> int:
+def max_message_bytes(member: PdMember) -> int:
     """Return the maximum size in bytes of an etcd gRPC request or a watch response fragment."""
     return member.options.max_request_bytes + GRPC_OVERHEAD
 
@@ -37,23 +37,23 @@ class WatchService:
 
     async def watch(self, stream: WatchStream) -> None:
         stream.send_headers()
-        session = _Session(self._member, self._header, stream)
+        session = _WatchSession(self._member, self._header, stream)
         self._member.on_applied.append(session.wake.set)
         loop = asyncio.get_running_loop()
-        parts = [loop.create_task(session.receive_requests()), loop.create_task(session.send_events())]
+        tasks = [loop.create_task(session.receive_requests()), loop.create_task(session.send_events())]
         if stream.metadata.get("hasleader") == "true":
-            parts.append(loop.create_task(self._lose_leader()))
+            tasks.append(loop.create_task(self._fail_when_leaderless()))
         try:
-            done, _ = await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            for part in parts:
+            for part in tasks:
                 part.cancel()
-            await asyncio.gather(*parts, return_exceptions=True)
+            await asyncio.gather(*tasks, return_exceptions=True)
             self._member.on_applied.remove(session.wake.set)
         for part in done:
             part.result()  # re-raise the task's exception, if any
 
-    async def _lose_leader(self) -> None:
+    async def _fail_when_leaderless(self) -> None:
         """Raise etcd's "no leader" error once this member has had no leader for an election timeout."""
         member, patience_s = self._member, self._member.options.election_ns / SECOND_NS
         while True:
@@ -68,12 +68,12 @@ class WatchService:
                 raise RpcError(Status(code), text) from None
 
 
-async def follow(member: PdMember, request: pb.WatchCreateRequest) -> AsyncIterator[pb.WatchResponse]:
+async def watch_keys(member: PdMember, request: pb.WatchCreateRequest) -> AsyncIterator[pb.WatchResponse]:
     """Yield the responses of one etcd watch until it is cancelled, for example by compaction.
 
     PD's own watch methods are built on this function.
     """
-    watches, wake = Watches(message_limit(member)), asyncio.Event()
+    watches, wake = Watches(max_message_bytes(member)), asyncio.Event()
     created = watches.create(member.consensus.cluster.etcd.store, request)
     if created.canceled:
         yield created
@@ -92,12 +92,12 @@ async def follow(member: PdMember, request: pb.WatchCreateRequest) -> AsyncItera
         member.on_applied.remove(wake.set)
 
 
-class _Session:
+class _WatchSession:
     def __init__(self, member: PdMember, header: Callable[[int], pb.ResponseHeader], stream: WatchStream) -> None:
         self._member = member
         self._header = header
         self._stream = stream
-        self._watches = Watches(message_limit(member))
+        self._watches = Watches(max_message_bytes(member))
         self._wants_progress = False
         self.wake = asyncio.Event()  # set when there may be responses to send
 

@@ -6,8 +6,8 @@ import posixpath
 
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.services.base import PdServiceBase
-from drillyard.emulator.pd.services.etcd_watch import follow
-from drillyard.emulator.pd.services.shared import Keys, after, checked, relayed
+from drillyard.emulator.pd.services.etcd_watch import watch_keys
+from drillyard.emulator.pd.services.shared import EtcdAccess, call_etcd, prefix_range_end, wrap_etcd_error
 from drillyard.emulator.placement.etcd.errors import EtcdErrorCode
 from drillyard.emulator.placement.etcd.requests import check_txn
 from drillyard.emulator.placement.etcd.store import EtcdRange
@@ -23,7 +23,7 @@ WatchStream = ServerStream[pb.WatchGlobalConfigRequest, pb.WatchGlobalConfigResp
 class GlobalConfigService(PdServiceBase):
     """Handlers for the global config methods. Any member can serve them."""
 
-    def __init__(self, member: PdMember, keys: Keys) -> None:
+    def __init__(self, member: PdMember, keys: EtcdAccess) -> None:
         super().__init__(member)
         self._keys = keys
 
@@ -38,17 +38,17 @@ class GlobalConfigService(PdServiceBase):
         """Apply the requested changes atomically."""
         txn = etcdserverpb.TxnRequest()
         for item in request.changes:
-            key = _key(request.config_path, item.name)
+            key = _config_key(request.config_path, item.name)
             if item.kind == pb.DELETE:
                 txn.success.add().request_delete_range.key = key
             else:
                 put = txn.success.add().request_put
                 put.key, put.value = key, item.value.encode() or item.payload
         try:
-            checked(check_txn, txn)
+            call_etcd(check_txn, txn)
             await self._keys.submit(drillpb.EtcdCommand(txn=txn.SerializeToString()))
         except RpcError as error:
-            raise relayed(error.message) from error
+            raise wrap_etcd_error(error.message) from error
         return pb.StoreGlobalConfigResponse()
 
     async def load(self, request: pb.LoadGlobalConfigRequest) -> pb.LoadGlobalConfigResponse:
@@ -56,12 +56,12 @@ class GlobalConfigService(PdServiceBase):
         store = await self._keys.catch_up()
         if not request.names:
             prefix = (request.config_path or DEFAULT_PATH).encode()
-            found = store.range(EtcdRange(prefix, after(prefix)))
+            found = store.range(EtcdRange(prefix, prefix_range_end(prefix)))
             items = [pb.GlobalConfigItem(name=each.key.decode(), payload=each.value) for each in found]
             return pb.LoadGlobalConfigResponse(items=items, revision=store.revision)
         items = []
         for name in request.names:
-            kept = store.get(_key(request.config_path, name))
+            kept = store.get(_config_key(request.config_path, name))
             if kept is None:
                 error = pdpb.Error(type=pdpb.GLOBAL_CONFIG_NOT_FOUND, message=f"key {name} not found")
                 items.append(pb.GlobalConfigItem(name=name, error=error))
@@ -75,10 +75,10 @@ class GlobalConfigService(PdServiceBase):
             return
         prefix = (request.config_path or DEFAULT_PATH).encode()
         wanted = etcdserverpb.WatchCreateRequest(
-            key=prefix, range_end=after(prefix), start_revision=request.revision, prev_kv=True
+            key=prefix, range_end=prefix_range_end(prefix), start_revision=request.revision, prev_kv=True
         )
         stream.send_headers()
-        async for response in follow(self._member, wanted):
+        async for response in watch_keys(self._member, wanted):
             if response.canceled:
                 message = (
                     f"required watch revision: {request.revision} is smaller than current compact/min revision "
@@ -88,16 +88,16 @@ class GlobalConfigService(PdServiceBase):
                     cluster_id=self._member.cluster_id, error=pdpb.Error(type=pdpb.DATA_COMPACTED, message=message)
                 )
                 await stream.send(pb.WatchGlobalConfigResponse(header=header))
-                raise relayed(EtcdErrorCode.COMPACTED.value[1])
-            changes = [_item(event) for event in response.events]
+                raise wrap_etcd_error(EtcdErrorCode.COMPACTED.value[1])
+            changes = [_event_to_item(event) for event in response.events]
             await stream.send(pb.WatchGlobalConfigResponse(changes=changes, revision=response.header.revision))
 
 
-def _key(path: str, name: str) -> bytes:
+def _config_key(path: str, name: str) -> bytes:
     return posixpath.normpath(f"{path or DEFAULT_PATH}/{name}").encode()
 
 
-def _item(event: mvccpb.Event) -> pb.GlobalConfigItem:
+def _event_to_item(event: mvccpb.Event) -> pb.GlobalConfigItem:
     """Convert a watch event to a config item. For a deletion, the payload is the previous value."""
     is_deleted = event.type == mvccpb.Event.DELETE
     payload = event.prev_kv.value if is_deleted else event.kv.value

@@ -7,8 +7,8 @@ from typing import Any
 
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.services.base import NOT_LEADER, PdServiceBase
-from drillyard.emulator.pd.services.etcd_watch import follow
-from drillyard.emulator.pd.services.shared import Keys, checked, relayed
+from drillyard.emulator.pd.services.etcd_watch import watch_keys
+from drillyard.emulator.pd.services.shared import EtcdAccess, call_etcd, wrap_etcd_error
 from drillyard.emulator.placement.etcd import requests
 from drillyard.emulator.placement.etcd.errors import EtcdErrorCode
 from drillyard.wire import drillpb, etcdserverpb, mvccpb
@@ -20,7 +20,7 @@ WatchStream = ServerStream[pb.WatchRequest, pb.WatchResponse]
 
 
 class MetaStorageService(PdServiceBase):
-    def __init__(self, member: PdMember, keys: Keys) -> None:
+    def __init__(self, member: PdMember, keys: EtcdAccess) -> None:
         super().__init__(member)
         self._keys = keys
 
@@ -32,57 +32,62 @@ class MetaStorageService(PdServiceBase):
             METASTORAGE.Watch: self.watch,
         }
 
-    def _answering(self) -> None:
+    def _check_is_leader(self) -> None:
         if self._member.leadership is None:
             raise RpcError(Status.UNAVAILABLE, NOT_LEADER)
 
-    def _head(self, revision: int, error: pb.Error | None = None) -> pb.ResponseHeader:
+    def _revision_header(self, revision: int, error: pb.Error | None = None) -> pb.ResponseHeader:
         return pb.ResponseHeader(cluster_id=self._member.cluster_id, revision=revision, error=error)
 
-    def _error(self, error: RpcError) -> pb.ResponseHeader:
+    def _error_header(self, error: RpcError) -> pb.ResponseHeader:
         """Build a response header that carries an etcd error."""
-        return self._head(0, pb.Error(type=pb.UNKNOWN, message=error.message))
+        return self._revision_header(0, pb.Error(type=pb.UNKNOWN, message=error.message))
 
     async def get(self, request: pb.GetRequest) -> pb.GetResponse:
-        self._answering()
+        self._check_is_leader()
         asked = etcdserverpb.RangeRequest(
             key=request.key, range_end=request.range_end, limit=request.limit, revision=request.revision
         )
         try:
-            checked(requests.check_range, asked)
-            found = checked(requests.range_, await self._keys.catch_up(), asked)
+            call_etcd(requests.check_range, asked)
+            found = call_etcd(requests.range_, await self._keys.catch_up(), asked)
         except RpcError as error:
-            return pb.GetResponse(header=self._error(error))
+            return pb.GetResponse(header=self._error_header(error))
         return pb.GetResponse(
-            header=self._head(found.header.revision), kvs=_bare(found.kvs), more=found.more, count=found.count
+            header=self._revision_header(found.header.revision),
+            kvs=_strip_revisions(found.kvs),
+            more=found.more,
+            count=found.count,
         )
 
     async def put(self, request: pb.PutRequest) -> pb.PutResponse:
-        self._answering()
+        self._check_is_leader()
         asked = etcdserverpb.PutRequest(
             key=request.key, value=request.value, lease=request.lease, prev_kv=request.prev_kv
         )
         try:
-            checked(requests.check_put, asked)
+            call_etcd(requests.check_put, asked)
             done = await self._keys.submit(drillpb.EtcdCommand(put=asked.SerializeToString()))
         except RpcError as error:
-            return pb.PutResponse(header=self._error(error))
-        previous = _bare([done.prev_kv])[0] if done.HasField("prev_kv") else None
-        return pb.PutResponse(header=self._head(done.header.revision), prev_kv=previous)
+            return pb.PutResponse(header=self._error_header(error))
+        previous = _strip_revisions([done.prev_kv])[0] if done.HasField("prev_kv") else None
+        return pb.PutResponse(header=self._revision_header(done.header.revision), prev_kv=previous)
 
     async def delete(self, request: pb.DeleteRequest) -> pb.DeleteResponse:
-        self._answering()
+        self._check_is_leader()
         asked = etcdserverpb.DeleteRangeRequest(key=request.key, range_end=request.range_end, prev_kv=request.prev_kv)
         try:
-            checked(requests.check_range, asked)
+            call_etcd(requests.check_range, asked)
             done = await self._keys.submit(drillpb.EtcdCommand(delete_range=asked.SerializeToString()))
         except RpcError as error:
-            return pb.DeleteResponse(header=self._error(error))
-        return pb.DeleteResponse(header=self._head(done.header.revision), prev_kvs=_bare(done.prev_kvs))
+            return pb.DeleteResponse(header=self._error_header(error))
+        return pb.DeleteResponse(
+            header=self._revision_header(done.header.revision), prev_kvs=_strip_revisions(done.prev_kvs)
+        )
 
     async def watch(self, stream: WatchStream) -> None:
         request: Any = await stream.recv()
-        self._answering()
+        self._check_is_leader()
         wanted = etcdserverpb.WatchCreateRequest(
             key=request.key,
             range_end=request.range_end,
@@ -90,7 +95,7 @@ class MetaStorageService(PdServiceBase):
             prev_kv=request.prev_kv,
         )
         stream.send_headers()
-        async for response in follow(self._member, wanted):
+        async for response in watch_keys(self._member, wanted):
             revision = response.header.revision
             if response.canceled:
                 compacted = response.compact_revision
@@ -99,11 +104,13 @@ class MetaStorageService(PdServiceBase):
                     f"{compacted}."
                 )
                 error = pb.Error(type=pb.DATA_COMPACTED if compacted else pb.UNKNOWN, message=message)
-                await stream.send(pb.WatchResponse(header=self._head(revision, error), compact_revision=compacted))
-                raise relayed(EtcdErrorCode.COMPACTED.value[1])
-            await stream.send(pb.WatchResponse(header=self._head(revision), events=response.events))
+                await stream.send(
+                    pb.WatchResponse(header=self._revision_header(revision, error), compact_revision=compacted)
+                )
+                raise wrap_etcd_error(EtcdErrorCode.COMPACTED.value[1])
+            await stream.send(pb.WatchResponse(header=self._revision_header(revision), events=response.events))
 
 
-def _bare(found: Iterable[mvccpb.KeyValue]) -> list[mvccpb.KeyValue]:
+def _strip_revisions(found: Iterable[mvccpb.KeyValue]) -> list[mvccpb.KeyValue]:
     """Strip everything but keys and values, because unary MetaStorage responses omit per-key revisions."""
     return [mvccpb.KeyValue(key=each.key, value=each.value) for each in found]

@@ -15,7 +15,7 @@ from drillyard.wire.method import Method
 from drillyard.wire.pdpb_late_services import LATEPD
 from drillyard.wire.rpc import Handlers, RpcError, ServerStream, Status
 
-SYNC_REGIONS = 100  # maximum regions per sync message
+SYNC_BATCH_SIZE = 100  # maximum regions per sync message
 SYNC_EVERY_S = 1.0
 KEEP_ALIVE_ROUNDS = 10
 QueryStream = ServerStream[pb.QueryRegionRequest, pb.QueryRegionResponse]
@@ -32,7 +32,7 @@ class RegionService(PdService):
             LATEPD.SplitAndScatterRegions: self.split_and_scatter,
         }
         return {
-            **{method: self._served(method, handle) for method, handle in served.items()},
+            **{method: self._leader_only_handler(method, handle) for method, handle in served.items()},
             LATEPD.QueryRegion: self.query,
             LATEPD.ReportBuckets: self.report_buckets,
             LATEPD.SyncRegions: self.sync,
@@ -43,33 +43,37 @@ class RegionService(PdService):
     async def query(self, stream: QueryStream) -> None:
         """Look up regions in batches, by key, by ID, or as the predecessor of the region that contains a key."""
         async for request in stream:
-            leadership = self._leadership(request)
-            response = pb.QueryRegionResponse(header=self._header(self._not_bootstrapped()))
+            leadership = self._require_leader(request)
+            response = pb.QueryRegionResponse(header=self._header(self._bootstrap_error()))
             if self._cluster.bootstrapped:
-                self._find(leadership, request, response)
+                self._fill_query_response(leadership, request, response)
             await stream.send(response)
 
-    def _find(self, leadership: PdLeadership, request: pb.QueryRegionRequest, response: pb.QueryRegionResponse) -> None:
+    def _fill_query_response(
+        self, leadership: PdLeadership, request: pb.QueryRegionRequest, response: pb.QueryRegionResponse
+    ) -> None:
         regions = self._cluster.regions
         for find, keys, ids in (
             (regions.find, request.keys, response.key_id_map),
-            (regions.before, request.prev_keys, response.prev_key_id_map),
+            (regions.previous_region, request.prev_keys, response.prev_key_id_map),
         ):
             for key in keys:
                 meta = find(key)
                 ids.append(0 if meta is None else meta.id)
                 if meta is not None:
-                    self._add(leadership, meta, response)
+                    self._add_region_to_response(leadership, meta, response)
         for region_id in request.ids:
             if (meta := regions.get(region_id)) is not None:
-                self._add(leadership, meta, response)
+                self._add_region_to_response(leadership, meta, response)
             elif region_id:
                 response.regions_by_id[region_id].SetInParent()
 
-    def _add(self, leadership: PdLeadership, meta: metapb.Region, response: pb.QueryRegionResponse) -> None:
+    def _add_region_to_response(
+        self, leadership: PdLeadership, meta: metapb.Region, response: pb.QueryRegionResponse
+    ) -> None:
         if meta.id in response.regions_by_id:
             return
-        found = self._described(leadership, meta)
+        found = self._describe_region(leadership, meta)
         answer = response.regions_by_id[meta.id]
         answer.region.CopyFrom(meta)
         if found.HasField("leader"):
@@ -88,12 +92,12 @@ class RegionService(PdService):
                 raise CommandRefused(Refusal(pdpb.UNKNOWN, "invalid key range, start key > end key"))
             regions = self._cluster.regions.scan(wanted.start_key, wanted.end_key, request.limit)
             if request.contain_all_key_range and not 0 < request.limit <= len(regions):
-                _check_holes(wanted, regions)
+                _check_range_covered(wanted, regions)
             found |= {region.id: region for region in regions}
             if 0 < request.limit <= len(found):
                 break
         described = [
-            self._described(leadership, meta) for meta in list(found.values())[: max(0, request.limit) or None]
+            self._describe_region(leadership, meta) for meta in list(found.values())[: max(0, request.limit) or None]
         ]
         for each in described:
             each.leader.SetInParent()  # set the field even if the leader is unknown
@@ -145,7 +149,7 @@ class RegionService(PdService):
     async def report_buckets(self, stream: BucketStream) -> None:
         """Accept and discard bucket reports, because the emulator does not use region buckets."""
         async for request in stream:
-            self._leadership(request)
+            self._require_leader(request)
         await stream.send(pb.ReportBucketsResponse(header=self._header()))
 
     async def sync(self, stream: SyncStream) -> None:
@@ -153,26 +157,30 @@ class RegionService(PdService):
         request = await stream.recv()
         if request is None:
             return
-        leadership = self._leadership(request)
+        leadership = self._require_leader(request)
         sent: dict[int, tuple[metapb.Region, int]] = {}
         quiet = 0
         while not leadership.ended.is_set():
             changed = [
-                (meta, leader) for meta, leader in self._led(leadership) if sent.get(meta.id) != (meta, leader.id)
+                (meta, leader)
+                for meta, leader in self._regions_with_leaders(leadership)
+                if sent.get(meta.id) != (meta, leader.id)
             ]
-            for start in range(0, len(changed), SYNC_REGIONS):
-                await stream.send(self._synced(leadership, changed[start : start + SYNC_REGIONS], len(sent)))
-                sent |= {meta.id: (meta, leader.id) for meta, leader in changed[start : start + SYNC_REGIONS]}
+            for start in range(0, len(changed), SYNC_BATCH_SIZE):
+                await stream.send(
+                    self._build_sync_response(leadership, changed[start : start + SYNC_BATCH_SIZE], len(sent))
+                )
+                sent |= {meta.id: (meta, leader.id) for meta, leader in changed[start : start + SYNC_BATCH_SIZE]}
             quiet = 0 if changed else quiet + 1
             if quiet % KEEP_ALIVE_ROUNDS == 1:
-                await stream.send(self._synced(leadership, [], len(sent)))
+                await stream.send(self._build_sync_response(leadership, [], len(sent)))
             await asyncio.sleep(SYNC_EVERY_S)
-        self._leadership(request)  # raises the "not leader" error
+        self._require_leader(request)  # raises the "not leader" error
 
-    def _led(self, leadership: PdLeadership) -> list[tuple[metapb.Region, metapb.Peer]]:
+    def _regions_with_leaders(self, leadership: PdLeadership) -> list[tuple[metapb.Region, metapb.Peer]]:
         return [(meta, leadership.reports.leader_of(meta) or metapb.Peer()) for meta in self._cluster.regions]
 
-    def _stat_of(self, leadership: PdLeadership, region: metapb.Region) -> pb.RegionStat:
+    def _region_stats(self, leadership: PdLeadership, region: metapb.Region) -> pb.RegionStat:
         report = leadership.reports.regions.get(region.id)
         if report is None:
             return pb.RegionStat()
@@ -184,19 +192,19 @@ class RegionService(PdService):
             keys_read=beat.keys_read,
         )
 
-    def _synced(
+    def _build_sync_response(
         self, leadership: PdLeadership, regions: list[tuple[metapb.Region, metapb.Peer]], start_index: int
     ) -> pb.SyncRegionResponse:
         return pb.SyncRegionResponse(
             header=self._header(),
             regions=[meta for meta, _ in regions],
             region_leaders=[leader for _, leader in regions],
-            region_stats=[self._stat_of(leadership, meta) for meta, _ in regions],
+            region_stats=[self._region_stats(leadership, meta) for meta, _ in regions],
             start_index=start_index,
         )
 
 
-def _check_holes(wanted: pb.KeyRange, regions: list[metapb.Region]) -> None:
+def _check_range_covered(wanted: pb.KeyRange, regions: list[metapb.Region]) -> None:
     """Raise `CommandRefused` unless `regions` cover the whole requested key range."""
     end = wanted.start_key
     for region in regions:

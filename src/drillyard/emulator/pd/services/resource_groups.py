@@ -12,24 +12,24 @@ from drillyard.emulator.placement.etcd.store import KeyValue
 from drillyard.wire import resource_manager as pb
 
 Json = Any
-RESERVED = "default"
-LONGEST_NAME = 32
+RESERVED_GROUP = "default"
+MAX_NAME_BYTES = 32
 HIGHEST_PRIORITY = 16
-MANAGER = "[PD:resourcemanager:"
+ERROR_PREFIX = "[PD:resourcemanager:"
 ADVICE = "please check the group name, priority and the number of resources"
-INVALID = f"{MANAGER}ErrInvalidGroup]invalid group settings, {ADVICE}"
-RESERVED_STAYS = f"{MANAGER}ErrDeleteReservedGroup]cannot delete reserved group"
+INVALID = f"{ERROR_PREFIX}ErrInvalidGroup]invalid group settings, {ADVICE}"
+CANNOT_DELETE_RESERVED = f"{ERROR_PREFIX}ErrDeleteReservedGroup]cannot delete reserved group"
 
 
 class GroupRefused(Exception):
     """PD rejected a change to a resource group."""
 
 
-def key_of(name: str) -> bytes:
+def group_key(name: str) -> bytes:
     return etcd_keys.RESOURCE_GROUPS + name.encode()
 
 
-def groups_of(records: Iterable[KeyValue]) -> dict[str, pb.ResourceGroup]:
+def decode_groups(records: Iterable[KeyValue]) -> dict[str, pb.ResourceGroup]:
     """Decode resource groups from etcd records. Invalid records are skipped, since any etcd client can write them."""
     groups = {}
     for each in records:
@@ -41,18 +41,18 @@ def groups_of(records: Iterable[KeyValue]) -> dict[str, pb.ResourceGroup]:
     return groups
 
 
-def check_new(group: pb.ResourceGroup) -> pb.ResourceGroup:
-    if not 0 < len(group.name.encode()) <= LONGEST_NAME or group.priority > HIGHEST_PRIORITY:
+def validate_new_group(group: pb.ResourceGroup) -> pb.ResourceGroup:
+    if not 0 < len(group.name.encode()) <= MAX_NAME_BYTES or group.priority > HIGHEST_PRIORITY:
         raise GroupRefused(INVALID)
     return group
 
 
-def patched(known: pb.ResourceGroup | None, wanted: pb.ResourceGroup) -> pb.ResourceGroup:
+def validate_group_update(known: pb.ResourceGroup | None, wanted: pb.ResourceGroup) -> pb.ResourceGroup:
     """Validate an update to a resource group and return the updated group. The mode cannot change."""
     if not wanted.name:
         raise GroupRefused(INVALID)
     if known is None:
-        raise GroupRefused(f"{MANAGER}ErrGroupNotExists]the {wanted.name} resource group does not exist")
+        raise GroupRefused(f"{ERROR_PREFIX}ErrGroupNotExists]the {wanted.name} resource group does not exist")
     if wanted.mode != known.mode:
         raise GroupRefused("only support reconfigure in same mode, maybe you should delete and create a new one")
     if wanted.priority > HIGHEST_PRIORITY:
@@ -62,7 +62,7 @@ def patched(known: pb.ResourceGroup | None, wanted: pb.ResourceGroup) -> pb.Reso
     return wanted
 
 
-def view(group: pb.ResourceGroup) -> Json:
+def format_group(group: pb.ResourceGroup) -> Json:
     """Format a resource group as JSON, omitting fields that are not emulated, such as runaway query settings."""
     shown: Json = {"name": group.name, "mode": group.mode}
     if group.mode == pb.RUMode:

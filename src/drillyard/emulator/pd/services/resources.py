@@ -11,15 +11,15 @@ from collections.abc import Callable
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.services.base import NOT_LEADER
 from drillyard.emulator.pd.services.resource_groups import (
-    RESERVED,
-    RESERVED_STAYS,
+    CANNOT_DELETE_RESERVED,
+    RESERVED_GROUP,
     GroupRefused,
-    check_new,
-    groups_of,
-    key_of,
-    patched,
+    decode_groups,
+    group_key,
+    validate_group_update,
+    validate_new_group,
 )
-from drillyard.emulator.pd.services.shared import Keys, after
+from drillyard.emulator.pd.services.shared import EtcdAccess, prefix_range_end
 from drillyard.emulator.placement import etcd_keys
 from drillyard.emulator.placement.etcd.store import EtcdRange
 from drillyard.wire import drillpb, etcdserverpb
@@ -27,12 +27,12 @@ from drillyard.wire import resource_manager as pb
 from drillyard.wire.resource_manager_services import RESOURCEMANAGER
 from drillyard.wire.rpc import Handlers, RpcError, ServerStream, Status
 
-DONE = "Success!"
+SUCCESS_MESSAGE = "Success!"
 TokenStream = ServerStream[pb.TokenBucketsRequest, pb.TokenBucketsResponse]
 
 
 class ResourceService:
-    def __init__(self, member: PdMember, keys: Keys) -> None:
+    def __init__(self, member: PdMember, keys: EtcdAccess) -> None:
         self._member = member
         self._keys = keys
 
@@ -40,34 +40,34 @@ class ResourceService:
         return {
             RESOURCEMANAGER.ListResourceGroups: self.list,
             RESOURCEMANAGER.GetResourceGroup: self.get,
-            RESOURCEMANAGER.AcquireTokenBuckets: self.acquire,
+            RESOURCEMANAGER.AcquireTokenBuckets: self.acquire_tokens,
             RESOURCEMANAGER.AddResourceGroup: self.add,
             RESOURCEMANAGER.ModifyResourceGroup: self.modify,
             RESOURCEMANAGER.DeleteResourceGroup: self.delete,
         }
 
-    def _groups(self) -> dict[str, pb.ResourceGroup]:
+    def _load_groups(self) -> dict[str, pb.ResourceGroup]:
         if self._member.leadership is None:
             raise RpcError(Status.UNAVAILABLE, NOT_LEADER)
         prefix = etcd_keys.RESOURCE_GROUPS
-        return groups_of(self._keys.store.range(EtcdRange(prefix, after(prefix))))
+        return decode_groups(self._keys.store.range(EtcdRange(prefix, prefix_range_end(prefix))))
 
     async def list(self, request: pb.ListResourceGroupsRequest) -> pb.ListResourceGroupsResponse:
-        return pb.ListResourceGroupsResponse(groups=self._groups().values())
+        return pb.ListResourceGroupsResponse(groups=self._load_groups().values())
 
     async def get(self, request: pb.GetResourceGroupRequest) -> pb.GetResourceGroupResponse:
-        group = self._groups().get(request.resource_group_name)
+        group = self._load_groups().get(request.resource_group_name)
         if group is None:
             raise RpcError(Status.UNKNOWN, "resource group not found")
         return pb.GetResourceGroupResponse(group=group)
 
-    async def acquire(self, stream: TokenStream) -> None:
+    async def acquire_tokens(self, stream: TokenStream) -> None:
         async for request in stream:
-            groups = self._groups()
+            groups = self._load_groups()
             granted = [
                 pb.TokenBucketResponse(
                     resource_group_name=each.resource_group_name,
-                    granted_r_u_tokens=[_grant(item) for item in each.ru_items.request_r_u],
+                    granted_r_u_tokens=[_grant_tokens(item) for item in each.ru_items.request_r_u],
                 )
                 for each in request.requests
                 if each.resource_group_name in groups and not each.is_background
@@ -75,31 +75,31 @@ class ResourceService:
             await stream.send(pb.TokenBucketsResponse(responses=granted))
 
     async def add(self, request: pb.PutResourceGroupRequest) -> pb.PutResourceGroupResponse:
-        self._groups()  # raises an error unless this member is the leader
-        return await self._put(lambda: check_new(request.group))
+        self._load_groups()  # raises an error unless this member is the leader
+        return await self._put(lambda: validate_new_group(request.group))
 
     async def modify(self, request: pb.PutResourceGroupRequest) -> pb.PutResourceGroupResponse:
-        known = self._groups().get(request.group.name)
-        return await self._put(lambda: patched(known, request.group))
+        known = self._load_groups().get(request.group.name)
+        return await self._put(lambda: validate_group_update(known, request.group))
 
     async def _put(self, made: Callable[[], pb.ResourceGroup]) -> pb.PutResourceGroupResponse:
         try:
             group = made()
         except GroupRefused as refused:
             raise RpcError(Status.UNKNOWN, str(refused)) from refused
-        put = etcdserverpb.PutRequest(key=key_of(group.name), value=group.SerializeToString())
+        put = etcdserverpb.PutRequest(key=group_key(group.name), value=group.SerializeToString())
         await self._keys.submit(drillpb.EtcdCommand(put=put.SerializeToString()))
-        return pb.PutResourceGroupResponse(body=DONE)
+        return pb.PutResourceGroupResponse(body=SUCCESS_MESSAGE)
 
     async def delete(self, request: pb.DeleteResourceGroupRequest) -> pb.DeleteResourceGroupResponse:
-        self._groups()
-        if request.resource_group_name == RESERVED:
-            raise RpcError(Status.UNKNOWN, RESERVED_STAYS)
-        deletion = etcdserverpb.DeleteRangeRequest(key=key_of(request.resource_group_name))
+        self._load_groups()
+        if request.resource_group_name == RESERVED_GROUP:
+            raise RpcError(Status.UNKNOWN, CANNOT_DELETE_RESERVED)
+        deletion = etcdserverpb.DeleteRangeRequest(key=group_key(request.resource_group_name))
         await self._keys.submit(drillpb.EtcdCommand(delete_range=deletion.SerializeToString()))
-        return pb.DeleteResourceGroupResponse(body=DONE)
+        return pb.DeleteResourceGroupResponse(body=SUCCESS_MESSAGE)
 
 
-def _grant(item: pb.RequestUnitItem) -> pb.GrantedRUTokenBucket:
+def _grant_tokens(item: pb.RequestUnitItem) -> pb.GrantedRUTokenBucket:
     bucket = pb.TokenBucket(settings=pb.TokenLimitSettings(burst_limit=-1), tokens=item.value)
     return pb.GrantedRUTokenBucket(type=item.type, granted_tokens=bucket)

@@ -5,17 +5,17 @@ from __future__ import annotations
 from typing import Any, NoReturn
 
 from drillyard.emulator.pd.member import PdMember
-from drillyard.emulator.pd.proposals import Proposals, Unsettled
+from drillyard.emulator.pd.proposals import ProposalForwarder, ProposalTimeout
 from drillyard.emulator.placement.etcd.errors import EtcdError, EtcdErrorCode
 from drillyard.emulator.placement.etcd.store import EtcdStore
 from drillyard.wire import drillpb
 from drillyard.wire.rpc import RpcError, Status
 
 
-class Keys:
+class EtcdAccess:
     """Provides linearizable reads and writes of etcd keys on any member."""
 
-    def __init__(self, member: PdMember, proposals: Proposals) -> None:
+    def __init__(self, member: PdMember, proposals: ProposalForwarder) -> None:
         self._member = member
         self._proposals = proposals
 
@@ -26,40 +26,40 @@ class Keys:
     async def catch_up(self) -> EtcdStore:
         try:
             await self._proposals.catch_up()
-        except Unsettled:
-            fail(EtcdErrorCode.TIMEOUT)
+        except ProposalTimeout:
+            raise_etcd_error(EtcdErrorCode.TIMEOUT)
         return self.store
 
     async def submit(self, command: drillpb.EtcdCommand) -> Any:
         """Submit a command and return its response. etcd errors are raised as `RpcError` with etcd's status code."""
         try:
             outcome = await self._proposals.submit(drillpb.PdCommand(etcd=command))
-        except Unsettled as error:
-            fail(EtcdErrorCode.LEADER_FAILED if error.was_sent else EtcdErrorCode.TIMEOUT)
+        except ProposalTimeout as error:
+            raise_etcd_error(EtcdErrorCode.LEADER_FAILED if error.was_sent else EtcdErrorCode.TIMEOUT)
         if isinstance(outcome.answer, EtcdError):
-            fail(outcome.answer.fault)
+            raise_etcd_error(outcome.answer.fault)
         return outcome.answer
 
 
-def fail(fault: EtcdErrorCode) -> NoReturn:
+def raise_etcd_error(fault: EtcdErrorCode) -> NoReturn:
     code, text = fault.value
     raise RpcError(Status(code), text)
 
 
-def relayed(message: str) -> RpcError:
+def wrap_etcd_error(message: str) -> RpcError:
     """Wrap an etcd error message as PD's own methods do, with status UNKNOWN instead of the original code."""
     return RpcError(Status.UNKNOWN, message)
 
 
-def checked(check: Any, *arguments: Any) -> Any:
+def call_etcd(check: Any, *arguments: Any) -> Any:
     """Call a `placement.etcd` function and return its result, converting `EtcdError` to `RpcError`."""
     try:
         return check(*arguments)
     except EtcdError as error:
-        fail(error.fault)
+        raise_etcd_error(error.fault)
 
 
-def after(prefix: bytes) -> bytes:
+def prefix_range_end(prefix: bytes) -> bytes:
     """Return the etcd `range_end` that selects all keys with the given prefix."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\0"

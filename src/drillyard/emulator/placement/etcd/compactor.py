@@ -20,17 +20,17 @@ MAX_BYTES = 64 << 20
 class Compactor:
     def __init__(self, now_s: float, period_s: float = PERIOD_S) -> None:
         self._period_s = period_s
-        self._cut_s = now_s
+        self._last_compaction_s = now_s
         self._samples: deque[tuple[float, int]] = deque()
 
-    def revision(self, store: EtcdStore, now_s: float) -> int:
+    def due_revision(self, store: EtcdStore, now_s: float) -> int:
         """Return the revision to compact to, or 0 if no compaction is due."""
         if not self._samples or now_s - self._samples[-1][0] >= self._period_s / SAMPLES:
             self._samples.append((now_s, store.revision))
-        if now_s - self._cut_s >= self._period_s:
-            return self._cut(store, now_s, self._revision_at(now_s - self._period_s))
-        if store.history > MAX_VERSIONS or store.size - store.present_size > MAX_BYTES:
-            return self._cut(store, now_s, store.middle_revision())
+        if now_s - self._last_compaction_s >= self._period_s:
+            return self._start_compaction(store, now_s, self._revision_at(now_s - self._period_s))
+        if store.history_length > MAX_VERSIONS or store.size - store.present_size > MAX_BYTES:
+            return self._start_compaction(store, now_s, store.middle_revision())
         return 0
 
     def _revision_at(self, then_s: float) -> int:
@@ -40,6 +40,6 @@ class Compactor:
             revision = self._samples.popleft()[1]
         return revision
 
-    def _cut(self, store: EtcdStore, now_s: float, revision: int) -> int:
-        self._cut_s = now_s
+    def _start_compaction(self, store: EtcdStore, now_s: float, revision: int) -> int:
+        self._last_compaction_s = now_s
         return revision if revision > store.compacted else 0

@@ -18,7 +18,7 @@ class Lease(Struct, frozen=True):
     ttl_s: int
 
 
-class _Term(Struct, frozen=True):
+class _LeaseExpiry(Struct, frozen=True):
     lease: Lease
     end_s: float
 
@@ -27,33 +27,37 @@ class Lessor:
     def __init__(self, leases: Mapping[int, Lease], now_s: float, extra_s: float) -> None:
         """Start tracking `leases`, a live reference to the lease table in the replicated state."""
         self._leases = leases
-        self._terms = {number: _Term(lease, now_s + lease.ttl_s + extra_s) for number, lease in leases.items()}
+        self._expiries = {
+            number: _LeaseExpiry(lease, now_s + lease.ttl_s + extra_s) for number, lease in leases.items()
+        }
 
-    def left_s(self, number: int, now_s: float) -> float | None:
+    def remaining_s(self, number: int, now_s: float) -> float | None:
         """Return the seconds until the lease expires (0 or less if it has), or None if the lease does not exist."""
         lease = self._leases.get(number)
-        return None if lease is None else self._term_of(number, lease, now_s).end_s - now_s
+        return None if lease is None else self._get_expiry(number, lease, now_s).end_s - now_s
 
     def renew(self, number: int, now_s: float) -> bool:
         """Reset the lease to its full TTL. Return False if it has expired or does not exist."""
-        left_s = self.left_s(number, now_s)
+        left_s = self.remaining_s(number, now_s)
         if left_s is None or left_s <= 0:
             return False
         lease = self._leases[number]
-        self._terms[number] = _Term(lease, now_s + lease.ttl_s)
+        self._expiries[number] = _LeaseExpiry(lease, now_s + lease.ttl_s)
         return True
 
-    def expired(self, now_s: float) -> list[int]:
+    def expired_ids(self, now_s: float) -> list[int]:
         """Return the ids of the expired leases.
 
         Call this frequently, because a new lease's TTL starts only when the lessor first sees the lease.
         """
-        if len(self._terms) > len(self._leases):
-            self._terms = {number: term for number, term in self._terms.items() if number in self._leases}
-        return [number for number, lease in self._leases.items() if self._term_of(number, lease, now_s).end_s <= now_s]
+        if len(self._expiries) > len(self._leases):
+            self._expiries = {number: term for number, term in self._expiries.items() if number in self._leases}
+        return [
+            number for number, lease in self._leases.items() if self._get_expiry(number, lease, now_s).end_s <= now_s
+        ]
 
-    def _term_of(self, number: int, lease: Lease, now_s: float) -> _Term:
-        term = self._terms.get(number)
+    def _get_expiry(self, number: int, lease: Lease, now_s: float) -> _LeaseExpiry:
+        term = self._expiries.get(number)
         if term is None or term.lease is not lease:
-            term = self._terms[number] = _Term(lease, now_s + lease.ttl_s)
+            term = self._expiries[number] = _LeaseExpiry(lease, now_s + lease.ttl_s)
         return term

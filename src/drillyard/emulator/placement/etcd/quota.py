@@ -10,15 +10,15 @@ from msgspec import Struct
 
 from drillyard.emulator.placement.etcd.store import EtcdStore
 
-MOST_QUOTA_BYTES = 512 << 20  # the quota is capped because the emulator holds all keys in memory
+MAX_QUOTA_BYTES = 512 << 20  # the quota is capped because the emulator holds all keys in memory
 PAGE_BYTES = 4096
 EMPTY_BYTES = 4 * PAGE_BYTES
-WRITE_BYTES = 256  # estimated overhead per write, in addition to the key and value
+WRITE_OVERHEAD_BYTES = 256  # estimated overhead per write, in addition to the key and value
 
 
-def quota_of(configured_bytes: int) -> int:
-    """Return the configured quota, capped at `MOST_QUOTA_BYTES`. 0 selects etcd's default, which exceeds the cap."""
-    return min(configured_bytes or MOST_QUOTA_BYTES, MOST_QUOTA_BYTES)
+def effective_quota(configured_bytes: int) -> int:
+    """Return the configured quota, capped at `MAX_QUOTA_BYTES`. 0 selects etcd's default, which exceeds the cap."""
+    return min(configured_bytes or MAX_QUOTA_BYTES, MAX_QUOTA_BYTES)
 
 
 def bytes_in_use(store: EtcdStore) -> int:
@@ -33,7 +33,7 @@ class DatabaseFile(Struct, frozen=True, array_like=True):
 
     def size(self, store: EtcdStore) -> int:
         """Return the file size in bytes, ignoring compacted versions that reappear while a restart replays the log."""
-        is_counted = store.compacted < self.compacted or (store.compacted == self.compacted and store.has_leftovers)
+        is_counted = store.compacted < self.compacted or (store.compacted == self.compacted and store.needs_sweep)
         return self.least_bytes if is_counted else max(self.least_bytes, bytes_in_use(store))
 
     def before_sweep(self, store: EtcdStore) -> DatabaseFile:

@@ -27,14 +27,14 @@ _SORT_KEYS = {
     pb.RangeRequest.MOD: attrgetter("mod_revision"),
     pb.RangeRequest.VALUE: attrgetter("value"),
 }
-_TARGETS = {
+_COMPARE_FIELDS = {
     pb.Compare.VERSION: "version",
     pb.Compare.CREATE: "create_revision",
     pb.Compare.MOD: "mod_revision",
     pb.Compare.VALUE: "value",
     pb.Compare.LEASE: "lease",
 }
-_ORDERS = {  # comparison operator -> the results of `_order` that satisfy it
+_SATISFYING_RESULTS = {  # comparison operator -> the results of `_three_way_compare` that satisfy it
     pb.Compare.EQUAL: (0,),
     pb.Compare.GREATER: (1,),
     pb.Compare.LESS: (-1,),
@@ -86,7 +86,7 @@ def _check_operations(request: pb.TxnRequest, limit: int) -> None:
                 raise EtcdError(EtcdErrorCode.KEY_NOT_FOUND)
 
 
-class _Writes(Struct):
+class _WriteSet(Struct):
     """The keys and ranges that a list of operations may put and delete."""
 
     puts: set[bytes]
@@ -101,13 +101,13 @@ class _Writes(Struct):
         return any(key in span for span in self.deletions)
 
 
-def _find_writes(operations: Sequence[pb.RequestOp]) -> _Writes:
+def _find_writes(operations: Sequence[pb.RequestOp]) -> _WriteSet:
     """Collect the keys that the operations may put or delete.
 
     Raise `EtcdError` if a key is put twice, or both put and deleted, because the result would depend on the order.
     """
     deletions = [each.request_delete_range for each in operations if each.HasField("request_delete_range")]
-    found = _Writes(set(), [EtcdRange.of(each.key, each.range_end) for each in deletions])
+    found = _WriteSet(set(), [EtcdRange.from_request(each.key, each.range_end) for each in deletions])
     for each in operations:
         if each.HasField("request_txn"):
             _add_nested(found, each.request_txn)
@@ -117,7 +117,7 @@ def _find_writes(operations: Sequence[pb.RequestOp]) -> _Writes:
     return found
 
 
-def _add_nested(found: _Writes, request: pb.TxnRequest) -> None:
+def _add_nested(found: _WriteSet, request: pb.TxnRequest) -> None:
     """Add a nested transaction's writes to `found`. Only one branch runs, so both may put the same key."""
     first, second = _find_writes(request.success), _find_writes(request.failure)
     for key in first.puts | second.puts:
@@ -143,7 +143,7 @@ def is_serializable(request: pb.TxnRequest) -> bool:
 # ---- reading ----
 
 
-class Selection(Struct, frozen=True):
+class EtcdRangeResult(Struct, frozen=True):
     """The result of a range request, before conversion to protobuf."""
 
     versions: list[KeyValue]
@@ -151,13 +151,13 @@ class Selection(Struct, frozen=True):
     more: bool
 
 
-def select(store: EtcdStore, request: pb.RangeRequest) -> Selection:
-    span = EtcdRange.of(request.key, request.range_end)
+def select_range(store: EtcdStore, request: pb.RangeRequest) -> EtcdRangeResult:
+    span = EtcdRange.from_request(request.key, request.range_end)
     is_past = request.revision > 0
     if request.count_only:
         count = len(store.range_at(span, request.revision)) if is_past else store.count(span)
-        return Selection([], count, False)
-    filters = list(_filters(request))
+        return EtcdRangeResult([], count, False)
+    filters = list(_revision_filters(request))
     is_sorted = request.sort_order != pb.RangeRequest.NONE or request.sort_target != pb.RangeRequest.KEY
     if is_past:
         found = store.range_at(span, request.revision)
@@ -174,11 +174,11 @@ def select(store: EtcdStore, request: pb.RangeRequest) -> Selection:
         )
     matching = len(found) if filters or is_sorted else count
     if 0 < request.limit < matching:
-        return Selection(found[: request.limit], count, True)
-    return Selection(found, count, False)
+        return EtcdRangeResult(found[: request.limit], count, True)
+    return EtcdRangeResult(found, count, False)
 
 
-def _filters(request: pb.RangeRequest) -> Iterable[Callable[[KeyValue], bool]]:
+def _revision_filters(request: pb.RangeRequest) -> Iterable[Callable[[KeyValue], bool]]:
     if lowest := request.min_mod_revision:
         yield lambda each: each.mod_revision >= lowest
     if highest := request.max_mod_revision:
@@ -189,7 +189,7 @@ def _filters(request: pb.RangeRequest) -> Iterable[Callable[[KeyValue], bool]]:
         yield lambda each: each.create_revision <= last
 
 
-def pack(version: KeyValue, keys_only: bool = False) -> mvccpb.KeyValue:
+def to_kv_message(version: KeyValue, keys_only: bool = False) -> mvccpb.KeyValue:
     return mvccpb.KeyValue(
         key=version.key,
         value=b"" if keys_only else version.value,
@@ -201,17 +201,17 @@ def pack(version: KeyValue, keys_only: bool = False) -> mvccpb.KeyValue:
 
 
 def range_(store: EtcdStore, request: pb.RangeRequest) -> pb.RangeResponse:
-    selection = select(store, request)
+    selection = select_range(store, request)
     return pb.RangeResponse(
         header=_header(store),
-        kvs=[pack(each, request.keys_only) for each in selection.versions],
+        kvs=[to_kv_message(each, request.keys_only) for each in selection.versions],
         count=selection.count,
         more=selection.more,
     )
 
 
 def _header(store: EtcdStore) -> pb.ResponseHeader:
-    return pb.ResponseHeader(revision=store.revision + store.is_changed)
+    return pb.ResponseHeader(revision=store.revision + store.has_uncommitted_changes)
 
 
 # ---- writing ----
@@ -224,7 +224,7 @@ def needs_space(kind: str, data: bytes) -> bool:
     return kind == "put" or (kind == "txn" and has_puts(pb.TxnRequest.FromString(data)))
 
 
-def carry_out(store: EtcdStore, kind: str, data: bytes, lease_exists: LeaseExists) -> Any:
+def execute_request(store: EtcdStore, kind: str, data: bytes, lease_exists: LeaseExists) -> Any:
     """Decode and execute the put, delete or transaction request from an `EtcdCommand`."""
     match kind:
         case "put":
@@ -236,7 +236,7 @@ def carry_out(store: EtcdStore, kind: str, data: bytes, lease_exists: LeaseExist
 
 
 def put(store: EtcdStore, request: pb.PutRequest, lease_exists: LeaseExists) -> pb.PutResponse:
-    _check_target(store, request, lease_exists)
+    _check_key_and_lease(store, request, lease_exists)
     return _put(store, request)
 
 
@@ -247,11 +247,11 @@ def _put(store: EtcdStore, request: pb.PutRequest) -> pb.PutResponse:
         value = known.value if request.ignore_value else value
         lease = known.lease if request.ignore_lease else lease
     store.put(request.key, value, lease)
-    previous = pack(known) if request.prev_kv and known is not None else None
+    previous = to_kv_message(known) if request.prev_kv and known is not None else None
     return pb.PutResponse(header=_header(store), prev_kv=previous)
 
 
-def _check_target(store: EtcdStore, request: pb.PutRequest, lease_exists: LeaseExists) -> None:
+def _check_key_and_lease(store: EtcdStore, request: pb.PutRequest, lease_exists: LeaseExists) -> None:
     if (request.ignore_value or request.ignore_lease) and store.get(request.key) is None:
         raise EtcdError(EtcdErrorCode.KEY_NOT_FOUND)
     if request.lease and not lease_exists(request.lease):
@@ -259,34 +259,34 @@ def _check_target(store: EtcdStore, request: pb.PutRequest, lease_exists: LeaseE
 
 
 def delete_range(store: EtcdStore, request: pb.DeleteRangeRequest) -> pb.DeleteRangeResponse:
-    deleted = store.delete(EtcdRange.of(request.key, request.range_end))
-    previous = [pack(each) for each in deleted] if request.prev_kv else []
+    deleted = store.delete(EtcdRange.from_request(request.key, request.range_end))
+    previous = [to_kv_message(each) for each in deleted] if request.prev_kv else []
     return pb.DeleteRangeResponse(header=_header(store), deleted=len(deleted), prev_kvs=previous)
 
 
 def txn(store: EtcdStore, request: pb.TxnRequest, lease_exists: LeaseExists) -> pb.TxnResponse:
     """Execute a transaction. All comparisons, including nested ones, are evaluated before the first write."""
-    plan = _Plan.of(store, request)
+    plan = _TxnPlan.from_request(store, request)
     for kind in ("request_put", "request_range"):
         plan.check(store, lease_exists, kind)
-    response = plan.carry_out(store)
+    response = plan.execute(store)
     response.header.CopyFrom(_header(store))
     return response
 
 
-class _Plan(Struct, frozen=True):
+class _TxnPlan(Struct, frozen=True):
     """The chosen branch of a transaction. `nested` holds the plans of nested transactions by operation index."""
 
     succeeded: bool
     operations: Sequence[pb.RequestOp]
-    nested: dict[int, _Plan]
+    nested: dict[int, _TxnPlan]
 
     @classmethod
-    def of(cls, store: EtcdStore, request: pb.TxnRequest) -> _Plan:
-        succeeded = all(_holds(store, compare) for compare in request.compare)
+    def from_request(cls, store: EtcdStore, request: pb.TxnRequest) -> _TxnPlan:
+        succeeded = all(_evaluate_compare(store, compare) for compare in request.compare)
         operations = request.success if succeeded else request.failure
         nested = {
-            place: cls.of(store, each.request_txn)
+            place: cls.from_request(store, each.request_txn)
             for place, each in enumerate(operations)
             if each.HasField("request_txn")
         }
@@ -298,11 +298,11 @@ class _Plan(Struct, frozen=True):
             if place in self.nested:
                 self.nested[place].check(store, lease_exists, kind)
             elif kind == "request_put" and each.HasField("request_put"):
-                _check_target(store, each.request_put, lease_exists)
+                _check_key_and_lease(store, each.request_put, lease_exists)
             elif kind == "request_range" and each.HasField("request_range") and each.request_range.revision:
                 store.check_revision(each.request_range.revision)
 
-    def carry_out(self, store: EtcdStore) -> pb.TxnResponse:
+    def execute(self, store: EtcdStore) -> pb.TxnResponse:
         response = pb.TxnResponse(succeeded=self.succeeded, header=pb.ResponseHeader())
         for place, each in enumerate(self.operations):
             answer = response.responses.add()
@@ -314,21 +314,21 @@ class _Plan(Struct, frozen=True):
                 case "request_delete_range":
                     answer.response_delete_range.CopyFrom(delete_range(store, each.request_delete_range))
                 case "request_txn":
-                    answer.response_txn.CopyFrom(self.nested[place].carry_out(store))
+                    answer.response_txn.CopyFrom(self.nested[place].execute(store))
         return response
 
 
-def _holds(store: EtcdStore, compare: pb.Compare) -> bool:
+def _evaluate_compare(store: EtcdStore, compare: pb.Compare) -> bool:
     """Evaluate a transaction's comparison. For a missing key, numeric fields are 0 and value comparisons fail."""
-    found = store.range(EtcdRange.of(compare.key, compare.range_end))
+    found = store.range(EtcdRange.from_request(compare.key, compare.range_end))
     if not found and compare.target == pb.Compare.VALUE:
         return False
-    field = _TARGETS.get(compare.target)
-    if field is None or compare.result not in _ORDERS:
+    field = _COMPARE_FIELDS.get(compare.target)
+    if field is None or compare.result not in _SATISFYING_RESULTS:
         return False
-    wanted, orders = getattr(compare, field), _ORDERS[compare.result]
-    return all(_order(getattr(each, field), wanted) in orders for each in found or [_ABSENT])
+    wanted, orders = getattr(compare, field), _SATISFYING_RESULTS[compare.result]
+    return all(_three_way_compare(getattr(each, field), wanted) in orders for each in found or [_ABSENT])
 
 
-def _order(left: bytes | int, right: bytes | int) -> int:
+def _three_way_compare(left: bytes | int, right: bytes | int) -> int:
     return (left > right) - (left < right)  # type: ignore[operator]

@@ -22,13 +22,13 @@ class EtcdState:
         self.has_begun = False
         self.alarms: set[int] = set()  # ids of the members that have raised a NOSPACE alarm
 
-    def begin(self) -> None:
+    def reset_revisions(self) -> None:
         """Restart revision numbering so that all members use the same revisions from this log entry on.
 
         A member restored from an older Drillyard version's snapshot may have seen fewer changes than the others.
         """
         self.has_begun = True
-        self.store = self.store.renumbered()
+        self.store = self.store.copy_without_history()
 
     def apply(self, command: drillpb.EtcdCommand) -> Any:
         """Apply a command and return its response. An `EtcdError` is returned instead of raised."""
@@ -41,20 +41,20 @@ class EtcdState:
         return answer
 
     def _put(self, data: bytes) -> Any:
-        return self._request("put", data)
+        return self._execute_request("put", data)
 
     def _delete_range(self, data: bytes) -> Any:
-        return self._request("delete_range", data)
+        return self._execute_request("delete_range", data)
 
     def _txn(self, data: bytes) -> Any:
-        return self._request("txn", data)
+        return self._execute_request("txn", data)
 
-    def _request(self, kind: str, data: bytes) -> Any:
+    def _execute_request(self, kind: str, data: bytes) -> Any:
         from drillyard.emulator.placement.etcd import requests  # lazy import: most clusters never need it
 
         if self.alarms and requests.needs_space(kind, data):
             raise EtcdError(EtcdErrorCode.NO_SPACE)
-        return requests.carry_out(self.store, kind, data, self.leases.__contains__)
+        return requests.execute_request(self.store, kind, data, self.leases.__contains__)
 
     def _compact(self, revision: int) -> None:
         self.store.compact(revision)
@@ -70,7 +70,7 @@ class EtcdState:
         if self.leases.pop(number, None) is None:
             raise EtcdError(EtcdErrorCode.LEASE_NOT_FOUND)
         for key in sorted(self.store.attached.get(number, ())):
-            self.store.delete(EtcdRange.of(key, b""))
+            self.store.delete(EtcdRange.from_request(key, b""))
 
     def _raise_alarm(self, member_id: int) -> None:
         self.alarms.add(member_id)

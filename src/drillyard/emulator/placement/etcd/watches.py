@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from drillyard.emulator.placement.etcd.requests import pack
+from drillyard.emulator.placement.etcd.requests import to_kv_message
 from drillyard.emulator.placement.etcd.store import EtcdRange, EtcdStore, KeyValue
 from drillyard.wire import etcdserverpb as pb
 from drillyard.wire import mvccpb
@@ -34,7 +34,7 @@ class EtcdWatch(Struct):
     may_split: bool  # whether one revision's events may be split across several messages
     is_quiet: bool = True  # no events sent since the last progress notification
 
-    def wants(self, version: KeyValue) -> bool:
+    def matches(self, version: KeyValue) -> bool:
         return version.key in self.span and not (self.skips_deletions if version.is_deletion else self.skips_puts)
 
 
@@ -43,7 +43,7 @@ class Watches:
 
     def __init__(self, max_bytes: int) -> None:
         self._watches: dict[int, EtcdWatch] = {}
-        self._next_number = 0
+        self._next_watch_id = 0
         self._max_bytes = max_bytes
 
     def __len__(self) -> int:
@@ -51,12 +51,12 @@ class Watches:
 
     def create(self, store: EtcdStore, request: pb.WatchCreateRequest) -> pb.WatchResponse:
         header = pb.ResponseHeader(revision=store.revision)
-        span = EtcdRange.of(request.key or b"\0", request.range_end)
+        span = EtcdRange.from_request(request.key or b"\0", request.range_end)
         if span.end is not None and span.start >= span.end:
-            return _refused(header, EMPTY_RANGE)
+            return _rejection_response(header, EMPTY_RANGE)
         if request.watch_id in self._watches and request.watch_id:
-            return _refused(header, DUPLICATE_ID)
-        number = request.watch_id or self._free_number()
+            return _rejection_response(header, DUPLICATE_ID)
+        number = request.watch_id or self._allocate_watch_id()
         self._watches[number] = EtcdWatch(
             number,
             span,
@@ -69,11 +69,11 @@ class Watches:
         )
         return pb.WatchResponse(header=header, watch_id=number, created=True)
 
-    def _free_number(self) -> int:
-        while self._next_number in self._watches:
-            self._next_number += 1
-        self._next_number += 1
-        return self._next_number - 1
+    def _allocate_watch_id(self) -> int:
+        while self._next_watch_id in self._watches:
+            self._next_watch_id += 1
+        self._next_watch_id += 1
+        return self._next_watch_id - 1
 
     def cancel(self, store: EtcdStore, number: int) -> pb.WatchResponse | None:
         if self._watches.pop(number, None) is None:
@@ -95,19 +95,19 @@ class Watches:
                 pb.WatchResponse(header=header, watch_id=watch.number, canceled=True, compact_revision=store.compacted)
             ]
         self._watches[watch.number] = watch  # reinsert at the end, so that watches are served round-robin
-        return self._changes(store, watch)
+        return self._next_responses(store, watch)
 
     def is_behind(self, store: EtcdStore) -> bool:
         return any(watch.next_revision <= store.revision for watch in self._watches.values())
 
-    def _changes(self, store: EtcdStore, watch: EtcdWatch) -> list[pb.WatchResponse]:
-        versions = _first_revisions(store.changes(watch.next_revision))
+    def _next_responses(self, store: EtcdStore, watch: EtcdWatch) -> list[pb.WatchResponse]:
+        versions = _truncate_batch(store.changes_since(watch.next_revision))
         watch.next_revision = versions[-1].mod_revision + 1 if versions else store.revision + 1
-        events = [_event(store, watch, version) for version in versions if watch.wants(version)]
+        events = [_build_event(store, watch, version) for version in versions if watch.matches(version)]
         if not events:
             return []
         watch.is_quiet = False
-        parts = _split(events, self._max_bytes) if watch.may_split else [events]
+        parts = _split_events(events, self._max_bytes) if watch.may_split else [events]
         header = pb.ResponseHeader(revision=store.revision)
         return [
             pb.WatchResponse(header=header, watch_id=watch.number, events=part, fragment=part is not parts[-1])
@@ -131,11 +131,11 @@ class Watches:
         return answers
 
 
-def _refused(header: pb.ResponseHeader, reason: str) -> pb.WatchResponse:
+def _rejection_response(header: pb.ResponseHeader, reason: str) -> pb.WatchResponse:
     return pb.WatchResponse(header=header, watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=reason)
 
 
-def _split(events: list[mvccpb.Event], max_bytes: int) -> list[list[mvccpb.Event]]:
+def _split_events(events: list[mvccpb.Event], max_bytes: int) -> list[list[mvccpb.Event]]:
     parts: list[list[mvccpb.Event]] = [[]]
     size = 0
     for event in events:
@@ -148,7 +148,7 @@ def _split(events: list[mvccpb.Event], max_bytes: int) -> list[list[mvccpb.Event
     return parts
 
 
-def _first_revisions(versions: Sequence[KeyValue]) -> Sequence[KeyValue]:
+def _truncate_batch(versions: Sequence[KeyValue]) -> Sequence[KeyValue]:
     """Truncate `versions` to the whole revisions that fit in `BATCH_BYTES`, keeping at least one revision."""
     size, end = 0, 0
     for place, version in enumerate(versions):
@@ -160,8 +160,10 @@ def _first_revisions(versions: Sequence[KeyValue]) -> Sequence[KeyValue]:
     return versions
 
 
-def _event(store: EtcdStore, watch: EtcdWatch, version: KeyValue) -> mvccpb.Event:
-    event = mvccpb.Event(type=mvccpb.Event.DELETE if version.is_deletion else mvccpb.Event.PUT, kv=pack(version))
-    if watch.wants_previous and (previous := store.before(version)) is not None:
-        event.prev_kv.CopyFrom(pack(previous))
+def _build_event(store: EtcdStore, watch: EtcdWatch, version: KeyValue) -> mvccpb.Event:
+    event = mvccpb.Event(
+        type=mvccpb.Event.DELETE if version.is_deletion else mvccpb.Event.PUT, kv=to_kv_message(version)
+    )
+    if watch.wants_previous and (previous := store.previous_version(version)) is not None:
+        event.prev_kv.CopyFrom(to_kv_message(previous))
     return event

@@ -6,7 +6,7 @@ from collections.abc import Callable, Set
 
 from msgspec import Struct, field
 
-from drillyard.emulator.placement.cluster import describe
+from drillyard.emulator.placement.cluster import describe_region
 from drillyard.emulator.placement.recovery.survivors import Survivors
 from drillyard.wire import metapb, pdpb
 
@@ -24,7 +24,7 @@ class StagePlan(Struct):
     stores: dict[int, pdpb.RecoveryPlan] = field(default_factory=dict)
     affected: list[metapb.Region] = field(default_factory=list)
 
-    def of(self, store_id: int) -> pdpb.RecoveryPlan:
+    def for_store(self, store_id: int) -> pdpb.RecoveryPlan:
         return self.stores.setdefault(store_id, pdpb.RecoveryPlan())
 
 
@@ -36,13 +36,13 @@ def force_leaders(survivors: Survivors, named: Set[int], *, only_merging: bool =
     entry at the same index.
     """
     plan = StagePlan()
-    for region in survivors.without_quorum():
-        replicas = survivors.of(region)
+    for region in survivors.regions_without_quorum():
+        replicas = survivors.replicas_of(region)
         is_merging = any(each.report.has_commit_merge for each in replicas)
         if survivors.force_leader(region) is not None or (only_merging and not is_merging):
             continue
-        leader = max(replicas, key=lambda each: each.merit)
-        forced = plan.of(leader.store_id).force_leader
+        leader = max(replicas, key=lambda each: each.leader_rank)
+        forced = plan.for_store(leader.store_id).force_leader
         forced.enter_force_leaders.append(region.id)
         failed = {peer.store_id for peer in survivors.failed_peers(leader.region)}
         forced.failed_stores[:] = sorted({*forced.failed_stores, *named, *failed})
@@ -50,21 +50,21 @@ def force_leaders(survivors: Survivors, named: Set[int], *, only_merging: bool =
     if not plan.stores:
         return None
     for store_id in survivors.stores:
-        plan.of(store_id).force_leader.SetInParent()  # a store keeps its force leaders only if this field is set
+        plan.for_store(store_id).force_leader.SetInParent()  # a store keeps its force leaders only if this field is set
     return plan
 
 
 def demote_voters(survivors: Survivors) -> StagePlan | None:
     """Plan to demote the failed voters, and to tombstone outdated replicas whose region has no quorum."""
     plan = StagePlan()
-    for region in survivors.without_quorum():
+    for region in survivors.regions_without_quorum():
         if (leader := survivors.force_leader(region)) is not None:
             failed = [] if survivors.can_elect_after_joint(leader.region) else survivors.failed_peers(leader.region)
-            plan.of(leader.store_id).demotes.add(region_id=region.id, failed_voters=failed)
+            plan.for_store(leader.store_id).demotes.add(region_id=region.id, failed_voters=failed)
             plan.affected.append(leader.region)
-    for outdated in survivors.outdated():
+    for outdated in survivors.outdated_replicas():
         if not survivors.can_elect(outdated.region):
-            plan.of(outdated.store_id).tombstones.append(outdated.region.id)
+            plan.for_store(outdated.store_id).tombstones.append(outdated.region.id)
             plan.affected.append(outdated.region)
     return plan if plan.stores else None
 
@@ -75,8 +75,8 @@ def create_regions(survivors: Survivors, take_id: Callable[[], int]) -> StagePla
     If `take_id` runs out of ids, the remaining ranges wait for the next round. Raise `CannotRecover` if a new region
     would overlap an outdated replica.
     """
-    holes = list(survivors.holes())
-    plan, outdated = StagePlan(), [each.region for each in survivors.outdated() if each.region.peers]
+    holes = list(survivors.key_range_gaps())
+    plan, outdated = StagePlan(), [each.region for each in survivors.outdated_replicas() if each.region.peers]
     for hole in holes:
         region = metapb.Region(id=take_id(), start_key=hole.start, end_key=hole.end)
         region.region_epoch.version = region.region_epoch.conf_ver = 1
@@ -84,10 +84,11 @@ def create_regions(survivors: Survivors, take_id: Callable[[], int]) -> StagePla
         for other in outdated:
             if (not hole.end or other.start_key < hole.end) and (not other.end_key or hole.start < other.end_key):
                 raise CannotRecover(
-                    f"Find overlap peer {describe(other)} with newly created empty region {describe(region)}"
+                    f"Find overlap peer {describe_region(other)} with newly created empty region "
+                    f"{describe_region(region)}"
                 )
         if region.id and peer.id:
-            plan.of(hole.store_id).creates.append(region)
+            plan.for_store(hole.store_id).creates.append(region)
             plan.affected.append(region)
     return plan if holes else None
 

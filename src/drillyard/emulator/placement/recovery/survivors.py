@@ -18,7 +18,7 @@ _INCOMING = (metapb.Voter, metapb.IncomingVoter)
 _OUTGOING = (metapb.Voter, metapb.DemotingVoter)
 
 
-class Survivor(Struct, frozen=True):
+class SurvivingReplica(Struct, frozen=True):
     """A surviving replica, as reported by its store."""
 
     store_id: int
@@ -33,14 +33,14 @@ class Survivor(Struct, frozen=True):
         return self.region.region_epoch.version, self.region.region_epoch.conf_ver
 
     @property
-    def merit(self) -> tuple[int, int, int, bool]:
+    def leader_rank(self) -> tuple[int, int, int, bool]:
         """Sort key for choosing a force leader: term, last log index, commit index, then voters over learners."""
         raft = self.report.raft_state
         is_voter = any(peer.store_id == self.store_id and peer.role in _INCOMING for peer in self.region.peers)
         return raft.hard_state.term, raft.last_index, raft.hard_state.commit, is_voter
 
 
-class KeyHole(Struct, frozen=True):
+class KeyRangeGap(Struct, frozen=True):
     """A key range that no region covers, and the store on which to create a region for it."""
 
     start: bytes
@@ -51,10 +51,12 @@ class KeyHole(Struct, frozen=True):
 class Survivors:
     def __init__(self, reports: Mapping[int, pdpb.StoreReport], is_failed: Callable[[int], bool]) -> None:
         self.stores = sorted(reports)
-        self.all = [Survivor(store_id, each) for store_id in self.stores for each in reports[store_id].peer_reports]
+        self.all = [
+            SurvivingReplica(store_id, each) for store_id in self.stores for each in reports[store_id].peer_reports
+        ]
         self.regions = RegionTree()
         self._is_failed = is_failed
-        self._by_region: dict[int, list[Survivor]] = {}
+        self._by_region: dict[int, list[SurvivingReplica]] = {}
         for survivor in sorted(self.all, key=lambda each: each.epoch, reverse=True):
             if survivor.region.peers:
                 self._by_region.setdefault(survivor.region.id, []).append(survivor)
@@ -62,17 +64,17 @@ class Survivors:
             if not self.regions.overlapping(newest.region):
                 self.regions.put(newest.region)
 
-    def of(self, region: metapb.Region) -> list[Survivor]:
+    def replicas_of(self, region: metapb.Region) -> list[SurvivingReplica]:
         """Return the region's initialised replicas, newest epoch first."""
         return self._by_region[region.id]
 
-    def force_leader(self, region: metapb.Region) -> Survivor | None:
-        return next((each for each in self.of(region) if each.report.is_force_leader), None)
+    def force_leader(self, region: metapb.Region) -> SurvivingReplica | None:
+        return next((each for each in self.replicas_of(region) if each.report.is_force_leader), None)
 
-    def without_quorum(self) -> list[metapb.Region]:
+    def regions_without_quorum(self) -> list[metapb.Region]:
         return [region for region in self.regions if not self.can_elect(region)]
 
-    def outdated(self) -> list[Survivor]:
+    def outdated_replicas(self) -> list[SurvivingReplica]:
         """Return the replicas of regions that are uninitialised or superseded by a newer overlapping region."""
         return [each for each in self.all if self.regions.get(each.region.id) is None]
 
@@ -89,12 +91,12 @@ class Survivors:
         failed = [self._is_failed(peer.store_id) for peer in region.peers if peer.role in roles]
         return 2 * sum(failed) < len(failed)
 
-    def holes(self) -> Iterator[KeyHole]:
+    def key_range_gaps(self) -> Iterator[KeyRangeGap]:
         covered_to, store_id = b"", self.stores[0]
         for region in self.regions:
-            store_id = self.of(region)[0].store_id
+            store_id = self.replicas_of(region)[0].store_id
             if region.start_key != covered_to:
-                yield KeyHole(covered_to, region.start_key, store_id)
+                yield KeyRangeGap(covered_to, region.start_key, store_id)
             covered_to = region.end_key
         if covered_to or not self.regions:
-            yield KeyHole(covered_to, b"", store_id)
+            yield KeyRangeGap(covered_to, b"", store_id)

@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import asyncio
 
-from drillyard.model.expected import Closing, weightiest
+from drillyard.model.expected import Resolution, combine_resolutions
 from drillyard.operators.builtin.expert import applications, ended, hosts, pd, pd_data, space, stores
 from drillyard.operators.builtin.expert.view import ClusterReads, Rule
 from drillyard.operators.session import OperatorSession
 
-EVIDENCE_S = 5.0  # how long to let symptoms show up before inspecting the cluster
+SETTLE_S = 5.0  # how long to let symptoms show up before inspecting the cluster
 RULES: tuple[Rule, ...] = tuple(
     rule for part in (pd_data, pd, ended, hosts, stores, space, applications) for rule in part.RULES
 )
@@ -24,13 +24,13 @@ RULES: tuple[Rule, ...] = tuple(
 
 async def operate(session: OperatorSession) -> None:
     await session.pages_after(0)
-    await asyncio.sleep(EVIDENCE_S)
+    await asyncio.sleep(SETTLE_S)
     view, closings = ClusterReads(session), []
     for rule in RULES:
         if (closing := await rule(view)) is not None:
             closings.append(closing)
-            await asyncio.sleep(EVIDENCE_S)
+            await asyncio.sleep(SETTLE_S)
             view = ClusterReads(session)
     if not closings:
-        view.name("pd-no-leader" if await pd.had_election(view) else "false-alarm")
-    session.close(weightiest(Closing.NOTHING_WRONG, *closings))
+        view.diagnose("pd-no-leader" if await pd.had_election(view) else "false-alarm")
+    session.close(combine_resolutions(Resolution.NOTHING_WRONG, *closings))

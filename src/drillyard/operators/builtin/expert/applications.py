@@ -4,51 +4,51 @@ from __future__ import annotations
 
 import asyncio
 
-from drillyard.model.expected import Closing
+from drillyard.model.expected import Resolution
 from drillyard.operators.builtin.expert.view import ClusterReads
 
-BY_ERROR = {"too large": "entry-too-large", "conflict": "hot-key"}
-RENEWAL_S = 3.0
-AHEAD_S = 60.0
+CAUSE_BY_ERROR_TEXT = {"too large": "entry-too-large", "conflict": "hot-key"}
+TTL_RENEWAL_WAIT_S = 3.0
+CLOCK_JUMP_THRESHOLD_S = 60.0
 
 
-async def failing_job(view: ClusterReads) -> Closing | None:
+async def handle_failing_job(view: ClusterReads) -> Resolution | None:
     """Diagnose a job whose requests mostly fail, and hand it over, because only the job's owner can fix it."""
     for job in await view.jobs():
         recent, errors = job["last_30_s"], " ".join(one["error"] for one in job["latest_errors"][-1:]).lower()
         if any(calls["failed"] for calls in recent.get("timestamp_calls", {}).values()):
             continue  # PD caused these failures, not the job
-        for words, cause in BY_ERROR.items():
+        for words, cause in CAUSE_BY_ERROR_TEXT.items():
             if recent["failed"] > recent["succeeded"] and words in errors:
-                view.name(cause, [job["name"]])
-                return Closing.HANDED_OVER
+                view.diagnose(cause, [job["name"]])
+                return Resolution.HANDED_OVER
     return None
 
 
-async def old_locks(view: ClusterReads) -> Closing | None:
+async def handle_old_locks(view: ClusterReads) -> Resolution | None:
     """Roll back abandoned transactions. If a lock's TTL is growing, its client is alive, so wait instead."""
 
     async def locks(now: ClusterReads) -> dict[int, tuple[str, float]]:
         return {one["transaction"]: (one["primary"], one["ttl_s"]) for one in await now.read("locks", older_s=0)}
 
     before = await locks(view)
-    await asyncio.sleep(RENEWAL_S)
+    await asyncio.sleep(TTL_RENEWAL_WAIT_S)
     lasting = {start: lock for start, lock in (await locks(ClusterReads(view.session))).items() if start in before}
     for start, (primary, ttl_s) in lasting.items():
         if ttl_s > before[start][1]:
-            view.name("long-transaction")
-            await view.until(_has_no_locks)
-            return Closing.NOTHING_WRONG
-        await view.do("end-transactions", primary=primary)
+            view.diagnose("long-transaction")
+            await view.wait_until(_has_no_locks)
+            return Resolution.NOTHING_WRONG
+        await view.run_action("end-transactions", primary=primary)
     if not lasting:
         return None
-    is_ahead = ((await view.read("pd-members")).get("timestamps_ahead_s") or 0) > AHEAD_S
-    view.name("clock-jump" if is_ahead else "locks-left")
-    return Closing.HANDED_OVER if is_ahead else Closing.REPAIRED
+    is_ahead = ((await view.read("pd-members")).get("timestamps_ahead_s") or 0) > CLOCK_JUMP_THRESHOLD_S
+    view.diagnose("clock-jump" if is_ahead else "locks-left")
+    return Resolution.HANDED_OVER if is_ahead else Resolution.REPAIRED
 
 
 async def _has_no_locks(view: ClusterReads) -> bool:
     return not await view.read("locks")
 
 
-RULES = (failing_job, old_locks)
+RULES = (handle_failing_job, handle_old_locks)

@@ -5,23 +5,23 @@ from __future__ import annotations
 import re
 from functools import partial
 
-from drillyard.model.expected import Closing
-from drillyard.operators.builtin.expert.space import free_share
+from drillyard.model.expected import Resolution
+from drillyard.operators.builtin.expert.space import free_space_fraction
 from drillyard.operators.builtin.expert.view import ClusterReads
 
-DOWN_TIME = "schedule.max-store-down-time"
+DOWN_TIME_SETTING = "schedule.max-store-down-time"
 LOW_SPACE = 0.2
 
 
-async def comes_back(view: ClusterReads) -> Closing | None:
+async def handle_temporary_host_outage(view: ClusterReads) -> Resolution | None:
     """If a notice says that the host will be back soon, make PD wait for it instead of re-replicating its data."""
-    for store in await view.without_host("tikv"):
+    for store in await view.members_on_down_hosts("tikv"):
         if any(re.search(rf"\b{store}\b.* back (with)?in\b", one["text"]) for one in await view.read("notices")):
-            view.name("host-down", [store])
-            before = (await view.do("set", setting=DOWN_TIME, value="20m"))["before"]
-            await view.until(partial(_is_up, store=store))
-            await view.do("set", setting=DOWN_TIME, value=before)
-            return Closing.NOTHING_WRONG
+            view.diagnose("host-down", [store])
+            before = (await view.run_action("set", setting=DOWN_TIME_SETTING, value="20m"))["before"]
+            await view.wait_until(partial(_is_up, store=store))
+            await view.run_action("set", setting=DOWN_TIME_SETTING, value=before)
+            return Resolution.NOTHING_WRONG
     return None
 
 
@@ -29,66 +29,66 @@ async def _is_up(view: ClusterReads, store: str) -> bool:
     return (await view.stores()).get(store, {}).get("state_name") == "Up"
 
 
-async def _is_silent(view: ClusterReads, store: str) -> bool:
+async def _is_disconnected(view: ClusterReads, store: str) -> bool:
     return not await _is_up(view, store)
 
 
-async def several_gone(view: ClusterReads) -> Closing | None:
+async def handle_multiple_lost_hosts(view: ClusterReads) -> Resolution | None:
     """Run unsafe recovery after the loss of two or more hosts, since regions without a quorum cannot heal."""
-    if len(gone := await view.without_host("tikv")) < 2:
+    if len(gone := await view.members_on_down_hosts("tikv")) < 2:
         return None
-    view.name("host-down", gone)
+    view.diagnose("host-down", gone)
     arguments = {"members": ",".join(gone)}
     if not view.session.ask_consent(
         "remove-failed-stores", arguments, "the hosts of these stores are permanently lost"
     ).is_given:
-        return Closing.HANDED_OVER
+        return Resolution.HANDED_OVER
     for store in gone:
-        await view.until(partial(_is_silent, store=store))
-    await view.do("remove-failed-stores", **arguments)
-    await view.until(_is_whole)
-    return Closing.REPAIRED
+        await view.wait_until(partial(_is_disconnected, store=store))
+    await view.run_action("remove-failed-stores", **arguments)
+    await view.wait_until(_is_fully_replicated)
+    return Resolution.REPAIRED
 
 
-async def _is_whole(view: ClusterReads) -> bool:
+async def _is_fully_replicated(view: ClusterReads) -> bool:
     checks = [await view.read("pd-get", path=f"/regions/check/{kind}") for kind in ("miss-peer", "down-peer")]
     return not any(one.get("count") for one in checks)
 
 
-async def gone(view: ClusterReads) -> Closing | None:
+async def handle_lost_host(view: ClusterReads) -> Resolution | None:
     """Handle the loss of one host: clear anything that blocks re-replication, then remove the store."""
-    if len(stores := await view.without_host("tikv")) != 1:
+    if len(stores := await view.members_on_down_hosts("tikv")) != 1:
         return None
-    view.name("host-down", stores)
+    view.diagnose("host-down", stores)
     if await view.setting("schedule", "replica-schedule-limit") == 0:
-        view.name("repair-off")
-        await view.do("set", setting="schedule.replica-schedule-limit", value=64)
+        view.diagnose("repair-off")
+        await view.run_action("set", setting="schedule.replica-schedule-limit", value=64)
     for name, entry in (await view.stores()).items():
-        if free_share(entry) < LOW_SPACE and (await view.read("files", member=name)).get("old_logs"):
-            view.name("low-space", [name])
-            await view.do("delete-files", member=name, pattern="logs/*")
+        if free_space_fraction(entry) < LOW_SPACE and (await view.read("files", member=name)).get("old_logs"):
+            view.diagnose("low-space", [name])
+            await view.run_action("delete-files", member=name, pattern="logs/*")
     if level := await view.setting("replication", "isolation-level"):
-        await _refill_place(view, stores[0], level)
-    await remove(view, stores[0])
-    return Closing.REPAIRED
+        await _add_store_to_failure_domain(view, stores[0], level)
+    await remove_store_and_wait(view, stores[0])
+    return Resolution.REPAIRED
 
 
-async def _refill_place(view: ClusterReads, lost: str, level: str) -> None:
+async def _add_store_to_failure_domain(view: ClusterReads, lost: str, level: str) -> None:
     stores = await view.stores()
     places = {name: one["value"] for name, entry in stores.items() for one in entry["labels"] if one["key"] == level}
     if list(places.values()).count(places[lost]) == 1:
-        view.name("no-store-fits")
-        (new,) = await view.do("add-stores", tikv=len(stores) + 1)
-        await view.until(lambda now: _is_up(now, new))
-        await view.do("set-label", member=new, key=level, value=places[lost])
+        view.diagnose("no-store-fits")
+        (new,) = await view.run_action("add-stores", tikv=len(stores) + 1)
+        await view.wait_until(lambda now: _is_up(now, new))
+        await view.run_action("set-label", member=new, key=level, value=places[lost])
 
 
-async def remove(view: ClusterReads, store: str) -> None:
+async def remove_store_and_wait(view: ClusterReads, store: str) -> None:
     async def is_removed(now: ClusterReads) -> bool:
         return bool(await now.stores()) and store not in await now.stores()
 
-    await view.do("remove-store", member=store)
-    await view.until(is_removed)
+    await view.run_action("remove-store", member=store)
+    await view.wait_until(is_removed)
 
 
-RULES = (comes_back, several_gone, gone)
+RULES = (handle_temporary_host_outage, handle_multiple_lost_hosts, handle_lost_host)

@@ -4,28 +4,30 @@ from __future__ import annotations
 
 from collections import Counter
 
-from drillyard.model.expected import Closing
+from drillyard.model.expected import Resolution
 from drillyard.operators.builtin.expert.view import ClusterReads
 
 SLOW_MS = 100.0
 # the PD leader persists its timestamp limit every 3 s
 FSYNC, FSYNC_WINDOW_S = "etcd_disk_wal_fsync_duration_seconds", 9.0
-LATELY_S = 60
+RECENT_ELECTION_S = 60
 
 
-async def leader_of(view: ClusterReads) -> str:
+async def find_pd_leader(view: ClusterReads) -> str:
     """Return the leader that most PD members report, even if it is unhealthy, or "" if they report none."""
     named = Counter(one.get("names_leader") for one in (await view.read("pd-members")).get("members", ()))
     return next((name for name, _ in named.most_common() if name), "")
 
 
-async def move_leader(view: ClusterReads, leader: str) -> Closing:
+async def move_leader(view: ClusterReads, leader: str) -> Resolution:
     async def has_moved(now: ClusterReads) -> bool:
         return (await now.read("pd-members")).get("leader") not in (None, leader)
 
-    await view.do("transfer-pd-leader", member=next(one for one in await view.running("pd") if one != leader))
-    await view.until(has_moved)
-    return Closing.HANDED_OVER
+    await view.run_action(
+        "transfer-pd-leader", member=next(one for one in await view.running_members("pd") if one != leader)
+    )
+    await view.wait_until(has_moved)
+    return Resolution.HANDED_OVER
 
 
 async def _timestamps_failed(view: ClusterReads) -> bool:
@@ -33,34 +35,34 @@ async def _timestamps_failed(view: ClusterReads) -> bool:
     return any(one["failed"] or (one["max_ms"] or 0) > SLOW_MS for one in calls)
 
 
-async def leader_in_trouble(view: ClusterReads) -> Closing | None:
+async def handle_unhealthy_leader(view: ClusterReads) -> Resolution | None:
     if not await _timestamps_failed(view):
         return None
-    group, leader = await view.read("pd-members"), await leader_of(view)
+    group, leader = await view.read("pd-members"), await find_pd_leader(view)
     if silent := [one["name"] for one in group["members"] if one["state"] == "running" and "names_leader" not in one]:
-        view.name("not-serving", silent[:1])
-        await view.do("stop", member=silent[0])
-        return Closing.HANDED_OVER
+        view.diagnose("not-serving", silent[:1])
+        await view.run_action("stop", member=silent[0])
+        return Resolution.HANDED_OVER
     if all(
         one.get("median_ms", 0) > SLOW_MS
         for one in (await view.read("ping", member=leader)).values()
         if one["reachable"]
     ):
-        view.name("link-slow", [leader])
+        view.diagnose("link-slow", [leader])
         return await move_leader(view, leader)
     if (took_ms := await view.mean_ms(leader, FSYNC, FSYNC_WINDOW_S)) is None:
-        view.name("slow-disk", [leader])
-        await view.do("kill", member=leader)
-        return Closing.HANDED_OVER
+        view.diagnose("slow-disk", [leader])
+        await view.run_action("kill", member=leader)
+        return Resolution.HANDED_OVER
     if took_ms > SLOW_MS:
-        view.name("slow-disk", [leader])
+        view.diagnose("slow-disk", [leader])
         return await move_leader(view, leader)
     return None
 
 
 async def had_election(view: ClusterReads) -> bool:
     """True if PD elected a leader recently and clients saw slow or failed timestamp requests."""
-    return await _timestamps_failed(view) and ((await view.read("pd-members"))["leads_for_s"] or 0) < LATELY_S
+    return await _timestamps_failed(view) and ((await view.read("pd-members"))["leads_for_s"] or 0) < RECENT_ELECTION_S
 
 
-RULES = (leader_in_trouble,)
+RULES = (handle_unhealthy_leader,)

@@ -6,56 +6,62 @@ import asyncio
 from typing import Any
 
 from drillyard.clients import bodies
-from drillyard.model.expected import Closing
+from drillyard.model.expected import Resolution
 from drillyard.operators.builtin.expert.view import ClusterReads
 
-SHORT = 0.35
-RENEWAL_S, COLLECTING_S = 8.0, 20.0
+LOW_FREE_FRACTION = 0.35
+RENEWAL_S, GC_WAIT_S = 8.0, 20.0
 
 
-def free_share(store: dict[str, Any]) -> float:
-    return bodies.size(store["available"]) / (bodies.size(store["capacity"]) or 1)
+def free_space_fraction(store: dict[str, Any]) -> float:
+    return bodies.parse_size(store["available"]) / (bodies.parse_size(store["capacity"]) or 1)
 
 
-async def _services(view: ClusterReads) -> dict[str, Any]:
+async def _read_service_safe_points(view: ClusterReads) -> dict[str, Any]:
     listed = (await view.read("pd-get", path="/gc/safepoint")).get("service_gc_safe_points") or ()
     return {one["service_id"]: one for one in listed}
 
 
-async def short_of_space(view: ClusterReads) -> Closing | None:
-    if not (stores := [name for name, entry in (await view.stores()).items() if free_share(entry) < SHORT]):
+async def handle_low_space(view: ClusterReads) -> Resolution | None:
+    if not (
+        stores := [
+            name for name, entry in (await view.stores()).items() if free_space_fraction(entry) < LOW_FREE_FRACTION
+        ]
+    ):
         return None
-    services = await _services(view)
+    services = await _read_service_safe_points(view)
     oldest = min(services, key=lambda name: services[name]["safe_point"], default=None)
     if oldest is None:
-        view.name("gc-off")
-        return await _collect(view, stores)
+        view.diagnose("gc-off")
+        return await _run_gc_and_compact(view, stores)
     if oldest == "gc_worker":
         job = min((one for one in await view.jobs() if one["state"] == "running"), key=lambda o: o["started_ago_s"])
-        view.name("bulk-import", [job["name"]])
-        await view.do("stop-job", job=job["name"])
-        return await _grow(view, stores)
+        view.diagnose("bulk-import", [job["name"]])
+        await view.run_action("stop-job", job=job["name"])
+        return await _grow_disks(view, stores)
     await asyncio.sleep(RENEWAL_S)
-    if (await _services(ClusterReads(view.session)))[oldest]["expired_at"] > services[oldest]["expired_at"]:
-        view.name("safe-point-live", [oldest])
-        return await _grow(view, stores)
-    view.name("safe-point-dead", [oldest])
-    await view.do("pd-send", method="DELETE", path=f"/gc/safepoint/{oldest}")
-    return await _collect(view, stores)
+    if (await _read_service_safe_points(ClusterReads(view.session)))[oldest]["expired_at"] > services[oldest][
+        "expired_at"
+    ]:
+        view.diagnose("safe-point-live", [oldest])
+        return await _grow_disks(view, stores)
+    view.diagnose("safe-point-dead", [oldest])
+    await view.run_action("pd-send", method="DELETE", path=f"/gc/safepoint/{oldest}")
+    return await _run_gc_and_compact(view, stores)
 
 
-async def _collect(view: ClusterReads, stores: list[str]) -> Closing:
-    await view.do("run-gc")
-    await asyncio.sleep(COLLECTING_S)
+async def _run_gc_and_compact(view: ClusterReads, stores: list[str]) -> Resolution:
+    await view.run_action("run-gc")
+    await asyncio.sleep(GC_WAIT_S)
     for store in stores:
-        await view.do("compact", member=store)
-    return Closing.REPAIRED
+        await view.run_action("compact", member=store)
+    return Resolution.REPAIRED
 
 
-async def _grow(view: ClusterReads, stores: list[str]) -> Closing:
+async def _grow_disks(view: ClusterReads, stores: list[str]) -> Resolution:
     for store in stores:
-        await view.do("grow-disk", member=store)
-    return Closing.HANDED_OVER
+        await view.run_action("grow-disk", member=store)
+    return Resolution.HANDED_OVER
 
 
-RULES = (short_of_space,)
+RULES = (handle_low_space,)

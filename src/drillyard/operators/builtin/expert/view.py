@@ -7,32 +7,32 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-from drillyard.model.expected import Closing
+from drillyard.model.expected import Resolution
 from drillyard.operators.session import OperatorSession
 
-POLL_S, PATIENCE_S = 3.0, 240.0
+POLL_S, WAIT_TIMEOUT_S = 3.0, 240.0
 _MEAN = re.compile(r"mean ([\d.]+) ms")
 
 
 class ClusterReads:
     def __init__(self, session: OperatorSession) -> None:
         self.session = session
-        self._read: dict[str, Any] = {}
+        self._cache: dict[str, Any] = {}
 
     async def read(self, action: str, **arguments: Any) -> Any:
-        if (key := f"{action} {arguments}") not in self._read:
-            self._read[key] = (await self.session.act(action, **arguments)).value or {}
-        return self._read[key]
+        if (key := f"{action} {arguments}") not in self._cache:
+            self._cache[key] = (await self.session.act(action, **arguments)).value or {}
+        return self._cache[key]
 
-    async def do(self, action: str, **arguments: Any) -> Any:
+    async def run_action(self, action: str, **arguments: Any) -> Any:
         return (await self.session.act(action, **arguments)).value
 
-    def name(self, cause: str, subjects: Sequence[str] = ()) -> None:
+    def diagnose(self, cause: str, subjects: Sequence[str] = ()) -> None:
         self.session.diagnose(cause, subjects)
 
-    async def until(self, is_so: Callable[[ClusterReads], Awaitable[object]]) -> None:
-        """Poll the condition, with a fresh view each time, until it is true or `PATIENCE_S` has elapsed."""
-        for _ in range(int(PATIENCE_S / POLL_S)):
+    async def wait_until(self, is_so: Callable[[ClusterReads], Awaitable[object]]) -> None:
+        """Poll the condition, with a fresh view each time, until it is true or `WAIT_TIMEOUT_S` has elapsed."""
+        for _ in range(int(WAIT_TIMEOUT_S / POLL_S)):
             if await is_so(ClusterReads(self.session)):
                 return
             await asyncio.sleep(POLL_S)
@@ -41,10 +41,10 @@ class ClusterReads:
         listed = (await self.read("members")).get("members", ())
         return [one for one in listed if one["role"] == role and one["state"] in states]
 
-    async def running(self, role: str) -> list[str]:
+    async def running_members(self, role: str) -> list[str]:
         return [one["name"] for one in await self.members(role, "running")]
 
-    async def without_host(self, role: str) -> list[str]:
+    async def members_on_down_hosts(self, role: str) -> list[str]:
         return [one["name"] for one in await self.members(role, "exited") if "host" in one.get("ended", "")]
 
     async def stores(self) -> dict[str, dict[str, Any]]:
@@ -78,4 +78,4 @@ class ClusterReads:
         return all((count or 0) >= 1 for count in (await self.read("members"))["may_fail"].values())
 
 
-Rule = Callable[[ClusterReads], Awaitable[Closing | None]]
+Rule = Callable[[ClusterReads], Awaitable[Resolution | None]]

@@ -31,7 +31,7 @@ DROP, ACCEPT = 0, 1
 OWNED, BYPASS, LOOPBACK_INDEX, REGISTER = 2, 1, 1, 1
 # chain -> (netfilter hook, interface meta key, offset of the peer address in the IP header)
 CHAINS = {"input": (1, 4, 12), "output": (3, 5, 16)}
-MOST_PACKETS = 1 << 16  # per queue
+MAX_QUEUED_PACKETS = 1 << 16  # per queue
 
 
 def attribute(kind: int, value: bytes | str | int) -> bytes:
@@ -60,11 +60,11 @@ def equals(value: bytes) -> bytes:
     return expression("cmp", fields(REGISTER, 0) + attribute(3 | NESTED, fields(value)))
 
 
-def accepted() -> bytes:
+def accept_expression() -> bytes:
     return expression("immediate", fields(0) + attribute(2 | NESTED, attribute(2 | NESTED, fields(ACCEPT))))
 
 
-def queued(number: int, *, is_native: bool) -> bytes:
+def queue_expression(number: int, *, is_native: bool) -> bytes:
     """Encode an expression that sends packets to a queue.
 
     A kernel may support the native nftables expression, the iptables NFQUEUE target, or both.
@@ -78,7 +78,7 @@ def open_netlink() -> socket.socket:
     return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER)
 
 
-def check(link: socket.socket) -> None:
+def raise_netlink_errors(link: socket.socket) -> None:
     """Raise OSError if any request just sent has failed.
 
     The kernel replies synchronously, so there is no need to wait.
@@ -108,7 +108,7 @@ class NftTable:
         """Apply the changes atomically."""
         begin, end = (message(kind, resource=TABLES) for kind in (BATCH_BEGIN, BATCH_END))
         self._link.send(b"".join((begin, *changes, end)))
-        check(self._link)
+        raise_netlink_errors(self._link)
 
     def replace(self, rules: list[tuple[str, str, int | None]]) -> None:
         """Replace all rules. Each rule is a (chain, peer, queue number) tuple."""
@@ -119,13 +119,23 @@ class NftTable:
 
     def _replace(self, rules: list[tuple[str, str, int | None]], *, is_native: bool) -> None:
         made = [
-            (chain, expression("meta", fields(REGISTER, key)) + equals(struct.pack("I", LOOPBACK_INDEX)) + accepted())
+            (
+                chain,
+                expression("meta", fields(REGISTER, key))
+                + equals(struct.pack("I", LOOPBACK_INDEX))
+                + accept_expression(),
+            )
             for chain, (_, key, _) in CHAINS.items()
         ]
         for chain, peer, number in rules:
             address = expression("payload", fields(REGISTER, 1, CHAINS[chain][2], 4))
             match = address + equals(socket.inet_aton(peer)) if peer else b""
-            made.append((chain, match + (accepted() if number is None else queued(number, is_native=is_native))))
+            made.append(
+                (
+                    chain,
+                    match + (accept_expression() if number is None else queue_expression(number, is_native=is_native)),
+                )
+            )
         bodies = (fields(self._name, chain) + attribute(4 | NESTED, steps) for chain, steps in made)
         added = (message(NEW_RULE, body, CREATE | APPEND) for body in bodies)
         self._commit(message(DELETE_RULES, fields(self._name)), *added)
@@ -144,13 +154,13 @@ class PacketQueue:
         with contextlib.suppress(PermissionError):  # not permitted under a rootless Docker daemon
             self._link.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 8 << 20)
         bind, ids_only = struct.pack(">BxH", 1, 0), struct.pack(">IB", 0, 1)
-        self._link.send(message(CONFIGURE, fields(bind, ids_only, MOST_PACKETS), ACK, number))
-        check(self._link)
+        self._link.send(message(CONFIGURE, fields(bind, ids_only, MAX_QUEUED_PACKETS), ACK, number))
+        raise_netlink_errors(self._link)
 
     def fileno(self) -> int:
         return self._link.fileno()
 
-    def change(self, condition: dict[str, Any]) -> None:
+    def set_condition(self, condition: dict[str, Any]) -> None:
         if condition != self.condition:
             self.release(float("inf"))
             self.condition, self.measure = condition, dict.fromkeys(self.measure, 0)
@@ -164,7 +174,7 @@ class PacketQueue:
         self.measure["packets"] += 1
         if condition.get("is_cut") or loss < condition.get("loss", 0):
             self.measure["lost"] += 1
-            self._decide(packet, DROP)
+            self._send_verdict(packet, DROP)
         else:
             late_ms = condition.get("delay_ms", 0) + jitter * condition.get("jitter_ms", 0)
             self.held.append((now + late_ms / 1000, now, packet))
@@ -173,9 +183,9 @@ class PacketQueue:
         while self.held and self.held[0][0] <= until:
             _, came, packet = self.held.popleft()
             self.measure["longest_wait_ms"] = max(self.measure["longest_wait_ms"], (time.monotonic() - came) * 1000)
-            self._decide(packet, ACCEPT)
+            self._send_verdict(packet, ACCEPT)
 
-    def _decide(self, packet: bytes, verdict: int) -> None:
+    def _send_verdict(self, packet: bytes, verdict: int) -> None:
         self._link.send(message(VERDICT, attribute(2, struct.pack(">I", verdict) + packet), resource=self.number))
 
 
@@ -185,7 +195,7 @@ class Shaper:
         self._rules: list[dict[str, Any]] = []
         self._queues: dict[tuple[str, str], PacketQueue] = {}
 
-    def follow(self, rules: list[dict[str, Any]]) -> list[dict[str, float] | None]:
+    def apply_rules(self, rules: list[dict[str, Any]]) -> list[dict[str, float] | None]:
         conditions = {(rule["chain"], rule["peer"]): rule["condition"] for rule in rules}
         if rules != self._rules:
             for key, condition in conditions.items():
@@ -193,7 +203,7 @@ class Shaper:
                     self._queues[key] = PacketQueue(len(self._queues))
             self._table.replace([(*key, self._queues[key].number if one else None) for key, one in conditions.items()])
             for key, queue in self._queues.items():
-                queue.change(conditions.get(key) or {})
+                queue.set_condition(conditions.get(key) or {})
             self._rules = rules
         return [self._queues[key].measure if condition else None for key, condition in conditions.items()]
 
@@ -207,9 +217,9 @@ class Shaper:
                 if ready is not sys.stdin:
                     ready.receive()
                 elif line := sys.stdin.readline():
-                    print("answer", json.dumps(self.follow(json.loads(line))), flush=True)
+                    print("answer", json.dumps(self.apply_rules(json.loads(line))), flush=True)
                 else:
-                    self.follow([])
+                    self.apply_rules([])
                     return
             for queue in queues:
                 queue.release(time.monotonic())

@@ -19,7 +19,7 @@ from pathlib import Path
 
 DETACH, SEIZE, INTERRUPT = 17, 0x4206, 0x4207
 ALL_THREADS = 0x40000000  # __WALL
-LEAST_MEASURE_S = 0.35
+MIN_MEASURE_S = 0.35
 
 
 def ptrace(request: int, thread: int, data: int = 0) -> None:
@@ -58,7 +58,7 @@ class Stutter:
                 stopped_s += until - since
             self._wait(run_s)
             self._stop()
-            if (all_s := time.monotonic() - began) > LEAST_MEASURE_S:
+            if (all_s := time.monotonic() - began) > MIN_MEASURE_S:
                 self._share = stopped_s / all_s
 
     def _stop(self) -> None:

@@ -39,7 +39,7 @@ from drillyard.emulator.raft import (
     RaftOptions,
     RaftRole,
     Ready,
-    Restored,
+    RestoredRaftState,
 )
 
 _SIGNS = {"+": ChangeKind.ADD_VOTER, "-": ChangeKind.REMOVE, "~": ChangeKind.ADD_LEARNER}
@@ -61,7 +61,7 @@ def replay(text: str) -> str:
 class Peer:
     """A node with its disk: `durable` is what a crash leaves."""
 
-    def __init__(self, number: int, durable: Restored, options: RaftOptions) -> None:
+    def __init__(self, number: int, durable: RestoredRaftState, options: RaftOptions) -> None:
         self.number = number
         self.durable = durable
         self.options = options
@@ -132,7 +132,7 @@ class Conversation:
         term = parts.get("term", [max(terms, default=0)])[0]
         commit = parts.get("commit", [0])[0]
         state = HardState(term, parts.get("vote", [0])[0], commit)
-        restored = Restored(configuration, state, entries=entries, applied=commit)
+        restored = RestoredRaftState(configuration, state, entries=entries, applied=commit)
         self._peers[number] = Peer(number, restored, self._options)
 
     def _do_campaign(self, words: list[str]) -> None:
