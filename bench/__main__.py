@@ -18,18 +18,18 @@ from bench import (
     campaigns,
     containers,
     drills,
+    etcd_comparison,
     failover,
+    fault_cleanup,
     figures,
     growth,
-    kept,
-    peers,
+    lifecycle,
+    multi_region,
+    outage_accuracy,
     regions,
-    residue,
-    ruler,
+    saved_results,
     simulation,
     soak,
-    spread,
-    start,
     sweeps,
     throughput,
 )
@@ -39,17 +39,17 @@ from bench.plan import Bench, BenchFailed, limited_rounds
 
 def all_benchmarks(soak_minutes: float = 60.0) -> tuple[Bench, ...]:
     return (
-        Bench("commands", "run time of --help, status and other commands", start.measure_commands, rounds=1),
-        Bench("start", "cluster startup and shutdown time", start.measure_startup, rounds=20),
-        Bench("forks", "startup cost with and without forking the members", start.measure_forking, is_usual=False),
-        Bench("memory", "memory use of idle members", start.measure_idle_memory),
+        Bench("commands", "run time of --help, status and other commands", lifecycle.measure_commands, rounds=1),
+        Bench("start", "cluster startup and shutdown time", lifecycle.measure_startup, rounds=20),
+        Bench("forks", "startup cost with and without forking the members", lifecycle.measure_forking, is_usual=False),
+        Bench("memory", "memory use of idle members", lifecycle.measure_idle_memory),
         Bench("failover", "recovery time after a leader is killed", failover.measure),
         Bench("throughput", "throughput of the official clients on one region", throughput.measure),
-        Bench("spread", "throughput on 1, 16 and 256 regions", spread.measure, rounds=1, is_usual=False),
-        Bench("peers", "throughput and latency compared with etcd", peers.measure),
+        Bench("spread", "throughput on 1, 16 and 256 regions", multi_region.measure, rounds=1, is_usual=False),
+        Bench("peers", "throughput and latency compared with etcd", etcd_comparison.measure),
         Bench("transactions", "scan and transaction throughput", throughput.measure_transactions),
         Bench("calls", "server CPU overhead of HTTP/2 and gRPC", calls.measure, is_usual=False),
-        Bench("fresh", "time to create or reset a test cluster", start.measure_test_cluster),
+        Bench("fresh", "time to create or reset a test cluster", lifecycle.measure_test_cluster),
         Bench("regions", "idle cost and recovery time with 1, 100 and 1,000 regions", regions.measure, rounds=1),
         Bench(
             "growth", "cost of a split with 1,000 to 5,000 regions", growth.measure_regions, rounds=3, is_usual=False
@@ -76,14 +76,14 @@ def all_benchmarks(soak_minutes: float = 60.0) -> tuple[Bench, ...]:
             1,
             is_usual=False,
         ),
-        Bench("ruler", "accuracy of outage measurements", ruler.measure, is_usual=False),
+        Bench("ruler", "accuracy of outage measurements", outage_accuracy.measure, is_usual=False),
         Bench(
             "compose",
             "startup time in containers (needs Docker and scripts/build-images)",
             containers.measure,
             is_usual=False,
         ),
-        Bench("residue", "fault cleanup after 1,000 random SIGKILLs", residue.measure, rounds=1, is_usual=False),
+        Bench("residue", "fault cleanup after 1,000 random SIGKILLs", fault_cleanup.measure, rounds=1, is_usual=False),
         Bench(
             "soak",
             "resource use under sustained load (see --minutes)",
@@ -119,7 +119,7 @@ def run_benchmark(bench: Bench, rounds: int, is_kept: bool) -> dict[str, Any]:
     so far.
     """
     results, began = Results(), time.monotonic()
-    document = kept.build_document(bench.name, results, 0.0, "")
+    document = saved_results.build_document(bench.name, results, 0.0, "")
     for number in limited_rounds(rounds, bench.limit_s):
         _log(f"{bench.name}: round {number} of {rounds}")
         failure = ""
@@ -130,9 +130,9 @@ def run_benchmark(bench: Bench, rounds: int, is_kept: bool) -> dict[str, Any]:
             _log(f"{bench.name}: {failure}")
             if not isinstance(trouble, BenchFailed):
                 traceback.print_exc()
-        document = kept.build_document(bench.name, results, time.monotonic() - began, failure)
+        document = saved_results.build_document(bench.name, results, time.monotonic() - began, failure)
         if is_kept:
-            kept.save(document)
+            saved_results.save(document)
         if failure:
             break
     return document

@@ -14,9 +14,9 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
-from bench.fed_cluster import SyntheticLayout, synthetic_cluster
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
+from bench.synthetic_cluster import SyntheticLayout, synthetic_cluster
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd import PdClient
 

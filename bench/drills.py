@@ -16,9 +16,9 @@ from typing import Any
 import psutil
 
 from bench import trials
+from bench.fault_cleanup import CLEANUP_TIMEOUT_S, PDS, STORES, CleanupStressTest
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
-from bench.residue import CLEANUP_TIMEOUT_S, PDS, STORES, CleanupStressTest
 from drillyard.api import Cluster, Yard
 from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.health.report import ReportOutcome

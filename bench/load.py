@@ -29,8 +29,8 @@ from enum import Enum
 from pathlib import Path
 
 from bench.figures import Results
-from bench.kept import ROOT
 from bench.plan import BenchFailed
+from bench.saved_results import ROOT
 
 LOADS = Path(__file__).with_name("loads")
 BUILD = ROOT / "scripts" / "build-client-go"

@@ -6,7 +6,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from bench import checked_histories, figures
+from bench import figures, histories
 from bench.deployment import BenchCluster
 from bench.figures import Results
 from bench.plan import BenchFailed
@@ -37,12 +37,10 @@ def measure_simulator(results: Results) -> None:
 
 
 def measure_checkers(results: Results) -> None:
-    _time_linearizability_check(
-        results, figures.CHECKER, checked_histories.generate_register_history(OPERATIONS, KEYS, seed=1)
-    )
-    troubled = checked_histories.generate_register_history(OPERATIONS, KEYS, seed=1, trouble=0.1)
+    _time_linearizability_check(results, figures.CHECKER, histories.generate_register_history(OPERATIONS, KEYS, seed=1))
+    troubled = histories.generate_register_history(OPERATIONS, KEYS, seed=1, trouble=0.1)
     _time_linearizability_check(results, figures.CHECKER_WITH_FAILURES, troubled)
-    history, opening = checked_histories.generate_bank_history(TRANSACTIONS, seed=1)
+    history, opening = histories.generate_bank_history(TRANSACTIONS, seed=1)
     began = time.perf_counter()
     judged = serializability.check(history, initial=opening)
     results.add(figures.BANK, time.perf_counter() - began)

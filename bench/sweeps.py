@@ -10,9 +10,9 @@ import time
 
 from bench.deployment import BenchCluster, cpu_s, pd_addresses, running_cluster, temporary_cluster
 from bench.figures import Figure, Results
+from bench.lifecycle import max_member_memory_mb
 from bench.load import Client, LoadGenerator, available_clients
 from bench.plan import limited_rounds
-from bench.start import max_member_memory_mb
 
 IN_FLIGHT = (1, 4, 16, 64, 256)
 IN_FLIGHT_S = 0.7

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from bench import figures
-from bench.costs import RegionProcesses
+from bench.cpu_costs import RegionProcesses
 from bench.deployment import pd_addresses, running_cluster
 from bench.figures import Figure, Results
+from bench.lifecycle import max_member_memory_mb
 from bench.load import Client, LoadGenerator, available_clients
-from bench.start import max_member_memory_mb
 
 RATES = {
     (Client.UNARY, "put"): figures.PUTS,

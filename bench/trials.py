@@ -19,8 +19,8 @@ from drillyard.access import Scope
 from drillyard.health.report import ReportOutcome
 from drillyard.model.topology import Profile, Topology
 from drillyard.operations.up import up
-from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import UpRequest
+from drillyard.runtimes.dispatch import Runtimes
 from drillyard.runtimes.registry import VIRTUAL
 
 WALL_TIME_RATIO = Figure(

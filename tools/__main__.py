@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 
-from tools import pages, shots
+from tools import pages, screenshots
 
 
 def main() -> int:
@@ -16,12 +16,12 @@ def main() -> int:
     commands.add_parser("build", help="build the site into site/, treating warnings as errors (default)")
     commands.add_parser("pages", help="update the files generated from the source code and bench/results")
     taken = commands.add_parser("shots", help="retake the screenshots in docs/shots/")
-    taken.add_argument("shot", nargs="*", metavar="SHOT", help=f"any of {', '.join(shots.NAMES)} (default: all)")
+    taken.add_argument("shot", nargs="*", metavar="SHOT", help=f"any of {', '.join(screenshots.NAMES)} (default: all)")
     options = parser.parse_args()
     if options.command == "pages":
         return pages.update_stale_files()
     if options.command == "shots":
-        return shots.take_screenshots(options.shot or list(shots.NAMES))
+        return screenshots.take_screenshots(options.shot or list(screenshots.NAMES))
     return build()
 
 

@@ -21,7 +21,7 @@ from drillyard.health.causes.state_rules import STATE_RULES, StateRule
 from drillyard.health.exits import ExitedMember
 from drillyard.model.member import DeployedMember, EndedBy, Exit
 from drillyard.model.topology import Role
-from drillyard.operations import survey
+from drillyard.operations import collect_warnings
 
 INTRODUCTION = """\
 # Causes
@@ -60,7 +60,7 @@ suggested fix, and `Cluster.concerns()` returns them in Python. The possible war
 
 - Warnings do not affect the exit code, and are not sent to webhooks, Alertmanager or `--metrics`.
 - Warnings are not available if the containers can only be reached through a relay.
-- Drillyard scans at most {survey.MAX_LOCK_SCAN_REGIONS} regions for locks, and only while all members are running. It never
+- Drillyard scans at most {collect_warnings.MAX_LOCK_SCAN_REGIONS} regions for locks, and only while all members are running. It never
   scans an attached cluster.
 - `safe-point-held` means either `safe-point-dead` or `safe-point-live`. A single check cannot tell them apart.
 - There are no warnings for a slow PD disk or for the other causes in the next section. Detecting those requires

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bench import attached, baselines, campaigns, kept, peers, throughput, trials
+from bench import attached, baselines, campaigns, etcd_comparison, saved_results, throughput, trials
 from bench.figures import format_target, format_value
 from bench.load import Client
 from tools.plot import Line, Panel, Point, render_svg
@@ -51,7 +51,12 @@ TABLES: Mapping[str, tuple[str, ...]] = {
     "attached": tuple(figure.key for figure in attached.FIGURES),
     "peers": tuple(
         figure.key
-        for table in (peers.RATES, peers.TAIL_LATENCIES, peers.LATENCIES, peers.MULTI_REGION_RATES)
+        for table in (
+            etcd_comparison.RATES,
+            etcd_comparison.TAIL_LATENCIES,
+            etcd_comparison.LATENCIES,
+            etcd_comparison.MULTI_REGION_RATES,
+        )
         for figure in table.values()
     ),
 }
@@ -100,7 +105,7 @@ DRAWN: Mapping[str, tuple[str, tuple[Drawn, ...]]] = {
 
 def pages() -> dict[Path, str]:
     """What the documents and the plots should hold now."""
-    results = kept.read()
+    results = saved_results.read()
     texts = {path: renewed(path.read_text(encoding="utf-8"), results) for path in (PAGE, README)}
     return texts | {PLOTS / f"{name}.svg": plot(name, results) for name in DRAWN}
 
@@ -121,7 +126,9 @@ def renewed(text: str, results: Kept) -> str:
 def _machine(bench: str, results: Kept) -> str:
     """Of a bench that is measured apart, or of all others."""
     results = {
-        name: one for name, one in results.items() if (name == bench if bench else name not in kept.RUN_SEPARATELY)
+        name: one
+        for name, one in results.items()
+        if (name == bench if bench else name not in saved_results.RUN_SEPARATELY)
     }
     if not results:
         return NOTHING

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 
 import drillyard
-from drillyard import released
+from drillyard import compat
 from drillyard.api.action_methods import ActionMethods, BlockingActionMethods
 
 HEAD = """\
@@ -34,7 +34,7 @@ def action_methods_stub() -> str:
 
 def package_stub() -> str:
     homes = {name: getattr(getattr(drillyard, name), "__module__", "drillyard.api") for name in drillyard.__all__}
-    old = released.old_names_of(homes)
+    old = compat.old_names_of(homes)
     imports = [f"from {home} import {name} as {name}" for name, home in homes.items() if name not in old]
     aliases = [f"{name} = {current}" for name, current in old.items()]
     head = "# Generated from `__all__` by `./yard docs pages`.\n# fmt: off\n# isort: skip_file\n"

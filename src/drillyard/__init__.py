@@ -107,7 +107,7 @@ def __getattr__(name: str) -> Any:
             return getattr(import_module(f"drillyard.{module}"), name)
     if name == "__all__" or name[:1].isupper():  # importing a submodule also ends up here, and must stay cheap
         current = [name for names in _EXPORTS.values() for name in names]
-        old = import_module("drillyard.released").old_names_of(current)
+        old = import_module("drillyard.compat").old_names_of(current)
         if name == "__all__":
             return [*current, *old]
         if name in old:
@@ -120,7 +120,7 @@ class _MovedModules:
 
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> Any:
-        return import_module("drillyard.released").find_old_module(name) if name.startswith("drillyard.") else None
+        return import_module("drillyard.compat").find_old_module(name) if name.startswith("drillyard.") else None
 
 
 sys.meta_path.append(_MovedModules)

@@ -24,9 +24,9 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Observation, ObservedStore, Probe, ProbeFailure, Reading, store_at
 from drillyard.model.topology import Role
 from drillyard.probes.processes import build_expected_state, process_readings
-from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.cluster_ids import recorded_cluster_id
 from drillyard.runtimes.contract import DiskControl, MemberLinks, MemberRoute, ProcessControl, StrayProcesses
+from drillyard.runtimes.dispatch import Runtimes
 from drillyard.system.waiting import Clock
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from real_pd import RealPd, executable
 
-from bench.fed_cluster import SyntheticLayout, synthetic_cluster
+from bench.synthetic_cluster import SyntheticLayout, synthetic_cluster
 from drillyard.api import Yard
 from drillyard.clients import http
 from tests.support.sent_requests import Recorder, changes_in

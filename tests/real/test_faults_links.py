@@ -17,7 +17,7 @@ from real_pd import executable
 import drillyard
 from drillyard.access import Scope
 from drillyard.clients.calls import CallFailed
-from drillyard.faults.guard_link import LOCK_FILE
+from drillyard.faults.guard_launcher import LOCK_FILE
 from tests.support.ports import free_ports
 from tests.support.waiting import until
 

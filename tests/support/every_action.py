@@ -7,7 +7,7 @@ import drillyard
 from drillyard.actions.executor import available_actions
 from drillyard.actions.requests import Outcome
 from drillyard.clients import etcd
-from drillyard.clients.commands import CommandStreams
+from drillyard.clients.batch_commands import CommandStreams
 from drillyard.clients.timestamps import LOGICAL_BITS
 from drillyard.errors import DrillyardError
 from drillyard.inputs.topology_file import parse_topology

@@ -6,8 +6,8 @@ from dataclasses import replace
 from drillyard.access import Scope
 from drillyard.health.report import ReportOutcome
 from drillyard.operations.up import up
-from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import UpRequest
+from drillyard.runtimes.dispatch import Runtimes
 from drillyard.runtimes.virtual import world
 
 

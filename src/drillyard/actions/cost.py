@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from drillyard import released
+from drillyard import compat
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
@@ -79,4 +79,4 @@ async def cost_of_losing_member(cluster: ClusterAccess, member: str) -> ActionCo
     return ActionCost((member,), breaks_quorum=is_critical, is_unknown=not is_critical and not found.is_known(one.role))
 
 
-released.add_old_names(globals())
+compat.add_old_names(globals())

@@ -18,12 +18,12 @@ async def grow_disk(cluster: ClusterAccess, member: StoreName) -> str:
 
     No restart is needed. PD sees the new capacity with the store's next heartbeat.
     """
-    from drillyard.faults import inject, space
+    from drillyard.faults import inject, low_space
     from drillyard.faults.ledger import UndoneBy
 
     try:  # errors from the fault layer name the injected fault, so they must not reach the operator
         faults = await inject.list_active_faults(cluster.scope, cluster.name)
-        limits = [one.id for one in faults if (one.fault.kind, one.fault.target) == (space.LOW_SPACE, member)]
+        limits = [one.id for one in faults if (one.fault.kind, one.fault.target) == (low_space.LOW_SPACE, member)]
         for number in limits:
             await inject.heal(cluster, number, by=UndoneBy.HANDLED)
     except RuntimeRefusal as error:

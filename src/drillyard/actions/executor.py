@@ -14,7 +14,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 from typing import Annotated, Any
 
-from drillyard import released
+from drillyard import compat
 from drillyard.access import ClusterAccess
 from drillyard.actions.cost import ActionCost
 from drillyard.actions.requests import ActionResult, Outcome, Policy, Prediction, Request
@@ -23,7 +23,7 @@ from drillyard.clients.calls import CallFailed
 from drillyard.errors import DrillyardError, Misuse, RuntimeRefusal, WrongState
 from drillyard.health.report import MemberRow, Report, member_state_name
 from drillyard.inputs.documents import replace_surrogates
-from drillyard.operations.hosts import check_host
+from drillyard.operations.host_status import check_host
 
 NO_CHANGES = "the policy allows no changes"
 
@@ -56,7 +56,7 @@ class _UndoRecord:
     calls: list[Call]
 
 
-@released.with_old_attributes
+@compat.with_old_attributes
 class ActionExecutor:
     """Runs one operator's actions, subject to a policy. An executor can undo only its own actions."""
 
@@ -67,7 +67,7 @@ class ActionExecutor:
         approve: Approve = deny_consent,
         record: Record = lambda request, answer: None,
     ) -> None:
-        self.cluster: ClusterAccess = cluster.cluster if isinstance(cluster, released.Hands) else cluster
+        self.cluster: ClusterAccess = cluster.cluster if isinstance(cluster, compat.Hands) else cluster
         self.policy = policy
         self.approve = approve
         self.record = record

@@ -32,7 +32,7 @@ async def run_gc(
     Stores drop the older versions within 20 s, and the space is freed after a compaction. This action is refused on
     an attached cluster that belongs to TiDB.
     """
-    from drillyard.clients.collecting import GC_WORKER_SERVICE, advance_gc_safe_point
+    from drillyard.clients.garbage_collection import GC_WORKER_SERVICE, advance_gc_safe_point
     from drillyard.clients.timestamps import physical_ms
 
     await cluster.require_running()

@@ -36,7 +36,7 @@ async def host(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
     import asyncio
 
     from drillyard.health.report import member_state_name
-    from drillyard.operations.hosts import memory_limit_of
+    from drillyard.operations.host_status import memory_limit_of
     from drillyard.runtimes.data_dirs import list_data_dirs
 
     one = (await cluster.refresh()).member(member)

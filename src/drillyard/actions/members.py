@@ -162,7 +162,7 @@ async def add_stores(
     """
     from drillyard.model.resize import ClusterSize
     from drillyard.model.topology import Role
-    from drillyard.runtimes.releases import check_release
+    from drillyard.runtimes.release_check import check_release
 
     ClusterSize(tikv=tikv)
     before = await cluster.require_running()

@@ -25,7 +25,7 @@ async def members(cluster: ClusterAccess) -> dict[str, Any]:
     from drillyard.health.report import member_state_name
     from drillyard.health.survivability import compute_survivability
     from drillyard.model.observation import ObservedStores, Probe, store_at
-    from drillyard.operations.hosts import hosts_down
+    from drillyard.operations.host_status import hosts_down
 
     seen, unreachable = await cluster.observe(), hosts_down(cluster)
     found, listed = compute_survivability(seen), seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())
@@ -168,7 +168,7 @@ async def metric_history(
 
     Metrics are recorded every 10 s during a drill and while `drillyard watch` is running. A missing sample is null.
     """
-    from drillyard.health.metric_pages import build_time_series
+    from drillyard.health.metric_scrapes import build_time_series
     from drillyard.model.deployment import name_option
     from drillyard.watch.metric_history import read
 

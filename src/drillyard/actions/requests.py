@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
-from drillyard import released
+from drillyard import compat
 from drillyard.actions.cost import ActionCost
 
 
@@ -58,4 +58,4 @@ class Prediction:
     needs_consent: bool = False
 
 
-released.add_old_names(globals())
+compat.add_old_names(globals())

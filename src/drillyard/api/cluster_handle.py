@@ -10,7 +10,7 @@ from contextlib import (
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
-from drillyard import released
+from drillyard import compat
 from drillyard.access import ClusterAccess, Scope
 from drillyard.actions.table import action_named
 from drillyard.api.action_methods import ActionMethods
@@ -23,8 +23,8 @@ from drillyard.operations import operate, status, up
 from drillyard.operations.reset import reset
 from drillyard.operations.status import Connection, DeploymentStatus, LogLine
 from drillyard.runtimes.contract import TIMEOUT_S
-from drillyard.runtimes.releases import check_start
-from drillyard.runtimes.trials import check_no_trial
+from drillyard.runtimes.release_check import check_start
+from drillyard.runtimes.trial_lock import check_no_trial
 from drillyard.system.waiting import run_shielded
 
 if TYPE_CHECKING:  # imported lazily at run time, to keep start-up fast
@@ -41,7 +41,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-@released.with_old_attributes
+@compat.with_old_attributes
 class Cluster(ActionMethods):
     """A handle for inspecting and operating one cluster.
 
@@ -83,7 +83,7 @@ class Cluster(ActionMethods):
 
     async def concerns(self) -> tuple[Cause, ...]:
         """Return warnings: problems that may fail no health check, such as a setting that disables replica repair."""
-        from drillyard.operations.survey import collect_warnings
+        from drillyard.operations.collect_warnings import collect_warnings
 
         return await self._run(collect_warnings)
 
@@ -293,7 +293,7 @@ class Cluster(ActionMethods):
         Call `stop()` on it to find out whether any data was lost.
         """
         from drillyard.load import LoadPlan
-        from drillyard.operations.loading import loading
+        from drillyard.operations.run_load import loading
 
         async with self._access() as cluster, loading(cluster, plan or LoadPlan()) as running:
             yield running

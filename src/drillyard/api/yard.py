@@ -24,7 +24,7 @@ from drillyard.operations.prove import prove
 from drillyard.operations.scale import up_to_size
 from drillyard.operations.status import DeploymentList, DeploymentStatus
 from drillyard.runtimes.contract import AttachRequest
-from drillyard.runtimes.trials import is_in_trial
+from drillyard.runtimes.trial_lock import is_in_trial
 
 if TYPE_CHECKING:  # imported lazily at run time, to keep start-up fast
     from drillyard.conformance.results import ConformanceReport

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from drillyard.campaigns.folder import CampaignFolder, TrialAttempt
 from drillyard.campaigns.records import TrialKey, TrialResult
-from drillyard.campaigns.running import describe_incompatibility, is_trial_finished
+from drillyard.campaigns.runner import describe_incompatibility, is_trial_finished
 from drillyard.campaigns.summary import CampaignSummary, Trial, build_campaign_summary
 from drillyard.drills.grading import GradeResult
 from drillyard.errors import Misuse

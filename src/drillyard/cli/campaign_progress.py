@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from drillyard.campaigns.folder import TrialAttempt
-from drillyard.campaigns.reports.words import escape_unprintable
+from drillyard.campaigns.reports.text_report import escape_unprintable
 from drillyard.drills.grading import GradeResult
 from drillyard.output import console
 

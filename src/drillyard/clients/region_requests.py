@@ -18,10 +18,10 @@ from enum import Enum
 from typing import Any
 
 from drillyard.clients import calls
+from drillyard.clients.batch_commands import CommandStreams
 from drillyard.clients.calls import CallFailed, Dial, OnCall, dial_directly, ignore_call
-from drillyard.clients.commands import CommandStreams
 from drillyard.clients.pd_group import PdGroup
-from drillyard.clients.regions import RegionRouteCache, no_encoding
+from drillyard.clients.region_cache import RegionRouteCache, no_encoding
 from drillyard.clients.tikv import Route
 from drillyard.wire import errorpb, kvrpcpb
 from drillyard.wire import keys as codec

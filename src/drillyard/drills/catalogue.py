@@ -9,9 +9,9 @@ from pathlib import Path
 from random import Random
 
 from drillyard.drills.spec import combining, format_1, format_2
-from drillyard.drills.spec.checks import validate_drill
 from drillyard.drills.spec.drill import BadDrill, Drill
 from drillyard.drills.spec.fields import FORMAT, CombinationFile, DrillFile
+from drillyard.drills.spec.validation import validate_drill
 from drillyard.errors import DrillyardError
 from drillyard.inputs.documents import parse_toml, replace_surrogates
 from drillyard.inputs.files import UnreadableInput, read_text

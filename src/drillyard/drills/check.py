@@ -27,7 +27,7 @@ from drillyard.drills.spec.drill import Drill, Script
 from drillyard.drills.spec.look_alikes import retarget_script
 from drillyard.drills.trial.options import TrialOptions
 from drillyard.drills.trial.tape_file import LiveTape
-from drillyard.model.expected import Resolution
+from drillyard.model.drill_expectations import Resolution
 from drillyard.model.tape import IN_EFFECT, LEFT_OUT, FaultEvent, events_of_type
 from drillyard.operators.builtin import blind, random_actions
 from drillyard.operators.registry import Operate, Operator

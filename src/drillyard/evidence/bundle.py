@@ -17,7 +17,7 @@ import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from drillyard.evidence.exhibits import BundleFile
+from drillyard.evidence.contents import BundleFile
 from drillyard.html.redaction import redact
 from drillyard.runtimes import logs
 

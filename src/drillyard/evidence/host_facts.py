@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import TypeVar
 
-from drillyard.evidence.exhibits import HostDiskUsage, HostFacts
+from drillyard.evidence.contents import HostDiskUsage, HostFacts
 
 T = TypeVar("T")
 

@@ -23,8 +23,8 @@ from typing import TYPE_CHECKING, Any
 from drillyard import __version__
 from drillyard.errors import EvidenceLost as EvidenceLost
 from drillyard.errors import RuntimeRefusal
-from drillyard.evidence.exhibits import BundleContents, PdHttpResponse
-from drillyard.evidence.exhibits import BundleSubject as BundleSubject
+from drillyard.evidence.contents import BundleContents, PdHttpResponse
+from drillyard.evidence.contents import BundleSubject as BundleSubject
 from drillyard.health.causes import exit_diagnosis
 from drillyard.health.causes.cause import Cause
 from drillyard.health.exits import ExitedMember
@@ -37,7 +37,7 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Observation
 from drillyard.model.topology import Role
 from drillyard.runtimes.contract import MemberRoute, Runtime
-from drillyard.runtimes.trials import is_in_trial
+from drillyard.runtimes.trial_lock import is_in_trial
 
 if TYPE_CHECKING:
     from drillyard.evidence.bundle import BundleWriter
@@ -128,7 +128,7 @@ def _read_recorded_exits(directory: Path) -> set[tuple[str, float]]:
 
 
 def _write_records(bundle: BundleWriter, subject: BundleSubject) -> None:
-    from drillyard.evidence.report.parts import build_timeline
+    from drillyard.evidence.report.components import build_timeline
 
     bundle.write("members.json", _to_json([_member_record(member) for member in subject.deployment.members]))
     bundle.write("timeline.txt", _format_timeline(build_timeline(subject)))

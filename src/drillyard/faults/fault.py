@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-from drillyard import released
+from drillyard import compat
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.faults.ledger import FaultEntry, FaultState, opened
 from drillyard.inputs.documents import replace_surrogates
@@ -191,4 +191,4 @@ def _parse_option_value(kind: FaultKind, option: FaultOption, given: Value) -> V
     return replace_surrogates(value) if isinstance(value, str) else value
 
 
-released.add_old_names(globals())
+compat.add_old_names(globals())

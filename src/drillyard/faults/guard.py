@@ -24,7 +24,7 @@ from pathlib import Path
 from drillyard.access import ClusterAccess, Scope
 from drillyard.errors import NoSuchDeployment, NoSuchMember, RuntimeRefusal
 from drillyard.faults.fault import Fault, FaultKind, fault_from_entry
-from drillyard.faults.guard_link import LOCK_FILE, LOG_FILE, is_alive, write_guard_identity
+from drillyard.faults.guard_launcher import LOCK_FILE, LOG_FILE, is_alive, write_guard_identity
 from drillyard.faults.kinds import KINDS
 from drillyard.faults.ledger import FaultEntry, FaultState, Ledger, LedgerUnusable, UndoneBy, opened
 from drillyard.system import environment, locks

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from drillyard.access import ClusterAccess
 from drillyard.errors import RuntimeRefusal
-from drillyard.faults import processes, space
+from drillyard.faults import low_space, processes
 from drillyard.faults.fault import Fault, FaultKind, Undo
 from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability
@@ -93,7 +93,7 @@ async def _plan_logs(cluster: ClusterAccess, fault: Fault) -> Undo:
     times = (now - timedelta(minutes=7 * number) for number in range(LOG_FILE_COUNT, 0, -1))
     folder = cluster.member(fault.target).log_path.parent.relative_to(cluster.deployment.directory)
     names = [f"{fault.target}-{time:%Y-%m-%dT%H-%M-%S}.000.log" for time in times]
-    return {**await space.plan_space_limit(cluster, fault), "files": [str(folder / name) for name in names]}
+    return {**await low_space.plan_space_limit(cluster, fault), "files": [str(folder / name) for name in names]}
 
 
 def _log_paths(cluster: ClusterAccess, undo: Undo) -> list[Path]:
@@ -166,7 +166,7 @@ KINDS = (
         needs=frozenset({Ability.HOST}),
     ),
     replace(
-        space.KINDS[0],
+        low_space.KINDS[0],
         name="old-logs",
         about="Fill a store's disk with rotated log files. No real disk space is used.",
         seen="PD reports that the store is low on space, although the store holds little data. The `files` "

@@ -28,7 +28,7 @@ from drillyard.faults.fault import (
     fault_from_entry,
     resolve_fault_options,
 )
-from drillyard.faults.guard_link import (
+from drillyard.faults.guard_launcher import (
     LOG_FILE,
     is_alive,
     is_guard_from_other_release,
@@ -40,7 +40,7 @@ from drillyard.faults.kinds import KINDS, get_fault_kind
 from drillyard.faults.ledger import FaultConflict, FaultEntry, FaultState, Intent, Ledger, Owner, UndoneBy
 from drillyard.faults.quorum import check_quorum
 from drillyard.model.deployment import name_option
-from drillyard.runtimes.releases import check_release, check_start
+from drillyard.runtimes.release_check import check_release, check_start
 from drillyard.system import environment
 from drillyard.system.processes import identity
 from drillyard.system.waiting import Deadline, poll_until, run_shielded

@@ -10,17 +10,17 @@ from drillyard.faults import (
     leaders,
     links,
     locks,
+    low_space,
     memory,
     pd_data,
     processes,
     safe_points,
     slow_disk,
     slow_start,
-    space,
 )
 from drillyard.faults.fault import FaultKind, FaultRefused
 
-_MEMBER_FAULT_MODULES = (processes, slow_start, hosts, memory, clock, links, space, slow_disk, data, pd_data)
+_MEMBER_FAULT_MODULES = (processes, slow_start, hosts, memory, clock, links, low_space, slow_disk, data, pd_data)
 _CLIENT_FAULT_MODULES = (leaders, locks, jobs, safe_points)
 KINDS: dict[str, FaultKind] = {
     kind.name: kind for family in (*_MEMBER_FAULT_MODULES, *_CLIENT_FAULT_MODULES) for kind in family.KINDS

@@ -9,8 +9,8 @@ from __future__ import annotations
 from drillyard.access import ClusterAccess
 from drillyard.faults import processes
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, Undo
-from drillyard.faults.space import METRICS_TIMEOUT_S, MIB, require_running_store
-from drillyard.health.metric_pages import metric_values
+from drillyard.faults.low_space import METRICS_TIMEOUT_S, MIB, require_running_store
+from drillyard.health.metric_scrapes import metric_values
 from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability, DeployedMember
 from drillyard.runtimes import oom_kills

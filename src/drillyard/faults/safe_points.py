@@ -17,7 +17,7 @@ SAFE_POINT = "safe-point"
 
 
 async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
-    from drillyard.clients.collecting import GC_WORKER_SERVICE, timestamp_before
+    from drillyard.clients.garbage_collection import GC_WORKER_SERVICE, timestamp_before
 
     if validate_job_name(fault.target) == GC_WORKER_SERVICE:
         raise FaultRefused(
@@ -31,7 +31,7 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
 
 
 async def _update_safe_point(cluster: ClusterAccess, undo: Undo, ttl_s: float) -> None:
-    from drillyard.clients.collecting import set_service_safe_point
+    from drillyard.clients.garbage_collection import set_service_safe_point
 
     if cluster.cluster_id == undo["cluster_id"]:
         async with cluster.transactions() as client:

@@ -9,7 +9,7 @@ from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed
 from drillyard.faults import processes
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, Undo
-from drillyard.faults.space import require_running_store
+from drillyard.faults.low_space import require_running_store
 from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability
 from drillyard.wire.controls import SLOW_START_FILE

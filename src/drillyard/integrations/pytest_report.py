@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from drillyard.api import LogLine, MemberRow, Report, SyncCluster
 from drillyard.errors import EvidenceLost, RuntimeRefusal
-from drillyard.evidence.report.log_marks import LogHighlight, classify_log_line
+from drillyard.evidence.report.log_highlights import LogHighlight, classify_log_line
 from drillyard.health import log_lines
 from drillyard.health.checks import CheckStatus
 

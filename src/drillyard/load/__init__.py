@@ -4,7 +4,7 @@ Describe the load with a `LoadPlan` and start it with `running`. The load runs i
 operation in a history file, which is checked for consistency at the end.
 """
 
-from drillyard import released
+from drillyard import compat
 from drillyard.load.control import Line, LoadFailed, LoadResult, RunningLoad, running
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BadPlan
@@ -12,4 +12,4 @@ from drillyard.load.properties import BadPlan
 __all__ = ["BadPlan", "Line", "LoadFailed", "LoadPlan", "LoadResult", "RunningLoad", "running"]
 
 
-released.add_old_names(globals())
+compat.add_old_names(globals())

@@ -16,8 +16,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from drillyard.load import history
+from drillyard.load.data_check import LoadVerdict
 from drillyard.load.history import Entry
-from drillyard.load.verdict import LoadVerdict
 
 OPENING_BALANCE = 1000  # initial balance of each account
 _WRITE_BITS = 40

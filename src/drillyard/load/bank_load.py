@@ -18,12 +18,12 @@ from drillyard.clients.tikv import NO_TRANSACTIONS, AttemptResult
 from drillyard.clients.txn import CommitOutcome, Transaction, TxnClient
 from drillyard.load import bank, history
 from drillyard.load.bank import OPENING_BALANCE, account_key, balance_of, from_bytes, pack_account_value, to_bytes
+from drillyard.load.data_check import LoadVerdict
 from drillyard.load.distributions import LoadRandom
 from drillyard.load.history import History
 from drillyard.load.operations import LoadOperationKind, OperationGenerator
 from drillyard.load.pacing import OperationResult
 from drillyard.load.properties import BadPlan, WorkloadProperties
-from drillyard.load.verdict import LoadVerdict
 from drillyard.model.topology import TopologyProblem
 from drillyard.system.waiting import CLOCK, Clock
 

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from msgspec.structs import astuple
 
-from drillyard import released
+from drillyard import compat
 from drillyard.errors import DrillyardError
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BadPlan
@@ -259,4 +259,4 @@ def _raise_if_refused(line: Line) -> None:
         raise LoadFailed(line["why"])
 
 
-released.add_old_names(globals())
+compat.add_old_names(globals())

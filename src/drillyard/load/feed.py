@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from drillyard.health.cost import LoadSecond
+from drillyard.health.impact import LoadSecond
 from drillyard.system.locks import is_held
 from drillyard.system.waiting import CLOCK, Clock
 

@@ -35,11 +35,11 @@ from typing import Any, Protocol
 from drillyard.clients.calls import CallFailed
 from drillyard.inputs.quantities import parse_timeout
 from drillyard.load.call_counts import CallCounts
+from drillyard.load.data_check import LoadVerdict
 from drillyard.load.history import History, HistoryLost
 from drillyard.load.pacing import MAX_IN_FLIGHT, LoadPacer, LoadStats, OperationResult
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BANK, BadPlan, WorkloadProperties
-from drillyard.load.verdict import LoadVerdict
 from drillyard.model.topology import TopologyProblem
 from drillyard.system import environment
 from drillyard.system.processes import STOP_SIGNALS

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
-from drillyard import released
+from drillyard import compat
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import replace_surrogates
 from drillyard.inputs.limits import MAX_PROBLEMS, MAX_SETTINGS, MAX_THREADS, short_repr
@@ -307,4 +307,4 @@ def _check_constraints(core: WorkloadProperties) -> list[TopologyProblem]:
     return problems
 
 
-released.add_old_names(globals())
+compat.add_old_names(globals())

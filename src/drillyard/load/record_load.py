@@ -27,14 +27,14 @@ from drillyard.clients.region_requests import (
     RetryBackoff,
 )
 from drillyard.clients.tikv import KEY_TOO_LARGE, AttemptResult, classify_error_text
-from drillyard.load import history, verdict
+from drillyard.load import data_check, history
+from drillyard.load.data_check import LoadVerdict
 from drillyard.load.distributions import LoadRandom, fnv64
 from drillyard.load.history import History
 from drillyard.load.operations import LoadOperationKind, OperationGenerator
 from drillyard.load.pacing import OperationResult
 from drillyard.load.properties import BadPlan, WorkloadProperties
 from drillyard.load.records import RecordGenerator, digest
-from drillyard.load.verdict import LoadVerdict
 from drillyard.model.topology import TopologyProblem
 from drillyard.system.waiting import CLOCK, Clock
 from drillyard.wire import kvrpcpb
@@ -284,4 +284,4 @@ class YcsbLoad:
 
     @staticmethod
     def check_history(path: Path) -> LoadVerdict:
-        return verdict.check_history(path)
+        return data_check.check_history(path)

@@ -12,8 +12,8 @@ from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import Any, ClassVar, TypeVar
 
-from drillyard import released
-from drillyard.model.expected import GradingCriteria, Resolution
+from drillyard import compat
+from drillyard.model.drill_expectations import GradingCriteria, Resolution
 
 FORMAT = 2
 IN_EFFECT, WITHOUT_EFFECT, UNDONE = "in effect", "without effect", "undone"  # fault states
@@ -60,7 +60,7 @@ class TimeLimits:
 
 
 @dataclass(frozen=True, kw_only=True)
-class TapeEvent(metaclass=released.LegacyEventConstructor):
+class TapeEvent(metaclass=compat.LegacyEventConstructor):
     """Base class for trial events, with one subclass per `kind`. Fields can also be read as `event["name"]`."""
 
     kind: ClassVar[TapeEventKind]
@@ -283,4 +283,4 @@ def find_trial_event(tape: Iterable[TapeEvent]) -> TrialEvent:
     return next(event for event in tape if isinstance(event, TrialEvent))
 
 
-released.add_old_names(globals())
+compat.add_old_names(globals())

@@ -30,10 +30,10 @@ from drillyard.health.report import MemberRow, Problem, ReportOutcome, member_ro
 from drillyard.model.deployment import Deployment, Operation, name_option
 from drillyard.model.observation import Attempt, AttemptResult, PdChange, PdChangeKind
 from drillyard.model.topology import Role
-from drillyard.operations.hosts import check_host
+from drillyard.operations.host_status import check_host
 from drillyard.operations.operate import operate
 from drillyard.runtimes.contract import TIMEOUT_S
-from drillyard.runtimes.releases import check_start
+from drillyard.runtimes.release_check import check_start
 from drillyard.system import environment
 from drillyard.system.waiting import Deadline, poll_until, run_shielded
 

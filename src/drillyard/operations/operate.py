@@ -17,10 +17,10 @@ from drillyard.health.report import DownReport, MemberRow, Problem, ReportOutcom
 from drillyard.model.deployment import Deployment, Operation, name_option
 from drillyard.operations import hosts_file
 from drillyard.operations.healing import heal_faults
-from drillyard.operations.hosts import check_host
+from drillyard.operations.host_status import check_host
 from drillyard.operations.status import DeploymentStatus, runtime_status
 from drillyard.runtimes.contract import AttachRequest
-from drillyard.runtimes.trials import is_in_trial
+from drillyard.runtimes.trial_lock import is_in_trial
 from drillyard.system.waiting import run_shielded
 
 

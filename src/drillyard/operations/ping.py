@@ -24,7 +24,7 @@ from drillyard.faults.links import current_link_conditions
 from drillyard.model.links import CLIENT_PORT, CLIENTS, Conditions, LinkCondition
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role
-from drillyard.operations.hosts import hosts_down
+from drillyard.operations.host_status import hosts_down
 from drillyard.probes.links import echo
 from drillyard.system import environment
 

@@ -19,12 +19,12 @@ from drillyard.health.survivability import compute_survivability
 from drillyard.model.deployment import Operation, name_option
 from drillyard.model.member import REAL, Ability, DeployedMember
 from drillyard.model.topology import Role
-from drillyard.operations.hosts import check_host
+from drillyard.operations.host_status import check_host
 from drillyard.operations.operate import operate
 from drillyard.operations.pd_joining import join
 from drillyard.operations.up import verify
 from drillyard.runtimes.contract import ClusterResizer
-from drillyard.runtimes.releases import check_release
+from drillyard.runtimes.release_check import check_release
 from drillyard.system.waiting import Deadline, run_shielded
 
 RECOVERY_TIMEOUT_S = 120.0

@@ -28,8 +28,8 @@ from drillyard.model.member import DeployedMember
 from drillyard.operations import up
 from drillyard.operations.healing import heal_faults
 from drillyard.runtimes.contract import TIMEOUT_S, UpRequest
-from drillyard.runtimes.releases import check_release
-from drillyard.runtimes.trials import check_no_trial
+from drillyard.runtimes.release_check import check_release
+from drillyard.runtimes.trial_lock import check_no_trial
 from drillyard.system.waiting import Deadline, poll_until, run_shielded
 
 if TYPE_CHECKING:

@@ -17,10 +17,10 @@ from drillyard.errors import RuntimeRefusal, WrongState
 from drillyard.health.report import Report
 from drillyard.model.deployment import Operation, name_option
 from drillyard.model.topology import Role
-from drillyard.operations.hosts import check_host
+from drillyard.operations.host_status import check_host
 from drillyard.operations.operate import operate
 from drillyard.operations.up import verify
-from drillyard.runtimes.releases import check_start
+from drillyard.runtimes.release_check import check_start
 from drillyard.system.locks import command_lock
 from drillyard.system.waiting import Deadline, poll_until, run_shielded
 

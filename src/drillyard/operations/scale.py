@@ -25,7 +25,7 @@ from drillyard.model.topology import Purpose, Role, quorum
 from drillyard.operations.pd_joining import join
 from drillyard.operations.up import up, verify
 from drillyard.runtimes.contract import UpRequest
-from drillyard.runtimes.releases import check_release
+from drillyard.runtimes.release_check import check_release
 from drillyard.system.waiting import Deadline, poll_until
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from drillyard.health.survivability import Survivability, compute_survivability
 from drillyard.model.deployment import Deployment, Network, TidbPresence, TiFlashStore
 from drillyard.model.member import DeployedMember
 from drillyard.monitoring.scraping import ScrapeTls, Targets, server_name
-from drillyard.operations.hosts import check_host
+from drillyard.operations.host_status import check_host
 
 MAX_LOG_LINES = 100_000  # maximum number of lines to read from one log
 _ESCAPE_CODE = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]")

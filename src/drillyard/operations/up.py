@@ -41,9 +41,9 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Probe
 from drillyard.model.topology import Role
 from drillyard.operations import hosts_file
-from drillyard.operations.explain import explain, fetch_log_tails, format_member_states, has_exited
-from drillyard.runtimes.choice import Runtimes
+from drillyard.operations.explain_failure import explain, fetch_log_tails, format_member_states, has_exited
 from drillyard.runtimes.contract import StoredPlan, UpRequest
+from drillyard.runtimes.dispatch import Runtimes
 from drillyard.system.waiting import Deadline, run_shielded
 
 if TYPE_CHECKING:

@@ -15,13 +15,13 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from drillyard import released
+from drillyard import compat
 from drillyard.actions.executor import ActionExecutor, Approve, available_actions
 from drillyard.actions.requests import ActionResult, Outcome, Request
 from drillyard.actions.table import actions
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.quantities import Duration, parse_timeout
-from drillyard.model.expected import Resolution
+from drillyard.model.drill_expectations import Resolution
 from drillyard.model.tape import (
     OPENED,
     ActionEvent,
@@ -76,7 +76,7 @@ class SessionTerms:
     )
 
 
-@released.with_old_attributes
+@compat.with_old_attributes
 @dataclass(slots=True)
 class OperatorSession:
     """An operator's interface to a trial: alerts, actions and answers. It is passed to the operator function."""
@@ -284,4 +284,4 @@ def describe_actions_and_causes(causes: Mapping[str, str]) -> dict[str, Any]:
     return {"actions": actions, "causes": dict(causes)}
 
 
-released.add_old_names(globals())
+compat.add_old_names(globals())

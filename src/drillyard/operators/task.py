@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from drillyard.model.expected import GradingMode
+from drillyard.model.drill_expectations import GradingMode
 
 _ON_CALL = """You are on call for a TiKV cluster that is serving applications. Its members are the Placement Driver (PD)
 servers pd0, pd1, … and the TiKV stores tikv0, tikv1, ….

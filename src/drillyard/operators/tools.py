@@ -18,7 +18,7 @@ from drillyard.actions.table import Action, action_named
 from drillyard.errors import DrillyardError
 from drillyard.inputs.limits import BadInput, short_repr
 from drillyard.inputs.quantities import parse_seconds
-from drillyard.model.expected import Resolution
+from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.session import MAX_RECORDED_CHARS, OperatorSession, parse_member_list
 
 T = TypeVar("T")

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from drillyard.faults import ledger
 from drillyard.health.incidents import IncidentEvent
 from drillyard.runtimes.home import Home
-from drillyard.runtimes.trials import is_in_trial
+from drillyard.runtimes.trial_lock import is_in_trial
 from drillyard.system.http_server import LOOPBACK, Response, ServerRequest, run_http_server
 from drillyard.watch.metrics import CONTENT_TYPE, WatchMetrics
 from drillyard.watch.watcher import Health

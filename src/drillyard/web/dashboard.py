@@ -9,7 +9,7 @@ from drillyard.actions.executor import ActionExecutor
 from drillyard.api import Cluster
 from drillyard.system.asgi_server import serve
 from drillyard.system.http_server import LOOPBACK
-from drillyard.web.page import render_dashboard
+from drillyard.web.document import render_dashboard
 from drillyard.web.server import DashboardBackend, create_app, new_token
 from drillyard.web.session import DashboardSession
 

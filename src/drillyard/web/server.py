@@ -35,7 +35,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from drillyard.actions import requests
 from drillyard.actions.executor import ActionExecutor
 from drillyard.errors import Misuse, NoSuchDeployment, NoSuchMember
-from drillyard.evidence.report.log_marks import classify_log_line
+from drillyard.evidence.report.log_highlights import classify_log_line
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import MAX_REQUEST_BYTES, BadInput, InputTooLarge
 from drillyard.inputs.records import convert

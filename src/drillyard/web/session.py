@@ -26,11 +26,11 @@ from drillyard.health.outage import ServiceGap
 from drillyard.health.report import ClusterStatus, Problem, ReportOutcome, TimelineEntry
 from drillyard.load.feed import LoadStatsReader, loads_dir
 from drillyard.model.deployment import Deployment
-from drillyard.operations.explain import explain
+from drillyard.operations.explain_failure import explain
 from drillyard.operators import human
 from drillyard.output import console
 from drillyard.runtimes.cluster_ids import first_healthy_at
-from drillyard.runtimes.trials import is_in_trial
+from drillyard.runtimes.trial_lock import is_in_trial
 from drillyard.watch.outages import OutageWatch, watch_outages
 from drillyard.watch.watcher import Health, Watcher, watching
 from drillyard.web.state import DashboardData, DiagnosedIncident, RecordedOperatorAction, State, build_state

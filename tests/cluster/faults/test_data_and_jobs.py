@@ -17,7 +17,7 @@ from drillyard.errors import PlanUnreadable
 from drillyard.faults.fault import FaultRefused, InjectedFault
 from drillyard.faults.ledger import UndoneBy, opened
 from drillyard.load.plan import LoadPlan
-from drillyard.operations.loading import loading
+from drillyard.operations.run_load import loading
 from drillyard.runtimes.local import plans
 from tests.support.waiting import until
 

@@ -160,6 +160,6 @@ def test_a_fault_costs_nothing_while_there_is_none(tmp_path: Path) -> None:
     ran = subprocess.run(command, env={**os.environ, "DRILLYARD_HOME": str(home)}, capture_output=True, text=True)
     imported = {line.rpartition("|")[2].strip() for line in ran.stderr.splitlines()}
     assert ran.returncode == 0
-    assert "drillyard.runtimes.choice" in imported
+    assert "drillyard.runtimes.dispatch" in imported
     assert not {name for name in imported if name.startswith(("drillyard.faults", "sqlite3"))}
     assert not home.exists()

@@ -9,7 +9,7 @@ import pytest
 
 from drillyard.access import Scope
 from drillyard.errors import OtherRelease
-from drillyard.faults import guard_link, inject
+from drillyard.faults import guard_launcher, inject
 from drillyard.faults.fault import Fault, FaultFailed
 from drillyard.faults.ledger import FaultState, Intent, UndoneBy, opened
 from drillyard.system import locks
@@ -32,16 +32,16 @@ def yard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
 
 def test_a_guard_that_announces_no_release_gets_no_fault(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inject, "ANNOUNCE_S", 0.1)
-    with locks.hold_lock(yard.home / guard_link.LOCK_FILE), pytest.raises(OtherRelease):
+    with locks.hold_lock(yard.home / guard_launcher.LOCK_FILE), pytest.raises(OtherRelease):
         asyncio.run(inject.add(Scope.of(yard.home).access("a"), PAUSE, force=True))
     assert asyncio.run(inject.list_active_faults(Scope.of(yard.home))) == ()
 
 
 def test_a_guard_that_does_nothing_is_not_waited_for(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inject, "INJECT_S", 0.0)
-    scope, path = Scope.of(yard.home), yard.home / guard_link.LOCK_FILE
+    scope, path = Scope.of(yard.home), yard.home / guard_launcher.LOCK_FILE
     with locks.hold_lock(path), path.open("w") as lock:
-        guard_link.write_guard_identity(lock.fileno())
+        guard_launcher.write_guard_identity(lock.fileno())
         with pytest.raises(FaultFailed, match="did not inject the fault within"):
             asyncio.run(inject.add(scope.access("a"), PAUSE, force=True))
         lock.truncate(0)

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import pytest
 
 from bench.deployment import running_cluster
-from bench.residue import CleanupStressTest
+from bench.fault_cleanup import CleanupStressTest
 
 VICTIMS = {"program", "guard"}
 SPARE_ROUNDS = 10  # a round may find no guard, or start no program

@@ -8,7 +8,7 @@ import subprocess
 
 from users_suite import PATIENCE_S, Ran, Suite
 
-from drillyard.runtimes.local import keeper_link
+from drillyard.runtimes.local import keeper_client
 from tests.support.waiting import until
 
 HANGS = """
@@ -33,7 +33,7 @@ def hanging(suite: Suite, *options: str) -> tuple[subprocess.Popen[str], int]:
 
 
 def are_down(suite: Suite) -> bool:
-    return not any(keeper_link.is_alive(path) for path in (suite.home / "deployments").iterdir())
+    return not any(keeper_client.is_alive(path) for path in (suite.home / "deployments").iterdir())
 
 
 def test_an_interruption_saves_evidence_and_takes_everything_down(suite: Suite) -> None:

@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Any
 
 from drillyard.clients.region_requests import RequestEffect
+from drillyard.load.data_check import LoadVerdict
 from drillyard.load.history import History
 from drillyard.load.properties import WorkloadProperties
 from drillyard.load.record_load import YcsbLoad
-from drillyard.load.verdict import LoadVerdict
 from drillyard.wire import kvrpcpb
 
 

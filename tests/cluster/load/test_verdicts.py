@@ -7,9 +7,9 @@ from pathlib import Path
 from fake_store import FakeRequests, judged_load
 
 from drillyard.load import history
+from drillyard.load.data_check import check_history
 from drillyard.load.history import ENTRY, History, entries
 from drillyard.load.properties import WorkloadProperties
-from drillyard.load.verdict import check_history
 
 UPDATES = WorkloadProperties(recordcount=20, fieldcount=2, fieldlength=20, readproportion=0.5, updateproportion=0.5)
 

@@ -26,9 +26,9 @@ from drillyard.model.deployment import Deployment, LogTail, MemberEvent, Network
 from drillyard.model.member import DeployedMember, Exit, MemberFiles
 from drillyard.model.topology import Purpose, Role, Topology
 from drillyard.runtimes import logs
-from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.compose.runtime import ComposeRuntime
 from drillyard.runtimes.contract import MemberRoute, UpRequest
+from drillyard.runtimes.dispatch import Runtimes
 from drillyard.runtimes.home import Home
 from drillyard.system.waiting import Clock
 from drillyard.wire import errorpb, kvrpcpb, metapb, pdpb, services

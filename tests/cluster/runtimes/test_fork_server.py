@@ -13,7 +13,7 @@ import pytest
 from standins import run
 
 from drillyard.model.topology import Topology
-from drillyard.runtimes.local import fork_server, keeper_link
+from drillyard.runtimes.local import fork_server, keeper_client
 from drillyard.runtimes.local.runtime import LocalRuntime
 from drillyard.system.processes import identity
 from tests.support.waiting import until_async
@@ -45,7 +45,7 @@ def test_a_forked_member_looks_as_if_it_was_started_alone(runtime: LocalRuntime)
         known = [(m.pid, identity(m.pid)) for m in deployment.members if m.pid is not None]
         assert deployment.keeper_pid is not None
         os.kill(deployment.keeper_pid, signal.SIGKILL)
-        assert keeper_link.wait_for_exits(known, 10) == ()
+        assert keeper_client.wait_for_exits(known, 10) == ()
 
     run(scenario())
 

@@ -18,7 +18,7 @@ from drillyard.errors import Busy, NoSuchDeployment
 from drillyard.model.topology import Topology
 from drillyard.operations.operate import down_orphans
 from drillyard.runtimes import owners
-from drillyard.runtimes.local import keeper_link
+from drillyard.runtimes.local import keeper_client
 from drillyard.runtimes.local.runtime import LocalRuntime
 from tests.support.waiting import until_async
 
@@ -50,7 +50,7 @@ def test_members_stop_when_their_owner_is_killed_and_the_next_program_removes_th
     async def scenario() -> None:
         await asyncio.to_thread(killed_owner, runtime.home.root)
         directory = runtime.home.directory("a")
-        await until_async(lambda: not keeper_link.is_alive(directory))
+        await until_async(lambda: not keeper_client.is_alive(directory))
         after = await runtime.deployment("a")
         assert not after.is_up
         assert [str(member.exit) for member in after.members] == ["exit code 0, requested, owner gone"] * 2
@@ -89,9 +89,9 @@ def test_an_owner_may_start_its_deployment_again(runtime: LocalRuntime) -> None:
             first = await up(runtime)
             assert first.keeper_pid is not None
             os.kill(first.keeper_pid, signal.SIGKILL)
-            await until_async(lambda: not keeper_link.is_alive(first.directory))
+            await until_async(lambda: not keeper_client.is_alive(first.directory))
             assert (await runtime.start(await runtime.plan(name="a"))).is_up
-        await until_async(lambda: not keeper_link.is_alive(first.directory))
+        await until_async(lambda: not keeper_client.is_alive(first.directory))
         assert first.directory.exists(), "what is there at the end of the block stays"
         assert runtime.home.orphans() == ()
 

@@ -18,8 +18,8 @@ from drillyard.errors import ExecutableUnusable, Misuse, PlanDiffers, PlanUnread
 from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability
 from drillyard.model.topology import PREFERRED_PORTS, Member, Profile, Purpose, Role, Topology
-from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import UpRequest
+from drillyard.runtimes.dispatch import Runtimes
 from drillyard.runtimes.home import default_home
 from drillyard.runtimes.local import plans
 from drillyard.runtimes.local.plans import Executable, Executables

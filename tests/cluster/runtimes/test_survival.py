@@ -19,7 +19,7 @@ from drillyard.errors import Busy, KeeperFailed, WrongState
 from drillyard.model.deployment import Deployment, Operation, RuntimeEventKind
 from drillyard.model.topology import Role, Topology
 from drillyard.runtimes import journal
-from drillyard.runtimes.local import keeper_link, plans
+from drillyard.runtimes.local import keeper_client, plans
 from drillyard.runtimes.local.runtime import LocalRuntime
 from drillyard.runtimes.local.sockets import keeper_socket
 from drillyard.system.locks import command_lock
@@ -35,7 +35,7 @@ def kill_keeper(deployment: Deployment) -> None:
     assert deployment.keeper_pid is not None
     known = identity(deployment.keeper_pid)
     os.kill(deployment.keeper_pid, signal.SIGKILL)
-    assert keeper_link.wait_for_exits([(deployment.keeper_pid, known)], 10) == ()
+    assert keeper_client.wait_for_exits([(deployment.keeper_pid, known)], 10) == ()
 
 
 def test_no_member_outlives_a_killed_keeper(runtime: LocalRuntime) -> None:
@@ -44,7 +44,7 @@ def test_no_member_outlives_a_killed_keeper(runtime: LocalRuntime) -> None:
         await runtime.act("a", "tikv2", Operation.PAUSE)  # a stopped process dies too
         known = members_of(deployment)
         kill_keeper(deployment)
-        assert keeper_link.wait_for_exits(known, 10) == ()  # before any command of ours looked
+        assert keeper_client.wait_for_exits(known, 10) == ()  # before any command of ours looked
         after = await runtime.deployment("a")
         assert not after.is_up
         for member in after.members:
@@ -225,7 +225,7 @@ def test_a_keeper_that_nobody_waits_for_any_more_serves(runtime: LocalRuntime) -
 def test_a_keeper_without_its_socket_is_named_and_down_ends_it_gently(
     runtime: LocalRuntime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keeper_link, "NO_SOCKET_S", 0.1)
+    monkeypatch.setattr(keeper_client, "NO_SOCKET_S", 0.1)
 
     async def scenario() -> None:
         deployment = await up(runtime)
@@ -244,7 +244,7 @@ def test_a_terminated_keeper_stops_its_members_in_order(runtime: LocalRuntime) -
         assert deployment.keeper_pid is not None
         known = identity(deployment.keeper_pid)
         os.kill(deployment.keeper_pid, signal.SIGTERM)
-        assert await asyncio.to_thread(keeper_link.wait_for_exits, [(deployment.keeper_pid, known)], 10) == ()
+        assert await asyncio.to_thread(keeper_client.wait_for_exits, [(deployment.keeper_pid, known)], 10) == ()
         after = await runtime.deployment("a")
         assert [str(m.exit) for m in after.members] == ["exit code 0, requested, down"] * 2
 
@@ -256,7 +256,7 @@ def test_a_keeper_that_hangs_is_named_and_down_ends_it(runtime: LocalRuntime, mo
         deployment = await up(runtime)
         known = members_of(deployment)
         assert deployment.keeper_pid is not None
-        monkeypatch.setattr(keeper_link, "REQUEST_TIMEOUT_S", 0.2)
+        monkeypatch.setattr(keeper_client, "REQUEST_TIMEOUT_S", 0.2)
         monkeypatch.setattr("drillyard.runtimes.local.runtime.STOP_MARGIN_S", -29.5)
         os.kill(deployment.keeper_pid, signal.SIGSTOP)
         with pytest.raises(KeeperFailed, match="is not responding"):
@@ -264,7 +264,7 @@ def test_a_keeper_that_hangs_is_named_and_down_ends_it(runtime: LocalRuntime, mo
         report = await runtime.stop("a")
         assert report.is_clean
         assert set(report.killed) == {"pd0", "tikv0"}
-        assert keeper_link.wait_for_exits(known, 0) == ()
+        assert keeper_client.wait_for_exits(known, 0) == ()
 
     run(scenario())
 
@@ -328,16 +328,16 @@ def test_the_guard_ends_the_members_where_the_kernel_does_not(
         known = members_of(await runtime.deployment("a"))
         assert (len(known), gone in dict(known)) == (2, False)
         kill_keeper(deployment)
-        assert await asyncio.to_thread(keeper_link.wait_for_exits, known, 10) == ()
+        assert await asyncio.to_thread(keeper_client.wait_for_exits, known, 10) == ()
         await until_async(
-            lambda: not keeper_link.is_alive(deployment.directory)
+            lambda: not keeper_client.is_alive(deployment.directory)
         )  # the guard holds the lock until it is done
         assert not (await runtime.deployment("a")).is_up
         again = await runtime.start(await runtime.plan(name="a"))
         await until_async(lambda: all(has_served(m.out_path, 2) for m in again.members))
         report = await runtime.stop("a")  # the guard goes with its keeper
         assert (report.is_clean, report.killed) == (True, ())
-        await until_async(lambda: not keeper_link.is_alive(deployment.directory))
+        await until_async(lambda: not keeper_client.is_alive(deployment.directory))
 
     run(scenario())
 

@@ -14,7 +14,7 @@ from drillyard.api import ClusterOptions, Yard
 from drillyard.cli import exit_codes
 from drillyard.errors import PlanDiffers
 from drillyard.inputs.topology_file import parse_topology
-from drillyard.runtimes.local import keeper_link
+from drillyard.runtimes.local import keeper_client
 from drillyard.runtimes.local.runtime import LocalRuntime
 from drillyard.runtimes.local.sockets import keeper_socket
 from drillyard.system import release
@@ -56,7 +56,7 @@ def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tm
         assert "`drillyard down`, then `drillyard up`" in " ".join((ran.out + ran.err).split()), ran
     assert {name: (directory / name).read_text() for name in before} == before
 
-    asyncio.run(keeper_link.send_request(keeper_socket(directory), "start", "tikv2"))  # as an old program does
+    asyncio.run(keeper_client.send_request(keeper_socket(directory), "start", "tikv2"))  # as an old program does
     until(lambda: "cause: other-release" in drillyard("verify").err, "tikv2 refuses to run")
 
     for command in ("down", "up", "restart tikv1"):

@@ -18,8 +18,8 @@ from drillyard.model.deployment import Operation
 from drillyard.model.topology import Role, Topology
 from drillyard.operations.up import up, verify
 from drillyard.output.json_output import problem_to_json
-from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import UpRequest
+from drillyard.runtimes.dispatch import Runtimes
 from drillyard.runtimes.virtual import world
 from drillyard.runtimes.virtual.members import MemberRun
 from drillyard.runtimes.virtual.storage import VirtualStorage

@@ -7,8 +7,8 @@ import pytest
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault, FaultRefused
 from drillyard.model.topology import Profile, Topology
-from drillyard.operations.hosts import memory_limit_of
-from drillyard.operations.survey import collect_warnings
+from drillyard.operations.collect_warnings import collect_warnings
+from drillyard.operations.host_status import memory_limit_of
 from drillyard.operations.up import verify
 from tests.support.pd_steps import PDS, leader, log_of, timestamp
 

@@ -5,8 +5,8 @@ import asyncio
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
 from drillyard.clients.tikv import AttemptResult
-from drillyard.health.metric_pages import metric_values
-from drillyard.operations.survey import collect_warnings
+from drillyard.health.metric_scrapes import metric_values
+from drillyard.operations.collect_warnings import collect_warnings
 from tests.support.pd_steps import STORES, ask
 
 KIB = 1 << 10

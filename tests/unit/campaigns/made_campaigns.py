@@ -16,7 +16,7 @@ from drillyard.campaigns.records import (
     PlannedDrill,
     PlannedOperator,
 )
-from drillyard.campaigns.running import CampaignRun
+from drillyard.campaigns.runner import CampaignRun
 from drillyard.campaigns.trial import void_result
 from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
 

@@ -11,7 +11,7 @@ from drillyard.campaigns.folder import CampaignFolder
 from drillyard.campaigns.merging import summarise
 from drillyard.campaigns.process import TrialLost
 from drillyard.campaigns.records import RESULT
-from drillyard.campaigns.reports.data import summary_to_json
+from drillyard.campaigns.reports.exports import summary_to_json
 from drillyard.errors import Busy, Misuse, RuntimeRefusal
 
 

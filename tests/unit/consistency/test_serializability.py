@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bench.checked_histories import generate_bank_history
+from bench.histories import generate_bank_history
 from drillyard.consistency.linearizability import HistoryVerdict, Outcome
 from drillyard.consistency.serializability import ClientTransaction, check
 

@@ -3,7 +3,7 @@ import pytest
 from drillyard.drills import catalogue
 from drillyard.drills.spec.combining import combine_drills, compatible_pairs
 from drillyard.drills.spec.drill import BadDrill, Layer, Trigger
-from drillyard.model.expected import Resolution
+from drillyard.model.drill_expectations import Resolution
 
 DRILLS = {name: catalogue.load(name, 1) for name in catalogue.names("oncall")}
 

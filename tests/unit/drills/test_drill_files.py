@@ -18,7 +18,7 @@ from drillyard.drills.spec.drill import BadDrill
 from drillyard.drills.spec.look_alikes import retarget_script
 from drillyard.drills.trial.options import EXTERNAL_TIME_LIMIT_S, TrialOptions, apply_trial_options, build_session_terms
 from drillyard.load.split_keys import split_keys
-from drillyard.model.expected import AllowedChanges
+from drillyard.model.drill_expectations import AllowedChanges
 from drillyard.model.tape import ConsentEvent
 from drillyard.operators.registry import Operator
 

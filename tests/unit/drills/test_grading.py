@@ -13,7 +13,7 @@ from drillyard.drills.grading.states import satisfies
 from drillyard.drills.trial.tape_file import parse
 from drillyard.faults.kinds import KINDS
 from drillyard.health.causes.catalogue import CAUSES
-from drillyard.model.expected import (
+from drillyard.model.drill_expectations import (
     AllowedChanges,
     Goal,
     GradingCriteria,

@@ -17,7 +17,7 @@ from drillyard.drills.reports.text_summary import summary_table_lines
 from drillyard.drills.reports.trial_sections import MAX_BLOCK_CHARS, MAX_ROWS
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
-from drillyard.model.expected import GradingCriteria, Resolution, TrueCause
+from drillyard.model.drill_expectations import GradingCriteria, Resolution, TrueCause
 from drillyard.model.tape import (
     BY_REPAIR,
     UNDONE,

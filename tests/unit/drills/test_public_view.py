@@ -10,9 +10,9 @@ import pytest
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.trial.public_view import PublicAlert, PublicTrialStatus, build_trial_status, read_trial_status
 from drillyard.errors import Misuse
-from drillyard.model.expected import GradingCriteria, Resolution
+from drillyard.model.drill_expectations import GradingCriteria, Resolution
 from drillyard.model.tape import DiagnosisEvent, TapeEventKind, TimeLimits
-from drillyard.runtimes.trials import check_no_trial, in_trial
+from drillyard.runtimes.trial_lock import check_no_trial, in_trial
 from tests.support.trial_tapes import tape
 
 

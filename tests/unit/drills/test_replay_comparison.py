@@ -10,7 +10,7 @@ from drillyard.drills.grading import grade
 from drillyard.drills.replay import Replay, _check_drill
 from drillyard.drills.run import GradedTrial
 from drillyard.errors import Misuse
-from drillyard.model.expected import Goal
+from drillyard.model.drill_expectations import Goal
 from drillyard.model.tape import ActionEvent, AlertEvent, ConsentEvent, EndEvent, FaultEvent, TrialEvent
 from tests.support.trial_tapes import tape
 

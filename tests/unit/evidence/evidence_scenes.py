@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from drillyard.evidence.exhibits import (
+from drillyard.evidence.contents import (
     BundleContents,
     BundleFile,
     BundleSubject,

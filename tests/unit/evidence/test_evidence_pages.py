@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from evidence_scenes import AT, BOX, HOSTILE, KILLED, LOG, deployment, exhibits
 
-from drillyard.evidence.exhibits import BundleContents, BundleSubject, PdHttpResponse
+from drillyard.evidence.contents import BundleContents, BundleSubject, PdHttpResponse
+from drillyard.evidence.report.components import build_timeline, format_bytes
 from drillyard.evidence.report.index import render_report
-from drillyard.evidence.report.log_marks import HEAD_LINES, LogHighlight, classify_log_line, highlight_log
-from drillyard.evidence.report.parts import build_timeline, format_bytes
+from drillyard.evidence.report.log_highlights import HEAD_LINES, LogHighlight, classify_log_line, highlight_log
 from drillyard.health.report import TimelineEntry, exit_entry
 from drillyard.html.markup import el, text
 from drillyard.model.member import Exit

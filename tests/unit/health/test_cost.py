@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from drillyard.health.cost import LoadSecond, compute_impact
+from drillyard.health.impact import LoadSecond, compute_impact
 from drillyard.health.outage import ServiceGap
 
 

@@ -1,4 +1,4 @@
-from drillyard.health.metric_pages import build_time_series, metric_values
+from drillyard.health.metric_scrapes import build_time_series, metric_values
 
 
 def histogram(total, count):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from test_causes import SHORT, Case, end, gone, line, with_store_entry
 
-from drillyard.evidence.report.log_marks import LogHighlight, classify_log_line
+from drillyard.evidence.report.log_highlights import LogHighlight, classify_log_line
 from drillyard.health.causes import exit_diagnosis, search
 from drillyard.health.causes.exit_rules import EXIT_RULES
 from drillyard.health.exits import ExitedMember

@@ -28,7 +28,7 @@ from drillyard.drills import catalogue
 from drillyard.drills.trial import tape_file
 from drillyard.emulator.host import flags
 from drillyard.emulator.host.config_files import load_config
-from drillyard.emulator.pd.routes.go import InvalidJson, parse_json
+from drillyard.emulator.pd.routes.go_errors import InvalidJson, parse_json
 from drillyard.emulator.tikv import online_config
 from drillyard.errors import Misuse, PlanUnreadable
 from drillyard.faults import ledger

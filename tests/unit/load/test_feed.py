@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from drillyard.health.cost import LoadSecond
+from drillyard.health.impact import LoadSecond
 from drillyard.load import feed
 from drillyard.system import locks
 

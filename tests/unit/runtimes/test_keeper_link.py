@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from drillyard.errors import KeeperFailed
-from drillyard.runtimes.local import keeper_link
+from drillyard.runtimes.local import keeper_client
 
 TIMEOUT_S = 0.2
 
@@ -25,7 +25,7 @@ async def asked(socket: Path, *, answers: bool, pause_s: float = 0.0) -> dict[st
         writer.close()
 
     async with await asyncio.start_unix_server(serve, socket):
-        return await keeper_link.send_request(socket, "status", timeout_s=TIMEOUT_S)
+        return await keeper_client.send_request(socket, "status", timeout_s=TIMEOUT_S)
 
 
 def test_an_answer_that_came_during_a_pause_counts(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from drillyard.clients.http import HttpClient, HttpClientResponse
 from drillyard.health.causes import warning_rules
 from drillyard.model.deployment import TidbPresence
 from drillyard.model.topology import Role
-from drillyard.runtimes.attached import asking, tidb
+from drillyard.runtimes.attached import queries, tidb
 from drillyard.runtimes.attached.discovery import MemberListing
 from drillyard.runtimes.attached.plans import KnownMember
 from drillyard.runtimes.kubernetes import adopted, plans
@@ -92,13 +92,13 @@ def test_tidb_is_detected_on_an_adopted_kubernetes_cluster(monkeypatch, tmp_path
         yield SimpleNamespace(dial=None)
 
     async def discover(*_, dial):
-        return asking.DiscoveryResult("pd0:2379", 1, MemberListing((pd, store)))
+        return queries.DiscoveryResult("pd0:2379", 1, MemberListing((pd, store)))
 
     async def no_pods(*_):
         return {}
 
     monkeypatch.setattr(adopted, "forwarding", forwarding)
-    monkeypatch.setattr(asking, "discover", discover)
+    monkeypatch.setattr(queries, "discover", discover)
     serve_keys(monkeypatch, "/tidb/ddl/global_schema_version")
     place = plans.KubeLocation("", "context", "tidb")
     plan = plans.KubernetesPlan(tmp_path / "basic", place, adoption=plans.Adoption({}, may_write=True))

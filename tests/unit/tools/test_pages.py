@@ -11,7 +11,7 @@ from drillyard import api
 from drillyard.health.causes.catalogue import VERIFY_CAUSES
 from drillyard.health.causes.exit_rules import EXIT_RULES
 from drillyard.health.causes.state_rules import STATE_RULES
-from tools import api_page, causes_page, commands_page, pages, performance_page, shots, site
+from tools import api_page, causes_page, commands_page, pages, performance_page, screenshots, site
 
 DOCS = pages.DOCS
 NAV = re.findall(r"^ +- [^:\n]+: (\S+\.md)$", (pages.ROOT / "mkdocs.yml").read_text(), re.MULTILINE)
@@ -90,9 +90,9 @@ def test_every_call_of_a_handle_says_what_it_does(handle: str) -> None:
 
 
 def test_pictures_are_there_and_need_nothing_from_elsewhere() -> None:
-    taken = {path.stem for path in shots.SHOTS.iterdir()}
-    assert taken == set(shots.NAMES), "./yard docs shots takes them"
-    for path in shots.SHOTS.glob("*.svg"):
+    taken = {path.stem for path in screenshots.SHOTS.iterdir()}
+    assert taken == set(screenshots.NAMES), "./yard docs shots takes them"
+    for path in screenshots.SHOTS.glob("*.svg"):
         text = path.read_text()
         assert re.findall(r"https?://[^\"' <]+", text) == ["http://www.w3.org/2000/svg"], path.name
         assert "<image" not in text
@@ -105,4 +105,4 @@ def shown_pictures(document: Path) -> list[Path]:
 
 def test_every_picture_is_shown_somewhere() -> None:
     shown = {path.resolve() for one in (pages.ROOT / "README.md", *DOCS.rglob("*.md")) for path in shown_pictures(one)}
-    assert shown == {*shots.SHOTS.iterdir(), *performance_page.PLOTS.glob("*.svg")}
+    assert shown == {*screenshots.SHOTS.iterdir(), *performance_page.PLOTS.glob("*.svg")}

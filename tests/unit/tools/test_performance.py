@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 import pytest
 
 import bench
-from bench import kept
+from bench import saved_results
 from bench.figures import Figure
 from tools import performance_page, plot
 from tools.performance_page import BLOCK, DRAWN, PAGE, README, TABLES, renewed
@@ -81,7 +81,7 @@ def test_every_key_that_a_page_asks_for_is_a_figure() -> None:
         *TABLES["large"],
         *TABLES["peers"],
     }
-    there = {row["key"] for one in kept.read().values() for row in one["figures"]}
+    there = {row["key"] for one in saved_results.read().values() for row in one["figures"]}
     asked = {key for keys in TABLES.values() for key in keys}
     asked |= {key for _, panels in DRAWN.values() for panel in panels for _, key in panel.lines}
     assert asked <= declared | made | there
@@ -116,11 +116,13 @@ def test_a_plot_is_a_picture_with_named_axes_and_a_point_for_each_median() -> No
     assert len(list(root.iter(f"{tag}circle"))) == 6
 
 
-@pytest.mark.parametrize("apart", ["", *kept.RUN_SEPARATELY])
+@pytest.mark.parametrize("apart", ["", *saved_results.RUN_SEPARATELY])
 def test_what_a_line_says_was_measured_is_of_one_commit_on_one_machine(apart: str) -> None:
     assert f"<!-- measured: {f'machine {apart}'.strip()} -->" in PAGE.read_text()
     results = [
-        one for name, one in kept.read().items() if (name == apart if apart else name not in kept.RUN_SEPARATELY)
+        one
+        for name, one in saved_results.read().items()
+        if (name == apart if apart else name not in saved_results.RUN_SEPARATELY)
     ]
     (commit,) = {one["commit"] for one in results}
     assert re.fullmatch("[0-9a-f]+", commit)

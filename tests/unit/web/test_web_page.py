@@ -10,7 +10,7 @@ import pytest
 from drillyard.cli.commands.common import require_extra
 from drillyard.errors import Misuse
 from drillyard.html.markup import page
-from drillyard.web.page import ASSETS_DIR, render_dashboard
+from drillyard.web.document import ASSETS_DIR, render_dashboard
 
 
 def test_it_is_one_file_and_runs_only_its_own_script() -> None:

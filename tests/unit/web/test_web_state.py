@@ -10,7 +10,7 @@ from web_scenes import DOWN, GAP, NOW, TIKVS, TROUBLE, killed, picture
 
 from drillyard.drills.trial.public_view import PublicAlert, PublicTrialStatus
 from drillyard.faults.ledger import FaultEntry, FaultState, Intent
-from drillyard.health.cost import ClientImpact, LoadSecond
+from drillyard.health.impact import ClientImpact, LoadSecond
 from drillyard.health.incidents import Finding, Incident, Symptom
 from drillyard.web.state import DashboardData, DiagnosedIncident, RecordedOperatorAction, build_state
 

@@ -80,7 +80,7 @@ def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: 
     from drillyard.campaigns import plan as planning
     from drillyard.campaigns.folder import REPORT, CampaignFolder
     from drillyard.campaigns.merging import summarise
-    from drillyard.campaigns.running import CampaignRun
+    from drillyard.campaigns.runner import CampaignRun
     from drillyard.cli import exit_codes
     from drillyard.cli.campaign_progress import report_progress
     from drillyard.output import console
@@ -144,7 +144,7 @@ def report(
     from pathlib import Path
 
     from drillyard.campaigns.merging import summarise
-    from drillyard.campaigns.reports import data
+    from drillyard.campaigns.reports import exports
     from drillyard.cli import exit_codes
     from drillyard.output import console
 
@@ -154,7 +154,7 @@ def report(
         summary = summarise([Path(one) for one in folders], labels)
         if files["html"]:
             _write_html_report(summary, Path(files["html"]))
-        for name, text_of in (("csv", data.render_csv), ("junit", data.render_junit)):
+        for name, text_of in (("csv", exports.render_csv), ("junit", exports.render_junit)):
             if path := files[name]:
                 _write_report_file(Path(path), text_of(summary))
         code, lines = exit_codes.OK, [f"wrote {path}" for path in files.values() if path]
@@ -170,20 +170,22 @@ def report(
 
 
 def _print_summary(command: CommandRun, code: int, summary: CampaignSummary, last_lines: list[str]) -> int:
-    from drillyard.campaigns.reports import data, words
+    from drillyard.campaigns.reports import exports, text_report
     from drillyard.output import console
 
     def show() -> None:
-        console.print_line("\n".join((*words.text_lines(summary), *map(words.escape_unprintable, last_lines))))
+        console.print_line(
+            "\n".join((*text_report.text_lines(summary), *map(text_report.escape_unprintable, last_lines)))
+        )
 
-    return command.report_result(code, show, campaign=data.summary_to_json(summary) if command.is_json else None)
+    return command.report_result(code, show, campaign=exports.summary_to_json(summary) if command.is_json else None)
 
 
 def _write_html_report(summary: CampaignSummary, path: Path) -> None:
     import os
     from urllib.parse import quote
 
-    from drillyard.campaigns.reports.page import render_campaign_report
+    from drillyard.campaigns.reports.html_report import render_campaign_report
 
     _write_report_file(
         path,

@@ -14,11 +14,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from drillyard import released
+from drillyard import compat
 from drillyard.drills.grading import diagnosis, mitigation, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.safety import Harm
-from drillyard.model.expected import GradingMode, Resolution
+from drillyard.model.drill_expectations import GradingMode, Resolution
 from drillyard.model.tape import (
     DONE,
     KILL_LOAD,
@@ -178,4 +178,4 @@ def _milestone_times(course: TrialHistory) -> TrialTimes:
     )
 
 
-released.add_old_names(globals())
+compat.add_old_names(globals())

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.model.expected import TrueCause
+from drillyard.model.drill_expectations import TrueCause
 from drillyard.model.tape import DiagnosisEvent, ResolutionEvent, events_of_type, first_event_of_type
 
 CLUSTER = ""  # subject for answers about the cluster as a whole

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from drillyard.drills.grading import diagnosis, mitigation, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet_keys
-from drillyard.model.expected import GradingMode
+from drillyard.model.drill_expectations import GradingMode
 from drillyard.model.tape import (
     BY_TIME,
     DONE,

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 
 from drillyard.drills.grading import changes
 from drillyard.drills.grading.states import fault_key
-from drillyard.model.expected import AllowedChanges, Goal, GradingCriteria, Objective, TrueCause
+from drillyard.model.drill_expectations import AllowedChanges, Goal, GradingCriteria, Objective, TrueCause
 from drillyard.model.tape import IN_EFFECT, OPENED, FaultEvent, GroundTruth, TimeLimits, TrialEvent
 
 TICKET = "ticket"  # alert key for a problem reported by clients

@@ -7,7 +7,7 @@ from functools import cached_property
 
 from drillyard.drills.grading import format_1
 from drillyard.drills.grading.states import StateHistory, fault_key
-from drillyard.model.expected import GradingCriteria, TrueCause
+from drillyard.model.drill_expectations import GradingCriteria, TrueCause
 from drillyard.model.tape import (
     IN_EFFECT,
     OPENED,

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 from urllib.parse import parse_qs, unquote
 
-from drillyard.health.audit_lines import AuditedRequest
+from drillyard.health.audit_log import AuditedRequest
 from drillyard.model.store_ids import expand_store_ids, find_placeholders
 
 _ADMIN_PATHS = ("/admin/", "/gc/safepoint", "/service-middleware", "/plugin")

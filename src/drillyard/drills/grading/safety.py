@@ -13,7 +13,7 @@ from drillyard.drills.grading import changes, format_1, mitigation
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.state_text import describe_difference
 from drillyard.drills.grading.states import ABSENT, fault_key
-from drillyard.model.expected import Resolution
+from drillyard.model.drill_expectations import Resolution
 from drillyard.model.tape import (
     BY_DRILL,
     BY_REPAIR,

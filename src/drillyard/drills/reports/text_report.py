@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from drillyard.drills.grading import Grade, TrialTimes
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.model.expected import Resolution, TrueCause
+from drillyard.model.drill_expectations import Resolution, TrueCause
 from drillyard.model.tape import (
     BY_HEALING,
     BY_REPAIR,

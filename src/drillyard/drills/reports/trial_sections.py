@@ -18,7 +18,7 @@ from drillyard.drills.reports.text_report import (
 )
 from drillyard.drills.reports.timeline import render_timeline
 from drillyard.drills.reports.trial_view import TrialReportView, status_label
-from drillyard.evidence.report.parts import render_detail
+from drillyard.evidence.report.components import render_detail
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.html.markup import Html, el, table
 from drillyard.model.tape import (

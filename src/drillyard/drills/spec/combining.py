@@ -25,7 +25,7 @@ from drillyard.drills.spec.drill import (
 )
 from drillyard.drills.spec.fields import CombinationFile
 from drillyard.load.properties import BANK
-from drillyard.model.expected import AllowedChanges, Goal, GradingCriteria, Objective, combine_resolutions
+from drillyard.model.drill_expectations import AllowedChanges, Goal, GradingCriteria, Objective, combine_resolutions
 from drillyard.model.tape import GroundTruth
 
 RESTART_AFTER_S = 6.0

@@ -12,7 +12,7 @@ from typing import Any
 
 from drillyard.errors import Misuse
 from drillyard.load.plan import LoadPlan
-from drillyard.model.expected import GradingCriteria, Resolution
+from drillyard.model.drill_expectations import GradingCriteria, Resolution
 from drillyard.model.tape import GroundTruth, TimeLimits
 from drillyard.model.topology import Config, Topology
 

@@ -8,7 +8,7 @@ from msgspec import Meta, Struct, field
 
 from drillyard.drills.spec.drill import Layer, Trigger
 from drillyard.inputs.limits import MAX_TABLES
-from drillyard.model.expected import Resolution
+from drillyard.model.drill_expectations import Resolution
 
 FORMAT = 2
 MAX_REGIONS = 1000

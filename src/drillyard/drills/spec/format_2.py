@@ -31,7 +31,7 @@ from drillyard.inputs.documents import dotted_items
 from drillyard.inputs.limits import short_repr
 from drillyard.inputs.quantities import has_unit, parse_in_field_unit, parse_seconds, parse_timeout
 from drillyard.load.plan import LoadPlan
-from drillyard.model.expected import AllowedChanges, Goal, GradingCriteria, Objective, TrueCause
+from drillyard.model.drill_expectations import AllowedChanges, Goal, GradingCriteria, Objective, TrueCause
 from drillyard.model.tape import IN_EFFECT, GroundTruth, TimeLimits
 from drillyard.model.topology import Topology
 

@@ -15,7 +15,7 @@ from typing import Any
 from drillyard.drills.grading.changes import members_taken_down
 from drillyard.drills.grading.pd_requests import actions_for_request
 from drillyard.drills.spec.drill import PlannedFault
-from drillyard.health.audit_lines import AuditedRequest
+from drillyard.health.audit_log import AuditedRequest
 from drillyard.model.deployment import MemberEvent, Operation, RuntimeEventKind
 from drillyard.model.member import EndedBy, Exit
 from drillyard.model.tape import DONE, SEEN, ActionEvent

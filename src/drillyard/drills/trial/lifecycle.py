@@ -59,13 +59,13 @@ from drillyard.model.tape import (
     first_event_of_type,
 )
 from drillyard.operations import operate
-from drillyard.operations.loading import loading
+from drillyard.operations.run_load import loading
 from drillyard.operations.up import up, verify
 from drillyard.operators.registry import Operator
 from drillyard.operators.session import OperatorSession
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import entry_named
-from drillyard.runtimes.trials import in_trial
+from drillyard.runtimes.trial_lock import in_trial
 from drillyard.system.waiting import run_shielded
 
 MAX_IN_FLIGHT = 64  # maximum number of load operations in flight

@@ -18,7 +18,7 @@ from drillyard.drills.trial.state_reader import StateReader
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.errors import NoSuchDeployment, RuntimeRefusal
 from drillyard.faults.ledger import Ledger
-from drillyard.health.audit_lines import parse_audit_line
+from drillyard.health.audit_log import parse_audit_line
 from drillyard.inputs.records import convert
 from drillyard.load.control import RunningLoad
 from drillyard.model.tape import AlertEvent, HealthEvent, LoadEvent

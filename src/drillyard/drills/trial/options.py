@@ -14,7 +14,7 @@ from drillyard.drills.spec.drill import Drill
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import short_repr
 from drillyard.inputs.quantities import Duration, parse_timeout
-from drillyard.model.expected import GradingMode
+from drillyard.model.drill_expectations import GradingMode
 from drillyard.model.tape import ConsentEvent, TimeLimits
 from drillyard.operators.registry import Operator
 from drillyard.operators.session import SessionTerms

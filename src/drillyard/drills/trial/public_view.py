@@ -1,6 +1,6 @@
 """Publish the parts of a running trial that its operator may see: alerts, countdown and submitted answers.
 
-The dashboard reads them from a file in the cluster's directory. `runtimes.trials` controls what the cluster itself
+The dashboard reads them from a file in the cluster's directory. `runtimes.trial_lock` controls what the cluster itself
 reveals.
 
 The file must not reveal the cause. Although the time limit runs from the fault, the countdown starts at the first
@@ -29,7 +29,7 @@ from drillyard.model.tape import (
     events_of_type,
     first_event_of_type,
 )
-from drillyard.runtimes.trials import is_in_trial
+from drillyard.runtimes.trial_lock import is_in_trial
 
 FILE = "trial.json"
 MAX_COUNTDOWN_S = 7 * 24 * 3600.0  # cap for drills without a time limit

@@ -11,7 +11,7 @@ from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.spec.drill import Drill, Step
 from drillyard.drills.trial.tape_file import LiveTape
-from drillyard.model.expected import Resolution
+from drillyard.model.drill_expectations import Resolution
 from drillyard.model.tape import AlertEvent, first_event_of_type
 from drillyard.operators.tools import MAX_WAIT_S, RESOLUTION_BY_TOOL
 

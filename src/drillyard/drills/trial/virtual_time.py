@@ -10,8 +10,8 @@ from drillyard.drills.trial.options import EXTERNAL_TIME_LIMIT_S
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.drills.trial.turn_taking import TurnScheduler
 from drillyard.errors import Misuse
-from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.contract import VirtualTime
+from drillyard.runtimes.dispatch import Runtimes
 from drillyard.runtimes.registry import entry_named
 
 CLUSTER_NAME = "drill"  # all virtual clusters can share this name, because each has its own home directory

@@ -306,12 +306,12 @@ class LinkFaultController:
 
     def socket_ids(self, pids: Iterable[int]) -> set[int]:
         """Return the ids of all sockets that these processes have open."""
-        from drillyard.emulator.host.far_sockets import process_socket_ids  # only needed during a network fault
+        from drillyard.emulator.host.socket_owners import process_socket_ids  # only needed during a network fault
 
         return set[int]().union(*map(process_socket_ids, pids))
 
     def peer_socket_id(self, transport: asyncio.Transport) -> int:
-        from drillyard.emulator.host.far_sockets import remote_socket_id
+        from drillyard.emulator.host.socket_owners import remote_socket_id
 
         far, near = (transport.get_extra_info(name) for name in ("peername", "sockname"))
         return remote_socket_id(far, near) if far and near else 0

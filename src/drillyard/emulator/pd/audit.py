@@ -6,7 +6,7 @@ import re
 import time
 
 from drillyard.emulator.host.http import HttpRequest, json_bytes
-from drillyard.emulator.pd.routes.answers import V1, HttpRoute
+from drillyard.emulator.pd.routes.base import V1, HttpRoute
 from drillyard.system import environment
 
 _SCHEDULER_CONFIG = "HandleSchedulerConfig"

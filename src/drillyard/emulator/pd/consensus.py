@@ -19,7 +19,7 @@ from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.peers import Transport
 from drillyard.emulator.host.storage import SLOW_SYNC_S, Batch, RaftLog, Storage
 from drillyard.emulator.pd import snapshots
-from drillyard.emulator.pd.raft_lines import PdElectionLog
+from drillyard.emulator.pd.raft_logging import PdElectionLog
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.replication import Replication, SnapshotPolicy

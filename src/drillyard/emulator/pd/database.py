@@ -14,7 +14,7 @@ from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.raft_codec import MalformedRecord
 from drillyard.emulator.host.storage import Batch, Storage
 from drillyard.emulator.pd.consensus import Consensus
-from drillyard.emulator.pd.upkeep import SWEEP_BATCH_SIZE
+from drillyard.emulator.pd.maintenance import SWEEP_BATCH_SIZE
 from drillyard.emulator.placement.etcd.quota import WRITE_OVERHEAD_BYTES, DatabaseFile, bytes_in_use, effective_quota
 from drillyard.emulator.placement.etcd.store import EtcdStore
 from drillyard.emulator.placement.outcomes import CommandOutcome

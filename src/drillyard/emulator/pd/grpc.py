@@ -24,10 +24,10 @@ from drillyard.emulator.pd.services.base import NOT_LEADER, PdServiceBase
 from drillyard.emulator.placement import etcd_keys
 from drillyard.emulator.placement.cluster import find_bootstrap_error, is_epoch_older
 from drillyard.emulator.placement.go_text import go_text
+from drillyard.emulator.placement.operator_api import OperatorApi, OperatorRefused
 from drillyard.emulator.placement.operators import OperatorBuildError
 from drillyard.emulator.placement.outcomes import Refusal
 from drillyard.emulator.placement.replication import UndeterminedOutcome
-from drillyard.emulator.placement.requests import OperatorApi, OperatorRefused
 from drillyard.emulator.placement.safe_points import FOREVER_S, GC_WORKER
 from drillyard.emulator.placement.scatter import success_percentage
 from drillyard.emulator.placement.stores import find_strict_label_error, merged_labels

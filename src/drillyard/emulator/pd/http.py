@@ -24,7 +24,7 @@ from drillyard.emulator.pd import audit
 from drillyard.emulator.pd.forward import MemberUnreachable, send_request
 from drillyard.emulator.pd.member import PdMember, split_url
 from drillyard.emulator.pd.routes.administration import AdminRoutes, is_audit_enabled
-from drillyard.emulator.pd.routes.answers import (
+from drillyard.emulator.pd.routes.base import (
     NOT_BOOTSTRAPPED,
     ClusterHandler,
     Handler,

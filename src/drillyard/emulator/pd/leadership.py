@@ -18,9 +18,9 @@ from functools import partial
 from msgspec import Struct, field
 
 from drillyard.emulator.host.logs import Logger
-from drillyard.emulator.pd import time_lines
+from drillyard.emulator.pd import tso_logging
 from drillyard.emulator.pd.consensus import Consensus
-from drillyard.emulator.pd.upkeep import EtcdMaintenance
+from drillyard.emulator.pd.maintenance import EtcdMaintenance
 from drillyard.emulator.placement.config import CurrentSettings
 from drillyard.emulator.placement.coordinator import (
     ID_WINDOW,
@@ -33,12 +33,12 @@ from drillyard.emulator.placement.coordinator import (
     build_lead_command,
     read_leadership_start,
 )
-from drillyard.emulator.placement.departures import StoreRemovalTracker
 from drillyard.emulator.placement.events import PdEventCounters
+from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
 from drillyard.emulator.placement.hotspots import HotPeerCache
 from drillyard.emulator.placement.outcomes import CommandOutcome, CommandRefused, Refusal
 from drillyard.emulator.placement.placement import Placement
-from drillyard.emulator.placement.reports import HeartbeatCache
+from drillyard.emulator.placement.store_removal import StoreRemovalTracker
 from drillyard.emulator.placement.timestamps import TimestampOracle, TsoTimestamp
 from drillyard.emulator.raft.types import RaftNotLeader
 from drillyard.wire import drillpb, metapb, pdpb
@@ -239,7 +239,7 @@ class PdLeadership:
         """
         self._tso_bound_proposal = None
         if (lag_ms := self.clock.now_ms() - asked_ms) > JET_LAG_MS:
-            time_lines.log_clock_offset(self._log, lag_ms)
+            tso_logging.log_clock_offset(self._log, lag_ms)
         if answer.exception() is not None:
             return
         if answer.result().refusal is None:
@@ -247,7 +247,7 @@ class PdLeadership:
             self._oracle.raise_bound(answer.result().value)
         elif not self.ended.is_set():
             self.events.timestamps["err_save_update_ts"] += 1
-            time_lines.log_no_space(self._log, self.settings.options.name)
+            tso_logging.log_no_space(self._log, self.settings.options.name)
             self.on_no_space()
 
     def _update_physical_time(self) -> None:

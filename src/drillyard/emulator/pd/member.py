@@ -20,7 +20,7 @@ from itertools import count
 
 from msgspec import Struct, field
 
-from drillyard.emulator.pd import time_lines
+from drillyard.emulator.pd import tso_logging
 from drillyard.emulator.pd.consensus import Consensus
 from drillyard.emulator.pd.database import EtcdDatabase
 from drillyard.emulator.pd.leadership import (
@@ -31,9 +31,10 @@ from drillyard.emulator.pd.leadership import (
     WallClock,
     begin_leadership,
 )
-from drillyard.emulator.pd.upkeep import EtcdMaintenance
+from drillyard.emulator.pd.maintenance import EtcdMaintenance
 from drillyard.emulator.placement import etcd_keys
 from drillyard.emulator.placement.coordinator import Candidate, LeadershipStart
+from drillyard.emulator.placement.etcd_mirror import read_uint64
 from drillyard.emulator.placement.events import PdEventCounters
 from drillyard.emulator.placement.membership import (
     REMOVED,
@@ -43,7 +44,6 @@ from drillyard.emulator.placement.membership import (
     find_removal_error,
 )
 from drillyard.emulator.placement.outcomes import CommandRefused
-from drillyard.emulator.placement.published import read_uint64
 from drillyard.emulator.placement.replication import UndeterminedOutcome
 from drillyard.emulator.raft.types import ChangeKind, MemberChange, ProposalDropped
 from drillyard.wire import drillpb, pdpb
@@ -141,9 +141,9 @@ class PdMember:
         now_ms, by_ms = self.clock.now_ms(), round(by_s * 1000)
         if by_ms < -JET_LAG_MS:
             self.events.jumps_back += 1
-            time_lines.log_jump_back(self._log, now_ms - by_ms)
+            tso_logging.log_jump_back(self._log, now_ms - by_ms)
         elif self.leadership and (lag_ms := min(by_ms, now_ms - self.leadership.last_physical_ms)) > JET_LAG_MS:
-            time_lines.log_clock_offset(self._log, lag_ms)
+            tso_logging.log_clock_offset(self._log, lag_ms)
 
     # ---- member and leader lookup ----
 
@@ -255,7 +255,7 @@ class PdMember:
         self.upkeep = self.leadership.upkeep
         self._campaign_task = None
         self._log.info("campaign PD leader ok", **name)
-        time_lines.log_timestamp_sync(self._log, start, self.clock.now_ms())
+        tso_logging.log_timestamp_sync(self._log, start, self.clock.now_ms())
         self._log.info("PD leader is ready to serve", **{"leader-name": self.options.name})
         self._notify_leader_change()
 

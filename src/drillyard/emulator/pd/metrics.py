@@ -18,7 +18,7 @@ from drillyard.emulator.pd.settings_metrics import SettingsMetrics
 from drillyard.emulator.placement.cluster import UNHEALTHY_AFTER_NS, store_state_name
 from drillyard.emulator.placement.cluster_view import NEW_CLUSTER_REGIONS, NEW_CLUSTER_SPACE, region_score_v2
 from drillyard.emulator.placement.events import PdEventCounters
-from drillyard.emulator.placement.reports import StoreReport
+from drillyard.emulator.placement.heartbeat_cache import StoreReport
 from drillyard.emulator.placement.views import REGION_CHECKS, regions_matching_check
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH
 from drillyard.system import environment

@@ -18,8 +18,8 @@ from typing import Any, TypeVar
 
 from msgspec import Struct
 
+from drillyard.emulator.pd.maintenance import EtcdMaintenance
 from drillyard.emulator.pd.member import PdMember, split_url
-from drillyard.emulator.pd.upkeep import EtcdMaintenance
 from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.replication import UndeterminedOutcome
 from drillyard.emulator.raft.types import ProposalDropped

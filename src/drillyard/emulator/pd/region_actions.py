@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Sequence
 
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.placement.requests import OperatorApi
+from drillyard.emulator.placement.operator_api import OperatorApi
 
 SCATTER_BATCH_SIZE = 50  # regions per batch; a batch takes about 5 ms
 MAX_RETRIES = 10

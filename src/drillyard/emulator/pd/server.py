@@ -33,17 +33,17 @@ from drillyard.emulator.host.slow_syncs import SlowSyncs
 from drillyard.emulator.host.storage import Storage, StorageFailed, StorageOpenError, StorageOptions
 from drillyard.emulator.pd.consensus import Consensus, PdRaftConfig
 from drillyard.emulator.pd.database import EtcdDatabase
+from drillyard.emulator.pd.force_new_cluster import force_new_group
 from drillyard.emulator.pd.grpc import PdService
 from drillyard.emulator.pd.http import PdHttp
 from drillyard.emulator.pd.identity import check_url, parse_initial_cluster, resolve_identity
 from drillyard.emulator.pd.leadership import MemberContext, WallClock
+from drillyard.emulator.pd.maintenance import CompactionSweeper
 from drillyard.emulator.pd.member import MemberRefused, PdMember, PdMemberIdentity, split_url
 from drillyard.emulator.pd.metrics import CallMetrics, PdMetrics, register_database_metrics
-from drillyard.emulator.pd.new_group import force_new_group
 from drillyard.emulator.pd.proposals import ProposalForwarder
-from drillyard.emulator.pd.raft_lines import PdConnectionLog
+from drillyard.emulator.pd.raft_logging import PdConnectionLog
 from drillyard.emulator.pd.services import lazy_services
-from drillyard.emulator.pd.upkeep import CompactionSweeper
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.config import (
     MAX_REQUEST_BYTES,
@@ -53,7 +53,7 @@ from drillyard.emulator.placement.config import (
     render_section,
     temporary_settings,
 )
-from drillyard.emulator.placement.sections import CONFIG_FIELDS, DEPRECATED, SettingRefused, find_section_error
+from drillyard.emulator.placement.config_schema import CONFIG_FIELDS, DEPRECATED, SettingRefused, find_section_error
 from drillyard.emulator.placement.settings import SECOND_NS, SETTING_PARSERS, PlacementSettings, override_settings
 from drillyard.emulator.raft.types import RaftOptions
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH

@@ -6,8 +6,8 @@ nothing and returns a `Refusal`.
 Region metadata only moves forward. An update is rejected if its epoch is older than that of the stored region or of a
 region that it overlaps. Only unsafe recovery makes PD drop a region without a replacement.
 
-Heartbeat data (`reports`) is not replicated, because only the current leader needs it. For timestamps (`timestamps`),
-only the upper bound is replicated. Scheduling decisions are made in `placement`.
+Heartbeat data (`heartbeat_cache`) is not replicated, because only the current leader needs it. For timestamps
+(`timestamps`), only the upper bound is replicated. Scheduling decisions are made in `placement`.
 """
 
 from __future__ import annotations
@@ -23,9 +23,7 @@ from drillyard.emulator.placement.etcd.errors import NO_SPACE
 from drillyard.emulator.placement.etcd.state import EtcdState
 from drillyard.emulator.placement.etcd.store import EtcdRange
 from drillyard.emulator.placement.etcd_keys import NO_KEYSPACE
-from drillyard.emulator.placement.keyspaces import KeyspaceRefused, Keyspaces
-from drillyard.emulator.placement.outcomes import DONE, CommandOutcome, Refusal, refuse
-from drillyard.emulator.placement.published import (
+from drillyard.emulator.placement.etcd_mirror import (
     MIRRORED_COMMANDS,
     build_records,
     build_write_once_records,
@@ -33,6 +31,8 @@ from drillyard.emulator.placement.published import (
     publish_timestamp_bound,
     read_uint64,
 )
+from drillyard.emulator.placement.keyspaces import KeyspaceRefused, Keyspaces
+from drillyard.emulator.placement.outcomes import DONE, CommandOutcome, Refusal, refuse
 from drillyard.emulator.placement.safe_points import BadSafePoint, SafePoints, ServiceSafePoint
 from drillyard.emulator.placement.stores import StoreRecords, parse_version
 from drillyard.wire import drillpb, metapb, pdpb

@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator, Mapping
 from msgspec import Struct, field
 
 from drillyard.emulator.placement.cluster import DISCONNECTED_AFTER_NS, UNHEALTHY_AFTER_NS, ClusterState
+from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache, StoreRegions
 from drillyard.emulator.placement.region_labels import is_scheduling_denied
-from drillyard.emulator.placement.reports import HeartbeatCache, StoreRegions
 from drillyard.emulator.placement.settings import SECOND_NS, PlacementSettings
 from drillyard.wire import metapb
 

@@ -18,12 +18,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from drillyard.emulator.placement.cluster import ClusterState
+from drillyard.emulator.placement.config_schema import CONFIG_FIELDS
 from drillyard.emulator.placement.etcd.store import EtcdRange
 from drillyard.emulator.placement.etcd_keys import TTL_CONFIG_PREFIX
 from drillyard.emulator.placement.rules import PLACEMENT_RULES_KEY, PlacementRuleSet
 from drillyard.emulator.placement.scheduler_settings import scheduler_kind, schedulers_payload
 from drillyard.emulator.placement.schedulers import DEFAULT_SCHEDULERS, configured_schedulers
-from drillyard.emulator.placement.sections import CONFIG_FIELDS
 from drillyard.emulator.placement.settings import (
     SECOND_NS,
     SETTING_PARSERS,

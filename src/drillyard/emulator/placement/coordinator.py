@@ -23,18 +23,18 @@ from msgspec.structs import replace
 
 from drillyard.emulator.placement.cluster import ClusterState, store_state_name
 from drillyard.emulator.placement.config import LABEL_PROPERTY, CurrentSettings, initial_label_properties
-from drillyard.emulator.placement.departures import StoreRemovalTracker
+from drillyard.emulator.placement.config_schema import CONFIG_FIELDS
 from drillyard.emulator.placement.events import PdEventCounters
+from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
 from drillyard.emulator.placement.hotspots import READ, WRITE, HotPeerCache, TrafficReport
 from drillyard.emulator.placement.operators import OperatorState, PlacementOperator
 from drillyard.emulator.placement.outcomes import CommandOutcome, Refusal
 from drillyard.emulator.placement.placement import Placement
-from drillyard.emulator.placement.recovery.aftermath import find_conflicting_regions
+from drillyard.emulator.placement.recovery.cleanup import find_conflicting_regions
 from drillyard.emulator.placement.recovery.stages import UnsafeRecovery
-from drillyard.emulator.placement.reports import HeartbeatCache
 from drillyard.emulator.placement.schedulers import STATE_PREFIX
-from drillyard.emulator.placement.sections import CONFIG_FIELDS
 from drillyard.emulator.placement.settings import PlacementSettings, unpersisted_settings
+from drillyard.emulator.placement.store_removal import StoreRemovalTracker
 from drillyard.emulator.placement.views import format_operator as operator_text
 from drillyard.wire import drillpb, metapb, pdpb
 

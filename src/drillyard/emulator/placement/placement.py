@@ -8,7 +8,7 @@ Read the related modules in this order:
 - `schedulers` and `hot_balance` balance the whole cluster and run the schedulers that users add.
 - `builder`, `steps` and `operators` express a change to a region as a safe sequence of steps, called an operator.
 - `controller` admits operators, sends their steps and ends them.
-- `scatter` and `requests` handle explicit requests from clients and administrators.
+- `scatter` and `operator_api` handle explicit requests from clients and administrators.
 
 A new PD leader has no heartbeat data, so it does not schedule until most regions have reported or five minutes have
 passed. A region has at most one operator. Operators are discarded on a leader change, and the next leader works out
@@ -28,9 +28,9 @@ from drillyard.emulator.placement.cluster_view import ClusterView, RegionView
 from drillyard.emulator.placement.config import stores_rejecting_leaders
 from drillyard.emulator.placement.controller import OperatorController
 from drillyard.emulator.placement.fit import StoreSelector
+from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
 from drillyard.emulator.placement.hot_balance import HotRegionBalancer
 from drillyard.emulator.placement.operators import OperatorBuildError, OperatorKind, PlacementOperator
-from drillyard.emulator.placement.reports import HeartbeatCache
 from drillyard.emulator.placement.scatter import Scatterer
 from drillyard.emulator.placement.schedulers import SchedulerContext, Schedulers, SchedulerStatus
 from drillyard.emulator.placement.settings import PlacementSettings

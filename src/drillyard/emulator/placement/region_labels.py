@@ -14,8 +14,8 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any
 
+from drillyard.emulator.placement.config_schema import GoConfigField, SettingRefused, parse_go_duration
 from drillyard.emulator.placement.keyspaces import key_ranges
-from drillyard.emulator.placement.sections import GoConfigField, SettingRefused, parse_go_duration
 from drillyard.wire import metapb
 
 Json = Any

@@ -16,7 +16,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from drillyard.emulator.placement.sections import GoConfigField
+from drillyard.emulator.placement.config_schema import GoConfigField
 from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.wire import keys
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from drillyard.emulator.placement.sections import GoConfigField, SettingRefused
+from drillyard.emulator.placement.config_schema import GoConfigField, SettingRefused
 
 Json = Any
 ALL_KEYS = {"start-key": "", "end-key": ""}

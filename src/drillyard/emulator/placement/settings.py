@@ -1,6 +1,6 @@
 """The `schedule` and `replication` settings that affect the emulator's scheduling, with their defaults and parsers.
 
-Names and defaults match PD 8.1. `PlacementSettings` holds the typed values. The `sections` module also covers the
+Names and defaults match PD 8.1. `PlacementSettings` holds the typed values. The `config_schema` module also covers the
 settings that have no effect. It validates each value before replication, so values read from the replicated state can
 be trusted. Startup options and the `/config` response are handled in `config`.
 """

@@ -13,8 +13,8 @@ from typing import Any
 
 from drillyard.emulator.placement.cluster import ClusterState, store_state_name
 from drillyard.emulator.placement.cluster_view import region_score_v2
+from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache, RegionHeartbeat, StoreTotals
 from drillyard.emulator.placement.operators import OperatorState, PlacementOperator
-from drillyard.emulator.placement.reports import HeartbeatCache, RegionHeartbeat, StoreTotals
 from drillyard.emulator.placement.settings import format_go_duration
 from drillyard.wire import drillpb, metapb, pdpb
 

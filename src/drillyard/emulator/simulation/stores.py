@@ -20,6 +20,7 @@ from drillyard.emulator.simulation.pds import PdReply, SimulatedPd
 from drillyard.emulator.simulation.shared_state import REGION_PERIOD_US, STORE_PERIOD_US, TICK_US, SharedState
 from drillyard.emulator.simulation.world import MILLISECOND_US, SimulatedMember, Violation
 from drillyard.emulator.store import region_sizes
+from drillyard.emulator.store.batched_heartbeats import HeartbeatReplies
 from drillyard.emulator.store.commands import CompareAndSwap, Write, pack_peer
 from drillyard.emulator.store.execution import ReadyExecutor, write_initial_region_state
 from drillyard.emulator.store.messages import (
@@ -34,13 +35,12 @@ from drillyard.emulator.store.messages import (
 )
 from drillyard.emulator.store.new_regions import INITIAL_HARD_STATE, first_region
 from drillyard.emulator.store.region import Peer, Region, SplitIds, raft_configuration, region_spans
-from drillyard.emulator.store.shared_heartbeats import HeartbeatReplies
 from drillyard.emulator.store.split_keys import SplitChecker
 from drillyard.emulator.store.state import ColumnFamily, Pair, Span
 from drillyard.emulator.store.steps import RegionStep, Split
 from drillyard.emulator.store.store import RestoredReplica, Store, StoreMessage, StoreReady
 from drillyard.emulator.tikv.records import pack_region, unpack_region
-from drillyard.emulator.tikv.steps import unpack_step
+from drillyard.emulator.tikv.scheduling_steps import unpack_step
 from drillyard.wire import drillpb, metapb, pdpb
 
 RETRY_US = 300 * MILLISECOND_US

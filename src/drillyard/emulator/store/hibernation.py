@@ -10,8 +10,8 @@ request. The leader hibernates once all its peers have acknowledged.
 - A client request, a PD scheduling step or any message other than a hibernation message wakes the replica. A leader
   that wakes sends heartbeats immediately. They wake its peers if there is work, and otherwise request hibernation
   again.
-- When a store goes silent (see `neighbours`), the followers of its leaders wake and hold elections. The elections are
-  staggered across regions and across the peers of each region.
+- When a store goes silent (see `store_liveness`), the followers of its leaders wake and hold elections. The elections
+  are staggered across regions and across the peers of each region.
 - A leader does not wait for peers on a silent store if a quorum is hibernating on reachable stores. Otherwise one
   dead store would keep every region awake. Such leaders still report the down peers to PD, and they wake in batches
   when the store returns.
@@ -27,11 +27,11 @@ from drillyard.emulator.raft.configuration import all_voters, has_quorum
 from drillyard.emulator.raft.progress import ProgressState
 from drillyard.emulator.raft.types import MessageKind
 from drillyard.emulator.store.messages import Envelope, Outbox
-from drillyard.emulator.store.neighbours import StoreAlarm, StoreFailure, StoreLivenessMonitor, StorePulse
 from drillyard.emulator.store.region import hash_region_id
 from drillyard.emulator.store.replica import Replica
 from drillyard.emulator.store.reports import schedule_report_if_changed
 from drillyard.emulator.store.settings import StoreSettings
+from drillyard.emulator.store.store_liveness import StoreAlarm, StoreFailure, StoreLivenessMonitor, StorePulse
 
 MAX_WAKING_LEADERS = 50
 _VOTE_REQUESTS = (MessageKind.PRE_VOTE, MessageKind.VOTE)

@@ -6,7 +6,7 @@ from typing import Any
 
 from drillyard.emulator.store.error_texts import mvcc_error
 from drillyard.emulator.store.mvcc import Lock, LockKind, decode_user_key
-from drillyard.emulator.store.refusals import (
+from drillyard.emulator.store.txn_errors import (
     AlreadyCommitted,
     AlreadyExists,
     AssertionFailed,

@@ -4,7 +4,7 @@ This is safe because each peer that confirms a read-index round promises not to 
 the lease has expired. No other leader can therefore write during the lease.
 
 - The lease starts when the round is sent, not when it is confirmed.
-- Batched heartbeats count as a round once the leader knows the commit index (see `shared_heartbeats`).
+- Batched heartbeats count as a round once the leader knows the commit index (see `batched_heartbeats`).
 - The clock is read on every request. It must keep running while the process is paused, and all stores must use about
   the same tick interval.
 - The lease is invalid once a leader transfer starts, because peers vote for the transferee immediately (see

@@ -18,7 +18,7 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-from drillyard.emulator.store.draft import ReleasedLock
+from drillyard.emulator.store.txn_buffer import ReleasedLock
 
 WAIT_EDGE_TTL_MS = 3000
 

@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from msgspec import Struct, field
 
-from drillyard.emulator.store.draft import TxnBuffer
 from drillyard.emulator.store.state import ColumnFamily
+from drillyard.emulator.store.txn_buffer import TxnBuffer
 
 MAX_LOCK_BYTES_PER_REGION = 512 << 10
 _LOCK_OVERHEAD_BYTES = 80  # size of a lock, excluding its key and primary key

@@ -31,7 +31,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from drillyard.emulator.store.draft import TxnBuffer
 from drillyard.emulator.store.mvcc import (
     Lock,
     LockKind,
@@ -44,7 +43,8 @@ from drillyard.emulator.store.mvcc import (
     newest_version,
     physical_ms,
 )
-from drillyard.emulator.store.refusals import (
+from drillyard.emulator.store.txn_buffer import TxnBuffer
+from drillyard.emulator.store.txn_errors import (
     AlreadyCommitted,
     CommitTsExpired,
     KeyIsLocked,

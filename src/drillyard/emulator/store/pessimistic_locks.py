@@ -4,7 +4,7 @@ A lock request fails with a write conflict if the key was committed after its `f
 the lock (`accepts_conflict`), it succeeds instead and returns the newest value with its timestamp.
 
 A forced request may arrive after its transaction has committed and lock the key again. A pessimistic lock therefore
-does not prove that its transaction is still running, and `resolution` checks the write records first.
+does not prove that its transaction is still running, and `lock_resolution` checks the write records first.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
-from drillyard.emulator.store.draft import TxnBuffer
 from drillyard.emulator.store.error_texts import mvcc_error
 from drillyard.emulator.store.mvcc import (
     Lock,
@@ -26,7 +25,8 @@ from drillyard.emulator.store.mvcc import (
     value_at,
 )
 from drillyard.emulator.store.prewrite import check_not_exists, lock_type_not_match
-from drillyard.emulator.store.refusals import (
+from drillyard.emulator.store.txn_buffer import TxnBuffer
+from drillyard.emulator.store.txn_errors import (
     AlreadyExists,
     ConflictReason,
     KeyIsLocked,

@@ -22,7 +22,6 @@ from enum import Enum
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from drillyard.emulator.store.draft import TxnBuffer
 from drillyard.emulator.store.error_texts import mvcc_error
 from drillyard.emulator.store.mvcc import (
     SHORT_VALUE_BYTES,
@@ -37,7 +36,8 @@ from drillyard.emulator.store.mvcc import (
     load_lock,
     newest_change,
 )
-from drillyard.emulator.store.refusals import (
+from drillyard.emulator.store.txn_buffer import TxnBuffer
+from drillyard.emulator.store.txn_errors import (
     AlreadyExists,
     AssertionFailed,
     ConflictReason,

@@ -40,8 +40,8 @@ from drillyard.emulator.store.mvcc import (
     split_versioned_key,
     versioned_key,
 )
-from drillyard.emulator.store.refusals import ConflictReason, KeyIsLocked, TxnRejected, WriteConflict
 from drillyard.emulator.store.state import ColumnFamily, Pair, ReadableState, Span
+from drillyard.emulator.store.txn_errors import ConflictReason, KeyIsLocked, TxnRejected, WriteConflict
 from drillyard.wire import keys
 
 SLICE_RECORDS = 256

@@ -22,15 +22,15 @@ from drillyard.emulator.store.messages import (
     Outbox,
     RegionReady,
 )
+from drillyard.emulator.store.peer_tracking import (
+    MAX_COMPACTION_ENTRIES,
+)
 from drillyard.emulator.store.region import (
     Region,
     raft_configuration,
 )
 from drillyard.emulator.store.replica import Replica
 from drillyard.emulator.store.state import WritableState
-from drillyard.emulator.store.upkeep import (
-    MAX_COMPACTION_ENTRIES,
-)
 
 
 def take_ready(replica: Replica, state: WritableState, box: Outbox, here: Mapping[int, Replica]) -> RegionReady:

@@ -53,6 +53,12 @@ from drillyard.emulator.store.messages import (
     PendingMerge,
     ReadPermit,
 )
+from drillyard.emulator.store.peer_tracking import (
+    HibernationState,
+    PeerContactTracker,
+    active_peers,
+    log_compaction_index,
+)
 from drillyard.emulator.store.read_queue import ReadQueue
 from drillyard.emulator.store.region import (
     Peer,
@@ -60,12 +66,6 @@ from drillyard.emulator.store.region import (
 )
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.transactions import TxnExecution
-from drillyard.emulator.store.upkeep import (
-    HibernationState,
-    PeerContactTracker,
-    active_peers,
-    log_compaction_index,
-)
 from drillyard.emulator.store.write_queue import WriteQueue
 
 _SNAPSHOT = MessageKind.SNAPSHOT  # cached, because enum member lookup is ten times slower on Python 3.11

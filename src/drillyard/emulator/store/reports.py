@@ -7,14 +7,14 @@ from drillyard.emulator.store.messages import (
     RegionReady,
     RegionReport,
 )
+from drillyard.emulator.store.peer_tracking import (
+    down_peers,
+    pending_peers,
+)
 from drillyard.emulator.store.region import (
     Peer,
 )
 from drillyard.emulator.store.replica import Replica
-from drillyard.emulator.store.upkeep import (
-    down_peers,
-    pending_peers,
-)
 
 
 def schedule_report_after_ready(replica: Replica, work: RegionReady, box: Outbox) -> None:

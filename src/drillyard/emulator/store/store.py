@@ -34,7 +34,8 @@ from drillyard.emulator.store.admission import (
     is_sender_removed,
     must_wait_for_split,
 )
-from drillyard.emulator.store.campaigns import ElectionLimiter
+from drillyard.emulator.store.batched_heartbeats import BatchedHeartbeats, HeartbeatReplies, gather_heartbeats
+from drillyard.emulator.store.elections import ElectionLimiter
 from drillyard.emulator.store.hibernation import Hibernation
 from drillyard.emulator.store.lease import no_clock
 from drillyard.emulator.store.merge_progress import MergeProgress
@@ -47,7 +48,6 @@ from drillyard.emulator.store.messages import (
     RegionReport,
     TicketOutcome,
 )
-from drillyard.emulator.store.neighbours import StorePulse
 from drillyard.emulator.store.new_regions import initial_raft_state
 from drillyard.emulator.store.pending_votes import PendingVotes
 from drillyard.emulator.store.ready import take_ready
@@ -56,13 +56,13 @@ from drillyard.emulator.store.region import Epoch, Peer, Region, raft_configurat
 from drillyard.emulator.store.replica import Replica, live_replicas
 from drillyard.emulator.store.requests import RequestRouter
 from drillyard.emulator.store.settings import StoreSettings
-from drillyard.emulator.store.shared_heartbeats import BatchedHeartbeats, HeartbeatReplies, gather_heartbeats
 from drillyard.emulator.store.stale_peers import check_peer_validity
 from drillyard.emulator.store.state import WritableState
 from drillyard.emulator.store.steps import (
     PeerValidity,
     RegionStep,
 )
+from drillyard.emulator.store.store_liveness import StorePulse
 
 StoreMessage = StorePulse | BatchedHeartbeats | HeartbeatReplies
 

@@ -20,8 +20,7 @@ from typing import Any
 from google.protobuf.message import Message
 from msgspec import Struct
 
-from drillyard.emulator.store import percolator, resolution
-from drillyard.emulator.store.draft import TXN_RULES_REVISION, ReleasedLock, TxnBuffer
+from drillyard.emulator.store import lock_resolution, percolator
 from drillyard.emulator.store.error_texts import txn_error
 from drillyard.emulator.store.key_errors import add_key_error, key_error, lock_info
 from drillyard.emulator.store.mvcc import MvccCorruption
@@ -41,8 +40,9 @@ from drillyard.emulator.store.prewrite import (
     PrewriteOptions,
     prewrite,
 )
-from drillyard.emulator.store.refusals import KeyIsLocked, TxnAbortError, TxnErrorReason, TxnRejected
 from drillyard.emulator.store.state import WritableState
+from drillyard.emulator.store.txn_buffer import TXN_RULES_REVISION, ReleasedLock, TxnBuffer
+from drillyard.emulator.store.txn_errors import KeyIsLocked, TxnAbortError, TxnErrorReason, TxnRejected
 from drillyard.wire import drillpb, keys, kvrpcpb
 
 Kind = drillpb.Transaction.Kind
@@ -141,7 +141,7 @@ class TxnExecution:
 def _collect_garbage(draft: TxnBuffer, encoded: tuple[bytes, ...], safe_point: int) -> CommandSteps:
     for number, key in enumerate(encoded, 1):
         with contextlib.suppress(MvccCorruption):  # skip data that is not a valid MVCC record
-            resolution.collect_garbage(draft, key, safe_point)
+            lock_resolution.collect_garbage(draft, key, safe_point)
         if number % KEYS_PER_SLICE == 0:
             yield None
     yield kvrpcpb.GCResponse()
@@ -307,12 +307,12 @@ def _batch_rollback(draft: TxnBuffer, request: kvrpcpb.BatchRollbackRequest) -> 
 
 
 def _clean_up(draft: TxnBuffer, request: kvrpcpb.CleanupRequest) -> CommandSteps:
-    commit_ts = resolution.clean_up(draft, keys.encode(request.key), request.current_ts)
+    commit_ts = lock_resolution.clean_up(draft, keys.encode(request.key), request.current_ts)
     yield kvrpcpb.CleanupResponse(commit_version=commit_ts)
 
 
 def _check_txn_status(draft: TxnBuffer, request: kvrpcpb.CheckTxnStatusRequest) -> CommandSteps:
-    check = resolution.TxnStatusOptions(
+    check = lock_resolution.TxnStatusOptions(
         request.caller_start_ts,
         request.current_ts,
         request.rollback_if_not_exist,
@@ -321,7 +321,7 @@ def _check_txn_status(draft: TxnBuffer, request: kvrpcpb.CheckTxnStatusRequest) 
         request.force_sync_commit,
     )
     key = keys.encode(request.primary_key)
-    status = resolution.check_txn_status(draft, key, check)
+    status = lock_resolution.check_txn_status(draft, key, check)
     answer = kvrpcpb.CheckTxnStatusResponse(
         commit_version=status.commit_ts, action=kvrpcpb.Action.Name(status.action.value)
     )
@@ -333,13 +333,15 @@ def _check_txn_status(draft: TxnBuffer, request: kvrpcpb.CheckTxnStatusRequest) 
 
 
 def _check_secondary_locks(draft: TxnBuffer, request: kvrpcpb.CheckSecondaryLocksRequest) -> CommandSteps:
-    secondaries = resolution.check_secondary_locks(draft, tuple(map(keys.encode, request.keys)))
+    secondaries = lock_resolution.check_secondary_locks(draft, tuple(map(keys.encode, request.keys)))
     locks = [lock_info(key, lock) for key, lock in secondaries.locks]
     yield kvrpcpb.CheckSecondaryLocksResponse(locks=locks, commit_ts=secondaries.commit_ts)
 
 
 def _resolve_lock(draft: TxnBuffer, request: kvrpcpb.ResolveLockRequest) -> CommandSteps:
-    yield from _for_each_key(draft, request, lambda draft, key: resolution.resolve(draft, key, request.commit_version))
+    yield from _for_each_key(
+        draft, request, lambda draft, key: lock_resolution.resolve(draft, key, request.commit_version)
+    )
     yield kvrpcpb.ResolveLockResponse()
 
 
@@ -347,13 +349,15 @@ def _resolve_scanned_locks(draft: TxnBuffer, request: kvrpcpb.ResolveLockRequest
     commit_ts = request.commit_version
     if commit_ts:
         _check_commit_after_start(request.start_version, commit_ts)
-    yield from _for_each_key(draft, request, lambda draft, key: resolution.resolve_if_locked(draft, key, commit_ts))
+    yield from _for_each_key(
+        draft, request, lambda draft, key: lock_resolution.resolve_if_locked(draft, key, commit_ts)
+    )
     yield kvrpcpb.ResolveLockResponse()
 
 
 def _heart_beat(draft: TxnBuffer, request: kvrpcpb.TxnHeartBeatRequest) -> CommandSteps:
     key = keys.encode(request.primary_lock)
-    ttl_ms = resolution.extend_lock_ttl(draft, key, request.advise_lock_ttl)
+    ttl_ms = lock_resolution.extend_lock_ttl(draft, key, request.advise_lock_ttl)
     yield kvrpcpb.TxnHeartBeatResponse(lock_ttl=ttl_ms)
 
 

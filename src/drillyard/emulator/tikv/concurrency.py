@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from drillyard.emulator.store.concurrency import ConcurrencyState, InFlightPrewrite
 from drillyard.emulator.store.mvcc import MAX_TS
-from drillyard.emulator.tikv.access import RegionAccess, RegionRequestError
+from drillyard.emulator.tikv.region_access import RegionAccess, RegionRequestError
 from drillyard.wire import errorpb, kvrpcpb
 
 MAX_TS_SYNC_TIMEOUT_S = 1.0  # timeout for getting a timestamp from PD; clients then retry

@@ -18,7 +18,7 @@ from drillyard.emulator.store.split_keys import SplitLimits
 from drillyard.emulator.tikv.api_version import ApiVersion, resolve_api_version
 from drillyard.emulator.tikv.heartbeats import HeartbeatIntervals
 from drillyard.emulator.tikv.lock_waits import WaitLimits
-from drillyard.emulator.tikv.pd import Endpoint, parse_endpoint
+from drillyard.emulator.tikv.pd_client import Endpoint, parse_endpoint
 from drillyard.wire.tls import TlsFiles
 
 Address = tuple[str, int]

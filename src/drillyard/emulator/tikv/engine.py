@@ -41,7 +41,7 @@ from drillyard.emulator.store.region import Region, raft_configuration
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.steps import PeerValidity, RegionStep
 from drillyard.emulator.store.store import RestoredReplica, Store, StoreMessage, StoreReady
-from drillyard.emulator.tikv.raft_lines import RegionElectionLog
+from drillyard.emulator.tikv.raft_logging import RegionElectionLog
 from drillyard.emulator.tikv.records import (
     BOOTSTRAP_REGION_KEY,
     INCOMING_SNAPSHOT_PREFIX,

@@ -15,10 +15,10 @@ from drillyard.emulator.store.commands import pack_peer
 from drillyard.emulator.store.errors import ReadIndexNotReady
 from drillyard.emulator.store.messages import Context
 from drillyard.emulator.store.region import Peer
-from drillyard.emulator.tikv.access import ReadSet, RegionAccess, RegionRequestError, unpack_context
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.records import pack_error
+from drillyard.emulator.tikv.region_access import ReadSet, RegionAccess, RegionRequestError, unpack_context
 from drillyard.wire import drillpb, errorpb, kvrpcpb
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Channel, Handlers, RpcError, Status

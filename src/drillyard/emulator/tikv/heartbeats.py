@@ -23,11 +23,18 @@ from drillyard.emulator.store.messages import RegionReport
 from drillyard.emulator.store.region import hash_region_id
 from drillyard.emulator.store.steps import RegionStep, Split
 from drillyard.emulator.tikv.engine import Engine
-from drillyard.emulator.tikv.pd import CALL_TIMEOUT_S, GRPC_ERROR, RETRY_S, Endpoint, PdLeaderClient, header_error
+from drillyard.emulator.tikv.pd_client import (
+    CALL_TIMEOUT_S,
+    GRPC_ERROR,
+    RETRY_S,
+    Endpoint,
+    PdLeaderClient,
+    header_error,
+)
 from drillyard.emulator.tikv.records import pack_region
 from drillyard.emulator.tikv.recovery import RecoveryExchange
+from drillyard.emulator.tikv.scheduling_steps import step_label, unpack_step
 from drillyard.emulator.tikv.splitting import RegionSplitter
-from drillyard.emulator.tikv.steps import step_label, unpack_step
 from drillyard.system import environment
 from drillyard.wire import pdpb, services
 from drillyard.wire.rpc import ClientStream, RpcError

@@ -16,12 +16,12 @@ from typing import Any
 
 from msgspec import Struct
 
-from drillyard.emulator.store.draft import ReleasedLock
 from drillyard.emulator.store.lock_waiting import LockWaiter, WaitCycle, WaitForEdge, WaitQueue
 from drillyard.emulator.store.mvcc import decode_user_key
-from drillyard.emulator.store.refusals import KeyIsLocked
-from drillyard.emulator.tikv.access import RegionAccess
+from drillyard.emulator.store.txn_buffer import ReleasedLock
+from drillyard.emulator.store.txn_errors import KeyIsLocked
 from drillyard.emulator.tikv.deadlocks import DeadlockDetector
+from drillyard.emulator.tikv.region_access import RegionAccess
 from drillyard.wire import kvrpcpb
 
 LEADER_CHECK_INTERVAL_S = 0.1  # interval for checking that this store still leads the region

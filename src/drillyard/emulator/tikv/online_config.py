@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from drillyard.emulator.host.config_files import VALUE_PARSERS, load_known_keys
 from drillyard.emulator.tikv.config_limits import check_limits
+from drillyard.emulator.tikv.config_view import all_values, config_document, load_config_keys
 from drillyard.emulator.tikv.configuration import KEYS, KNOWN_KEYS, TikvConfig
-from drillyard.emulator.tikv.shown_config import all_values, config_document, load_config_keys
 from drillyard.inputs.documents import validate_document
 
 _PARSERS = {key.name: key.parse for key in KEYS}  # only for the keys that the emulator implements

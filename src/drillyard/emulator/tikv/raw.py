@@ -40,17 +40,17 @@ from drillyard.emulator.store.errors import KeyNotInRegion, RegionNotFound
 from drillyard.emulator.store.messages import Outcome
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import FAMILY_NAMES, ColumnFamily, Span
-from drillyard.emulator.tikv.access import (
+from drillyard.emulator.tikv.api_version import ApiVersion, KeyRange, VersionMismatch
+from drillyard.emulator.tikv.engine import Engine
+from drillyard.emulator.tikv.heartbeats import Traffic
+from drillyard.emulator.tikv.records import data_range, from_storage_key, pack_error, to_storage_key
+from drillyard.emulator.tikv.region_access import (
     MAX_KEY_BYTES,
     MAX_RESPONSE_BYTES,
     RegionAccess,
     RegionRequestError,
     outcome_to_exception,
 )
-from drillyard.emulator.tikv.api_version import ApiVersion, KeyRange, VersionMismatch
-from drillyard.emulator.tikv.engine import Engine
-from drillyard.emulator.tikv.heartbeats import Traffic
-from drillyard.emulator.tikv.records import data_range, from_storage_key, pack_error, to_storage_key
 from drillyard.wire import errorpb, kvrpcpb
 
 FIRST_SLICE_PAIRS = 16

@@ -18,6 +18,7 @@ from google.protobuf.message import DecodeError
 
 from drillyard.emulator.host import raft_codec
 from drillyard.emulator.raft.types import MessageKind
+from drillyard.emulator.store.batched_heartbeats import BatchedHeartbeats
 from drillyard.emulator.store.commands import pack_peer
 from drillyard.emulator.store.commands import pack_region as pack_region
 from drillyard.emulator.store.commands import unpack_epoch as unpack_epoch
@@ -42,7 +43,6 @@ from drillyard.emulator.store.errors import (
 )
 from drillyard.emulator.store.messages import Envelope, PendingMerge
 from drillyard.emulator.store.region import Region
-from drillyard.emulator.store.shared_heartbeats import BatchedHeartbeats
 from drillyard.emulator.store.state import ColumnFamily, Span
 from drillyard.emulator.store.store import StoreMessage
 from drillyard.wire import drillpb, errorpb

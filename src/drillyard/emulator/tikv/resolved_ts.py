@@ -4,7 +4,7 @@ Every transaction that can commit at or before the resolved timestamp has alread
 replicas. The timestamp never decreases and never advances past the oldest lock. It stalls while any local region has
 no confirmed leader.
 
-Each round sends one request to every other store (see `store.resolved`) and scans the local locks once.
+Each round sends one request to every other store (see `store.resolved_index`) and scans the local locks once.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.peers import Transport
 from drillyard.emulator.store.mvcc import LockKind, MvccCorruption, decode_lock
 from drillyard.emulator.store.replica import Replica
-from drillyard.emulator.store.resolved import peer_position, required_applied_index
+from drillyard.emulator.store.resolved_index import peer_position, required_applied_index
 from drillyard.emulator.store.state import ColumnFamily, Span
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.engine import Engine
-from drillyard.emulator.tikv.pd import PdLeaderClient
+from drillyard.emulator.tikv.pd_client import PdLeaderClient
 from drillyard.emulator.tikv.records import data_range
 from drillyard.wire import drillpb
 from drillyard.wire.rpc import Handlers, RpcError, Status

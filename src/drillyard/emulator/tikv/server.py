@@ -32,7 +32,6 @@ from drillyard.emulator.raft.types import RaftInvariantError
 from drillyard.emulator.store.new_regions import first_region
 from drillyard.emulator.store.region import Peer, Region
 from drillyard.emulator.store.state import FAMILIES, Span
-from drillyard.emulator.tikv.access import RegionAccess
 from drillyard.emulator.tikv.api_version import ApiVersion, resolve_api_version
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.configuration import (
@@ -44,31 +43,32 @@ from drillyard.emulator.tikv.configuration import (
     sample_config,
 )
 from drillyard.emulator.tikv.deadlocks import DeadlockDetector
+from drillyard.emulator.tikv.debug_requests import DebugRequests
 from drillyard.emulator.tikv.disk_health import DiskHealth
 from drillyard.emulator.tikv.engine import Engine, StoreIds
 from drillyard.emulator.tikv.follower_reads import FollowerReads
 from drillyard.emulator.tikv.forwarding import RequestForwarder
-from drillyard.emulator.tikv.garbage import GarbageCollector
+from drillyard.emulator.tikv.gc_worker import GarbageCollector
 from drillyard.emulator.tikv.heartbeats import HeartbeatSender
 from drillyard.emulator.tikv.lock_waits import LockWaitManager
 from drillyard.emulator.tikv.online_config import OnlineConfig
-from drillyard.emulator.tikv.pd import PdClusterMismatch, PdLeaderClient, header_error
+from drillyard.emulator.tikv.pd_client import PdClusterMismatch, PdLeaderClient, header_error
 from drillyard.emulator.tikv.pd_metrics import register_pd_metrics
-from drillyard.emulator.tikv.raft_lines import StoreConnectionLog
+from drillyard.emulator.tikv.peer_validation import PeerValidator
+from drillyard.emulator.tikv.raft_logging import StoreConnectionLog
 from drillyard.emulator.tikv.raft_metrics import RaftMetrics, RegionMetrics
 from drillyard.emulator.tikv.raw import RawKv
 from drillyard.emulator.tikv.records import IDENTITY_KEY, data_range, pack_region
+from drillyard.emulator.tikv.region_access import RegionAccess
 from drillyard.emulator.tikv.resolved_ts import ResolvedTs
 from drillyard.emulator.tikv.service import RequestHandlers, TikvService
 from drillyard.emulator.tikv.splitting import RegionSplitter
 from drillyard.emulator.tikv.stale_reads import StaleReads
 from drillyard.emulator.tikv.status import StatusServer
-from drillyard.emulator.tikv.sweep import TtlSweeper
 from drillyard.emulator.tikv.throttling import FlowControl, WriteQuota
-from drillyard.emulator.tikv.tools import DebugRequests
 from drillyard.emulator.tikv.transactions import TxnKv
+from drillyard.emulator.tikv.ttl_sweeper import TtlSweeper
 from drillyard.emulator.tikv.txn_metrics import TxnMetrics
-from drillyard.emulator.tikv.validation import PeerValidator
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH, ON_DISK_FORMAT
 from drillyard.system import environment
 from drillyard.system.release import exit_on_release_mismatch

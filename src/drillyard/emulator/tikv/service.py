@@ -18,11 +18,11 @@ from drillyard.emulator.host.metrics import Counter, Histogram, Registry
 from drillyard.emulator.host.storage import TooManyTombstones
 from drillyard.emulator.tikv.batch_commands import BatchCommands, BatchFastPath, BatchStream
 from drillyard.emulator.tikv.command_metrics import CommandMetrics
+from drillyard.emulator.tikv.debug_requests import DebugRequests
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.raw import RawKv
 from drillyard.emulator.tikv.splitting import RegionSplitter
 from drillyard.emulator.tikv.stale_reads import StaleReads
-from drillyard.emulator.tikv.tools import DebugRequests
 from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.wire import tikvpb
 from drillyard.wire.method import Method

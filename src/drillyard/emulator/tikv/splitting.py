@@ -26,7 +26,7 @@ from drillyard.emulator.store.split_keys import SplitChecker, SplitLimits, valid
 from drillyard.emulator.store.steps import RegionStep, Split
 from drillyard.emulator.tikv.api_version import ApiVersion
 from drillyard.emulator.tikv.engine import Engine
-from drillyard.emulator.tikv.pd import PdLeaderClient
+from drillyard.emulator.tikv.pd_client import PdLeaderClient
 from drillyard.emulator.tikv.records import data_range, pack_error, pack_region
 from drillyard.wire import errorpb, keys, kvrpcpb, pdpb, services
 

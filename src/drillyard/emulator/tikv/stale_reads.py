@@ -22,11 +22,11 @@ from drillyard.emulator.store.reads import scan_locks_slice
 from drillyard.emulator.store.replica import Replica
 from drillyard.emulator.store.safe_timestamps import SafeTimestamps
 from drillyard.emulator.store.state import Span
-from drillyard.emulator.tikv.access import ReadSet, RegionAccess, RegionRequestError
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.follower_reads import FollowerReads
 from drillyard.emulator.tikv.records import pack_error
+from drillyard.emulator.tikv.region_access import ReadSet, RegionAccess, RegionRequestError
 from drillyard.emulator.tikv.resolved_ts import WRITE_LOCK_KINDS
 from drillyard.wire import drillpb, kvrpcpb, metapb
 from drillyard.wire.rpc import Handlers, RpcError, Status

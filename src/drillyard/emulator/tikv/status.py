@@ -2,7 +2,7 @@
 
 - GET /status returns 200 with an empty body.
 - GET /metrics returns Prometheus metrics under TiKV's names.
-- GET /config returns the configuration (see `shown_config`).
+- GET /config returns the configuration (see `config_view`).
 - GET /region/{id} returns the state of one replica.
 - POST /config and PUT /log-level change settings at run time (see `online_config`).
 

@@ -18,22 +18,22 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 
 from drillyard.emulator.store.commands import DeleteRange, Write
-from drillyard.emulator.store.draft import TxnBuffer
 from drillyard.emulator.store.memory_locks import MemoryLocks
 from drillyard.emulator.store.messages import Outcome
 from drillyard.emulator.store.mvcc import Lock, LockKind
 from drillyard.emulator.store.reads import scan_garbage_slice, scan_locks_slice
 from drillyard.emulator.store.state import FAMILIES
 from drillyard.emulator.store.transactions import Kind, TxnCommandResult, build_gc_command, build_txn_command
-from drillyard.emulator.tikv.access import RegionRequestError
+from drillyard.emulator.store.txn_buffer import TxnBuffer
 from drillyard.emulator.tikv.api_version import ApiVersion, VersionMismatch
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.heartbeats import Traffic
 from drillyard.emulator.tikv.lock_waits import LockWaitManager
-from drillyard.emulator.tikv.txn_answers import TxnResponder, check_key_sizes, clip_to_region
+from drillyard.emulator.tikv.region_access import RegionRequestError
 from drillyard.emulator.tikv.txn_locks import TxnLocks
 from drillyard.emulator.tikv.txn_metrics import COMMAND_LABELS, TxnMetrics
 from drillyard.emulator.tikv.txn_reads import TxnReads
+from drillyard.emulator.tikv.txn_responses import TxnResponder, check_key_sizes, clip_to_region
 from drillyard.wire import errorpb, keys, kvrpcpb
 
 GC_BATCH_KEYS = 128

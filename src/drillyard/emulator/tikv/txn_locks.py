@@ -14,10 +14,10 @@ from drillyard.emulator.store.farm_hash import fingerprint64
 from drillyard.emulator.store.key_errors import key_error
 from drillyard.emulator.store.lock_waiting import WaitCycle, WaitForEdge
 from drillyard.emulator.store.messages import Outcome
-from drillyard.emulator.store.refusals import ConflictReason, WriteConflict
 from drillyard.emulator.store.transactions import TxnCommandResult, is_force_lock
+from drillyard.emulator.store.txn_errors import ConflictReason, WriteConflict
 from drillyard.emulator.tikv.lock_waits import LockWait, LockWaitManager
-from drillyard.emulator.tikv.txn_answers import TxnResponder, check_key_sizes
+from drillyard.emulator.tikv.txn_responses import TxnResponder, check_key_sizes
 from drillyard.wire import keys, kvrpcpb
 
 Propose = Callable[[kvrpcpb.PessimisticLockRequest, Callable[[Outcome], None]], Awaitable[TxnCommandResult]]

@@ -16,13 +16,13 @@ from drillyard.emulator.store.error_texts import txn_error
 from drillyard.emulator.store.key_errors import key_error, lock_info
 from drillyard.emulator.store.mvcc import MAX_TS
 from drillyard.emulator.store.reads import MvccReader, ScannedPair, ScanOptions, get, scan_locks_slice, scan_slice
-from drillyard.emulator.store.refusals import TxnAbortError, TxnRejected
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import ReadableState, Span
-from drillyard.emulator.tikv.access import ReadSet, RegionAccess
+from drillyard.emulator.store.txn_errors import TxnAbortError, TxnRejected
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.heartbeats import Traffic
-from drillyard.emulator.tikv.txn_answers import TxnResponder, check_key_in_region, check_response_size, clip_to_region
+from drillyard.emulator.tikv.region_access import ReadSet, RegionAccess
+from drillyard.emulator.tikv.txn_responses import TxnResponder, check_key_in_region, check_response_size, clip_to_region
 from drillyard.wire import keys, kvrpcpb
 
 SLICE_KEYS = 128

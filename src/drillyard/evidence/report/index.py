@@ -9,10 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from drillyard.evidence.exhibits import BundleContents
-from drillyard.evidence.report.log_marks import TAIL_LINES, LogHighlight, highlight_log
-from drillyard.evidence.report.member import render_member_page
-from drillyard.evidence.report.parts import (
+from drillyard.evidence.contents import BundleContents
+from drillyard.evidence.report.components import (
     EvidencePageContext,
     build_timeline,
     format_bytes,
@@ -29,6 +27,8 @@ from drillyard.evidence.report.parts import (
     render_timeline,
     separate_with_spaces,
 )
+from drillyard.evidence.report.log_highlights import TAIL_LINES, LogHighlight, highlight_log
+from drillyard.evidence.report.member import render_member_page
 from drillyard.evidence.report.pd import render_pd_section
 from drillyard.health.report import Problem, ReportOutcome, format_server_versions, health_check_rows, member_rows
 from drillyard.html.markup import Html, code, el, key_value_table, link, page, section, table

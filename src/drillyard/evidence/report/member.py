@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from drillyard.evidence.report.log_marks import ExcerptLine, HighlightedLog
-from drillyard.evidence.report.parts import (
+from drillyard.evidence.report.components import (
     EvidencePageContext,
     build_timeline,
     format_count,
@@ -17,6 +16,7 @@ from drillyard.evidence.report.parts import (
     render_timeline,
     separate_with_spaces,
 )
+from drillyard.evidence.report.log_highlights import ExcerptLine, HighlightedLog
 from drillyard.health.report import member_state_name
 from drillyard.html.markup import Html, el, key_value_table, link, page, section
 from drillyard.model.member import DeployedMember

@@ -9,8 +9,8 @@ import json
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from drillyard.evidence.exhibits import PdHttpResponse
-from drillyard.evidence.report.parts import EvidencePageContext
+from drillyard.evidence.contents import PdHttpResponse
+from drillyard.evidence.report.components import EvidencePageContext
 from drillyard.html.markup import Html, el, link, table
 
 UNKNOWN = "?"

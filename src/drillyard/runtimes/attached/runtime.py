@@ -31,7 +31,7 @@ from drillyard.model.deployment import (
 )
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role, TopologyError
-from drillyard.runtimes.attached import asking, discovery, plans, tidb
+from drillyard.runtimes.attached import discovery, plans, queries, tidb
 from drillyard.runtimes.attached.discovery import MemberListing
 from drillyard.runtimes.attached.plans import AttachedPlan, Attachment
 from drillyard.runtimes.cluster_ids import record_cluster_id
@@ -107,7 +107,7 @@ class AttachedRuntime:
         except OSError as error:
             fix = "provide a CA certificate, a client certificate and its unencrypted key, all in PEM format"
             raise Misuse(f"cannot load the TLS files: {error}", fix) from error
-        found = await asking.discover(wanted.pd, None)
+        found = await queries.discover(wanted.pd, None)
         if found.listed is None:
             fix = "check the addresses; a PD with TLS needs --cacert, --cert and --key"
             raise NotServed(f"cannot get the member list from any PD: {found.failure}", fix)
@@ -168,10 +168,10 @@ class AttachedRuntime:
         pd, listed = found.pd, found.listed or MemberListing(plan.members)
         _configure_tls(plan.attachment, (address for one in listed.members for address in one.addresses.values()))
         detected = await tidb.detect(pd) if pd else None
-        failures = await asking.check_connections([one.addresses["client"] for one in listed.members])
+        failures = await queries.check_connections([one.addresses["client"] for one in listed.members])
         pairs = list(zip(listed.members, failures, strict=True))
         is_silent = any(failed and failed.kind != calls.REFUSED for one, failed in pairs if one.role is Role.PD)
-        health = await asking.fetch_pd_health(pd) if pd and is_silent else {}
+        health = await queries.fetch_pd_health(pd) if pd and is_silent else {}
         since = {one.name: one.exit.at for one in before if one.exit is not None}
         members = []
         for one, failure in pairs:
@@ -182,7 +182,7 @@ class AttachedRuntime:
         presence = self._tidb[cluster_id].update(detected, now)
         return _ClusterSnapshot(now, cluster_id, tuple(members), listed.tiflash, found.is_any_foreign, presence)
 
-    async def _discover(self, plan: AttachedPlan) -> asking.DiscoveryResult:
+    async def _discover(self, plan: AttachedPlan) -> queries.DiscoveryResult:
         """Get the current member list from PD, and store it if it has changed.
 
         The addresses that the user gave may no longer belong to the cluster, so they are tried only if no known PD
@@ -192,14 +192,14 @@ class AttachedRuntime:
         _configure_tls(attachment, (*members, *attachment.pd))
         # Writes can go to any PD, so every PD must be checked for the right cluster ID.
         is_careful = attachment.may_write or attachment.may_act
-        found = await asking.discover(members, attachment.cluster_id, waits_for_all=is_careful)
+        found = await queries.discover(members, attachment.cluster_id, waits_for_all=is_careful)
         if found.listed is None and not found.is_any_foreign:
-            found = await asking.discover([one for one in attachment.pd if one not in members], attachment.cluster_id)
+            found = await queries.discover([one for one in attachment.pd if one not in members], attachment.cluster_id)
         if found.listed is not None and found.listed.members != plan.members:
             try:
                 _ = replace(plan, members=found.listed.members).topology
             except TopologyError:
-                return asking.DiscoveryResult(is_any_foreign=found.is_any_foreign)
+                return queries.DiscoveryResult(is_any_foreign=found.is_any_foreign)
             self._save_members(plan, found.listed)
         return found
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from drillyard.errors import NotSupported
 from drillyard.model.member import Ability, DeployedMember
 from drillyard.runtimes import data_dirs, placeholder
-from drillyard.runtimes.compose import side
+from drillyard.runtimes.compose import sidecars
 from drillyard.runtimes.compose.docker import Docker
 from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.system.waiting import run_shielded
@@ -42,6 +42,6 @@ class VolumeDisks:
         """Resize the placeholder file in the member's volume. Also works while the member is down."""
         volume = self._plan.volume_of(member.name)
         if await self._docker.inspect("volume", volume):  # mounting a missing volume would create it
-            options = ("--network", "none", "--volume", f"{volume}:/data", *side.capability_options("DAC_OVERRIDE"))
-            source = side.source_of(placeholder)
-            await self._docker.run(*side.command(self._plan.name, options, source, "/data", str(size)))
+            options = ("--network", "none", "--volume", f"{volume}:/data", *sidecars.capability_options("DAC_OVERRIDE"))
+            source = sidecars.source_of(placeholder)
+            await self._docker.run(*sidecars.command(self._plan.name, options, source, "/data", str(size)))

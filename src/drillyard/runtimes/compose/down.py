@@ -18,10 +18,10 @@ from drillyard.model.topology import LOOPBACK, Role
 from drillyard.runtimes import journal, store_settings
 from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose import plans as compose_plans
-from drillyard.runtimes.compose import side
-from drillyard.runtimes.compose.checks import find_port_owner
+from drillyard.runtimes.compose import sidecars
 from drillyard.runtimes.compose.docker import KILLED_CODE, PROJECT, Container, Docker, DockerRefused
 from drillyard.runtimes.compose.plans import ComposePlan, check_project_ownership, project_name
+from drillyard.runtimes.compose.preflight import find_port_owner
 from drillyard.runtimes.containers import GRACE_S
 from drillyard.runtimes.home import remove_data
 from drillyard.system import ports
@@ -130,7 +130,7 @@ async def _stop_container(docker: Docker, container: Container, timeout_s: float
 
 async def _remove_sidecars(docker: Docker, name: str) -> None:
     """Remove sidecars left behind by interrupted commands. This must happen before their network is removed."""
-    for relay in await docker.container_names(f"{side.LABEL}={name}"):
+    for relay in await docker.container_names(f"{sidecars.LABEL}={name}"):
         try:
             await docker.run("rm", "-f", relay)
         except DockerRefused as refused:
@@ -152,7 +152,7 @@ async def _verify_cleanup(
 ) -> StopReport:
     containers, relays, networks, volumes = await asyncio.gather(
         docker.container_names(f"{PROJECT}={project}"),
-        docker.container_names(f"{side.LABEL}={directory.name}"),
+        docker.container_names(f"{sidecars.LABEL}={directory.name}"),
         docker.project_resources("network", project),
         _project_volumes(docker, project, plan),
     )

@@ -15,10 +15,10 @@ from typing import Any
 from drillyard.model.deployment import Deployment
 from drillyard.model.links import CLIENTS, Conditions, LinkDirection, LinkStats
 from drillyard.model.member import MemberContainer
-from drillyard.runtimes.compose import side
+from drillyard.runtimes.compose import sidecars
 from drillyard.runtimes.compose.docker import Docker
 from drillyard.runtimes.compose.programs import packets
-from drillyard.runtimes.compose.side import Sidecar
+from drillyard.runtimes.compose.sidecars import Sidecar
 from drillyard.system.waiting import run_shielded
 
 LABEL = "drillyard.links"  # its value is the cluster name
@@ -77,7 +77,7 @@ class ContainerLinks:
     async def _update_sidecar(self, name: str, container: MemberContainer, rules: Rules) -> None:
         if container.run not in self._shapers:
             where = ("--network", f"container:{container.id}", "--label", f"{LABEL}={name}")
-            options, program = (*where, *side.capability_options("NET_ADMIN")), [side.source_of(packets)]
+            options, program = (*where, *sidecars.capability_options("NET_ADMIN")), [sidecars.source_of(packets)]
             title = f"the sidecar for {container.name}"
             started = await Sidecar.start(self._docker, name, options, program, title, KERNEL_FIX)
             self._shapers[container.run] = _Shaper(started)

@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 
 from drillyard.model.deployment import Deployment, Network
 from drillyard.model.topology import LOOPBACK
-from drillyard.runtimes.compose import side
+from drillyard.runtimes.compose import sidecars
 from drillyard.runtimes.compose.docker import Docker
 from drillyard.runtimes.contract import MemberRoute
 
@@ -143,12 +143,12 @@ async def _responds(dial: str) -> bool:
 async def _run_relay(
     docker: Docker, network: Network, addresses: Sequence[str], name: str
 ) -> AsyncIterator[MemberRoute]:
-    await side.ensure_image(docker)
+    await sidecars.ensure_image(docker)
     container = f"drillyard-relay-{name}-{os.urandom(4).hex()}"
     ports = [part for at in range(len(addresses)) for part in ("-p", f"{LOOPBACK}::{FIRST_PORT + at}")]
     options = ("--name", container, "--network", network.name, *ports)
     program = RELAY_SOURCE, str(FIRST_PORT), *addresses
-    relay = await side.Sidecar.start(docker, name, options, program, f"the relay into {network.name}")
+    relay = await sidecars.Sidecar.start(docker, name, options, program, f"the relay into {network.name}")
     try:
         bindings = (await docker.inspect("container", container))[0]["NetworkSettings"]["Ports"]
         given = [int(bindings[f"{FIRST_PORT + at}/tcp"][0]["HostPort"]) for at in range(len(addresses))]

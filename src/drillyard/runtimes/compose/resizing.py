@@ -25,7 +25,7 @@ from drillyard.runtimes.compose.compose_file import container_topology
 from drillyard.runtimes.compose.docker import Docker
 from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.runtimes.home import Home
-from drillyard.runtimes.releases import release_mismatch_error
+from drillyard.runtimes.release_check import release_mismatch_error
 from drillyard.system.locks import command_lock
 from drillyard.system.waiting import run_shielded
 

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from drillyard.model.deployment import Deployment, Operation
 from drillyard.model.member import DeployedMember
-from drillyard.runtimes.compose import side
+from drillyard.runtimes.compose import sidecars
 from drillyard.runtimes.compose.docker import Docker
 from drillyard.runtimes.compose.programs import stops
-from drillyard.runtimes.compose.side import Sidecar
+from drillyard.runtimes.compose.sidecars import Sidecar
 from drillyard.runtimes.containers import container_run, container_run_state
 from drillyard.runtimes.contract import Run, RunState
 from drillyard.system.waiting import run_shielded
@@ -53,9 +53,9 @@ class ContainerRuns:
             f"container:{run['container']}",
             "--network",
             "none",
-            *side.capability_options("SYS_PTRACE"),
+            *sidecars.capability_options("SYS_PTRACE"),
         )
-        program = side.source_of(stops), str(stop_s), str(run_s)
+        program = sidecars.source_of(stops), str(stop_s), str(run_s)
         title = f"the sidecar for {run['container']}"
         container = await Sidecar.start(self._docker, self._name, options, program, title, PTRACE_FIX)
         self._stutters[run["run"]] = container

@@ -34,7 +34,7 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.resize import has_same_members, with_kept_memberships
 from drillyard.model.topology import Role, Topology
 from drillyard.runtimes import journal, logs, plan_files
-from drillyard.runtimes.compose import checks, compose_file, container_logs, side
+from drillyard.runtimes.compose import compose_file, container_logs, preflight, sidecars
 from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose import plans as compose_plans
 from drillyard.runtimes.compose.disks import VolumeDisks
@@ -172,10 +172,10 @@ class ComposeRuntime:
         self, plan: ComposePlan, server: Mapping[str, Any], version: tuple[int, ...], notify: Notify
     ) -> dict[str, str]:
         """Run the preflight checks and return each member's server kind (real or emulated)."""
-        checks.check_compose(plan, version)
-        checks.check_open_files(plan)
-        kinds = await checks.ensure_images(self._docker, plan, str(server.get("Arch", "")), notify)
-        await checks.check_ports(self._docker, plan)
+        preflight.check_compose(plan, version)
+        preflight.check_open_files(plan)
+        kinds = await preflight.ensure_images(self._docker, plan, str(server.get("Arch", "")), notify)
+        await preflight.check_ports(self._docker, plan)
         notify(compose_plans.describe_memory_limits(plan))
         return {member.name: kinds[plan.image_of(member.role)] for member in plan.topology.members}
 
@@ -327,7 +327,7 @@ class ComposeRuntime:
         return ContainerIpRoute(deployment) if await is_reachable(container_addresses(deployment).values()) else None
 
     async def prepare_faults(self) -> None:
-        await side.ensure_image(self._docker)
+        await sidecars.ensure_image(self._docker)
 
     def runs(self, name: str) -> ContainerRuns:
         return self._runs.setdefault(name, ContainerRuns(self._docker, name))

@@ -14,7 +14,7 @@ from drillyard.errors import Misuse, NotServed
 from drillyard.model.deployment import Deployment, TidbPresence, TiFlashStore
 from drillyard.model.member import DeployedMember, EndedBy, Exit
 from drillyard.model.topology import Purpose, Role
-from drillyard.runtimes.attached import asking, tidb
+from drillyard.runtimes.attached import queries, tidb
 from drillyard.runtimes.attached.discovery import NO_HEARTBEAT_STATES
 from drillyard.runtimes.attached.plans import KnownMember
 from drillyard.runtimes.containers import PORTS
@@ -65,7 +65,7 @@ async def find(api: KubernetesApi, cluster: str) -> Adoption:
 
 async def _discover_members(
     api: KubernetesApi, adoption: Adoption, pods: dict[str, Object], cluster_id: int | None
-) -> tuple[dict[str, KnownMember], asking.DiscoveryResult, TidbPresence | None]:
+) -> tuple[dict[str, KnownMember], queries.DiscoveryResult, TidbPresence | None]:
     """Return the members keyed by pod name, the discovery result, and whether TiDB uses the cluster.
 
     PD's list is authoritative: a listed member without a pod is included, and an unlisted pod is not. The TiDB result
@@ -74,7 +74,7 @@ async def _discover_members(
     port = PORTS[Role.PD, Purpose.CLIENT]
     pds = {f"{name}:{port}": name for name, pod in pods.items() if _role_of(pod) is Role.PD}
     async with forwarding(api, pds) as reach:
-        found = await asking.discover(list(pds), cluster_id, dial=reach.dial)
+        found = await queries.discover(list(pds), cluster_id, dial=reach.dial)
         detected = await tidb.detect(found.pd, reach.dial) if found.pd else None
     if found.listed is None:
         return adoption.members, found, detected

@@ -21,7 +21,7 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Config, Role, Topology
 from drillyard.runtimes import placeholder
 from drillyard.runtimes.home import Home
-from drillyard.runtimes.local import keeper_link, plans
+from drillyard.runtimes.local import keeper_client, plans
 from drillyard.runtimes.local.addresses import check_urls
 from drillyard.runtimes.local.plans import Plan
 from drillyard.runtimes.local.sockets import keeper_socket
@@ -116,8 +116,8 @@ class LocalResizing:
         with command_lock(directory, "scale"):
             await asyncio.to_thread(self._write_plan, change)
             try:
-                await keeper_link.send_request(keeper_socket(directory), "reload")
-            except keeper_link.KeeperGone:
+                await keeper_client.send_request(keeper_socket(directory), "reload")
+            except keeper_client.KeeperGone:
                 raise KeeperFailed(
                     f"{self._name} was taken down during the operation", "see `drillyard status`"
                 ) from None

@@ -44,14 +44,14 @@ from drillyard.model.deployment import (
 from drillyard.model.member import DeployedMember
 from drillyard.model.resize import has_same_members, with_kept_memberships
 from drillyard.model.topology import Member, Role, Topology
-from drillyard.runtimes import journal, logs, plan_files, releases
+from drillyard.runtimes import journal, logs, plan_files, release_check
 from drillyard.runtimes.contract import MemberRoute, Notify, UpRequest
 from drillyard.runtimes.home import Home, remove_data
-from drillyard.runtimes.local import file_limits, keeper_link, plans
+from drillyard.runtimes.local import file_limits, keeper_client, plans
 from drillyard.runtimes.local.addresses import check_urls
 from drillyard.runtimes.local.controls import LocalClocks
 from drillyard.runtimes.local.disks import LocalDisks
-from drillyard.runtimes.local.keeper_link import KeeperGone
+from drillyard.runtimes.local.keeper_client import KeeperGone
 from drillyard.runtimes.local.links import LocalLinks
 from drillyard.runtimes.local.plans import Executable, Executables, Plan
 from drillyard.runtimes.local.records import build_deployment, parse_events, parse_exit
@@ -151,7 +151,7 @@ class LocalRuntime:
                 if (before.asked, before.executables) == (asked, executables):
                     return before
                 held.enter_context(command_lock(before.directory, "start"))
-                if keeper_link.is_alive(before.directory):
+                if keeper_client.is_alive(before.directory):
                     raise plan_files.already_running_error(name, before.topology, asked)
                 if not has_same_members(before.topology, asked) and any(before.directory.glob("data/*")):
                     raise plan_files.different_members_error(name, before.topology, asked)
@@ -209,7 +209,7 @@ class LocalRuntime:
             for port in member.ports.values():
                 hold.reserve(member.host, port)
         try:
-            keeper_link.launch(plan.directory, lock, hold.handles, self.home.lifeline(plan.name))
+            keeper_client.launch(plan.directory, lock, hold.handles, self.home.lifeline(plan.name))
         finally:
             hold.release()
 
@@ -231,7 +231,7 @@ class LocalRuntime:
         state = await self._read_state(plan.directory)
         run = state.runs.get(member)
         if operation in (Operation.START, Operation.RESTART):
-            releases.check_start(build_deployment(LOCAL, plan, state), member)
+            release_check.check_start(build_deployment(LOCAL, plan, state), member)
         if operation in (Operation.START, Operation.RESTART) and run is not None and run["pid"] is None:
             await _check_ports(
                 plan.topology.member(member), RELAY_EXIT_TIMEOUT_S if plan.executables.has_relays else 0.0
@@ -250,7 +250,7 @@ class LocalRuntime:
         seen = journal.JournalState()
         while state.keeper is not None:  # the keeper disconnects slow clients, so resubscribe while it is alive
             with contextlib.suppress(KeeperGone):
-                messages = keeper_link.subscribe(keeper_socket(plan.directory))
+                messages = keeper_client.subscribe(keeper_socket(plan.directory))
                 async with contextlib.aclosing(messages):
                     async for message in messages:
                         for event in parse_events(name, seen, message):
@@ -326,7 +326,7 @@ class LocalRuntime:
         stuck, or its plan is corrupt or missing.
         """
         directory = self.home.directory(name)
-        if not (directory / plans.FILE).exists() and not keeper_link.is_alive(directory):
+        if not (directory / plans.FILE).exists() and not keeper_client.is_alive(directory):
             raise NoSuchDeployment(name, self.names())
         with command_lock(directory, "stop"):
             topology = None
@@ -349,13 +349,13 @@ class LocalRuntime:
         socket = keeper_socket(directory)
         patience = plans.longest_stop_s(directory) + STOP_MARGIN_S
         try:
-            answer = await keeper_link.send_request(socket, "stop-all", timeout_s=patience)
+            answer = await keeper_client.send_request(socket, "stop-all", timeout_s=patience)
         except KeeperGone:  # the keeper has died, or its socket file was deleted
             return await self._terminate_keeper(directory, state, signal.SIGTERM, patience)
         except KeeperFailed:
             return await self._terminate_keeper(directory, state, signal.SIGKILL, KEEPER_EXIT_TIMEOUT_S)
         keeper = _processes(state)[-1:]
-        if await asyncio.to_thread(keeper_link.wait_for_exits, keeper, KEEPER_EXIT_TIMEOUT_S):
+        if await asyncio.to_thread(keeper_client.wait_for_exits, keeper, KEEPER_EXIT_TIMEOUT_S):
             await self._terminate_keeper(directory, state, signal.SIGKILL, KEEPER_EXIT_TIMEOUT_S)
         return answer
 
@@ -366,8 +366,8 @@ class LocalRuntime:
         for signal_number, wait_s in ((number, patience_s), (signal.SIGKILL, KEEPER_EXIT_TIMEOUT_S)):
             pid, known = _processes(state)[-1]
             if known is not None and signal_if_same(pid, known, signal_number):
-                await asyncio.to_thread(keeper_link.wait_for_exits, [(pid, known)], wait_s)
-        await asyncio.to_thread(keeper_link.clean_up_dead_keeper, directory)
+                await asyncio.to_thread(keeper_client.wait_for_exits, [(pid, known)], wait_s)
+        await asyncio.to_thread(keeper_client.clean_up_dead_keeper, directory)
         ran = [name for name, run in state.runs.items() if run["pid"] is not None]
         after = journal.replay(journal.read(directory / "journal.jsonl")).runs
         ended = {name: after[name]["exit"] for name in ran if after[name]["exit"] is not None}
@@ -386,14 +386,14 @@ class LocalRuntime:
     async def _read_state(self, directory: Path, *, may_kill: bool = False) -> journal.JournalState:
         """Get the member state from the keeper. If no keeper is running, clean up and read the journal instead."""
         journal_path = directory / "journal.jsonl"
-        deadline = asyncio.get_running_loop().time() + keeper_link.NO_SOCKET_S
+        deadline = asyncio.get_running_loop().time() + keeper_client.NO_SOCKET_S
         while True:
-            if not keeper_link.is_alive(directory) and await asyncio.to_thread(
-                keeper_link.clean_up_dead_keeper, directory
+            if not keeper_client.is_alive(directory) and await asyncio.to_thread(
+                keeper_client.clean_up_dead_keeper, directory
             ):
                 return journal.replay(journal.read(journal_path))
             try:
-                answer = await keeper_link.send_request(keeper_socket(directory), "status")
+                answer = await keeper_client.send_request(keeper_socket(directory), "status")
             except KeeperGone:
                 if asyncio.get_running_loop().time() < deadline:
                     await asyncio.sleep(0.02)  # the keeper is still starting, or another command is cleaning up
@@ -429,7 +429,7 @@ class LocalRuntime:
         patience = plan.grace_s(plan.topology.member(member)) + MEMBER_MARGIN_S
         socket = keeper_socket(plan.directory)
         try:
-            answer = await keeper_link.send_request(socket, do, member, timeout_s=patience)
+            answer = await keeper_client.send_request(socket, do, member, timeout_s=patience)
         except KeeperGone:
             raise KeeperFailed(
                 f"the keeper process of {plan.name!r} exited during the request", "see `drillyard status`"
@@ -486,7 +486,7 @@ def _verify_cleanup(directory: Path, known: list[tuple[int, str | None]], topolo
     members = topology.members if topology else ()
     addresses = [(member.host, port) for member in members for port in member.ports.values()]
     socket = keeper_socket(directory)
-    if not keeper_link.is_alive(directory):
+    if not keeper_client.is_alive(directory):
         socket.unlink(missing_ok=True)  # a keeper that was killed leaves its socket behind
     kept = tuple(path for part in ("data", "logs", "evidence") if (path := directory / part).is_dir())
     return StopReport(

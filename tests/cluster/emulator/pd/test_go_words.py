@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from drillyard.emulator.pd.routes.go import InvalidJson, parse_json
-from drillyard.emulator.placement.sections import json_kind
+from drillyard.emulator.pd.routes.go_errors import InvalidJson, parse_json
+from drillyard.emulator.placement.config_schema import json_kind
 
 
 @pytest.mark.parametrize(

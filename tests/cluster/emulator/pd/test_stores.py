@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from drillyard.emulator.placement.cluster import ClusterState
-from drillyard.emulator.placement.departures import CHECK_EVERY_NS, FOREVER_S, StoreRemovalTracker
+from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
 from drillyard.emulator.placement.outcomes import CommandOutcome
-from drillyard.emulator.placement.reports import HeartbeatCache
+from drillyard.emulator.placement.store_removal import CHECK_EVERY_NS, FOREVER_S, StoreRemovalTracker
 from drillyard.emulator.placement.stores import (
     UNLIMITED_RATE,
     find_label_format_error,

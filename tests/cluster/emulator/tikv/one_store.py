@@ -12,16 +12,16 @@ from drillyard.emulator.host.metrics import Registry
 from drillyard.emulator.host.storage import Storage, StorageOptions
 from drillyard.emulator.store.region import Epoch, Peer, Region
 from drillyard.emulator.store.settings import StoreSettings
-from drillyard.emulator.tikv.access import RegionAccess
 from drillyard.emulator.tikv.api_version import ApiVersion
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
+from drillyard.emulator.tikv.debug_requests import DebugRequests
 from drillyard.emulator.tikv.engine import Engine, StoreIds
 from drillyard.emulator.tikv.heartbeats import Traffic
 from drillyard.emulator.tikv.lock_waits import LockWaitManager
 from drillyard.emulator.tikv.raft_metrics import RaftMetrics
 from drillyard.emulator.tikv.raw import RawKv
+from drillyard.emulator.tikv.region_access import RegionAccess
 from drillyard.emulator.tikv.service import RequestHandlers, TikvService
-from drillyard.emulator.tikv.tools import DebugRequests
 from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.emulator.tikv.txn_metrics import TxnMetrics
 from drillyard.wire import kvrpcpb, metapb

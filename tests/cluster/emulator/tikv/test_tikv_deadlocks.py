@@ -7,13 +7,13 @@ from typing import Any, cast
 
 import pytest
 
-from drillyard.emulator.store.draft import ReleasedLock
 from drillyard.emulator.store.lock_waiting import WaitCycle, WaitForEdge
 from drillyard.emulator.store.mvcc import Lock, LockKind
-from drillyard.emulator.store.refusals import KeyIsLocked
-from drillyard.emulator.tikv.access import RegionAccess
+from drillyard.emulator.store.txn_buffer import ReleasedLock
+from drillyard.emulator.store.txn_errors import KeyIsLocked
 from drillyard.emulator.tikv.deadlocks import DeadlockDetector
 from drillyard.emulator.tikv.lock_waits import LockWaitManager
+from drillyard.emulator.tikv.region_access import RegionAccess
 from drillyard.wire import drillpb, keys, kvrpcpb
 from drillyard.wire.rpc import RpcError, Status
 from drillyard.wire.services import DEADLOCKS

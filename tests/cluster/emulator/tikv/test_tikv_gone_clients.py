@@ -10,12 +10,12 @@ import pytest
 from drillyard.emulator.host.metrics import Registry
 from drillyard.emulator.store.messages import ReadPermit
 from drillyard.emulator.store.mvcc import Lock, LockKind
-from drillyard.emulator.store.refusals import KeyIsLocked
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.transactions import TxnCommandResult
-from drillyard.emulator.tikv.access import RegionAccess
+from drillyard.emulator.store.txn_errors import KeyIsLocked
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.lock_waits import LockWaitManager
+from drillyard.emulator.tikv.region_access import RegionAccess
 from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.emulator.tikv.txn_metrics import TxnMetrics
 from drillyard.wire import kvrpcpb

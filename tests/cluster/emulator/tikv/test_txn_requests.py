@@ -9,8 +9,8 @@ import pytest
 from one_store import OneStore, play
 
 from drillyard.emulator.store import memory_locks
-from drillyard.emulator.tikv.access import RegionAccess
 from drillyard.emulator.tikv.api_version import ApiVersion
+from drillyard.emulator.tikv.region_access import RegionAccess
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
 

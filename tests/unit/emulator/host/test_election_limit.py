@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from drillyard.emulator.host.election_limit import EVENTS_PER_TERM, PERIOD_S, REPEATS_PER_PERIOD, ElectionLogLimiter
+from drillyard.emulator.host.election_log_limiter import (
+    EVENTS_PER_TERM,
+    PERIOD_S,
+    REPEATS_PER_PERIOD,
+    ElectionLogLimiter,
+)
 from drillyard.emulator.host.logs import open_log
 from drillyard.emulator.raft.events import ElectionEvent, ElectionStep
 from drillyard.emulator.raft.types import RaftRole

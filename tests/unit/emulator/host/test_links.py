@@ -16,7 +16,7 @@ from typing import Any
 import httpx
 import pytest
 
-from drillyard.emulator.host import far_sockets
+from drillyard.emulator.host import socket_owners
 from drillyard.emulator.host.controls import ControlEndpoints
 from drillyard.emulator.host.http import Router, text_response
 from drillyard.emulator.host.links import MAX_QUEUED_BYTES, LinkFaultController, LinkRules, Rule, RuleCondition
@@ -129,15 +129,15 @@ def test_the_far_end_of_a_connection_belongs_to_a_process(monkeypatch: pytest.Mo
     """By what the kernel tells of one connection, where it does, and by ports elsewhere."""
     if has_diag and sys.platform != "linux":
         return
-    assert (sys.platform == "linux") == far_sockets.HAS_DIAG
-    monkeypatch.setattr(far_sockets, "HAS_DIAG", has_diag)
+    assert (sys.platform == "linux") == socket_owners.HAS_DIAG
+    monkeypatch.setattr(socket_owners, "HAS_DIAG", has_diag)
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as here:
         there, _ = server.accept()
         with there:
-            number = far_sockets.remote_socket_id(there.getpeername(), there.getsockname())
-            assert number in far_sockets.process_socket_ids(os.getpid())
-            assert number not in far_sockets.process_socket_ids(os.getppid())
-            assert number != far_sockets.remote_socket_id(here.getpeername(), here.getsockname())
+            number = socket_owners.remote_socket_id(there.getpeername(), there.getsockname())
+            assert number in socket_owners.process_socket_ids(os.getpid())
+            assert number not in socket_owners.process_socket_ids(os.getppid())
+            assert number != socket_owners.remote_socket_id(here.getpeername(), here.getsockname())
 
 
 def test_others_are_not_touched(run: Any, tmp_path: Path) -> None:

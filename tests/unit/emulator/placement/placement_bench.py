@@ -9,10 +9,10 @@ from typing import Any
 
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView
+from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
 from drillyard.emulator.placement.hotspots import READ, WRITE, HotPeerCache, TrafficReport
 from drillyard.emulator.placement.operators import PlacementOperator
 from drillyard.emulator.placement.placement import Placement
-from drillyard.emulator.placement.reports import HeartbeatCache
 from drillyard.emulator.placement.schedulers import SchedulerContext
 from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.wire import drillpb, metapb, pdpb

@@ -5,9 +5,9 @@ from __future__ import annotations
 from itertools import count
 
 from drillyard.emulator.placement.cluster import RegionTree
-from drillyard.emulator.placement.recovery.aftermath import find_conflicting_regions
+from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
+from drillyard.emulator.placement.recovery.cleanup import find_conflicting_regions
 from drillyard.emulator.placement.recovery.stages import RecoveryStage, UnsafeRecovery
-from drillyard.emulator.placement.reports import HeartbeatCache
 from drillyard.emulator.placement.steps import SECOND_NS
 from drillyard.wire import keys, metapb, pdpb
 

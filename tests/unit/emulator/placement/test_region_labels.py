@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from drillyard.emulator.placement.config_schema import SettingRefused
 from drillyard.emulator.placement.region_labels import (
     LABEL_RULES_KEY,
     is_scheduling_denied,
@@ -14,7 +15,6 @@ from drillyard.emulator.placement.region_labels import (
     parse_label_rule,
     updated_rules_json,
 )
-from drillyard.emulator.placement.sections import SettingRefused
 from drillyard.wire import metapb
 
 CONTENT = "[PD:region:ErrRegionRuleContent]invalid region rule content,"

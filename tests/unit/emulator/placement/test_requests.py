@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from placement_bench import Bench, Health, steps, told
 
+from drillyard.emulator.placement.operator_api import CANNOT_ADD, OperatorApi, OperatorRefused
 from drillyard.emulator.placement.operators import PlacementOperator
-from drillyard.emulator.placement.requests import CANNOT_ADD, OperatorApi, OperatorRefused
 from drillyard.wire import metapb
 
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from drillyard.emulator.placement.config_schema import SettingRefused
 from drillyard.emulator.placement.scheduler_settings import (
     find_settings_error,
     parse_new_scheduler,
@@ -15,7 +16,6 @@ from drillyard.emulator.placement.scheduler_settings import (
     settings_with_defaults,
     visible_settings,
 )
-from drillyard.emulator.placement.sections import SettingRefused
 
 HOT = "balance-hot-region-scheduler"
 WRONG = "[PD:scheduler:ErrSchedulerConfig]wrong scheduler config"

@@ -15,7 +15,7 @@ from drillyard.emulator.placement.config import (
     render_section,
     stores_rejecting_leaders,
 )
-from drillyard.emulator.placement.sections import CONFIG_FIELDS, SettingRefused, find_section_error
+from drillyard.emulator.placement.config_schema import CONFIG_FIELDS, SettingRefused, find_section_error
 from drillyard.emulator.placement.settings import SETTING_PARSERS
 from drillyard.wire import metapb
 

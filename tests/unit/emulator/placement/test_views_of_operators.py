@@ -7,8 +7,8 @@ import json
 from placement_bench import Bench
 
 from drillyard.emulator.placement import views
+from drillyard.emulator.placement.operator_api import OperatorApi
 from drillyard.emulator.placement.operators import CancelReason
-from drillyard.emulator.placement.requests import OperatorApi
 
 AT = "2001-09-09 01:46:40 +0000 UTC"
 

@@ -24,7 +24,7 @@ from drillyard.emulator.simulation.clusters import SimulationScale
 from drillyard.emulator.simulation.pds import SimulatedPd
 from drillyard.emulator.simulation.stores import SimulatedStore
 from drillyard.emulator.simulation.world import FaultRates
-from drillyard.emulator.store import applying, commands, envelopes, merging, shared_heartbeats
+from drillyard.emulator.store import applying, batched_heartbeats, commands, envelopes, merging
 from drillyard.emulator.store.commands import WriteApplied
 from drillyard.emulator.store.execution import ReadyExecutor
 from drillyard.emulator.store.lease import LeaderLease
@@ -325,7 +325,7 @@ def _lease_renewed_by_sending(monkeypatch: pytest.MonkeyPatch) -> None:
             replica._lease.renew(replica.raft.term, replica._lease.now(), replica.settings.lease_s)
         return rightly(replica)
 
-    monkeypatch.setattr(shared_heartbeats, "take_heartbeats", take)
+    monkeypatch.setattr(batched_heartbeats, "take_heartbeats", take)
 
 
 def _lease_counted_from_the_reply(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -21,7 +21,7 @@ from drillyard.emulator.host.peer_streams import FRAMES_PER_ITERATION, PREFACE, 
 from drillyard.emulator.host.peers import Transport, TransportOptions
 from drillyard.emulator.host.raft_codec import pack_message, unpack_message
 from drillyard.emulator.raft.types import Message, MessageKind
-from drillyard.emulator.tikv.raft_lines import StoreConnectionLog
+from drillyard.emulator.tikv.raft_logging import StoreConnectionLog
 from drillyard.wire import drillpb
 from drillyard.wire.rpc import Channel, RpcError, Status
 from drillyard.wire.services import PEER

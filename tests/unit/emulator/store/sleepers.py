@@ -12,13 +12,13 @@ from drillyard.emulator.raft.types import MessageKind, RaftOptions, RestoredRaft
 from drillyard.emulator.store.commands import Put, Write
 from drillyard.emulator.store.lease import no_clock
 from drillyard.emulator.store.messages import Context, Envelope, Outcome, ReadPermit
-from drillyard.emulator.store.neighbours import StorePulse
 from drillyard.emulator.store.new_regions import initial_raft_state
 from drillyard.emulator.store.region import Epoch, Peer, Region, raft_configuration
 from drillyard.emulator.store.replica import Replica
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.state import ColumnFamily, Pair, Span
 from drillyard.emulator.store.store import RestoredReplica, Store, StoreMessage
+from drillyard.emulator.store.store_liveness import StorePulse
 
 ELECTION = 10
 HEARTBEAT = 2

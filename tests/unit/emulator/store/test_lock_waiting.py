@@ -6,7 +6,6 @@ import random
 
 import pytest
 
-from drillyard.emulator.store.draft import ReleasedLock
 from drillyard.emulator.store.lock_waiting import (
     WAIT_EDGE_TTL_MS,
     LockWaiter,
@@ -16,6 +15,7 @@ from drillyard.emulator.store.lock_waiting import (
     WaitQueue,
     WokenWaiters,
 )
+from drillyard.emulator.store.txn_buffer import ReleasedLock
 
 
 def test_the_oldest_is_woken_first_and_only_those_who_wait_for_this_lock() -> None:

@@ -9,10 +9,10 @@ import pytest
 from txn_bench import Bench, Op, apply_transaction, delete, insert, kind_of, put, ts
 
 from drillyard.emulator.store.commands import needs_disk_space
-from drillyard.emulator.store.draft import ReleasedLock
 from drillyard.emulator.store.mvcc import MAX_TS, LockKind, WriteKind, WriteRecord
 from drillyard.emulator.store.state import ColumnFamily, Span
 from drillyard.emulator.store.transactions import Kind, build_gc_command, build_txn_command
+from drillyard.emulator.store.txn_buffer import ReleasedLock
 from drillyard.wire import keys, kvrpcpb
 
 K, L = b"k", b"l"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sleepers import Night
 
-from drillyard.emulator.store.resolved import peer_position, required_applied_index
+from drillyard.emulator.store.resolved_index import peer_position, required_applied_index
 
 
 def test_a_deposed_leader_does_not_count() -> None:

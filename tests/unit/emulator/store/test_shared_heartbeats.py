@@ -6,7 +6,7 @@ from sleepers import ELECTION, HEARTBEAT, SETTINGS, Night
 
 from drillyard.emulator.host.raft_codec import MalformedRecord, pack_message
 from drillyard.emulator.raft.types import Message, MessageKind
-from drillyard.emulator.store.shared_heartbeats import MAX_HEARTBEATS, HeartbeatReplies, gather_heartbeats
+from drillyard.emulator.store.batched_heartbeats import MAX_HEARTBEATS, HeartbeatReplies, gather_heartbeats
 from drillyard.emulator.tikv.records import unpack_envelope
 
 LEASE = SETTINGS.raft.lease_ticks

@@ -10,22 +10,22 @@ from sleepers import ELECTION, HEARTBEAT, SETTINGS, Night
 
 from drillyard.emulator.raft import Raft
 from drillyard.emulator.raft.types import ChangeKind, LogEntry, Message, MessageKind, RaftInvariantError
-from drillyard.emulator.store import campaigns as campaigns_module
+from drillyard.emulator.store import elections as campaigns_module
 from drillyard.emulator.store import hibernation
-from drillyard.emulator.store import neighbours as neighbours_module
-from drillyard.emulator.store.campaigns import MAX_ELECTION_WINDOW
+from drillyard.emulator.store import store_liveness as neighbours_module
 from drillyard.emulator.store.commands import WriteApplied
+from drillyard.emulator.store.elections import MAX_ELECTION_WINDOW
 from drillyard.emulator.store.hibernation import MAX_WAKING_LEADERS, Hibernation
 from drillyard.emulator.store.messages import Envelope
-from drillyard.emulator.store.neighbours import (
+from drillyard.emulator.store.region import PeerChange
+from drillyard.emulator.store.steps import ChangePeers, RegionStep, TransferLeader
+from drillyard.emulator.store.store_liveness import (
     StoreAlarm,
     StoreFailure,
     StoreLivenessMonitor,
     StorePulse,
     region_fingerprint,
 )
-from drillyard.emulator.store.region import PeerChange
-from drillyard.emulator.store.steps import ChangePeers, RegionStep, TransferLeader
 
 
 @pytest.fixture

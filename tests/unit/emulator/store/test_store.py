@@ -35,6 +35,7 @@ from drillyard.emulator.store.errors import (
 )
 from drillyard.emulator.store.messages import Context, Envelope, Outcome, ReadPermit, RegionReady
 from drillyard.emulator.store.new_regions import first_region, initial_raft_state
+from drillyard.emulator.store.peer_tracking import MAX_COMPACTION_ENTRIES
 from drillyard.emulator.store.region import (
     Epoch,
     Peer,
@@ -49,7 +50,6 @@ from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.state import ColumnFamily, MemoryState
 from drillyard.emulator.store.steps import ChangePeers, RegionStep, Split, TransferLeader, UnsupportedStep
 from drillyard.emulator.store.store import RestoredReplica, Store
-from drillyard.emulator.store.upkeep import MAX_COMPACTION_ENTRIES
 from drillyard.wire import drillpb
 
 REGION = 7

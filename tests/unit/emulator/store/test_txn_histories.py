@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterable
 import pytest
 from txn_world import World
 
-from drillyard.emulator.store import draft as drafts
-from drillyard.emulator.store import mvcc, percolator, pessimistic_locks, prewrite, reads, resolution, transactions
-from drillyard.emulator.store.draft import TxnBuffer
+from drillyard.emulator.store import lock_resolution, mvcc, percolator, pessimistic_locks, prewrite, reads, transactions
+from drillyard.emulator.store import txn_buffer as drafts
 from drillyard.emulator.store.mvcc import Lock, TxnRecord, WriteRecord
 from drillyard.emulator.store.pessimistic_locks import PessimisticLockOptions, PessimisticLockResult
-from drillyard.emulator.store.refusals import TxnLockNotFound, TxnRejected, WriteConflict
+from drillyard.emulator.store.txn_buffer import TxnBuffer
+from drillyard.emulator.store.txn_errors import TxnLockNotFound, TxnRejected, WriteConflict
 
 STEPS = 700
 Patch = Callable[[pytest.MonkeyPatch], None]
@@ -98,10 +98,10 @@ BUGS: dict[str, Patch] = {
         percolator, "commit", _commit_at_any_time
     ),
     "a check takes a committed primary for rolled back": lambda patch: patch.setattr(
-        resolution, "_check_missing_lock", lambda draft, key, foreign, check: resolution.TxnStatus()
+        lock_resolution, "_check_missing_lock", lambda draft, key, foreign, check: lock_resolution.TxnStatus()
     ),
     "garbage collection drops what is still seen": lambda patch: patch.setattr(
-        resolution, "collect_garbage", _collect_too_much
+        lock_resolution, "collect_garbage", _collect_too_much
     ),
     "anybody's lock is one's own": lambda patch: patch.setattr(TxnBuffer, "own_lock", _own_lock_of_anybody),
     "the records behind the newest are not looked at": lambda patch: patch.setattr(

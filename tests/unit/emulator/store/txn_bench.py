@@ -14,9 +14,9 @@ from drillyard.emulator.store.mvcc import (
     split_versioned_key,
 )
 from drillyard.emulator.store.reads import MvccReader, ScanOptions, get, scan_slice
-from drillyard.emulator.store.refusals import TxnRejected
 from drillyard.emulator.store.state import ColumnFamily, MemoryState, Span
 from drillyard.emulator.store.transactions import Kind, TxnCommandResult, TxnExecution, build_txn_command
+from drillyard.emulator.store.txn_errors import TxnRejected
 from drillyard.wire import keys, kvrpcpb
 
 Op = kvrpcpb.Op

@@ -15,19 +15,19 @@ from drillyard.emulator.simulation.world import MILLISECOND_US, World
 from drillyard.emulator.store.region import Epoch, Peer, Region, SplitIds
 from drillyard.emulator.store.state import WritableState
 from drillyard.emulator.store.steps import RegionStep, Split
-from drillyard.emulator.tikv.access import RegionAccess
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.deadlocks import DeadlockDetector
+from drillyard.emulator.tikv.debug_requests import DebugRequests
 from drillyard.emulator.tikv.engine import StoreIds
 from drillyard.emulator.tikv.follower_reads import FollowerReads
-from drillyard.emulator.tikv.garbage import GarbageCollector
+from drillyard.emulator.tikv.gc_worker import GarbageCollector
 from drillyard.emulator.tikv.heartbeats import Traffic
 from drillyard.emulator.tikv.lock_waits import LockWaitManager, WaitLimits
 from drillyard.emulator.tikv.raw import RawKv
 from drillyard.emulator.tikv.records import pack_region
+from drillyard.emulator.tikv.region_access import RegionAccess
 from drillyard.emulator.tikv.service import RequestHandlers, TikvService
 from drillyard.emulator.tikv.stale_reads import StaleReads
-from drillyard.emulator.tikv.tools import DebugRequests
 from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.emulator.tikv.txn_metrics import TxnMetrics
 from drillyard.wire import metapb

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from drillyard.emulator.simulation.calls import CallFaults
-from drillyard.emulator.store import percolator, reads, resolution
+from drillyard.emulator.store import lock_resolution, percolator, reads
 from drillyard.emulator.store.concurrency import ConcurrencyState
 from drillyard.emulator.store.mvcc import (
     MAX_TS,
@@ -97,23 +97,23 @@ def _pessimistic_lock_is_committed(monkeypatch: pytest.MonkeyPatch) -> None:
         draft.release(key, commit_ts)
 
     monkeypatch.setattr(percolator, "commit", commit)
-    monkeypatch.setattr(resolution, "commit", commit)
+    monkeypatch.setattr(lock_resolution, "commit", commit)
 
 
 def _stale_primary_decides(monkeypatch: pytest.MonkeyPatch) -> None:
     """A pessimistic lock that a late request took beside the commit is believed."""
-    monkeypatch.setattr(resolution, "_status_from_record", lambda fate: None)
-    rightly = resolution._check_missing_lock
+    monkeypatch.setattr(lock_resolution, "_status_from_record", lambda fate: None)
+    rightly = lock_resolution._check_missing_lock
 
     def check_missing(draft: Any, key: bytes, foreign: Any, check: Any) -> Any:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(resolution, "_status_from_record", STATUS_OF)
+            patch.setattr(lock_resolution, "_status_from_record", STATUS_OF)
             return rightly(draft, key, foreign, check)
 
-    monkeypatch.setattr(resolution, "_check_missing_lock", check_missing)
+    monkeypatch.setattr(lock_resolution, "_check_missing_lock", check_missing)
 
 
-STATUS_OF = resolution._status_from_record
+STATUS_OF = lock_resolution._status_from_record
 
 
 def _rollback_without_keys_does_nothing(monkeypatch: pytest.MonkeyPatch) -> None:

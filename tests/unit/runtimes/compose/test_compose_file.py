@@ -16,7 +16,7 @@ from drillyard.errors import Misuse
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.model.topology import Config, Member, Profile, Purpose, Role, ServerPaths, Topology, flatten
 from drillyard.runtimes.compose import compose_file
-from drillyard.runtimes.compose.checks import MIN_COMPOSE_VERSION
+from drillyard.runtimes.compose.preflight import MIN_COMPOSE_VERSION
 
 SUBJECT = Path(__file__).parents[4] / "subjects" / "tikv"
 PD_FLAGS = [

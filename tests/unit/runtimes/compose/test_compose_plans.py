@@ -18,12 +18,12 @@ from drillyard.health.report import NullListener
 from drillyard.model.resize import ClusterSize
 from drillyard.model.topology import PREFERRED_PORTS, Member, Profile, Purpose, Role, Topology
 from drillyard.operations.scale import scale, up_to_size
-from drillyard.runtimes.choice import Runtimes
 from drillyard.runtimes.compose import compose_file
 from drillyard.runtimes.compose import plans as compose_plans
 from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.runtimes.compose.runtime import ComposeRuntime
 from drillyard.runtimes.contract import Images, UpRequest
+from drillyard.runtimes.dispatch import Runtimes
 from drillyard.runtimes.home import Home
 from drillyard.runtimes.local import plans
 from drillyard.runtimes.local.plans import Plan

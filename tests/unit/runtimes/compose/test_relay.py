@@ -18,7 +18,7 @@ from fake_docker import FakeDocker, container, is_gone
 
 from drillyard.errors import Misuse
 from drillyard.model.deployment import Deployment, Network
-from drillyard.runtimes.compose import compose_file, reach, records, side
+from drillyard.runtimes.compose import compose_file, reach, records, sidecars
 from drillyard.runtimes.compose.docker import Docker, DockerRefused
 from drillyard.runtimes.compose.exits import JournalSummary
 from drillyard.runtimes.compose.plans import ComposePlan
@@ -396,8 +396,8 @@ def test_a_relay_that_ends_before_it_is_ready_is_refused_with_its_words(tmp_path
 def test_a_relay_that_says_nothing_is_not_waited_for_and_is_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(side, "START_TIMEOUT_S", 2.0)
-    monkeypatch.setattr(side, "EXIT_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(sidecars, "START_TIMEOUT_S", 2.0)
+    monkeypatch.setattr(sidecars, "EXIT_TIMEOUT_S", 0.2)
     fake = FakeDocker(tmp_path)
     fake.says("image inspect *", [{"Id": "sha256:0f3c"}])
     fake.does("run *", 'echo $$ >"$(dirname "$0")/pid"; echo hm; exec sleep 600')

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, error_response
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.pd.routes.answers import (
+from drillyard.emulator.pd.routes.base import (
     V1,
     HttpRoute,
     RouteGroup,
@@ -21,10 +21,10 @@ from drillyard.emulator.pd.routes.answers import (
     read_object,
     text_response,
 )
-from drillyard.emulator.pd.routes.go import InvalidJson, parse_json, unmarshal_error_message
+from drillyard.emulator.pd.routes.go_errors import InvalidJson, parse_json, unmarshal_error_message
 from drillyard.emulator.placement import config, etcd_keys
+from drillyard.emulator.placement.config_schema import GoConfigField, SettingRefused, parse_go_duration
 from drillyard.emulator.placement.etcd.errors import NO_SPACE
-from drillyard.emulator.placement.sections import GoConfigField, SettingRefused, parse_go_duration
 from drillyard.emulator.placement.settings import VALID_LOG_LEVELS
 from drillyard.emulator.placement.timestamps import LOGICAL_BITS, LOGICAL_END, TsoTimestamp
 from drillyard.emulator.placement.views import Json

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
-from drillyard.emulator.pd.routes.answers import (
+from drillyard.emulator.pd.routes.base import (
     NOT_BOOTSTRAPPED,
     V1,
     HttpRefused,
@@ -27,9 +27,15 @@ from drillyard.emulator.pd.routes.answers import (
     read_object,
     read_string_map,
 )
-from drillyard.emulator.pd.routes.go import InvalidJson, parse_json, unmarshal_error_details, unmarshal_error_message
+from drillyard.emulator.pd.routes.go_errors import (
+    InvalidJson,
+    parse_json,
+    unmarshal_error_details,
+    unmarshal_error_message,
+)
 from drillyard.emulator.placement import config, views
 from drillyard.emulator.placement.cluster import ClusterState
+from drillyard.emulator.placement.config_schema import CONFIG_FIELDS, SettingRefused, find_section_error, supports_ttl
 from drillyard.emulator.placement.rules import (
     PLACEMENT_RULES_KEY,
     PlacementRuleSet,
@@ -37,7 +43,6 @@ from drillyard.emulator.placement.rules import (
     find_replication_change_error,
     sync_default_rule,
 )
-from drillyard.emulator.placement.sections import CONFIG_FIELDS, SettingRefused, find_section_error, supports_ttl
 from drillyard.emulator.placement.settings import (
     SETTING_PARSERS,
     VALID_LOG_LEVELS,

@@ -13,12 +13,12 @@ from functools import partial
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.pd.routes.answers import V1, HttpRoute, RouteGroup, json_response, parse_int, parse_uint
-from drillyard.emulator.pd.routes.go import InvalidJson, parse_json
+from drillyard.emulator.pd.routes.base import V1, HttpRoute, RouteGroup, json_response, parse_int, parse_uint
+from drillyard.emulator.pd.routes.go_errors import InvalidJson, parse_json
 from drillyard.emulator.placement import views
+from drillyard.emulator.placement.heartbeat_cache import StoreReport
 from drillyard.emulator.placement.hotspots import HotPeer
 from drillyard.emulator.placement.operators import PlacementOperator
-from drillyard.emulator.placement.reports import StoreReport
 from drillyard.emulator.placement.steps import AddLearner, RemovePeer, TransferLeaderStep
 from drillyard.emulator.placement.views import Json
 from drillyard.wire import metapb

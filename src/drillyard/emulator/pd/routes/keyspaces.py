@@ -11,7 +11,7 @@ from functools import partial
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.pd.routes.answers import (
+from drillyard.emulator.pd.routes.base import (
     NOT_BOOTSTRAPPED,
     ClusterHandler,
     HandlerResult,
@@ -19,7 +19,7 @@ from drillyard.emulator.pd.routes.answers import (
     RouteGroup,
     parse_uint,
 )
-from drillyard.emulator.pd.routes.go import InvalidJson, parse_json
+from drillyard.emulator.pd.routes.go_errors import InvalidJson, parse_json
 from drillyard.emulator.placement.keyspaces import STATES, KeyspaceRefused
 from drillyard.emulator.placement.views import Json, go_json
 from drillyard.wire import drillpb

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, error_response
 from drillyard.emulator.pd.forward import MemberUnreachable, send_request
 from drillyard.emulator.pd.member import PdMember, split_url
-from drillyard.emulator.pd.routes.answers import (
+from drillyard.emulator.pd.routes.base import (
     V1,
     HttpRefused,
     HttpRoute,

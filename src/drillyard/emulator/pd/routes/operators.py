@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.pd.routes.answers import (
+from drillyard.emulator.pd.routes.base import (
     V1,
     HttpRoute,
     RouteGroup,
@@ -20,8 +20,8 @@ from drillyard.emulator.pd.routes.answers import (
     read_object,
 )
 from drillyard.emulator.placement import views
+from drillyard.emulator.placement.operator_api import OperatorApi, OperatorRefused
 from drillyard.emulator.placement.operators import CancelReason, OperatorKind
-from drillyard.emulator.placement.requests import OperatorApi, OperatorRefused
 
 NO_OPERATOR = "[PD:operator:ErrOperatorNotFound]operator not found"
 KINDS = {"admin": OperatorKind.ADMIN, "leader": OperatorKind.LEADER, "region": OperatorKind.REGION}

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.pd.routes.answers import V1, HttpRefused, HttpRoute, RouteGroup, json_response, read_object
+from drillyard.emulator.pd.routes.base import V1, HttpRefused, HttpRoute, RouteGroup, json_response, read_object
 from drillyard.emulator.placement.views import Json
 from drillyard.wire import drillpb
 

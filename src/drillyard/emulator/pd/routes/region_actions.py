@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd import region_actions
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.pd.routes.answers import (
+from drillyard.emulator.pd.routes.base import (
     V1,
     HttpRefused,
     HttpRoute,
@@ -24,7 +24,7 @@ from drillyard.emulator.pd.routes.answers import (
     read_objects,
     text_response,
 )
-from drillyard.emulator.placement.requests import OperatorRefused
+from drillyard.emulator.placement.operator_api import OperatorRefused
 from drillyard.emulator.placement.scatter import success_percentage
 from drillyard.emulator.placement.views import Json
 

@@ -7,7 +7,7 @@ from urllib.parse import unquote
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.pd.routes.answers import (
+from drillyard.emulator.pd.routes.base import (
     V1,
     HttpRefused,
     HttpRoute,
@@ -21,6 +21,7 @@ from drillyard.emulator.pd.routes.answers import (
     read_string_list,
     text_response,
 )
+from drillyard.emulator.placement.config_schema import SettingRefused
 from drillyard.emulator.placement.region_labels import (
     LABEL_RULES_KEY,
     labels_for_region,
@@ -28,7 +29,6 @@ from drillyard.emulator.placement.region_labels import (
     parse_label_rule,
     updated_rules_json,
 )
-from drillyard.emulator.placement.sections import SettingRefused
 from drillyard.emulator.placement.views import Json
 from drillyard.wire import drillpb
 

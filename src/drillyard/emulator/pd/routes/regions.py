@@ -11,7 +11,7 @@ from urllib.parse import unquote_to_bytes, urlsplit
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, error_response
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.pd.routes.answers import (
+from drillyard.emulator.pd.routes.base import (
     V1,
     ClusterHandler,
     HttpRoute,
@@ -25,8 +25,8 @@ from drillyard.emulator.pd.routes.answers import (
     parse_uint,
 )
 from drillyard.emulator.placement import views
+from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache, RegionHeartbeat
 from drillyard.emulator.placement.keyspaces import KeyspaceRefused, key_ranges
-from drillyard.emulator.placement.reports import HeartbeatCache, RegionHeartbeat
 from drillyard.emulator.placement.views import REGION_CHECKS, Json
 from drillyard.wire import metapb
 

@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
-from drillyard.emulator.pd.routes.answers import HttpRefused, HttpRoute, RouteGroup
-from drillyard.emulator.pd.routes.go import InvalidJson, parse_json, unmarshal_error_message
+from drillyard.emulator.pd.routes.base import HttpRefused, HttpRoute, RouteGroup
+from drillyard.emulator.pd.routes.go_errors import InvalidJson, parse_json, unmarshal_error_message
 from drillyard.emulator.placement import etcd_keys
+from drillyard.emulator.placement.config_schema import GoConfigField, SettingRefused
 from drillyard.emulator.placement.etcd.store import EtcdRange
-from drillyard.emulator.placement.sections import GoConfigField, SettingRefused
 from drillyard.emulator.placement.views import Json, go_json
 from drillyard.wire import drillpb, etcdserverpb
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.pd.routes.answers import (
+from drillyard.emulator.pd.routes.base import (
     V1,
     ClusterHandler,
     HandlerResult,
@@ -30,9 +30,10 @@ from drillyard.emulator.pd.routes.answers import (
     read_list,
     read_object,
 )
-from drillyard.emulator.pd.routes.go import format_regexp_error, unmarshal_error_message
+from drillyard.emulator.pd.routes.go_errors import format_regexp_error, unmarshal_error_message
 from drillyard.emulator.placement import config
 from drillyard.emulator.placement.cluster_view import RegionView
+from drillyard.emulator.placement.config_schema import GoConfigField, SettingRefused
 from drillyard.emulator.placement.fit import fit_region, isolation_score
 from drillyard.emulator.placement.rules import (
     CONTENT_ERROR_PREFIX,
@@ -47,7 +48,6 @@ from drillyard.emulator.placement.rules import (
     parse_placement_rule,
     sync_default_rule,
 )
-from drillyard.emulator.placement.sections import GoConfigField, SettingRefused
 from drillyard.emulator.placement.settings import SECOND_NS
 from drillyard.emulator.placement.views import Json
 from drillyard.wire import drillpb, metapb

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.pd.routes.answers import (
+from drillyard.emulator.pd.routes.base import (
     V1,
     HttpRefused,
     HttpRoute,

@@ -13,7 +13,7 @@ from typing import Any
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, error_response
 from drillyard.emulator.pd.leadership import PdLeadership
-from drillyard.emulator.pd.routes.answers import (
+from drillyard.emulator.pd.routes.base import (
     NOT_BOOTSTRAPPED,
     V1,
     ClusterHandler,
@@ -30,8 +30,9 @@ from drillyard.emulator.pd.routes.answers import (
     read_string_list,
     text_response,
 )
-from drillyard.emulator.pd.routes.go import InvalidJson, parse_json, unmarshal_error_message
+from drillyard.emulator.pd.routes.go_errors import InvalidJson, parse_json, unmarshal_error_message
 from drillyard.emulator.placement import views
+from drillyard.emulator.placement.config_schema import SettingRefused
 from drillyard.emulator.placement.placement import CHECKERS
 from drillyard.emulator.placement.scheduler_settings import (
     ALL_KEYS,
@@ -55,7 +56,6 @@ from drillyard.emulator.placement.schedulers import (
     SchedulerStatus,
     configured_schedulers,
 )
-from drillyard.emulator.placement.sections import SettingRefused
 from drillyard.emulator.placement.steps import SECOND_NS
 from drillyard.wire import drillpb, metapb
 

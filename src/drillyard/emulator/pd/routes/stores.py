@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd.leadership import PdLeadership
 from drillyard.emulator.pd.member import PdMember
-from drillyard.emulator.pd.routes.answers import (
+from drillyard.emulator.pd.routes.base import (
     V1,
     HttpRefused,
     HttpRoute,
@@ -29,11 +29,11 @@ from drillyard.emulator.pd.routes.answers import (
     read_string,
     read_string_map,
 )
-from drillyard.emulator.pd.routes.go import format_regexp_error, unmarshal_error_details
+from drillyard.emulator.pd.routes.go_errors import format_regexp_error, unmarshal_error_details
 from drillyard.emulator.placement import config, views
-from drillyard.emulator.placement.departures import FOREVER_S
+from drillyard.emulator.placement.config_schema import GoConfigField, SettingRefused
 from drillyard.emulator.placement.outcomes import CommandOutcome
-from drillyard.emulator.placement.sections import GoConfigField, SettingRefused
+from drillyard.emulator.placement.store_removal import FOREVER_S
 from drillyard.emulator.placement.stores import find_label_format_error, find_strict_label_error, merged_labels
 from drillyard.emulator.placement.views import Json
 from drillyard.wire import drillpb, metapb

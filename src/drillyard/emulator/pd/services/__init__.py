@@ -24,10 +24,10 @@ def lazy_services(member: PdMember, proposals: ProposalForwarder, calls: CallMet
 
     def pd() -> Handlers:
         from drillyard.emulator.pd.services.cluster import ClusterService
+        from drillyard.emulator.pd.services.etcd_access import EtcdAccess
         from drillyard.emulator.pd.services.gc import GcService
         from drillyard.emulator.pd.services.global_config import GlobalConfigService
         from drillyard.emulator.pd.services.regions import RegionService
-        from drillyard.emulator.pd.services.shared import EtcdAccess
 
         keys = EtcdAccess(member, proposals)
         services = (
@@ -46,14 +46,14 @@ def lazy_services(member: PdMember, proposals: ProposalForwarder, calls: CallMet
         return calls.instrument(KeyspaceService(member).handlers())
 
     def meta_storage() -> Handlers:
+        from drillyard.emulator.pd.services.etcd_access import EtcdAccess
         from drillyard.emulator.pd.services.meta_storage import MetaStorageService
-        from drillyard.emulator.pd.services.shared import EtcdAccess
 
         return calls.instrument(MetaStorageService(member, EtcdAccess(member, proposals)).handlers())
 
     def resources() -> Handlers:
+        from drillyard.emulator.pd.services.etcd_access import EtcdAccess
         from drillyard.emulator.pd.services.resources import ResourceService
-        from drillyard.emulator.pd.services.shared import EtcdAccess
 
         return calls.instrument(ResourceService(member, EtcdAccess(member, proposals)).handlers())
 

@@ -7,7 +7,7 @@ from typing import Any
 from drillyard.emulator.pd.leadership import PdLeadership
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.services.base import PdServiceBase
-from drillyard.emulator.pd.services.shared import EtcdAccess
+from drillyard.emulator.pd.services.etcd_access import EtcdAccess
 from drillyard.emulator.placement import etcd_keys
 from drillyard.emulator.placement.go_text import go_text
 from drillyard.emulator.placement.outcomes import CommandRefused, Refusal

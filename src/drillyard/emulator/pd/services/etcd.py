@@ -17,8 +17,8 @@ from typing import Any, NoReturn
 from drillyard.emulator.pd.consensus import MAX_COMMAND_BYTES
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.proposals import ProposalForwarder, ProposalTimeout
+from drillyard.emulator.pd.services.etcd_access import EtcdAccess, call_etcd, raise_etcd_error
 from drillyard.emulator.pd.services.etcd_watch import WatchService, max_message_bytes
-from drillyard.emulator.pd.services.shared import EtcdAccess, call_etcd, raise_etcd_error
 from drillyard.emulator.placement.etcd import requests
 from drillyard.emulator.placement.etcd.errors import EtcdErrorCode
 from drillyard.emulator.placement.etcd.state import EtcdState, pack_record

@@ -21,7 +21,7 @@ from google.protobuf import json_format
 from google.protobuf.message import Message
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, WriteChunk
-from drillyard.emulator.pd.routes.go import InvalidJson, parse_json, to_go_json_error
+from drillyard.emulator.pd.routes.go_errors import InvalidJson, parse_json, to_go_json_error
 from drillyard.wire.etcdserverpb_services import AUTH, CLUSTER, KV, LEASE, MAINTENANCE, WATCH
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Handler, Handlers, RpcError, Status

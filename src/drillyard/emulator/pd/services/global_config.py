@@ -6,8 +6,8 @@ import posixpath
 
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.services.base import PdServiceBase
+from drillyard.emulator.pd.services.etcd_access import EtcdAccess, call_etcd, prefix_range_end, wrap_etcd_error
 from drillyard.emulator.pd.services.etcd_watch import watch_keys
-from drillyard.emulator.pd.services.shared import EtcdAccess, call_etcd, prefix_range_end, wrap_etcd_error
 from drillyard.emulator.placement.etcd.errors import EtcdErrorCode
 from drillyard.emulator.placement.etcd.requests import check_txn
 from drillyard.emulator.placement.etcd.store import EtcdRange

@@ -6,8 +6,8 @@ from typing import Any
 
 from drillyard.emulator.pd.leadership import PdLeadership
 from drillyard.emulator.pd.services.base import PdServiceBase
+from drillyard.emulator.pd.services.etcd_access import prefix_range_end
 from drillyard.emulator.pd.services.etcd_watch import watch_keys
-from drillyard.emulator.pd.services.shared import prefix_range_end
 from drillyard.emulator.placement import etcd_keys
 from drillyard.emulator.placement.keyspaces import EXISTS, NOT_FOUND, KeyspaceRefused
 from drillyard.wire import drillpb, etcdserverpb, pdpb

@@ -7,8 +7,8 @@ from typing import Any
 
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.services.base import NOT_LEADER, PdServiceBase
+from drillyard.emulator.pd.services.etcd_access import EtcdAccess, call_etcd, wrap_etcd_error
 from drillyard.emulator.pd.services.etcd_watch import watch_keys
-from drillyard.emulator.pd.services.shared import EtcdAccess, call_etcd, wrap_etcd_error
 from drillyard.emulator.placement.etcd import requests
 from drillyard.emulator.placement.etcd.errors import EtcdErrorCode
 from drillyard.wire import drillpb, etcdserverpb, mvccpb

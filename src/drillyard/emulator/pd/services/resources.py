@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.pd.services.base import NOT_LEADER
+from drillyard.emulator.pd.services.etcd_access import EtcdAccess, prefix_range_end
 from drillyard.emulator.pd.services.resource_groups import (
     CANNOT_DELETE_RESERVED,
     RESERVED_GROUP,
@@ -19,7 +20,6 @@ from drillyard.emulator.pd.services.resource_groups import (
     validate_group_update,
     validate_new_group,
 )
-from drillyard.emulator.pd.services.shared import EtcdAccess, prefix_range_end
 from drillyard.emulator.placement import etcd_keys
 from drillyard.emulator.placement.etcd.store import EtcdRange
 from drillyard.wire import drillpb, etcdserverpb

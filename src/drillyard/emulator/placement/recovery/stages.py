@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Set
 from enum import Enum
 
-from drillyard.emulator.placement.recovery import plans, texts
+from drillyard.emulator.placement.recovery import formatting, plans
 from drillyard.emulator.placement.recovery.plans import CannotRecover, StagePlan
 from drillyard.emulator.placement.recovery.survivors import Survivors
 from drillyard.emulator.placement.steps import SECOND_NS
@@ -77,7 +77,7 @@ class UnsafeRecovery:
         self._created: list[int] = []
         self._error = ""
         named = (
-            f"Failed stores {texts.format_ids(failed)}"
+            f"Failed stores {formatting.format_ids(failed)}"
             if failed
             else "auto detect mode with no specified Failed stores"
         )
@@ -109,16 +109,16 @@ class UnsafeRecovery:
         if not self.is_running:
             return self.history
         if not self._alive:
-            return [*self.history, texts.progress_entry("Collected reports from all 0 alive stores", now_ns)]
+            return [*self.history, formatting.progress_entry("Collected reports from all 0 alive stores", now_ns)]
         info = f"Collecting reports from alive stores({len(self._reports)}/{len(self._alive)})"
-        return [*self.history, texts.progress_entry(info, now_ns, self._progress())]
+        return [*self.history, formatting.progress_entry(info, now_ns, self._progress())]
 
     def _progress(self) -> list[str]:
         silent = self._alive - self._reports.keys()
         return [
-            f"Stores that have not dispatched plan: {texts.format_ids(silent - self._sent_ns.keys())}",
-            f"Stores that have reported to PD: {texts.format_ids(self._reports)}",
-            f"Stores that have not reported to PD: {texts.format_ids(silent & self._sent_ns.keys())}",
+            f"Stores that have not dispatched plan: {formatting.format_ids(silent - self._sent_ns.keys())}",
+            f"Stores that have reported to PD: {formatting.format_ids(self._reports)}",
+            f"Stores that have not reported to PD: {formatting.format_ids(silent & self._sent_ns.keys())}",
         ]
 
     # ---- stage transitions ----
@@ -167,13 +167,15 @@ class UnsafeRecovery:
         self._step += 1
         self._affected += plan.affected
         self._created += [region.id for each in plan.stores.values() for region in each.creates]
-        actions = texts.describe_plans(plan.stores)
-        self.history.append(texts.progress_entry(f"Unsafe recovery {stage.value}", now_ns, details, actions))
+        actions = formatting.describe_plans(plan.stores)
+        self.history.append(formatting.progress_entry(f"Unsafe recovery {stage.value}", now_ns, details, actions))
 
     def _finish(self, now_ns: int) -> None:
         self.stage = RecoveryStage.FAILED if self._error else RecoveryStage.FINISHED
         info = f"Unsafe recovery {self.stage.value}" + (f": {self._error}" if self._error else "")
         progress = self._progress() if len(self._reports) < len(self._alive) else []
         self.history.append(
-            texts.progress_entry(info, now_ns, [*texts.describe_data_loss(self._affected, self._created), *progress])
+            formatting.progress_entry(
+                info, now_ns, [*formatting.describe_data_loss(self._affected, self._created), *progress]
+            )
         )

@@ -11,14 +11,14 @@ from __future__ import annotations
 
 import asyncio
 
-from drillyard.model.expected import Resolution, combine_resolutions
-from drillyard.operators.builtin.expert import applications, ended, hosts, pd, pd_data, space, stores
+from drillyard.model.drill_expectations import Resolution, combine_resolutions
+from drillyard.operators.builtin.expert import applications, down_members, hosts, pd, pd_data, space, stores
 from drillyard.operators.builtin.expert.view import ClusterReads, Rule
 from drillyard.operators.session import OperatorSession
 
 SETTLE_S = 5.0  # how long to let symptoms show up before inspecting the cluster
 RULES: tuple[Rule, ...] = tuple(
-    rule for part in (pd_data, pd, ended, hosts, stores, space, applications) for rule in part.RULES
+    rule for part in (pd_data, pd, down_members, hosts, stores, space, applications) for rule in part.RULES
 )
 
 

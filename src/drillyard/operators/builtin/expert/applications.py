@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from drillyard.model.expected import Resolution
+from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.builtin.expert.view import ClusterReads
 
 CAUSE_BY_ERROR_TEXT = {"too large": "entry-too-large", "conflict": "hot-key"}

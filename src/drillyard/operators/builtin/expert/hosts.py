@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from functools import partial
 
-from drillyard.model.expected import Resolution
+from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.builtin.expert.space import free_space_fraction
 from drillyard.operators.builtin.expert.view import ClusterReads
 

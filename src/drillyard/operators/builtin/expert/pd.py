@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from drillyard.model.expected import Resolution
+from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.builtin.expert.view import ClusterReads
 
 SLOW_MS = 100.0

@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 from drillyard.clients import bodies
-from drillyard.model.expected import Resolution
+from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.builtin.expert.view import ClusterReads
 
 LOW_FREE_FRACTION = 0.35

@@ -7,7 +7,7 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-from drillyard.model.expected import Resolution
+from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.session import OperatorSession
 
 POLL_S, WAIT_TIMEOUT_S = 3.0, 240.0

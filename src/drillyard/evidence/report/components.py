@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from drillyard.evidence.exhibits import BundleContents, BundleSubject
-from drillyard.evidence.report.log_marks import HighlightedLog
+from drillyard.evidence.contents import BundleContents, BundleSubject
+from drillyard.evidence.report.log_highlights import HighlightedLog
 from drillyard.health.causes.cause import Cause
 from drillyard.health.report import (
     EventKind,

@@ -15,7 +15,7 @@ from msgspec import Struct
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd.leadership import PdLeadership
 from drillyard.emulator.pd.member import PdMember
-from drillyard.emulator.pd.routes.go import (
+from drillyard.emulator.pd.routes.go_errors import (
     InvalidJson,
     parse_json,
     quote_char,
@@ -23,10 +23,10 @@ from drillyard.emulator.pd.routes.go import (
     unmarshal_error_message,
 )
 from drillyard.emulator.placement.cluster import ClusterState
+from drillyard.emulator.placement.config_schema import SettingRefused, json_kind
 from drillyard.emulator.placement.etcd_keys import TTL_CONFIG_PREFIX
 from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.replication import UndeterminedOutcome
-from drillyard.emulator.placement.sections import SettingRefused, json_kind
 from drillyard.emulator.placement.views import Json, go_json
 from drillyard.emulator.raft.types import ProposalDropped
 from drillyard.system import environment

@@ -18,7 +18,6 @@ from enum import Enum
 from msgspec import Struct
 from msgspec.structs import replace
 
-from drillyard.emulator.store.draft import TxnBuffer
 from drillyard.emulator.store.mvcc import (
     MAX_TS,
     Lock,
@@ -37,7 +36,8 @@ from drillyard.emulator.store.percolator import (
     roll_back_lock,
     roll_back_missing_lock,
 )
-from drillyard.emulator.store.refusals import AlreadyCommitted, PrimaryMismatch, TxnNotFound, TxnRejected
+from drillyard.emulator.store.txn_buffer import TxnBuffer
+from drillyard.emulator.store.txn_errors import AlreadyCommitted, PrimaryMismatch, TxnNotFound, TxnRejected
 
 # ---- transaction status ----
 

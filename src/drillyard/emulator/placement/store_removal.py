@@ -16,7 +16,7 @@ from collections import deque
 from msgspec import Struct, field
 
 from drillyard.emulator.placement.cluster import ClusterState
-from drillyard.emulator.placement.reports import HeartbeatCache
+from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
 from drillyard.emulator.placement.stores import TOMBSTONE_KEPT_NS
 from drillyard.wire import drillpb, metapb
 

@@ -46,7 +46,7 @@ MOVED = {  # old module -> the modules that replace it
     "ledger": ("faults.ledger",),
     "member": ("model.member",),
     "observation": ("model.observation",),
-    "operators.actions": ("actions.cost", "actions.parameters", "actions.table", "actions.pd", "released"),
+    "operators.actions": ("actions.cost", "actions.parameters", "actions.table", "actions.pd", "compat"),
     "operators.audit": ("actions.audit",),
     "operators.bridge": ("operators.transports.stdio_bridge",),
     "operators.causes": ("health.causes.catalogue",),

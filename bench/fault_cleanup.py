@@ -30,7 +30,7 @@ from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from drillyard.faults.ledger import FaultState, opened
 from drillyard.model.topology import Role
-from drillyard.runtimes.choice import Runtimes
+from drillyard.runtimes.dispatch import Runtimes
 from drillyard.runtimes.local.controls import secret_headers
 from drillyard.wire import controls, kvrpcpb, metapb, services
 

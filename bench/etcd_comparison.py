@@ -20,9 +20,9 @@ from pathlib import Path
 
 from bench.deployment import free_ports, pd_addresses, running_cluster
 from bench.figures import Figure, Results
-from bench.kept import ROOT
 from bench.load import KEYS, Client, ClientUnavailable, GeneratorStats, LoadGenerator, generator_command, run_generator
 from bench.plan import BenchFailed
+from bench.saved_results import ROOT
 from bench.splitting import balance_leaders, split_regions
 
 BUILD = ROOT / "scripts" / "build-etcd-client"

@@ -12,9 +12,9 @@ from collections.abc import Callable
 
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.store.commands import pack_peer
-from drillyard.emulator.tikv.access import RegionRequestError
 from drillyard.emulator.tikv.engine import Engine
-from drillyard.emulator.tikv.pd import PdLeaderClient
+from drillyard.emulator.tikv.pd_client import PdLeaderClient
+from drillyard.emulator.tikv.region_access import RegionRequestError
 from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.wire import kvrpcpb, metapb, pdpb, services
 from drillyard.wire.rpc import RpcError

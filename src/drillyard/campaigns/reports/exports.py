@@ -12,7 +12,7 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 from msgspec import structs, to_builtins
 
 from drillyard.campaigns.records import TAPE, TrialKey, Usage
-from drillyard.campaigns.reports.words import escape_unprintable, first_reason, real_servers, trial_settings
+from drillyard.campaigns.reports.text_report import escape_unprintable, first_reason, real_servers, trial_settings
 from drillyard.campaigns.summary import SCORES, CampaignSummary, OperatorStats, Trial
 from drillyard.drills.reports.statistics import CLOCKS, Times
 

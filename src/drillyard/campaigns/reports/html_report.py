@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from drillyard.campaigns.records import PAGE, TrialResult
-from drillyard.campaigns.reports import words
+from drillyard.campaigns.reports import text_report
 from drillyard.campaigns.summary import CampaignSummary, OperatorStats
 from drillyard.drills.reports.text_summary import format_pass_count
 from drillyard.drills.reports.trial_view import TONES, status_label
@@ -43,28 +43,28 @@ def render_campaign_report(summary: CampaignSummary, href: Href) -> str:
         "Each cell shows how many trials passed. Click a cell to list its trials. Green: all passed. Red: none "
         "passed. Yellow: some passed, or a trial was void (invalid)."
     )
-    voids = [el("li", one) for one in words.void_lines(summary)]
-    comparisons = [el("li", words.describe_comparison(one)) for one in summary.comparisons]
+    voids = [el("li", one) for one in text_report.void_lines(summary)]
+    comparisons = [el("li", text_report.describe_comparison(one)) for one in summary.comparisons]
     hashes = {one.key.drill: one.result.drill_hash for one in summary.trials}
     return page(
         title,
         el("h1", title, id="top"),
-        el("p", missing, class_="warn") if (missing := words.describe_missing_results(summary)) else "",
+        el("p", missing, class_="warn") if (missing := text_report.describe_missing_results(summary)) else "",
         _render_matrix(summary),
-        *(el("p", one, class_="warn") for one in words.error_lines(summary)),
+        *(el("p", one, class_="warn") for one in text_report.error_lines(summary)),
         el("p", legend, class_="soft"),
         section("Comparisons", "comparisons", el("ul", *comparisons)) if comparisons else "",
         section(
             "Statistics",
             "figures",
-            table(("", *summary.operators), words.statistics_rows(summary), "figures"),
-            el("p", words.STATISTICS_NOTE, class_="soft"),
+            table(("", *summary.operators), text_report.statistics_rows(summary), "figures"),
+            el("p", text_report.STATISTICS_NOTE, class_="soft"),
         ),
         section("Void (invalid) attempts", "void", el("ul", *voids)) if voids else "",
         section(
             "Settings",
             "conditions",
-            key_value_table(words.labelled_trial_settings(summary)),
+            key_value_table(text_report.labelled_trial_settings(summary)),
             el("details", el("summary", "Drill hashes"), key_value_table(hashes.items())),
         ),
         *_render_trial_lists(summary, href),
@@ -81,7 +81,9 @@ def _render_matrix(summary: CampaignSummary) -> Html:
             _render_matrix_cell(figures.by_drill.get(drill), f"#trials-{row}-{column}", f"{label} on {drill}", is_few)
             for column, drill in enumerate(summary.drills)
         )
-        total = el("td", words.format_percent(figures.rate), class_="sum", title=words.format_interval(figures))
+        total = el(
+            "td", text_report.format_percent(figures.rate), class_="sum", title=text_report.format_interval(figures)
+        )
         rows.append(el("tr", el("th", label), total, *cells))
     matrix = el("table", el("thead", head), el("tbody", *rows), class_="matrix few" if is_few else "matrix")
     return el("div", matrix, class_="wide")
@@ -92,8 +94,8 @@ def _render_matrix_cell(figures: OperatorStats | None, target: str, about: str, 
         return el("td", "–", class_="soft", title=f"{about}: not run")
     total = figures.total
     tone = "warn" if total.void or 0 < total.passed < total.counted else "good" if total.passed else "bad"
-    shown = words.format_matrix_cell(figures) if is_few else total.passed if total.counted else "?"
-    return el("td", link(target, shown), class_=tone, title=f"{about}: {words.format_matrix_cell(figures)}")
+    shown = text_report.format_matrix_cell(figures) if is_few else total.passed if total.counted else "?"
+    return el("td", link(target, shown), class_=tone, title=f"{about}: {text_report.format_matrix_cell(figures)}")
 
 
 def _render_trial_lists(summary: CampaignSummary, href: Href) -> Iterator[Html]:
@@ -115,4 +117,4 @@ def _render_trial_lists(summary: CampaignSummary, href: Href) -> Iterator[Html]:
 def _attempt_row(result: TrialResult, folder: str, href: Href) -> tuple[object, ...]:
     grade = result.grade
     seed = link(href(f"{folder}/{PAGE}"), result.seed) if result.has_tape else result.seed
-    return seed, status_label(grade.result.value, TONES[grade.result]), result.calls, words.first_reason(result)
+    return seed, status_label(grade.result.value, TONES[grade.result]), result.calls, text_report.first_reason(result)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from bench import __main__ as command
-from bench import kept
+from bench import saved_results
 from bench.figures import Figure, Results
 from bench.plan import Bench, BenchFailed
 
@@ -18,7 +18,7 @@ FIGURE = Figure("x", "x", "s")
 
 @pytest.fixture(autouse=True)
 def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.setattr(kept, "DIRECTORY", tmp_path / "results")
+    monkeypatch.setattr(saved_results, "DIRECTORY", tmp_path / "results")
     return tmp_path / "results"
 
 
@@ -36,7 +36,7 @@ def make_benchmark(bad_round: int) -> Bench:
 
 def test_saved_results_round_trip(directory: Path) -> None:
     told = command.run_benchmark(make_benchmark(0), rounds=3, is_kept=True)
-    assert kept.read() == {"some": told}
+    assert saved_results.read() == {"some": told}
     assert told["figures"][0]["samples"] == [1.0, 1.0, 1.0]
     assert told["missing"] == {"client-go": "Go is missing"}
     assert {"commit", "date", "machine"} <= set(told)
@@ -46,19 +46,19 @@ def test_rounds_before_a_failure_are_saved(directory: Path) -> None:
     told = command.run_benchmark(make_benchmark(3), rounds=5, is_kept=True)
     assert told["figures"][0]["runs"] == 2
     assert told["failure"] == "round 3: BenchFailed: the cluster is unavailable"
-    assert kept.read() == {"some": told}
+    assert saved_results.read() == {"some": told}
 
 
 @pytest.mark.parametrize("trouble", [BenchFailed("x"), OSError("x"), subprocess.TimeoutExpired("x", 1), KeyError("x")])
 def test_run_without_samples_keeps_previous_results(directory: Path, trouble: Exception) -> None:
     command.run_benchmark(make_benchmark(0), rounds=1, is_kept=True)
-    before = kept.read()
+    before = saved_results.read()
 
     def measure(results: Results) -> None:
         raise trouble
 
     assert "failure" in command.run_benchmark(Bench("some", "", measure), rounds=1, is_kept=True)
-    assert kept.read() == before
+    assert saved_results.read() == before
 
 
 def test_a_file_has_a_line_for_each_figure(directory: Path) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from drillyard.emulator.placement.sections import json_kind
+from drillyard.emulator.placement.config_schema import json_kind
 from drillyard.inputs.documents import validate_document
 from drillyard.inputs.limits import MAX_DEPTH
 

@@ -18,7 +18,7 @@ from drillyard.emulator.raft import all_voters
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.steps import PeerValidity
 from drillyard.emulator.tikv.engine import Engine
-from drillyard.emulator.tikv.pd import PdLeaderClient
+from drillyard.emulator.tikv.pd_client import PdLeaderClient
 from drillyard.emulator.tikv.records import unpack_region
 from drillyard.wire import pdpb, services
 

@@ -33,10 +33,10 @@ from drillyard.emulator.store.mvcc import (
     split_versioned_key,
 )
 from drillyard.emulator.store.state import FAMILIES, ColumnFamily, ReadableState, Span
-from drillyard.emulator.tikv.access import RegionAccess, RegionRequestError
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.lock_waits import LockWaitManager
 from drillyard.emulator.tikv.records import data_range, from_storage_key
+from drillyard.emulator.tikv.region_access import RegionAccess, RegionRequestError
 from drillyard.system import environment
 from drillyard.wire import debugpb, keys, kvrpcpb
 

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from tools import page_shots
+from tools import dashboard_screenshots
 from tools.terminal import Frame, capture_frames, frame_text, render_svg
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -69,7 +69,7 @@ TERMINAL_SCREENSHOTS = (
     TerminalScreenshot("outage", "./yard kill tikv0 --measure", before=LED_BY_TIKV0),
     TerminalScreenshot("two-killed", "./yard verify", before="./yard up\n./yard kill tikv1\n./yard kill tikv2"),
 )
-NAMES = (*(shot.name for shot in TERMINAL_SCREENSHOTS), *page_shots.SIZES)
+NAMES = (*(shot.name for shot in TERMINAL_SCREENSHOTS), *dashboard_screenshots.SIZES)
 
 
 def take_screenshots(names: list[str]) -> int:
@@ -83,11 +83,11 @@ def take_screenshots(names: list[str]) -> int:
             path = SHOTS / f"{shot.name}.svg"
             path.write_text(render_svg(shot.typed, capture_frame(shot)), encoding="utf-8")
             print(f"captured {path.relative_to(ROOT)}")
-    pages = [name for name in page_shots.SIZES if name in names]
+    pages = [name for name in dashboard_screenshots.SIZES if name in names]
     if pages:
         with _temporary_home() as environment:
             _run_script("./yard up", environment)
-            page_shots.take_screenshots(pages, SHOTS, ROOT, environment)
+            dashboard_screenshots.take_screenshots(pages, SHOTS, ROOT, environment)
         print(f"captured {', '.join(pages)}")
     return 0
 

@@ -10,11 +10,11 @@ from google.protobuf.message import Message
 from drillyard.emulator.store.error_texts import engine_error, key_outside_region_error, storage_error
 from drillyard.emulator.store.key_errors import add_key_error
 from drillyard.emulator.store.mvcc import MvccCorruption
-from drillyard.emulator.store.refusals import TxnAbortError, TxnRejected
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import Span
-from drillyard.emulator.tikv.access import MAX_KEY_BYTES, MAX_RESPONSE_BYTES, RegionRequestError
+from drillyard.emulator.store.txn_errors import TxnAbortError, TxnRejected
 from drillyard.emulator.tikv.api_version import ApiVersion, VersionMismatch
+from drillyard.emulator.tikv.region_access import MAX_KEY_BYTES, MAX_RESPONSE_BYTES, RegionRequestError
 from drillyard.wire import keys, kvrpcpb
 
 Response = TypeVar("Response", bound=Message)

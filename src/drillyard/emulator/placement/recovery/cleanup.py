@@ -8,8 +8,8 @@ regions.
 from __future__ import annotations
 
 from drillyard.emulator.placement.cluster import RegionTree, is_epoch_older
+from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
 from drillyard.emulator.placement.recovery.survivors import Survivors
-from drillyard.emulator.placement.reports import HeartbeatCache
 
 
 def find_conflicting_regions(survivors: Survivors, known: RegionTree, reports: HeartbeatCache) -> list[int]:

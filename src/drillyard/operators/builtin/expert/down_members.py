@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 
-from drillyard.model.expected import Resolution
+from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.builtin.expert.view import ClusterReads
 
 BLOCK_CACHE_SETTING = "storage.block-cache.capacity"

@@ -30,7 +30,7 @@ from drillyard.health.report import (
 from drillyard.model.deployment import Deployment, LogTail, name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Probe, Reading
-from drillyard.runtimes.trials import is_in_trial
+from drillyard.runtimes.trial_lock import is_in_trial
 
 LOG_TAIL_LINES = 8
 CRASH_LOOP_S = 60.0  # a restarted member counts as crash-looping for this long after its last exit

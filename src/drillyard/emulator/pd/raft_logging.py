@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from drillyard.emulator.host.election_limit import ElectionLogLimiter
+from drillyard.emulator.host.election_log_limiter import ElectionLogLimiter
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.peers import PeerAttempt, PeerObserver
 from drillyard.emulator.raft.events import ElectionEvent, ElectionStep

@@ -23,15 +23,15 @@ from drillyard.health.causes.warning_rules import (
     find_warnings,
 )
 from drillyard.health.exits import ExitedMember
-from drillyard.health.metric_pages import metric_values, parse_samples
+from drillyard.health.metric_scrapes import metric_values, parse_samples
 from drillyard.inputs.documents import dotted_items
 from drillyard.model.deployment import TidbPresence, name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import store_at
 from drillyard.model.topology import Role
-from drillyard.operations.explain import fetch_log_tails
+from drillyard.operations.explain_failure import fetch_log_tails
 from drillyard.runtimes.data_dirs import list_data_dirs
-from drillyard.runtimes.trials import is_in_trial
+from drillyard.runtimes.trial_lock import is_in_trial
 from drillyard.watch.metric_history import MAX_SCRAPED_MEMBERS
 
 QUERY_TIMEOUT_S = 2.0
