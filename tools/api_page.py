@@ -1,7 +1,8 @@
-"""docs/api.md: the Python API: signatures and docstrings of what `drillyard` offers, and of the records it returns.
+"""docs/reference/python-api.md: the Python API: signatures and docstrings of what `drillyard` offers, and of the
+records it returns.
 
-Rules: docstrings are the truth, and nothing is told here that they do not tell. Every class of ours that a public call
-takes, returns or raises is on the page.
+Rules: docstrings are the truth, and nothing is told here that they do not tell. Every class of ours that a public
+call takes, returns or raises is on the page.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Generates docs/causes.md from the cause catalogue.
+"""Generates docs/reference/causes.md from the cause catalogue.
 
 This module adds a symptom index and example values for the messages. A test fails if a cause is missing from either.
 """
@@ -27,7 +27,7 @@ INTRODUCTION = """\
 # Causes
 
 When a health check fails or a member exits, Drillyard tries to identify the root cause. It appears on the `cause:` line
-in the terminal and as `error.cause` in the [JSON output](json.md). Cause names are stable, so scripts can rely on them.
+in the terminal and as `error.cause` in the [JSON output](command-line.md). Cause names are stable, so scripts can rely on them.
 If you do not have a cause name yet, [look it up by symptom](#by-symptom).
 
 One problem usually fails several checks. For example, killing two stores also leads to missing heartbeats, leaderless
@@ -134,8 +134,11 @@ SYMPTOMS: tuple[tuple[str, tuple[str, ...]], ...] = (
             "bad-certificate",
         ),
     ),
-    ("A member of an [attached](attach.md) cluster is down", ("pd-down", "store-down", "tiflash-down")),
-    ("A [pod](kubernetes.md) does not start", ("unschedulable", "unbound-claim", "missing-image", "crash-loop")),
+    ("A member of an [attached](../guides/attach.md) cluster is down", ("pd-down", "store-down", "tiflash-down")),
+    (
+        "A [pod](../guides/kubernetes.md) does not start",
+        ("unschedulable", "unbound-claim", "missing-image", "crash-loop"),
+    ),
     ("Writes are rejected, but reads work", ("disk-full", "low-space")),
     ("Everything is slow", ("cpu-starved", "slow-disk", "open-files", "paused")),
     (

@@ -1,4 +1,4 @@
-"""Generates docs/commands.md, the command reference, from the Click definitions."""
+"""Generates docs/reference/commands.md, the command reference, from the Click definitions."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ INTRODUCTION = """\
 
 Run `./yard COMMAND` in a checkout, or `drillyard COMMAND` after installing the package. Results go to stdout, and
 errors go to stderr with a suggested fix. With `--json`, a command prints one JSON document, as described in
-[JSON and exit codes](json.md). Commands act on the cluster named `default` unless you pass `--name`.
+[JSON and exit codes](command-line.md). Commands act on the cluster named `default` unless you pass `--name`.
 """
 
 

@@ -1,4 +1,4 @@
-"""docs/faults.md: the kinds of faults with their options, from the table itself."""
+"""docs/reference/faults.md: the kinds of faults with their options, from the table itself."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ with drillyard.cluster_sync() as cluster:
     print(cluster.verify(wait_s=30).is_ready)  # prints: True
 ```
 
-The asynchronous API and the clusters of the [pytest fixtures](pytest.md) have the same `fault`. From the command line a
+The asynchronous API and the clusters of the [pytest fixtures](../getting-started/test-your-application.md) have the same `fault`. From the command line a
 fault belongs to nobody: it stays until its time is over (`--for`) or it is healed.
 
 - **Proof.** Each fault measures its own effect and says what it was. `in effect` without a measure means that nothing
@@ -37,7 +37,7 @@ fault belongs to nobody: it stays until its time is over (`--for`) or it is heal
 - **Refusals.** A fault that would cost a quorum needs `--force`. Refused are a second fault on the same thing, members
   that do not run, and clusters that somebody else started. The table says which kind works on which runtime and server.
   A fault on the same thing that ends within two seconds is waited for.
-- **Units.** Durations and sizes may have [a unit](input.md): `--for 1m30s`, `--delay-ms 0.2s`, `--left-mb 1GB`.
+- **Units.** Durations and sizes may have [a unit](command-line.md): `--for 1m30s`, `--delay-ms 0.2s`, `--left-mb 1GB`.
 - **Nothing is left behind.** Each fault is written to a ledger with its undo before anything is touched, and one small
   process, the guard, undoes it. If the guard is killed too, the next command starts another, and says what was undone.
   `drillyard down` heals the faults of its deployment first.
@@ -72,7 +72,7 @@ dropped |
 - **The sparse file** is `snap/del_range_placeholder` in the store's data. TiKV counts its length as used, and it takes
   no space on the disk.
 - **A full store refuses writes** only within its `storage.reserve-space`. That is 64 MiB for a local emulated store,
-  and 0 for all others. Set it in a [topology](topology.md), with a small `raftstore.capacity`: a real store
+  and 0 for all others. Set it in a [topology](../guides/topology.md), with a small `raftstore.capacity`: a real store
   reserves at least 5 % of its capacity. A drill with `low-space` sets both by itself.
 
 All of this was run on Linux, with PD 8.1 and TiKV 8.1. It was not run on macOS, under Docker Desktop or OrbStack, with

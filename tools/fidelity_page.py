@@ -1,4 +1,5 @@
-"""docs/fidelity.md: what the emulated PD answers as a real one does, what differently and why, and what is absent.
+"""docs/internals/pd-compatibility.md: what the emulated PD answers as a real one does, what differently and why, and
+what is absent.
 
 Made from the committed table, which the tests against a real PD hold to be true; so the page needs no real PD.
 """

@@ -1,4 +1,4 @@
-"""What was measured, in docs/performance.md, README and docs/plots: from the kept results in bench/results.
+"""What was measured, in docs/internals/results.md, README and docs/plots: from the kept results in bench/results.
 
 Rules: prose is written by hand, in those documents; what stands between `<!-- measured: WHAT -->` and `<!-- end -->`
 is made here, and so is every plot. WHAT is `machine [BENCH]`, `headlines`, `baselines`, `table NAME` (a list of
@@ -20,7 +20,7 @@ from bench.load import Client
 from tools.plot import Line, Panel, Point, render_svg
 
 ROOT = Path(__file__).resolve().parents[1]
-PAGE, README, PLOTS = ROOT / "docs" / "performance.md", ROOT / "README.md", ROOT / "docs" / "plots"
+PAGE, README, PLOTS = ROOT / "docs" / "internals/results.md", ROOT / "README.md", ROOT / "docs" / "plots"
 BLOCK = re.compile(r"(<!-- measured: (?P<what>[^\n]*?) -->\n).*?(<!-- end -->)", re.DOTALL)
 NOTHING = "Not measured yet."
 

@@ -1,4 +1,4 @@
-"""docs/runbook.md and docs/runbook/: a page for each drill of `oncall`, from its file."""
+"""docs/reference/runbook.md and docs/runbook/: a page for each drill of `oncall`, from its file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Input limits and the errors for invalid input. The limits are documented in docs/input.md."""
+"""Input limits and the errors for invalid input. The limits are documented in docs/reference/command-line.md."""
 
 from __future__ import annotations
 

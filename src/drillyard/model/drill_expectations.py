@@ -1,6 +1,6 @@
 """A drill's grading criteria, as stored on the tape: true causes, service objective, goal and allowed changes.
 
-docs/drill-files.md explains each field.
+docs/reference/drill-files.md explains each field.
 """
 
 from __future__ import annotations

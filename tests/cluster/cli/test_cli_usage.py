@@ -247,13 +247,13 @@ def test_version(drillyard: Shell) -> None:
 def test_every_exit_code_is_documented_once_and_distinct() -> None:
     codes = {name: value for name, value in vars(exit_codes).items() if isinstance(value, int)}
     assert len(set(codes.values())) == len(codes)
-    documented = re.findall(r"^\| (\d+) \|", (DOCS / "json.md").read_text(), re.MULTILINE)
+    documented = re.findall(r"^\| (\d+) \|", (DOCS / "reference/command-line.md").read_text(), re.MULTILINE)
     assert sorted(map(int, documented)) == sorted(codes.values())
     assert set(exit_codes.BY_OUTCOME) == set(ReportOutcome)
 
 
 def test_every_part_of_the_schema_is_documented() -> None:
-    text = (DOCS / "json.md").read_text()
+    text = (DOCS / "reference/command-line.md").read_text()
     for part in SCHEMA["properties"]:
         assert f"`{part}`" in text, part
 

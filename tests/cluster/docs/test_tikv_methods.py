@@ -1,4 +1,4 @@
-"""docs/tikv-methods.md says of each method whether it is there."""
+"""docs/internals/tikv-methods.md says of each method whether it is there."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from drillyard.wire.method import Method
 from drillyard.wire.services import TIKV
 
-PAGE = Path(__file__).parents[3] / "docs" / "tikv-methods.md"
+PAGE = Path(__file__).parents[3] / "docs" / "internals/tikv-methods.md"
 
 
 def test_the_page_names_what_is_there_and_what_is_not() -> None:

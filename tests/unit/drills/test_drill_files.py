@@ -194,7 +194,7 @@ def test_unknown_drills_and_suites():
 
 
 def test_the_docs_have_every_field():
-    page = (Path(__file__).parents[3] / "docs" / "drill-files.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "reference/drill-files.md").read_text()
     tables = [one for one in vars(fields).values() if isinstance(one, type) and issubclass(one, Struct)]
     names = {name for table in tables for name in table.__struct_fields__}
     assert names - set(re.findall(r"`\[*(\w+)\]*`", page)) == set()

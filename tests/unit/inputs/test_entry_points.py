@@ -406,7 +406,7 @@ def test_pd_refuses_1e400_in_the_words_of_the_real_one():
 
 
 def test_the_page_states_the_limits():
-    page = (Path(__file__).parents[3] / "docs" / "input.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[3] / "docs" / "reference/command-line.md").read_text(encoding="utf-8")
     sizes = [
         f"{size >> 20} MiB" for size in (limits.MAX_FILE_BYTES, limits.MAX_RECORDING_BYTES, limits.MAX_REQUEST_BYTES)
     ]

@@ -24,12 +24,12 @@ def test_generated_pages_are_fresh() -> None:
 
 def test_the_navigation_lists_every_page_once() -> None:
     there = {str(path.relative_to(DOCS)) for path in DOCS.rglob("*.md")} | set(site.TOP_LEVEL_PAGES)
-    of_runbook = set(re.findall(r"\]\((runbook/.*?)\)", (DOCS / "runbook.md").read_text()))
+    of_runbook = set(re.findall(r"\]\((runbook/.*?)\)", (DOCS / "reference/runbook.md").read_text()))
     assert sorted([*NAV, *of_runbook]) == sorted(there)
 
 
 def test_every_command_and_option_is_on_the_page() -> None:
-    page = (DOCS / "commands.md").read_text()
+    page = (DOCS / "reference/commands.md").read_text()
     for path, command in commands_page.walk():
         section = re.search(rf"^## {path}\n.*?(?=^## |\Z)", page, re.MULTILINE | re.DOTALL)
         assert section is not None, path
@@ -40,7 +40,7 @@ def test_every_command_and_option_is_on_the_page() -> None:
 
 
 def test_every_cause_has_an_anchor_and_says_what_to_do() -> None:
-    page = (DOCS / "causes.md").read_text()
+    page = (DOCS / "reference/causes.md").read_text()
     for name in VERIFY_CAUSES:
         section = re.search(rf"^## `{name}`\n.*?(?=^## |\Z)", page, re.MULTILINE | re.DOTALL)
         assert section is not None, name
@@ -77,7 +77,7 @@ def test_a_pattern_is_told_by_its_alternatives(pattern: str, told: list[str]) ->
 
 
 def test_the_api_page_tells_of_every_public_name() -> None:
-    page = (DOCS / "api.md").read_text()
+    page = (DOCS / "reference/python-api.md").read_text()
     assert [name for name in api.__all__ if f"### {name}\n" not in page and name != "DEFAULT_NAME"] == []
     for record in ("Trouble", "Cause", "GateRow", "MemberRow", "DownReport", "NoSuchMember", "EvidenceLost"):
         assert f"### {record}\n" in page, f"{record} is returned or raised"

@@ -1,4 +1,4 @@
-"""What README and docs/performance.md quote is what is kept in bench/results; and plots show what was measured."""
+"""What README and docs/internals/results.md quote is what is kept in bench/results; and plots show what was measured."""
 
 from __future__ import annotations
 

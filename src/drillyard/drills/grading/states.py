@@ -1,7 +1,8 @@
 """Track the cluster state during a trial and evaluate conditions on it.
 
 The state maps keys to strings, such as {"member.tikv1": "running"}. `SETTINGS` are the kinds of key that an operator
-can leave modified. `FACTS` change on their own and are only used in conditions. docs/drill-files.md lists all keys.
+can leave modified. `FACTS` change on their own and are only used in conditions. docs/reference/drill-files.md lists
+all keys.
 """
 
 from __future__ import annotations

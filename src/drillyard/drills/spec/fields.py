@@ -1,4 +1,4 @@
-"""The msgspec schema for format 2 drill files. docs/drill-files.md documents each field."""
+"""The msgspec schema for format 2 drill files. docs/reference/drill-files.md documents each field."""
 
 from __future__ import annotations
 
