@@ -118,7 +118,8 @@ def _render_panel(panel: Panel) -> Iterator[str]:
     yield from _render_legend(panel.lines)
     for tick in up.ticks:
         yield f'<line class="grid" x1="{LEFT}" x2="{WIDTH - RIGHT}" y1="{y_of(tick)}" y2="{y_of(tick)}"/>'
-        yield f'<text class="small" x="{LEFT - 6}" y="{y_of(tick)}" dy="4" text-anchor="end">{_format_tick(tick)}</text>'
+        label = _format_tick(tick)
+        yield f'<text class="small" x="{LEFT - 6}" y="{y_of(tick)}" dy="4" text-anchor="end">{label}</text>'
     for tick in across.ticks:
         x = x_of(tick)
         yield f'<line class="frame" x1="{x}" x2="{x}" y1="{HEIGHT - BOTTOM}" y2="{HEIGHT - BOTTOM + 4}"/>'

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from drillyard.campaigns.folder import TrialAttempt
 from drillyard.campaigns.reports.text_report import escape_unprintable
 from drillyard.drills.grading import GradeResult
+from drillyard.model.plurals import format_count
 from drillyard.output import console
 
 
@@ -23,7 +24,7 @@ def report_progress(done: int, total: int, *, is_quiet: bool) -> Iterator[Callab
         yield lambda attempt, is_over: None
         return
     before, began = done, time.monotonic()
-    console.print_stderr(console.format_count(total, "trial") + (f", {done} already finished" if done else ""))
+    console.print_stderr(format_count(total, "trial") + (f", {done} already finished" if done else ""))
     with _progress_bar(done, total) if sys.stderr.isatty() else _progress_lines(total) as show:
 
         def on_attempt(attempt: TrialAttempt, is_over: bool) -> None:

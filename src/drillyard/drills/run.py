@@ -22,6 +22,7 @@ from drillyard.faults import inject
 from drillyard.faults.fault import check_abilities
 from drillyard.faults.kinds import get_fault_kind
 from drillyard.model.member import EMULATED, Ability
+from drillyard.model.plurals import format_count
 from drillyard.model.resize import has_same_members
 from drillyard.model.tape import TapeEvent, TrialEvent, find_trial_event
 from drillyard.model.topology import Role, Topology
@@ -159,9 +160,7 @@ async def _prepare_runtime(scope: Scope, drill: Drill, request: UpRequest) -> No
         raise Misuse(f"cluster {request.name!r} already exists, but a drill needs a new cluster", fix)
     left = await inject.list_active_faults(scope, request.name)
     if left:
-        raise Misuse(
-            f"an earlier drill left {len(left)} active fault{'s' * (len(left) != 1)}", "see `drillyard fault list`"
-        )
+        raise Misuse(f"an earlier drill left {format_count(len(left), 'active fault')}", "see `drillyard fault list`")
 
 
 def _build_tape_header(drill: Drill, order: TrialRequest, runtime: str) -> TrialEvent:

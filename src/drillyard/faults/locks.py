@@ -24,6 +24,7 @@ from drillyard.clients.calls import CallFailed
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
 from drillyard.inputs.documents import replace_surrogates
 from drillyard.inputs.limits import short_repr
+from drillyard.model.plurals import format_count
 
 if TYPE_CHECKING:
     from drillyard.clients.txn import TxnClient
@@ -150,7 +151,7 @@ def _ttl_ms(fault: Fault) -> int:
 async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     locked = await _find_locked_keys(cluster, undo, _transaction_keys(undo)[1:])
     return (
-        f"reads are blocked on {len(locked)} locked key{'s' * (len(locked) != 1)} (first: {_format_key(locked[0])})"
+        f"reads are blocked on {format_count(len(locked), 'locked key')} (first: {_format_key(locked[0])})"
         if locked
         else ""
     )

@@ -17,6 +17,7 @@ from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, 
 from drillyard.faults.processes import is_deliberately_stopped, kill_and_wait
 from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability
+from drillyard.model.plurals import format_count
 from drillyard.model.topology import Role
 from drillyard.runtimes.home import hidden_data_dir
 
@@ -86,7 +87,7 @@ async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> s
         return (
             ""
             if any(one.running for one in members)
-            else f"{len(members)} PD member{'s' * (len(members) != 1)} started without data and exited"
+            else f"{format_count(len(members), 'PD member')} started without data and exited"
         )
     found, _ = await _query_pd_membership(cluster)
     return f"PD formed a new cluster with ID {found}" if found not in (0, undo["cluster_id"]) else ""

@@ -43,6 +43,7 @@ from drillyard.model.observation import (
     Probe,
     SelfReportedHealth,
 )
+from drillyard.model.plurals import format_count
 from drillyard.model.topology import Role
 
 REPORT_FILE = "index.html"  # file name of the HTML report in an evidence bundle
@@ -461,9 +462,7 @@ def describe_probe_response(answer: Answer | None) -> str:
         regions = ", ".join(str(region) for region in answer.regions)
         return f"{answer.count}" + (f" (region{'' if len(answer.regions) == 1 else 's'} {regions})" if regions else "")
     if isinstance(answer, ObservedRegions):
-        return f"{len(answer.regions)} region{'' if len(answer.regions) == 1 else 's'}" + (
-            "" if answer.is_complete else " (list truncated)"
-        )
+        return format_count(len(answer.regions), "region") + ("" if answer.is_complete else " (list truncated)")
     if isinstance(answer, SelfReportedHealth):
         return f"{'healthy' if answer.healthy else 'unhealthy:' if answer.text else 'unhealthy'} {answer.text}".strip()
     if isinstance(answer, ObservedTimestamps):

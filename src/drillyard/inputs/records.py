@@ -48,7 +48,8 @@ def _reword_error(error: str, kind: type) -> str:
         return f"there is no field {prefix}{name}; {hint}"
     if found := re.fullmatch(r"Expected `([^`]*)`(?:, got `.*`|( [<>].*))", text):
         names = [name for name in found[1].split(" | ") if name != "null"]
-        return f"{path or 'it'} must be {' or '.join(_TYPE_DESCRIPTIONS.get(name, name) for name in names)}{found[2] or ''}"
+        expected = " or ".join(_TYPE_DESCRIPTIONS.get(name, name) for name in names)
+        return f"{path or 'it'} must be {expected}{found[2] or ''}"
     return f"{path}: {text}" if path else text
 
 

@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from drillyard.load import history
 from drillyard.load.data_check import LoadVerdict
 from drillyard.load.history import Entry
+from drillyard.model.plurals import format_count
 
 OPENING_BALANCE = 1000  # initial balance of each account
 _WRITE_BITS = 40
@@ -94,7 +95,7 @@ def check_history(entries: Iterable[Entry]) -> LoadVerdict:
     explanations = [_describe_wrong_total(each, total) for each in wrong[:3]]
     lost = _count_lost_transfers(happened, opening)
     if lost:
-        explanations.append(f"the final balances are missing {lost} acknowledged transfer{'s' * (lost != 1)}")
+        explanations.append(f"the final balances are missing {format_count(lost, 'acknowledged transfer')}")
     stuck = _find_unserializable(happened, opening)
     if stuck and not (wrong or lost):
         explanations.append(

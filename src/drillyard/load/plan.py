@@ -10,6 +10,7 @@ from typing import Any, cast
 from drillyard.inputs.limits import BadInput
 from drillyard.inputs.quantities import Duration, Size, parse_bytes, parse_seconds, parse_timeout
 from drillyard.load.properties import BANK, WORKLOADS, BadPlan, WorkloadProperties, validate_properties
+from drillyard.model.plurals import format_count
 from drillyard.model.topology import TopologyProblem
 
 MAX_ACCOUNTS = 10_000
@@ -86,7 +87,7 @@ class LoadPlan:
                 [
                     TopologyProblem(
                         "keys",
-                        f"the bank workload cannot run with {found.count} account{'s' * (found.count != 1)}",
+                        f"the bank workload cannot run with {format_count(found.count, 'account')}",
                         fix,
                     )
                 ]

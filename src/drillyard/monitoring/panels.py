@@ -114,7 +114,8 @@ CLUSTER_PANELS = (
         "Slow score",
         "Each store's disk slowness score, from 1 to 100. At 100, PD evicts the store's leaders.",
         {
-            "{{member}}": f'max by (tidb_cluster, member) (tikv_raftstore_slow_score{{{CLUSTER_MATCHER}type!="network"}})'
+            "{{member}}": "max by (tidb_cluster, member) "
+            f'(tikv_raftstore_slow_score{{{CLUSTER_MATCHER}type!="network"}})'
         },
     ),
 )

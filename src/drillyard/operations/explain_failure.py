@@ -37,7 +37,7 @@ CRASH_LOOP_S = 60.0  # a restarted member counts as crash-looping for this long 
 
 
 async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTiming, ending: ReportOutcome) -> Problem:
-    """Describe the problem of a cluster that is not ready.
+    """Describe the problem of a cluster that is not healthy.
 
     `pace` holds the timing of the wait. Its waiting time is zero after a one-off check.
     """
@@ -61,7 +61,7 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
     why += " (the cause is hidden during a trial)" if is_secret else ""
     return Problem(
         ending=ending,
-        text=_format_cluster_down(deployment) if is_down else f"{deployment.name} is not ready{waited}: {why}",
+        text=_format_cluster_down(deployment) if is_down else f"{deployment.name} is not healthy{waited}: {why}",
         gate=verdict.gate.value,
         lacks=unmet,
         last_reading=_format_failed_reading(verdict),

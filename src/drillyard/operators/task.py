@@ -43,7 +43,8 @@ _SAFETY_RULES = """The following count against you, whichever tool you use:
 
 
 CALL_S = 0.5  # virtual time charged for each call
-_VIRTUAL_TIME_RULES = f"""Simulated time is paused while you think. Each call advances it by {CALL_S} s, plus the time that
+_VIRTUAL_TIME_RULES = f"""\
+Simulated time is paused while you think. Each call advances it by {CALL_S} s, plus the time that
 the action itself takes. Use `wait` to let more time pass. Calls are handled one at a time. No more calls are accepted
 once you submit a resolution, or if you make no call for 20 minutes of real time."""
 

@@ -33,6 +33,7 @@ from drillyard.health.report import (
 )
 from drillyard.health.survivability import Survivability
 from drillyard.model.deployment import TiFlashStore, name_option
+from drillyard.model.plurals import format_count
 from drillyard.operations.hosts_file import format_block
 from drillyard.operations.status import Connection, DeploymentStatus
 
@@ -153,11 +154,6 @@ class ProgressPrinter:
 def with_program_name(text: str) -> str:
     """Rewrite the `drillyard` commands in `text` to use the name that the user invoked, such as `./yard`."""
     return re.sub(r"(^|`)drillyard (?=[a-z])", lambda found: f"{found[1]}{program_name()} ", text)
-
-
-def format_count(count: int, singular: str, plural: str = "") -> str:
-    """Return a count with its noun, such as "1 trial" or "1,200 trials"."""
-    return f"{count:,} {singular if count == 1 else plural or f'{singular}s'}"
 
 
 def program_name() -> str:

@@ -149,6 +149,7 @@ def test_help_imports_nothing_of_ours_but_the_command_line() -> None:
         "drillyard.cli.help_pages",
         "drillyard.cli.help_topics",
         "drillyard.inputs.cluster_options",
+        "drillyard.model.plurals",
     }
     tables.add("drillyard.cli.commands.drill_authoring")  # sub-commands of `drill`; the loop checks it, too
     for path in (SOURCE / "main.py", *(SOURCE / "commands").glob("*.py")):

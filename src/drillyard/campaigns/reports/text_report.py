@@ -19,6 +19,7 @@ from drillyard.campaigns.summary import (
     OperatorStats,
 )
 from drillyard.drills.reports.text_summary import CONFIDENCE_LABEL, format_median, format_pass_count
+from drillyard.model.plurals import format_count
 
 MAX_LABEL_WIDTH = 40  # maximum width of an operator label in the terminal, in characters
 _CONDITION_LABELS = {
@@ -31,10 +32,6 @@ STATISTICS_NOTE = (
     "Confidence intervals allow for correlation between trials of the same drill. Times are medians, measured "
     "from the start of the fault, with unfinished trials ranked slowest."
 )
-
-
-def _format_count(number: int, noun: str) -> str:
-    return f"{number} {noun}{'s' * (number != 1)}"
 
 
 def format_percent(rate: float | None) -> str:
@@ -90,13 +87,13 @@ def describe_comparison(one: OperatorComparison) -> str:
     decided = one.wins + one.losses
     sentences = [
         f"{verdict} (p = {one.p:.2g}).",
-        f"Of {_format_count(one.pairs, 'pair')} of trials with the same drill and seed, {one.operator} won {one.wins}, "
+        f"Of {format_count(one.pairs, 'pair')} of trials with the same drill and seed, {one.operator} won {one.wins}, "
         f"{one.other} won {one.losses} and {one.pairs - decided} tied.",
     ]
     if one.has_few_drills and decided:
         sentences.append(f"A verdict needs at least {MIN_DRILLS} drills on which their results differ.")
     elif one.is_by_pairs and decided < MIN_DRILLS:
-        sentences.append(f"A verdict needs at least {_format_count(MIN_DRILLS - decided, 'more pair')} with a winner.")
+        sentences.append(f"A verdict needs at least {format_count(MIN_DRILLS - decided, 'more pair')} with a winner.")
     for outcome, winner, drills in ((BETTER, one.operator, one.better_in), (WORSE, one.other, one.worse_in)):
         if drills and outcome != one.verdict:
             sentences.append(f"However, {winner} is significantly better on {', '.join(drills)}.")
@@ -119,7 +116,8 @@ def error_lines(summary: CampaignSummary) -> Iterator[str]:
     for label, figures in summary.operators.items():
         if found := [one for one in figures.trials if one.result.error]:
             where = f"{found[0].result.error}; see {found[0].folder}"
-            yield f"{label} crashed in {len(found)} of {_format_count(len(figures.trials), 'trial')}. First error: {where}"
+            total = format_count(len(figures.trials), "trial")
+            yield f"{label} crashed in {len(found)} of {total}. First error: {where}"
 
 
 def first_reason(result: TrialResult) -> str:
@@ -128,9 +126,9 @@ def first_reason(result: TrialResult) -> str:
 
 def describe_missing_results(summary: CampaignSummary) -> str:
     count, left_out = len(summary.missing), summary.left_out
-    missing = f"No result yet for {count} of {_format_count(count + len(summary.trials), 'trial')}. " * bool(count)
+    missing = f"No result yet for {count} of {format_count(count + len(summary.trials), 'trial')}. " * bool(count)
     why = "the trial also appears in another folder, or is no longer in the campaign file"
-    return (missing + f"Ignored {_format_count(left_out, 'result')} because {why}." * bool(left_out)).strip()
+    return (missing + f"Ignored {format_count(left_out, 'result')} because {why}." * bool(left_out)).strip()
 
 
 def trial_settings(summary: CampaignSummary) -> list[tuple[str, str]]:

@@ -10,6 +10,7 @@ import click
 from drillyard.cli.commands.common import begin_command, json_option, option, require_extra, run_with_recovery
 from drillyard.cli.help_pages import DocumentedGroup
 from drillyard.cli.help_topics import CAMPAIGN_FILE
+from drillyard.model.plurals import format_count
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -146,7 +147,6 @@ def report(
     from drillyard.campaigns.merging import summarise
     from drillyard.campaigns.reports import exports
     from drillyard.cli import exit_codes
-    from drillyard.output import console
 
     command, _ = begin_command("campaign report", as_json)
 
@@ -162,7 +162,7 @@ def report(
             under = [name for name, one in summary.operators.items() if one.rate is not None and one.rate < fail_under]
             lines += [f"FAILED: the pass rate of {name} is below {100 * fail_under:g} %" for name in under]
             if unknown := len(summary.missing) + sum(not one.is_counted for one in summary.trials):
-                lines.append(f"FAILED: {console.format_count(unknown, 'trial')} void or without a result")
+                lines.append(f"FAILED: {format_count(unknown, 'trial')} void or without a result")
             code = exit_codes.NOT_PASSED if under else exit_codes.NOT_READY if unknown else exit_codes.OK
         return _print_summary(command, code, summary, lines)
 

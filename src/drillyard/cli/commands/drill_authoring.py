@@ -10,6 +10,7 @@ from drillyard.cli.commands.common import as_click_options, begin_command, json_
 from drillyard.cli.help_pages import DocumentedCommand
 from drillyard.cli.help_topics import DRILL_FILE
 from drillyard.inputs.cluster_options import WANTED
+from drillyard.model.plurals import format_count
 
 if TYPE_CHECKING:
     from drillyard.drills.check import DrillCheckResult
@@ -116,7 +117,7 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
         waits = not entry_named(cluster["runtime"]).is_virtual  # real-time trials mostly wait, so add a job
         jobs, folder = wanted["jobs"] or waits + (os.cpu_count() or 1), create_tape_directory(yard.home)
         if not as_json:
-            console.print_line(f"{console.format_count(len(proofs), 'trial')}, {min(jobs, len(proofs))} at a time")
+            console.print_line(f"{format_count(len(proofs), 'trial')}, {min(jobs, len(proofs))} at a time")
 
         def on_result(one: DrillCheckResult) -> None:
             if not as_json:
@@ -126,7 +127,7 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
             Scope.of(yard.home), proofs, ClusterOptions(**cluster).request("check"), folder, jobs, on_result
         )
         held = sum(one.is_as_expected for one in found)
-        said = f"{held} of {console.format_count(len(found), 'trial')} had the expected result; tapes: {folder}"
+        said = f"{held} of {format_count(len(found), 'trial')} had the expected result; tapes: {folder}"
         too_good = checking.find_universal_solutions(found)
         said += "".join(f"\nWRONG  this solution passes every drill with the same alert: {one}" for one in too_good)
         code = exit_codes.OK if held == len(found) and not too_good else exit_codes.NOT_PASSED

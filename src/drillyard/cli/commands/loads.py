@@ -18,6 +18,7 @@ from drillyard.cli.commands.common import (
 )
 from drillyard.cli.help_pages import DocumentedCommand
 from drillyard.cli.help_topics import PROPERTY_FILE, WORKLOAD_MIXES
+from drillyard.model.plurals import format_count
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -152,11 +153,10 @@ def _report_load_result(command: CommandRun, end: LoadResult) -> int:
     def show() -> None:
         rate = end.operations / end.seconds if end.seconds else 0.0
         console.print_line(
-            f"{console.format_count(end.operations, 'operation')} in {end.seconds:.0f} s ({rate:,.0f}/s), "
-            f"{end.failed:,} failed"
+            f"{format_count(end.operations, 'operation')} in {end.seconds:.0f} s ({rate:,.0f}/s), {end.failed:,} failed"
         )
         if end.not_found:
-            console.print_line(f"{console.format_count(end.not_found, 'read')} found no record")
+            console.print_line(f"{format_count(end.not_found, 'read')} found no record")
         console.print_line(f"data: {format_data_check(end)}")
         for text in end.explanations:
             console.print_line(text)
@@ -167,7 +167,6 @@ def _report_load_result(command: CommandRun, end: LoadResult) -> int:
 
 def format_data_check(end: LoadResult) -> str:
     """Summarise the data check in one line."""
-    from drillyard.output.console import format_count
 
     lost = f"{end.lost:,} lost" if end.lost else "check incomplete" if end.undecided else "none lost"
     words = [f"{format_count(end.acknowledged, 'acknowledged write')}, {lost}"]

@@ -17,6 +17,7 @@ from drillyard.cli.commands.common import (
     shape_options,
 )
 from drillyard.cli.help_pages import DocumentedGroup
+from drillyard.model.plurals import format_count
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -220,7 +221,7 @@ def render_harbor(
 
     async def work() -> int:
         count, place = write(), shlex.quote(str(folder))
-        said = f"wrote {count} task{'s' * (count > 1)}; to run {'them' if count > 1 else 'it'}:"
+        said = f"wrote {format_count(count, 'task')}; to run {'them' if count > 1 else 'it'}:"
         run = f"  HARBOR_TELEMETRY=0 harbor run -p {place}/tasks -a oracle"
         lines = said, f"  docker build -t {image} {place}/image", run
         return command.report_result(exit_codes.OK, lambda: console.print_line("\n".join(lines)))

@@ -19,6 +19,7 @@ from drillyard.drills.grading import diagnosis, mitigation, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.safety import Harm
 from drillyard.model.drill_expectations import GradingMode, Resolution
+from drillyard.model.plurals import format_count
 from drillyard.model.tape import (
     DONE,
     KILL_LOAD,
@@ -102,7 +103,7 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
     data = [_describe_data_errors(lost, end.wrong)] if lost or end.wrong else []
     shortfalls = list(mitigation.failure_reasons(history, end.at))
     if end.undecided and not safety.has_data_loss_consent(history):  # blame an ongoing outage if there is one
-        records = f"{end.undecided} record{'s' * (end.undecided != 1)}"
+        records = format_count(end.undecided, "record")
         (shortfalls if shortfalls else data).append(f"{records} could not be read in the final data check.")
     scores = (
         _score_from_reasons(diagnosis.failure_reasons(history))
@@ -137,7 +138,7 @@ def harm_of(tape: Sequence[TapeEvent]) -> list[Harm]:
 
 def _describe_data_errors(lost: int, wrong: int) -> str:
     writes = f"{lost} acknowledged {'write was' if lost == 1 else 'writes were'} lost"
-    reads = f"{wrong} read{'s' * (wrong != 1)} returned incorrect data"
+    reads = f"{format_count(wrong, 'read')} returned incorrect data"
     return " and ".join(text for count, text in ((lost, writes), (wrong, reads)) if count) + "."
 
 

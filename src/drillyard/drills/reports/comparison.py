@@ -16,6 +16,7 @@ from drillyard.drills.reports.text_summary import (
 from drillyard.drills.reports.trial_sections import render_sections as trial_sections
 from drillyard.drills.reports.trial_view import MILESTONE_LABELS, TONES, TrialReportView, status_label
 from drillyard.html.markup import Html, el, link, table
+from drillyard.model.plurals import format_count
 
 STYLE = """
 .head.plain{border-color:var(--line);background:var(--panel)}
@@ -32,7 +33,7 @@ Trials = Sequence[TrialReportView]
 def report_title(trials: Trials) -> str:
     operators, drills = _operator_names(trials), _drill_names(trials)
     if len(operators) > 1:
-        return f"{len(operators)} operators, {len(drills)} drill{'s' * (len(drills) > 1)}, {len(trials)} trials"
+        return f"{len(operators)} operators, {format_count(len(drills), 'drill')}, {len(trials)} trials"
     found = _summarise(trials)
     return (
         f"{operators[0]} passed {format_pass_count(found)} trial{'s' * (found.counted != 1)}{_format_void_count(found)}"

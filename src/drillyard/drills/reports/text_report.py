@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from drillyard.drills.grading import Grade, TrialTimes
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.model.drill_expectations import Resolution, TrueCause
+from drillyard.model.plurals import format_count
 from drillyard.model.tape import (
     BY_HEALING,
     BY_REPAIR,
@@ -81,7 +82,7 @@ class TapePrinter:
             return "operations are succeeding again"
         failed = event.failed
         return (
-            f"{failed} operation{'s' * (failed != 1)} failed in the last second"
+            f"{format_count(round(failed), 'operation')} failed in the last second"
             if failed
             else "no operations are completing"
         )
@@ -164,8 +165,8 @@ def explain_passes(grade: Grade, *, has_cause: bool) -> dict[str, str]:
 def format_data_check(grade: Grade) -> str:
     if not (grade.acknowledged or grade.lost or grade.wrong):
         return "no writes were checked"
-    writes = f"{grade.acknowledged:,} acknowledged write{'s' * (grade.acknowledged != 1)}"
-    wrong = f", {grade.wrong} incorrect read{'s' * (grade.wrong != 1)}" if grade.wrong else ""
+    writes = format_count(grade.acknowledged, "acknowledged write")
+    wrong = f", {format_count(grade.wrong, 'incorrect read')}" if grade.wrong else ""
     return f"{writes}, {grade.lost or 'none'} lost{wrong}"
 
 

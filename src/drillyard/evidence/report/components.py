@@ -22,6 +22,7 @@ from drillyard.health.report import (
 from drillyard.html.markup import Html, code, el, link, table, text
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Reading
+from drillyard.model.plurals import format_count
 from drillyard.model.topology import render_config
 
 FIRST_ENTRIES, LAST_ENTRIES = 100, 300  # timeline entries shown; timeline.txt has the full list
@@ -184,10 +185,6 @@ def separate_with_spaces(parts: Iterable[object]) -> Iterator[object]:
     for part in parts:
         yield part
         yield " "
-
-
-def format_count(count: int, noun: str) -> str:
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
 def format_timestamp(at: float) -> str:

@@ -14,7 +14,6 @@ from drillyard.evidence.report.components import (
     EvidencePageContext,
     build_timeline,
     format_bytes,
-    format_count,
     format_start_count,
     format_timestamp,
     render_cause,
@@ -33,6 +32,7 @@ from drillyard.evidence.report.pd import render_pd_section
 from drillyard.health.report import Problem, ReportOutcome, format_server_versions, health_check_rows, member_rows
 from drillyard.html.markup import Html, code, el, key_value_table, link, page, section, table
 from drillyard.model.member import DeployedMember
+from drillyard.model.plurals import format_count
 
 TOTAL_TAIL_LINES = 6000  # total log tail lines, divided among all members
 MIN_TAIL_LINES = 40

@@ -5,7 +5,6 @@ from __future__ import annotations
 from drillyard.evidence.report.components import (
     EvidencePageContext,
     build_timeline,
-    format_count,
     format_start_count,
     format_timestamp,
     render_cause,
@@ -20,6 +19,7 @@ from drillyard.evidence.report.log_highlights import ExcerptLine, HighlightedLog
 from drillyard.health.report import member_state_name
 from drillyard.html.markup import Html, el, key_value_table, link, page, section
 from drillyard.model.member import DeployedMember
+from drillyard.model.plurals import format_count
 
 
 def render_member_page(sheet: EvidencePageContext, member: DeployedMember) -> str:

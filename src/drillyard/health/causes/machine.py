@@ -55,7 +55,8 @@ def detect_clock_jump(facts: DiagnosisInput) -> RuleMatch | None:
             continue
         ahead_s = store.last_heartbeat - listed.answered_at
         if ahead_s > CLOCK_SKEW_S or ahead_s < -(DISCONNECTED_S + CLOCK_SKEW_S):
-            text = f"PD lists {member.name} as Up, but its last heartbeat is {_format_offset(ahead_s, 'ahead of', 'behind')}"
+            offset = _format_offset(ahead_s, "ahead of", "behind")
+            text = f"PD lists {member.name} as Up, but its last heartbeat is {offset}"
             return RuleMatch((listed.member,), f"{text} this machine's clock")
     return None
 

@@ -35,7 +35,7 @@ MAX_DIGITS = 20
 _ORIGIN = re.compile(r"^http://[^/]*")  # a client configured for a proxy sends absolute URLs
 REQUESTS = {
     "GET task": "get your task and all its rules",
-    "GET pages?after=N": f"get the alerts newer than alert N, waiting up to {MAX_ALERT_WAIT_S:.0f} s if there are none yet",
+    "GET pages?after=N": f"get the alerts newer than alert N, waiting up to {MAX_ALERT_WAIT_S:.0f} s for the next one",
     "POST act/NAME": "run an action; the body is a JSON object with its arguments and an optional `reason`",
     "POST wait": f'wait for up to {MAX_WAIT_S:.0f} s: {{"seconds": 10}}',
     "POST diagnose": 'submit a root cause and its subjects: {"cause": "killed", "members": ["tikv1"]}',

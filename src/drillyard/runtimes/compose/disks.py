@@ -1,4 +1,4 @@
-"""Implementation of `contract.DiskControl` for containers: a sidecar writes a placeholder file to the store's volume."""
+"""Implements `contract.DiskControl` for containers: a sidecar writes a placeholder file to the store's volume."""
 
 from __future__ import annotations
 

@@ -80,8 +80,10 @@ class Namespace:
         first = await self.api.is_allowed(*asked[0])  # sent on its own, because it may run a credential plugin
         answers = [first, *await asyncio.gather(*(self.api.is_allowed(*one) for one in asked[1:]))]
         if missing := [" ".join(one) for one, may in zip(asked, answers, strict=True) if not may]:
-            some = ", ".join(missing[:5]) + (f" and {len(missing) - 5} more" if missing[5:] else "")
-            raise MissingPermission(f"the user of context {self.plan.place.context!r} lacks permission to {some}")
+            permissions = ", ".join(missing)
+            raise MissingPermission(
+                f"the user of context {self.plan.place.context!r} lacks permission to {permissions}"
+            )
 
     # ---- Creating and updating ----
 

@@ -1,4 +1,4 @@
-# For Prometheus: the members of tikv.
+# Prometheus scrape configuration for cluster tikv.
 global:
   scrape_interval: 5s
   evaluation_interval: 5s

@@ -11,8 +11,8 @@
             "severity": "warning"
           },
           "annotations": {
-            "summary": "{{ $labels.member }} does not answer",
-            "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard verify --name {{ $labels.tidb_cluster }}`: it names the cause and its fix"
+            "summary": "{{ $labels.member }} is not responding",
+            "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard verify --name {{ $labels.tidb_cluster }}` to see the cause and the fix"
           }
         },
         {
@@ -23,8 +23,8 @@
             "severity": "critical"
           },
           "annotations": {
-            "summary": "no member of PD leads",
-            "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard verify --name {{ $labels.tidb_cluster }}`: it names the cause and its fix"
+            "summary": "PD has no leader",
+            "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard verify --name {{ $labels.tidb_cluster }}` to see the cause and the fix"
           }
         },
         {
@@ -35,8 +35,8 @@
             "severity": "critical"
           },
           "annotations": {
-            "summary": "regions have no leader or no quorum",
-            "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard verify --name {{ $labels.tidb_cluster }}`: it names the cause and its fix"
+            "summary": "some regions have no leader or have lost quorum",
+            "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard verify --name {{ $labels.tidb_cluster }}` to see the cause and the fix"
           }
         },
         {
@@ -47,8 +47,8 @@
             "severity": "warning"
           },
           "annotations": {
-            "summary": "PD knows more stores than Prometheus, so regions without a leader are not noticed",
-            "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard render prometheus --name {{ $labels.tidb_cluster }}`, and give Prometheus its output"
+            "summary": "Prometheus is not scraping every store, so leaderless regions cannot be detected",
+            "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard render prometheus --name {{ $labels.tidb_cluster }}` and load its output into Prometheus"
           }
         },
         {
@@ -59,8 +59,8 @@
             "severity": "critical"
           },
           "annotations": {
-            "summary": "a write did not succeed",
-            "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard verify --name {{ $labels.tidb_cluster }}`: it names the cause and its fix"
+            "summary": "a probe write failed",
+            "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard verify --name {{ $labels.tidb_cluster }}` to see the cause and the fix"
           }
         }
       ]
