@@ -1,4 +1,4 @@
-"""The command blocks of the documents that need Docker do what they say, on the images that are built here."""
+"""Runs the documentation's examples that need Docker, on locally built images."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.doc_examples import Example, clear_up, examples
 
 @pytest.fixture
 def inside(tmp_path: Path) -> list[str]:
-    """A command that runs a command with an /etc/hosts of its own, so that an example may add to it."""
+    """A command prefix that gives the example a private /etc/hosts, which it may modify."""
     hosts = tmp_path / "hosts"
     hosts.write_text(Path("/etc/hosts").read_text())
     return ["unshare", "--mount", "sh", "-c", f'mount --bind {hosts} /etc/hosts && exec "$@"', "sh"]
@@ -23,7 +23,7 @@ def inside(tmp_path: Path) -> list[str]:
 
 @pytest.fixture
 def environment(tmp_path: Path) -> Iterator[dict[str, str]]:
-    """The images that are built here instead of the vendor's, the checkout's Python, and a `sudo` that just runs."""
+    """Selects the locally built images, the checkout's Python, and a `sudo` that only runs its arguments."""
     tools = tmp_path / "tools"
     tools.mkdir()
     (tools / "sudo").write_text('#!/bin/sh\nexec "$@"\n')
@@ -42,6 +42,6 @@ def environment(tmp_path: Path) -> Iterator[dict[str, str]]:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("example", examples(in_containers=True), ids=str)
+@pytest.mark.parametrize("example", examples(lane="containers"), ids=str)
 def test_example_does_what_it_says(example: Example, environment: dict[str, str], inside: list[str]) -> None:
     example.run(environment, inside)

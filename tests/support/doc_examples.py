@@ -1,63 +1,125 @@
-"""The command blocks and programs of the documents, and how one is run: also for the tier with Docker."""
+"""Finds the examples in the documentation and runs them.
+
+A `sh` block runs as one script under `sh -eu`, and a `python` block as a program. HTML comments directly above a block
+control how:
+
+    <!-- expect: TEXT -->     the output must contain TEXT
+    <!-- exit: N -->          the block exits with code N instead of 0
+    <!-- file: NAME -->       save the block, in any language, as a file instead of running it
+    <!-- continues -->        use the same directory and clusters as the previous block
+    <!-- lane: NAME -->       run it in the lane `clients` or `containers`
+    <!-- not run: REASON -->  the block cannot run in a test
+
+Inside a block, `# prints: TEXT` expects a whole line on stdout, and `# says: TEXT` is the same as `expect`.
+"""
 
 from __future__ import annotations
 
-import json
+import os
 import re
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *ROOT.glob("images/*.md")])
-RUN_BY_CI = re.compile(r"\./yard (check|test|lanes|bench|docs|verify-vendor)\b")
-IN_CONTAINERS = re.compile(r"docker compose|--runtime compose")
+MARKERS = {"expect", "exit", "file", "continues", "lane", "not run"}
+LANES = ("processes", "clients", "containers")
+LINKED_FILES = ("yard", ".venv", "examples", "subjects", "scripts", "src", "pyproject.toml", "README.md", "LICENSE")
+RUN_BY_CI = re.compile(r"\./yard (check|test|lanes|bench|docs|verify-vendor)\b|\.ci/(run|full)")
+NEEDS_DOCKER = re.compile(r"docker compose|--runtime compose")
+BLOCK = re.compile(r"^((?:<!--[^\n]*-->\n)*)```(\w*)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+
+
+@dataclass(frozen=True)
+class Block:
+    location: str
+    language: str
+    text: str
+    markers: tuple[tuple[str, str], ...]
+
+    def marked(self, marker: str) -> list[str]:
+        return [value for name, value in self.markers if name == marker]
+
+    def run(self, directory: Path, environment: Mapping[str, str], wrapper: Sequence[str], timeout_s: float) -> None:
+        if names := self.marked("file"):
+            (directory / names[0]).parent.mkdir(parents=True, exist_ok=True)
+            (directory / names[0]).write_text(self.text)
+            return
+        done = subprocess.run(
+            [*wrapper, *(["sh", "-euc"] if self.language == "sh" else [sys.executable, "-c"]), self.text],
+            stdin=subprocess.DEVNULL,
+            cwd=directory,
+            env=environment,
+            capture_output=True,
+            text=True,
+            timeout=timeout_s,
+        )
+        output = done.stdout + done.stderr
+        assert [str(done.returncode)] == (self.marked("exit") or ["0"]), f"{self.location}: {done.returncode}\n{output}"
+        for line in re.findall(r"# prints: (.*)", self.text):
+            assert line in done.stdout.splitlines(), f"{self.location} did not print the line {line!r}:\n{output}"
+        for fragment in self.marked("expect") + re.findall(r"# says: (.*)", self.text):
+            assert fragment in output, f"{self.location} did not print {fragment!r}:\n{output}"
 
 
 @dataclass(frozen=True)
 class Example:
-    document: Path
-    line: int
-    language: str
-    text: str
+    """Consecutive blocks that share a working directory and a Drillyard home directory."""
+
+    blocks: list[Block]
 
     def __str__(self) -> str:
-        return f"{self.document.relative_to(ROOT)}:{self.line}"
+        return self.blocks[0].location
 
-    def run(self, environment: Mapping[str, str], inside: Sequence[str] = ()) -> None:
-        """Run it whole and look for what it promises to print; `inside` is a command that runs a command."""
-        command = [*inside, *(["sh", "-eu"] if self.language == "sh" else [sys.executable, "-"])]
-        done = subprocess.run(
-            command, input=self.text, cwd=ROOT, env=dict(environment), capture_output=True, text=True, timeout=240
-        )
-        assert done.returncode == 0, f"{self}\n{done.stdout}\n{done.stderr}"
-        for promised in re.findall(r"# prints: (.*)$", self.text, re.MULTILINE):
-            assert promised in done.stdout.splitlines(), f"{self} never printed {promised!r}:\n{done.stdout}"
-        told = done.stdout + done.stderr
-        for promised in re.findall(r"# says: (.*)$", self.text, re.MULTILINE):
-            assert any(promised in line for line in told.splitlines()), f"{self} never said {promised!r}:\n{told}"
+    @property
+    def lane(self) -> str:
+        needs_docker = any(NEEDS_DOCKER.search(block.text) for block in self.blocks)
+        marked = (lane for block in self.blocks for lane in block.marked("lane"))
+        return next(marked, "containers" if needs_docker else "processes")
+
+    def run(self, environment: Mapping[str, str], wrapper: Sequence[str] = (), timeout_s: float = 240) -> None:
+        """Run the blocks in a scratch copy of the checkout's top level. `wrapper` is a command prefix."""
+        environment = {**environment, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{environment['PATH']}"}
+        with tempfile.TemporaryDirectory() as directory:
+            for name in LINKED_FILES:
+                Path(directory, name).symlink_to(ROOT / name)
+            for block in self.blocks:
+                block.run(Path(directory), environment, wrapper, timeout_s)
 
 
-def examples(*, in_containers: bool) -> list[Example]:
-    found = []
-    for document in DOCUMENTS:
-        text = document.read_text()
-        for block in re.finditer(r"^```(sh|python)\n(.*?)^```$", text, re.MULTILINE | re.DOTALL):
-            example = Example(document, text.count("\n", 0, block.start()) + 1, block[1], block[2])
-            is_wanted = bool(IN_CONTAINERS.search(example.text)) == in_containers
-            if is_wanted and not RUN_BY_CI.search(example.text):
-                found.append(example)
+def parse_blocks(name: str, markdown: str) -> Iterator[Block]:
+    for found in BLOCK.finditer(markdown):
+        line = markdown.count("\n", 0, found.start(2)) + 1
+        markers = tuple(re.findall(r"<!-- ([^:\n]+?)(?:: (.*))? -->", found[1]))
+        yield Block(f"{name}:{line}", found[2], found[3], markers)
+
+
+def blocks_of(document: Path) -> Iterator[Block]:
+    return parse_blocks(str(document.relative_to(ROOT)), document.read_text())
+
+
+def group_into_examples(blocks: Iterable[Block]) -> list[Example]:
+    found: list[Example] = []
+    for block in blocks:
+        is_runnable = block.language in ("sh", "python") and not RUN_BY_CI.search(block.text)
+        if block.marked("not run") or not (is_runnable or block.marked("file")):
+            continue
+        if found and (block.marked("continues") or found[-1].blocks[-1].marked("file")):
+            found[-1].blocks.append(block)
+        else:
+            found.append(Example([block]))
     return found
 
 
+def examples(*, lane: str) -> list[Example]:
+    every = (example for document in DOCUMENTS for example in group_into_examples(blocks_of(document)))
+    return [example for example in every if example.lane == lane]
+
+
 def clear_up(environment: Mapping[str, str]) -> None:
-    """Whatever a failed example left running must not disturb the next one."""
-    listed = subprocess.run(
-        ["./yard", "list", "--json"], cwd=ROOT, env=dict(environment), capture_output=True, text=True, check=True
-    )
-    for name in [one["deployment"] for one in json.loads(listed.stdout)["deployments"]]:
-        subprocess.run(
-            ["./yard", "down", "--name", name, "--delete-data"], cwd=ROOT, env=dict(environment), capture_output=True
-        )
+    """Remove any clusters that an example left running."""
+    subprocess.run(["./yard", "down", "--all", "--delete-data"], cwd=ROOT, env=environment, capture_output=True)

@@ -12,13 +12,14 @@ from dataclasses import asdict, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from drillyard.actions.table import actions
-from drillyard.evidence.report.components import TONES, format_count
+from drillyard.evidence.report.components import TONES
 from drillyard.health.checks import WRITES_NOT_TESTED, CheckStatus, HealthCheck
 from drillyard.health.impact import ClientImpact, LoadSecond, compute_impact
 from drillyard.health.report import ClusterStatus, agreed_pd_leader, health_check_rows, member_rows
 from drillyard.health.survivability import Survivability, compute_survivability
 from drillyard.model.observation import Observation, ObservedRegions, ObservedStore, ObservedStores
 from drillyard.model.observation import Probe as Probes
+from drillyard.model.plurals import format_count
 from drillyard.model.topology import Role
 from drillyard.output import json_output
 from drillyard.watch.alerts import ALERT_DETAILS

@@ -1,4 +1,4 @@
-"""What a release promised to programs, scripts and data of its users, a later one keeps.
+"""Programs, scripts and data from earlier releases keep working.
 
 Each `release_*/` has programs and scripts as they were written for that release, and data that it wrote. They are not
 changed: when one fails, this version has broken a promise.

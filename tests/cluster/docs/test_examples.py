@@ -1,10 +1,4 @@
-"""Every command block and program in the documents does what it says, on a cluster of its own.
-
-A `sh` block is run as one script with `sh -eu` from the top of the checkout; a `python` block as a program. What a line
-prints is stated behind it as `# prints: ...` (a whole line of its output), or `# says: ...` (a part of a line, of its
-output or its errors). Blocks that call the test commands themselves are left out, and those that need Docker run in
-the lane `containers`.
-"""
+"""Runs the documentation's examples that need only Python. tests/support/doc_examples.py explains the markers."""
 
 from __future__ import annotations
 
@@ -17,7 +11,7 @@ from tests.support.doc_examples import Example, clear_up, examples
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("example", examples(in_containers=False), ids=str)
+@pytest.mark.parametrize("example", examples(lane="processes"), ids=str)
 def test_example_does_what_it_says(example: Example, tmp_path: Path) -> None:
     environment = {**os.environ, "DRILLYARD_HOME": str(tmp_path / "home")}
     try:
@@ -27,5 +21,5 @@ def test_example_does_what_it_says(example: Example, tmp_path: Path) -> None:
 
 
 def test_documents_have_examples() -> None:
-    for in_containers in (False, True):
-        assert any(one.document.name == "README.md" for one in examples(in_containers=in_containers))
+    for lane in ("processes", "containers"):
+        assert any(str(example).startswith("README.md:") for example in examples(lane=lane))
