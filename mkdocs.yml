@@ -1,5 +1,5 @@
 site_name: Drillyard
-site_description: A six-node TiKV cluster on one machine, started with one command, proven healthy from outside.
+site_description: Start a TiKV cluster with one command, inject faults, and grade whoever operates it.
 docs_dir: docs
 site_dir: site
 use_directory_urls: false   # so that the site can be read from a disk
@@ -51,49 +51,50 @@ validation:
     absolute_links: warn
     unrecognized_links: warn
 
-not_in_nav: runbook/*
+not_in_nav: reference/runbook/*
 
 nav:
+  - Home: index.md
   - Getting started:
-      - Quick start: index.md
-      - Break a cluster in five ways: tutorial.md
-  - Guides:
-      - In pytest: pytest.md
-      - Docker Compose: compose.md
-      - Kubernetes: kubernetes.md
-      - Attach a cluster: attach.md
-      - Topology files: topology.md
-      - Load: load.md
-      - Faults: faults.md
-      - Actions: actions.md
-      - Drills: drills.md
-      - Runbook: runbook.md
-      - Agents and programs as operators: operators.md
-      - Campaigns: campaigns.md
-      - Inspect and Harbor: harnesses.md
-      - Drills on virtual time: virtual.md
-      - Drill files: drill-files.md
-      - Prometheus and Grafana: monitoring.md
-      - Measuring an outage: outage.md
-      - The live page: web.md
-      - Evidence: evidence.md
-  - Concepts:
-      - Concepts and glossary: concepts.md
-      - Emulated members: emulated.md
+      - Installation: getting-started/installation.md
+      - Your first cluster: getting-started/first-cluster.md
+      - Test your application: getting-started/test-your-application.md
+      - Write an agent: getting-started/write-an-agent.md
+      - Practise being on call: getting-started/practise-on-call.md
+      - Concepts and glossary: getting-started/concepts.md
+  - How-to guides:
+      - Connect a client: guides/connect-clients.md
+      - Inject faults: guides/inject-faults.md
+      - Evaluate an agent: guides/evaluate-an-agent.md
+      - Compare agents: guides/compare-agents.md
+      - Configure the topology: guides/topology.md
+      - Run on Docker Compose: guides/docker-compose.md
+      - Run on Kubernetes: guides/kubernetes.md
+      - Attach an existing cluster: guides/attach.md
+      - Monitor a cluster: guides/monitoring.md
+      - Troubleshooting: guides/troubleshooting.md
   - Reference:
-      - Commands: commands.md
-      - Durations, sizes and limits: input.md
-      - Environment variables: environment.md
-      - Python API: api.md
-      - JSON and exit codes: json.md
-      - Causes: causes.md
-      - PD compatibility: fidelity.md
-      - TiKV's gRPC methods: tikv-methods.md
-      - Client compatibility: conformance.md
-  - Contributing:
-      - Contributing: contributing.md
+      - Commands: reference/commands.md
+      - JSON, exit codes and input: reference/command-line.md
+      - Python API: reference/python-api.md
+      - Session API: reference/session-api.md
+      - Actions: reference/actions.md
+      - Faults: reference/faults.md
+      - Causes: reference/causes.md
+      - Drills and grading: reference/drills.md
+      - Drill files: reference/drill-files.md
+      - Runbook: reference/runbook.md
+      - The emulator: reference/emulator.md
+  - Internals:
+      - Measured results: internals/results.md
+      - Health checks: internals/health-checks.md
+      - Virtual time: internals/virtual-time.md
+      - Campaigns: internals/campaigns.md
+      - PD compatibility: internals/pd-compatibility.md
+      - TiKV gRPC methods: internals/tikv-methods.md
+      - Client compatibility: internals/client-compatibility.md
+      - Dependencies: internals/dependencies.md
+      - Why Structs: internals/structs.md
       - Architecture: architecture.md
-      - Performance: performance.md
-      - Dependencies: decisions/dependencies.md
-      - Values are Structs: decisions/values.md
+      - Contributing: contributing.md
       - Changelog: changelog.md

@@ -1,6 +1,6 @@
 """MkDocs hooks that publish files from outside docs/, rewrite links and reject external resources.
 
-ARCHITECTURE.md, CONTRIBUTING.md and CHANGELOG.md are published directly, so docs/ needs no copies. Links are written
+README.md and the other top-level documents are published directly, so docs/ needs no copies. Links are written
 to work in a checkout and are rewritten for the site. A link to an unpublished file becomes plain text, because the
 repository's URL is unknown. A link to a missing file is an error.
 """
@@ -19,6 +19,7 @@ from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).resolve().parents[1]
 TOP_LEVEL_PAGES = {  # site page -> source file
+    "index.md": "README.md",
     "architecture.md": "ARCHITECTURE.md",
     "contributing.md": "CONTRIBUTING.md",
     "changelog.md": "CHANGELOG.md",
@@ -26,7 +27,7 @@ TOP_LEVEL_PAGES = {  # site page -> source file
 COMPOSE_FILE = "subjects/tikv/docker-compose.yaml"  # offered as a download on the site
 PAGES = {source: page for page, source in TOP_LEVEL_PAGES.items()}
 FENCE = re.compile(r"(^```.*?^```$)", re.MULTILINE | re.DOTALL)
-LINK = re.compile(r"(?<!!)\[(?P<words>[^\]]*)\]\((?P<target>[^)\s]+)\)")
+LINK = re.compile(r"\[(?P<words>[^\]]*)\]\((?P<target>[^)\s]+)\)")
 EXTERNAL_RESOURCE = re.compile(
     r"""<(?:script|img|iframe|source|embed)[^>]*\ssrc=["']?(?:https?:)?//"""
     r"""|<link[^>]*\srel=["']?(?:stylesheet|preconnect|dns-prefetch|preload|icon)[^>]*\shref=["']?(?:https?:)?//"""

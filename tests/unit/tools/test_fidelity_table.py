@@ -1,4 +1,4 @@
-"""The table of fidelity: everything that is emulated is asked for, and what it tells can be told on a page."""
+"""fidelity.toml covers every emulated PD endpoint, and explains each known difference."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ ASKED = [question for state in TABLE.states for question in state.questions]
         ("stranger rpc GetStore store_id: 1", ("stranger", "rpc", "GetStore", "store_id: 1")),
     ],
 )
-def test_a_question_is_one_line(text: str, parts: tuple[str, ...]) -> None:
+def test_a_request_is_one_line(text: str, parts: tuple[str, ...]) -> None:
     question = FidelityRequest.parse(text)
     assert (question.whom, question.method, question.path, question.body) == parts
 
@@ -54,7 +54,7 @@ def test_a_difference_covers_what_it_names() -> None:
     assert not some.covers("body.count")
 
 
-def test_every_emulated_path_is_asked_for() -> None:
+def test_every_emulated_path_is_covered() -> None:
     member = cast(Any, SimpleNamespace())
     router = PdHttp(member, Registry(), 0, open_log(None)).build_router(())
     asked = {(one.method, tuple(one.path.partition("?")[0].split("/"))) for one in ASKED}
@@ -73,18 +73,18 @@ def _fits(pattern: tuple[str, ...], path: tuple[str, ...]) -> bool:
     )
 
 
-def test_every_method_of_pd_is_asked_for() -> None:
+def test_every_method_of_pd_is_covered() -> None:
     places = (services.PD, pdpb_late_services.LATEPD)
     methods = {name for place in places for name, one in vars(place).items() if isinstance(one, Method)}
     assert methods - {one.path for one in ASKED if one.method == "rpc"} == LATER_THAN_8_1
 
 
-def test_every_difference_is_about_something_that_is_asked() -> None:
+def test_every_difference_refers_to_a_covered_request() -> None:
     asked = set(fidelity_page.questions(TABLE))
     assert [one.question for one in TABLE.differences if one.question not in asked] == []
     states = {state.name for state in TABLE.states}
     assert {state for one in TABLE.differences for state in one.states} <= states
 
 
-def test_every_difference_has_a_reason_of_its_own_words() -> None:
+def test_every_difference_has_its_own_reason() -> None:
     assert [one.question for one in TABLE.differences if len(one.why.split()) < 3] == []

@@ -1,4 +1,4 @@
-"""The comparison of two PDs' answers: what is of one cluster alone does not count, everything else does."""
+"""Comparing the responses of two PDs ignores cluster-specific values, and nothing else."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def differing(one: Any, other: Any) -> list[str]:
         ("mismatch cluster id, need 7001 but got 1", "mismatch cluster id, need 7002 but got 1"),
     ],
 )
-def test_what_is_of_one_cluster_does_not_count(one: Any, other: Any) -> None:
+def test_cluster_specific_values_are_ignored(one: Any, other: Any) -> None:
     assert differing(one, other) == []
 
 
@@ -56,7 +56,7 @@ def test_everything_else_counts(one: Any, other: Any, part: str) -> None:
     assert part in differing(one, other)
 
 
-def test_the_leader_is_called_by_one_name() -> None:
+def test_the_leader_name_is_normalised() -> None:
     led_by_two = Names({}, leader="pd2")
     assert led_by_two.plain("pd2 leads pd0 and pd1") == "pd0 leads pd2 and pd1"
     assert led_by_two.called(led_by_two.called("pd2, pd0, pd1")) == "pd2, pd0, pd1"

@@ -1,4 +1,4 @@
-"""The documentation is whole and fresh: what is made from the program is as the program is, and every page is found."""
+"""The generated documentation is complete and up to date, and every page is in the navigation."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def test_generated_pages_are_fresh() -> None:
 def test_the_navigation_lists_every_page_once() -> None:
     there = {str(path.relative_to(DOCS)) for path in DOCS.rglob("*.md")} | set(site.TOP_LEVEL_PAGES)
     of_runbook = set(re.findall(r"\]\((runbook/.*?)\)", (DOCS / "reference/runbook.md").read_text()))
-    assert sorted([*NAV, *of_runbook]) == sorted(there)
+    assert sorted([*NAV, *(f"reference/{page}" for page in of_runbook)]) == sorted(there)
 
 
 def test_every_command_and_option_is_on_the_page() -> None:
@@ -51,7 +51,7 @@ def test_every_cause_has_an_anchor_and_says_what_to_do() -> None:
     assert all(words in page for words in shown)
 
 
-def test_every_cause_is_led_to_by_a_symptom_and_has_an_example() -> None:
+def test_every_cause_is_listed_under_a_symptom_and_has_an_example() -> None:
     led = {name for _, names in causes_page.SYMPTOMS for name in names}
     assert led == set(VERIFY_CAUSES), "tools/causes_page.py: SYMPTOMS"
     wanted = {name for name in VERIFY_CAUSES if causes_page.needs_example(name)}
@@ -59,24 +59,24 @@ def test_every_cause_is_led_to_by_a_symptom_and_has_an_example() -> None:
 
 
 @pytest.mark.parametrize("name", ["cluster-id-mismatch", "port-taken", "bad-flag", "disk-full", "open-files"])
-def test_the_example_of_an_end_is_one(name: str) -> None:
+def test_the_example_of_an_exit_matches_its_pattern(name: str) -> None:
     pattern = next(kind.pattern for kind in EXIT_RULES if kind.name == name)
     assert re.search(pattern, causes_page.EXAMPLES[name], re.IGNORECASE)
 
 
 @pytest.mark.parametrize(
-    ("pattern", "told"),
+    ("pattern", "expected"),
     [
         ("exec format error", ["exec format error"]),
         (r"a.*|b (?:c|d)?e.*", ["a…", "b (?:c|d)?e…"]),
         (r"-server: \S+\.toml: (?P<found>.*)", [r"-server: \S+\.toml: …"]),
     ],
 )
-def test_a_pattern_is_told_by_its_alternatives(pattern: str, told: list[str]) -> None:
-    assert causes_page.split_alternatives(pattern) == told
+def test_a_pattern_is_shown_as_its_alternatives(pattern: str, expected: list[str]) -> None:
+    assert causes_page.split_alternatives(pattern) == expected
 
 
-def test_the_api_page_tells_of_every_public_name() -> None:
+def test_the_api_page_lists_every_public_name() -> None:
     page = (DOCS / "reference/python-api.md").read_text()
     assert [name for name in api.__all__ if f"### {name}\n" not in page and name != "DEFAULT_NAME"] == []
     for record in ("Trouble", "Cause", "GateRow", "MemberRow", "DownReport", "NoSuchMember", "EvidenceLost"):

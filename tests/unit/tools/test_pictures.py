@@ -1,4 +1,4 @@
-"""The terminal of the pictures: what a command draws, moves over and colours is what the picture shows."""
+"""Terminal screenshots reproduce the text, cursor movements and colours of a command."""
 
 from __future__ import annotations
 

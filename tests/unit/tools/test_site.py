@@ -1,4 +1,4 @@
-"""The hook of mkdocs: where links lead on the site, and what no page may do."""
+"""The MkDocs hooks rewrite links for the site and reject external resources."""
 
 from __future__ import annotations
 
@@ -7,29 +7,34 @@ from mkdocs.exceptions import PluginError
 
 from tools import site
 
+HOME = ("README.md", "index.md")  # source file, site page
+GUIDE = ("docs/guides/attach.md", "guides/attach.md")
+
 
 @pytest.mark.parametrize(
-    ("source", "page", "link", "told"),
+    ("source", "page", "link", "expected"),
     [
-        ("docs/compose.md", "compose.md", "[a](json.md#exit-codes)", "[a](json.md#exit-codes)"),
-        ("docs/index.md", "index.md", "[a](../ARCHITECTURE.md#the-map)", "[a](architecture.md#the-map)"),
-        ("docs/compose.md", "compose.md", "[the images](../images/)", "the images"),
-        ("docs/index.md", "index.md", "[a](../subjects/tikv/docker-compose.yaml)", "[a](docker-compose.yaml)"),
-        ("ARCHITECTURE.md", "architecture.md", "[a](docs/topology.md)", "[a](topology.md)"),
-        ("docs/decisions/dependencies.md", "decisions/dependencies.md", "[a](../json.md)", "[a](../json.md)"),
-        ("docs/decisions/dependencies.md", "decisions/dependencies.md", "[a](../../README.md)", "a"),
-        ("docs/index.md", "index.md", "[a](https://tikv.org)", "[a](https://tikv.org)"),
-        ("docs/index.md", "index.md", "[a](#here)", "[a](#here)"),
-        ("docs/index.md", "index.md", "![a](shots/up.svg)", "![a](shots/up.svg)"),
+        (*GUIDE, "[a](../reference/command-line.md#exit-codes)", "[a](../reference/command-line.md#exit-codes)"),
+        (*GUIDE, "[a](topology.md)", "[a](topology.md)"),
+        (*GUIDE, "[a](../../ARCHITECTURE.md#layout)", "[a](../architecture.md#layout)"),
+        (*GUIDE, "[the images](../../images/)", "the images"),
+        (*GUIDE, "[a](../../LICENSE)", "a"),
+        (*GUIDE, "[a](../../README.md)", "[a](../index.md)"),
+        (*GUIDE, "![a](../shots/up.svg)", "![a](../shots/up.svg)"),
+        (*HOME, "[a](subjects/tikv/docker-compose.yaml)", "[a](docker-compose.yaml)"),
+        (*HOME, "[a](docs/guides/topology.md)", "[a](guides/topology.md)"),
+        (*HOME, "[a](https://tikv.org)", "[a](https://tikv.org)"),
+        (*HOME, "[a](#here)", "[a](#here)"),
+        (*HOME, "![a](docs/shots/up.svg)", "![a](shots/up.svg)"),
     ],
 )
-def test_links_work_in_a_checkout_and_on_the_site(source: str, page: str, link: str, told: str) -> None:
-    assert site.LINK.sub(lambda found: site.rewrite_link(found, source, page), link) == told
+def test_links_work_in_a_checkout_and_on_the_site(source: str, page: str, link: str, expected: str) -> None:
+    assert site.LINK.sub(lambda found: site.rewrite_link(found, source, page), link) == expected
 
 
-def test_a_link_to_nothing_is_an_error() -> None:
-    with pytest.raises(PluginError, match="leads nowhere"):
-        site.LINK.sub(lambda found: site.rewrite_link(found, "docs/index.md", "index.md"), "[a](../NOWHERE.md)")
+def test_a_link_to_a_missing_file_is_an_error() -> None:
+    with pytest.raises(PluginError, match="points to a missing file"):
+        site.LINK.sub(lambda found: site.rewrite_link(found, *GUIDE), "[a](../NOWHERE.md)")
 
 
 @pytest.mark.parametrize(
@@ -46,5 +51,5 @@ def test_a_link_to_nothing_is_an_error() -> None:
         ('<a href="https://tikv.org">TiKV</a>', False),
     ],
 )
-def test_what_a_page_loads_from_elsewhere_is_found(text: str, is_loaded: bool) -> None:
+def test_external_resources_are_detected(text: str, is_loaded: bool) -> None:
     assert (site.EXTERNAL_RESOURCE.search(text) is not None) == is_loaded
