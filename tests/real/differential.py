@@ -255,7 +255,7 @@ def bounds() -> list[bytes]:
     return [b"", *(encode(mark) for mark in marks), b""]
 
 
-def whole_region(place: int) -> pdpb.RegionHeartbeatRequest:
+def healthy_region(place: int) -> pdpb.RegionHeartbeatRequest:
     """One of five, each with three voters; the last keeps the id of the region that was there first."""
     region_id = (20, 21, 22, LEARNER_REGION, 4)[place]
     first = 101 + 10 * place
@@ -281,9 +281,9 @@ def whole_region(place: int) -> pdpb.RegionHeartbeatRequest:
     )
 
 
-def ailing_region() -> pdpb.RegionHeartbeatRequest:
+def degraded_region() -> pdpb.RegionHeartbeatRequest:
     """Four peers: one learns and is pending, one is down."""
-    told = whole_region(3)
+    told = healthy_region(3)
     told.region.peers.append(metapb.Peer(id=135, store_id=4, role=metapb.Learner))
     told.region.region_epoch.conf_ver = 6
     told.pending_peers.append(told.region.peers[3])
@@ -293,7 +293,7 @@ def ailing_region() -> pdpb.RegionHeartbeatRequest:
 
 def joint_region() -> pdpb.RegionHeartbeatRequest:
     """In the middle of a change: one peer comes, another goes."""
-    told = whole_region(2)
+    told = healthy_region(2)
     told.region.peers[1].role = metapb.IncomingVoter
     told.region.peers[2].role = metapb.DemotingVoter
     told.region.region_epoch.conf_ver = 7
@@ -307,32 +307,32 @@ async def bootstrapped(side: Side) -> None:
     await side.call(PD.Bootstrap, pdpb.BootstrapRequest(store=store, region=region))
 
 
-async def whole(side: Side) -> None:
+async def healthy(side: Side) -> None:
     for store_id in (1, 2, 3):
         await side.put_store(store_id, zone=f"z{store_id}", host=f"h{store_id}")
     await side.beat()
     for place in range(5):
-        await side.report(whole_region(place))
+        await side.report(healthy_region(place))
     await until_async(lambda: _are_serving(side), f"three stores serve, {side.name}")
     await until_async(lambda: _count(side, "regions/count") == 5, f"five regions, {side.name}")
     await until_async(lambda: _leaders(side) == 5, f"five leaders, {side.name}")
     await until_async(lambda: _has_schedulers(side), f"the schedulers are loaded, {side.name}", timeout_s=60)
 
 
-async def a_store_leaves(side: Side) -> None:
+async def store_being_removed(side: Side) -> None:
     await side.put_store(4)
     side.silent.add(3)
     await side.beat()
-    await side.report(ailing_region())
+    await side.report(degraded_region())
     await side.report(joint_region())
     await until_async(lambda: _are_serving(side), f"the fourth store serves, {side.name}")
     await until_async(lambda: _count(side, "regions/check/learner-peer"), f"the learner is known, {side.name}")
 
 
-async def a_store_is_gone(side: Side) -> None:
+async def store_removed(side: Side) -> None:
     """The learner goes, and with it the last region of the store that was told to go."""
     for place, conf_ver in ((2, 9), (3, 7)):
-        healed = whole_region(place)
+        healed = healthy_region(place)
         healed.region.region_epoch.conf_ver = conf_ver
         await side.report(healed)
     await until_async(lambda: _state_of(side, 4) == "Tombstone", f"store 4 is buried, {side.name}", timeout_s=30)
@@ -342,12 +342,12 @@ async def a_store_is_gone(side: Side) -> None:
     await side.beat()  # the real one forgets the flow of a buried store at the next heartbeat of another
 
 
-RESIGNS = "led by another"
+RESIGNS = "leader resigned"
 DRIVERS: Mapping[str, Callable[[Side], Coroutine[Any, Any, None]]] = {
     "bootstrapped": bootstrapped,
-    "whole": whole,
-    "a store leaves": a_store_leaves,
-    "a store is gone": a_store_is_gone,
+    "healthy": healthy,
+    "store being removed": store_being_removed,
+    "store removed": store_removed,
 }
 
 

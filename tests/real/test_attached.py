@@ -25,7 +25,7 @@ def test_a_dead_store_gets_its_cause_without_one_write(drillyard, tmp_path):
     rows = other("attach", "prod", "--pd", members[0]["addresses"]["client"], "--json").document["deployment"][
         "members"
     ]
-    assert "prod serves reads, writes not tried" in other("verify", "--wait", "--name", "prod").out
+    assert "prod serves reads, writes not tested" in other("verify", "--wait", "--name", "prod").out
     name = next(row["name"] for row in rows if row["addresses"] == members[-1]["addresses"])
 
     drillyard("kill", members[-1]["name"])
@@ -64,7 +64,7 @@ def test_many_regions_with_tiflash_are_not_downloaded(tmp_path, monkeypatch):
             assert report.is_ready, report.trouble
             assert report.survivability.text[1:] == (
                 "only the first 1024 regions were checked",
-                "only three links of each store were checked",
+                "only three links per store were checked",
             )
 
             async def until_trouble(is_it):

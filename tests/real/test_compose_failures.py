@@ -103,7 +103,7 @@ def test_a_crash_that_the_policy_makes_good_is_counted_and_told(yard: Shell) -> 
     assert (pd2["state"], pd2["restarts"]) == ("running", 1)
     ran = yard("verify", "--name", NAME, "--wait", "--json")
     assert ran.code == exit_codes.OK, ran
-    assert "pd2 was restarted once by its policy" in ran.document["report"]["gates"][0]["found"]
+    assert "pd2 was restarted once by its restart policy" in ran.document["report"]["gates"][0]["found"]
     assert "restarted 1x" in yard("status", "--name", NAME).out
 
 
@@ -113,12 +113,12 @@ def test_a_crash_during_the_wait_ends_it_though_the_policy_makes_it_good(yard: S
     waiting = yard.begin("verify", "--wait", "--name", NAME)
     assert waiting.stdout is not None
     for line in waiting.stdout:
-        if "the members are reached" in line:
+        if "connecting to the members" in line:
             break
     crash("tikv2")
     out, err = waiting.communicate(timeout=60)
     assert waiting.returncode == exit_codes.MEMBER_EXITED, out + err
-    assert "tikv2 was ended by an outside signal (SIGKILL)" in err
+    assert "tikv2 was terminated by an external signal (SIGKILL)" in err
     check_evidence(err.partition("evidence: ")[2].splitlines()[0], "tikv2")
 
 
@@ -128,13 +128,13 @@ def test_a_restart_by_hand_during_the_wait_ends_it_too(yard: Shell) -> None:
     waiting = yard.begin("verify", "--wait", "--name", NAME)
     assert waiting.stdout is not None
     for line in waiting.stdout:
-        if "the members are reached" in line:
+        if "connecting to the members" in line:
             break
     docker("restart", container("pd2"))
     out, err = waiting.communicate(timeout=60)
     assert waiting.returncode == exit_codes.MEMBER_EXITED, out + err
-    seen_while_stopped = "pd2 was ended with `docker kill` or `docker stop`"
-    assert seen_while_stopped in err or "pd2 was ended by an outside signal" in err
+    seen_while_stopped = "pd2 was stopped with `docker kill` or `docker stop`"
+    assert seen_while_stopped in err or "pd2 was terminated by an external signal" in err
 
 
 @pytest.mark.provokes("removed")
@@ -188,7 +188,7 @@ def test_too_few_open_files_are_refused_before_anything_is_made(yard: Shell) -> 
     yard.env["TIKV_OPEN_FILES"] = "1024"
     ran = up(yard)
     assert ran.code == exit_codes.COULD_NOT_START
-    assert ran.document["error"]["text"] == "a TiKV needs 1768 open files, and TIKV_OPEN_FILES is 1024"
+    assert ran.document["error"]["text"] == "TiKV needs 1768 open files, but TIKV_OPEN_FILES is 1024"
     assert objects_of(PROJECT) == []
 
 
@@ -200,7 +200,7 @@ def test_a_port_that_somebody_has(yard: Shell) -> None:
         ran = up(yard)
         assert ran.code == exit_codes.COULD_NOT_START
         assert (
-            f"port {yard.env['PD_PORT']}, wanted by pd0, is taken by pid {os.getpid()}" in ran.document["error"]["text"]
+            f"pd0 needs port {yard.env['PD_PORT']}, which is in use by pid {os.getpid()}" in ran.document["error"]["text"]
         )
     assert objects_of(PROJECT) == [], "nothing was made"
 
@@ -212,7 +212,8 @@ def test_a_port_that_a_container_has(yard: Shell) -> None:
         ran = up(yard)
         name = inspect(holder)["Name"].lstrip("/")
         assert ran.code == exit_codes.COULD_NOT_START
-        assert f"wanted by tikv0, is taken by container {name}" in ran.document["error"]["text"]
+        expected = f"tikv0 needs port {yard.env['TIKV_PORT']}, which is in use by container {name}"
+        assert expected in ran.document["error"]["text"]
     finally:
         docker("rm", "-f", holder)
 
@@ -251,7 +252,7 @@ def test_a_tikv_that_lost_the_race_for_a_timestamp_is_started_once_more(
     assert ran.code == exit_codes.OK, ran
     told = [entry["text"] for entry in ran.document["report"]["timeline"]]
     for member in ("tikv0", "tikv1", "tikv2"):
-        assert any(text.startswith(member) and "started once more" in text for text in told), told
+        assert any(text.startswith(member) and "restarting it once" in text for text in told), told
 
 
 @pytest.mark.provokes("timestamp-race")
@@ -310,7 +311,7 @@ def test_an_image_that_is_nowhere(yard: Shell) -> None:
     ran = up(yard)
     assert ran.code == exit_codes.COULD_NOT_START
     error = ran.document["error"]
-    assert "image drillyard/no-such-image:1 is not here and cannot be pulled" in error["text"]
+    assert "image drillyard/no-such-image:1 is not available locally and cannot be pulled" in error["text"]
     assert error["mend"]
     assert objects_of(PROJECT) == []
 
@@ -355,7 +356,7 @@ def test_an_image_for_another_architecture(foreign_image: str, yard: Shell) -> N
     ran = up(yard)
     assert ran.code == exit_codes.COULD_NOT_START, ran
     error = ran.document["error"]
-    assert f"{foreign_image} is made for " in error["text"]
+    assert f"{foreign_image} is built for " in error["text"]
     assert "multi-architecture" in error["mend"]
     assert objects_of(PROJECT) == []
 
@@ -365,7 +366,7 @@ def test_no_docker(yard: Shell, tmp_path: Path) -> None:
     ran = up(yard)
     assert (ran.code, ran.document["error"]["text"]) == (
         exit_codes.COULD_NOT_START,
-        "there is no `docker` command here",
+        "the `docker` command was not found",
     )
 
 
@@ -374,7 +375,7 @@ def test_no_daemon(yard: Shell, tmp_path: Path) -> None:
     yard.env["DOCKER_HOST"] = f"unix://{tmp_path / 'nobody.sock'}"
     for words in (("up", *QUICK), ("status", "--name", NAME), ("verify", "--name", NAME), ("down", "--name", NAME)):
         ran = yard(*words, "--json")
-        told = f"no Docker daemon answers at {yard.env['DOCKER_HOST']}"
+        told = f"cannot connect to the Docker daemon at {yard.env['DOCKER_HOST']}"
         assert (ran.code, ran.document["error"]["text"]) == (exit_codes.COULD_NOT_START, told), words
     listed = yard("list", "--json").document
     assert listed["unreachable"][0]["deployment"] == NAME
@@ -393,7 +394,7 @@ def test_no_permission_on_the_socket() -> None:
     environment = {**os.environ, "HOME": "/nonexistent"}
     done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
     assert done.returncode
-    assert explain_error(["version"], done.stderr).wrong == "this user may not talk to the Docker daemon"
+    assert explain_error(["version"], done.stderr).wrong == "this user does not have permission to access the Docker daemon"
 
 
 def test_ctrl_c_saves_evidence_and_leaves_a_cluster_that_can_be_taken_down(yard: Shell) -> None:

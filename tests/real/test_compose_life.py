@@ -97,7 +97,7 @@ def test_what_is_another_homes_is_not_touched(yard: Shell, tmp_path: Path) -> No
     other.env |= {"PD_IMAGE": EMULATED.pd or "", "TIKV_IMAGE": EMULATED.tikv or ""}
     ran = other("up", *small, "--json")
     assert ran.code == exit_codes.BAD_INPUT
-    assert "not from this home" in ran.document["error"]["text"]
+    assert "does not belong to this Drillyard home directory" in ran.document["error"]["text"]
     assert yard("down").code == exit_codes.OK
     assert other("up", *small).code == exit_codes.BAD_INPUT, "its volumes are its own too"
     plan = other.home / "deployments" / "default" / "compose.json"
@@ -195,7 +195,7 @@ def test_a_cluster_grows_and_shrinks_with_its_compose_file_and_keeps_its_data(ya
     assert members_by_hand(yard) == ["pd0", "tikv0", "tikv1", "tikv2"]
     shrinking = yard.begin("scale", "--tikv", "2")
     assert shrinking.stdout is not None
-    assert any("PD moves the regions" in line for line in shrinking.stdout)
+    assert any("PD is moving regions" in line for line in shrinking.stdout)
     shrinking.kill()
     shrinking.communicate()
     assert yard("scale", "--tikv", "2").code == exit_codes.OK

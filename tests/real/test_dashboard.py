@@ -79,13 +79,13 @@ def test_a_store_dies_and_is_brought_back_through_the_page(live: Live) -> None:
     live.open()
     live.wait(f"state.head.title === '{HEALTHY}'")
     os.kill(live.page.evaluate("state.members.find(m => m.name === 'tikv1').pid"), signal.SIGKILL)
-    live.wait("document.querySelector('h1').innerText.startsWith('tikv1 was ended by an outside signal (SIGKILL)')")
+    live.wait("document.querySelector('h1').innerText.startsWith('tikv1 was terminated by an external signal (SIGKILL)')")
     live.wait("document.querySelector('#summary').innerText.includes('Clients could ')")  # not "cannot" any more
     told = live.text("#summary")
     for words in ("impact", "fix", "drillyard start tikv1", "A region stays available as long as"):
         assert words in told
     assert "exited" in live.text("article[aria-label=tikv1]")
-    assert "tikv1 was ended by an outside signal" in live.text("#events")
+    assert "tikv1 was terminated by an external signal" in live.text("#events")
 
     live.click("Start tikv1…")
     live.wait("document.querySelector('#act-cost').innerText.includes('No impact on clients')")
@@ -94,7 +94,7 @@ def test_a_store_dies_and_is_brought_back_through_the_page(live: Live) -> None:
     live.wait("document.querySelector('#act-answer').innerText.startsWith('Done.')")
     live.click("Close")
     live.wait(f"document.querySelector('h1').innerText === '{HEALTHY}'")
-    assert "tikv1 was ended by an outside signal (SIGKILL), at" in live.text("#summary")
+    assert "tikv1 was terminated by an external signal (SIGKILL), at" in live.text("#summary")
     live.wait("document.querySelector('#events').innerText.includes('start tikv1: done')")
 
 

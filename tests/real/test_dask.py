@@ -92,7 +92,7 @@ def test_a_cancel_and_a_lost_scheduler_leave_no_cluster(hosts, campaign, command
         else:
             scheduler.kill()
         assert process.wait(200) == (130 if is_cancelled else 3), campaign.log
-        assert ("the results so far are kept" if is_cancelled else "the scheduler is gone") in campaign.log
+        assert ("the results so far are saved" if is_cancelled else "the scheduler disconnected") in campaign.log
         assert "Traceback" not in campaign.log
         until(
             lambda: not processes_in(home) and not trial_of(hosts, "only"),

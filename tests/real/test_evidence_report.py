@@ -43,7 +43,7 @@ def bundle(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
             log.write(f"{HOSTILE}\n{FATAL}\n")
         ran = yard("diagnose")
         assert ran.code == exit_codes.NOT_READY, ran
-        yield Path(ran.out.rpartition("page: ")[2].strip()).parent
+        yield Path(ran.out.rpartition("HTML report: ")[2].strip()).parent
     finally:
         yard.clear()
 
@@ -72,7 +72,7 @@ def test_every_page_loads_alone_and_fits(chromium: Browser, bundle: Path, width:
 def test_the_headline_says_what_is_wrong_without_a_click(chromium: Browser, bundle: Path) -> None:
     chromium.load_page((bundle / "index.html").as_uri(), 1280)
     said = chromium.evaluate("document.querySelector('header.head').innerText")
-    for words in ("tikv1 was ended by an outside signal (SIGKILL)", "cause", "next", "drillyard"):
+    for words in ("tikv1 was terminated by an external signal (SIGKILL)", "cause", "next", "drillyard"):
         assert words in said
     assert chromium.evaluate("document.querySelector('header.head').getBoundingClientRect().top") < 200
     assert chromium.evaluate("document.title").startswith("default: evidence saved at ")

@@ -92,13 +92,13 @@ def place(request, tmp_path_factory):
 
 def test_latency(place):
     with place.cluster.fault("latency", place.real, peer="clients", delay_ms=300) as fault:
-        assert "answers clients after" in fault.effect
+        assert "responds to clients in" in fault.effect
         assert 0.3 <= place.answer_times(timeout_s=20)[0] < float("inf")
 
 
 def test_packet_loss(place):
     with place.cluster.fault("packet-loss", place.real, peer="clients", percent=20) as fault:
-        assert "packets were lost" in fault.effect
+        assert "packets lost:" in fault.effect
         until(lambda: max(place.answer_times(3)) >= 0.2, "an answer waits for a retransmission", timeout_s=PATIENCE_S)
 
 

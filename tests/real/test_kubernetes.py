@@ -234,7 +234,7 @@ def test_objects_of_others_are_left_alone(node, shell, tmp_path):
     assert "--context" in yard("up", "--runtime", "kubernetes").err
     assert up(node, yard, "--pd", "1", "--tikv", "1").code == exit_codes.OK
     with node.shell(tmp_path / "other") as other:
-        assert "is not of this deployment" in up(node, named(other, "shared")).err
+        assert "does not belong to this cluster" in up(node, named(other, "shared")).err
     node.kubectl("-n", namespace, "create", "configmap", "theirs")
     ran = yard("down", "--delete-data")
     assert (ran.code, "configmaps/theirs" in ran.out) == (exit_codes.OK, True), ran
@@ -278,7 +278,7 @@ def test_pods_of_an_operator_are_adopted_and_only_read(node, shell, prefix, key)
     try:
         node.kubectl("-n", "tidb", "apply", "-f", "-", given=yaml.safe_dump_all(in_shape_of_operator(prefix, key)))
         until(lambda: shell("adopt", "basic", *place).code == exit_codes.OK, timeout_s=180, interval_s=1)
-        assert "there are: basic" in shell("adopt", "other", *place).err
+        assert "clusters in this namespace: basic" in shell("adopt", "other", *place).err
         assert yard("act", "set", "setting=replication.max-replicas", "value=1", "--yes").code == exit_codes.BAD_INPUT
         assert shell("attach", "basic", "--allow-actions").code == exit_codes.OK
         until(

@@ -66,7 +66,7 @@ def test_receivers_get_the_same_from_us_and_from_alertmanager(
     monkeypatch.setattr(alertmanager, "REFRESH_S", 0.2)
     url, port = real
     began = time.time() - 10
-    found = Finding(Symptom.STORE_DOWN, "tikv1 does not serve", "tikv1")
+    found = Finding(Symptom.STORE_DOWN, "tikv1 is not serving requests", "tikv1")
     opened = IncidentEvent(began, IncidentChange.OPENED, Incident(found, began, began, is_open=True))
     closed = IncidentEvent(began + 5, IncidentChange.CLOSED, Incident(found, began, began + 5, is_open=True))
     messages: dict[str, asyncio.Queue[dict[str, Any]]] = {"/ours": asyncio.Queue(), "/theirs": asyncio.Queue()}

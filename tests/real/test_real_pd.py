@@ -118,7 +118,7 @@ def test_a_region_is_split_and_merged_by_pd_ctl(pd: RealPd, stores: list[TikvPro
     client = RawClient(pd.endpoints.split(","))
     assert [client.get(key) for key in (b"a", b"b", b"c")] == [b"value of a", b"value of b", b"value of c"]
     client.close()
-    until(lambda: log_of(stores).count(f"region {left['id']} is a part") == 3, "the source is gone everywhere")
+    until(lambda: log_of(stores).count(f"absorbed region {left['id']} in a merge") == 3, "the source is gone everywhere")
 
 
 def test_leadership_moves_by_pd_ctl(pd: RealPd, stores: list[TikvProcess]) -> None:

@@ -78,7 +78,7 @@ def test_one_file_too_few_is_refused_and_the_demand_is_enough(binaries: tuple[st
 
     refused = up(1767)
     assert refused.returncode == exit_codes.COULD_NOT_START
-    assert "tikv0 needs 1768 open files, and the limit is 1767" in refused.stderr
+    assert "tikv0 needs 1768 open files, but the limit is 1767" in refused.stderr
     started = up(1768)
     assert started.returncode == exit_codes.OK, started.stderr
 

@@ -89,7 +89,7 @@ class ActionExerciser:
     async def lock(self, client, key, start):
         """Prewrite `key` using the cluster's API version. Return False on a region error."""
         with closing(CommandStreams(self.executor.cluster.dial)) as streams:
-            route = await client.requests.find(key)
+            route = await client.requests.find_route(key)
             request = kvrpcpb.PrewriteRequest(
                 context=route.context(),
                 mutations=[kvrpcpb.Mutation(op=kvrpcpb.Op.Put, key=key, value=b"v")],
@@ -98,14 +98,14 @@ class ActionExerciser:
                 lock_ttl=3_600_000,
             )
             request.context.api_version = kvrpcpb.APIVersion.V2 if self.is_v2 else kvrpcpb.APIVersion.V1
-            answer = await streams.send(route.address, "prewrite", request, client.until())
+            answer = await streams.send(route.address, "prewrite", request, client.new_deadline())
         assert not answer.errors, answer
-        client.requests.regions.forget(route)
+        client.requests.regions.invalidate(route)
         return not answer.HasField("region_error")
 
     async def check_transaction_actions(self):
         async with self.executor.cluster.transactions() as client:
-            start = await client.timestamps.get(client.until()) - (60_000 << LOGICAL_BITS)
+            start = await client.timestamps.get(client.new_deadline()) - (60_000 << LOGICAL_BITS)
             for key in self.txn_keys:
                 await until_async(
                     partial(self.lock, client, key, start), f"{key} is locked", timeout_s=WAIT_S, interval_s=0.1

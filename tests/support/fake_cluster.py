@@ -47,7 +47,7 @@ class FakeCluster(ClusterAccess):
             home=SimpleNamespace(root=Path(), has_faults=False),
             deployment=self._deployment,
             act=self._act,
-            tails=self._tails,
+            log_tails=self._tails,
         )
         super().__init__(Scope(runtime, Clock(), NullListener()), "fake")
 
@@ -171,8 +171,8 @@ class FakeCluster(ClusterAccess):
             self.locks = 0
             return []
 
-        requests = SimpleNamespace(find=find, attempt=scan_locks, ask_all=roll_back)
-        yield SimpleNamespace(timestamps=SimpleNamespace(get=timestamp), until=lambda: 0.0, requests=requests)
+        requests = SimpleNamespace(find_route=find, send_once=scan_locks, send_per_region=roll_back)
+        yield SimpleNamespace(timestamps=SimpleNamespace(get=timestamp), new_deadline=lambda: 0.0, requests=requests)
 
 
 def troubled() -> FakeCluster:

@@ -1,7 +1,7 @@
 """Sends the steps of a recording to a new cluster.
 
 Besides TiKV's methods there are the steps `http` (the status port; `_look` says what of the body counts), `sleep`,
-and `join`, which has the answer to a request that was sent with `_run_later_phase`. `_at` is the key whose region
+and `join`, which has the answer to a request that was sent with `_later`. `_at` is the key whose region
 gets the request. `_how` names a mistake in its context.
 """
 

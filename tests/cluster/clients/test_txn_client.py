@@ -205,7 +205,7 @@ def test_a_commit_without_an_answer_is_unknown(
 
         transaction: Transaction = await client.begin()
         transaction.put(b"silent-" + result.value.encode(), b"x")
-        monkeypatch.setattr(client.requests, "ask", ask_but_commits)
+        monkeypatch.setattr(client.requests, "send", ask_but_commits)
         assert (await transaction.commit()).result is result
 
     played(cluster, case)

@@ -87,7 +87,7 @@ async def until_exited(cluster, name):
 @provokes("killed")
 def test_killed(virtual_cluster):
     async def steps(cluster):
-        await cluster.runs.send(cluster.deployment, cluster.runs.of(cluster.member("tikv1")), Operation.KILL)
+        await cluster.runs.send(cluster.deployment, cluster.runs.current_run(cluster.member("tikv1")), Operation.KILL)
         await until_exited(cluster, "tikv1")
         cause = await check(cluster)
         assert (cause["name"], cause["members"]) == ("killed", ["tikv1"])

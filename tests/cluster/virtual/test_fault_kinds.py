@@ -61,7 +61,7 @@ def test_a_slow_start_ends_when_the_store_serves(virtual_cluster):
 
 def test_timestamps_stay_ahead_after_the_clock_is_right(virtual_cluster):
     async def steps(cluster):
-        with pytest.raises(FaultRefused, match="is a store"):
+        with pytest.raises(FaultRefused, match="is a TiKV store"):
             await inject.add(cluster, Fault("clock-ahead", "tikv0"))
         name = await leader(cluster)
         async with inject.temporary_fault(cluster, Fault("clock-ahead", name, {"ahead_s": "2h"})):
@@ -77,7 +77,7 @@ def test_timestamps_stay_ahead_after_the_clock_is_right(virtual_cluster):
 def test_wiped_pds_get_their_data_back(virtual_cluster, keeps):
     async def steps(cluster):
         fault = Fault("wipe-pd", "pd", {"keeps": keeps})
-        with pytest.raises(FaultRefused, match="quorum of PD"):
+        with pytest.raises(FaultRefused, match="cause PD to lose quorum"):
             await inject.add(cluster, fault)
         async with inject.temporary_fault(cluster, fault, force=True) as added:
             assert added.has_effect

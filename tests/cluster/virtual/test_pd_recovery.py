@@ -52,7 +52,7 @@ async def wipe(cluster, *names):
 
 
 async def told(cluster, path):
-    return (await ask(cluster, "pd0", f"/pd/api/v1/{path}")).success()
+    return (await ask(cluster, "pd0", f"/pd/api/v1/{path}")).json_or_raise()
 
 
 async def write(cluster):
@@ -115,7 +115,7 @@ def test_one_member_with_data_becomes_the_group(virtual_cluster):
         for name in STORES:
             await restart(cluster, name)
         for name in ("pd1", "pd2"):
-            await resizing.renew(name, "lost")
+            await resizing.reset_member(name, "lost")
             await act(cluster, Operation.START, name)
             await asyncio.sleep(5)
         assert await is_whole(cluster)

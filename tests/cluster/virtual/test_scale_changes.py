@@ -39,10 +39,10 @@ def test_an_interrupted_change_is_finished_by_the_next_one(virtual_cluster):
         cluster = Cluster(access.scope, access.name)
         async with loaded(cluster):
             await interrupted("adding PD 4", 4, 5)
-            await interrupted("adding 2 TiKV", 4, 5)
+            await interrupted("scaling TiKV from 3 to 5", 4, 5)
             await scaled(cluster, pd=4, tikv=5)
             assert len(await names(cluster)) == 9
-            await interrupted("PD moves the regions", 3, 3)
+            await interrupted("PD is moving regions", 3, 3)
             await interrupted("removing pd3", 3, 3)
             await scaled(cluster, pd=3, tikv=3)
             assert await names(cluster) == ["pd0", "pd1", "pd2", "tikv0", "tikv1", "tikv2"]

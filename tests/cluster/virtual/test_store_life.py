@@ -91,7 +91,7 @@ def test_steps_of_pd_are_obeyed_once_and_unknown_ones_declined(tmp_path):
         target = next(peer for peer in place.region.peers if peer.id != place.leader.id)
         queue(stores, merge={"target": metapb.Region(id=99)})
         await until_async(
-            lambda: "the target region 99 is not here" in stores.log_text(leader), "the merge is declined"
+            lambda: "the target region 99 is not on this store" in stores.log_text(leader), "the merge is declined"
         )
         for _ in range(2):
             queue(stores, transfer_leader={"peer": target})

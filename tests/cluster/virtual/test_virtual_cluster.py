@@ -98,7 +98,7 @@ def test_a_replacement_and_an_undo_are_finished_when_their_caller_leaves(virtual
 def test_members_end_as_processes_do(virtual_cluster):
     async def steps(cluster):
         await act(cluster, "pd1", Operation.PAUSE)
-        with pytest.raises(WrongState, match="paused already"):
+        with pytest.raises(WrongState, match="already paused"):
             await act(cluster, "pd1", Operation.PAUSE)
         stopped = await act(cluster, "pd1", Operation.STOP)
         assert (stopped.exit.code, stopped.exit.by, stopped.paused) == (0, EndedBy.STOP, False)
@@ -107,7 +107,7 @@ def test_members_end_as_processes_do(virtual_cluster):
         assert (restarted.running, restarted.starts, restarted.exit.by) == (True, 2, EndedBy.RESTART)
         early = await act(cluster, "tikv1", Operation.STOP)
         assert early.exit.text == "SIGTERM"
-        with pytest.raises(WrongState, match="does not run"):
+        with pytest.raises(WrongState, match="is not running"):
             await act(cluster, "tikv1", Operation.KILL)
 
     virtual_cluster(steps)

@@ -44,12 +44,12 @@ class Pd:
 
     def _member(self) -> PdMember:
         """As much of a member as metrics look at."""
-        consensus = SimpleNamespace(leads=True, leader=1, term=5, applied=9, commit=9, cluster=self.cluster)
+        consensus = SimpleNamespace(is_leader=True, leader=1, term=5, applied=9, commit=9, cluster=self.cluster)
         leadership = SimpleNamespace(
             consensus=consensus,
             reports=self.coordinator.reports,
             departures=self.coordinator.departures,
-            hot={"write": self.coordinator.written, "read": self.coordinator.read},
+            hot_peers={"write": self.coordinator.written, "read": self.coordinator.read},
             clock=SimpleNamespace(now_ns=self.now_ns, now_ms=lambda: self.now_ns() // 10**6),
             last_physical_ms=0,
             settings=self.settings,

@@ -114,7 +114,7 @@ def test_flags_of_another_member_do_not_open_a_data_directory(shared: PdProcesse
         2, initial_cluster=f"{other},pdx=http://127.0.0.1:1,{shared.names[2]}=" + url(shared)
     )
     assert code == 1
-    assert "give the same --name, --initial-cluster and peer URLs" in said
+    assert "use the member's original --name, --initial-cluster and peer URLs" in said
 
 
 def url(servers: PdProcesses) -> str:
@@ -129,7 +129,7 @@ def test_a_new_member_with_another_idea_of_the_cluster_is_refused(shared: PdProc
         data_dir=str(shared.home / "elsewhere"),
     )
     assert code == 1
-    assert "was started with another --initial-cluster" in said
+    assert "was started with a different --initial-cluster" in said
 
 
 def test_a_data_directory_of_somebody_else_is_left_alone(tmp_path: Path) -> None:
@@ -146,8 +146,8 @@ def test_a_data_directory_of_somebody_else_is_left_alone(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     ("key", "words"),
     [
-        (b"pd/identity", "who this member is cannot be read"),
-        (b"pd/snapshot", "the snapshot of PD's state cannot be read"),
+        (b"pd/identity", "cannot decode the member identity record"),
+        (b"pd/snapshot", "cannot decode the snapshot of PD's state"),
     ],
 )
 def test_a_record_that_cannot_be_read_stops_the_member_by_name(tmp_path: Path, key: bytes, words: str) -> None:
@@ -167,10 +167,10 @@ def test_a_record_that_cannot_be_read_stops_the_member_by_name(tmp_path: Path, k
     ("changes", "words"),
     [
         ({"name": "stranger"}, "has no member stranger"),
-        ({"client_urls": "127.0.0.1:2379"}, "give one URL like"),
+        ({"client_urls": "127.0.0.1:2379"}, "use a single URL such as"),
         ({"client_urls": "https://127.0.0.1:2379"}, "use https:// for all of them"),
-        ({"peer_urls": "http://127.0.0.1:1"}, "make them the same"),
-        ({"initial_cluster": "pd0"}, "write it like"),
+        ({"peer_urls": "http://127.0.0.1:1"}, "use the same URL in both flags"),
+        ({"initial_cluster": "pd0"}, "use the format"),
         ({"initial_cluster": "pd0=http://127.0.0.1:1,pd0=http://127.0.0.1:2"}, "twice"),
         ({"nonsense": "1"}, "unknown flag --nonsense"),
     ],

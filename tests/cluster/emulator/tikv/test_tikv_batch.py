@@ -26,7 +26,7 @@ class Raw:
 
     asked = 0
 
-    def get_together(self, requests: Any, reply: Any) -> bool:
+    def serve_batched_gets(self, requests: Any, reply: Any) -> bool:
         self.asked += 1
         if self.asked % 2:
             return False
@@ -43,7 +43,7 @@ class Raw:
 class Unmarked:
     """A storage without deletion marks."""
 
-    async def past_marks(self, read: Callable[..., Any], *arguments: Any) -> Any:
+    async def read_with_compaction(self, read: Callable[..., Any], *arguments: Any) -> Any:
         return await read(*arguments)
 
 

@@ -147,7 +147,7 @@ class SilentDetector:
         never: asyncio.Future[WaitCycle | None] = asyncio.get_running_loop().create_future()
         return await never
 
-    def leave(self, wait: WaitForEdge, asked: asyncio.Task[WaitCycle | None] | None) -> None:
+    def remove_wait(self, wait: WaitForEdge, asked: asyncio.Task[WaitCycle | None] | None) -> None:
         assert asked is not None
         asked.cancel()
         self.left.append(wait)
