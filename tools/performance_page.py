@@ -1,9 +1,15 @@
-"""What was measured, in docs/internals/results.md, README and docs/plots: from the kept results in bench/results.
+"""Generate the tables in docs/internals/results.md and README.md, and docs/plots, from bench/results.
 
-Rules: prose is written by hand, in those documents; what stands between `<!-- measured: WHAT -->` and `<!-- end -->`
-is made here, and so is every plot. WHAT is `machine [BENCH]`, `headlines`, `baselines`, `table NAME` (a list of
-keys) or `sizes BENCH` (a sweep, a column for each size). A figure that was not measured has no row; what is missing is
-named below its table.
+The prose in those documents is written by hand. This module replaces only the text between `<!-- measured: BLOCK -->`
+and `<!-- end -->`, where BLOCK is one of:
+
+    machine [BENCH]  the date, machine and commit of the measurement
+    headlines        the summary table for the README
+    baselines        the pass rates of the built-in operators
+    table NAME       the figures listed in `TABLES[NAME]`
+    sizes BENCH      a parameter sweep, with one column per size
+
+A figure that was not measured has no row, and a note below the table gives the reason.
 """
 
 from __future__ import annotations
@@ -22,30 +28,32 @@ from tools.plot import Line, Panel, Point, render_svg
 ROOT = Path(__file__).resolve().parents[1]
 PAGE, README, PLOTS = ROOT / "docs" / "internals/results.md", ROOT / "README.md", ROOT / "docs" / "plots"
 BLOCK = re.compile(r"(<!-- measured: (?P<what>[^\n]*?) -->\n).*?(<!-- end -->)", re.DOTALL)
-NOTHING = "Not measured yet."
+NOT_MEASURED = "Not measured yet."
 
 Row = Mapping[str, Any]
-Kept = Mapping[str, Mapping[str, Any]]
+SavedResults = Mapping[str, Mapping[str, Any]]
 
-LIFE = ("up", "lag", "stop", "help", "status", "fresh", "reset")
-LOSS = ("store-lost", "pd-lost", "detected")
+LIFECYCLE = ("up", "lag", "stop", "help", "status", "fresh", "reset")
+FAILOVER = ("store-lost", "pd-lost", "detected")
 MEMORY = ("rss-idle", "pss-idle", "pss-after")
-SERVED = ("puts-unary", "gets-unary", "puts-batch", "gets-batch")
-ALONE = tuple(f"{act}-alone-{how}-{p}" for how in ("unary", "batch") for act in ("put", "get") for p in ("p50", "p99"))
-LARGE = tuple(
+THROUGHPUT = ("puts-unary", "gets-unary", "puts-batch", "gets-batch")
+LATENCY = tuple(
+    f"{act}-alone-{how}-{p}" for how in ("unary", "batch") for act in ("put", "get") for p in ("p50", "p99")
+)
+SCANS_AND_TRANSACTIONS = tuple(
     throughput.compound_action_figures(client, action)[one].key
     for action in throughput.COMPOUND_ACTIONS
     for client in Client
     for one in (0, 1)
 )
-PURE = ("simulation-three-stores", "simulation-all-cores", "simulation", "checker", "checker-troubled", "bank")
+SIMULATION = ("simulation-three-stores", "simulation-all-cores", "simulation", "checker", "checker-troubled", "bank")
 TABLES: Mapping[str, tuple[str, ...]] = {
-    "life": LIFE,
-    "loss": LOSS,
+    "life": LIFECYCLE,
+    "loss": FAILOVER,
     "memory": MEMORY,
-    "calls": (*SERVED, *ALONE),
-    "large": LARGE,
-    "pure": PURE,
+    "calls": (*THROUGHPUT, *LATENCY),
+    "large": SCANS_AND_TRANSACTIONS,
+    "pure": SIMULATION,
     "virtual": tuple(figure.key for figure in trials.FIGURES),
     "campaigns": tuple(figure.key for figure in campaigns.FIGURES),
     "attached": tuple(figure.key for figure in attached.FIGURES),
@@ -60,58 +68,57 @@ TABLES: Mapping[str, tuple[str, ...]] = {
         for figure in table.values()
     ),
 }
-NOT_SHOWN = ("idle-longest-lag", "lost-longest-lag", "regions-pss")  # two gauges that fade; the plot has the third
-# README's figures, in words for users.
-HEADLINES = {
-    "up": "`up`, until six members are proven healthy",
-    "fresh": "a fresh cluster for a test",
-    "reset": "emptying a cluster between two tests",
-    "store-lost": "writes fail after the leading store is killed",
-    "peer-put": "puts on one region, compared with a three-node etcd",
-    "peer-put-spread": "puts on 16 regions, compared with etcd",
-    "peer-get": "gets on one region, compared with etcd",
-    "pss-idle": "memory of an idle member",
+# The longest-lag gauges decay over time, and memory is shown in the plot.
+OMITTED_FROM_SWEEPS = ("idle-longest-lag", "lost-longest-lag", "regions-pss")
+HEADLINES = {  # figure key -> label in the README
+    "up": "Start a six-member cluster and check its health",
+    "reset": "Reset the cluster between two tests",
+    "store-lost": "Recover after a region's leader is killed",
+    "puts-batch": "Puts with client-go (one region, 64 in flight)",
+    "pss-idle": "Proportional memory (PSS) of the largest idle member",
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Drawn:
-    """A panel, and which figure each of its lines is of."""
+class PanelSpec:
+    """One panel of a plot: its title, its axis labels and the figures to draw."""
 
     title: str
     x: str
     y: str
-    lines: tuple[tuple[str, str], ...]  # name, key
+    lines: tuple[tuple[str, str], ...]  # (legend label, figure key)
     is_x_log: bool = True
     is_y_log: bool = False
 
 
-def _regions(title: str, unit: str, *lines: tuple[str, str]) -> Drawn:
-    return Drawn(title, "regions", unit, lines)
+def _regions_panel(title: str, unit: str, *lines: tuple[str, str]) -> PanelSpec:
+    return PanelSpec(title, "regions", unit, lines)
 
 
-DRAWN: Mapping[str, tuple[str, tuple[Drawn, ...]]] = {
+PLOT_SPECS: Mapping[str, tuple[str, tuple[PanelSpec, ...]]] = {
     "regions": (
-        "CPU, memory, loop lag and recovery, by regions",
+        "CPU, memory, event loop lag and recovery time by region count",
         (
-            _regions("CPU of all six, idle", "% of a core", ("idle", "idle-cpu")),
-            _regions("Memory of the largest member", "MB, proportional", ("idle", "regions-pss")),
-            _regions("Loop lag, 99 %", "ms", ("idle", "idle-loop-lag"), ("after a SIGKILL", "lost-loop-lag")),
-            _regions("All regions served after SIGKILL of a store", "s", ("served", "regions-served")),
+            _regions_panel("Idle CPU, all six members", "% of a core", ("idle", "idle-cpu")),
+            _regions_panel("Memory of the largest member", "MB, proportional", ("idle", "regions-pss")),
+            _regions_panel(
+                "p99 event loop lag", "ms", ("idle", "idle-loop-lag"), ("after a SIGKILL", "lost-loop-lag")
+            ),
+            _regions_panel("Recovery time after a store is killed", "s", ("served", "regions-served")),
         ),
     ),
 }
 
 
 def pages() -> dict[Path, str]:
-    """What the documents and the plots should hold now."""
+    """Return the up-to-date content of both documents and the plots, keyed by path."""
     results = saved_results.read()
-    texts = {path: renewed(path.read_text(encoding="utf-8"), results) for path in (PAGE, README)}
-    return texts | {PLOTS / f"{name}.svg": plot(name, results) for name in DRAWN}
+    texts = {path: update_blocks(path.read_text(encoding="utf-8"), results) for path in (PAGE, README)}
+    return texts | {PLOTS / f"{name}.svg": plot(name, results) for name in PLOT_SPECS}
 
 
-def renewed(text: str, results: Kept) -> str:
-    """The document with all its blocks made afresh."""
+def update_blocks(text: str, results: SavedResults) -> str:
+    """Return `text` with every `measured` block regenerated."""
 
     def block(found: re.Match[str]) -> str:
         kind, _, name = found["what"].partition(" ")
@@ -123,23 +130,23 @@ def renewed(text: str, results: Kept) -> str:
 # ---- blocks ----
 
 
-def _machine(bench: str, results: Kept) -> str:
-    """Of a bench that is measured apart, or of all others."""
+def _format_provenance(bench: str, results: SavedResults) -> str:
+    """Describe when and where `bench` was run. An empty name selects the benchmarks that run together."""
     results = {
         name: one
         for name, one in results.items()
         if (name == bench if bench else name not in saved_results.RUN_SEPARATELY)
     }
     if not results:
-        return NOTHING
-    machines = {_told(one["machine"]) for one in results.values()}
+        return NOT_MEASURED
+    machines = {_describe_machine(one["machine"]) for one in results.values()}
     days = sorted(one["date"].partition(" ")[0] for one in results.values())
     when = days[0] if days[0] == days[-1] else f"{days[0]} to {days[-1]}"
     commits = ", ".join(sorted({f"`{one['commit']}`" for one in results.values()}))
-    return f"Measured on {when} on {' and '.join(sorted(machines))}, at {commits}."
+    return f"Measured on {when} on {' and '.join(sorted(machines))}, at commit {commits}."
 
 
-def _told(machine: Row) -> str:
+def _describe_machine(machine: Row) -> str:
     processor = machine.get("processor") or machine["architecture"]
     return (
         f"{machine['cores']} cores ({processor}), {machine['memory_gib']} GiB, {machine['system']}, "
@@ -147,93 +154,96 @@ def _told(machine: Row) -> str:
     )
 
 
-def _table(name: str, results: Kept) -> str:
-    rows = list(_rows(results))
+def _format_table(name: str, results: SavedResults) -> str:
+    rows = list(_all_rows(results))
     chosen = [row for key in TABLES[name] for row in rows if row["key"] == key]
     if not chosen:
-        return NOTHING
-    lines = ["| | median | worst | runs | wanted |", "| --- | ---: | ---: | ---: | ---: |"]
+        return NOT_MEASURED
+    lines = ["| Measurement | Median | Worst | Runs | Target |", "| --- | ---: | ---: | ---: | ---: |"]
     for row in chosen:
         what = row["figure"] if "at" not in row else f"{row['figure']}: {row['at']:,}"
         median, worst = (format_value(row[name], row["unit"]) for name in ("median", "worst"))
         if "p95" in row:
             median += f" (p95 {format_value(row['p95'], row['unit'])})"
-        lines.append(f"| {what} | {_marked(median, row)} | {worst} | {row['runs']} | {format_target(row)} |")
-    return "\n".join(lines) + _missing(set(TABLES[name]), results)
+        lines.append(f"| {what} | {_bold_if_missed(median, row)} | {worst} | {row['runs']} | {format_target(row)} |")
+    return "\n".join(lines) + _format_missing(set(TABLES[name]), results)
 
 
-def _marked(text: str, row: Row) -> str:
+def _bold_if_missed(text: str, row: Row) -> str:
     return f"**{text}**" if row.get("met") is False else text
 
 
-def _headlines(_: str, results: Kept) -> str:
-    rows = {row["key"]: row for row in _rows(results)}
+def _format_headlines(_: str, results: SavedResults) -> str:
+    rows = {row["key"]: row for row in _all_rows(results)}
     lines = [f"| {what} | {format_value(rows[key]['median'], rows[key]['unit'])} |" for key, what in HEADLINES.items()]
-    return "\n".join(["| | median |", "| --- | ---: |", *lines])
+    return "\n".join(["| Measurement | Median |", "| --- | ---: |", *lines])
 
 
-def _baselines(_: str, results: Kept) -> str:
-    rates = {row["key"]: row["median"] for row in _rows(results)}
-    lines = [f"| operator | | {' | '.join(baselines.SCORES)} |", f"| --- | --- |{' ---: |' * len(baselines.SCORES)}"]
+def _format_baselines(_: str, results: SavedResults) -> str:
+    rates = {row["key"]: row["median"] for row in _all_rows(results)}
+    lines = [
+        f"| Operator | Strategy | {' | '.join(baselines.SCORES).title()} |",
+        f"| --- | --- |{' ---: |' * len(baselines.SCORES)}",
+    ]
     for name, about in baselines.OPERATORS.items():
         cells = (f"{rates[baselines.figure(name, score).key]:.0f} %" for score in baselines.SCORES)
         lines.append(f"| `{name}` | {about} | {' | '.join(cells)} |")
     return "\n".join(lines)
 
 
-def _missing(keys: set[str], results: Kept) -> str:
-    """Which of the table's benches did without something, or ended early."""
+def _format_missing(keys: set[str], results: SavedResults) -> str:
+    """Return notes on the table's benchmarks that skipped a measurement or stopped early."""
     benches = [one for one in results.values() if any(row["key"] in keys for row in one["figures"])]
-    lost = {what: why for one in benches for what, why in one.get("missing", {}).items()}
-    said = [f"Not measured: {what}, because {why}." for what, why in lost.items()]
-    said += [f"`{one['command']}` ended early, in {one['failure']}." for one in benches if "failure" in one]
-    return "".join(f"\n\n{sentence}" for sentence in said)
+    missing = {what: why for one in benches for what, why in one.get("missing", {}).items()}
+    notes = [f"Not measured: {what}, because {why}." for what, why in missing.items()]
+    notes += [f"`{one['command']}` ended early, in {one['failure']}." for one in benches if "failure" in one]
+    return "".join(f"\n\n{sentence}" for sentence in notes)
 
 
-def _sizes(bench: str, results: Kept) -> str:
+def _format_sweep(bench: str, results: SavedResults) -> str:
     rows = results.get(bench, {"figures": ()})["figures"]
     sizes = sorted({row["at"] for row in rows})
     heads = " | ".join(f"{size:,}" for size in sizes)
     lines = [f"| | {heads} |", f"| --- |{' ---: |' * len(sizes)}"]
-    named = {row["key"]: row["figure"].rpartition(", by ") for row in rows if row["key"] not in NOT_SHOWN}
+    named = {row["key"]: row["figure"].rpartition(", by ") for row in rows if row["key"] not in OMITTED_FROM_SWEEPS}
     has_kinds = len({by for _, _, by in named.values()}) > 1
     for key, (name, _, by) in named.items():
-        of_key = {row["at"]: row for row in rows if row["key"] == key}
+        matching = {row["at"]: row for row in rows if row["key"] == key}
         name = f"{name} ({by})" if has_kinds else name
-        shown = {size: _marked(format_value(row["median"], row["unit"]), row) for size, row in of_key.items()}
+        shown = {size: _bold_if_missed(format_value(row["median"], row["unit"]), row) for size, row in matching.items()}
         cells = (shown.get(size, "") for size in sizes)
         lines.append(f"| {name} | {' | '.join(cells)} |")
-    return "\n".join(lines) + _missing(set(named), results)
+    return "\n".join(lines) + _format_missing(set(named), results)
 
 
-BLOCKS: Mapping[str, Callable[[str, Kept], str]] = {
-    "machine": _machine,
-    "headlines": _headlines,
-    "baselines": _baselines,
-    "table": _table,
-    "sizes": _sizes,
+BLOCKS: Mapping[str, Callable[[str, SavedResults], str]] = {
+    "machine": _format_provenance,
+    "headlines": _format_headlines,
+    "baselines": _format_baselines,
+    "table": _format_table,
+    "sizes": _format_sweep,
 }
 
 
 # ---- plots ----
 
 
-def plot(name: str, results: Kept) -> str:
-    about, drawn = DRAWN[name]
-    rows = list(_rows(results))
-    return render_svg(about, [panel for each in drawn if (panel := _panel(each, rows)).lines])
+def plot(name: str, results: SavedResults) -> str:
+    description, specs = PLOT_SPECS[name]
+    rows = list(_all_rows(results))
+    return render_svg(description, [panel for spec in specs if (panel := _build_panel(spec, rows)).lines])
 
 
-def _panel(drawn: Drawn, rows: Sequence[Row]) -> Panel:
-    lines = tuple(Line(name, points) for name, key in drawn.lines if (points := _points(key, rows)))
-    return Panel(drawn.title, drawn.x, drawn.y, lines, drawn.is_x_log, drawn.is_y_log)
+def _build_panel(spec: PanelSpec, rows: Sequence[Row]) -> Panel:
+    lines = tuple(Line(name, points) for name, key in spec.lines if (points := _collect_points(key, rows)))
+    return Panel(spec.title, spec.x, spec.y, lines, spec.is_x_log, spec.is_y_log)
 
 
-def _points(key: str, rows: Sequence[Row]) -> tuple[Point, ...]:
-    of_key = sorted((row for row in rows if row["key"] == key), key=lambda row: int(row["at"]))
-    return tuple(Point(row["at"], row["median"], row["worst"]) for row in of_key)
+def _collect_points(key: str, rows: Sequence[Row]) -> tuple[Point, ...]:
+    matching = sorted((row for row in rows if row["key"] == key), key=lambda row: int(row["at"]))
+    return tuple(Point(row["at"], row["median"], row["worst"]) for row in matching)
 
 
-def _rows(results: Kept) -> Iterator[Row]:
+def _all_rows(results: SavedResults) -> Iterator[Row]:
     for one in results.values():
         yield from one["figures"]

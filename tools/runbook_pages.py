@@ -1,4 +1,4 @@
-"""docs/reference/runbook.md and docs/runbook/: a page for each drill of `oncall`, from its file."""
+"""Generate the runbook: an index, and one page for each drill in the `oncall` suite."""
 
 from __future__ import annotations
 
@@ -17,33 +17,54 @@ CLUSTERS = {
     "local with real servers": UpRequest(runtime="local", pd_binary="pd-server", tikv_binary="tikv-server"),
     "compose": UpRequest(runtime="compose"),
 }
+# These drills accept real servers but fail on PD and TiKV 8.5.5. docs/internals/results.md gives the reasons.
+FAIL_ON_REAL_SERVERS = {
+    "all-full",
+    "dead-safe-point",
+    "even-by-size",
+    "gc-never-ran",
+    "hot-region",
+    "live-safe-point",
+    "logs-block-repair",
+    "merge-left-off",
+    "oom-loop",
+    "pd-all-gone",
+    "two-destroyed",
+    "weight-left-on",
+    "write-stall",
+}
 INTRODUCTION = f"""\
 # Runbook
 
-What goes wrong with TiKV, by the page that it causes. Each entry is a [drill](drills.md) of the suite `{SUITE}`
-(version {catalogue.VERSIONS[SUITE]}), so you can run it. The members are those of seed {SEED}.
+This runbook lists TiKV incidents by the alert that they trigger. Each entry explains how to recognise and repair the
+incident. It is also a [drill](drills.md), a scenario that you can run, from version {catalogue.VERSIONS[SUITE]} of the
+`{SUITE}` suite. Commands such as `members` and `pd-get` are Drillyard [actions](actions.md).
 
-These pages have the answers. Do not give them to an operator that you want to grade.
+The entries use the member names for seed {SEED}. Other seeds may affect other members.
+
+These pages contain the solutions, so do not give them to an agent that you want to evaluate.
 """
 
 
 def pages() -> dict[str, str]:
-    """By their paths under docs/."""
+    """Return the text of each page, keyed by its path under docs/reference/."""
     drills = {name: catalogue.load(name, SEED) for name in catalogue.names(SUITE)}
     index = [INTRODUCTION]
     for key, names in catalogue.group_by_alert(SUITE).items():
         rows = (f"| [{name}](runbook/{name}.md) | {drills[name].title} |" for name in names)
-        heading = "A change is requested" if key == REQUEST else f"“{_symptom(drills[names[0]])}”"
-        index.append("\n".join([f"## {heading}", "", "| drill | |", "| --- | --- |", *rows, ""]))
-    return {"runbook.md": "\n".join(index)} | {f"runbook/{name}.md": _page(drill) for name, drill in drills.items()}
+        heading = "Change requests" if key == REQUEST else f"“{_alert_text(drills[names[0]])}”"
+        index.append("\n".join([f"## {heading}", "", "| Drill | Scenario |", "| --- | --- |", *rows, ""]))
+    return {"runbook.md": "\n".join(index)} | {
+        f"runbook/{name}.md": _format_drill_page(drill) for name, drill in drills.items()
+    }
 
 
-def _symptom(drill: Drill) -> str:
+def _alert_text(drill: Drill) -> str:
     assert drill.page is not None
     return drill.page.text
 
 
-def _runs_on(drill: Drill, cluster: UpRequest) -> bool:
+def _accepts_cluster(drill: Drill, cluster: UpRequest) -> bool:
     try:
         build_cluster_request(drill, cluster)
     except Misuse:
@@ -51,18 +72,29 @@ def _runs_on(drill: Drill, cluster: UpRequest) -> bool:
     return True
 
 
-def _page(drill: Drill) -> str:
+def _format_runtimes(drill: Drill) -> str:
+    accepted = ", ".join(name for name, cluster in CLUSTERS.items() if _accepts_cluster(drill, cluster))
+    if drill.name not in FAIL_ON_REAL_SERVERS:
+        return f"{accepted}."
+    failure = "[fails on real PD and TiKV 8.5.5](../../internals/results.md#real-servers)"
+    return f"{accepted}. Use emulated members, because this drill {failure}."
+
+
+def _format_drill_page(drill: Drill) -> str:
     expected = drill.expected
+    is_request = drill.page is not None and drill.page.key == REQUEST
     parts = {
-        "Symptom": f"“{_symptom(drill)}”",
+        "Request" if is_request else "Alert": f"“{_alert_text(drill)}”",
         "Evidence": expected.evidence,
-        "Diagnosis": f"{format_true_causes(expected.truth)}. Closing answer: {' or '.join(expected.closings)}.",
+        "Expected diagnosis": f"{format_true_causes(expected.truth)}.",
         "Repair": expected.repair,
-        "Traps": f"{'; '.join(trap.name for trap in drill.traps)}.",
+        "Expected resolution": f"{' or '.join(f'`{closing}`' for closing in expected.closings)}.",
+        "Wrong responses": f"{'; '.join(trap.name for trap in drill.traps)}.",
         "Source": f"{drill.source}.",
-        "Runs on": f"{', '.join(name for name, cluster in CLUSTERS.items() if _runs_on(drill, cluster))}.",
+        "Accepted runtimes": _format_runtimes(drill),
     }
-    items = "\n".join(f"- **{name}.** {text}" for name, text in parts.items())
+    items = "\n".join(f"- **{name}:** {text}" for name, text in parts.items())
     return (
-        f"# {drill.name}\n\n{drill.title}.\n\n{items}\n\n```text\n./yard drill run {drill.name} --operator human\n```\n"
+        f"# {drill.name}\n\n{drill.title}.\n\n{items}\n\nTo practise this drill:\n\n"
+        f"<!-- not run: interactive -->\n```sh\n./yard drill run {drill.name} --operator human\n```\n"
     )

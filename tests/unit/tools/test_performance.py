@@ -1,4 +1,4 @@
-"""What README and docs/internals/results.md quote is what is kept in bench/results; and plots show what was measured."""
+"""Tests for the tables and plots that are generated from the saved benchmark results."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import bench
 from bench import saved_results
 from bench.figures import Figure
 from tools import performance_page, plot
-from tools.performance_page import BLOCK, DRAWN, PAGE, README, TABLES, renewed
+from tools.performance_page import BLOCK, PAGE, PLOT_SPECS, README, TABLES, update_blocks
 from tools.plot import Line, Panel, Point
 
 ROW: dict[str, Any] = {
@@ -30,61 +30,61 @@ ROW: dict[str, Any] = {
     "met": False,
 }
 MACHINE = {"cores": 2, "architecture": "x86_64", "memory_gib": 24, "system": "Linux 6", "python": "3.11.7", "load": 0.1}
-TOLD = {"machine": MACHINE, "date": "2026-01-02 03:04 UTC", "commit": "abc", "figures": [ROW]}
+RESULT = {"machine": MACHINE, "date": "2026-01-02 03:04 UTC", "commit": "abc", "figures": [ROW]}
 
 
-def test_a_block_is_made_afresh_and_the_rest_is_left() -> None:
+def test_blocks_are_regenerated_and_other_text_is_kept() -> None:
     text = "before\n<!-- measured: table life -->\nold\n<!-- end -->\nafter\n<!-- measured: machine -->\n<!-- end -->\n"
-    made = renewed(text, {"start": TOLD})
-    assert made.startswith("before\n")
-    assert "\nafter\n" in made
-    assert "old" not in made
-    assert "| start | **1.50 s** | 2.50 s | 5 | ≤ 1.00 s |" in made
-    assert "2 cores (x86_64), 24 GiB" in made
-    assert "`abc`" in made
-    assert renewed(made, {"start": TOLD}) == made
+    generated = update_blocks(text, {"start": RESULT})
+    assert generated.startswith("before\n")
+    assert "\nafter\n" in generated
+    assert "old" not in generated
+    assert "| start | **1.50 s** | 2.50 s | 5 | ≤ 1.00 s |" in generated
+    assert "2 cores (x86_64), 24 GiB" in generated
+    assert "`abc`" in generated
+    assert update_blocks(generated, {"start": RESULT}) == generated
 
 
-def test_what_was_not_measured_has_no_row_but_is_told() -> None:
+def test_a_missing_measurement_gets_a_note_instead_of_a_row() -> None:
     text = "<!-- measured: table life -->\n<!-- end -->"
-    made = renewed(text, {"start": TOLD | {"missing": {"client-go": "Go is missing"}}})
-    assert made.count("\n| ") == 3  # head, rule, one row
-    assert "Not measured: client-go, because Go is missing." in made
+    generated = update_blocks(text, {"start": RESULT | {"missing": {"client-go": "Go is missing"}}})
+    assert generated.count("\n| ") == 3  # header, separator, one row
+    assert "Not measured: client-go, because Go is missing." in generated
 
 
-def test_sizes_are_columns() -> None:
+def test_a_sweep_has_one_column_per_size() -> None:
     rows = [ROW | {"key": "k", "figure": "start, by keys", "at": at, "median": at / 10} for at in (10, 20)]
-    made = renewed("<!-- measured: sizes keys -->\n<!-- end -->", {"keys": TOLD | {"figures": rows}})
-    assert "| | 10 | 20 |" in made
-    assert "| start | **1.00 s** | **2.00 s** |" in made
+    generated = update_blocks("<!-- measured: sizes keys -->\n<!-- end -->", {"keys": RESULT | {"figures": rows}})
+    assert "| | 10 | 20 |" in generated
+    assert "| start | **1.00 s** | **2.00 s** |" in generated
 
 
 @pytest.mark.parametrize("path", [PAGE, README])
-def test_every_block_can_be_made(path: Path) -> None:
-    asked = [found["what"] for found in BLOCK.finditer(path.read_text())]
-    assert asked
-    for what in asked:
+def test_documents_use_only_known_blocks(path: Path) -> None:
+    requested = [found["what"] for found in BLOCK.finditer(path.read_text())]
+    assert requested
+    for what in requested:
         kind, _, name = what.partition(" ")
         assert kind in performance_page.BLOCKS
         assert kind != "table" or name in TABLES
 
 
 def test_every_plot_is_on_the_page() -> None:
-    assert set(re.findall(r"\(plots/(\S+)\.svg\)", PAGE.read_text())) == set(DRAWN)
+    assert set(re.findall(r"\(\.\./plots/(\S+)\.svg\)", PAGE.read_text())) == set(PLOT_SPECS)
 
 
-def test_every_key_that_a_page_asks_for_is_a_figure() -> None:
-    """Declared by a bench, made by one of its functions, or kept already."""
+def test_tables_and_plots_use_only_known_figures() -> None:
+    """A figure is known if a benchmark declares or generates it, or if it has a saved result."""
     modules = [importlib.import_module(f"bench.{found.name}") for found in pkgutil.iter_modules(bench.__path__)]
     declared = {one.key for module in modules for one in vars(module).values() if isinstance(one, Figure)}
-    made = {
+    generated = {
         *TABLES["large"],
         *TABLES["peers"],
     }
-    there = {row["key"] for one in saved_results.read().values() for row in one["figures"]}
-    asked = {key for keys in TABLES.values() for key in keys}
-    asked |= {key for _, panels in DRAWN.values() for panel in panels for _, key in panel.lines}
-    assert asked <= declared | made | there
+    saved = {row["key"] for one in saved_results.read().values() for row in one["figures"]}
+    requested = {key for keys in TABLES.values() for key in keys}
+    requested |= {key for _, panels in PLOT_SPECS.values() for panel in panels for _, key in panel.lines}
+    assert requested <= declared | generated | saved
 
 
 @pytest.mark.parametrize(
@@ -97,7 +97,9 @@ def test_every_key_that_a_page_asks_for_is_a_figure() -> None:
         ((1.5, 80_000.0), True, (1, 10, 100, 1000, 10_000, 100_000)),
     ],
 )
-def test_ticks_are_round_and_hold_the_values(values: tuple[float, ...], is_log: bool, ticks: tuple[float, ...]) -> None:
+def test_axis_ticks_are_round_and_cover_all_values(
+    values: tuple[float, ...], is_log: bool, ticks: tuple[float, ...]
+) -> None:
     axis = plot.fit_axis(values, is_log)
     if max(values):
         assert axis.ticks == pytest.approx(ticks)
@@ -106,23 +108,23 @@ def test_ticks_are_round_and_hold_the_values(values: tuple[float, ...], is_log: 
     assert all(0 <= axis.position(value) <= 1 for value in values)
 
 
-def test_a_plot_is_a_picture_with_named_axes_and_a_point_for_each_median() -> None:
+def test_a_plot_has_labelled_axes_and_a_point_for_each_median() -> None:
     points = (Point(1, 10.0, 12.0), Point(100, 20.0, 30.0))
     panel = Panel("Puts & gets", "keys", "ms", (Line("a < b", points), Line("c", points[:1])))
     root = ElementTree.fromstring(plot.render_svg("about", [panel, panel]))
     tag = "{http://www.w3.org/2000/svg}"
-    words = [element.text for element in root.iter(f"{tag}text")]
-    assert words.count("keys") == words.count("ms") == words.count("Puts & gets") == words.count("a < b") == 2
+    labels = [element.text for element in root.iter(f"{tag}text")]
+    assert labels.count("keys") == labels.count("ms") == labels.count("Puts & gets") == labels.count("a < b") == 2
     assert len(list(root.iter(f"{tag}circle"))) == 6
 
 
-@pytest.mark.parametrize("apart", ["", *saved_results.RUN_SEPARATELY])
-def test_what_a_line_says_was_measured_is_of_one_commit_on_one_machine(apart: str) -> None:
-    assert f"<!-- measured: {f'machine {apart}'.strip()} -->" in PAGE.read_text()
+@pytest.mark.parametrize("separate_bench", ["", *saved_results.RUN_SEPARATELY])
+def test_results_reported_together_share_one_commit_and_machine(separate_bench: str) -> None:
+    assert f"<!-- measured: {f'machine {separate_bench}'.strip()} -->" in PAGE.read_text()
     results = [
         one
         for name, one in saved_results.read().items()
-        if (name == apart if apart else name not in saved_results.RUN_SEPARATELY)
+        if (name == separate_bench if separate_bench else name not in saved_results.RUN_SEPARATELY)
     ]
     (commit,) = {one["commit"] for one in results}
     assert re.fullmatch("[0-9a-f]+", commit)
