@@ -1,7 +1,6 @@
-"""docs/internals/pd-compatibility.md: what the emulated PD answers as a real one does, what differently and why, and
-what is absent.
+"""Generate docs/internals/pd-compatibility.md, which compares the emulated PD's responses with a real PD's.
 
-Made from the committed table, which the tests against a real PD hold to be true; so the page needs no real PD.
+The page is built from tests/real/fidelity.toml, so generating it needs no real PD. The tests verify that file.
 """
 
 from __future__ import annotations
@@ -14,83 +13,89 @@ from tools.fidelity_table import Difference, DifferenceKind, State, Table, strip
 INTRODUCTION = """\
 # PD compatibility
 
-An emulated PD and a real PD 8.1 get the same heartbeats from the same stores. In each state both get the same requests:
-over HTTP and gRPC, to the leader and to a follower, valid and invalid. Status, content type, layout, fields and their
-order, and values are compared. Ids, ports, times and build hashes differ from cluster to cluster and are replaced by
-names first. A test fails on a difference that this page does not list, and on a listed one that no longer exists. The
-emulated PD refuses what is **absent** as the real one refuses an unknown path or method.
+This page lists where the emulated placement driver (PD) responds differently from a real PD 8.1.
 
-`~` stands for `/pd/api/v1`, `rpc` for a method of gRPC `pdpb.PD`; `follower` asks a member that does not lead,
-`stranger` gives another cluster's id.
+A test puts both servers through the same cluster states and sends them the same HTTP and gRPC requests, both valid and
+invalid. It compares the status, content type, formatting, field order and values of each response. IDs, ports, times
+and build hashes are replaced with placeholders first. The test fails if it finds a difference that is not listed here,
+or if a listed difference no longer exists.
+
+| Notation | Meaning |
+| --- | --- |
+| `~` | `/pd/api/v1` |
+| `rpc NAME` | A gRPC method, in the `pdpb.PD` service unless another is given |
+| `follower` | The request is sent to a follower instead of the leader |
+| `stranger` | The request has the wrong cluster ID |
 """
 
 
 def text() -> str:
     table = fidelity_table.read()
-    asked = questions(table)
+    requests = questions(table)
     absent = [one for one in table.differences if one.kind is DifferenceKind.ABSENT]
     different = [one for one in table.differences if one.kind is DifferenceKind.DIFFERENT]
-    named = {one.question for one in table.differences}
-    same = [question for question in asked if question not in named]
-    answers = sum(len(state.questions) for state in table.states)
-    counts = f"{answers} answers to {len(asked)} questions are compared; {len(same)} are answered the same everywhere."
-    parts = [INTRODUCTION, f"{counts}\n", "## The states\n", _states(table.states)]
-    parts += ["## Different\n", "What is asked, in which states, what differs, and why.\n", _table(different)]
-    parts += ["## Absent\n", _table(absent)]
-    parts += ["## The same\n", _listed(same)]
+    differing = {one.question for one in table.differences}
+    same = [request for request in requests if request not in differing]
+    responses = sum(len(state.questions) for state in table.states)
+    counts = f"The test compares {responses} responses to {len(requests)} requests, of which {len(same)} always match."
+    parts = [INTRODUCTION, f"{counts}\n", "## Cluster states\n", _format_states(table.states)]
+    parts += ["## Different responses\n", _format_differences(different)]
+    parts += ["## Not implemented\n", "The emulator rejects these as unknown paths or methods.\n"]
+    parts += [_format_differences(absent), "## Identical responses\n", _format_request_lists(same)]
     return "\n".join(parts)
 
 
 def questions(table: Table) -> list[str]:
-    """Every question once, in the order in which it is asked first."""
+    """Return the distinct requests, in the order in which they are first sent."""
     return list(dict.fromkeys(strip_follower_prefix(one.text) for state in table.states for one in state.questions))
 
 
-def _states(states: Iterable[State]) -> str:
+def _format_states(states: Iterable[State]) -> str:
     rows = [f"| {state.name} | {state.driven} | {len(state.questions)} |" for state in states]
-    return "\n".join(["| state | what was done to both | questions |", "| --- | --- | ---: |", *rows, ""])
+    return "\n".join(["| State | Setup | Requests |", "| --- | --- | ---: |", *rows, ""])
 
 
-def _table(differences: Iterable[Difference]) -> str:
-    """A row for each reason, with all that it is the reason for."""
+def _format_differences(differences: Iterable[Difference]) -> str:
+    """Format a table in which requests that differ for the same reason share a row."""
     reasons: dict[tuple[str, tuple[str, ...], tuple[str, ...]], list[str]] = {}
     for one in differences:
         reasons.setdefault((one.why, one.states, one.parts), []).append(one.question)
     rows = [
-        f"| {_codes(asked)} | {', '.join(states) or 'all'} | {_codes(parts)} | {_cell(why)} |"
-        for (why, states, parts), asked in reasons.items()
+        f"| {_format_code_list(requests)} | {', '.join(states) or 'all'} "
+        f"| {_format_code_list(parts)} | {_escape_cell(why)} |"
+        for (why, states, parts), requests in reasons.items()
     ]
-    return "\n".join(["| asked | states | what | why |", "| --- | --- | --- | --- |", *rows, ""])
+    return "\n".join(["| Requests | States | Fields | Reason |", "| --- | --- | --- | --- |", *rows, ""])
 
 
-def _listed(asked: Iterable[str]) -> str:
+def _format_request_lists(requests: Iterable[str]) -> str:
     by_kind: dict[str, list[str]] = {}
-    for question in asked:
-        by_kind.setdefault(kind_of(question), []).append(question)
+    for request in requests:
+        by_kind.setdefault(_request_kind(request), []).append(request)
     parts = []
     for kind, found in sorted(by_kind.items()):
-        parts += [f"{KINDS[kind]}:\n", *(f"- {_code(question)}" for question in found), ""]
+        parts += [f"{HEADINGS[kind]}:\n", *(f"- {_format_code(request)}" for request in found), ""]
     return "\n".join(parts)
 
 
-KINDS: Mapping[str, str] = {"GET": "Read over HTTP", "change": "Changed over HTTP, or refused", "rpc": "Over gRPC"}
+HEADINGS: Mapping[str, str] = {"GET": "HTTP GET requests", "change": "Other HTTP requests", "rpc": "gRPC requests"}
 
 
-def kind_of(question: str) -> str:
-    words = question.split()
+def _request_kind(request: str) -> str:
+    words = request.split()
     verb = words[1] if words[0] in fidelity_table.REQUEST_PREFIXES else words[0]
     return verb if verb in ("GET", "rpc") else "change"
 
 
-def _codes(several: Iterable[str]) -> str:
-    return ", ".join(map(_code, several))
+def _format_code_list(values: Iterable[str]) -> str:
+    return ", ".join(map(_format_code, values))
 
 
-def _code(words: str) -> str:
-    """As code in a cell of a table."""
-    fence = "``" if "`" in words else "`"
-    return f"{fence}{_cell(words)}{fence}"
+def _format_code(value: str) -> str:
+    """Format text as inline code that is safe in a table cell."""
+    fence = "``" if "`" in value else "`"
+    return f"{fence}{_escape_cell(value)}{fence}"
 
 
-def _cell(words: str) -> str:
-    return words.replace("|", "\\|")
+def _escape_cell(value: str) -> str:
+    return value.replace("|", "\\|")

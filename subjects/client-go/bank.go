@@ -223,7 +223,7 @@ func bank(endpoints []string, duration time.Duration) {
 	note := fmt.Sprintf("%d commits, the longest pause was %.1f s", commits, longest.Seconds())
 	report("no acknowledged commit is lost", note, errors.Join(failed...))
 	report("every snapshot is consistent", snapshots, inconsistent)
-	report("a new client reads the same", "", lookAgain(endpoints, all))
+	report("a new client reads the same data", "", lookAgain(endpoints, all))
 }
 
 func open(client *txnkv.Client) error {

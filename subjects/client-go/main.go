@@ -230,13 +230,13 @@ func raw(endpoints []string) {
 		}
 		return unlike(fmt.Sprint(sum.TotalKvs, sum.TotalBytes, sum.Crc64Xor != 0), "2 40 true")
 	})
-	tell("a time to live is refused where it is not enabled", func(ctx context.Context) error {
+	tell("a put with a TTL is rejected when TTL is disabled", func(ctx context.Context) error {
 		if err := client.PutWithTTL(ctx, key, value, 100); err == nil {
 			return errors.New("it was taken")
 		}
 		return nil
 	})
-	tell("100 writers at once over the streams", func(ctx context.Context) error {
+	tell("100 concurrent writers", func(ctx context.Context) error {
 		var group sync.WaitGroup
 		failed := make([]error, 100)
 		for number := range failed {
@@ -267,7 +267,7 @@ func txn(endpoints []string) {
 	if client == nil {
 		return
 	}
-	tell("timestamps grow", func(ctx context.Context) error {
+	tell("timestamps increase", func(ctx context.Context) error {
 		one, err := client.GetTimestamp(ctx)
 		if err != nil {
 			return err
@@ -284,19 +284,19 @@ func txn(endpoints []string) {
 		tell(kind+" commit", func(ctx context.Context) error { return commit(ctx, client, many, kind, pessimistic) })
 		tell(kind+" conflict", func(ctx context.Context) error { return conflict(ctx, client, pessimistic) })
 	}
-	tell("scan both ways in a snapshot", func(ctx context.Context) error { return scan(client, many) })
-	tell("a snapshot does not move", func(ctx context.Context) error { return snapshot(ctx, client, many[0]) })
-	tell("rollback leaves nothing", func(ctx context.Context) error { return rollback(ctx, client) })
+	tell("forward and reverse snapshot scans", func(ctx context.Context) error { return scan(client, many) })
+	tell("a snapshot ignores later writes", func(ctx context.Context) error { return snapshot(ctx, client, many[0]) })
+	tell("rollback discards all writes", func(ctx context.Context) error { return rollback(ctx, client) })
 	tell("deletes are committed", func(ctx context.Context) error { return remove(ctx, client, many[:5]) })
-	tell("asynchronous commit asked for", func(ctx context.Context) error {
+	tell("commit with async commit enabled", func(ctx context.Context) error {
 		return write(ctx, client, keys("go-async-", 3), func(one *transaction.KVTxn) { one.SetEnableAsyncCommit(true) })
 	})
-	tell("commit in one phase asked for", func(ctx context.Context) error {
+	tell("commit with one-phase commit enabled", func(ctx context.Context) error {
 		return write(ctx, client, keys("go-1pc-", 2), func(one *transaction.KVTxn) { one.SetEnable1PC(true) })
 	})
-	tell("a lock that is waited for", func(ctx context.Context) error { return waited(ctx, client) })
-	tell("a deadlock is found", func(ctx context.Context) error { return deadlock(ctx, client) })
-	tell("locks of a transaction that was left are resolved", func(ctx context.Context) error { return left(ctx, client) })
+	tell("a transaction waits for a lock", func(ctx context.Context) error { return waited(ctx, client) })
+	tell("a deadlock is detected", func(ctx context.Context) error { return deadlock(ctx, client) })
+	tell("abandoned locks are resolved", func(ctx context.Context) error { return left(ctx, client) })
 }
 
 func write(ctx context.Context, client *txnkv.Client, many [][]byte, adjust func(*transaction.KVTxn)) error {

@@ -254,7 +254,7 @@ public final class Conformance {
         return String.format("%d commits, the longest pause was %.1f s", commits, longest.toMillis() / 1e3);
       });
     }
-    check("a new client reads the same", () -> {
+    check("a new client reads the same data", () -> {
       try (TiSession session = connect(endpoints)) {
         checkSnapshot(session);
         List<String> keys = workers.stream().map(worker -> counter(worker.id)).collect(Collectors.toList());

@@ -250,5 +250,5 @@ async fn bank(endpoints: Vec<String>, duration: Duration) {
     let (workers, worked) = work(client, end).await;
     print("no acknowledged commit is lost", worked);
     print("every snapshot is consistent", reader.await.unwrap_or_else(|panic| Err(panic.to_string())));
-    print("a new client reads the same", look_again(endpoints, &workers).await);
+    print("a new client reads the same data", look_again(endpoints, &workers).await);
 }
