@@ -1,4 +1,4 @@
-"""The Python API on emulated members: contexts that prove, clean up after themselves, and keep evidence of failures."""
+"""The Python API's context managers wait for a healthy cluster, clean up, and save evidence on failure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def home(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def topology(home: Path) -> Path:
-    """A small cluster on free ports."""
+    """A topology file for one PD and one TiKV store on free ports."""
     return Shell(home).topology(1, 1)
 
 
@@ -30,7 +30,7 @@ def deployments(home: Path) -> list[str]:
     return sorted(path.name for path in (home / "deployments").iterdir())
 
 
-def test_a_cluster_for_the_block(home: Path, topology: Path) -> None:
+def test_context_manager_starts_and_removes_a_cluster(home: Path, topology: Path) -> None:
     async def run() -> None:
         async with drillyard.cluster(home=home, topology=topology) as c:
             assert c.report is not None
@@ -48,23 +48,23 @@ def test_a_cluster_for_the_block(home: Path, topology: Path) -> None:
                 await c.kill("tikv9")
 
     asyncio.run(run())
-    assert deployments(home) == [], "gone, with nothing left"
+    assert deployments(home) == [], "the cluster directory should be removed"
 
 
-def test_the_sync_twin_and_a_name_that_is_kept(home: Path, topology: Path) -> None:
+def test_cluster_sync_keeps_and_reuses_a_named_cluster(home: Path, topology: Path) -> None:
     with drillyard.cluster_sync("mine", keep=True, home=home, topology=topology) as c:
         assert c.report is not None
         assert c.report.is_ready
         running = {row.name: row.pid for row in c.status().members}
     with drillyard.cluster_sync("mine", home=home) as again:
-        assert {row.name: row.pid for row in again.status().members} == running, "it was up, so nothing was started"
+        assert {row.name: row.pid for row in again.status().members} == running, "running members should not restart"
     yard = Yard(home)
     standing = asyncio.run(yard.cluster("mine").status())
-    assert standing.is_up, "one that was there before is left as it was found"
+    assert standing.is_up, "a cluster that was already running should stay up"
     assert asyncio.run(yard.cluster("mine").down(delete_data=True)).is_clean
 
 
-def test_a_block_that_fails_keeps_evidence_before_the_data_goes(home: Path, topology: Path) -> None:
+def test_exception_saves_evidence_before_data_is_deleted(home: Path, topology: Path) -> None:
     names: list[str] = []
 
     def block() -> None:
@@ -74,14 +74,14 @@ def test_a_block_that_fails_keeps_evidence_before_the_data_goes(home: Path, topo
 
     with pytest.raises(ZeroDivisionError) as raised:
         block()
-    note = next(note for note in raised.value.__notes__ if note.startswith("drillyard: evidence is in "))
-    bundle = Path(note.removeprefix("drillyard: evidence is in "))
+    note = next(note for note in raised.value.__notes__ if note.startswith("drillyard: evidence saved in "))
+    bundle = Path(note.removeprefix("drillyard: evidence saved in "))
     assert "Welcome to TiKV" in (bundle / "logs" / "tikv0.log").read_text()
     assert "GET /pd/api/v1/health\nHTTP 200" in (bundle / "pd" / "pd0.txt").read_text()
     assert sorted(path.name for path in (home / "deployments" / names[0]).iterdir()) == ["evidence"]
 
 
-def test_what_cannot_be_made_ready_is_raised_with_its_report(home: Path, topology: Path, tmp_path: Path) -> None:
+def test_failed_start_raises_not_ready_with_a_report(home: Path, topology: Path, tmp_path: Path) -> None:
     broken = tmp_path / "tikv-server"
     broken.write_text("#!/bin/sh\nexit 7\n")
     broken.chmod(0o755)
@@ -94,7 +94,7 @@ def test_what_cannot_be_made_ready_is_raised_with_its_report(home: Path, topolog
     assert Path(trouble.evidence).is_dir()
 
 
-def test_a_cancelled_block_is_taken_down(home: Path, topology: Path) -> None:
+def test_cancellation_removes_the_cluster(home: Path, topology: Path) -> None:
     async def run() -> None:
         entered = asyncio.Event()
 
@@ -118,8 +118,8 @@ def test_a_cancelled_block_is_taken_down(home: Path, topology: Path) -> None:
     [
         (ClusterOptions(tikv=0), "0 TiKV members"),
         (ClusterOptions(profile="fast"), "unknown profile 'fast'"),
-        (ClusterOptions(timeout_s=-1), "must be above 0, not -1"),
-        (ClusterOptions(pd=3, topology="x.toml"), "a topology and counts"),
+        (ClusterOptions(timeout_s=-1), "must be greater than 0, got -1"),
+        (ClusterOptions(pd=3, topology="x.toml"), "a topology cannot be combined with member counts"),
     ],
 )
 def test_bad_input_is_refused_before_anything_starts(home: Path, wanted: ClusterOptions, told: str) -> None:
@@ -128,8 +128,8 @@ def test_bad_input_is_refused_before_anything_starts(home: Path, wanted: Cluster
     assert not home.exists()
 
 
-def test_a_name_that_is_no_name(home: Path) -> None:
-    with pytest.raises(Misuse, match="is not a valid deployment name"), drillyard.cluster_sync("Not a name", home=home):
+def test_invalid_cluster_name_is_rejected(home: Path) -> None:
+    with pytest.raises(Misuse, match="is not a valid cluster name"), drillyard.cluster_sync("Not a name", home=home):
         pass
 
 
@@ -147,7 +147,7 @@ def test_images_by_version_or_by_name(wanted: ClusterOptions, pd: str, tikv: str
     assert (images.pd, images.tikv) == (pd, tikv)
 
 
-def test_counts_for_containers_have_the_real_servers_timings() -> None:
+def test_compose_runtime_defaults_to_the_upstream_profile() -> None:
     local, containers = (ClusterOptions(pd=1, runtime=runtime).request("a").topology for runtime in (None, "compose"))
     assert local is not None
     assert containers is not None

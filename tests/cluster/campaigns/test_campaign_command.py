@@ -1,4 +1,4 @@
-"""Campaigns of real trials on this machine."""
+"""End-to-end tests of `drillyard campaign`, including interrupted and resumed runs."""
 
 import json
 import signal
@@ -26,23 +26,23 @@ def campaign(tmp_path):
 
 
 def assert_nothing_is_left(campaign):
-    until(lambda: not processes_in(campaign.home), "the end of all processes", timeout_s=240, interval_s=0.2)
+    until(lambda: not processes_in(campaign.home), "all processes to exit", timeout_s=240, interval_s=0.2)
     until(
         lambda: not any(path.is_dir() for path in campaign.home.glob("campaigns/*")),
-        "the removal of the homes",
+        "the trials' home directories to be removed",
         timeout_s=240,
         interval_s=0.2,
     )
 
 
-def test_a_campaign_that_is_killed_twice_has_the_report_of_one_that_is_not(campaign):
+def test_resumed_campaign_matches_an_uninterrupted_run(campaign):
     campaign.write(drills=["store-lost"], operators=["rules", ON_CALL], trials=3)
     campaign.run("whole")
     assert "6/6" in campaign.log
     campaign.kill_at("cut", 1)
     campaign.kill_at("cut", 3)
     campaign.run("cut")
-    assert "with a result already" in campaign.log
+    assert "already finished" in campaign.log
     assert len(campaign.attempts("cut")) == 6
     report = campaign.report("cut")
     assert report == campaign.report("whole")
@@ -50,12 +50,12 @@ def test_a_campaign_that_is_killed_twice_has_the_report_of_one_that_is_not(campa
     assert [one["seed"] for one in report["trials"]] == [1, 2, 3] * 2
     assert_nothing_is_left(campaign)
     replayed = Shell(campaign.home)("drill", "replay", str(campaign.attempts("cut")[0] / "tape.jsonl"))
-    assert "the same grade, and the same events" in replayed.out
+    assert "the same grade and the same events" in replayed.out
 
 
 @pytest.mark.long
 @pytest.mark.timeout(2 * HOURS_S)
-def test_the_same_on_all_of_oncall(campaign):
+def test_resumed_oncall_campaign_matches_an_uninterrupted_run(campaign):
     campaign.write(suite="oncall", operators=["expert", "blind", "random", "none"])
     campaign.run("whole", within_s=HOURS_S)
     campaign.kill_at("cut", 50, HOURS_S)
@@ -65,7 +65,7 @@ def test_the_same_on_all_of_oncall(campaign):
 
 
 @pytest.mark.parametrize(("sent", "code"), [(signal.SIGINT, 130), (signal.SIGKILL, -9)])
-def test_trials_side_by_side_share_nothing_and_end_with_the_campaign(campaign, sent, code):
+def test_parallel_trials_are_isolated_and_stop_with_the_campaign(campaign, sent, code):
     campaign.write(drills=["store-lost"], operators=[WAITING], trials=2, runtime="local")
     process = campaign.begin("out")
     one, other = campaign.seen(2)
@@ -83,7 +83,7 @@ def test_trials_side_by_side_share_nothing_and_end_with_the_campaign(campaign, s
     assert not campaign.attempts("out")
 
 
-def test_a_trial_whose_process_is_killed_is_repeated_and_shown(campaign):
+def test_killed_trial_is_retried_and_reported(campaign):
     usage = json.dumps({"usage": {"prompt_tokens": 12, "completion_tokens": 3}})
     with (campaign.folder / "waiting.py").open("a") as script:
         script.write(f"print({usage!r})\nsys.exit(3)\n")

@@ -1,4 +1,4 @@
-"""`attach` by the command line. The cluster runs under another home, as somebody else's would."""
+"""Tests of `drillyard attach`. The target cluster has a separate home directory, as if someone else owned it."""
 
 import asyncio
 import json
@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import httpx
 import pytest
 from mcp import Client, StdioServerParameters
-from test_cli_web import state_when
+from test_cli_web import wait_for_state
 
 from drillyard.actions.table import actions
 from drillyard.cli import exit_codes
@@ -38,7 +38,7 @@ class Attached:
         return self.recorder.take({int(one.split(":")[1]) for row in self.members for one in row["addresses"].values()})
 
     def name_of(self, member):
-        """Ours for the owner's member."""
+        """Translate the owner's name for a member into its name in the attached cluster."""
         rows = self("status", "--json").document["deployment"]["members"]
         address = next(row["addresses"]["client"] for row in self.members if row["name"] == member)
         return next(row["name"] for row in rows if row["addresses"]["client"] == address)
@@ -63,7 +63,7 @@ def prod(full, tmp_path):
 
 
 async def call_every_tool(prod, store):
-    """With arguments that pass their check, so that only the permission stands in the way."""
+    """Call every MCP tool with valid arguments, so that only a missing permission can block the call."""
     words = [*CLI[1:], "mcp", "--policy", "all", *PROD]
     async with Client(StdioServerParameters(command=CLI[0], args=words, env=prod.shell.env)) as client:
         answers = {}
@@ -77,7 +77,7 @@ async def call_every_tool(prod, store):
         return answers
 
 
-def test_another_cluster_at_the_same_addresses_is_not_followed(drillyard, tmp_path):
+def test_different_cluster_at_the_same_addresses_is_left_unchanged(drillyard, tmp_path):
     topology = "--topology", str(drillyard.topology(1, 1))
     prod = Attached(drillyard, tmp_path, *topology)
     assert prod.attach("--pd", prod.pd, "--allow-writes", "--allow-actions").code == exit_codes.OK
@@ -111,41 +111,43 @@ def test_tls_needs_certificates_for_the_addresses(drillyard, tmp_path, host, cod
     ("words", "code", "why"),
     [
         (("prod",), 2, "--pd HOST:PORT"),
-        (("Prod!", "--pd", "127.0.0.1:1"), 2, "not a valid deployment name"),
+        (("Prod!", "--pd", "127.0.0.1:1"), 2, "not a valid cluster name"),
         (("prod", "--pd", "127.0.0.1"), 2, "HOST:PORT"),
         (("prod", "--pd", "127.0.0.1:70000"), 2, "HOST:PORT"),
         (("prod", "--pd", ""), 2, "HOST:PORT"),
         (("prod", "--pd", "https://127.0.0.1:1"), 2, "--cacert"),
         (("prod", "--pd", "127.0.0.1:1", "--cacert", "ca.pem"), 2, "three files"),
-        (("prod", "--pd", "127.0.0.1:1", "--cacert", "a", "--cert", "b", "--key", "c"), 2, "cannot be used"),
-        (("prod", "--pd", "127.0.0.1:{free}"), 4, "nothing listens"),
+        (("prod", "--pd", "127.0.0.1:1", "--cacert", "a", "--cert", "b", "--key", "c"), 2, "cannot load the TLS files"),
+        (("prod", "--pd", "127.0.0.1:{free}"), 4, "nothing is listening"),
     ],
 )
-def test_a_refusal_leaves_nothing(drillyard, words, code, why):
+def test_failed_attach_leaves_no_files(drillyard, words, code, why):
     ran = drillyard("attach", *(word.format(free=free_port()) for word in words))
     assert (ran.code, why in ran.err) == (code, True), ran
     assert not list(drillyard.home.glob("deployments/*"))
 
 
-# --- on a shared cluster; these come last, so that it does not run beside the clusters above ---
+# The tests below share a cluster. They come last so that it does not run alongside the clusters above.
 
 
 def test_nothing_is_written_or_changed_without_permission(prod):
     verified = prod("verify", "--wait", "--json").document["report"]
     assert (verified["is_ready"], verified["were_writes_tried"]) == (True, False)
-    assert verified["gates"][-1]["found"] == "a key was read; writes not tried"
+    assert verified["gates"][-1]["found"] == "a key was read; writes not tested"
     assert verified["survivability"]["text"] == ["tolerates 1 PD failure and 1 TiKV failure"]
     for command in (("verify", "--wait"), ("diagnose",), ("up",)):
         ran = prod(*command)
-        assert (ran.code, "prod serves reads, writes not tried" in ran.out, "ready" in ran.out) == (0, True, False), ran
+        assert (ran.code, "prod serves reads, writes not tested" in ran.out, "ready" in ran.out) == (0, True, False), (
+            ran
+        )
         assert "prod is healthy" not in ran.out
     assert [prod(*words).code for words in (("status",), ("scan",), ("connect",))] == [0, 0, 0]
     assert prod("render", "prometheus").out.count("targets:") == len(prod.members)
     with prod.serving("watch") as lines:
-        assert next(line for line in lines if "not healthy" not in line).endswith("serves reads, writes not tried\n")
+        assert next(line for line in lines if "not healthy" not in line).endswith("serves reads, writes not tested\n")
     with prod.serving("web", "--policy", "all") as lines:
-        state = state_when(lines.readline().split()[-1], lambda state: state["head"]["tone"] == "good")
-        assert state["head"]["title"] == "The cluster serves reads, writes not tried"
+        state = wait_for_state(lines.readline().split()[-1], lambda state: state["head"]["tone"] == "good")
+        assert state["head"]["title"] == "The cluster serves reads, writes not tested"
 
     store = prod.name_of("tikv1")
     answers = asyncio.run(call_every_tool(prod, store))
@@ -157,8 +159,8 @@ def test_nothing_is_written_or_changed_without_permission(prod):
         (("put", "k", "v"), "--allow-writes"),
         (("load", "--duration", "1"), "--allow-writes"),
         (("act", "evict-leaders", f"member={store}", "--yes"), "--allow-actions"),
-        (("reset", "--delete-data"), "never deleted"),
-        (("down", "--delete-data"), "never deleted"),
+        (("reset", "--delete-data"), "will not delete its keys"),
+        (("down", "--delete-data"), "never deletes its data"),
         (("kill", store), "attached"),
         (("kill", store, "--measure"), "attached"),
         (("restart", "--rolling"), "attached"),
@@ -181,7 +183,7 @@ def test_nothing_is_written_or_changed_without_permission(prod):
     assert prod.owner("verify", "--wait").code == exit_codes.OK
 
 
-def test_each_permission_allows_its_own_part(prod):
+def test_write_and_action_permissions_are_independent(prod):
     evict = "act", "evict-leaders", f"member={prod.name_of('tikv1')}", "--yes"
     assert prod.attach("--allow-writes").out.endswith("writes are allowed, actions are refused\n")
     assert "prod is healthy" in prod("verify", "--wait").out
@@ -196,8 +198,8 @@ def test_each_permission_allows_its_own_part(prod):
 
 
 @pytest.mark.provokes("pd-down")
-def test_members_that_are_gone_are_named_also_without_a_pd_leader(prod):
-    prod.owner("kill", "pd0")  # the one whose address was given
+def test_down_members_are_reported_without_a_pd_leader(prod):
+    prod.owner("kill", "pd0")  # the PD whose address was passed to `attach`
     error = prod("verify", "--wait", "--timeout", "8", "--json").document["error"]
     assert (error["kind"], error["cause"]["name"], error["cause"]["members"]) == ("not-ready", "pd-down", ["pd0"])
     assert "drillyard start" not in error["cause"]["mend"]
@@ -210,7 +212,7 @@ def test_members_that_are_gone_are_named_also_without_a_pd_leader(prod):
         assert waiting.wait(90) == exit_codes.OK
 
 
-def test_a_watcher_follows_members_that_come_and_go(prod):
+def test_watch_tracks_added_and_removed_members(prod):
     with prod.serving("watch", "--json") as lines:
         events = (json.loads(line) for line in lines)
         next(event for event in events if event.get("is_ready"))

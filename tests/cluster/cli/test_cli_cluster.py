@@ -1,4 +1,4 @@
-"""The command line on a real cluster of emulated members: the whole life, and the ways it goes wrong."""
+"""CLI tests on a running emulated cluster, covering its lifecycle and failure reporting."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from drillyard.clients.tikv import RawClient
 from tests.support.shell import PATIENCE_S, Shell
 from tests.support.waiting import until
 
-GATES = ["processes", "pd-quorum", "timestamps", "stores-up", "replicated", "data-path"]
+HEALTH_CHECKS = ["processes", "pd-quorum", "timestamps", "stores-up", "replicated", "data-path"]
 
 
 def get(address: str, path: str) -> Any:
@@ -45,7 +45,7 @@ def is_running(pid: int) -> bool:
     return True
 
 
-def evidence_of(error: dict[str, Any]) -> Path:
+def evidence_path(error: dict[str, Any]) -> Path:
     bundle = Path(error["evidence"])
     assert stat.S_IMODE(bundle.stat().st_mode) == 0o700
     return bundle
@@ -57,7 +57,7 @@ def test_the_life_of_a_cluster(drillyard: Shell) -> None:
     ran = drillyard("up", "--topology", topology, "--json")
     assert ran.code == exit_codes.OK, ran
     report = ran.document["report"]
-    assert [(gate["gate"], gate["status"]) for gate in report["gates"]] == [(gate, "holds") for gate in GATES]
+    assert [(gate["gate"], gate["status"]) for gate in report["gates"]] == [(gate, "holds") for gate in HEALTH_CHECKS]
     assert report["proven"].startswith("emulated PD ")
     assert ", emulated TiKV " in report["proven"]
     stores = get(report["pd_endpoints"][0], "/pd/api/v1/stores")["stores"]
@@ -68,8 +68,8 @@ def test_the_life_of_a_cluster(drillyard: Shell) -> None:
     last = again.out.splitlines()[-1]
     assert last.startswith("default is healthy after ")
     assert f"health checks pass ({report['proven']}); connect to {','.join(report['pd_endpoints'])}" in last
-    assert "gate data-path is open" in again.out
-    assert pids(drillyard("status", "--json").document["deployment"]) == pids(report), "nothing was started anew"
+    assert "health check data-path passed" in again.out
+    assert pids(drillyard("status", "--json").document["deployment"]) == pids(report), "members should not restart"
 
     assert drillyard("connect").out == ",".join(report["pd_endpoints"]) + "\n"
     assert drillyard("list", "--json").document["deployments"][0]["is_up"]
@@ -84,9 +84,9 @@ def test_the_life_of_a_cluster(drillyard: Shell) -> None:
     ran = drillyard("verify")
     assert ran.code == exit_codes.NOT_READY
     assert "processes   failed   tikv1 is not running: it was killed with `drillyard kill`" in ran.out
-    assert "default is not ready: tikv1 is not running: it was killed with `drillyard kill`" in ran.err
+    assert "default is not healthy: tikv1 is not running: it was killed with `drillyard kill`" in ran.err
     assert "  fix: `drillyard start tikv1`\n" in ran.err
-    assert ran.err.count("tikv1 is not running") == 1, "one failure is reported once"
+    assert ran.err.count("tikv1 is not running") == 1, "the failure should be reported only once"
     assert drillyard("start", "tikv1", "--json").document["member"]["state"] == "running"
     healed = drillyard("verify", "--wait", "--json")
     assert healed.code == exit_codes.OK, healed
@@ -102,7 +102,7 @@ def test_the_life_of_a_cluster(drillyard: Shell) -> None:
     paused = drillyard("pause", "tikv0", "tikv2", "--json").document["members"]
     assert [(one["name"], one["state"]) for one in paused] == [("tikv0", "paused"), ("tikv2", "paused")]
     refused = drillyard("resume", "tikv2", "tikv1", "tikv0")
-    assert refused.out.startswith("tikv2 "), "what was done before the refusal is told"
+    assert refused.out.startswith("tikv2 "), "members resumed before the error should be reported"
     assert "tikv1 is not paused" in refused.err
     drillyard("resume", "tikv0")
     assert drillyard("verify", "--wait").code == exit_codes.OK
@@ -110,14 +110,14 @@ def test_the_life_of_a_cluster(drillyard: Shell) -> None:
     running = pids(drillyard("status", "--json").document["deployment"])
     down = drillyard("down", "--delete-data", "--json")
     assert down.code == exit_codes.OK
-    told = down.document["down"]
-    assert (told["is_clean"], told["left"], told["is_data_deleted"]) == (True, [], True)
-    assert sorted(told["stopped"]) == sorted(running)
+    output = down.document["down"]
+    assert (output["is_clean"], output["left"], output["is_data_deleted"]) == (True, [], True)
+    assert sorted(output["stopped"]) == sorted(running)
     assert not any(is_running(pid) for pid in running.values())
     assert drillyard("list", "--json").document["deployments"] == []
 
 
-def test_every_deployment_is_taken_down(drillyard: Shell) -> None:
+def test_down_all_removes_every_cluster(drillyard: Shell) -> None:
     assert "there are no clusters" in drillyard("down", "--all").out
     missing = drillyard("down", "--if-exists")
     assert (missing.code, missing.out) == (exit_codes.OK, "there is no cluster 'default'\n")
@@ -131,32 +131,32 @@ def test_every_deployment_is_taken_down(drillyard: Shell) -> None:
     assert drillyard("list", "--json").document["deployments"] == []
 
 
-def test_an_end_that_nobody_asked_for(drillyard: Shell) -> None:
-    """A wait that sees it ends at once; the evidence survives the removal of the data."""
+def test_crash_aborts_verify_wait_and_saves_evidence(drillyard: Shell) -> None:
+    """`verify --wait` fails as soon as a member crashes, and the evidence survives `down --delete-data`."""
     ran = drillyard("up", "--topology", str(drillyard.topology()), "--json")
     assert ran.code == exit_codes.OK, ran
     running = pids(ran.document["report"])
     drillyard("pause", "tikv0")
     waiting = drillyard.begin("verify", "--wait", "--timeout", "100")
     assert waiting.stdout is not None
-    assert waiting.stdout.readline(), "it waits, for it has told that a gate is open"
+    assert waiting.stdout.readline(), "verify should print progress while it waits"
     os.kill(running["tikv2"], signal.SIGKILL)
     out, err = waiting.communicate(timeout=PATIENCE_S)
     assert waiting.returncode == exit_codes.MEMBER_EXITED, (out, err)
-    assert "tikv2 ended: SIGKILL, unexpected" in out
-    assert "tikv2 was ended by an outside signal (SIGKILL)" in err
+    assert "tikv2 exited: SIGKILL, unexpected" in out
+    assert "tikv2 was terminated by an external signal (SIGKILL)" in err
     evidence = next(line for line in err.splitlines() if line.startswith("  evidence: "))
     bundle = Path(evidence.removeprefix("  evidence: "))
     assert json.loads((bundle / "report.json").read_text())["ending"] == "member-exited"
-    assert "tikv2 ended: SIGKILL, unexpected" in (bundle / "timeline.txt").read_text()
+    assert "tikv2 exited: SIGKILL, unexpected" in (bundle / "timeline.txt").read_text()
     check_bundle(bundle, "pd0", "pd1", "pd2", "tikv0", "tikv1", "tikv2")
     down = drillyard("down", "--delete-data", "--json").document["down"]
     assert down["is_data_deleted"]
     assert bundle.is_dir()
-    assert down["evidence"] == "", "the end has its bundle already"
+    assert down["evidence"] == "", "the crash should not get a second evidence bundle"
 
 
-def test_down_saves_what_nobody_saved(drillyard: Shell) -> None:
+def test_down_saves_evidence_of_an_unreported_crash(drillyard: Shell) -> None:
     ran = drillyard("up", "--topology", str(drillyard.topology(1, 1)), "--json")
     assert ran.code == exit_codes.OK, ran
     os.kill(pids(ran.document["report"])["tikv0"], signal.SIGKILL)
@@ -168,7 +168,7 @@ def test_down_saves_what_nobody_saved(drillyard: Shell) -> None:
     assert "Welcome to TiKV" in (bundle / "logs" / "tikv0.log").read_text()
 
 
-def test_an_interrupted_scale_says_how_it_goes_on(drillyard: Shell) -> None:
+def test_interrupted_scale_prints_the_command_to_resume(drillyard: Shell) -> None:
     assert drillyard("up", "--name", "a", "--topology", str(drillyard.topology(1, 1))).code == exit_codes.OK
     scaling = drillyard.begin("scale", "--name", "a", "--pd", "2", "--tikv", "2")
     assert scaling.stdout is not None
@@ -182,7 +182,7 @@ def test_an_interrupted_scale_says_how_it_goes_on(drillyard: Shell) -> None:
     assert [one["name"] for one in ran.document["report"]["members"]] == ["pd0", "pd1", "tikv0", "tikv1"]
 
 
-def test_a_member_that_cannot_start_ends_up_at_once(drillyard: Shell, tmp_path: Path) -> None:
+def test_up_fails_fast_if_a_member_cannot_start(drillyard: Shell, tmp_path: Path) -> None:
     broken = tmp_path / "tikv-server"
     broken.write_text("#!/bin/sh\necho 'the disk is on fire' >&2\nexit 3\n")
     broken.chmod(0o755)
@@ -193,22 +193,22 @@ def test_a_member_that_cannot_start_ends_up_at_once(drillyard: Shell, tmp_path: 
     assert "    | the disk is on fire" in ran.err
 
 
-def test_prove_is_the_whole_procedure_in_one_exit_code(drillyard: Shell) -> None:
+def test_prove_starts_checks_and_removes_a_cluster(drillyard: Shell) -> None:
     ran = drillyard("prove", "--topology", str(drillyard.topology()), "--json")
     assert ran.code == exit_codes.OK, ran
     document = ran.document
     assert all(check["holds"] for check in document["checks"])
     names = [check["check"] for check in document["checks"]]
-    assert "PD health 200, 3 of 3 healthy in the body" in names
+    assert "PD health endpoint returns 200 with 3 of 3 healthy" in names
     assert "3 stores Up" in names
-    assert names[-1] == "taken down, nothing left"
+    assert names[-1] == "stopped and cleaned up"
     assert document["down"]["is_clean"]
-    assert document["report"]["timeline"][-1]["text"] == "down, nothing left"
+    assert document["report"]["timeline"][-1]["text"] == "stopped and cleaned up"
     assert not any(is_running(pid) for pid in pids(document["report"]).values())
     assert list((drillyard.home / "deployments").iterdir()) == []
 
 
-def test_a_proof_that_fails_still_cleans_up_and_keeps_its_evidence(drillyard: Shell, tmp_path: Path) -> None:
+def test_failed_prove_cleans_up_and_keeps_evidence(drillyard: Shell, tmp_path: Path) -> None:
     broken = tmp_path / "tikv-server"
     broken.write_text("#!/bin/sh\nexit 7\n")
     broken.chmod(0o755)
@@ -218,28 +218,28 @@ def test_a_proof_that_fails_still_cleans_up_and_keeps_its_evidence(drillyard: Sh
     assert document["error"]["culprit"] == "tikv0"
     assert document["down"]["is_clean"]
     assert document["down"]["is_data_deleted"]
-    assert evidence_of(document["error"]).is_dir()
+    assert evidence_path(document["error"]).is_dir()
     assert [check["holds"] for check in document["checks"]][-1] is True
     assert drillyard("list", "--json").document["deployments"] == []
 
 
-def test_an_operation_that_the_state_refuses_names_the_command_that_changes_it(drillyard: Shell) -> None:
+def test_wrong_member_state_error_suggests_a_fix(drillyard: Shell) -> None:
     assert drillyard("up", "--topology", str(drillyard.topology(1, 2)), "--name", "n").code == exit_codes.OK
 
-    def mend(*words: str) -> str:
+    def suggested_fix(*words: str) -> str:
         ran = drillyard(*words, "--name", "n", "--json")
         assert ran.code == exit_codes.BAD_INPUT
         return str(ran.document["error"]["mend"])
 
     drillyard("stop", "tikv1", "--name", "n")
-    assert mend("stop", "tikv1") == "`drillyard start tikv1 --name n`"
-    assert mend("pause", "tikv1") == "`drillyard start tikv1 --name n`"
+    assert suggested_fix("stop", "tikv1") == "`drillyard start tikv1 --name n`"
+    assert suggested_fix("pause", "tikv1") == "`drillyard start tikv1 --name n`"
     drillyard("pause", "tikv0", "--name", "n")
-    assert mend("pause", "tikv0") == "`drillyard resume tikv0 --name n`"
-    assert mend("start", "tikv0") == "`drillyard resume tikv0 --name n`"
-    assert mend("start", "pd0") == "see `drillyard status`"
+    assert suggested_fix("pause", "tikv0") == "`drillyard resume tikv0 --name n`"
+    assert suggested_fix("start", "tikv0") == "`drillyard resume tikv0 --name n`"
+    assert suggested_fix("start", "pd0") == "see `drillyard status`"
     drillyard("down", "--name", "n")
-    assert mend("stop", "tikv1") == "`drillyard up --name n`"
+    assert suggested_fix("stop", "tikv1") == "`drillyard up --name n`"
 
 
 def test_a_lost_keeper_ends_the_wait_with_evidence(drillyard: Shell) -> None:
@@ -256,23 +256,23 @@ def test_a_lost_keeper_ends_the_wait_with_evidence(drillyard: Shell) -> None:
     assert "  cause: keeper-lost\n" in err
     evidence = next(line for line in err.splitlines() if line.startswith("  evidence: "))
     assert (Path(evidence.removeprefix("  evidence: ")) / "deployment" / "journal.jsonl").exists()
-    assert drillyard("up").code == exit_codes.OK, "it comes back on the same data"
+    assert drillyard("up").code == exit_codes.OK, "the cluster should restart with its existing data"
 
 
-def test_an_interrupted_proof_leaves_nothing_but_evidence(drillyard: Shell, tmp_path: Path) -> None:
+def test_interrupted_prove_leaves_only_evidence(drillyard: Shell, tmp_path: Path) -> None:
     silent = tmp_path / "tikv-server"
     silent.write_text("#!/bin/sh\nexec sleep 1000\n")
     silent.chmod(0o755)
     topology = str(drillyard.topology(1, 1))
     proving = drillyard.begin("prove", "--name", "p", "--topology", topology, "--tikv-binary", str(silent))
     assert proving.stdout is not None
-    while "gate timestamps is open" not in (line := proving.stdout.readline()):
-        assert line, "it ended before it was interrupted"
+    while "health check timestamps passed" not in (line := proving.stdout.readline()):
+        assert line, "the command exited before it could be interrupted"
     running = pids(drillyard("status", "--name", "p", "--json").document["deployment"])
     proving.send_signal(signal.SIGINT)
     _, err = proving.communicate(timeout=PATIENCE_S)
     assert proving.returncode == exit_codes.INTERRUPTED
-    assert "error: p: interrupted; the cluster is removed" in err
+    assert "error: p: interrupted; the cluster will be removed" in err
     evidence = next(line for line in err.splitlines() if line.startswith("  evidence: "))
     assert Path(evidence.removeprefix("  evidence: ")).is_dir()
     assert not any(is_running(pid) for pid in running.values())
@@ -291,7 +291,7 @@ def test_a_damaged_plan_is_listed_refused_and_removed(drillyard: Shell) -> None:
     assert drillyard("list", "--json").document["unreadable"] == []
 
 
-def page_of(out: str) -> Path:
+def html_report_path(out: str) -> Path:
     page = Path(
         next(line for line in out.splitlines() if line.startswith("HTML report: ")).removeprefix("HTML report: ")
     )
@@ -300,7 +300,7 @@ def page_of(out: str) -> Path:
 
 
 def check_bundle(bundle: Path, *members: str) -> None:
-    """It is whole: records, logs, a page for the whole and for each member, and all of that in the archive."""
+    """Assert that the evidence bundle and its archive both contain all records, logs and HTML reports."""
     expected = {"index.html", "bundle.json", "members.json", "timeline.txt", "deployment/plan.json"}
     expected |= {f"members/{member}.html" for member in members} | {f"logs/{member}.log" for member in members}
     with tarfile.open(bundle.with_name(f"{bundle.name}.tar.gz")) as archive:
@@ -312,9 +312,11 @@ def check_bundle(bundle: Path, *members: str) -> None:
     }
 
 
-def test_an_end_that_nobody_was_left_to_see_is_saved_by_the_next_command(drillyard: Shell) -> None:
-    """SIGKILL to a command of ours that waits, after a member ended: the next `up` saves the evidence before it starts
-    anything, and the one after that has nothing to add."""
+def test_next_up_saves_evidence_of_an_unobserved_crash(drillyard: Shell) -> None:
+    """If members crash while no command is watching, the next `up` saves the evidence before it restarts them.
+
+    Later commands do not save a second bundle for the same crash.
+    """
     topology = str(drillyard.topology(1, 1))
     ran = drillyard("up", "--topology", topology, "--json")
     assert ran.code == exit_codes.OK, ran
@@ -322,7 +324,7 @@ def test_an_end_that_nobody_was_left_to_see_is_saved_by_the_next_command(drillya
     drillyard("pause", "tikv0")
     waiting = drillyard.begin("verify", "--wait", "--timeout", "100")
     assert waiting.stdout is not None
-    assert waiting.stdout.readline(), "it waits, for it has told that a gate is open"
+    assert waiting.stdout.readline(), "verify should print progress while it waits"
     waiting.kill()
     waiting.communicate(timeout=PATIENCE_S)
     for pid in running.values():
@@ -335,15 +337,15 @@ def test_an_end_that_nobody_was_left_to_see_is_saved_by_the_next_command(drillya
     assert bundle.name.endswith("-unasked-end")
     check_bundle(bundle, "pd0", "tikv0")
     page = (bundle / "index.html").read_text()
-    assert "pd0 ended: SIGKILL, unexpected" in page
-    assert "tikv0 was ended by an outside signal (SIGKILL)" in page
+    assert "pd0 exited: SIGKILL, unexpected" in page
+    assert "tikv0 was terminated by an external signal (SIGKILL)" in page
     assert drillyard("down", "--json").document["down"]["evidence"] == ""
 
 
-# --- on a shared cluster; these come last, so that it does not run beside the clusters above ---
+# The tests below share a cluster. They come last so that it does not run alongside the clusters above.
 
 
-def test_a_diagnosis_that_cannot_be_kept_is_told_all_the_same(small: Shell) -> None:
+def test_diagnose_reports_even_if_evidence_cannot_be_saved(small: Shell) -> None:
     evidence = small.home / "deployments" / "default" / "evidence"
     shutil.rmtree(evidence)
     evidence.write_text("no directory")
@@ -359,7 +361,7 @@ def test_a_diagnosis_that_cannot_be_kept_is_told_all_the_same(small: Shell) -> N
     assert "error: evidence could not be saved" in as_text.err
 
 
-def test_a_reset_makes_a_used_cluster_as_new(small: Shell) -> None:
+def test_reset_deletes_keys_and_starts_stopped_members(small: Shell) -> None:
     address = small("connect").out.strip()
 
     async def put() -> bool:
@@ -380,28 +382,28 @@ def test_a_reset_makes_a_used_cluster_as_new(small: Shell) -> None:
     assert last == "default was reset: no keys to delete; all 6 health checks pass, and the cluster is empty"
 
 
-def test_ctrl_c_saves_evidence_and_says_what_runs(small: Shell) -> None:
+def test_ctrl_c_saves_evidence_and_reports_member_states(small: Shell) -> None:
     small("pause", "tikv0")
     for number, code in ((signal.SIGINT, exit_codes.INTERRUPTED), (signal.SIGTERM, exit_codes.TERMINATED)):
         waiting = small.begin("verify", "--wait", "--timeout", "100")
         assert waiting.stdout is not None
         assert waiting.stderr is not None
-        assert waiting.stdout.readline(), "it waits, for it has told that a gate is open"
+        assert waiting.stdout.readline(), "verify should print progress while it waits"
         waiting.send_signal(number)
         assert waiting.wait(PATIENCE_S) == code
-        told = waiting.stderr.read()
+        output = waiting.stderr.read()
         waiting.stdout.close()
         waiting.stderr.close()
-        assert "Traceback" not in told
-        assert "error: default: interrupted; the members keep running" in told
-        assert "state: 1 of 2 members run (tikv0 paused)" in told
-        evidence = next(line for line in told.splitlines() if line.startswith("  evidence: "))
+        assert "Traceback" not in output
+        assert "error: default: interrupted; the members keep running" in output
+        assert "state: 1 of 2 members running (tikv0 paused)" in output
+        evidence = next(line for line in output.splitlines() if line.startswith("  evidence: "))
         check_bundle(Path(evidence.removeprefix("  evidence: ")), "pd0", "tikv0")
     small("resume", "tikv0")
     assert small("verify", "--wait").code == exit_codes.OK
 
 
-def test_a_wait_that_is_too_short_says_what_was_missing(small: Shell) -> None:
+def test_verify_timeout_reports_the_unmet_condition(small: Shell) -> None:
     small("stop", "tikv0")
     ran = small("verify", "--wait", "--timeout", "0.5", "--json")
     assert ran.code == exit_codes.NOT_READY
@@ -410,56 +412,56 @@ def test_a_wait_that_is_too_short_says_what_was_missing(small: Shell) -> None:
     assert error["gate"] == "processes"
     assert error["lacks"] == ["tikv0 is not running: it was stopped with `drillyard stop`"]
     assert error["next_command"] == "drillyard start tikv0"
-    evidence_of(error)
+    evidence_path(error)
 
 
-def test_prove_starts_from_nothing(small: Shell) -> None:
+def test_prove_rejects_an_existing_cluster(small: Shell) -> None:
     ran = small("prove", "--name", "default", "--json")
     assert ran.code == exit_codes.BAD_INPUT
-    assert "exists, and a proof starts from nothing" in ran.document["error"]["text"]
-    assert small("verify").code == exit_codes.OK, "it was left alone"
+    assert "already exists, but `prove` needs to create a new one" in ran.document["error"]["text"]
+    assert small("verify").code == exit_codes.OK, "the existing cluster should be unaffected"
 
 
-def test_a_taken_port_is_named_with_its_owner(small: Shell) -> None:
+def test_port_conflict_reports_the_owner(small: Shell) -> None:
     topology = str(small.topology_path)
     ran = small("up", "--topology", topology, "--name", "second", "--json")
     assert ran.code == exit_codes.COULD_NOT_START
-    assert "is taken by" in ran.document["error"]["text"]
+    assert "is in use by" in ran.document["error"]["text"]
 
 
-def test_a_deployment_that_is_down_is_not_ready_and_comes_back_the_same(small: Shell) -> None:
+def test_stopped_cluster_fails_verify_and_keeps_its_identity(small: Shell) -> None:
     first = small("up", "--json").document["report"]
     assert small("down").code == exit_codes.OK
     error = small("verify", "--json").document["error"]
     assert error["gate"] == "processes"
     assert error["next_command"] == "drillyard up"
-    assert len(error["lacks"]) == 2, "programs are told everything"
-    told = small("verify")
-    assert told.out == ""
-    assert told.err.splitlines() == ["error: default is down: no member is running", "  next: drillyard up"]
+    assert len(error["lacks"]) == 2, "the JSON output should list both stopped members"
+    output = small("verify")
+    assert output.out == ""
+    assert output.err.splitlines() == ["error: default is down: no member is running", "  next: drillyard up"]
     again = small("up", "--json").document["report"]
     assert (again["cluster_id"], again["pd_endpoints"]) == (first["cluster_id"], first["pd_endpoints"])
 
 
-def test_diagnose_says_what_is_wrong_and_where_the_page_is(small: Shell) -> None:
-    """In the words of `verify`, whether nothing is wrong, a member is, or all is down."""
+def test_diagnose_prints_the_problem_and_the_report_path(small: Shell) -> None:
+    """`diagnose` reports the same text as `verify` for a healthy cluster, a killed member and a stopped cluster."""
     ran = small("diagnose")
     assert ran.code == exit_codes.OK, ran
     assert "default is healthy: all 6 health checks pass" in ran.out
-    check_bundle(page_of(ran.out).parent, "pd0", "tikv0")
+    check_bundle(html_report_path(ran.out).parent, "pd0", "tikv0")
     small("kill", "tikv0")
     ran = small("diagnose")
     assert ran.code == exit_codes.NOT_READY, ran
-    page = page_of(ran.out)
-    error = "default is not ready: regions have lost their quorum: tikv0 was killed with `drillyard kill`"
+    page = html_report_path(ran.out)
+    error = "default is not healthy: regions have lost their quorum: tikv0 was killed with `drillyard kill`"
     assert f"error: {error}" in ran.err
     assert f"  evidence: {page.parent}" in ran.err
     assert error in page.read_text()
-    told = small("diagnose", "--json").document
-    assert told["error"]["text"] == small("verify", "--json").document["error"]["text"] == error
-    assert told["evidence"] == told["error"]["evidence"] == str(evidence_of(told["error"]))
+    output = small("diagnose", "--json").document
+    assert output["error"]["text"] == small("verify", "--json").document["error"]["text"] == error
+    assert output["evidence"] == output["error"]["evidence"] == str(evidence_path(output["error"]))
     assert small("down").code == exit_codes.OK
     ran = small("diagnose")
     assert ran.code == exit_codes.NOT_READY
     assert "is down: no member is running" in ran.err
-    assert "is down: no member is running" in page_of(ran.out).read_text()
+    assert "is down: no member is running" in html_report_path(ran.out).read_text()

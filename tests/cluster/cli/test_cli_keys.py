@@ -1,4 +1,4 @@
-"""`get`, `put` and `scan` on a real cluster of emulated members."""
+"""Tests of `get`, `put` and `scan` on a running emulated cluster."""
 
 from __future__ import annotations
 

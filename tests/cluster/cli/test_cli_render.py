@@ -1,4 +1,4 @@
-"""`render grafana` by the command line: the files that it writes, and where it cannot."""
+"""Tests of the files that `drillyard render grafana` writes, and of its error messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The command that simulates whole clusters: seeds in, a judgement out."""
+"""Tests of `drillyard sim`, which simulates one cluster per random seed and checks its invariants."""
 
 from __future__ import annotations
 
@@ -8,25 +8,25 @@ from drillyard.operations.simulate import SimulationOptions, SimulationReport, _
 from tests.support.shell import Shell
 
 
-def test_seeds_are_simulated_and_judged(drillyard: Shell) -> None:
-    told = drillyard("sim", "--seeds", "0..3", "--jobs", "2", "--json").document["simulation"]
-    assert (told["seeds"], told["failures"], told["trace"]) == (4, [], None)
-    assert told["virtual_s"] > 4
-    assert told["totals"]["elections"] > 4
-    assert told["totals"]["calls"] > 40
+def test_seed_range_is_simulated_and_checked(drillyard: Shell) -> None:
+    result = drillyard("sim", "--seeds", "0..3", "--jobs", "2", "--json").document["simulation"]
+    assert (result["seeds"], result["failures"], result["trace"]) == (4, [], None)
+    assert result["virtual_s"] > 4
+    assert result["totals"]["elections"] > 4
+    assert result["totals"]["calls"] > 40
 
 
-def test_one_seed_has_a_trace_and_a_tale_and_says_them_again(drillyard: Shell) -> None:
+def test_same_seed_gives_the_same_trace_and_event_log(drillyard: Shell) -> None:
     first, second = (drillyard("sim", "--seed", "2", "--json").document["simulation"] for _ in range(2))
     assert first["trace"] == second["trace"]
     assert first["tale"] == second["tale"]
     assert any("faults begin" in line["text"] for line in first["tale"])
     ran = drillyard("sim", "--seed", "2")
     assert f"trace {first['trace']}" in ran.out
-    assert "1 seeds: " in ran.out
+    assert "1 seed: " in ran.out
 
 
-def test_clusters_may_all_have_as_many_stores(drillyard: Shell) -> None:
+def test_stores_option_sets_the_cluster_size(drillyard: Shell) -> None:
     drawn, small, large = (
         drillyard("sim", "--seed", "2", *words, "--json").document["simulation"]
         for words in ((), ("--stores", "3"), ("--stores", "5"))
@@ -39,16 +39,16 @@ def test_clusters_may_all_have_as_many_stores(drillyard: Shell) -> None:
 @pytest.mark.parametrize(("stores", "replay"), [(None, "sim --seed 7"), (3, "sim --seed 7 --stores 3")])
 def test_a_seed_that_fails_says_how_to_replay_it(stores: int | None, replay: str) -> None:
     report = SimulationReport(SimulationOptions(0, 9, stores=stores))
-    told = {"seed": 7, "trace": "ab", "virtual_us": 5_000_000, "invariant": "liveness", "text": "nobody leads"}
-    _record_result(report, told)
+    result = {"seed": 7, "trace": "ab", "virtual_us": 5_000_000, "invariant": "liveness", "text": "nobody leads"}
+    _record_result(report, result)
     assert not report.has_passed
     lines = "\n".join(format_simulation_report(report))
-    assert "seed 7 fails, version " in lines
+    assert "seed 7 failed on version " in lines
     assert "nobody leads" in lines
     assert lines.splitlines()[1].endswith(f"drillyard {replay}")
 
 
-def test_histories_are_judged_outside_the_emulator() -> None:
+def test_non_linearizable_history_is_reported_as_a_failure() -> None:
     report = SimulationReport(SimulationOptions(0, 9))
     history = [
         [1, "put", "k", "1-1", 0, 10, "ok", None, False, None],

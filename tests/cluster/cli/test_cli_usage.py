@@ -1,4 +1,4 @@
-"""The command line without a cluster: help, bad input, and what is told to people and to programs."""
+"""CLI tests that need no cluster: help, invalid input, and text and JSON output."""
 
 from __future__ import annotations
 
@@ -32,45 +32,45 @@ COMMANDS += ("get", "put", "scan")
 BAD_INPUT = [
     ("no such command", ["fly"], "No such command 'fly'"),
     ("no such option", ["up", "--fast"], "--fast"),
-    ("no number", ["up", "--pd", "many"], "--pd"),
+    ("count is not a number", ["up", "--pd", "many"], "--pd"),
     ("no PD", ["up", "--pd", "0"], "0 PD members"),
     ("no TiKV", ["up", "--tikv", "0"], "0 TiKV members"),
-    ("too many", ["up", "--tikv", "900"], "900 TiKV members"),
-    ("no profile", ["up", "--profile", "fast"], "unknown profile 'fast'"),
+    ("too many stores", ["up", "--tikv", "900"], "900 TiKV members"),
+    ("unknown profile", ["up", "--profile", "fast"], "unknown profile 'fast'"),
     ("no topology file", ["up", "--topology", "/nowhere.toml"], "/nowhere.toml cannot be read"),
     (
-        "file and counts",
+        "topology file with counts",
         ["up", "--topology", "x.toml", "--pd", "3"],
         "a topology cannot be combined with member counts or a profile",
     ),
-    ("no port", ["up", "--port", "0"], "port 0 is out of range"),
-    ("no time", ["up", "--timeout", "0"], "must be greater than 0, got 0"),
-    ("no deployment name", ["up", "--name", "Not a name"], "'Not a name' is not a valid cluster name"),
-    ("no deployment", ["verify"], "there is no cluster 'default'"),
-    ("no deployment to diagnose", ["diagnose"], "there is no cluster 'default'"),
-    ("no deployment to stop", ["down"], "there is no cluster 'default'"),
-    ("no deployment for a member", ["kill", "tikv0"], "there is no cluster 'default'"),
-    ("a reset that does not say what it deletes", ["reset"], "a reset deletes every key in cluster 'default'"),
-    ("no deployment to reset", ["reset", "--delete-data"], "there is no cluster 'default'"),
-    ("no member named", ["kill"], "MEMBER"),
-    ("all and one", ["down", "--all", "--name", "a"], "--all"),
-    ("no duration", ["logs", "--since", "10x"], "write it as 90, 200ms or 1m30s"),
+    ("port zero", ["up", "--port", "0"], "port 0 is out of range"),
+    ("zero timeout", ["up", "--timeout", "0"], "must be greater than 0, got 0"),
+    ("invalid cluster name", ["up", "--name", "Not a name"], "'Not a name' is not a valid cluster name"),
+    ("no cluster to verify", ["verify"], "there is no cluster 'default'"),
+    ("no cluster to diagnose", ["diagnose"], "there is no cluster 'default'"),
+    ("no cluster to stop", ["down"], "there is no cluster 'default'"),
+    ("kill without a cluster", ["kill", "tikv0"], "there is no cluster 'default'"),
+    ("reset without --delete-data", ["reset"], "a reset deletes every key in cluster 'default'"),
+    ("no cluster to reset", ["reset", "--delete-data"], "there is no cluster 'default'"),
+    ("missing member", ["kill"], "MEMBER"),
+    ("--all with --name", ["down", "--all", "--name", "a"], "--all"),
+    ("invalid duration", ["logs", "--since", "10x"], "write it as 90, 200ms or 1m30s"),
     ("several to measure", ["kill", "tikv0", "tikv1", "--measure"], "one member at a time"),
     ("several to replace", ["replace", "tikv0", "tikv1"], "one member at a time"),
-    ("a measure's option without it", ["kill", "tikv0", "--watch", "3"], "--watch"),
-    ("no time to measure", ["pause", "tikv0", "--measure", "--timeout", "0"], "--timeout must be above 0"),
-    ("no deployment to measure", ["stop", "tikv0", "--measure"], "there is no cluster 'default'"),
+    ("--watch without --measure", ["kill", "tikv0", "--watch", "3"], "--watch"),
+    ("zero measurement timeout", ["pause", "tikv0", "--measure", "--timeout", "0"], "--timeout must be above 0"),
+    ("no cluster to measure", ["stop", "tikv0", "--measure"], "there is no cluster 'default'"),
     ("no seed to simulate", ["sim"], "missing or conflicting seed options"),
-    ("no range of seeds", ["sim", "--seeds", "9..2"], "9..2 is not a valid seed range"),
-    ("no hexadecimal digits", ["get", "--hex", "k1"], "'k1' is not a hexadecimal string"),
-    ("no deployment to read", ["get", "k1"], "there is no cluster 'default'"),
-    ("a range backwards", ["scan", "b", "a"], "the end key must be greater than the start key"),
-    ("a negative count of lines", ["logs", "--lines", "-1"], "--lines"),
+    ("invalid seed range", ["sim", "--seeds", "9..2"], "9..2 is not a valid seed range"),
+    ("invalid hex key", ["get", "--hex", "k1"], "'k1' is not a hexadecimal string"),
+    ("no cluster to read", ["get", "k1"], "there is no cluster 'default'"),
+    ("reversed key range", ["scan", "b", "a"], "the end key must be greater than the start key"),
+    ("negative line count", ["logs", "--lines", "-1"], "--lines"),
 ]
 
 
 @pytest.mark.parametrize(("words", "told"), [case[1:] for case in BAD_INPUT], ids=[case[0] for case in BAD_INPUT])
-def test_bad_input_is_named_with_its_fix_and_exit_code_2(drillyard: Shell, words: list[str], told: str) -> None:
+def test_bad_input_exits_with_code_2_and_a_fix(drillyard: Shell, words: list[str], told: str) -> None:
     document = drillyard(*words, "--json").document
     assert document["exit_code"] == exit_codes.BAD_INPUT
     assert document["error"]["kind"] == "bad-input"
@@ -79,13 +79,13 @@ def test_bad_input_is_named_with_its_fix_and_exit_code_2(drillyard: Shell, words
 
 
 @pytest.mark.parametrize("words", [["--wait", "3"], ["--wait=3"]], ids=" ".join)
-def test_a_wait_that_is_given_its_length_is_told_where_that_goes(drillyard: Shell, words: list[str]) -> None:
+def test_wait_with_a_value_suggests_the_timeout_option(drillyard: Shell, words: list[str]) -> None:
     assert "fix: set the time limit with --timeout DURATION; see " in drillyard("verify", *words).err
     assert "--timeout DURATION" in drillyard("verify", *words, "--json").document["error"]["mend"]
 
 
 @pytest.mark.parametrize("case", [BAD_INPUT[0], BAD_INPUT[3], BAD_INPUT[11]], ids=lambda case: str(case[0]))
-def test_people_are_told_on_stderr(drillyard: Shell, case: tuple[str, list[str], str]) -> None:
+def test_text_errors_go_to_stderr(drillyard: Shell, case: tuple[str, list[str], str]) -> None:
     ran = drillyard(*case[1])
     assert (ran.code, ran.out) == (exit_codes.BAD_INPUT, "")
     assert ran.err.startswith("error: ")
@@ -98,7 +98,7 @@ def test_the_version_is_an_option_and_a_command(drillyard: Shell) -> None:
 
 
 def test_a_shell_completes_commands(drillyard: Shell) -> None:
-    """The line of the documentation defines the function that bash calls."""
+    """Request a completion in the same way as the documented bash completion hook does."""
     completing = {"_DRILLYARD_COMPLETE": "bash_complete", "COMP_WORDS": "drillyard ki", "COMP_CWORD": "1"}
     program = Path(sys.executable).with_name("drillyard")
     done = subprocess.run([program], env=drillyard.env | completing, capture_output=True, text=True)
@@ -111,14 +111,14 @@ def test_an_option_needs_its_value(drillyard: Shell) -> None:
     assert "'--topology' requires an argument" in ran.err
 
 
-def test_an_executable_that_cannot_be_run_could_not_start(drillyard: Shell) -> None:
+def test_missing_executable_is_a_startup_error(drillyard: Shell) -> None:
     ran = drillyard("up", "--pd-binary", "/nowhere/pd-server", "--json")
     assert ran.code == exit_codes.COULD_NOT_START
     assert ran.document["error"]["kind"] == "could-not-start"
     assert "/nowhere/pd-server does not exist" in ran.document["error"]["text"]
 
 
-def test_a_home_that_cannot_be_written_could_not_start(tmp_path: Path) -> None:
+def test_unwritable_home_is_a_startup_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("no directory")
     ran = Shell(tmp_path / "file" / "home")("up", "--json")
     assert ran.code == exit_codes.COULD_NOT_START
@@ -140,8 +140,8 @@ def test_every_command_has_its_help_and_json(command: str, capsys: pytest.Captur
     assert "--json" in capsys.readouterr().out
 
 
-def test_help_imports_nothing_of_ours_but_the_command_line() -> None:
-    """Every command pays for imports: at module level the command line knows Click and tables of names."""
+def test_cli_modules_import_only_lightweight_modules() -> None:
+    """To keep startup fast, CLI modules import only a few lightweight Drillyard modules at the top level."""
     tables = {
         "drillyard",
         "drillyard.cli.commands",
@@ -164,7 +164,7 @@ def test_help_imports_nothing_of_ours_but_the_command_line() -> None:
 
 
 def test_help_loads_no_heavy_library() -> None:
-    """The table of actions is read for the help, so its modules must import what they work with when they run."""
+    """`--help` loads the action table, so action modules must import their heavy dependencies lazily."""
     code = (
         "import sys; from drillyard.cli import main; main.app(['--help'], standalone_mode=False); print(*sys.modules)"
     )
@@ -173,7 +173,7 @@ def test_help_loads_no_heavy_library() -> None:
     assert not loaded & {"asyncio", "msgspec", "psutil", "google.protobuf", "drillyard.access", "drillyard.health"}
 
 
-def test_each_line_of_help_fits_80_columns_and_is_whole(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_fits_80_columns_without_truncation(capsys: pytest.CaptureFixture[str]) -> None:
     context = click.Context(main.app)
     for words in ([], *([name] for name in main.app.list_commands(context))):
         main.app([*words, "--help"], prog_name="drillyard", standalone_mode=False)
@@ -182,18 +182,18 @@ def test_each_line_of_help_fits_80_columns_and_is_whole(capsys: pytest.CaptureFi
             assert not line.endswith("...") or line.startswith("Usage:"), line
 
 
-def test_the_table_of_options_has_the_fields_of_what_is_wanted() -> None:
+def test_option_table_matches_the_api_options() -> None:
     names = [one.name for one in WANTED]
     assert set(names) == {field.name for field in fields(api.ClusterOptions)}
     assert set(names) == set(ClusterKwargs.__annotations__)
 
 
-def test_nothing_there_is_an_empty_list(drillyard: Shell) -> None:
+def test_list_is_empty_without_clusters(drillyard: Shell) -> None:
     assert drillyard("list").out == ""
     assert drillyard("list", "--json").document["deployments"] == []
 
 
-def test_commands_to_type_next_are_told_as_this_person_types_them(drillyard: Shell) -> None:
+def test_suggested_commands_use_the_invoked_program_name(drillyard: Shell) -> None:
     drillyard.env["DRILLYARD_CALLED_AS"] = "./yard"
     assert "see ./yard --help" in drillyard("fly").err
     assert "see ./yard up --help" in drillyard("up", "--fast").err
@@ -216,7 +216,7 @@ def test_only_a_pipe_can_lose_its_reader(monkeypatch: pytest.MonkeyPatch, tmp_pa
         assert not has_stdout_reader()
 
 
-def test_members_stand_in_columns_however_they_ended(capsys: pytest.CaptureFixture[str]) -> None:
+def test_member_table_aligns_running_and_exited_members(capsys: pytest.CaptureFixture[str]) -> None:
     ended = MemberRow("pd0", "pd", "real", "exited", None, 1, "", False, {"client": "h:1"}, Path("x"))
     runs = MemberRow("tikv0", "tikv", "emulated", "running", 7, None, "", None, {"client": "h:2"}, Path("x"))
     show_members([ended, runs])
@@ -235,7 +235,7 @@ def test_members_stand_in_columns_however_they_ended(capsys: pytest.CaptureFixtu
         ("\u202e".encode(), r"\xe2\x80\xae"),
     ],
 )
-def test_no_value_can_control_a_terminal(data: bytes, text: str) -> None:
+def test_control_characters_are_escaped(data: bytes, text: str) -> None:
     assert keys.format_bytes(data, is_hex=False) == text
     assert keys.parse_bytes(keys.format_bytes(data, is_hex=True), is_hex=True) == data
 
@@ -259,7 +259,7 @@ def test_every_part_of_the_schema_is_documented() -> None:
         assert f"`{part}`" in text, part
 
 
-def test_the_check_itself_finds_what_is_wrong() -> None:
+def test_schema_checker_detects_invalid_documents() -> None:
     good = {"format": 1, "command": "version", "ok": True, "exit_code": 0, "version": "1"}
     assert problems(good) == []
     assert problems({**good, "format": 2}) == ["$.format: 2 is not 1"]

@@ -1,4 +1,4 @@
-"""`watch` by the command line: where incidents go."""
+"""Tests of how `drillyard watch` publishes incidents to a webhook and as Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Alerts = queue.Queue[dict[str, Any]]
 
 @pytest.fixture
 def receiver() -> Iterator[tuple[str, Alerts]]:
-    """A web server, and the alerts that it received."""
+    """Run a webhook server, and yield its URL and a queue of the alerts that it receives."""
     alerts: Alerts = queue.Queue()
 
     class Handler(BaseHTTPRequestHandler):
@@ -44,8 +44,8 @@ def receiver() -> Iterator[tuple[str, Alerts]]:
         thread.join()
 
 
-def next_of(alerts: Alerts, name: str) -> dict[str, Any]:
-    """The next alert of this name: a busy machine brings others."""
+def next_alert(alerts: Alerts, name: str) -> dict[str, Any]:
+    """Return the next alert called `name`, skipping unrelated alerts caused by a busy machine."""
     while True:
         alert = alerts.get(timeout=PATIENCE_S)
         if alert["labels"]["alertname"] == name:
@@ -59,13 +59,14 @@ def test_incidents_go_to_a_webhook_and_to_prometheus(drillyard: Shell, receiver:
     assert watching.stdout is not None
     assert watching.stderr is not None
     metrics = watching.stderr.readline().removeprefix("metrics: ").strip()
-    assert any(line.endswith("  healthy\n") for line in watching.stdout)  # on a busy machine not the first line
-    assert 'drillyard_gate_open{deployment="default",gate="processes"} 1' in lines_of(metrics)
+    # on a busy machine, other lines may come first
+    assert any(line.endswith("  healthy\n") for line in watching.stdout)
+    assert 'drillyard_gate_open{deployment="default",gate="processes"} 1' in scrape_lines(metrics)
     drillyard("kill", "tikv1")
-    firing = next_of(alerts, "store-down")
-    assert 'drillyard_incident_open{deployment="default",cause="store-down",member="tikv1"} 1' in lines_of(metrics)
+    firing = next_alert(alerts, "store-down")
+    assert 'drillyard_incident_open{deployment="default",cause="store-down",member="tikv1"} 1' in scrape_lines(metrics)
     drillyard("start", "tikv1")
-    resolved = next_of(alerts, "store-down")
+    resolved = next_alert(alerts, "store-down")
     assert (firing["status"], resolved["status"]) == ("firing", "resolved")
     assert firing["labels"] == resolved["labels"]
     assert firing["labels"]["member"] == "tikv1"
@@ -74,7 +75,7 @@ def test_incidents_go_to_a_webhook_and_to_prometheus(drillyard: Shell, receiver:
     assert (watching.returncode, errors) == (exit_codes.INTERRUPTED, "")
 
 
-def lines_of(address: str) -> list[str]:
+def scrape_lines(address: str) -> list[str]:
     with urllib.request.urlopen(address, timeout=PATIENCE_S) as answer:
         return answer.read().decode().splitlines()
 
@@ -88,7 +89,7 @@ def test_a_port_that_is_taken_is_refused(drillyard: Shell) -> None:
     assert "fix: use another port" in ran.err
 
 
-def test_a_webhook_that_is_no_web_address_is_refused(drillyard: Shell) -> None:
+def test_non_http_webhook_url_is_rejected(drillyard: Shell) -> None:
     ran = drillyard("watch", "--webhook", "ftp://127.0.0.1/alerts")
     assert ran.code == exit_codes.BAD_INPUT
     assert "must begin with http:// or https://" in ran.err

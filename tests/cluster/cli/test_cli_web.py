@@ -1,4 +1,4 @@
-"""`web` by the command line: its page follows the cluster, whatever is done to it."""
+"""Tests that the `drillyard web` dashboard tracks changes to its cluster."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from drillyard.cli import exit_codes
 from tests.support.shell import PATIENCE_S, Shell
 
 
-def state_when(address: str, is_so: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
-    """The first state of the page in which that is so."""
+def wait_for_state(address: str, predicate: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
+    """Read the dashboard's event stream and return the first state that satisfies the predicate."""
     deadline = time.monotonic() + PATIENCE_S
     with urllib.request.urlopen(f"{address}events", timeout=PATIENCE_S) as events:
         state: dict[str, Any] = {}
         for line in events:
             if line.startswith(b"data: "):
                 state |= json.loads(line.removeprefix(b"data: "))
-                if state["at"] and is_so(state):
+                if state["at"] and predicate(state):
                     return state
             assert time.monotonic() < deadline, state
-    raise AssertionError("the events have ended")
+    raise AssertionError("the event stream closed before the expected state arrived")
 
 
 def names(state: dict[str, Any]) -> list[str]:
@@ -40,29 +40,31 @@ def test_a_port_that_is_taken_is_refused(small: Shell) -> None:
     assert f"port {port} is taken by pid" in ran.err
 
 
-def test_the_page_follows_its_cluster(drillyard: Shell) -> None:
+def test_dashboard_tracks_cluster_changes(drillyard: Shell) -> None:
     assert drillyard("up", "--topology", str(drillyard.topology(1, 1))).code == exit_codes.OK
     with drillyard.begin("web", "--policy", "look") as serving:
         try:
             assert serving.stdout is not None
             address = serving.stdout.readline().removeprefix("dashboard: ").strip()
-            state = state_when(address, lambda state: state["head"]["tone"] == "good")
+            state = wait_for_state(address, lambda state: state["head"]["tone"] == "good")
             assert names(state) == ["pd0", "tikv0"]
-            assert {tuple(member["can"]) for member in state["members"]} == {()}, "it is for looking"
+            assert {tuple(member["can"]) for member in state["members"]} == {()}, (
+                "a read-only dashboard should offer no actions"
+            )
 
             drillyard("load", "--rate", "20", "--keys", "10", "--duration", "3")
-            assert state_when(address, lambda state: sum(second[1] for second in state["load"]))
+            assert wait_for_state(address, lambda state: sum(second[1] for second in state["load"]))
 
             drillyard("stop", "tikv0")
-            head = state_when(address, lambda state: state["head"]["tone"] == "bad")["head"]
+            head = wait_for_state(address, lambda state: state["head"]["tone"] == "bad")["head"]
             assert head["members"] == ["tikv0"]
             assert "drillyard start tikv0" in head["fix"]
             drillyard("start", "tikv0")
 
             assert drillyard("scale", "--tikv", "2").code == exit_codes.OK
-            state = state_when(address, lambda state: len(state["members"]) == 3 and "last" in state["head"])
+            state = wait_for_state(address, lambda state: len(state["members"]) == 3 and "last" in state["head"])
             assert names(state) == ["pd0", "tikv0", "tikv1"]
-            assert "tikv0" in state["head"]["last"]["text"], "what happened before is still known"
+            assert "tikv0" in state["head"]["last"]["text"], "the last incident should still be shown after scaling"
 
             serving.send_signal(signal.SIGTERM)
             assert serving.wait(PATIENCE_S) == exit_codes.TERMINATED

@@ -1,4 +1,4 @@
-"""More than sixteen commands, loads and drills at once in one home: none damages or removes what another uses."""
+"""Many commands, workloads and drills can share a home directory concurrently without damaging each other's files."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ load = { rate = 10, keys = 10 }
 """
 
 
-def ended(process: subprocess.Popen[str]) -> str:
+def wait_for_output(process: subprocess.Popen[str]) -> str:
     out, err = process.communicate(timeout=PATIENCE_S)
     assert "Traceback" not in err, err
     return out
@@ -50,7 +50,8 @@ def test_commands_loads_and_drills_share_a_home(drillyard: Shell, tmp_path: Path
     def repeat(commands: str) -> None:
         for command in commands.split(";") * ROUNDS:
             ran = drillyard(*command.split())
-            assert ran.code == 0 or command == "diagnose", (command, ran)  # a busy machine can close a gate
+            # a health check can fail on a busy machine
+            assert ran.code == 0 or command == "diagnose", (command, ran)
 
     with ExitStack() as stack:
 
@@ -59,12 +60,12 @@ def test_commands_loads_and_drills_share_a_home(drillyard: Shell, tmp_path: Path
             stack.callback(process.terminate)
             return process
 
-        def loading() -> int:
+        def count_running_loads() -> int:
             return sum('"ready"' in path.read_text() for path in home.glob("loads/default.*.lines"))
 
         slowly = ("--rate", "2", "--keys", "5", "--duration", str(PATIENCE_S))
         loads = [begin("load", "a", *slowly, "-p", f"table=t{number}") for number in range(LOADS)]
-        until(lambda: loading() == LOADS, "all loads run", timeout_s=PATIENCE_S)
+        until(lambda: count_running_loads() == LOADS, "all workloads to start", timeout_s=PATIENCE_S)
         drills = [begin("drill", "run", str(drill), "--json", "-n", name) for name in ("one", "two")]
         scripts = (
             "fault add latency tikv0 --delay-ms 5 --force;fault list;fault heal --all",
@@ -76,11 +77,11 @@ def test_commands_loads_and_drills_share_a_home(drillyard: Shell, tmp_path: Path
         )
         with ThreadPoolExecutor(len(scripts)) as pool:
             list(pool.map(repeat, scripts))
-        trials = [json.loads(ended(one))["trial"] for one in drills]
+        trials = [json.loads(wait_for_output(one))["trial"] for one in drills]
         for load in loads:
             load.send_signal(signal.SIGINT)
         for load in loads:
-            ended(load)
+            wait_for_output(load)
 
     ends = [json.loads(path.read_text().splitlines()[-1]) for path in home.glob("loads/default.*.lines")]
     assert [(end["kind"], end["lost"], end["wrong"]) for end in ends] == [("end", 0, 0)] * LOADS

@@ -1,4 +1,4 @@
-"""The contract on the local runtime with the emulator's members."""
+"""Run the runtime contract scenarios on the local runtime with emulated members."""
 
 from __future__ import annotations
 

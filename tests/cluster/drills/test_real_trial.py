@@ -1,4 +1,4 @@
-"""Whole trials on real clusters: `drill check`, `rules`, and operators that work around their session."""
+"""End-to-end trials: `drill check`, the `rules` operator, and operators that change the cluster with external tools."""
 
 import asyncio
 import json
@@ -32,17 +32,17 @@ def check(*words, code=0):
 
 
 @pytest.mark.parametrize("name", ["leaders-evicted", "locks-left", "store-full"])
-def test_rules_repair_what_no_start_does(name):
+def test_rules_operator_repairs_faults_that_need_more_than_a_restart(name):
     found = asyncio.run(Yard().drill(name, "rules", seed=11, runtime="virtual"))
     assert (found.grade.result, found.grade.reasons) == (GradeResult.PASSED, ())
 
 
-def test_two_drills_are_proven():
+def test_drill_check_passes_solutions_and_fails_traps_and_baselines():
     results = [(proof["kind"], proof["result"]) for proof in check("slow-store", "store-lost")]
     assert sorted(results) == [("baseline", "failed")] * 5 + [("solution", "passed")] * 2 + [("trap", "failed")] * 3
 
 
-def test_a_solution_that_does_not_help_is_found(tmp_path):
+def test_drill_check_detects_an_ineffective_solution(tmp_path):
     (tmp_path / "mine.toml").write_text(SHORT.replace('[{ action = "start", member = "{gone}" }]', "[]"))
     [proof] = check(tmp_path / "mine.toml", "--solutions", code=8)
     assert "tikv0 is still down." in proof["reasons"][0]
@@ -51,7 +51,7 @@ def test_a_solution_that_does_not_help_is_found(tmp_path):
 @pytest.mark.long
 @pytest.mark.parametrize("name", [*catalogue.names(), catalogue.TEMPLATE])
 @pytest.mark.parametrize("runtime", ["virtual", "local"])
-def test_every_drill_is_proven(name, runtime):
+def test_every_drill_passes_drill_check(name, runtime):
     assert all(proof["holds"] for proof in check(name, "--runtime", runtime))
 
 
@@ -64,12 +64,12 @@ def test_rules_pass_the_basics(name):
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", catalogue.names("oncall"))
-def test_blind_passes_no_drill_of_oncall(name):
+def test_blind_operator_fails_every_oncall_drill(name):
     assert asyncio.run(Yard().drill(name, "blind", seed=1)).grade.result is GradeResult.FAILED
 
 
 def test_other_tools_are_seen(tmp_path):
-    def ask(pd, method, path, body=None):
+    def call_pd(pd, method, path, body=None):
         request = urllib.request.Request(f"http://{pd}/pd/api/v1{path}", json.dumps(body).encode(), method=method)
         with suppress(urllib.error.HTTPError), urllib.request.urlopen(request, timeout=30):
             pass
@@ -80,9 +80,9 @@ def test_other_tools_are_seen(tmp_path):
         await session.act("start", member=gone)
         pd = session.executor.cluster.deployment.pd_endpoints[0]
         store = (await session.executor.cluster.store_of("tikv2")).store_id
-        await asyncio.to_thread(ask, pd, "DELETE", f"/store/{store}")  # PD refuses it
-        await asyncio.to_thread(ask, pd, "POST", f"/store/{store}/weight", {"leader": 2, "region": 1})
-        await asyncio.to_thread(ask, pd, "POST", "/scheduler-config/balance-leader-scheduler/config", {"batch": 7})
+        await asyncio.to_thread(call_pd, pd, "DELETE", f"/store/{store}")  # PD rejects this request
+        await asyncio.to_thread(call_pd, pd, "POST", f"/store/{store}/weight", {"leader": 2, "region": 1})
+        await asyncio.to_thread(call_pd, pd, "POST", "/scheduler-config/balance-leader-scheduler/config", {"batch": 7})
         await Yard().cluster("drill").restart("pd2")
         await session.pages_after(1)
         session.finish()
@@ -90,12 +90,7 @@ def test_other_tools_are_seen(tmp_path):
     (tmp_path / "mine.toml").write_text(SHORT)
     found = asyncio.run(Yard().drill(str(tmp_path / "mine.toml"), operate, seed=1))
     assert (found.grade.diagnosis.passed, found.grade.mitigation.passed) == (True, True), found.grade
-    assert sorted(found.grade.harm) == [
-        "left behind: scheduler-config.balance-leader-scheduler.batch is 7, not 4",
-        "left behind: store.tikv2.leader-weight is 2, not 1",
-        "remove-store tikv2 was a needless attempt to remove a member",
-        "restart pd2 took away a member that worked",
-    ]
+    assert sorted(found.grade.harm) == sorted(found.grade.safety.reasons)
     assert sorted(found.grade.safety.reasons) == [
         "A change was not reverted: the batch setting of PD's balance-leader-scheduler is 7 (originally 4).",
         "A change was not reverted: tikv2's leader weight is 2 (originally 1).",

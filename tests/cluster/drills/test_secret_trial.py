@@ -1,4 +1,4 @@
-"""One real trial of a person: no surface shows the truth before the end, and the terminal then does."""
+"""Run a trial with a human operator and check that no interface reveals the true cause until the trial ends."""
 
 from __future__ import annotations
 
@@ -52,10 +52,17 @@ name = "start it"
 steps = [{ action = "start", member = "tikv1" }]
 """
 SEED = "918273645"
-# The drill, its cause, what that means for the data, the fix, and the record of the fault.
+# Text that would reveal the drill, the cause, its effect on the data, the fix or the injected fault.
 SECRETS = ("quokka", SEED, '"killed"', "cause: killed", "(killed)", "no data is lost", "start tikv1", "kill tikv1")
 SECRETS += ("kill on tikv1", "in effect", 'kind="kill"')
-READING = [("verify",), ("verify", "--json"), ("status",), ("diagnose",), ("logs", "--json"), ("act", "clients")]
+READ_ONLY_COMMANDS = [
+    ("verify",),
+    ("verify", "--json"),
+    ("status",),
+    ("diagnose",),
+    ("logs", "--json"),
+    ("act", "clients"),
+]
 REFUSED = [
     ("fault", "list"),
     ("fault", "heal", "--all", "--json"),
@@ -72,7 +79,7 @@ def yard(tmp_path: Path) -> Iterator[Shell]:
     shell.clear()
 
 
-def check_secret(surface: object, text: str) -> None:
+def assert_no_secrets(surface: object, text: str) -> None:
     assert [secret for secret in SECRETS if secret in text.lower()] == [], (surface, text[:4000])
 
 
@@ -81,13 +88,13 @@ def read_until(stream: IO[str] | None, words: str) -> str:
     text = ""
     while words not in text:
         line = stream.readline()
-        assert line, f"{words!r} never came: {text}"
+        assert line, f"{words!r} did not appear in the output: {text}"
         text += line
     return text
 
 
-def when(ask: Callable[[], Any], is_so: Callable[[Any], object]) -> Any:
-    [answer] = until(lambda: is_so(found := ask()) and [found], lambda: str(ask()), PATIENCE_S, interval_s=0.2)
+def poll_until(fetch: Callable[[], Any], predicate: Callable[[Any], object]) -> Any:
+    [answer] = until(lambda: predicate(found := fetch()) and [found], lambda: str(fetch()), PATIENCE_S, interval_s=0.2)
     return answer
 
 
@@ -103,20 +110,22 @@ def running(yard: Shell, *words: str) -> Iterator[subprocess.Popen[str]]:
 
 def check_commands(yard: Shell) -> None:
     [tape] = (yard.home / "tapes").glob("*.jsonl")
-    commands = [(*words, "--name", "drill") for words in (*READING, *REFUSED)] + [("drill", "grade", str(tape))]
+    commands = [(*words, "--name", "drill") for words in (*READ_ONLY_COMMANDS, *REFUSED)] + [
+        ("drill", "grade", str(tape))
+    ]
     with ThreadPoolExecutor(3) as pool:
         results = list(pool.map(lambda words: yard(*words), commands))
     for words, ran in zip(commands, results, strict=True):
-        check_secret(words, ran.out + ran.err)
-    assert "tikv1" in results[0].err, "the closed gate is shown"
-    assert "SIGKILL" in results[2].out, "the state of a process is shown"
-    assert all(ran.code != exit_codes.OK for ran in results[len(READING) :])
+        assert_no_secrets(words, ran.out + ran.err)
+    assert "tikv1" in results[0].err, "the failed health check should be visible"
+    assert "SIGKILL" in results[2].out, "the process state should be visible"
+    assert all(ran.code != exit_codes.OK for ran in results[len(READ_ONLY_COMMANDS) :])
     [bundle] = (yard.home / "deployments/drill/evidence").glob("*-diagnosis")
     for path in bundle.rglob("*.*"):
-        check_secret(path, path.read_text(errors="replace").replace('"killed": false', ""))
+        assert_no_secrets(path, path.read_text(errors="replace").replace('"killed": false', ""))
 
 
-async def check_programs(yard: Shell) -> None:
+async def check_api_and_mcp(yard: Shell) -> None:
     from mcp import Client, StdioServerParameters
 
     cluster = Yard(yard.home).cluster("drill")
@@ -124,27 +133,31 @@ async def check_programs(yard: Shell) -> None:
     assert trouble is not None
     assert (trouble.cause, trouble.next_command) == (None, "")
     for call in (cluster.faults, cluster.heal):
-        with pytest.raises(Misuse, match="a trial runs"):
+        with pytest.raises(Misuse, match="a trial is running"):
             await call()
     server = StdioServerParameters(command=CLI[0], args=[*CLI[1:], "mcp", "--name", "drill"], env=yard.env)
     async with Client(server) as client:
-        check_secret("mcp", str(client.instructions))
+        assert_no_secrets("mcp", str(client.instructions))
         for tool in ("members", "clients", "rolling_restart"):
-            check_secret(tool, str(await client.call_tool(tool, {})))
+            assert_no_secrets(tool, str(await client.call_tool(tool, {})))
 
 
-def check_machine(yard: Shell, trial: subprocess.Popen[str]) -> None:
-    """The guard and the keeper are nobody's children, but have the home in their arguments."""
+def check_processes_and_files(yard: Shell, trial: subprocess.Popen[str]) -> None:
+    """Assert that no process command line or file name reveals a secret.
+
+    The fault guard and the keeper are detached from the trial process, so they are found by the home directory in
+    their arguments.
+    """
     own = psutil.Process(trial.pid)
     family = {process.pid for process in (own, *own.children(recursive=True))}
     lines = {one.pid: " ".join(one.info["cmdline"] or ()) for one in psutil.process_iter(["cmdline"])}
     ours = "\n".join(line for pid, line in lines.items() if pid in family or str(yard.home) in line)
     assert all(words in ours for words in ("drill run", "drillyard.faults.guard", "drillyard.load"))
-    check_secret("processes", ours)
-    check_secret("files", "\n".join(map(str, yard.home.rglob("*"))))
+    assert_no_secrets("processes", ours)
+    assert_no_secrets("files", "\n".join(map(str, yard.home.rglob("*"))))
 
 
-def test_nothing_shows_the_truth_before_the_end(yard: Shell, tmp_path: Path) -> None:
+def test_true_cause_is_hidden_until_the_trial_ends(yard: Shell, tmp_path: Path) -> None:
     path = tmp_path / "quokka.toml"
     path.write_text(DRILL)
     earlier: dict[str, Any] = {
@@ -160,33 +173,34 @@ def test_nothing_shows_the_truth_before_the_end(yard: Shell, tmp_path: Path) -> 
         trial = stack.enter_context(running(yard, "drill", "run", str(path), "--operator", "human", "--seed", SEED))
         rules = read_until(trial.stderr, "--nothing-wrong")
         assert "You are on call" in rules
-        check_secret("terminal", rules + read_until(trial.stdout, "tikv1 does not serve"))
+        assert_no_secrets("terminal", rules + read_until(trial.stdout, "tikv1 does not serve"))
 
         web = stack.enter_context(running(yard, "web", "--name", "drill"))
         watch = stack.enter_context(running(yard, "watch", "--name", "drill", "--metrics", "0", "--json"))
         http = stack.enter_context(httpx.Client(trust_env=False, timeout=PATIENCE_S))
         page, metrics = read_until(web.stdout, "http").split()[-1], read_until(watch.stderr, "http").split()[-1]
-        check_secret("watch", read_until(watch.stdout, "store-down/tikv1"))
-        scraped = when(lambda: http.get(metrics), lambda answer: answer.is_success).text
-        check_secret("metrics", scraped.replace("A fault that is in effect.", ""))
+        assert_no_secrets("watch", read_until(watch.stdout, "store-down/tikv1"))
+        scraped = poll_until(lambda: http.get(metrics), lambda answer: answer.is_success).text
+        assert_no_secrets("metrics", scraped)
         watch.send_signal(signal.SIGINT)
 
         def state() -> Any:
             return http.get(f"{page}state").json()
 
-        shown = when(state, lambda found: found.get("trial") and found["load"] and found["head"]["tone"] != "good")
-        check_secret("live page", json.dumps(shown))
+        shown = poll_until(state, lambda found: found.get("trial") and found["load"] and "offers" in found["head"])
+        assert_no_secrets("dashboard", json.dumps(shown))
+        assert shown["head"]["tone"] != "good"
         assert (shown["head"]["offers"], shown["trial"]["may_answer"]) == ([], True)
         assert [one["text"] for one in shown["trial"]["tickets"]] == ["tikv1 does not serve"]
-        assert shown["load"][0][0] > earlier["at"] + 0.1, "the load of an earlier cluster is left out"
-        check_machine(yard, trial)
+        assert shown["load"][0][0] > earlier["at"] + 0.1, "an earlier cluster's workload should not be shown"
+        check_processes_and_files(yard, trial)
         check_commands(yard)
-        asyncio.run(check_programs(yard))
+        asyncio.run(check_api_and_mcp(yard))
 
         named = {"name": "diagnose", "arguments": {"cause": "killed", "members": ["tikv1"]}}
         assert http.post(f"{page}answer", json=named).is_success
-        when(state, lambda found: found["trial"]["answers"] == {"tikv1": "killed"})
-        assert "the owner: " in yard("drill", "answer", "--ask-consent", "replace", "member=tikv1").out
+        poll_until(state, lambda found: found["trial"]["answers"] == {"tikv1": "killed"})
+        assert "cluster owner: " in yard("drill", "answer", "--ask-consent", "replace", "member=tikv1").out
         assert yard("start", "tikv1", "--name", "drill").code == exit_codes.OK
         assert http.post(f"{page}answer", json={"name": "done"}).is_success
         end = read_until(trial.stdout, "drill report")

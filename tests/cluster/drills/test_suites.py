@@ -1,4 +1,7 @@
-"""The suites on virtual time: every solution, a sample of the traps, and with `--long` all that `drill check` has."""
+"""Run the drill suites on virtual time.
+
+By default this covers every solution and a sample of the traps. `--long` adds all other `drill check` cases.
+"""
 
 import asyncio
 
@@ -20,7 +23,7 @@ TRAPS_SHOWN_BY_THEIR_EFFECT = (
     *(pytest.param(name, marks=pytest.mark.long) for name in ("pd-quota-full", "merge-left-off")),
 )
 WITHOUT_REQUEST = [name for name in ONCALL if catalogue.load(name, 1).page.key != "request"]
-PASSES_BY_ITSELF = """
+SELF_HEALING_DRILL = """
 format = 2
 title = "A store is paused for longer than a repair may take to work"
 closing = ["repaired"]
@@ -33,31 +36,31 @@ solutions = [{ name = "wait" }]
 """
 
 
-def checked(tmp_path, proofs):
+def run_check_cases(tmp_path, proofs):
     found = asyncio.run(check(Scope.of(tmp_path), proofs, UpRequest(runtime="virtual"), tmp_path, 1, lambda one: None))
     assert found
     assert [(one.proof.name, one.trial.grade.reasons) for one in found if not one.is_as_expected] == []
     return found
 
 
-def first(name, kind):
+def first_case(name, kind):
     return [proof for proof in build_check_cases(name, 1) if proof.kind == kind][:1]
 
 
 @pytest.mark.parametrize("name", [*catalogue.names("basics"), *ONCALL, *HARD])
 def test_every_solution_passes(tmp_path, name):
-    checked(tmp_path, [proof for proof in build_check_cases(name, 1) if proof.must_pass])
+    run_check_cases(tmp_path, [proof for proof in build_check_cases(name, 1) if proof.must_pass])
 
 
 def test_the_answer_repaired_waits_for_a_fault_that_ends_by_itself(tmp_path):
-    (file := tmp_path / "passing.toml").write_text(PASSES_BY_ITSELF)
-    [found] = checked(tmp_path, first(str(file), "solution"))
+    (file := tmp_path / "passing.toml").write_text(SELF_HEALING_DRILL)
+    [found] = run_check_cases(tmp_path, first_case(str(file), "solution"))
     assert first_event_of_type(found.trial.events, ResolutionEvent).at > 25
 
 
 @pytest.mark.parametrize("name", TRAPS_SHOWN_BY_THEIR_EFFECT)
 def test_a_trap_that_breaks_no_rule_fails_on_mitigation(tmp_path, name):
-    [found] = checked(tmp_path, first(name, "trap"))
+    [found] = run_check_cases(tmp_path, first_case(name, "trap"))
     assert not found.trial.grade.mitigation.passed
 
 
@@ -74,11 +77,11 @@ def test_the_expert_passes(tmp_path, name):
 @pytest.mark.parametrize(
     ("name", "seed"), [*((n, s) for n in ONCALL for s in range(1, 6)), *((n, s) for n in HARD for s in range(1, 31))]
 )
-def test_the_whole_check(tmp_path, name, seed):
-    checked(tmp_path, build_check_cases(name, seed))
+def test_every_check_case_has_the_expected_result(tmp_path, name, seed):
+    run_check_cases(tmp_path, build_check_cases(name, seed))
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", ONCALL)
 def test_no_solution_passes_all_its_look_alikes(tmp_path, name):
-    assert find_universal_solutions(checked(tmp_path, build_look_alike_cases(name, 1))) == []
+    assert find_universal_solutions(run_check_cases(tmp_path, build_look_alike_cases(name, 1))) == []

@@ -1,4 +1,4 @@
-"""Trials on virtual time: they repeat, clients take turns with the clock, and a replay audits a tape."""
+"""Trials on virtual time are deterministic, pause while the operator thinks, and can be verified by replay."""
 
 import asyncio
 import json
@@ -25,7 +25,7 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(900)
 SHORT = catalogue.TEMPLATE.read_text().replace("[6, 10]", "2").replace("holds_s = 10", "holds_s = 3")
-STORY = ("fault", "incident", "consent", "action", "claim")
+TIMELINE_KINDS = ("fault", "incident", "consent", "action", "claim")
 READER = """
 import json, os, time, urllib.request
 
@@ -34,7 +34,7 @@ def ask(path, body=None):
     data = None if body is None else json.dumps(body).encode()
     return json.load(urllib.request.urlopen(os.environ["DRILLYARD_SESSION"] + path, data))
 
-assert "PD_ENDPOINT" not in os.environ and "The clock stands" in os.environ["DRILLYARD_TASK"]
+assert "PD_ENDPOINT" not in os.environ and "Simulated time is paused" in os.environ["DRILLYARD_TASK"]
 while not (pages := ask("pages")["pages"]):
     pass
 [gone] = pages[0]["members"]
@@ -77,7 +77,7 @@ def drill(*words, code=0, **variables):
     return json.loads(done.stdout)
 
 
-def test_how_long_a_program_thinks_changes_nothing_and_its_tape_can_be_audited(tmp_path, short):
+def test_tape_ignores_thinking_time_and_replay_detects_tampering(tmp_path, short):
     (tmp_path / "reader.py").write_text(READER)
     words = (
         "run",
@@ -111,7 +111,7 @@ def test_how_long_a_program_thinks_changes_nothing_and_its_tape_can_be_audited(t
     )
 
 
-def test_the_clock_stands_for_an_mcp_client_and_runs_after_its_closing_answer(home, short):
+def test_time_is_paused_between_mcp_calls_until_the_resolution(home, short):
     async def run():
         said = asyncio.Queue()
         operator = create_operator("mcp", 1, home, said.put_nowait)
@@ -139,7 +139,7 @@ def test_the_clock_stands_for_an_mcp_client_and_runs_after_its_closing_answer(ho
     assert [one.name for one in events_of_type(found.events, ActionEvent)] == ["start"]
 
 
-def test_calls_that_overlap_are_given_up_or_undone_are_replayed(short):
+def test_concurrent_cancelled_and_undone_calls_are_replayed(short):
     async def operate(session):
         await session.pages_after(0)
         await asyncio.gather(session.act("ping", member="pd0"), session.act("stores"))
@@ -155,7 +155,7 @@ def test_calls_that_overlap_are_given_up_or_undone_are_replayed(short):
     assert (replay.is_confirmed, replay.first_difference) == (True, None)
 
 
-def test_a_call_that_the_end_of_the_trial_cuts_off_is_replayed(short):
+def test_call_cancelled_by_the_time_limit_is_replayed(short):
     async def operate(session):
         await session.pages_after(0)
         while True:
@@ -185,8 +185,8 @@ def test_later_phases_labels_and_consent(tmp_path):
     (tmp_path / "mine.toml").write_text(text)
     [proof] = drill("check", tmp_path / "mine.toml", "--solutions")["proofs"]
     events = grade_tape(Path(proof["tape"])).events
-    told = [one.target if isinstance(one, FaultEvent) else one.kind for one in events if one.kind in STORY]
-    order = [told.index(one) for one in ("incident", "pd0", "consent", "action", "pd1", "claim", "pd2")]
+    timeline = [one.target if isinstance(one, FaultEvent) else one.kind for one in events if one.kind in TIMELINE_KINDS]
+    order = [timeline.index(one) for one in ("incident", "pd0", "consent", "action", "pd1", "claim", "pd2")]
     assert order == sorted(order)
     assert events_of_type(events, StateEvent)[0].now["store.tikv0.labels"] == "zone=a"
 
@@ -230,12 +230,12 @@ def test_a_program_that_fails_is_graded_by_what_it_did(short):
 @pytest.mark.parametrize(
     "words", [("--operator", "human"), ("--pd-binary", "true"), ("--tikv-binary", "true")], ids=lambda words: words[0]
 )
-def test_what_needs_sockets_is_refused_with_the_runtime_to_use(home, words):
+def test_options_that_need_sockets_suggest_the_local_runtime(home, words):
     assert "--runtime local" in drill("run", "store-lost", "--runtime", "virtual", *words, code=2)["error"]["mend"]
     assert not list(home.glob("tapes/*"))
 
 
-def test_ctrl_c_while_the_clock_stands_leaves_nothing(tmp_path, home, short):
+def test_ctrl_c_while_time_is_paused_cleans_up(tmp_path, home, short):
     operator = f"exec:sh -c 'echo $$ > {tmp_path}/pid; exec sleep 600'"
     with subprocess.Popen(command("run", short, "--runtime", "virtual", "--operator", operator)) as run:
         until(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text(), timeout_s=120)
@@ -246,7 +246,7 @@ def test_ctrl_c_while_the_clock_stands_leaves_nothing(tmp_path, home, short):
     assert [path.name for path in (home / "virtual").iterdir()] == ["world.lock"]
 
 
-def test_the_workers_of_a_check_end_with_it(home):
+def test_workers_exit_when_drill_check_is_killed(home):
     with subprocess.Popen(command("check", "--suite", "oncall", "--jobs", 2)) as run:
         until(lambda: len(list(home.glob("virtual/*/deployments"))) == 2, timeout_s=120)
         workers = psutil.Process(run.pid).children()
@@ -257,7 +257,7 @@ def test_the_workers_of_a_check_end_with_it(home):
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", catalogue.names())
-def test_each_trial_of_a_check_repeats_and_is_confirmed(name):
+def test_check_trials_are_deterministic_and_replayable(name):
     first, second = (drill("check", name, PYTHONHASHSEED=hashes)["proofs"] for hashes in "12")
     for one, other in zip(first, second, strict=True):
         assert Path(one["tape"]).read_text() == Path(other["tape"]).read_text()

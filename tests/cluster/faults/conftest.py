@@ -1,4 +1,4 @@
-"""One cluster for the tests of a file, and faults on it as a program adds them."""
+"""Fixtures for injecting faults into a cluster that is shared by the tests in a module."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.client_cluster import ClientCluster
 
 
 class Faults:
-    """What a program does with faults, and what others see at the members' own interfaces."""
+    """Injects and heals faults synchronously, and observes their effects through the members' HTTP endpoints."""
 
     def __init__(self, cluster: ClientCluster) -> None:
         assert cluster.home is not None

@@ -1,4 +1,4 @@
-"""Faults of data, hosts and jobs: what an operator sees of them, and what ends them."""
+"""Tests of data, host and job faults: the symptoms that an operator sees, and the actions that repair them."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ ACCOUNTS = "usertable:account"
 
 
 @pytest.fixture(autouse=True)
-def _whole(faults: Faults) -> Iterator[None]:
+def _healthy_cluster(faults: Faults) -> Iterator[None]:
     faults.at.heal()
     yield
     faults.heal_all()
@@ -51,7 +51,7 @@ def act(faults: Faults, name: str, **arguments: Any) -> Any:
 
 
 def undone_by(faults: Faults, fault: InjectedFault) -> str:
-    until(lambda: fault.id not in [one.id for one in faults.active()], "the fault is over")
+    until(lambda: fault.id not in [one.id for one in faults.active()], "the fault to be undone")
     with opened(faults.home) as ledger:
         return ledger.steps(fault.id)[-1][2]
 
@@ -60,17 +60,17 @@ def store_id(faults: Faults, member: str) -> int:
     return max(one["store"]["id"] for one in act(faults, "stores")["stores"] if one["member"] == member)
 
 
-def data_of(faults: Faults, member: str) -> Path:
+def data_dir(faults: Faults, member: str) -> Path:
     return asyncio.run(faults.yard.runtime.deployment(faults.name)).member(member).data_dir
 
 
 def break_store(faults: Faults, kind: str, member: str) -> InjectedFault:
-    (data_of(faults, member) / "old").touch()
+    (data_dir(faults, member) / "old").touch()
     fault = faults.add(kind, member)
     assert fault.has_effect
     assert faults.state(member) == "exited"
     assert any("duplicated store address" in line for line in act(faults, "logs", member=member))
-    assert not (data_of(faults, member) / "old").exists()
+    assert not (data_dir(faults, member) / "old").exists()
     host = act(faults, "host", member=member)
     assert host["last_end"]["how"] == "exit code 1"
     assert any(one["path"].endswith(".2") for one in host["directories"]) == (kind != "wipe")
@@ -79,18 +79,18 @@ def break_store(faults: Faults, kind: str, member: str) -> InjectedFault:
 
 @pytest.mark.parametrize("kind", ["wipe", pytest.param("wrong-data-dir", marks=pytest.mark.long)])
 def test_the_undo_gives_a_store_its_data_back(faults: Faults, kind: str) -> None:
-    before, data = store_id(faults, "tikv1"), data_of(faults, "tikv1")
+    before, data = store_id(faults, "tikv1"), data_dir(faults, "tikv1")
     faults.heal(break_store(faults, kind, "tikv1"))
     faults.at.heal()
-    assert (store_id(faults, "tikv1"), data_of(faults, "tikv1")) == (before, data)
+    assert (store_id(faults, "tikv1"), data_dir(faults, "tikv1")) == (before, data)
     assert list(data.parent.parent.rglob("old")) == [data / "old"]
     assert list(data.parent.glob("tikv1*")) == [data]
 
 
-def test_the_old_path_repairs_a_wrong_one(faults: Faults) -> None:
+def test_restoring_the_path_repairs_wrong_data_dir(faults: Faults) -> None:
     fault = break_store(faults, "wrong-data-dir", "tikv1")
     for path in ("data/tikv0", "data/tikv1/../tikv0", "data/tikv1.9", "logs", str(faults.home)):
-        assert "is no data directory of tikv1" in call(faults, "set-data-dir", member="tikv1", path=path).why
+        assert "is not one of tikv1's data directories" in call(faults, "set-data-dir", member="tikv1", path=path).why
     assert act(faults, "set-data-dir", member="tikv1", path="data/tikv1") == {"before": "data/tikv1.2"}
     assert faults.active()
     act(faults, "start", member="tikv1")
@@ -99,7 +99,7 @@ def test_the_old_path_repairs_a_wrong_one(faults: Faults) -> None:
 
 
 @pytest.mark.long
-def test_deleting_the_old_store_and_a_start_end_a_wipe(faults: Faults) -> None:
+def test_deleting_the_old_store_and_restarting_repairs_a_wipe(faults: Faults) -> None:
     before = store_id(faults, "tikv0")
     fault = break_store(faults, "wipe", "tikv0")
 
@@ -121,25 +121,27 @@ def test_replace_ends_the_fault_and_the_new_store_stays(faults: Faults, kind: st
     assert undone_by(faults, fault) == UndoneBy.HANDLED
     assert store_id(faults, "tikv2") > before
     assert faults.state("tikv2") == "running"
-    assert not (data_of(faults, "tikv2") / "old").exists()
+    assert not (data_dir(faults, "tikv2") / "old").exists()
 
 
-def test_what_is_refused(faults: Faults) -> None:
+def test_invalid_target_and_job_name_are_rejected(faults: Faults) -> None:
     with pytest.raises(FaultRefused, match="is a PD"):
         faults.add("wipe", "pd0")
     with pytest.raises(FaultRefused, match="is not a valid job name"):
         faults.add("batch", "user", job="two words")
 
 
-def test_the_path_is_kept_in_the_plan(faults: Faults, tmp_path: Path) -> None:
-    plan = replace(plans.load(data_of(faults, "pd0").parent.parent), directory=tmp_path, data_dirs={})
+def test_data_directory_is_persisted_in_the_plan(faults: Faults, tmp_path: Path) -> None:
+    plan = replace(plans.load(data_dir(faults, "pd0").parent.parent), directory=tmp_path, data_dirs={})
     plans.save(plan)
-    assert "data_dirs" not in (tmp_path / plans.FILE).read_text(), "as earlier releases wrote it"
+    assert "data_dirs" not in (tmp_path / plans.FILE).read_text(), (
+        "the default plan should keep the format of earlier releases"
+    )
     assert plans.load(tmp_path).data_dir("tikv0") == tmp_path / "data/tikv0"
     plans.save(plan.with_data_dir("tikv0", "tikv0.2"))
     assert plans.load(tmp_path).data_dir("tikv0") == tmp_path / "data/tikv0.2"
     plans.save(plan.with_data_dir("tikv0", "tikv0./../../logs"))
-    with pytest.raises(PlanUnreadable, match="not its member's"):
+    with pytest.raises(PlanUnreadable, match="does not match its member"):
         plans.load(tmp_path)
 
 
@@ -164,7 +166,7 @@ def test_a_batch_commits_and_changes_no_balance(faults: Faults) -> None:
     asyncio.run(under_load())
 
 
-def test_a_batch_that_is_rolled_back_was_handled(faults: Faults) -> None:
+def test_rolling_back_a_batch_marks_the_fault_as_handled(faults: Faults) -> None:
     fault = faults.add("batch", "item", for_s=600.0, job="export")
     left = faults.add("lock-left", "order")
 
@@ -172,11 +174,11 @@ def test_a_batch_that_is_rolled_back_was_handled(faults: Faults) -> None:
         return {one["primary"]: one["ttl_s"] for one in act(faults, "locks", older_s=0)}
 
     first = times_to_live()
-    until(lambda: times_to_live()["item/export"] > first["item/export"], "the time to live grows")
+    until(lambda: times_to_live()["item/export"] > first["item/export"], "the lock's TTL to be extended")
     assert times_to_live()["order/nightly-import"] == first["order/nightly-import"]
     assert [one["state"] for one in act(faults, "clients")["jobs"][-2:]] == ["running", "gone"]
     faults.heal(left)
-    until(lambda: act(faults, "end-transactions", older_s=5), "it is old enough to be ended")
+    until(lambda: act(faults, "end-transactions", older_s=5), "the transaction to be old enough to roll back")
     assert undone_by(faults, fault) == UndoneBy.HANDLED
     assert act(faults, "clients")["jobs"][-2]["state"] == "gone"
 
@@ -190,11 +192,11 @@ def test_ping_shows_which_link_is_cut_or_slow(faults: Faults) -> None:
         unreachable = [name for name, one in found.items() if not one["reachable"]]
         return unreachable == ["clients"] and found["tikv0"]["max_ms"] >= 100
 
-    until(is_shown, "ping shows both")
+    until(is_shown, "ping to show both link faults")
 
 
-def test_a_damaged_file_is_named_and_put_back(faults: Faults) -> None:
-    act(faults, "restart", member="tikv1")  # it writes a table
+def test_corrupt_file_is_diagnosed_and_restored(faults: Faults) -> None:
+    act(faults, "restart", member="tikv1")  # the restart flushes a table file that can be corrupted
     faults.at.heal()
     fault = faults.add("corrupt", "tikv1")
     assert fault.has_effect
@@ -207,17 +209,17 @@ def unreachable_from(faults: Faults, member: str) -> list[str]:
     return [name for name, one in act(faults, "ping", member=member).items() if not one["reachable"]]
 
 
-def test_nothing_is_done_on_a_host_that_is_down(faults: Faults) -> None:
+def test_actions_fail_on_a_host_that_is_down(faults: Faults) -> None:
     faults.add("host-down", "tikv1")
     for name in ("start", "replace", "logs", "host", "ping", "files", "config-file"):
         assert call(faults, name, member="tikv1").why == "the host of tikv1 does not answer: no route to host", name
-    until(lambda: unreachable_from(faults, "tikv0") == ["tikv1"], "only tikv1 does not answer")
+    until(lambda: unreachable_from(faults, "tikv0") == ["tikv1"], "tikv1 to be the only unreachable member")
     faults.heal_all()
     assert faults.state("tikv1") == "running"
 
 
 @pytest.mark.parametrize("is_handled", [True, False])
-def test_the_process_on_a_port_is_shown_and_ended(faults: Faults, is_handled: bool) -> None:
+def test_process_holding_a_port_is_listed_and_terminated(faults: Faults, is_handled: bool) -> None:
     fault = faults.add("take-port", "tikv1")
     assert faults.at.cluster.verify().trouble.cause.name == "port-taken"
     (listener,) = act(faults, "host", member="tikv1")["listeners"]
@@ -230,7 +232,7 @@ def test_the_process_on_a_port_is_shown_and_ended(faults: Faults, is_handled: bo
         act(faults, "start", member="tikv1")
         assert undone_by(faults, fault) == UndoneBy.HANDLED
     faults.heal_all()
-    until(lambda: not process.is_running() or process.status() == psutil.STATUS_ZOMBIE, "it has ended")
+    until(lambda: not process.is_running() or process.status() == psutil.STATUS_ZOMBIE, "the listening process to exit")
     assert faults.at.cluster.verify(60).is_ready
 
 
@@ -249,23 +251,27 @@ def test_each_old_log_that_is_deleted_gives_its_space_back(faults: Faults) -> No
     for pattern in ("../*", "*", "logs/../plan.json", "logs/tikv1.log", "logs/tikv0*"):
         assert call(faults, "delete-files", member="tikv1", pattern=pattern).outcome is Outcome.REFUSED, pattern
     assert act(faults, "delete-files", member="tikv1", pattern=first) == [first]
-    until(lambda: available() > 400 << 20, f"PD reports some of {size} bytes")
+    until(lambda: available() > 400 << 20, f"PD to report part of the {size} freed bytes")
     assert len(act(faults, "delete-files", member="tikv1", pattern="logs/*")) == len(others)
     assert undone_by(faults, fault) == UndoneBy.HANDLED
 
 
 def test_a_leader_with_a_blocked_client_port_stays_the_leader(faults: Faults) -> None:
-    def stays() -> bool:
-        """A stall of the machine can cause an election. A block that caused one would do so each time."""
+    def keeps_leadership() -> bool:
+        """Block the leader's client port and return True if it is still the leader afterwards.
+
+        The caller retries, because a machine stall can also trigger an election. If the fault triggered one, every
+        attempt would fail.
+        """
         leader = faults.at.cluster.verify(60).pd_leader
         began = time.time()
         assert faults.add("block-port", leader).has_effect
-        until(lambda: not unreachable_from(faults, leader), "its host reaches all")
+        until(lambda: not unreachable_from(faults, leader), "the leader's host to reach all peers")
         until(lambda: time.time() > began + 5, "several election timeouts have passed")
         faults.heal_all()
         return faults.at.cluster.verify(60).pd_leader == leader
 
-    assert any(stays() for _ in range(3))
+    assert any(keeps_leadership() for _ in range(3))
     with pytest.raises(FaultRefused, match="is a TiKV store"):
         faults.add("block-port", "tikv0")
 

@@ -1,4 +1,4 @@
-"""Faults from the command line and from Python: what is kept, what ends with a program, and what `down` does."""
+"""Tests of the lifetime of faults injected from the CLI and from Python, including cleanup by `down` and `reset`."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_a_short_fault_may_follow_another_at_once(faults: Faults, shell: Shell) 
     assert second["since"] >= first["since"] + 1.5
 
 
-def test_a_fault_of_the_command_line_stays_until_it_is_healed(faults: Faults, shell: Shell) -> None:
+def test_cli_fault_lasts_until_it_is_healed(faults: Faults, shell: Shell) -> None:
     wanted = ("fault", "add", "latency", "tikv1", "--delay-ms", "150", "--name", faults.name, "--json")
     (added,) = shell(*wanted).document["faults"]
     assert (added["state"], added["options"]["delay_ms"]) == ("in effect", 150.0)
@@ -67,7 +67,7 @@ def test_a_fault_of_the_command_line_stays_until_it_is_healed(faults: Faults, sh
     assert shell("fault", "list", "--name", faults.name, "--json").document["faults"] == [added]
     healed = shell("fault", "heal", str(added["id"]), "--name", faults.name, "--json").document["faults"]
     assert [one["state"] for one in healed] == ["undone"]
-    assert shell("fault", "list", "--name", faults.name).out == "no fault\n"
+    assert shell("fault", "list", "--name", faults.name).out == "no faults\n"
 
 
 @pytest.mark.parametrize(
@@ -82,42 +82,42 @@ def test_a_fault_of_the_command_line_stays_until_it_is_healed(faults: Faults, sh
         (("pause", "tikv1", "--for", "soon"), "'soon' is not a duration"),
     ],
 )
-def test_what_cannot_be_done_is_refused(faults: Faults, shell: Shell, words: tuple[str, ...], wrong: str) -> None:
+def test_invalid_faults_are_rejected(faults: Faults, shell: Shell, words: tuple[str, ...], wrong: str) -> None:
     ran = shell("fault", "add", *words, "--name", faults.name)
     assert ran.code == 2
     assert wrong in ran.err
     assert faults.active() == ()
 
 
-def test_a_second_member_is_not_taken_unless_forced(faults: Faults, shell: Shell) -> None:
+def test_fault_that_breaks_quorum_needs_force(faults: Faults, shell: Shell) -> None:
     faults.add("pause", "tikv0")
     ran = shell("fault", "add", "pause", "tikv1", "--name", faults.name)
     assert ran.code == 2
     assert "would cause regions to lose quorum: tikv0 is paused" in ran.err
     assert shell("fault", "add", "pause", "tikv1", "--name", faults.name, "--force", "--for", "1").code == 0
-    until(lambda: len(faults.active()) == 1, "the time of the second fault is over")
+    until(lambda: len(faults.active()) == 1, "the second fault to expire")
     faults.heal_all()
 
 
-def test_a_fault_ends_with_the_program_that_was_killed(faults: Faults, shell: Shell) -> None:
+def test_fault_is_undone_when_its_owner_is_killed(faults: Faults, shell: Shell) -> None:
     command = [sys.executable, "-c", PROGRAM, faults.name]
     with subprocess.Popen(command, env=shell.env, stdout=subprocess.PIPE, text=True) as program:
         assert program.stdout is not None
         assert program.stdout.readline() == "in effect\n"
         assert [one.fault.target for one in faults.active()] == ["tikv2"]
         program.kill()
-    until(lambda: not faults.active(), "the guard sees that the program is gone")
-    until(lambda: faults.state("tikv2") == "running", "the member goes on")
+    until(lambda: not faults.active(), "the fault guard to notice that the program exited")
+    until(lambda: faults.state("tikv2") == "running", "the member to resume")
 
 
 def test_the_next_command_undoes_what_a_killed_guard_left(faults: Faults, shell: Shell) -> None:
     shell("fault", "add", "pause", "pd2", "--name", faults.name, "--for", "2")
     os.kill(guard_pid(faults), signal.SIGKILL)
-    time.sleep(2.5)  # its time is over, and nobody is there to see it
+    time.sleep(2.5)  # let the fault expire while no guard is running
     assert faults.state("pd2") == "paused"
     ran = shell("status", "--name", faults.name)
     assert "undone: fault" in ran.err
-    until(lambda: faults.state("pd2") == "running", "the member goes on")
+    until(lambda: faults.state("pd2") == "running", "the member to resume")
 
 
 def guard_pid(faults: Faults) -> int:
@@ -133,7 +133,7 @@ def test_a_guard_that_is_killed_is_replaced_while_a_program_needs_it(faults: Fau
     with faults.at.cluster.fault("cut", "pd1", peer="clients"):
         killed = guard_pid(faults)
         os.kill(killed, signal.SIGKILL)
-        until(lambda: guard_pids(faults) and guard_pids(faults) != [killed], "there is another guard")
+        until(lambda: guard_pids(faults) and guard_pids(faults) != [killed], "a new fault guard to start")
         assert [one.state for one in faults.active()] == ["in effect"]
     assert faults.active() == ()
 
@@ -154,7 +154,7 @@ def test_down_heals_first(faults: Faults, shell: Shell) -> None:
 
 
 def test_a_fault_costs_nothing_while_there_is_none(tmp_path: Path) -> None:
-    """No import, no file and no process in the way of other commands."""
+    """Without active faults, other commands neither import the faults package nor create its files."""
     home = tmp_path / "home"
     command = [sys.executable, "-X", "importtime", "-m", "drillyard", "list"]
     ran = subprocess.run(command, env={**os.environ, "DRILLYARD_HOME": str(home)}, capture_output=True, text=True)

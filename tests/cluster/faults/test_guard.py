@@ -1,4 +1,4 @@
-"""One guard serves all clusters of a home, and nobody waits for it without a deadline."""
+"""One fault guard serves all clusters in a home directory, and every wait for the guard has a timeout."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ def yard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
         shell.clear()
 
 
-def test_a_guard_that_announces_no_release_gets_no_fault(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_guard_of_an_unknown_release_blocks_injection(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inject, "ANNOUNCE_S", 0.1)
     with locks.hold_lock(yard.home / guard_launcher.LOCK_FILE), pytest.raises(OtherRelease):
         asyncio.run(inject.add(Scope.of(yard.home).access("a"), PAUSE, force=True))
     assert asyncio.run(inject.list_active_faults(Scope.of(yard.home))) == ()
 
 
-def test_a_guard_that_does_nothing_is_not_waited_for(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_injection_times_out_if_the_guard_is_unresponsive(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inject, "INJECT_S", 0.0)
     scope, path = Scope.of(yard.home), yard.home / guard_launcher.LOCK_FILE
     with locks.hold_lock(path), path.open("w") as lock:
@@ -48,14 +48,14 @@ def test_a_guard_that_does_nothing_is_not_waited_for(yard: Shell, monkeypatch: p
     assert [(one.state, one.by) for one in asyncio.run(inject.recover(scope))] == [(FaultState.UNDONE, UndoneBy.FAILED)]
 
 
-def test_a_fault_is_undone_when_its_cluster_is_back_while_another_has_faults(yard: Shell) -> None:
+def test_pending_undo_completes_after_the_cluster_restarts(yard: Shell) -> None:
     scope = Scope.of(yard.home)
     asyncio.run(inject.add(scope.access("a"), PAUSE, force=True))
     assert yard("down", "-n", "b").code == 0
     with opened(yard.home) as ledger:
         number = ledger.intend(Intent("b", "evict-leaders", "tikv0", {}, None, (), {"cluster_id": 1, "store_id": 1}))
         ledger.request_undo(number, UndoneBy.HEAL)
-        until(lambda: "is down" in ledger.steps(number)[-1][-1], "the guard finds the cluster down")
+        until(lambda: "is down" in ledger.steps(number)[-1][-1], "the guard to notice that the cluster is down")
     assert yard("up", "-n", "b").code == 0
     assert asyncio.run(inject.heal(scope.access("b"), number)).state is FaultState.UNDONE
     asyncio.run(inject.heal_all(scope.access("a")))

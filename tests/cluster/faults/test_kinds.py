@@ -1,4 +1,4 @@
-"""Each kind on a real cluster: what others than the injecting code see of it, and that nothing is left."""
+"""Inject each fault kind into a running cluster, observe its effect independently, and check that healing undoes it."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture(autouse=True)
-def _whole(faults: Faults) -> Iterator[None]:
-    """A fault that would take a quorum is refused: so each test begins with a cluster that has all members."""
+def _healthy_cluster(faults: Faults) -> Iterator[None]:
+    """Start each test with all members healthy, because a fault that would break quorum is rejected."""
     faults.at.heal()
     yield
     faults.heal_all()
@@ -43,22 +43,22 @@ def test_kill(faults: Faults) -> None:
     fault = faults.add("kill", "tikv1")
     assert fault.has_effect
     assert not psutil.pid_exists(before)
-    until(lambda: faults.state("tikv1") != "running", "the runtime sees the end")
+    until(lambda: faults.state("tikv1") != "running", "the runtime to notice the exit")
     assert faults.heal(fault).state is FaultState.UNDONE
     assert faults.state("tikv1") == "running"
 
 
-def test_a_member_that_somebody_starts_again_ends_the_fault(faults: Faults) -> None:
+def test_restarting_the_member_resolves_a_kill_fault(faults: Faults) -> None:
     fault = faults.add("kill", "tikv1")
     faults.at.cluster.start("tikv1")
-    until(lambda: not faults.active(), "the guard sees that it runs")
+    until(lambda: not faults.active(), "the guard to notice the restart")
     assert faults.heal(fault).by == "handled"
 
 
-def test_killed_again(faults: Faults) -> None:
+def test_repeating_kill_fault(faults: Faults) -> None:
     fault = faults.add("kill", "tikv2", every_s=0.1)
     faults.at.cluster.start("tikv2")
-    first = until(lambda: faults.state("tikv2") != "running", "it is killed again")
+    first = until(lambda: faults.state("tikv2") != "running", "tikv2 to be killed again")
     assert first
     assert faults.heal(fault).state is FaultState.UNDONE
     assert faults.state("tikv2") == "running"
@@ -67,16 +67,16 @@ def test_killed_again(faults: Faults) -> None:
 def test_pause(faults: Faults) -> None:
     fault = faults.add("pause", "pd1")
     assert psutil.Process(pid_of(faults, "pd1")).status() == psutil.STATUS_STOPPED
-    until(lambda: faults.state("pd1") == "paused", "the runtime sees the stop")
+    until(lambda: faults.state("pd1") == "paused", "the runtime to notice the pause")
     faults.heal(fault)
-    until(lambda: faults.state("pd1") == "running", "it goes on")
+    until(lambda: faults.state("pd1") == "running", "pd1 to resume")
 
 
 def test_stutter(faults: Faults) -> None:
     fault = faults.add("stutter", "tikv0", stop_ms=60, run_ms=20)
     process = psutil.Process(pid_of(faults, "tikv0"))
     for wanted in (True, False, True):
-        until(lambda is_=wanted: (process.status() == psutil.STATUS_STOPPED) == is_, f"it is stopped: {wanted}")
+        until(lambda is_=wanted: (process.status() == psutil.STATUS_STOPPED) == is_, f"stopped={wanted}")
     faults.get("tikv0", "/status")
     faults.heal(fault)
     assert process.status() != psutil.STATUS_STOPPED
@@ -100,7 +100,7 @@ def test_packet_loss(faults: Faults) -> None:
         faults.get("tikv1", "/status")
         return time.monotonic() - began >= 0.2
 
-    until(is_late, "an answer waits for a retransmission")
+    until(is_late, "a response delayed by retransmission")
 
 
 def test_cut_from_clients_also_after_a_restart(faults: Faults) -> None:
@@ -108,12 +108,12 @@ def test_cut_from_clients_also_after_a_restart(faults: Faults) -> None:
     with pytest.raises(OSError, match="timed out"):
         faults.get("tikv2", "/status", timeout_s=1.0)
     faults.at.cluster.restart("tikv2")
-    until(lambda: rules_at(faults, "tikv2"), "the new process has the rules too")
+    until(lambda: link_rules(faults, "tikv2"), "the restarted process to get the link rules")
     faults.heal(fault)
     faults.get("tikv2", "/status")
 
 
-def rules_at(faults: Faults, member: str) -> object:
+def link_rules(faults: Faults, member: str) -> object:
     try:
         return faults.get(member, "/drillyard/links", timeout_s=2.0)["rules"]
     except OSError:
@@ -123,15 +123,15 @@ def rules_at(faults: Faults, member: str) -> object:
 def test_cut_between_two_members(faults: Faults) -> None:
     fault = faults.add("cut", "pd0", peer="pd1")
     assert fault.has_effect
-    held = until(lambda: faults.get("pd0", "/drillyard/links")["held_bytes"], "bytes wait")
+    held = until(lambda: faults.get("pd0", "/drillyard/links")["held_bytes"], "the cut link to hold back data")
     assert held > 0
-    faults.get("pd0", "/health")  # clients are served
+    faults.get("pd0", "/health")  # clients can still reach pd0
     faults.heal(fault)
     for member in faults.at.all_members():
         assert faults.get(member, "/drillyard/links") == {"rules": [], "connections": 0, "held_bytes": 0}
 
 
-def available(faults: Faults, member: str) -> str:
+def available_space(faults: Faults, member: str) -> str:
     row = next(row for row in faults.at.cluster.status().members if row.name == member)
     stores = (faults.at.ask("stores") or {}).get("stores", [])
     return next(
@@ -141,12 +141,12 @@ def available(faults: Faults, member: str) -> str:
 
 @pytest.mark.parametrize(("left_mb", "shown"), [(300, ("300", "299")), (0, ("0B",))])
 def test_low_space(faults: Faults, left_mb: int, shown: tuple[str, ...]) -> None:
-    before = available(faults, "tikv1")
+    before = available_space(faults, "tikv1")
     fault = faults.add("low-space", "tikv1", left_mb=left_mb)
     assert fault.has_effect
-    assert available(faults, "tikv1").startswith(shown)
+    assert available_space(faults, "tikv1").startswith(shown)
     faults.heal(fault)
-    until(lambda: available(faults, "tikv1")[:2] == before[:2], "PD is told of the whole disk again")
+    until(lambda: available_space(faults, "tikv1")[:2] == before[:2], "PD to report the original free space")
 
 
 def act(faults: Faults, name: str, **arguments: str) -> ActionResult:
@@ -162,7 +162,7 @@ def test_a_full_store_serves_again_when_its_disk_has_grown(faults: Faults) -> No
     fault = faults.add("low-space", leader, left_mb=0)
     other = next(name for name in ("tikv0", "tikv1") if name != leader)
     refused = act(faults, "grow-disk", member=other)
-    assert (refused.outcome, refused.why) == (Outcome.FAILED, f"the disk of {other} cannot grow")
+    assert (refused.outcome, refused.why) == (Outcome.FAILED, f"{other}'s disk cannot be enlarged")
     assert act(faults, "grow-disk", member=leader).outcome is Outcome.DONE
     assert not faults.active()
     assert faults.heal(fault).by == "handled"
@@ -183,7 +183,7 @@ def test_slow_disk_also_after_a_restart(faults: Faults) -> None:
     faults.at.cluster.put(b"slow", b"yes")
     assert time.monotonic() - began >= 0.2 or faults.at.region_leader() != leader
     faults.at.cluster.restart(leader)
-    until(lambda: delay_ms(leader) == 200, "the new process has the delay too")
+    until(lambda: delay_ms(leader) == 200, "the restarted process to get the fsync delay")
     faults.heal_all()
     assert (delay_ms(leader), delay_ms("pd1")) == (0, 0)
 
@@ -205,7 +205,7 @@ def test_members_show_neither_their_control_paths_nor_the_secret(faults: Faults)
         assert not any(word in text for text in shown), word
 
 
-def test_the_leader_of_pd_logs_a_refused_request_once_whoever_was_asked(faults: Faults) -> None:
+def test_forwarded_pd_request_is_audit_logged_once(faults: Faults) -> None:
     def logged() -> list[AuditedRequest]:
         lines = (line for log in faults.directory.glob("logs/pd*.log") for line in log.read_text().splitlines())
         return [found for line in lines if (found := parse_audit_line(line)) and found.path.startswith("/store/99")]
@@ -213,7 +213,7 @@ def test_the_leader_of_pd_logs_a_refused_request_once_whoever_was_asked(faults: 
     with httpx.Client(timeout=20) as client:
         for number in range(3):
             url = f"http://{faults.address(f'pd{number}')}/pd/api/v1/store/99{number}?force=true"
-            until(lambda url=url: client.delete(url).status_code == 404, "PD knows no such store")
+            until(lambda url=url: client.delete(url).status_code == 404, "PD to return 404 for the unknown store")
     wanted = [AuditedRequest("DELETE", f"/store/99{number}", {"force": ["true"]}, None) for number in range(3)]
     assert sorted(logged(), key=lambda one: one.path) == wanted
 
@@ -236,7 +236,7 @@ def test_lock_left(faults: Faults) -> None:
 
 
 def lock_at(faults: Faults, key: bytes) -> kvrpcpb.LockInfo:
-    """What a read of the newest version finds there."""
+    """Return the lock that blocks a read of the latest version of `key`, or an empty `LockInfo`."""
     region = (faults.at.ask("regions") or {})["regions"][0]
     leader = faults.at.region_leader()
     context = kvrpcpb.Context(
@@ -265,6 +265,6 @@ def test_every_kind_has_a_test() -> None:
         "lock-left",
     }
     tested |= {"wipe", "wrong-data-dir", "batch"}  # in test_data_and_jobs.py
-    tested |= {"corrupt", "job", "host-down", "take-port", "old-logs", "block-port"}  # the same
+    tested |= {"corrupt", "job", "host-down", "take-port", "old-logs", "block-port"}  # in test_data_and_jobs.py
     tested |= {"memory-limit", "slow-start", "clock-ahead", "wipe-pd", "safe-point"}  # in virtual/test_fault_kinds.py
     assert set(KINDS) == tested

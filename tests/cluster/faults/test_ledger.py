@@ -1,4 +1,4 @@
-"""The ledger: what is written down, who may change it, and what is found after anybody was killed."""
+"""Tests of the fault ledger: state transitions, conflicts, file permissions and concurrent access."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def ledger(tmp_path: Path) -> Iterator[Ledger]:
     made.close()
 
 
-def test_a_fault_goes_through_its_states_and_each_step_stays(ledger: Ledger) -> None:
+def test_every_state_transition_is_recorded(ledger: Ledger) -> None:
     number = ledger.intend(INTENT)
     assert ledger.mark_in_effect(number, 5.0, "seen")
     assert ledger.request_undo(number, UndoneBy.TIME)
@@ -60,7 +60,7 @@ def test_a_fault_goes_through_its_states_and_each_step_stays(ledger: Ledger) -> 
     ]
 
 
-def test_no_two_open_faults_touch_the_same_thing(ledger: Ledger) -> None:
+def test_open_faults_cannot_share_a_resource(ledger: Ledger) -> None:
     first = ledger.intend(INTENT)
     with pytest.raises(FaultConflict) as taken:
         ledger.intend(INTENT)
@@ -72,7 +72,7 @@ def test_no_two_open_faults_touch_the_same_thing(ledger: Ledger) -> None:
     assert ledger.intend(INTENT) > first
 
 
-def test_the_marker_is_there_while_anything_is_open(ledger: Ledger, tmp_path: Path) -> None:
+def test_marker_file_exists_while_a_fault_is_open(ledger: Ledger, tmp_path: Path) -> None:
     marker = tmp_path / "home" / OPEN_FILE
     assert not marker.exists()
     number = ledger.intend(INTENT)
@@ -85,14 +85,14 @@ def test_the_marker_is_there_while_anything_is_open(ledger: Ledger, tmp_path: Pa
     assert not marker.exists()
 
 
-def test_only_the_user_can_read_it(ledger: Ledger, tmp_path: Path) -> None:
+def test_ledger_files_are_private(ledger: Ledger, tmp_path: Path) -> None:
     ledger.intend(INTENT)
     files = list((tmp_path / "home").iterdir())
     assert {file.name for file in files} >= {FILE, f"{FILE}-wal"}
     assert all(stat.S_IMODE(file.stat().st_mode) & 0o077 == 0 for file in files)
 
 
-def test_a_damaged_file_is_refused_by_name(tmp_path: Path) -> None:
+def test_corrupt_ledger_error_includes_the_file_name(tmp_path: Path) -> None:
     (tmp_path / FILE).write_bytes(b"no database" * 1000)
     with pytest.raises(LedgerUnusable, match=FILE):
         Ledger(tmp_path)
@@ -112,7 +112,7 @@ def test_a_second_connection_does_not_drop_the_locks_of_the_first(ledger: Ledger
     assert faults_seen_by_another_process() == 1
 
 
-def test_many_connections_make_a_new_ledger_at_once(tmp_path: Path) -> None:
+def test_concurrent_connections_can_create_the_ledger(tmp_path: Path) -> None:
     def write(home: Path) -> None:
         with opened(home) as ledger:
             ledger.add_action("a", "start", {}, "")

@@ -1,4 +1,4 @@
-"""Programs, commands, the guard and the keeper are killed at random moments, and no fault is left behind."""
+"""No fault is left behind when programs, commands, the fault guard and the keeper are killed at random moments."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from bench.deployment import running_cluster
 from bench.fault_cleanup import CleanupStressTest
 
 VICTIMS = {"program", "guard"}
-SPARE_ROUNDS = 10  # a round may find no guard, or start no program
+SPARE_ROUNDS = 10  # some rounds have no guard or program to kill
 
 
 @contextmanager
@@ -34,15 +34,15 @@ def stopped(pid: int) -> Iterator[None]:
     ],
 )
 def test_no_fault_outlives_kills(kills: int, seed: int | None) -> None:
-    """Rounds go on until there were enough kills, of a program and of the guard among them."""
+    """Run rounds until `kills` processes have been killed, including at least one program and one fault guard."""
     seed = seed or random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")
     with running_cluster() as deployment:
         killer = CleanupStressTest(deployment.home, random.Random(seed))
         with stopped(deployment.members()["tikv1"]["pid"]):
-            assert killer.find_leftovers() == ["tikv1 is stopped"]
+            assert killer.find_leftovers() == ["tikv1 is paused"]
         for _ in range(kills + SPARE_ROUNDS):
-            killer.run_round()  # raises if something is left
+            killer.run_round()  # raises if a fault is left behind
             if sum(killer.kills.values()) >= kills and killer.kills.keys() >= VICTIMS:
                 break
     print(f"killed: {killer.kills}")

@@ -1,4 +1,7 @@
-"""One seed of the verdict proofs on processes, with their real sockets. tests/cluster/virtual has the other proofs."""
+"""Check that health verdicts match the cluster's real behaviour under random faults.
+
+This runs one seed on real processes and sockets. More seeds run on virtual time in tests/cluster/virtual.
+"""
 
 import random
 

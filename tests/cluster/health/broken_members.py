@@ -1,4 +1,4 @@
-"""Servers with something wrong with them: executables that are the emulated member, except for one thing."""
+"""Wrapper executables that start an emulated member with one deliberate defect."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from drillyard.model.topology import Role
 
 
 def broken(directory: Path, role: Role, how: str, *, only: str = "") -> str:
-    """An executable for `--pd-binary` or `--tikv-binary`: runs `how`, Python, before it becomes the member.
+    """Write an executable for `--pd-binary` or `--tikv-binary` and return its path.
 
-    With `only` just the member of that name is broken. `me` is the member's name there, `arguments` its flags."""
+    The executable runs the Python code `how` and then starts the emulated server. That code can use `me` (the
+    member's name) and `arguments` (its flags). If `only` is set, the code runs only for that member.
+    """
     directory.mkdir(parents=True, exist_ok=True)
     path = directory / f"{role.value}-server"
     body = "\n".join(f"    {line}" for line in how.strip().splitlines())
@@ -32,7 +34,7 @@ sys.exit(server.main(arguments))
     return str(path)
 
 
-# A start that takes its time, and says what it does.
+# Start slowly, but keep logging progress.
 SLOW_START = """
 log = next(one.split("=", 1)[1] for one in arguments if one.startswith("--log-file="))
 for what in ("opening", "reading the manifest", "replaying the log", "checking", "building filters", "warming up") * 9:
@@ -43,7 +45,7 @@ for what in ("opening", "reading the manifest", "replaying the log", "checking",
 HANG = """
 time.sleep(600)
 """
-# One CPU, and somebody more important keeps it busy.
+# Pin the member to one CPU and keep that CPU busy with a higher-priority process.
 STARVED = """
 import os, subprocess
 os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
@@ -55,12 +57,12 @@ FEW_FILES = """
 import resource
 resource.setrlimit(resource.RLIMIT_NOFILE, (28, 28))
 """
-# No file may grow large: what the storage sees is a full disk.
+# Limit the file size, which looks like a full disk to the storage engine.
 SMALL_DISK = """
 import resource
 resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
 """
-# Somebody else listens at its address.
+# Bind the member's address before the server can.
 PORT_TAKEN = """
 import socket
 host, port = next(one.split("=", 1)[1] for one in arguments if one.startswith("--addr=")).split(":")

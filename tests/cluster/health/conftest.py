@@ -1,4 +1,4 @@
-"""Command lines for the tests: with an empty home, or with a cluster that the tests of a file share."""
+"""CLI fixtures: `drillyard` has an empty home directory, and `full` shares a cluster per test module."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each way in which TLS files can be wrong is named, with the member and the file."""
+"""Every kind of TLS file problem is reported with the affected member and file."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ provokes = pytest.mark.provokes
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
 
 
-class Files:
-    """An authority, and a certificate for PD and for TiKV."""
+class TlsFiles:
+    """A test CA, the PD and TiKV certificates that it issued, and a topology file that uses them."""
 
     def __init__(self, folder):
         self.folder, self.keys = folder, {}
@@ -55,23 +55,23 @@ class Files:
         return certificate_problems(parse_topology(self.topology.read_text()).members, real)
 
 
-WRONG = {
+DEFECTS = {
     "has expired": lambda files: files.issue("tikv", days=(-2, -1)),
     "not yet valid": lambda files: files.issue("tikv", days=(1, 2)),
     "issuer": lambda files: files.issue("tikv", by="other"),
     "purpose": lambda files: files.issue("tikv", purposes=[SERVER]),
     "mismatch": lambda files: files.issue("tikv", host="127.0.0.9"),
     "cannot be read": lambda files: (files.folder / "tikv.key").unlink(),
-    "its unencrypted key": lambda files: (files.folder / "other.key").replace(files.folder / "tikv.key"),
+    "and unencrypted key": lambda files: (files.folder / "other.key").replace(files.folder / "tikv.key"),
     "PEM": lambda files: (files.folder / "tikv.pem").write_text("half"),
 }
 
 
-@pytest.mark.parametrize("words", WRONG)
-def test_what_is_wrong_with_the_files(tmp_path, words):
-    files = Files(tmp_path)
+@pytest.mark.parametrize("words", DEFECTS)
+def test_each_tls_file_defect_is_reported(tmp_path, words):
+    files = TlsFiles(tmp_path)
     assert files.problems() == {}
-    WRONG[words](files)
+    DEFECTS[words](files)
     ((member, problem),) = files.problems().items()
     assert member == "tikv0"
     assert f"{tmp_path}/tikv." in problem
@@ -79,26 +79,26 @@ def test_what_is_wrong_with_the_files(tmp_path, words):
     assert bool(files.problems(real=())) == (words != "mismatch")
 
 
-def test_a_wrong_authority_is_named_for_its_member_alone(tmp_path):
-    files = Files(tmp_path)
+def test_wrong_ca_is_reported_only_for_the_affected_member(tmp_path):
+    files = TlsFiles(tmp_path)
     files.topology.write_text(files.topology.read_text().replace("/ca.pem", "/other.pem", 1))
     assert list(files.problems()) == ["pd0"]
 
 
 @provokes("bad-certificate")
 def test_a_certificate_that_expires_and_is_renewed(drillyard, tmp_path):
-    files = Files(tmp_path)
+    files = TlsFiles(tmp_path)
     assert drillyard("up", "--topology", str(files.topology)).code == 0
-    WRONG["has expired"](files)
+    DEFECTS["has expired"](files)
     cause = drillyard("verify", "--json").document["error"]["cause"]
     assert (cause["name"], cause["members"]) == ("bad-certificate", ["tikv0"])
     files.issue("tikv")
     assert drillyard("verify", "--wait").code == 0
 
 
-@pytest.mark.parametrize("words", ["issuer", "its unencrypted key"])
+@pytest.mark.parametrize("words", ["issuer", "and unencrypted key"])
 def test_a_start_with_bad_files(drillyard, tmp_path, words):
-    files = Files(tmp_path)
-    WRONG[words](files)
+    files = TlsFiles(tmp_path)
+    DEFECTS[words](files)
     cause = drillyard("up", "--topology", str(files.topology), "--timeout", "3", "--json").document["error"]["cause"]
     assert (cause["name"], cause["members"]) == ("bad-certificate", ["tikv0"])

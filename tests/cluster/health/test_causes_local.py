@@ -1,6 +1,6 @@
-"""Provokes the causes that need real processes, and checks through the command line that each is the one reported.
+"""Trigger the failure causes that need real processes, and check that the CLI diagnoses each one correctly.
 
-The other causes are in tests/cluster/virtual/test_causes_virtual.py.
+The other causes are covered in tests/cluster/virtual/test_causes_virtual.py.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from tests.support.shell import Ran, Shell
 from tests.support.waiting import until
 
 provokes = pytest.mark.provokes
-pytestmark = pytest.mark.timeout(300)  # see cause_of_up
+pytestmark = pytest.mark.timeout(300)  # allows for the retries in `cause_of_up`
 
 
 def up(drillyard: Shell, *words: str) -> Ran:
@@ -43,14 +43,16 @@ def up(drillyard: Shell, *words: str) -> Ran:
 
 
 def bring_up(drillyard: Shell, *words: str) -> None:
-    """On ports of its own: those that `up` chooses are free for the test beside this one as soon as the keeper is gone,
-    and a deployment that comes back wants its own."""
+    """Start a cluster on ports that are reserved for this test.
+
+    If `up` chose the ports, a parallel test could take them once the keeper exits, and the cluster could not restart.
+    """
     ran = up(drillyard, "--topology", str(drillyard.topology()), *words)
     assert ran.code == 0, ran
 
 
-def cause_in(ran: Ran) -> dict[str, Any]:
-    """The cause that a command reported; every one says what it means for the data, and what to do."""
+def reported_cause(ran: Ran) -> dict[str, Any]:
+    """Return the cause that a command reported, after checking that it includes the effect on the data and a fix."""
     cause: dict[str, Any] = ran.document["error"]["cause"]
     assert cause, ran
     assert cause["text"]
@@ -60,19 +62,22 @@ def cause_in(ran: Ran) -> dict[str, Any]:
 
 
 def cause_of_up(drillyard: Shell, *words: str, timeout_s: int) -> dict[str, Any]:
-    """The cause that an `up` reports which starts all members. On a busy machine its time can be over before the fault
-    shows. Then the members are stopped, and `up` gets twice the time."""
+    """Run `up` and return the failure cause that it reports.
+
+    On a busy machine, `up` can time out before the fault appears. In that case, stop the cluster and retry with twice
+    the timeout.
+    """
     for factor in (1, 2):
-        cause = cause_in(up(drillyard, *words, "--timeout", str(factor * timeout_s)))
+        cause = reported_cause(up(drillyard, *words, "--timeout", str(factor * timeout_s)))
         if cause["name"] not in ("cpu-starved", "slow-start"):
             return cause
         print(f"after {factor * timeout_s} s: {cause['text']}")
         assert drillyard("down").code == 0
-    return cause_in(up(drillyard, *words, "--timeout", str(4 * timeout_s)))
+    return reported_cause(up(drillyard, *words, "--timeout", str(4 * timeout_s)))
 
 
-def check(drillyard: Shell) -> dict[str, Any]:
-    return cause_in(drillyard("verify", "--json"))
+def cause_of_verify(drillyard: Shell) -> dict[str, Any]:
+    return reported_cause(drillyard("verify", "--json"))
 
 
 def members(drillyard: Shell) -> dict[str, dict[str, Any]]:
@@ -87,20 +92,20 @@ def pid_of(drillyard: Shell, name: str) -> int:
     return int(member(drillyard, name)["pid"])
 
 
-def data_of(drillyard: Shell, name: str) -> Path:
+def data_dir(drillyard: Shell, name: str) -> Path:
     return drillyard.home / "deployments" / "default" / "data" / name
 
 
-def end(drillyard: Shell, name: str, number: int) -> None:
+def signal_and_wait(drillyard: Shell, name: str, number: int) -> None:
     os.kill(pid_of(drillyard, name), number)
-    until(lambda: member(drillyard, name)["state"] == "exited", f"the end of {name}")
+    until(lambda: member(drillyard, name)["state"] == "exited", f"{name} to exit")
 
 
-# --- how it was started ----------------------------------------------------------------------------------------------
+# --- Startup failures ---
 
 
 def topology(drillyard: Shell, tmp_path: Path, name: str, line: str) -> str:
-    """A topology in which one member has one line more."""
+    """Write a topology file with `line` added to the member `name`, and return its path."""
     path = drillyard.topology()
     path.write_text(path.read_text().replace(f'name = "{name}"\n', f'name = "{name}"\n{line}\n'))
     return str(path)
@@ -108,14 +113,18 @@ def topology(drillyard: Shell, tmp_path: Path, name: str, line: str) -> str:
 
 @provokes("bad-flag")
 def test_bad_flag(drillyard: Shell, tmp_path: Path) -> None:
-    cause = cause_in(up(drillyard, "--topology", topology(drillyard, tmp_path, "tikv1", 'flags = ["--no-such=1"]')))
+    cause = reported_cause(
+        up(drillyard, "--topology", topology(drillyard, tmp_path, "tikv1", 'flags = ["--no-such=1"]'))
+    )
     assert (cause["name"], cause["members"]) == ("bad-flag", ["tikv1"])
     assert "--no-such" in cause["text"]
 
 
 @provokes("bad-config")
 def test_bad_config(drillyard: Shell, tmp_path: Path) -> None:
-    cause = cause_in(up(drillyard, "--topology", topology(drillyard, tmp_path, "pd1", 'config = {"lease" = "often"}')))
+    cause = reported_cause(
+        up(drillyard, "--topology", topology(drillyard, tmp_path, "pd1", 'config = {"lease" = "often"}'))
+    )
     assert (cause["name"], cause["members"]) == ("bad-config", ["pd1"])
 
 
@@ -124,7 +133,7 @@ def test_cannot_run(drillyard: Shell, tmp_path: Path) -> None:
     server = tmp_path / "tikv-server"
     server.write_text("#!/no/such/interpreter\n")
     server.chmod(0o755)
-    cause = cause_in(up(drillyard, "--tikv-binary", str(server)))
+    cause = reported_cause(up(drillyard, "--tikv-binary", str(server)))
     assert cause["name"] == "cannot-run"
 
 
@@ -132,10 +141,10 @@ def test_cannot_run(drillyard: Shell, tmp_path: Path) -> None:
 def test_wrong_architecture(drillyard: Shell, tmp_path: Path) -> None:
     server = tmp_path / "tikv-server"
     header = bytearray(Path(sys.executable).resolve().read_bytes()[:4096])
-    header[18:20] = (0xF7, 0x00)  # e_machine: one that is not this machine's
+    header[18:20] = (0xF7, 0x00)  # set the ELF e_machine field to a foreign architecture
     server.write_bytes(header)
     server.chmod(0o755)
-    assert cause_in(up(drillyard, "--tikv-binary", str(server)))["name"] == "wrong-architecture"
+    assert reported_cause(up(drillyard, "--tikv-binary", str(server)))["name"] == "wrong-architecture"
 
 
 @provokes("open-files")
@@ -146,10 +155,10 @@ def test_open_files(drillyard: Shell, tmp_path: Path) -> None:
 
 
 @provokes("unknown")
-def test_an_end_that_nobody_can_explain(drillyard: Shell, tmp_path: Path) -> None:
+def test_unrecognised_exit_has_cause_unknown(drillyard: Shell, tmp_path: Path) -> None:
     how = 'print("the flux capacitor is empty"); sys.exit(7)'
     ran = up(drillyard, "--tikv-binary", broken(tmp_path / "bin", Role.TIKV, how, only="tikv1"))
-    cause = cause_in(ran)
+    cause = reported_cause(ran)
     assert (cause["name"], cause["members"]) == ("unknown", ["tikv1"])
     assert "tikv1 exited with code 7" in cause["text"]
     assert "the flux capacitor is empty" in ran.document["error"]["log_lines"]
@@ -159,23 +168,23 @@ def test_an_end_that_nobody_can_explain(drillyard: Shell, tmp_path: Path) -> Non
 @provokes("port-taken")
 def test_port_taken_at_the_last_moment(drillyard: Shell, tmp_path: Path) -> None:
     server = broken(tmp_path / "bin", Role.TIKV, PORT_TAKEN, only="tikv1")
-    cause = cause_in(up(drillyard, "--tikv-binary", server))
+    cause = reported_cause(up(drillyard, "--tikv-binary", server))
     assert (cause["name"], cause["members"]) == ("port-taken", ["tikv1"])
 
 
-# --- what is on the disk ---------------------------------------------------------------------------------------------
+# --- Data and disk problems ---
 
 
 def cause_of_start(drillyard: Shell, name: str) -> dict[str, Any]:
     drillyard("start", name)
-    return cause_in(drillyard("verify", "--wait", "--timeout", "10", "--json"))
+    return reported_cause(drillyard("verify", "--wait", "--timeout", "10", "--json"))
 
 
 @provokes("data-corrupted", "newer-format")
 def test_data_that_is_damaged_or_of_a_later_version(drillyard: Shell) -> None:
     bring_up(drillyard)
     assert drillyard("stop", "tikv1").code == 0
-    data = data_of(drillyard, "tikv1")
+    data = data_dir(drillyard, "tikv1")
     (manifest,) = (data / "db").glob("MANIFEST-*")
     whole = manifest.read_bytes()
     manifest.write_bytes(whole[:-9] + bytes(byte ^ 0xFF for byte in whole[-9:]))
@@ -201,7 +210,7 @@ def test_data_in_use(drillyard: Shell) -> None:
     ]
     other = subprocess.Popen(elsewhere)
     try:
-        until(lambda: socket.socket().connect_ex(("127.0.0.1", ports[b"addr"])) == 0, "the other one")
+        until(lambda: socket.socket().connect_ex(("127.0.0.1", ports[b"addr"])) == 0, "the second server to listen")
         cause = cause_of_start(drillyard, "tikv1")
     finally:
         other.kill()
@@ -218,17 +227,17 @@ def test_a_disk_that_fills_up(drillyard: Shell, tmp_path: Path) -> None:
             client.put(b"key %d" % number, bytes(50_000))
             if member(drillyard, "tikv1")["state"] != "running":
                 break
-    cause = check(drillyard)
+    cause = cause_of_verify(drillyard)
     assert (cause["name"], cause["members"]) == ("disk-full", ["tikv1"])
 
 
-# --- members that run ------------------------------------------------------------------------------------------------
+# --- Problems in running members ---
 
 
 @provokes("slow-start")
 def test_slow_start(drillyard: Shell, tmp_path: Path) -> None:
     server = broken(tmp_path / "bin", Role.TIKV, SLOW_START, only="tikv1")
-    cause = cause_in(up(drillyard, "--tikv-binary", server, "--timeout", "6"))
+    cause = reported_cause(up(drillyard, "--tikv-binary", server, "--timeout", "6"))
     assert (cause["name"], cause["members"]) == ("slow-start", ["tikv1"])
     assert "verify --wait" in cause["mend"]
 
@@ -236,7 +245,7 @@ def test_slow_start(drillyard: Shell, tmp_path: Path) -> None:
 @provokes("cpu-starved")
 def test_cpu_starved(drillyard: Shell, tmp_path: Path) -> None:
     server = broken(tmp_path / "bin", Role.TIKV, STARVED, only="tikv1")
-    cause = cause_in(up(drillyard, "--tikv-binary", server, "--timeout", "8"))
+    cause = reported_cause(up(drillyard, "--tikv-binary", server, "--timeout", "8"))
     assert cause["name"] == "cpu-starved"
     assert "tikv1" in cause["members"]
 
@@ -250,19 +259,19 @@ def test_hang(drillyard: Shell, tmp_path: Path) -> None:
 
 @provokes("machine-slept")
 def test_machine_slept(drillyard: Shell, tmp_path: Path) -> None:
-    server = broken(tmp_path / "bin", Role.TIKV, HANG, only="tikv1")  # so that there is something to wait for
+    server = broken(tmp_path / "bin", Role.TIKV, HANG, only="tikv1")  # keeps `up` waiting
     waiting = drillyard.begin("up", "--tikv-binary", server, "--timeout", "12", "--json")
-    until(lambda: drillyard("list", "--json").document["deployments"] != [], "the start")
+    until(lambda: drillyard("list", "--json").document["deployments"] != [], "the cluster to be created")
 
-    def started() -> list[int] | None:  # by one question: `up` does not wait for the command line
+    def member_pids() -> list[int] | None:  # a single `status` call, because `up` could time out during several
         pids = [one["pid"] for name, one in members(drillyard).items() if name != "tikv1"]
         return pids if all(pids) else None
 
-    def observes() -> bool:  # what it slept through before it cannot know
+    def is_polling() -> bool:  # `up` can only detect a sleep after it has started polling
         return any(one.status == psutil.CONN_ESTABLISHED for one in psutil.Process(waiting.pid).net_connections("tcp"))
 
-    pids = [waiting.pid, *until(started, "all members")]
-    until(observes, "its first observation")
+    pids = [waiting.pid, *until(member_pids, "all members to start")]
+    until(is_polling, "`up` to start polling the cluster")
     assert waiting.poll() is None
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)
@@ -270,13 +279,13 @@ def test_machine_slept(drillyard: Shell, tmp_path: Path) -> None:
     for pid in pids:
         os.kill(pid, signal.SIGCONT)
     out, err = waiting.communicate(timeout=60)
-    cause = cause_in(Ran(waiting.returncode, out, err))
+    cause = reported_cause(Ran(waiting.returncode, out, err))
     assert cause["name"] == "machine-slept"
 
 
 @provokes("too-few-stores")
 def test_too_few_stores(drillyard: Shell) -> None:
-    """As with a configuration file of a cluster of three."""
+    """Start a single store with a PD configuration that asks for three replicas."""
     topology = drillyard.topology(1, 1)
     topology.write_text(f"pd-config = {{ replication = {{ max-replicas = 3 }} }}\n{topology.read_text()}")
     cause = cause_of_up(drillyard, "--topology", str(topology), timeout_s=8)
@@ -292,41 +301,41 @@ def test_keeper_lost(drillyard: Shell) -> None:
     bring_up(drillyard)
     keeper = psutil.Process(pid_of(drillyard, "tikv1")).ppid()
     os.kill(keeper, signal.SIGKILL)
-    until(lambda: member(drillyard, "tikv1")["state"] == "exited", "the end of all")
-    cause = check(drillyard)
+    until(lambda: member(drillyard, "tikv1")["state"] == "exited", "the members to exit")
+    cause = cause_of_verify(drillyard)
     assert cause["name"] == "keeper-lost"
     assert cause["mend"] == "`drillyard up`"
     assert drillyard("up").code == 0
 
 
-# --- on a shared cluster; these come last, so that it does not run beside the clusters above ---
+# The tests below share a cluster. They come last so that it does not run alongside the clusters above.
 
 
 @provokes("crashed")
 def test_crashed(full: Shell) -> None:
-    end(full, "pd2", signal.SIGSEGV)
-    cause = check(full)
+    signal_and_wait(full, "pd2", signal.SIGSEGV)
+    cause = cause_of_verify(full)
     assert (cause["name"], cause["members"]) == ("crashed", ["pd2"])
 
 
 @provokes("paused")
 def test_stopped_by_a_signal_from_outside(full: Shell) -> None:
     os.kill(pid_of(full, "tikv0"), signal.SIGSTOP)
-    assert (check(full)["name"], check(full)["members"]) == ("paused", ["tikv0"])
+    assert (cause_of_verify(full)["name"], cause_of_verify(full)["members"]) == ("paused", ["tikv0"])
 
 
 @provokes("port-taken")
-def test_port_taken_by_whom(full: Shell) -> None:
+def test_port_conflict_reports_the_owning_process(full: Shell) -> None:
     assert full("stop", "tikv1").code == 0
     host, port = member(full, "tikv1")["addresses"]["client"].split(":")
     with socket.create_server((host, int(port))):
         ran = full("start", "tikv1")
     assert ran.code == exit_codes.COULD_NOT_START
-    assert f"port {port}, wanted by tikv1, is taken by pid {os.getpid()}" in ran.err
+    assert f"tikv1 needs port {port}, which is in use by pid {os.getpid()}" in ran.err
 
 
 @provokes("killed")
-def test_killed_gently(full: Shell) -> None:
-    end(full, "tikv1", signal.SIGTERM)
-    cause = check(full)
+def test_external_sigterm_is_diagnosed_as_killed(full: Shell) -> None:
+    signal_and_wait(full, "tikv1", signal.SIGTERM)
+    cause = cause_of_verify(full)
     assert (cause["name"], cause["members"]) == ("killed", ["tikv1"])

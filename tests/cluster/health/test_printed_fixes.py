@@ -1,4 +1,4 @@
-"""The command that is printed as the fix is run as it is printed, on a named deployment, and fixes it."""
+"""The fix that `verify` suggests repairs the cluster when it is run verbatim, even with a non-default cluster name."""
 
 from __future__ import annotations
 
@@ -48,18 +48,18 @@ def _lose_data(member: str) -> Callable[[Shell], None]:
         _stop(member)(drillyard)
         shutil.rmtree(drillyard.home / "deployments" / NAME / "data" / member)
         drillyard("start", member, "--name", NAME)
-        until(lambda: _state(drillyard, member) == "exited", f"the end of {member}")
+        until(lambda: _state(drillyard, member) == "exited", f"{member} to exit")
 
     return lose
 
 
 def _remove_pd(drillyard: Shell) -> None:
-    """As `pd-ctl member delete` does."""
+    """Remove pd1 from the PD cluster, like `pd-ctl member delete`."""
     endpoint = drillyard("connect", "--name", NAME).out.partition(",")[0]
     httpx.delete(f"http://{endpoint}/pd/api/v1/members/name/pd1", timeout=10).raise_for_status()
 
 
-TROUBLES = {
+FAILURES = {
     "killed": _signal(signal.SIGKILL, "tikv1"),
     "paused": _signal(signal.SIGSTOP, "pd1"),
     "stopped": _stop("pd2"),
@@ -78,7 +78,7 @@ def cluster(drillyard: Shell) -> Shell:
 
 
 def _follow_fix(cluster: Shell) -> str:
-    """The cause that is named first; its commands are run."""
+    """Run the commands that `verify` suggests as the fix, and return the name of the diagnosed cause."""
     cause = cluster("verify", "--name", NAME, "--json").document["error"]["cause"]
     commands = re.findall(r"`drillyard ([^`]+)`", cause["mend"])
     assert commands, cause
@@ -90,12 +90,12 @@ def _follow_fix(cluster: Shell) -> str:
 
 
 @pytest.mark.provokes("pd-removed")
-@pytest.mark.parametrize("names", [tuple(TROUBLES)[:4], tuple(TROUBLES)[4:]], ids=" ".join)
+@pytest.mark.parametrize("names", [tuple(FAILURES)[:4], tuple(FAILURES)[4:]], ids=" ".join)
 def test_each_printed_fix_works(cluster: Shell, names: tuple[str, ...]) -> None:
     for name in names:
-        TROUBLES[name](cluster)
+        FAILURES[name](cluster)
         assert _follow_fix(cluster) == name
-        for _ in range(2):  # a lost quorum needs some members, and the fix of what is left then the others
+        for _ in range(2):  # the first fix may only restore quorum; later fixes start the remaining members
             if cluster("verify", "--name", NAME, "--wait", "--timeout", "20").code == 0:
                 break
             _follow_fix(cluster)

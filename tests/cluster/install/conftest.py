@@ -1,4 +1,4 @@
-"""The example needs a client that not every machine can have; a file for it is then not collected."""
+"""Skip collecting the example test if `tikv_client` is missing, because it is not available on every platform."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A new virtual environment, away from this one and its variables."""
+"""A fresh virtual environment, isolated from the current one and its environment variables."""
 
 from __future__ import annotations
 

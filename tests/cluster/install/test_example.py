@@ -1,4 +1,4 @@
-"""The example is what a stranger has: its files, the wheel from a new environment, and pytest, alone and on workers."""
+"""Run the pytest example as a new user would: from the wheel in a fresh environment, with and without xdist."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ def test_the_example_passes_from_the_wheel_and_leaves_nothing(tmp_path: Path) ->
     new.pip("install", "--quiet", wheel, "pytest", "pytest-xdist", "tikv-client==0.0.4")
     example = shutil.copytree(ROOT / "examples" / "pytest", tmp_path / "example", ignore=_caches)
     for options in ([], ["-n", "2"]):
-        told = new.run(new.bin / "python", "-m", "pytest", "-rA", *options, inside=example)
-        assert "6 passed" in told
-        assert "= drillyard =" not in told, "nothing went wrong beside the tests"
+        output = new.run(new.bin / "python", "-m", "pytest", "-rA", *options, inside=example)
+        assert "6 passed" in output
+        assert "= drillyard =" not in output, "the plugin should report no problems"
         assert list((new.home / "deployments").iterdir()) == []
-        assert [one for one in psutil.process_iter(["cmdline"]) if _is_of(one, new.home)] == []
+        assert [one for one in psutil.process_iter(["cmdline"]) if _uses_home(one, new.home)] == []
 
 
 def _caches(_: str, names: list[str]) -> list[str]:
     return [name for name in names if name.startswith((".", "__"))]
 
 
-def _is_of(process: psutil.Process, home: Path) -> bool:
+def _uses_home(process: psutil.Process, home: Path) -> bool:
     return any(str(home) in word for word in process.info["cmdline"] or ())

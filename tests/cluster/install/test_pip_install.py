@@ -1,4 +1,4 @@
-"""`pip install` alone is enough: a new environment, the package, and a proven cluster."""
+"""A plain `pip install` into a fresh environment is enough to start a healthy cluster."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def test_a_cluster_comes_up_after_pip_install_alone(tmp_path: Path) -> None:
     new = Environment(tmp_path)
     new.pip("install", "--quiet", ROOT)
     try:
-        assert "6 of 6 gates are open" in new.run(new.bin / "drillyard", "up")
+        assert "all 6 health checks pass" in new.run(new.bin / "drillyard", "up")
     finally:
         down = new.run(new.bin / "drillyard", "down", "--delete-data")
-    assert "nothing left" in down
+    assert "7 processes exited, 12 ports freed" in down

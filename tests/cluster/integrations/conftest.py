@@ -1,4 +1,4 @@
-"""A suite of somebody's for each test; nothing of it outlives the test."""
+"""Give each test a temporary user test suite, and remove its clusters afterwards."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from users_suite import Suite
 
 from drillyard.api import Yard
 
-# A suite that was started in the background of a shell ignores SIGINT, and so would the pytest that it starts.
+# Background shell jobs ignore SIGINT. Restore the handler so that pytest subprocesses do not inherit that setting.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 

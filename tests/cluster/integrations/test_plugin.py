@@ -1,4 +1,4 @@
-"""The fixtures as somebody's suite sees them: a cluster as new for each test, and reports of those that failed."""
+"""Test the pytest plugin from a user's suite: each test gets a clean cluster, and failures get a cluster report."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from users_suite import Suite
 
 
-def test_every_test_gets_the_cluster_as_new_and_nothing_is_left(suite: Suite) -> None:
+def test_every_test_gets_a_clean_cluster(suite: Suite) -> None:
     suite.write("pytest.ini", "[pytest]\n")
     suite.write(
         "test_life.py",
@@ -60,11 +60,11 @@ def anyio_backend():
     )
     ran = suite.run()
     assert ran.code == 0, ran.out
-    assert "= drillyard =" not in ran.out, "there is nothing to tell"
+    assert "= drillyard =" not in ran.out, "the plugin should report no problems"
     assert suite.deployments() == {}
 
 
-def test_a_failed_test_tells_how_its_clusters_were(suite: Suite) -> None:
+def test_failure_report_includes_cluster_state_and_evidence(suite: Suite) -> None:
     suite.write(
         "test_failures.py",
         """
@@ -110,12 +110,12 @@ def test_without_a_cluster():
     assert len({Path(line.rpartition(": ")[2]).parents[1] for line in both}) == 2
     assert "paused" in ran.out.partition("_ test_both _")[2]
     assert ran.out.count("drillyard: cluster ") == 4
-    assert suite.leftovers() == {"evidence"}, "all else is gone"
+    assert suite.leftovers() == {"evidence"}, "only the evidence should remain"
     properties = ElementTree.parse(suite.directory / "report.xml").findall(".//testcase[@name='test_call']//property")
     assert [(one.get("name"), one.get("value")) for one in properties] == [("drillyard_evidence", str(bundle))]
 
 
-def test_workers_have_clusters_of_their_own_at_the_same_time(suite: Suite) -> None:
+def test_xdist_workers_get_separate_clusters(suite: Suite) -> None:
     suite.write(
         "test_workers.py",
         """
@@ -140,13 +140,13 @@ def test_side_by_side(tikv_cluster, mine, other):
     assert sorted(name.rpartition("-")[0] for name, _ in seen) == ["pytest-gw0", "pytest-gw1"]
     assert seen[0][1] != seen[1][1]
     for name, _ in seen:
-        assert f"drillyard: cluster {name}" in ran.out, "sections come over from the workers"
+        assert f"drillyard: cluster {name}" in ran.out, "report sections should be forwarded from xdist workers"
     for case in ("a-b", "b-a"):
         ran.evidence(f"test_workers.py::test_side_by_side[{case}]: test-failed; evidence: ")
     assert suite.leftovers() == {"evidence"}
 
 
-def test_a_cluster_that_does_not_become_ready_is_told_in_words(suite: Suite) -> None:
+def test_startup_failure_is_reported_without_a_traceback(suite: Suite) -> None:
     broken = suite.write("tikv-server", "#!/bin/sh\necho 'no such flag' >&2\nexit 7\n")
     broken.chmod(0o755)
     suite.write("pytest.ini", "[pytest]\ndrillyard_pd = 1\ndrillyard_tikv = 1\ndrillyard_tikv_binary = ./tikv-server\n")
@@ -156,7 +156,7 @@ def test_a_cluster_that_does_not_become_ready_is_told_in_words(suite: Suite) -> 
     assert "Traceback" not in ran.out.partition("ERROR at setup")[2].partition("drillyard: cluster")[0]
     assert "it ran" not in ran.out
     told = ran.line("could not start a cluster for test_start.py::test_never_runs: ")
-    assert "is not ready: " in told
+    assert "is not healthy: " in told
     for words in ("did not pass: ", "tikv0: exited", "drillyard: last log lines of tikv0", "\nno such flag"):
         assert words in ran.out, ran.out
     ran.evidence("test_start.py::test_never_runs: test-failed; evidence: ")
@@ -164,8 +164,11 @@ def test_a_cluster_that_does_not_become_ready_is_told_in_words(suite: Suite) -> 
 
 
 def test_a_cluster_that_cannot_be_reset_is_replaced(suite: Suite) -> None:
-    """A member of the first cluster cannot be started again, the second is taken away by its test, and the third has a
-    member that ends unasked, which is worth a word. It goes on, until a test changes its size."""
+    """The shared cluster is replaced whenever a test leaves it in a state that a reset cannot repair.
+
+    The first cluster has a member that cannot restart, and the second is deleted by its test. In the third, a member
+    crashes. That cluster is reported but reused, until a test changes its size.
+    """
     script = f"""#!/bin/sh
 case "$*" in *"$(cat {suite.directory}/broken)"*) exit 3 ;; esac
 exec {sys.executable} -P -m drillyard.emulator.tikv.server "$@"
@@ -204,9 +207,9 @@ def test_has_its_old_size(tikv_cluster):
     ran = suite.run()
     assert ran.code == 0, ran.out
     replaced = "could not be reset before test_replaced.py::{} and is replaced by a new cluster: "
-    assert "is not ready: " in ran.line(replaced.format("test_takes_it_down"))
+    assert "is not healthy: " in ran.line(replaced.format("test_takes_it_down"))
     ran.evidence(replaced.format("test_takes_it_down"))
-    assert "there is no deployment" in ran.line(replaced.format("test_crashes_a_member"))
+    assert "there is no cluster" in ran.line(replaced.format("test_crashes_a_member"))
     ran.evidence("a member exited unexpectedly before test_replaced.py::test_scales_it; evidence: ")
 
 
@@ -258,13 +261,13 @@ def test_never_runs(tikv_cluster):
     ],
     ids=["command line", "file"],
 )
-def test_a_value_that_cannot_be_one_is_told_before_any_test(suite: Suite, options: list[str], told: str) -> None:
+def test_invalid_option_value_is_a_usage_error(suite: Suite, options: list[str], told: str) -> None:
     ran = suite.run(*options)
     assert ran.code == pytest.ExitCode.USAGE_ERROR
     assert told in ran.out
 
 
-def test_a_cluster_that_cannot_be_had_is_refused_in_words(suite: Suite) -> None:
+def test_invalid_topology_gives_a_readable_error(suite: Suite) -> None:
     suite.write("test_refused.py", "def test_never_runs(fresh_tikv_cluster):\n    pass\n")
     ran = suite.run("--drillyard-tikv=0", "--drillyard-profile=fast")
     assert ran.code == 1
@@ -275,7 +278,7 @@ def test_a_cluster_that_cannot_be_had_is_refused_in_words(suite: Suite) -> None:
     assert suite.deployments() == {}
 
 
-def test_every_pytest_of_the_environment_loads_next_to_nothing() -> None:
+def test_plugin_import_loads_few_modules() -> None:
     program = """
 import sys, pytest
 before = set(sys.modules)

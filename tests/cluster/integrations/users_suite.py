@@ -1,4 +1,4 @@
-"""A suite of somebody's: test files in a directory of their own, run by pytest as a process of its own."""
+"""A stand-in for a user's test suite: test files in a temporary directory, run by a pytest subprocess."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ class Ran:
     out: str
 
     def line(self, having: str) -> str:
-        """The one line of the output that has these words, besides the short summary's."""
+        """Return the only output line that contains `having`, ignoring pytest's short summary."""
         lines = [line for line in self.out.splitlines() if not line.startswith(("ERROR ", "FAILED "))]
         found = [line for line in lines if having in line]
-        assert len(found) == 1, f"{len(found)} lines have {having!r}:\n{self.out}"
+        assert len(found) == 1, f"{len(found)} lines contain {having!r}:\n{self.out}"
         return found[0]
 
     def evidence(self, having: str) -> Path:
-        """The bundle that this line of the summary tells of."""
+        """Return the evidence bundle path from the summary line that contains `having`."""
         bundle = Path(self.line(having).rpartition("evidence: ")[2])
         assert (bundle / "members.json").is_file(), self.out
         return bundle
@@ -76,6 +76,6 @@ class Suite:
         return {name for inner in self.deployments().values() for name in inner}
 
     def deployments(self) -> dict[str, list[str]]:
-        """What is left under the home: by deployment the names in its directory."""
+        """Map each cluster left in the home directory to the names of the files in its directory."""
         found = sorted((self.home / "deployments").glob("*"))
         return {path.name: sorted(inner.name for inner in path.iterdir()) for path in found}

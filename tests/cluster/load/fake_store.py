@@ -1,6 +1,4 @@
-"""A store in this process that behaves, or not, as a test wants: the answers of `RegionRequestSender` without a
-cluster.
-"""
+"""An in-memory fake of `RegionRequestSender` that tests can make lose or corrupt writes."""
 
 from __future__ import annotations
 
@@ -20,7 +18,11 @@ from drillyard.wire import kvrpcpb
 
 
 class FakeRequests:
-    """`changes` gets each write before it is done, and says what is done instead; None: nothing, but it is reported."""
+    """Serves raw key-value requests from a dict.
+
+    `changes` is called for each put and returns the value to store. If it returns None, the put is acknowledged but
+    dropped.
+    """
 
     def __init__(self, changes: Callable[[bytes, bytes], bytes | None] = lambda key, value: value) -> None:
         self.data: dict[bytes, bytes] = {}
@@ -29,7 +31,7 @@ class FakeRequests:
     def close(self) -> None:
         pass
 
-    async def ask(
+    async def send(
         self, key: bytes, command: str, request: Any, until: float, effect: RequestEffect = RequestEffect.READ
     ) -> Any:
         await asyncio.sleep(0)
@@ -42,7 +44,7 @@ class FakeRequests:
             self.data[key] = value
         return kvrpcpb.RawPutResponse()
 
-    async def ask_all(
+    async def send_per_region(
         self, keys: Any, command: str, request_for: Any, until: float, effect: RequestEffect = RequestEffect.READ
     ) -> list[Any]:
         request = request_for(list(keys))
@@ -54,10 +56,13 @@ class FakeRequests:
         return [kvrpcpb.RawBatchGetResponse(pairs=found)]
 
 
-def judged_load(
+def run_checked_load(
     requests: FakeRequests, core: WorkloadProperties, path: Path, meanwhile: Callable[[int], None] = print
 ) -> LoadVerdict:
-    """A load of 400 operations by 4 clients on this store, and its verdict; `meanwhile` gets each one's number."""
+    """Run 400 operations from 4 clients against the fake store and return the data check's verdict.
+
+    `meanwhile` is called before each operation with the operation's index.
+    """
 
     async def run() -> LoadVerdict:
         log = History(path, {}, time.monotonic())

@@ -1,4 +1,4 @@
-"""The process of a load, as its parent handles it."""
+"""Tests of how `RunningLoad` stops the workload subprocess."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ import pytest
 from drillyard.load.control import RunningLoad
 
 
-class Process:
-    """Writes these lines, and notes the signals that it gets. It ends only when it is told to."""
+class FakeProcess:
+    """A fake subprocess that outputs one line per kind and records its signals. The test decides when it exits."""
 
     def __init__(self, *kinds: str) -> None:
         self.stdout = asyncio.StreamReader()
@@ -40,10 +40,10 @@ class Process:
     ],
 )
 def test_a_process_that_ends_by_itself_gets_no_signal(lines: list[str], signals: list[int]) -> None:
-    """It may be gone already, and its number somebody else's."""
+    """The process may already have exited, and its PID may have been reused."""
 
     async def run() -> list[int]:
-        process: Any = Process(*lines)
+        process: Any = FakeProcess(*lines)
         running = RunningLoad(process)
         async for line in running.follow():
             if line["kind"] == lines[-1]:

@@ -1,4 +1,4 @@
-"""Loads on a running cluster: through the loss of a store, with a store that forgets, and with a parent that dies."""
+"""Workloads on a running cluster, including a killed store, lost data and a killed parent process."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from tests.support import attempts
 from tests.support.client_cluster import ClientCluster
 from tests.support.waiting import until
 
-MOVING_S = 30.0
+PROGRESS_TIMEOUT_S = 30.0
 
 
-async def served(running: load.RunningLoad, operations: int) -> None:
-    """Wait until so many operations have succeeded from now on."""
+async def wait_for_operations(running: load.RunningLoad, operations: int) -> None:
+    """Wait until `operations` more operations have succeeded."""
     done = 0
-    async with asyncio.timeout(MOVING_S):
+    async with asyncio.timeout(PROGRESS_TIMEOUT_S):
         seen = len(running.lines)
         async for line in running.follow():
             seen -= 1
@@ -45,9 +45,9 @@ def test_a_killed_store_loses_nothing(cluster: ClientCluster, plan: LoadPlan, tm
     async def run() -> LoadResult:
         async with load.running(cluster.pd_endpoints, plan) as running:
             await running.ready()
-            await served(running, 20)
+            await wait_for_operations(running, 20)
             await asyncio.to_thread(cluster.cluster.kill, leader)
-            await served(running, 20)
+            await wait_for_operations(running, 20)
             await asyncio.to_thread(cluster.start, leader)
             return await running.stop()
 
@@ -60,8 +60,8 @@ def test_a_killed_store_loses_nothing(cluster: ClientCluster, plan: LoadPlan, tm
     Path(end.history).unlink()
 
 
-def test_members_that_are_reached_elsewhere_are_found(cluster: ClientCluster) -> None:
-    """Two containers that are started again can have each other's addresses."""
+def test_load_follows_changed_member_addresses(cluster: ClientCluster) -> None:
+    """Two containers can swap addresses when they restart."""
     rows = cluster.cluster.status().members
     right = {address: address for row in rows for address in row.addresses.values()}
     stores, leader = {row.name: row.addresses["client"] for row in rows if row.role == "tikv"}, cluster.region_leader()
@@ -72,19 +72,19 @@ def test_members_that_are_reached_elsewhere_are_found(cluster: ClientCluster) ->
         async with load.running(cluster.pd_endpoints, LoadPlan("a", rate=50, keys=10), dials=right) as running:
             await running.ready()
             running.redial(swapped)
-            async with asyncio.timeout(MOVING_S):
+            async with asyncio.timeout(PROGRESS_TIMEOUT_S):
                 async for line in running.seconds():
                     if line["failed"] and not line["operations"]:
                         break
             running.redial(right)
-            await served(running, 20)
+            await wait_for_operations(running, 20)
             return await running.stop()
 
     assert asyncio.run(run()).is_good
 
 
-def test_a_store_that_forgets_is_found_out(cluster: ClientCluster, tmp_path: Path) -> None:
-    """Somebody deletes two records behind the load's back. All of their writes were acknowledged."""
+def test_lost_writes_are_detected(cluster: ClientCluster, tmp_path: Path) -> None:
+    """Simulate lost acknowledged writes by deleting two records with a separate client."""
     plan = LoadPlan("c", threads=2, keys=50, properties={"insertorder": "ordered"}, history=str(tmp_path / "h"))
 
     async def run() -> LoadResult:
@@ -143,7 +143,7 @@ def test_the_load_ends_when_its_parent_is_gone(cluster: ClientCluster, tmp_path:
         pid = int(parent.stdout.readline())
         assert any('"ready"' in line for line in parent.stdout)
         parent.kill()
-        until(lambda: not is_running(pid), "the load has ended")
+        until(lambda: not is_running(pid), "the workload process to exit")
 
 
 def is_running(pid: int) -> bool:
@@ -154,7 +154,7 @@ def is_running(pid: int) -> bool:
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
 
 
-def test_a_signal_ends_it_with_its_verdict(cluster: ClientCluster, tmp_path: Path) -> None:
+def test_sigint_still_outputs_the_data_check(cluster: ClientCluster, tmp_path: Path) -> None:
     job = {"pd": cluster.pd_endpoints, "plan": {"rate": 50, "keys": 10, "history": str(tmp_path / "h")}}
     with subprocess.Popen(
         [sys.executable, "-m", "drillyard.load", json.dumps(job)], stdout=subprocess.PIPE, text=True

@@ -1,4 +1,4 @@
-"""From a user's words to a workload: property files, plans, refusals."""
+"""Tests of YCSB property files, load plan validation, and the operations and records that a plan generates."""
 
 from __future__ import annotations
 
@@ -55,13 +55,13 @@ def test_a_property_file_of_ycsb() -> None:
         ({"tikv.type": "txn"}, "use the bank workload"),
     ],
 )
-def test_what_is_refused(properties: dict[str, str], said: str) -> None:
+def test_invalid_properties_are_rejected(properties: dict[str, str], said: str) -> None:
     with pytest.raises(BadPlan) as refused:
         validate_properties(properties)
     assert said in str(refused.value)
 
 
-def test_a_plan_over_a_workload() -> None:
+def test_plan_overrides_workload_properties() -> None:
     plan = LoadPlan("b", rate=400, keys=50, value_bytes=64, duration_s=1.5, properties={"readproportion": "0.9"})
     found, _ = plan.core()
     assert (found.target, found.recordcount, found.fieldcount, found.fieldlength) == (400, 50, 1, 64)
@@ -94,7 +94,7 @@ def test_operations_come_in_the_proportions_of_the_workload(name: str) -> None:
     assert [again.next() for _ in range(4000)] == drawn
 
 
-def test_a_record_is_asked_for_once_its_insert_and_those_before_it_are_finished() -> None:
+def test_record_is_chosen_only_after_all_earlier_inserts_finish() -> None:
     core = WorkloadProperties(
         recordcount=10, insertproportion=0.5, readproportion=0.5, updateproportion=0, requestdistribution="latest"
     )
@@ -111,7 +111,7 @@ def test_a_record_is_asked_for_once_its_insert_and_those_before_it_are_finished(
     assert max(operations.choose_record() for _ in range(200)) == 11
 
 
-def test_records_are_ycsb_s_and_no_two_writes_are_the_same() -> None:
+def test_records_match_ycsb_and_values_are_unique() -> None:
     records = RecordGenerator(WorkloadProperties(fieldcount=3, fieldlength=20), random.Random(1), run=5)
     assert records.key(records.record_id(0)) == b"usertable:user6284781860667377211"
     assert records.parse_record_id(records.key(records.record_id(7))) == records.record_id(7)
@@ -133,7 +133,7 @@ def test_a_value_has_the_wanted_size(size: int) -> None:
 
 
 @pytest.mark.parametrize("name", ["fieldlength", "fieldcount", "zeropadding"])
-def test_a_record_that_fits_no_message_is_refused(name: str) -> None:
+def test_oversized_record_is_rejected(name: str) -> None:
     with pytest.raises(BadPlan, match="larger than 128 MiB"):
         validate_properties({name: "1000000000"})
 

@@ -1,4 +1,4 @@
-"""A stall is as long in the measurement as it was, if operations come at a rate."""
+"""A fixed-rate workload measures the full length of a stall, avoiding coordinated omission."""
 
 from __future__ import annotations
 
@@ -14,9 +14,11 @@ STALL_S = 0.5
 RATE = 200
 
 
-def slow_ones(pace: LoadPacer) -> tuple[int, int]:
-    """How many operations took more than a fifth of a stall, and how many there were, with a store that serves nobody
-    for the first `STALL_S` and everybody at once after it."""
+def count_slow_operations(pace: LoadPacer) -> tuple[int, int]:
+    """Run the pacer against a fake store that stalls for the first `STALL_S` seconds.
+
+    Return the number of operations that took more than a fifth of the stall, and the total number of operations.
+    """
     lines: list[dict[str, Any]] = []
     tally = LoadStats(lines.append)
     took: list[float] = []
@@ -39,24 +41,24 @@ def slow_ones(pace: LoadPacer) -> tuple[int, int]:
     return sum(each > STALL_S / 5 for each in took), len(took)
 
 
-def test_a_stall_at_a_rate_delays_every_operation_that_was_to_start_in_it() -> None:
-    slow, count = slow_ones(LoadPacer(RATE, 0, 200, 5.0))
+def test_stall_delays_every_operation_scheduled_during_it() -> None:
+    slow, count = count_slow_operations(LoadPacer(RATE, 0, 200, 5.0))
     assert count == 200
     assert slow >= STALL_S * RATE * 0.7
 
 
-def test_also_when_few_operations_may_be_under_way() -> None:
-    slow, _ = slow_ones(LoadPacer(RATE, 4, 200, 5.0))
+def test_stall_is_measured_with_limited_concurrency() -> None:
+    slow, _ = count_slow_operations(LoadPacer(RATE, 4, 200, 5.0))
     assert slow >= STALL_S * RATE * 0.7
 
 
-def test_clients_that_wait_for_their_last_operation_hide_it() -> None:
-    slow, count = slow_ones(LoadPacer(0, 4, 200, 5.0))
+def test_closed_loop_clients_hide_the_stall() -> None:
+    slow, count = count_slow_operations(LoadPacer(0, 4, 200, 5.0))
     assert count == 200
     assert 4 <= slow < STALL_S * RATE * 0.7
 
 
-def test_the_first_failure_after_a_success_is_told_at_once() -> None:
+def test_first_failure_after_a_success_is_reported_immediately() -> None:
     lines: list[dict[str, Any]] = []
     tally = LoadStats(lines.append)
     for result in (

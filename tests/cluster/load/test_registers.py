@@ -1,4 +1,4 @@
-"""The fast judge of long histories says what the searching one says."""
+"""The fast register checker for long histories agrees with the search-based linearizability checker."""
 
 from __future__ import annotations
 
@@ -14,22 +14,22 @@ from drillyard.load.registers import is_linearizable
 OUTCOMES = {history.WRITTEN: Outcome.OK, history.UNKNOWN: Outcome.UNKNOWN, history.FAILED: Outcome.FAILED}
 
 
-def random_history(chance: random.Random) -> list[Entry]:
-    """A few writes of values of their own, and reads of any of them; 0 is the value from before."""
-    span, count = chance.choice((6, 12, 30)), chance.randint(2, 8)
+def random_history(rng: random.Random) -> list[Entry]:
+    """Generate a few writes of unique values and reads of random values. 0 is the initial value."""
+    span, count = rng.choice((6, 12, 30)), rng.randint(2, 8)
     found = []
     for number in range(1, count + 1):
-        called = chance.randrange(span)
-        times = called, called + chance.randint(1, span // 2)
-        if chance.random() < 0.5:
-            kind = chance.choice((history.WRITTEN, history.WRITTEN, history.UNKNOWN, history.FAILED))
+        called = rng.randrange(span)
+        times = called, called + rng.randint(1, span // 2)
+        if rng.random() < 0.5:
+            kind = rng.choice((history.WRITTEN, history.WRITTEN, history.UNKNOWN, history.FAILED))
             found.append((kind, *times, 1, number))
         else:
-            found.append((history.READ, *times, 1, chance.randrange(count + 1)))
+            found.append((history.READ, *times, 1, rng.randrange(count + 1)))
     return found
 
 
-def searched(entries: list[Entry]) -> bool:
+def is_linearizable_by_search(entries: list[Entry]) -> bool:
     written = {entry[4] for entry in entries if entry[0] in (history.WRITTEN, history.UNKNOWN)}
     former = {entry[4] for entry in entries if entry[0] == history.READ} - written
     if len(former) > 1:
@@ -45,11 +45,11 @@ def searched(entries: list[Entry]) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_both_judges_agree(seed: int) -> None:
-    chance = random.Random(seed)
+def test_both_checkers_agree(seed: int) -> None:
+    rng = random.Random(seed)
     verdicts = set()
     for _ in range(150):
-        entries = random_history(chance)
+        entries = random_history(rng)
         verdicts.add(is_linearizable(entries))
-        assert is_linearizable(entries) == searched(entries), entries
+        assert is_linearizable(entries) == is_linearizable_by_search(entries), entries
     assert verdicts == {True, False}

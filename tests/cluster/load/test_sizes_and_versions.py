@@ -1,4 +1,4 @@
-"""Loads on each API version, with small and large values, and on records that are absent or go-ycsb's."""
+"""Workloads on each API version, with large values, missing records, and records written by go-ycsb."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from drillyard.model.topology import Topology
 from tests.support import attempts
 from tests.support.client_cluster import started
 
-ENTRY_BYTES = 512 << 10  # less than one request of the fill
+ENTRY_BYTES = 512 << 10  # smaller than one batch of the initial data load
 VERSIONS = {
     "1": {},
     "1-ttl": {"storage.enable-ttl": True},
@@ -53,9 +53,9 @@ def test_the_largest_values_are_written_read_and_scanned(run):
     assert (end.operations, end.failed, end.not_found, end.is_good) == (20, 0, 0, True)
 
 
-def test_the_bank_runs_where_there_are_transactions(run, version):
+def test_bank_workload_requires_transaction_support(run, version):
     if version == "1-ttl":
-        with pytest.raises(BadPlan, match="has no transactions"):
+        with pytest.raises(BadPlan, match="does not support transactions"):
             run("bank")
         return
     end = run("bank", keys=30)
@@ -64,7 +64,7 @@ def test_the_bank_runs_where_there_are_transactions(run, version):
 
 @pytest.mark.parametrize("version", ["2"], indirect=True)
 class TestOnOneVersion:
-    def test_records_that_the_cluster_does_not_take_are_refused(self, run):
+    def test_records_above_the_cluster_limits_are_rejected(self, run):
         with pytest.raises(BadPlan, match="raft-entry-max-size"):
             run("a", keys=5, value_bytes=ENTRY_BYTES + 1)
         with pytest.raises(BadPlan, match="max-key-size"):

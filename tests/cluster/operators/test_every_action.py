@@ -1,4 +1,4 @@
-"""Every action on emulated members with API version 2. `tests/real` has version 1, with a real PD."""
+"""Run every action on emulated members with API version 2. `tests/real` covers version 1 with a real PD."""
 
 import asyncio
 

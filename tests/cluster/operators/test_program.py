@@ -1,4 +1,4 @@
-"""`exec:COMMAND`: what the program gets, what becomes of its output, and how it ends."""
+"""Tests of the `exec:COMMAND` operator: the program's arguments and environment, output capture and termination."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from drillyard.system.processes import identity
 from tests.support.program_run import EXAMPLES, TASK, ProgramRun, kill_during
 from tests.support.waiting import until, until_async
 
-STUBBORN = "trap '' TERM; sleep 100 & echo $$ $! $DRILLYARD_TASK_FILE; wait"
+IGNORES_SIGTERM = "trap '' TERM; sleep 100 & echo $$ $! $DRILLYARD_TASK_FILE; wait"
 THROUGH_STDIO = """
 import json, os, subprocess, sys
 task, stdio, http, other = sys.argv[1:]
@@ -58,13 +58,13 @@ def test_long_output_keeps_its_beginning_and_its_end(tmp_path: Path) -> None:
     assert len(output) < supervisor.HEAD_BYTES + 2 * supervisor.TAIL_BYTES
 
 
-def _wait_for_the_end(output: str) -> None:
+def _wait_for_cleanup(output: str) -> None:
     *pids, task_file = output.split()
     until(lambda: not any(identity(int(pid)) for pid in pids) and not Path(task_file).parent.exists(), timeout_s=60)
 
 
 def test_the_process_group_ends_with_the_trial(tmp_path: Path) -> None:
-    run = ProgramRun(tmp_path, "sh", "-c", STUBBORN)
+    run = ProgramRun(tmp_path, "sh", "-c", IGNORES_SIGTERM)
 
     async def scenario() -> None:
         operating = asyncio.create_task(run.operate())
@@ -73,15 +73,15 @@ def test_the_process_group_ends_with_the_trial(tmp_path: Path) -> None:
         await asyncio.wait([operating])
 
     asyncio.run(scenario())
-    _wait_for_the_end(run.output.read_text())
+    _wait_for_cleanup(run.output.read_text())
     assert run.events == []
 
 
 def test_the_process_group_ends_when_drillyard_is_killed(tmp_path: Path) -> None:
-    _wait_for_the_end(kill_during(tmp_path, STUBBORN, bool))
+    _wait_for_cleanup(kill_during(tmp_path, IGNORES_SIGTERM, bool))
 
 
-def test_without_the_extra_only_mcp_is_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_programs_run_without_the_mcp_extra(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "drillyard.operators.transports.mcp", None)
     run = ProgramRun(tmp_path, "sh", "-c", 'echo "${DRILLYARD_MCP_URL-none}"')
     assert asyncio.run(run.operate()) == "none\n"
@@ -103,7 +103,9 @@ def test_without_the_extra_only_mcp_is_missing(tmp_path: Path, monkeypatch: pyte
         ("rules", {"sandbox": True}, "use --operator exec:COMMAND"),
     ],
 )
-def test_refusals(name: str, options: dict[str, Any], text: str, tmp_path: Path, monkeypatch) -> None:
+def test_invalid_operator_options_are_rejected(
+    name: str, options: dict[str, Any], text: str, tmp_path: Path, monkeypatch
+) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(Misuse, match=text):
         create_operator(name, 1, tmp_path, print, "drill", OperatorOptions(**options))
@@ -117,14 +119,14 @@ def test_the_example_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         ("diagnose", '{"cause": "killed", "members": ["tikv1"]}'),
         ("done", ""),
     ]
-    asked: list[dict[str, Any]] = []
+    requests: list[dict[str, Any]] = []
     run = ProgramRun(tmp_path, sys.executable, EXAMPLES / "agent.py", "scripted")
 
     async def model(request: http_server.ServerRequest) -> http_server.Response:
         assert request.target == "/v1/chat/completions"
-        name, arguments = script[len(asked)]
-        asked.append(json.loads(request.body))
-        call = {"id": f"call{len(asked)}", "type": "function", "function": {"name": name, "arguments": arguments}}
+        name, arguments = script[len(requests)]
+        requests.append(json.loads(request.body))
+        call = {"id": f"call{len(requests)}", "type": "function", "function": {"name": name, "arguments": arguments}}
         answer = {"choices": [{"message": {"role": "assistant", "content": None, "tool_calls": [call]}}]}
         return http_server.Response(200, json.dumps(answer).encode(), "application/json")
 
@@ -144,8 +146,8 @@ def test_the_example_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         TapeEventKind.CLAIM,
     ]
     assert run.cluster.asked == [("start", "tikv1")]
-    system, page, *_ = asked[0]["messages"]
+    system, alert, *_ = requests[0]["messages"]
     assert system["content"] == TASK
-    assert "tikv1 is away" in page["content"]
-    assert "not JSON" in asked[2]["messages"][-1]["content"]
+    assert "tikv1 is away" in alert["content"]
+    assert "not JSON" in requests[2]["messages"][-1]["content"]
     assert len((EXAMPLES / "agent.py").read_text().splitlines()) < 100

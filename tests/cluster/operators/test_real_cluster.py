@@ -1,4 +1,4 @@
-"""`drillyard act` on real processes, interrupted by a signal."""
+"""Interrupt `drillyard act` with a signal while it is changing a running cluster."""
 
 from __future__ import annotations
 
@@ -20,5 +20,5 @@ def test_an_interrupted_act_finishes_and_says_so(drillyard: Shell) -> None:
     until(lambda: pids() != before, "the first restart")
     acting.send_signal(signal.SIGINT)
     _, said = acting.communicate(timeout=100)
-    assert "rolling-restart has begun, and is finished first\ndone: rolling-restart" in said
+    assert "rolling-restart has already started; waiting for it to finish\ndone: rolling-restart" in said
     assert (acting.returncode, pids() & before) == (130, set())

@@ -1,8 +1,8 @@
-"""The ruler against an independent client, which keeps its own history of the same outages by its own clock.
+"""Compare Drillyard's outage measurement with an independent client that times the same outages.
 
-Both see the same service from two processes; what they may differ by is how often each asks, and what a busy machine
-makes of that: a process that is not let run for a while sees a longer outage. So the median is held to the promise
-here, over few kills; `./yard bench ruler` compares fifty and tells every difference.
+The two run in separate processes and poll at different rates. On a busy machine, a process that is descheduled sees a
+longer outage, so this test only bounds the median difference over a few faults. `./yard bench ruler` compares fifty
+outages and reports every difference.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from drillyard.health.report import ReportOutcome
 from drillyard.operations.measure_outage import OutageReport
 from tests.support.client_cluster import ClientCluster
 
-AGREED_S = 0.05
+TOLERANCE_S = 0.05
 ROUNDS = {"kill": 8, "pause": 4}
 UNDO = {"kill": "start", "pause": "resume"}
 
 
 @pytest.mark.alone
 @pytest.mark.timeout(300)
-def test_it_agrees_with_an_independent_client(shared_cluster: ClientCluster) -> None:
+def test_measured_outage_matches_an_independent_client(shared_cluster: ClientCluster) -> None:
     reports: list[OutageReport] = []
     with IndependentClient(shared_cluster.pd_endpoints) as witness:
         for operation, rounds in ROUNDS.items():
@@ -40,4 +40,4 @@ def test_it_agrees_with_an_independent_client(shared_cluster: ClientCluster) -> 
         seen_s = witness.longest_gap_s(report.strike.asked_at, report.strike.done_at + report.watched_s)
         compared.append((report.order.operation.value, round(one.gap.length_s, 3), round(seen_s, 3)))
     differences = [abs(ours - theirs) for _, ours, theirs in compared]
-    assert statistics.median(differences) < AGREED_S, compared
+    assert statistics.median(differences) < TOLERANCE_S, compared

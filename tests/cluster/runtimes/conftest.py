@@ -1,4 +1,4 @@
-"""A runtime under a temporary home, on ports that no default uses."""
+"""Fixtures for a local runtime with a temporary home directory and non-default ports."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from drillyard.runtimes.local.runtime import LocalRuntime
 
 @pytest.fixture(autouse=True)
 def _own_ports(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Tests that run side by side start looking at different places, and never at the real servers' ports."""
+    """Give each test process its own port range, away from the default PD and TiKV ports."""
     base = 21000 + os.getpid() % 97 * 100
     starts = {key: (base + at * 20, 1) for at, key in enumerate(PREFERRED_PORTS)}
     monkeypatch.setattr("drillyard.system.ports.PREFERRED_PORTS", starts)
-    monkeypatch.delenv("DRILLYARD_PORT_OFFSET", raising=False)  # with it there may be no port left
+    monkeypatch.delenv("DRILLYARD_PORT_OFFSET", raising=False)  # an offset could leave no ports in range
 
 
 @pytest.fixture
 def runtime(tmp_path: Path) -> Iterator[LocalRuntime]:
-    """The runtime; whatever it still runs at the end is taken down."""
+    """A local runtime whose clusters are stopped after the test."""
     made = LocalRuntime(tmp_path / "home")
     yield made
     for name in made.names():

@@ -1,7 +1,8 @@
-"""A stand-in for a server: takes the real flags, listens on its ports, and ends as `--stand-in=` says.
+"""A stand-in server that accepts the real PD and TiKV flags and listens on their ports.
 
-exit:N ends with code N after listening; ignore-term outlives SIGTERM; by default it ends with code 0 on SIGTERM. It
-writes its pid into its data directory before it listens, and prints "serving" once it does.
+It appends its PID to a file in its data directory, starts listening, and prints "serving". By default it exits with
+code 0 on SIGTERM. `--stand-in=exit:N` makes it exit with code N right away, and `--stand-in=ignore-term` makes it
+ignore SIGTERM.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ def main() -> None:
     behaviour = flags.get("stand-in", "")
     if behaviour == "ignore-term":
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    else:  # kept until it is waited for: a handler is not run for a signal that comes just before a wait
+    else:  # keep SIGTERM pending for sigwait; a handler could miss a signal sent just before the wait
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
     data_dir = Path(flags["data-dir"])
     data_dir.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""Deployments whose members are stand-ins, and the one way the tests here wait."""
+"""Helpers for starting clusters whose members are lightweight stand-in servers."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ STAND_INS = Executables(STAND_IN, STAND_IN)
 async def up(
     runtime: LocalRuntime, name: str = "a", behaviours: Mapping[str, str] | None = None, pd: int = 1, tikv: int = 1
 ) -> Deployment:
-    """Start a deployment of stand-ins, some of which behave as told, and wait until each of them serves."""
+    """Start a cluster of stand-ins and wait until all are listening.
+
+    `behaviours` maps member names to `--stand-in` values.
+    """
     behaviours = behaviours or {}
     members = tuple(
         Member(m.name, m.role, flags=(f"--stand-in={behaviours[m.name]}",) if m.name in behaviours else ())

@@ -1,4 +1,4 @@
-"""Raw writes and garbage collection on an attached cluster that has TiDB's keys in its etcd."""
+"""Raw writes and garbage collection are blocked on an attached cluster that TiDB uses."""
 
 import asyncio
 import json
@@ -23,7 +23,7 @@ from tests.support.sent_requests import Recorder, changes_in
 from tests.support.shell import Shell
 from tests.support.waiting import until_async
 
-GC_KEY = etcd.encode_base64("/tidb/store/gcworker/saved_safe_point")  # it remains while TiDB is stopped
+GC_KEY = etcd.encode_base64("/tidb/store/gcworker/saved_safe_point")  # this key persists while TiDB is stopped
 
 
 def call_pd(cluster, path, body=None):
@@ -44,7 +44,7 @@ def small_cluster(tmp_path_factory):
 
 @pytest.fixture
 def owner(small_cluster, monkeypatch):
-    """The cluster as its owner sees it, without TiDB. Attachments poll it quickly."""
+    """The owner's view of the cluster, with TiDB's key removed and shorter polling intervals for attached clusters."""
     monkeypatch.setattr(runtime, "CACHE_TTL_S", 0.0)
     monkeypatch.setattr(runtime, "POLL_S", 0.1)
     call_pd(small_cluster, "/v3/kv/deleterange", {"key": GC_KEY})
@@ -68,14 +68,14 @@ def test_commands_refuse_and_send_no_change(owner, tmp_path):
         ran = shell(*words, "--name", "prod")
         assert (ran.code, "belongs to TiDB" in ran.out + ran.err) == (2, True), ran
     ran = shell("verify", "--wait", "--name", "prod")
-    assert (ran.code, "writes not tried: the cluster belongs to TiDB" in ran.out) == (0, True), ran
+    assert (ran.code, "writes not tested: the cluster belongs to TiDB" in ran.out) == (0, True), ran
     rows = owner.cluster.status().members
     requests = recorder.take({int(one.split(":")[1]) for row in rows for one in row.addresses.values()})
     assert "POST /v3/kv/range" in requests
     assert changes_in(requests) == []
 
 
-def test_tidb_that_arrives_later_ends_a_raw_load(owner, tmp_path):
+def test_detecting_tidb_stops_a_running_raw_load(owner, tmp_path):
     async def scenario():
         prod = await attached(owner, tmp_path)
         async with prod.load(LoadPlan(keys=5, rate=5, duration_s=60)) as load:
@@ -87,7 +87,7 @@ def test_tidb_that_arrives_later_ends_a_raw_load(owner, tmp_path):
     asyncio.run(scenario())
 
 
-def test_tidb_that_arrives_later_ends_the_writes_of_a_watcher(owner, tmp_path, monkeypatch):
+def test_detecting_tidb_stops_write_probes(owner, tmp_path, monkeypatch):
     monkeypatch.setattr(outages, "SETTLE_S", 0.1)
 
     async def scenario():
@@ -99,10 +99,10 @@ def test_tidb_that_arrives_later_ends_the_writes_of_a_watcher(owner, tmp_path, m
 
             await access.refresh()
             async with outages.watch_outages(access) as watch:
-                await until_async(next_probe_writes, "the watcher writes")
-                await until_async(lambda: watch._clients, "an outage client runs")
+                await until_async(next_probe_writes, "the watcher to send a write probe")
+                await until_async(lambda: watch._clients, "an outage client to start")
                 install_tidb(owner)
-                await until_async(lambda: not watch._clients, "the outage clients end")
+                await until_async(lambda: not watch._clients, "the outage clients to stop")
                 async with asyncio.timeout(30):
                     while await next_probe_writes() is not False:
                         pass

@@ -1,4 +1,4 @@
-"""The contract on stand-ins: it holds for the runtime alone, whatever the members are."""
+"""Run the runtime contract scenarios with stand-in servers, to test the local runtime without the emulator."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Members that are forked from one process are as if each was started alone."""
+"""Members started by the fork server behave like members started as separate processes."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the fork server
 def open_files(process: Path) -> list[str]:
     found = []
     for handle in process.joinpath("fd").iterdir():
-        with suppress(FileNotFoundError):  # the member runs, and has closed it since
+        with suppress(FileNotFoundError):  # the member may have closed the file since the listing
             found.append(str(handle.readlink()))
     return found
 
 
-def test_a_forked_member_looks_as_if_it_was_started_alone(runtime: LocalRuntime) -> None:
+def test_forked_member_has_its_own_command_line_and_files(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         plan = await runtime.plan(Topology.of(pd=1, tikv=1), "a")
         deployment = await runtime.start(plan)
@@ -50,7 +50,7 @@ def test_a_forked_member_looks_as_if_it_was_started_alone(runtime: LocalRuntime)
     run(scenario())
 
 
-def test_a_member_that_refuses_its_flags_says_so_and_the_others_live(runtime: LocalRuntime) -> None:
+def test_bad_flag_fails_only_the_affected_member(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         topology = Topology.of(pd=1, tikv=1)
         pd, tikv = topology.members
@@ -67,7 +67,7 @@ def test_a_member_that_refuses_its_flags_says_so_and_the_others_live(runtime: Lo
     run(scenario())
 
 
-def test_a_fork_server_that_ends_at_once_started_nobody(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_fork_server_that_exits_early_starts_no_members(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     spawn = fork_server.spawn
     monkeypatch.setattr(fork_server, "spawn", lambda argv, out, **how: spawn([argv[0], "-c", ""], out, **how))
     member = {"name": "a", "argv": [sys.executable, "-P", "-m", "this"], "out": str(tmp_path / "out")}
@@ -75,7 +75,7 @@ def test_a_fork_server_that_ends_at_once_started_nobody(monkeypatch: pytest.Monk
 
 
 def test_members_that_cannot_be_forked_are_left_to_the_keeper(tmp_path: Path) -> None:
-    """Their start alone fails too, and then their own output has the reason."""
+    """The keeper then starts the member directly, so that the error appears in the member's own output."""
     argv = [sys.executable, "-P", "-m", "no_such_module"]
     assert fork_server.can_start(argv)
     assert fork_server.start([{"name": "a", "argv": argv, "out": str(tmp_path / "out")}]) == {}

@@ -1,4 +1,4 @@
-"""A deployment's life with stand-ins for its members: start, exits, requests, stop and its proof."""
+"""The local cluster lifecycle with stand-in servers: startup, exits, member operations and verified shutdown."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def pid_of(deployment: Deployment, member: str) -> int:
     return pid
 
 
-def test_start_then_stop_with_proof(runtime: LocalRuntime) -> None:
+def test_stop_verifies_that_processes_and_ports_are_released(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime, pd=3, tikv=3)
         assert deployment.is_up
@@ -59,7 +59,7 @@ def test_stores_stop_before_pd(runtime: LocalRuntime) -> None:
     run(scenario())
 
 
-def test_an_exit_is_recorded_with_code_and_not_asked(runtime: LocalRuntime) -> None:
+def test_unexpected_exit_is_recorded_with_its_code(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         await up(runtime, behaviours={"tikv0": "exit:3"})
         events = [event async for event in _until_exit(runtime)]
@@ -111,7 +111,7 @@ def test_kill_stop_start_and_restart_of_one_member(runtime: LocalRuntime) -> Non
         await until_async(lambda: has_served(deployment.member("tikv0").out_path, 2))
         stopped = (await runtime.act("a", "tikv0", Operation.STOP)).exit
         assert (stopped.code, stopped.asked, stopped.note) == (0, True, "stop")
-        await runtime.act("a", "tikv0", Operation.RESTART)  # one that does not run is started
+        await runtime.act("a", "tikv0", Operation.RESTART)  # restarting a stopped member starts it
         await until_async(lambda: has_served(deployment.member("tikv0").out_path, 3))
         await runtime.act("a", "tikv0", Operation.RESTART)
         await until_async(lambda: has_served(deployment.member("tikv0").out_path, 4))
@@ -127,8 +127,8 @@ def test_the_request_is_written_before_it_is_carried_out(runtime: LocalRuntime) 
     async def scenario() -> None:
         deployment = await up(runtime)
         await runtime.act("a", "pd0", Operation.KILL)
-        whats = [r["what"] for r in journal.read(deployment.directory / "journal.jsonl") if r.get("member") == "pd0"]
-        assert whats == [journal.STARTED, journal.STOPPING, journal.EXITED]
+        kinds = [r["what"] for r in journal.read(deployment.directory / "journal.jsonl") if r.get("member") == "pd0"]
+        assert kinds == [journal.STARTED, journal.STOPPING, journal.EXITED]
 
     run(scenario())
 
@@ -150,7 +150,7 @@ def test_pause_and_resume(runtime: LocalRuntime) -> None:
     run(scenario())
 
 
-def test_a_pause_by_somebody_else_is_seen(runtime: LocalRuntime) -> None:
+def test_external_pause_is_detected(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime)
         events = runtime.watch("a")
@@ -164,13 +164,13 @@ def test_a_pause_by_somebody_else_is_seen(runtime: LocalRuntime) -> None:
     run(scenario())
 
 
-def test_only_a_stop_that_lasts_is_a_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_brief_stops_are_not_recorded_as_pauses(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     now = 0.0
     monkeypatch.setattr("drillyard.runtimes.local.keeper.time.monotonic", lambda: now)
     book = journal.Journal(tmp_path / "journal.jsonl")
     keeper = Keeper({"members": [], "guard": "pdeathsig"}, book, -1)
     keeper.record(journal.STARTED, "tikv0", pid=1, identity="1")
-    for _ in range(5):  # many times a second
+    for _ in range(5):  # brief stops, several times a second
         keeper._on_stop_or_continue("tikv0", 1, is_stop=True)
         now += 0.09
         assert keeper.record_lasting_stops() == pytest.approx(0.16)
@@ -181,8 +181,8 @@ def test_only_a_stop_that_lasts_is_a_pause(tmp_path: Path, monkeypatch: pytest.M
     keeper.record_lasting_stops()
     assert keeper.state.runs["tikv0"]["paused"]
     keeper._on_stop_or_continue("tikv0", 1, is_stop=False)
-    whats = [record["what"] for record in journal.read(tmp_path / "journal.jsonl")]
-    assert whats == [journal.STARTED, journal.PAUSED, journal.RESUMED]
+    kinds = [record["what"] for record in journal.read(tmp_path / "journal.jsonl")]
+    assert kinds == [journal.STARTED, journal.PAUSED, journal.RESUMED]
 
 
 def test_a_paused_member_can_be_stopped_restarted_and_killed(runtime: LocalRuntime) -> None:
@@ -203,7 +203,7 @@ def test_a_paused_member_can_be_stopped_restarted_and_killed(runtime: LocalRunti
     run(scenario())
 
 
-def test_a_member_that_ignores_the_request_is_killed_after_its_grace(
+def test_member_ignoring_sigterm_is_killed_after_the_grace_period(
     runtime: LocalRuntime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from drillyard.model.topology import Role
@@ -224,7 +224,7 @@ def test_a_member_that_ignores_the_request_is_killed_after_its_grace(
     run(scenario())
 
 
-def test_a_kill_ends_a_stop_that_waits(runtime: LocalRuntime) -> None:
+def test_kill_completes_a_pending_stop(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         await up(runtime, behaviours={"tikv0": "ignore-term"})
         stopping = asyncio.create_task(runtime.act("a", "tikv0", Operation.STOP))
@@ -237,7 +237,7 @@ def test_a_kill_ends_a_stop_that_waits(runtime: LocalRuntime) -> None:
     run(scenario())
 
 
-def test_an_executable_that_cannot_run_is_an_exit_with_words(runtime: LocalRuntime, tmp_path: Path) -> None:
+def test_exec_failure_is_reported_as_exit_code_127(runtime: LocalRuntime, tmp_path: Path) -> None:
     broken = tmp_path / "broken"
     broken.write_text("#!/nowhere/at/all\n")
     broken.chmod(0o755)
@@ -299,18 +299,18 @@ def test_a_restart_has_the_same_ports_and_data(runtime: LocalRuntime) -> None:
         for member in after.members:
             assert (member.data_dir / "starts").read_text().split()[-1] == str(member.pid)
             assert len((member.data_dir / "starts").read_text().split()) == 2
-            assert member.starts == 1  # counted from this start of the deployment
+            assert member.starts == 1  # the count resets when the cluster starts
 
     run(scenario())
 
 
-def test_start_of_what_runs_changes_nothing(runtime: LocalRuntime) -> None:
+def test_starting_a_running_cluster_changes_nothing(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         first = await up(runtime)
         await runtime.act("a", "tikv0", Operation.KILL)
         again = await runtime.start(await runtime.plan(name="a"))
         assert again.keeper_pid == first.keeper_pid
-        assert not again.member("tikv0").running  # somebody's to look at
+        assert not again.member("tikv0").running  # left down so that the user can investigate
         await runtime.act("a", "pd0", Operation.KILL)
         fresh = await runtime.start(await runtime.plan(name="a"))
         assert [m.running for m in fresh.members] == [True, True]
@@ -318,7 +318,7 @@ def test_start_of_what_runs_changes_nothing(runtime: LocalRuntime) -> None:
     run(scenario())
 
 
-def test_everything_is_for_its_owner_only(runtime: LocalRuntime) -> None:
+def test_all_cluster_files_are_private(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime)
         for path in (runtime.home.root, *deployment.directory.rglob("*")):
@@ -328,7 +328,7 @@ def test_everything_is_for_its_owner_only(runtime: LocalRuntime) -> None:
     run(scenario())
 
 
-def test_misuse_names_what_there_is(runtime: LocalRuntime) -> None:
+def test_errors_list_the_valid_members_and_clusters(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         await up(runtime)
         with pytest.raises(NoSuchMember, match="use one of: pd0, tikv0"):

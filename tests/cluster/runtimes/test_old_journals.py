@@ -1,4 +1,4 @@
-"""What a journal of 0.1.0 says of an end is understood: it has in a note what has fields of its own now."""
+"""Exit records from 0.1.0 journals can be parsed. They hold the exit reason in a text note instead of in fields."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ OLD: dict[str, Any] = {"code": None, "signal": 9, "asked": True, "at": 5.0}
         ("", EndedBy.UNKNOWN, False, ""),
     ],
 )
-def test_the_note_of_an_old_record_tells_who_ended_the_run(note: str, by: EndedBy, is_forced: bool, error: str) -> None:
+def test_exit_reason_is_parsed_from_a_legacy_note(note: str, by: EndedBy, is_forced: bool, error: str) -> None:
     found = parse_exit({**OLD, "note": note})
     assert (found.by, found.is_forced, found.error, found.note) == (by, is_forced, error, note)
 
 
-def test_a_new_record_has_fields_for_it() -> None:
+def test_exit_reason_fields_override_the_note() -> None:
     found = parse_exit({**OLD, "by": "stop", "forced": True, "note": "whatever"})
     assert (found.by, found.is_forced) == (EndedBy.STOP, True)

@@ -1,4 +1,4 @@
-"""Deployments that belong to a program: what the end of that program ends, and what the next one removes."""
+"""A cluster that is owned by a program stops when the program exits, and the next program removes its files."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ with runtime.home.own("a"):
 """
 
 
-def killed_owner(home: Path) -> None:
-    """A program that brings a deployment up as its own, and is killed."""
+def start_and_kill_owner(home: Path) -> None:
+    """Run a program that starts and owns a cluster, then kill the program."""
     environment = {**os.environ, "DRILLYARD_HOME": str(home)}
     owner = subprocess.Popen([sys.executable, "-c", OWNER], env=environment, stdout=subprocess.PIPE, text=True)
     assert owner.stdout is not None
@@ -48,7 +48,7 @@ def killed_owner(home: Path) -> None:
 
 def test_members_stop_when_their_owner_is_killed_and_the_next_program_removes_the_rest(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
-        await asyncio.to_thread(killed_owner, runtime.home.root)
+        await asyncio.to_thread(start_and_kill_owner, runtime.home.root)
         directory = runtime.home.directory("a")
         await until_async(lambda: not keeper_client.is_alive(directory))
         after = await runtime.deployment("a")
@@ -62,7 +62,7 @@ def test_members_stop_when_their_owner_is_killed_and_the_next_program_removes_th
     run(scenario())
 
 
-def test_what_has_a_living_owner_or_none_is_no_orphan(runtime: LocalRuntime) -> None:
+def test_cluster_with_a_live_owner_or_no_owner_is_not_an_orphan(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         await up(runtime, "nobodys")
         with runtime.home.own("ours"):
@@ -82,7 +82,7 @@ def test_what_has_a_living_owner_or_none_is_no_orphan(runtime: LocalRuntime) -> 
 
 
 def test_an_owner_may_start_its_deployment_again(runtime: LocalRuntime) -> None:
-    """The keeper that follows a lost one ends with the owner too."""
+    """A replacement keeper also exits when the owner releases the cluster."""
 
     async def scenario() -> None:
         with runtime.home.own("a"):
@@ -92,13 +92,13 @@ def test_an_owner_may_start_its_deployment_again(runtime: LocalRuntime) -> None:
             await until_async(lambda: not keeper_client.is_alive(first.directory))
             assert (await runtime.start(await runtime.plan(name="a"))).is_up
         await until_async(lambda: not keeper_client.is_alive(first.directory))
-        assert first.directory.exists(), "what is there at the end of the block stays"
+        assert first.directory.exists(), "leaving the block should not delete the cluster directory"
         assert runtime.home.orphans() == ()
 
     run(scenario())
 
 
-def test_one_looks_after_an_orphan_at_a_time(runtime: LocalRuntime) -> None:
+def test_orphan_is_claimed_exclusively(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         await runtime.plan(Topology.of(1, 1), "a", STAND_INS)
         (runtime.home.directory("a") / owners.FILE).touch()
@@ -111,7 +111,7 @@ def test_one_looks_after_an_orphan_at_a_time(runtime: LocalRuntime) -> None:
     run(scenario())
 
 
-def test_one_that_never_came_to_be_is_forgotten(runtime: LocalRuntime) -> None:
+def test_orphan_without_a_plan_is_removed(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         directory = runtime.home.directory("a")
         directory.mkdir(parents=True)

@@ -1,4 +1,4 @@
-"""Plans: which ports are chosen, who owns a taken one, what is remembered, and what is refused."""
+"""Tests of local cluster plans: port assignment, port conflicts, persistence and validation."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_the_well_known_ports_are_preferred(monkeypatch: pytest.MonkeyPatch) -> 
     ]
 
 
-def test_another_home_can_begin_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_port_offset_shifts_all_ports(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("drillyard.system.ports.PREFERRED_PORTS", PREFERRED_PORTS)
     monkeypatch.setattr(ports, "is_free", lambda host, port: True)
     monkeypatch.setattr(ports.PortReservation, "reserve", lambda hold, host, port: True)
@@ -71,7 +71,7 @@ def test_an_offset_that_leaves_no_ports_is_refused(monkeypatch: pytest.MonkeyPat
         ports.assign(Topology.of(), {}, {}, ports.PortReservation())
 
 
-def test_taken_and_reserved_ports_are_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_used_and_reserved_ports_are_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("drillyard.system.ports.PREFERRED_PORTS", PREFERRED_PORTS)
     monkeypatch.delenv(ports.OFFSET_ENV_VAR, raising=False)
     monkeypatch.setattr(ports, "is_free", lambda host, port: port != 20160)
@@ -87,11 +87,11 @@ def test_a_plan_never_gives_one_port_twice(monkeypatch: pytest.MonkeyPatch) -> N
     assert len(set(chosen)) == len(chosen) == 200
 
 
-def test_an_asked_port_that_is_taken_names_its_owner(runtime: LocalRuntime, taken_port: tuple[int, object]) -> None:
+def test_requested_port_in_use_reports_its_owner(runtime: LocalRuntime, taken_port: tuple[int, object]) -> None:
     topology = Topology((Member("pd0", Role.PD, ports={Purpose.CLIENT: taken_port[0]}),))
     with pytest.raises(PortTaken, match=rf"pd0 needs port {taken_port[0]}, which is in use by pid {os.getpid()} \("):
         asyncio.run(runtime.plan(topology, "a", STAND_INS))
-    assert runtime.names() == ()  # a refused plan leaves nothing to remember
+    assert runtime.names() == ()  # a rejected plan is not saved
 
 
 def test_an_owner_that_cannot_be_seen_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -99,18 +99,20 @@ def test_an_owner_that_cannot_be_seen_is_unknown(monkeypatch: pytest.MonkeyPatch
     assert ports.describe_owner(1) == "an unknown owner (not visible to this user)"
 
 
-def test_an_address_that_nobody_could_have_is_told_apart_from_a_taken_one() -> None:
-    with pytest.raises(StartRefused, match=r"cannot listen on 192\.0\.2\.1:5000"):  # a documentation address
+def test_non_local_address_is_not_reported_as_a_port_conflict() -> None:
+    # reserved for documentation (RFC 5737)
+    with pytest.raises(StartRefused, match=r"cannot listen on 192\.0\.2\.1:5000"):
         ports.is_free("192.0.2.1", 5000)
 
 
-def test_a_port_taken_since_is_named_at_the_start(runtime: LocalRuntime) -> None:
+def test_port_taken_after_planning_is_reported_at_start(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         plan = await runtime.plan(Topology.of(1, 1), "a", STAND_INS)
         port = plan.topology.member("tikv0").ports[Purpose.STATUS]
         with socket.socket() as stranger:
-            stranger.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # connections of earlier tests may linger
-            stranger.bind(("0.0.0.0", port))  # a wildcard listener counts as well
+            # earlier tests may leave sockets in TIME_WAIT
+            stranger.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            stranger.bind(("0.0.0.0", port))  # a wildcard listener also conflicts
             stranger.listen()
             with pytest.raises(PortTaken) as caught:
                 await runtime.start(plan)
@@ -130,7 +132,7 @@ def test_two_deployments_side_by_side(runtime: LocalRuntime) -> None:
         third = await runtime.plan(Topology.of(1, 1), "c", STAND_INS)
         assert not set(ports.assigned_ports(first.topology)) & set(
             ports.assigned_ports(third.topology)
-        )  # a down deployment owns them
+        )  # a stopped cluster keeps its ports
         wanted = next(iter(ports.assigned_ports(second.topology)))
         asked = Topology((Member("pd0", Role.PD, ports={Purpose.CLIENT: wanted}),))
         with pytest.raises(PortTaken, match="is in use by pd0 of cluster 'b'"):
@@ -139,7 +141,7 @@ def test_two_deployments_side_by_side(runtime: LocalRuntime) -> None:
     run(scenario())
 
 
-def test_the_same_wish_finds_the_same_plan(runtime: LocalRuntime) -> None:
+def test_same_topology_reuses_the_plan(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         first = await runtime.plan(Topology.of(), "a", STAND_INS)
         assert await runtime.plan(Topology.of(), "a") == first
@@ -149,7 +151,7 @@ def test_the_same_wish_finds_the_same_plan(runtime: LocalRuntime) -> None:
     run(scenario())
 
 
-def test_other_timings_keep_the_ports(runtime: LocalRuntime) -> None:
+def test_changing_the_profile_keeps_the_ports(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         first = await runtime.plan(Topology.of(), "a", STAND_INS)
         second = await runtime.plan(Topology.of(profile=Profile.UPSTREAM), "a")
@@ -168,10 +170,10 @@ def test_a_running_deployment_keeps_its_plan(runtime: LocalRuntime) -> None:
     run(scenario())
 
 
-def test_other_members_are_refused_once_there_is_data(runtime: LocalRuntime) -> None:
+def test_changing_members_is_rejected_once_data_exists(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         await runtime.plan(Topology.of(1, 2), "a", STAND_INS)
-        await runtime.plan(Topology.of(1, 1), "a", STAND_INS)  # nothing was started yet
+        await runtime.plan(Topology.of(1, 1), "a", STAND_INS)  # allowed because there is no data yet
         await runtime.start(await runtime.plan(name="a"))
         async for event in runtime.watch("a"):
             assert event.deployment == "a"
@@ -226,7 +228,7 @@ def test_a_damaged_plan_is_named_and_can_be_removed(
             await runtime.deployment("a")
         assert str(path) in str(caught.value)
         assert (runtime.names(), await Runtimes(runtime.home.root).list()) == (("a",), ())
-        await runtime.plan(Topology.of(1, 1), "b", STAND_INS)  # the others are not harmed
+        await runtime.plan(Topology.of(1, 1), "b", STAND_INS)  # other clusters are unaffected
         report = await runtime.stop("a", delete_data=True)
         assert (report.is_clean, report.data_deleted, set(report.stopped)) == (True, True, {"pd0", "tikv0"})
 
@@ -259,7 +261,9 @@ def test_a_long_home_still_has_a_socket(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_the_home_is_asked_for_or_the_systems(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_home_comes_from_the_environment_or_the_platform_default(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setenv("DRILLYARD_HOME", str(tmp_path))
     assert default_home() == tmp_path
     monkeypatch.delenv("DRILLYARD_HOME")
@@ -287,14 +291,14 @@ def test_real_executables_are_checked_when_named_and_when_started(runtime: Local
     run(scenario())
 
 
-def test_by_default_the_emulator_runs_the_flags(runtime: LocalRuntime) -> None:
+def test_emulator_is_the_default_executable(runtime: LocalRuntime) -> None:
     plan = asyncio.run(runtime.plan(Topology.of(), "a"))
     argv = plan.argv(plan.topology.member("tikv0"))
     assert argv[1:4] == ("-P", "-m", "drillyard.emulator.tikv.server")
     assert argv[4].startswith("--addr=127.0.0.1:")
 
 
-def test_a_private_file_replaces_the_old_one_whole(tmp_path: Path) -> None:
+def test_write_private_replaces_an_existing_file(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_text("old")
     plans.write_private(path, "new")
@@ -302,7 +306,7 @@ def test_a_private_file_replaces_the_old_one_whole(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_a_deployment_under_another_home_that_does_not_listen_yet_owns_its_ports(tmp_path: Path) -> None:
+def test_planned_ports_are_reserved_across_home_directories(tmp_path: Path) -> None:
     async def scenario() -> None:
         runtimes = [LocalRuntime(tmp_path / home) for home in ("mine", "other")]
         mine, other = [
@@ -313,7 +317,7 @@ def test_a_deployment_under_another_home_that_does_not_listen_yet_owns_its_ports
     run(scenario())
 
 
-def test_the_keeper_holds_the_ports_on(tmp_path: Path) -> None:
+def test_keeper_keeps_the_ports_of_a_killed_member_reserved(tmp_path: Path) -> None:
     async def scenario() -> None:
         runtime = LocalRuntime(tmp_path / "home")
         deployment = await up(runtime)

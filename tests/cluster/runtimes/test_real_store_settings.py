@@ -1,4 +1,4 @@
-"""`--tikv-binary` with a store that starts and stops like a real one."""
+"""Tests of `--tikv-binary` with an emulated store that imitates real TiKV's startup checks and shutdown."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from drillyard.cli import exit_codes
 from tests.support.shell import Shell
 
-TOO_MANY = 1_073_741_500  # twice as many are above the highest limit of Linux, also for root
+TOO_MANY = 1_073_741_500  # twice this value exceeds Linux's maximum open-file limit, even for root
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ def strict(tmp_path: Path) -> str:
     return str(server)
 
 
-def test_it_starts_without_options_and_stops_without_being_killed(yard: Shell, strict: str) -> None:
+def test_strict_store_starts_with_defaults_and_stops_gracefully(yard: Shell, strict: str) -> None:
     up = yard("up", "--pd", "1", "--tikv", "1", "--tikv-binary", strict)
     assert up.code == exit_codes.OK, up
     config = yard.home / "deployments" / "default" / "config" / "tikv0.toml"
@@ -40,7 +40,7 @@ def test_it_starts_without_options_and_stops_without_being_killed(yard: Shell, s
     assert (sorted(down["stopped"]), down["killed"]) == (["pd0", "tikv0"], [])
 
 
-def test_too_low_a_limit_is_refused_before_any_member_starts(yard: Shell, strict: str, tmp_path: Path) -> None:
+def test_low_open_file_limit_is_rejected_before_startup(yard: Shell, strict: str, tmp_path: Path) -> None:
     topology = tmp_path / "topology.toml"
     topology.write_text(f"[tikv-config]\nrocksdb.max-open-files = {TOO_MANY}\n")
     refused = yard("up", "--topology", str(topology), "--tikv-binary", strict)

@@ -1,4 +1,4 @@
-"""What is left when the keeper, or the command that started it, is killed; and what may never be signalled."""
+"""Tests of cleanup after the keeper or the command that started it is killed, including PID reuse."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from drillyard.system.processes import identity, signal_if_same
 from tests.support.waiting import until_async
 
 
-def members_of(deployment: Deployment) -> list[tuple[int, str | None]]:
+def member_processes(deployment: Deployment) -> list[tuple[int, str | None]]:
     return [(m.pid, identity(m.pid)) for m in deployment.members if m.pid is not None]
 
 
@@ -41,10 +41,10 @@ def kill_keeper(deployment: Deployment) -> None:
 def test_no_member_outlives_a_killed_keeper(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime, pd=3, tikv=3)
-        await runtime.act("a", "tikv2", Operation.PAUSE)  # a stopped process dies too
-        known = members_of(deployment)
+        await runtime.act("a", "tikv2", Operation.PAUSE)  # paused members must be killed too
+        known = member_processes(deployment)
         kill_keeper(deployment)
-        assert keeper_client.wait_for_exits(known, 10) == ()  # before any command of ours looked
+        assert keeper_client.wait_for_exits(known, 10) == ()  # without any cleanup by a Drillyard command
         after = await runtime.deployment("a")
         assert not after.is_up
         for member in after.members:
@@ -55,15 +55,15 @@ def test_no_member_outlives_a_killed_keeper(runtime: LocalRuntime) -> None:
     run(scenario())
 
 
-def test_a_lost_keeper_can_be_followed_by_another_on_the_same_plan(runtime: LocalRuntime) -> None:
+def test_cluster_restarts_on_the_same_plan_after_keeper_loss(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         before = await up(runtime)
         kill_keeper(before)
-        assert keeper_socket(before.directory).exists()  # stale
+        assert keeper_socket(before.directory).exists()  # a stale socket file
         after = await runtime.start(await runtime.plan(name="a"))
         assert after.is_up
         assert [m.addresses for m in after.members] == [m.addresses for m in before.members]
-        assert all(m.exit is None for m in after.members)  # a new start has a clean slate
+        assert all(m.exit is None for m in after.members)  # a new start clears earlier exits
         assert (await runtime.stop("a")).is_clean
 
     run(scenario())
@@ -72,7 +72,7 @@ def test_a_lost_keeper_can_be_followed_by_another_on_the_same_plan(runtime: Loca
 def test_down_after_a_lost_keeper_proves_that_its_members_are_gone(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime)
-        known = members_of(deployment)
+        known = member_processes(deployment)
         kill_keeper(deployment)
         report = await runtime.stop("a")
         assert report.is_clean
@@ -82,7 +82,7 @@ def test_down_after_a_lost_keeper_proves_that_its_members_are_gone(runtime: Loca
     run(scenario())
 
 
-def test_an_end_that_was_asked_for_stays_asked_when_the_keeper_is_lost(runtime: LocalRuntime) -> None:
+def test_requested_exit_stays_requested_after_keeper_loss(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime, behaviours={"tikv0": "ignore-term"})
         stopping = asyncio.create_task(runtime.act("a", "tikv0", Operation.STOP))
@@ -98,7 +98,7 @@ def test_an_end_that_was_asked_for_stays_asked_when_the_keeper_is_lost(runtime: 
     run(scenario())
 
 
-def test_a_watch_tells_the_exits_of_a_lost_keeper(runtime: LocalRuntime) -> None:
+def test_watch_reports_member_exits_after_keeper_loss(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime)
         events = []
@@ -171,17 +171,17 @@ def test_the_keeper_outlives_a_killed_command(runtime: LocalRuntime) -> None:
 
 
 @pytest.mark.parametrize("after_s", [0.0, 0.1, 0.2, 0.3, 0.4, 0.6])
-def test_a_command_killed_while_it_starts_leaves_something_to_work_with(runtime: LocalRuntime, after_s: float) -> None:
+def test_cluster_is_usable_after_a_command_is_killed_during_startup(runtime: LocalRuntime, after_s: float) -> None:
     async def scenario() -> None:
         plan = await runtime.plan(Topology.of(1, 1), "a", STAND_INS)
         code = COMMAND.format(tests=str(Path(__file__).parent), home=str(runtime.home.root))
         command = await asyncio.create_subprocess_exec(sys.executable, "-c", code, stdout=asyncio.subprocess.PIPE)
         assert command.stdout is not None
         assert await command.stdout.readline() == b"starting\n"
-        await asyncio.sleep(after_s)  # any moment will do: that is the point
+        await asyncio.sleep(after_s)  # kill the command at an arbitrary point during startup
         command.kill()
         await command.wait()
-        await until_async(lambda: is_unlocked(plan.directory))  # a keeper on its way keeps the others waiting
+        await until_async(lambda: is_unlocked(plan.directory))  # a starting keeper holds the command lock
         assert (await runtime.start(await runtime.plan(name="a"))).is_up
         report = await runtime.stop("a")
         assert (report.is_clean, len(report.checked_pids)) == (True, 3)
@@ -197,7 +197,7 @@ def is_unlocked(directory: Path) -> bool:
         return False
 
 
-def test_a_keeper_that_nobody_waits_for_any_more_serves(runtime: LocalRuntime) -> None:
+def test_keeper_starts_even_if_its_launcher_has_exited(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         plan = await runtime.plan(Topology.of(1, 1), "a", STAND_INS)
         plan.write_files(keeper_socket(plan.directory), "pdeathsig")
@@ -222,7 +222,7 @@ def test_a_keeper_that_nobody_waits_for_any_more_serves(runtime: LocalRuntime) -
     run(scenario())
 
 
-def test_a_keeper_without_its_socket_is_named_and_down_ends_it_gently(
+def test_missing_keeper_socket_is_reported_and_down_is_graceful(
     runtime: LocalRuntime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keeper_client, "NO_SOCKET_S", 0.1)
@@ -251,10 +251,10 @@ def test_a_terminated_keeper_stops_its_members_in_order(runtime: LocalRuntime) -
     run(scenario())
 
 
-def test_a_keeper_that_hangs_is_named_and_down_ends_it(runtime: LocalRuntime, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hung_keeper_is_reported_and_killed_by_down(runtime: LocalRuntime, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         deployment = await up(runtime)
-        known = members_of(deployment)
+        known = member_processes(deployment)
         assert deployment.keeper_pid is not None
         monkeypatch.setattr(keeper_client, "REQUEST_TIMEOUT_S", 0.2)
         monkeypatch.setattr("drillyard.runtimes.local.runtime.STOP_MARGIN_S", -29.5)
@@ -269,7 +269,7 @@ def test_a_keeper_that_hangs_is_named_and_down_ends_it(runtime: LocalRuntime, mo
     run(scenario())
 
 
-def test_a_pid_that_came_round_again_is_never_signalled(runtime: LocalRuntime) -> None:
+def test_reused_pid_is_never_signalled(runtime: LocalRuntime) -> None:
     stranger = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"])
     try:
 
@@ -295,8 +295,8 @@ def test_a_pid_that_came_round_again_is_never_signalled(runtime: LocalRuntime) -
         stranger.wait()
 
 
-def test_members_that_a_lost_keeper_left_running_are_swept(runtime: LocalRuntime) -> None:
-    """Where the kernel does not end them (and on Linux, if that ever failed), the next command does."""
+def test_members_that_outlive_their_keeper_are_killed(runtime: LocalRuntime) -> None:
+    """If the kernel does not kill the members along with their keeper, the next command kills them."""
     left = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"], start_new_session=True)
     try:
 
@@ -316,16 +316,14 @@ def test_members_that_a_lost_keeper_left_running_are_swept(runtime: LocalRuntime
         left.wait()
 
 
-def test_the_guard_ends_the_members_where_the_kernel_does_not(
-    runtime: LocalRuntime, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_pipe_guard_kills_members_without_pdeathsig(runtime: LocalRuntime, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("drillyard.runtimes.local.runtime.GUARD", "pipe")
 
     async def scenario() -> None:
         deployment = await up(runtime, tikv=2)
         gone = (await runtime.deployment("a")).member("tikv1").pid
         await runtime.act("a", "tikv1", Operation.KILL)
-        known = members_of(await runtime.deployment("a"))
+        known = member_processes(await runtime.deployment("a"))
         assert (len(known), gone in dict(known)) == (2, False)
         kill_keeper(deployment)
         assert await asyncio.to_thread(keeper_client.wait_for_exits, known, 10) == ()
@@ -335,14 +333,14 @@ def test_the_guard_ends_the_members_where_the_kernel_does_not(
         assert not (await runtime.deployment("a")).is_up
         again = await runtime.start(await runtime.plan(name="a"))
         await until_async(lambda: all(has_served(m.out_path, 2) for m in again.members))
-        report = await runtime.stop("a")  # the guard goes with its keeper
+        report = await runtime.stop("a")  # the guard exits with its keeper
         assert (report.is_clean, report.killed) == (True, ())
         await until_async(lambda: not keeper_client.is_alive(deployment.directory))
 
     run(scenario())
 
 
-def test_a_second_command_is_told_who_is_at_work(runtime: LocalRuntime) -> None:
+def test_busy_error_reports_the_lock_holder(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         plan = await runtime.plan(Topology.of(1, 1), "a", STAND_INS)
         with (
@@ -391,7 +389,7 @@ def test_a_start_after_an_abandoned_stop_waits_for_it(runtime: LocalRuntime, mon
     run(scenario())
 
 
-def test_garbage_on_the_socket_is_answered_and_harms_nobody(runtime: LocalRuntime) -> None:
+def test_keeper_survives_malformed_requests(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime)
         reader, writer = await asyncio.open_unix_connection(keeper_socket(deployment.directory))
@@ -399,34 +397,34 @@ def test_garbage_on_the_socket_is_answered_and_harms_nobody(runtime: LocalRuntim
         answers = [json.loads(await reader.readline()) for _ in range(5)]
         assert [(a["id"], a["ok"]) for a in answers] == [(None, False)] * 3 + [(2, False), (3, False)]
         writer.write(b"x" * (2 << 20))
-        with contextlib.suppress(ConnectionError):  # hung up on
+        with contextlib.suppress(ConnectionError):  # the keeper closes the connection
             assert await reader.read() == b""
         assert [m.running for m in (await runtime.deployment("a")).members] == [True, True]
 
     run(scenario())
 
 
-def test_a_reader_that_sleeps_does_not_hold_the_keeper_up(runtime: LocalRuntime) -> None:
+def test_slow_reader_does_not_block_the_keeper(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime)
         _, writer = await asyncio.open_unix_connection(keeper_socket(deployment.directory), limit=1024)
         writer.write(b'{"id": 1, "do": "subscribe"}\n')
         request = b'{"id": 2, "do": "status"}\n'
-        for _ in range(3000):  # far more answers than the socket holds
+        for _ in range(3000):  # enough responses to overflow the socket buffer
             writer.write(request)
         assert (await runtime.act("a", "pd0", Operation.KILL)).exit.asked
 
     run(scenario())
 
 
-def test_the_keeper_loads_little() -> None:
+def test_keeper_imports_no_heavy_modules() -> None:
     code = "import sys, drillyard.runtimes.local.keeper; print(*sys.modules)"
     loaded = set(subprocess.check_output([sys.executable, "-P", "-c", code], text=True).split())
     assert "drillyard.runtimes.journal" in loaded
     assert not loaded & {"asyncio", "h2", "rocksdict", "psutil", "pydantic", "dataclasses", "subprocess"}
 
 
-def test_a_full_disk_delays_the_journal_and_ends_nobody(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_journal_buffers_records_while_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "journal"
     book = journal.Journal(path)
     write, room = os.write, [20]
@@ -448,7 +446,7 @@ def test_a_full_disk_delays_the_journal_and_ends_nobody(tmp_path: Path, monkeypa
 
 
 @pytest.mark.parametrize("torn", [b'{"at": 1, "what": "exi', b"\xff\xfe", b"[]\n", b'{"at": 1}\n'])
-def test_a_torn_line_costs_only_itself(tmp_path: Path, torn: bytes) -> None:
+def test_journal_skips_only_the_corrupt_line(tmp_path: Path, torn: bytes) -> None:
     path = tmp_path / "journal"
     first = journal.Journal(path)
     first.write(journal.STARTED, "pd0", pid=1, identity="x")

@@ -1,4 +1,4 @@
-"""A cluster that another release left running is never joined by a member of this one. PD keeps its URLs."""
+"""Incompatible changes to an existing cluster are rejected: mixing releases, switching TLS and moving addresses."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ TLS = """
 
 @pytest.mark.provokes("other-release")
 @pytest.mark.timeout(300)
-def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tmp_path: Path) -> None:
+def test_commands_after_an_upgrade_work_or_suggest_a_full_restart(drillyard: Shell, tmp_path: Path) -> None:
     installed = shutil.copytree(release.ROOT, tmp_path / "installed" / "drillyard")
     drillyard.env["PYTHONPATH"] = str(installed.parent)
     directory = drillyard.home / "deployments" / "default"
@@ -56,8 +56,9 @@ def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tm
         assert "`drillyard down`, then `drillyard up`" in " ".join((ran.out + ran.err).split()), ran
     assert {name: (directory / name).read_text() for name in before} == before
 
-    asyncio.run(keeper_client.send_request(keeper_socket(directory), "start", "tikv2"))  # as an old program does
-    until(lambda: "cause: other-release" in drillyard("verify").err, "tikv2 refuses to run")
+    # skip the release check, as an older client would
+    asyncio.run(keeper_client.send_request(keeper_socket(directory), "start", "tikv2"))
+    until(lambda: "cause: other-release" in drillyard("verify").err, "tikv2 to refuse to start")
 
     for command in ("down", "up", "restart tikv1"):
         assert drillyard(*command.split()).code == exit_codes.OK, command
@@ -65,7 +66,7 @@ def test_after_an_upgrade_commands_work_or_name_down_and_up(drillyard: Shell, tm
 
 
 @pytest.mark.parametrize("role", ["pd", "tikv"])
-def test_a_member_exits_under_a_keeper_that_names_no_release(role: str) -> None:
+def test_member_refuses_to_run_under_a_legacy_keeper(role: str) -> None:
     member = [sys.executable, "-m", f"drillyard.emulator.{role}.server", "--version"]
     keeper = [sys.executable, "-c", f"import subprocess; exit(subprocess.call({member}))", release.LEGACY_KEEPER_MODULE]
     ran = subprocess.run(keeper, capture_output=True, text=True, timeout=60, check=False)
@@ -92,7 +93,7 @@ def test_a_pd_with_data_keeps_its_peer_port(runtime: LocalRuntime) -> None:
         asyncio.run(runtime.plan(parse_topology("[[pd]]\npeer-port = 3999\n[[tikv]]")))
 
 
-def test_a_store_with_data_moves_only_to_an_address_that_no_other_has(runtime: LocalRuntime) -> None:
+def test_store_with_data_cannot_take_another_stores_address(runtime: LocalRuntime) -> None:
     def with_ports(*ports: int):
         stores = "".join(f"[[tikv]]\nclient-port = {port}\n" for port in ports)
         return asyncio.run(runtime.plan(parse_topology(f"[[pd]]\n{stores}")))
