@@ -1,9 +1,8 @@
-"""For the tests of every folder.
+"""Configuration shared by all tests.
 
-Hypothesis judges no example by the time it takes, because a machine that stands still for a moment is no finding, and
-draws the same examples in every run, so that a run that fails fails again. Test processes that run side by side look
-for free ports in different places, and none of them where a cluster of plain `docker compose` has its own: what a test
-takes down must find its ports still free when it comes up again.
+Hypothesis has no deadline, because a stalled machine is not a bug, and it generates the same examples in every run so
+that failures are reproducible. Each xdist worker uses its own port range, away from the default `docker compose`
+ports, so a restarted cluster finds its ports still free.
 """
 
 from __future__ import annotations
@@ -25,8 +24,11 @@ if worker := re.fullmatch(r"gw([0-9]+)", os.environ.get("PYTEST_XDIST_WORKER", "
 
 
 class Queue(LoadScopeScheduling):
-    """One queue for all workers. A file stays with one worker, because its tests may share a cluster or names in
-    Docker. Those of `APART` share nothing."""
+    """An xdist scheduler that runs all tests of a file on the same worker.
+
+    Tests in one file may share a cluster or Docker object names. Tests that match `APART` share nothing and are
+    scheduled individually.
+    """
 
     APART = re.compile(r"tests/(unit|cluster/(campaigns|compat|docs|drills|health|virtual))/")
     SAME_NAMES = re.compile(r"tests/real/test_compose_(examples|life)\.py")
@@ -43,7 +45,7 @@ def pytest_xdist_make_scheduler(config, log):
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Files whose tests are allowed the most time begin first, so that no worker is left alone with one at the end."""
+    """Run the files with the longest timeouts first, so that one slow file does not finish long after the rest."""
     allowed: dict[object, float] = {}
     for item in items if worker else ():
         limit = item.get_closest_marker("timeout")

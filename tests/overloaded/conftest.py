@@ -7,13 +7,13 @@ import sys
 import pytest
 
 LOOPS_PER_CORE = 2
-# It also ends when pytest is killed.
+# The loop exits when its parent does, even if pytest is killed.
 BUSY_LOOP = "import os, sys\nwhile os.getppid() == int(sys.argv[1]): sum(range(100_000))"
 
 
 @pytest.fixture(autouse=True)
 def _overloaded_machine():
-    """Each loop has a session of its own, because Linux can divide the cores between sessions first."""
+    """Run the busy loops, each in its own session because Linux may divide CPU time between sessions first."""
     command = [sys.executable, "-c", BUSY_LOOP, str(os.getpid())]
     loops = [subprocess.Popen(command, start_new_session=True) for _ in range(LOOPS_PER_CORE * (os.cpu_count() or 1))]
     try:

@@ -1,7 +1,7 @@
-"""Clusters of containers for tests: which images, and a project that leaves nothing whatever becomes of its test.
+"""Images and cleanup helpers for tests that run a cluster in containers.
 
-Images come from `scripts/build-images`, or are named in DRILLYARD_TEST_PD_IMAGE and DRILLYARD_TEST_TIKV_IMAGE, as
-`./yard verify-vendor` does. A missing one is an error: who runs these tests wants them run.
+The images are built by `scripts/build-images`. DRILLYARD_TEST_PD_IMAGE and DRILLYARD_TEST_TIKV_IMAGE override them
+(`./yard verify-vendor` sets both). A missing image fails the tests instead of skipping them.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def inspect(container: str) -> dict[str, Any]:
 
 
 def objects_of(project: str) -> list[str]:
-    """Every container, network and volume of a project that should have been removed."""
+    """Return the project's remaining containers, networks and volumes."""
     label = f"label=com.docker.compose.project={project}"
     containers = docker("ps", "-aq", "--filter", label).split()
     networks = [one for one in docker("network", "ls", "-q", "--filter", label).split() if not is_stuck(one)]
@@ -48,7 +48,7 @@ def objects_of(project: str) -> list[str]:
 
 
 def is_stuck(network: str) -> bool:
-    """Whether it is empty and the daemon refuses to remove it all the same (moby/moby#42119). Nobody can, then."""
+    """True if the network is empty but the daemon still refuses to remove it (moby/moby#42119)."""
     if inspect(network)["Containers"]:
         return False
     done = subprocess.run(["docker", "network", "rm", network], capture_output=True, text=True, check=False)
@@ -56,25 +56,25 @@ def is_stuck(network: str) -> bool:
 
 
 def kill_project(project: str) -> None:
-    """Before a test's cluster is removed. A real PD takes 12 s to end by itself; other tests check that it does."""
+    """Kill the project's containers to speed up cleanup, since a real PD takes 12 s to shut down gracefully."""
     docker("compose", "-p", project, "kill", check=False)
 
 
 def remove_project(project: str) -> None:
-    """By force; for what a failed test left."""
+    """Force-remove everything that a failed test left of the project."""
     label = f"label=com.docker.compose.project={project}"
     for what, ls in (("rm -f", "ps -aq"), ("network rm", "network ls -q"), ("volume rm", "volume ls -q")):
         found = docker(*ls.split(), "--filter", label).split()
         if found:
             docker(*what.split(), *found, check=False)
     unlabelled = [one for one in docker("volume", "ls", "-q").split() if one.startswith(f"{project}_")]
-    if unlabelled:  # a test made them itself
+    if unlabelled:  # volumes created directly by a test have no project label
         docker("volume", "rm", *unlabelled, check=False)
 
 
 @dataclass
 class ComposeSubject(Subject):
-    """Members as containers of one project."""
+    """Runs the runtime contract against the containers of one Compose project."""
 
     runtime: ComposeRuntime
     images: Images

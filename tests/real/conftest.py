@@ -11,7 +11,7 @@ from real_pd import RealPd
 
 @pytest.fixture(scope="session")
 def real_tikv() -> Path:
-    """The tikv-server that DRILLYARD_TIKV_BINARY names. Without the variable the test is skipped."""
+    """Return the tikv-server binary set in DRILLYARD_TIKV_BINARY, or skip the test if the variable is unset."""
     named = os.environ.get("DRILLYARD_TIKV_BINARY")
     if not named:
         pytest.skip("needs a real TiKV: set DRILLYARD_TIKV_BINARY to a tikv-server")
@@ -22,7 +22,6 @@ def real_tikv() -> Path:
 
 @pytest.fixture(scope="module")
 def pd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealPd]:
-    """Three real PD members, freshly started and healthy. The era before has its part in conformance and in mixed
-    deployments."""
+    """Start three real PD 8.1 members. PD 6.6 is covered by the conformance and mixed-cluster tests."""
     with RealPd("81", tmp_path_factory.mktemp("pd")) as pd:
         yield pd

@@ -1,4 +1,4 @@
-"""A Dask scheduler and workers, each in a network namespace of its own, with no route out. Needs root."""
+"""Runs a Dask scheduler and workers in separate network namespaces with no outside access. Requires root."""
 
 import os
 import subprocess
@@ -20,7 +20,7 @@ QUIET = {  # an idle Dask otherwise takes a tenth of a core
 
 
 def install(folder):
-    """The wheel with its extra, outside the checkout. Gives the folder of its commands."""
+    """Install the wheel with the `dask` extra outside the checkout, and return the environment's bin directory."""
     uv = Path(sys.executable).with_name("uv")
     for words in (
         ("build", "--wheel", "--out-dir", folder, ROOT),
@@ -34,7 +34,7 @@ def install(folder):
 
 
 class DaskHosts:
-    """The client runs on the scheduler's host. `hidden` is an empty folder for workers."""
+    """Simulated hosts for a Dask cluster. The client shares the scheduler's host. Workers see `hidden` as empty."""
 
     def __init__(self, commands, folder, hidden):
         self._commands, self._folder, self._hidden, self._started = commands, folder, hidden, []
@@ -92,7 +92,7 @@ class DaskHosts:
         return process
 
     def _host(self):
-        """The pid of a process that keeps the namespace until its input ends."""
+        """Create a network namespace and return the PID of the process that holds it open until its stdin closes."""
         command = ["unshare", "--net", "sh", "-c", "ip link set lo up && echo && exec cat"]
         self._started.append(process := subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
         assert process.stdout.readline(), "a network namespace needs root, and the command `ip`"

@@ -1,8 +1,9 @@
-"""The same story told to an emulated PD and to a real one, and every question of the table asked of both.
+"""Drives an emulated PD and a real PD through the same states and compares their responses to fidelity.toml's
+requests.
 
-Each side has the same stores, which exist only as their heartbeats: they register, report regions as they are told to,
-and carry out nothing. So both PDs are in the same state, and what they answer differs only where they do. PD's own
-splits are forestalled: the regions reported are cut where the real one would cut them.
+Both sides get identical fake stores, which register and send scripted heartbeats but never execute scheduling
+operators. Any difference in the responses therefore comes from PD itself. The reported regions are already split
+where a real PD would split them, so it requests no splits of its own.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ OTHERS = {
     "ResourceManager": resource_manager_services,
 }
 BEAT_S = 2.0
-LOST_S = 21.5  # PD calls a store disconnected after 20 s
+LOST_S = 21.5  # PD marks a store as Disconnected after 20 s
 GIB = 1 << 30
 STRANGER = 1
 LEARNER_REGION = 23
@@ -51,7 +52,7 @@ LEARNER_REGION = 23
 
 @dataclass(slots=True)
 class Side:
-    """One cluster, and how it is asked. Its first member leads."""
+    """One of the two PD clusters being compared, with its fake stores. The first member is the leader."""
 
     name: str
     ports: list[int]
@@ -71,7 +72,7 @@ class Side:
         request.header.CopyFrom(self.header)
         return await self.channels[0].unary(method, request, timeout_s=ANSWER_S)
 
-    # ---- what its stores do ----
+    # ---- fake stores ----
 
     async def put_store(self, store_id: int, **labels: str) -> None:
         store = metapb.Store(
@@ -105,7 +106,7 @@ class Side:
             await self.call(PD.StoreHeartbeat, pdpb.StoreHeartbeatRequest(stats=stats))
 
     async def report(self, region: pdpb.RegionHeartbeatRequest) -> None:
-        """From the store that leads the region, on its own stream."""
+        """Send a region heartbeat on the stream of the region's leader store."""
         store_id = region.leader.store_id
         if store_id not in self.streams:
             stream = await self.closing.enter_async_context(self.channels[0].open(PD.RegionHeartbeat))
@@ -115,10 +116,10 @@ class Side:
         region.header.CopyFrom(self.header)
         await self.streams[store_id].send(region)
 
-    # ---- what it answers ----
+    # ---- requests ----
 
     async def ask(self, question: FidelityRequest) -> dict[str, str]:
-        """The parts of its answer, in normal form."""
+        """Send the request and return the normalised response, flattened to a mapping from field path to value."""
         place = 1 if question.whom == "follower" else 0
         if question.method == "rpc":
             told = await self._ask_rpc(question, place)
@@ -180,7 +181,7 @@ class Side:
 
 
 def method_called(name: str) -> Any:
-    """A method of PD, or of another service that is named before it."""
+    """Look up a gRPC method by name: `Method` for the PD service, or `Service/Method` for another service."""
     service, _, method = name.rpartition("/")
     places = (LATEPD, PD) if not service else (getattr(OTHERS[service], service.upper()),)
     return next(getattr(place, method) for place in places if hasattr(place, method))
@@ -194,11 +195,11 @@ async def drain(stream: ClientStream[Any, Any]) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Compared:
-    """One question in one state, and where the two answers differ."""
+    """Both PDs' responses to one request in one cluster state, and their differences."""
 
     state: str
     question: str
-    unlike: Mapping[str, tuple[str, str]]  # part -> ours, theirs
+    unlike: Mapping[str, tuple[str, str]]  # field path -> (emulated value, real value)
     real: Mapping[str, str]
     emulated: Mapping[str, str]
 
@@ -208,7 +209,7 @@ class Compared:
 
     @property
     def told(self) -> list[tuple[str, tuple[str, str]]]:
-        """The parts that say most: of an answer with another status not its body's parts."""
+        """The differences to print. Individual body fields are omitted if the status already differs."""
         shown = list(self.unlike.items())
         if "status" in self.unlike:
             shown = [item for item in shown if item[0] in ("status", "type", "message", "text", "body")]
@@ -220,21 +221,21 @@ class Compared:
 
 async def emulated_side(pd: PdProcesses) -> Side:
     leader = await asyncio.to_thread(pd.wait_for_leader)
-    assert leader == 0, "the first-named member leads at first boot"
+    assert leader == 0, "the first listed member should be the leader after the first boot"
     ports = dict(zip(pd.names, zip(pd.client_ports, pd.peer_ports, strict=True), strict=True))
     return await _side("emulated", ports, str(pd.home))
 
 
 async def real_side(pd: RealPd) -> Side:
     leader = await until_async(
-        lambda: f"pd{place}" if (place := pd.leader()) is not None else "", "a leader of the real PD"
+        lambda: f"pd{place}" if (place := pd.leader()) is not None else "", "the real PD has a leader"
     )
     ports = {f"pd{place}": pair for place, pair in enumerate(zip(pd.client_ports, pd.peer_ports, strict=True))}
     return await _side("real", ports, str(pd.home), leader)
 
 
 async def _side(name: str, ports: dict[str, tuple[int, int]], home: str, leader: str = "pd0") -> Side:
-    """Its members in the order of their names after the leader's was exchanged for pd0."""
+    """Build a `Side` with the members sorted by name, after swapping the leader with pd0."""
     order = sorted(ports, key=lambda member: (member != leader, member if member != "pd0" else leader))
     channels = [Channel("127.0.0.1", ports[member][0]) for member in order]
     members = await channels[0].unary(PD.GetMembers, pdpb.GetMembersRequest(), timeout_s=ANSWER_S)
@@ -246,17 +247,17 @@ async def _side(name: str, ports: dict[str, tuple[int, int]], home: str, leader:
     return Side(name, client_ports, Names(stands, leader), members.header.cluster_id, channels)
 
 
-# ---- the story ----
+# ---- cluster states ----
 
 
 def bounds() -> list[bytes]:
-    """Where a real PD cuts a new cluster's key space: around the raw and the transactional keys of keyspace 0."""
+    """Return a real PD's initial region boundaries, which enclose keyspace 0's raw and transactional keys."""
     marks = (b"r\x00\x00\x00", b"r\x00\x00\x01", b"x\x00\x00\x00", b"x\x00\x00\x01")
     return [b"", *(encode(mark) for mark in marks), b""]
 
 
 def healthy_region(place: int) -> pdpb.RegionHeartbeatRequest:
-    """One of five, each with three voters; the last keeps the id of the region that was there first."""
+    """Return the heartbeat for one of five three-voter regions. The last one has the bootstrap region's ID."""
     region_id = (20, 21, 22, LEARNER_REGION, 4)[place]
     first = 101 + 10 * place
     peers = [metapb.Peer(id=first + at, store_id=1 + at) for at in range(3)]
@@ -282,7 +283,7 @@ def healthy_region(place: int) -> pdpb.RegionHeartbeatRequest:
 
 
 def degraded_region() -> pdpb.RegionHeartbeatRequest:
-    """Four peers: one learns and is pending, one is down."""
+    """Return the heartbeat for a region with four peers, including a pending learner and a down peer."""
     told = healthy_region(3)
     told.region.peers.append(metapb.Peer(id=135, store_id=4, role=metapb.Learner))
     told.region.region_epoch.conf_ver = 6
@@ -292,7 +293,7 @@ def degraded_region() -> pdpb.RegionHeartbeatRequest:
 
 
 def joint_region() -> pdpb.RegionHeartbeatRequest:
-    """In the middle of a change: one peer comes, another goes."""
+    """Return the heartbeat for a region in joint consensus, with one incoming and one demoting voter."""
     told = healthy_region(2)
     told.region.peers[1].role = metapb.IncomingVoter
     told.region.peers[2].role = metapb.DemotingVoter
@@ -330,16 +331,16 @@ async def store_being_removed(side: Side) -> None:
 
 
 async def store_removed(side: Side) -> None:
-    """The learner goes, and with it the last region of the store that was told to go."""
+    """Remove the learner, which is the offline store's last peer, and wait until the store is a tombstone."""
     for place, conf_ver in ((2, 9), (3, 7)):
         healed = healthy_region(place)
         healed.region.region_epoch.conf_ver = conf_ver
         await side.report(healed)
-    await until_async(lambda: _state_of(side, 4) == "Tombstone", f"store 4 is buried, {side.name}", timeout_s=30)
+    await until_async(lambda: _state_of(side, 4) == "Tombstone", f"store 4 is a tombstone, {side.name}", timeout_s=30)
     await until_async(
-        lambda: _state_of(side, 3) == "Disconnected", f"store 3 is missed, {side.name}", timeout_s=LOST_S + 5
+        lambda: _state_of(side, 3) == "Disconnected", f"store 3 is disconnected, {side.name}", timeout_s=LOST_S + 5
     )
-    await side.beat()  # the real one forgets the flow of a buried store at the next heartbeat of another
+    await side.beat()  # a real PD drops a tombstone's traffic statistics at another store's next heartbeat
 
 
 RESIGNS = "leader resigned"
@@ -367,13 +368,13 @@ def _leaders(side: Side) -> int:
 
 
 def _has_schedulers(side: Side) -> bool:
-    """The real one loads them some seconds after it has heard of the regions."""
+    """True if the schedulers are loaded. A real PD loads them a few seconds after the first region heartbeats."""
     schedule = _get(side, "config")["schedule"]
     return len(schedule["schedulers-payload"] or ()) >= len(schedule["schedulers-v2"])
 
 
 def _are_serving(side: Side) -> bool:
-    """The real one looks every ten seconds whether a new store may."""
+    """True if all stores are in the Serving state. A real PD only checks new stores every ten seconds."""
     told = _get(side, "stores")
     stores = told["stores"] if isinstance(told, dict) else []
     return all(store["store"].get("node_state") == 1 for store in stores)
@@ -385,11 +386,11 @@ def _state_of(side: Side, store_id: int) -> str:
 
 
 class LeaderLost(Exception):
-    """A PD has another leader than at the beginning, and nobody told the first to go."""
+    """The PD leader changed unexpectedly during the comparison."""
 
 
 async def tell(table: Table, sides: tuple[Side, Side]) -> list[Compared]:
-    """The whole story, and what was found."""
+    """Drive both sides through every state in the table and return all comparisons."""
     found: list[Compared] = []
     hearts = [asyncio.create_task(_beat_on(side)) for side in sides]
     try:

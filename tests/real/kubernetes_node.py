@@ -1,4 +1,4 @@
-"""The Kubernetes of the tests: a node of their own, or the context that DRILLYARD_TEST_CONTEXT names."""
+"""Provides Kubernetes for the tests, from the context in DRILLYARD_TEST_CONTEXT or by starting a local node."""
 
 import json
 import os
@@ -38,7 +38,10 @@ class Node:
 
     @contextmanager
     def shell(self, home):
-        """Memory has no limits, because the node leaves the machine's memory cgroup alone."""
+        """Yield a CLI runner for this node.
+
+        Memory limits are off because the node does not manage the memory cgroup.
+        """
         shell = Shell(home, patience_s=400)
         shell.env |= self.environment | {"PD_IMAGE": REAL_PD.pd, "TIKV_IMAGE": REAL_PD.tikv}
         shell.env |= {"PD_MEMORY": "0", "TIKV_MEMORY": "0", "VOLUME_SIZE": "1GiB"}

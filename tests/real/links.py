@@ -1,4 +1,4 @@
-"""A cluster in containers, and links between them that are cut inside their own network namespaces."""
+"""Helpers that start a cluster in containers and cut the network links between its members."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.shell import Shell
 
 @contextmanager
 def containers(home: Path, name: str, images: Images) -> Iterator[Shell]:
-    """A deployment that is up on ports of its own; nothing of it is left afterwards."""
+    """Start a Compose cluster on free ports, and remove it completely on exit."""
     shell = Shell(home)
     shell.env |= {"PD_IMAGE": images.pd or "", "TIKV_IMAGE": images.tikv or ""}
     shell.env |= zip(("PD_PORT", "TIKV_PORT", "TIKV_STATUS_PORT"), map(str, free_ports(3)), strict=True)
@@ -31,7 +31,7 @@ def containers(home: Path, name: str, images: Images) -> Iterator[Shell]:
 
 
 class Cuts:
-    """Packets that the containers of a project drop, by iptables in their network namespaces."""
+    """Drops packets between a project's containers by adding iptables rules in their network namespaces."""
 
     def __init__(self, project: str) -> None:
         self._project = project
@@ -49,7 +49,7 @@ class Cuts:
         self._rules.append((member, rule))
 
     def between(self, one: str, other: str) -> None:
-        """Nothing goes either way."""
+        """Drop all traffic between two members, in both directions."""
         self.drop(one, "OUTPUT", "-d", self.address(other))
         self.drop(one, "INPUT", "-s", self.address(other))
 

@@ -1,7 +1,7 @@
-"""subjects/tikv/docker-compose.yaml as a person uses it: with the `docker` command alone, and none of our code between.
+"""Helpers that run subjects/tikv/docker-compose.yaml with the `docker` command only, without Drillyard.
 
-A `Project` is one use of the file: a name and published ports of its own, and nothing left of it at the end. What it
-tells comes from `docker inspect`, from the daemon's events and from the published ports.
+Each `Project` has a unique name and its own published ports, and is removed on exit. Its state is read from `docker
+inspect`, the daemon's events and the published ports.
 """
 
 from __future__ import annotations
@@ -40,20 +40,20 @@ SIX = (*PDS, *TIKVS)
 
 COMMAND_S = 240.0
 PATIENCE_S = 120.0
-# images/README.md, run-server: until its shell has set its traps, up to 60 ms were seen, a signal is lost.
+# run-server loses signals until it has installed its traps, which can take 60 ms (see images/README.md).
 DEAF = dt.timedelta(milliseconds=150)
 
 Done = subprocess.CompletedProcess[str]
 
 
 def bare_environment(**variables: str) -> dict[str, str]:
-    """What the docker command itself needs, and nothing that the file could read."""
+    """Return a minimal environment for `docker`, so that inherited variables cannot affect the Compose file."""
     kept = {name: os.environ[name] for name in ("PATH", "HOME") if name in os.environ}
     return kept | {name: text for name, text in os.environ.items() if name.startswith("DOCKER_")} | variables
 
 
 def attempt(*command: str, environment: Mapping[str, str] | None = None) -> Done:
-    """A command that may fail."""
+    """Run a command without checking its exit code."""
     environment = bare_environment() if environment is None else environment
     return subprocess.run(
         command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=COMMAND_S
@@ -61,14 +61,14 @@ def attempt(*command: str, environment: Mapping[str, str] | None = None) -> Done
 
 
 def must(*command: str, environment: Mapping[str, str] | None = None) -> str:
-    """What the command prints."""
+    """Run a command, assert that it succeeds, and return its stdout."""
     done = attempt(*command, environment=environment)
-    assert done.returncode == 0, f"{' '.join(command)} ended with {done.returncode}:\n{done.stdout}{done.stderr}"
+    assert done.returncode == 0, f"{' '.join(command)} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
     return done.stdout
 
 
 def config(*options: str, env_file: Path | None = None, files: Sequence[Path] = (FILE,)) -> str:
-    """What `docker compose config` prints in an environment that sets nothing."""
+    """Return the output of `docker compose config` with no inherited variables."""
     chosen = [word for file in files for word in ("-f", str(file))]
     if env_file is not None:
         chosen += ["--env-file", str(env_file)]
@@ -80,13 +80,13 @@ def new_name() -> str:
 
 
 def instant(text: str) -> dt.datetime | None:
-    """None for what has not been yet."""
+    """Parse a Docker timestamp. Return None for the zero time, which means that the event has not happened."""
     return None if text.startswith("0001-") else dt.datetime.fromisoformat(text)
 
 
 @dataclass(frozen=True)
 class Container:
-    """What `docker inspect` tells of one service."""
+    """A service's container, as reported by `docker inspect`."""
 
     id: str
     service: str
@@ -122,7 +122,7 @@ class Container:
 
 @dataclass(frozen=True)
 class Event:
-    """One that the daemon told of a container of the project."""
+    """A Docker daemon event for one of the project's containers."""
 
     at: dt.datetime
     service: str
@@ -137,7 +137,7 @@ class Event:
 
 
 class Project:
-    """One use of the file, with the images of `local.env` unless variables name others. Nothing is left of it after."""
+    """A temporary Compose project. It uses the images in `local.env` unless `variables` override them."""
 
     def __init__(self, *, overlay: Path | None = None, **variables: str) -> None:
         self.name = new_name()
@@ -149,13 +149,13 @@ class Project:
         self._underway: list[subprocess.Popen[bytes]] = []
 
     def use(self, *files: Path) -> None:
-        """The files of the next commands."""
+        """Set the Compose files for subsequent commands."""
         chosen = [word for file in files for word in ("-f", str(file))]
         self._compose = ["docker", "compose", "-p", self.name, *chosen, "--env-file", str(LOCAL)]
 
     def __enter__(self) -> Project:
         self._events = tempfile.TemporaryFile()  # closed in __exit__
-        # From a moment before the listener's start, or the first events could be missed.
+        # --since replays any events that occur before the listener has connected.
         command = ["docker", "events", "--since", f"{time.time():.6f}", "--filter", self._label]
         command += ["--filter", "type=container", "--format", "{{json .}}"]
         self._listener = subprocess.Popen(command, env=bare_environment(), stdout=self._events)
@@ -165,11 +165,11 @@ class Project:
         try:
             for process in self._underway:
                 end(process, signal.SIGKILL)
-            # A real PD takes 12 s to end by itself; that it does so is for tests to see, not for the clearing away.
+            # Kill the containers first, because a real PD takes 12 s to shut down gracefully.
             attempt("docker", "compose", "-p", self.name, "kill")
             attempt("docker", "compose", "-p", self.name, "down", "--volumes", "--timeout", "1")
-            # What an interrupted `up` was about to make may come late, and `down` by name does not see all of it.
-            until(self._is_swept, f"nothing is left of {self.name}", timeout_s=COMMAND_S)
+            # Objects requested by an interrupted `up` can appear late, and `down` by project name misses some.
+            until(self._is_swept, f"{self.name} is completely removed", timeout_s=COMMAND_S)
         finally:
             end(self._listener, signal.SIGTERM)
             self._events.close()
@@ -182,7 +182,7 @@ class Project:
         return not any(left.values())
 
     def left(self) -> dict[str, list[str]]:
-        """The containers, networks and volumes that there are."""
+        """Return the names of the project's existing containers, networks and volumes."""
         asks = {"container": ("--all", "--format={{.Names}}"), "network": (), "volume": ()}
         return {
             kind: must("docker", kind, "ls", "--filter", self._label, *(options or ("--format={{.Name}}",))).split()
@@ -215,11 +215,11 @@ class Project:
         return attempt("docker", "exec", self.container(service).id, *command)
 
     def containers(self) -> dict[str, Container]:
-        """By service; those that were only created too."""
+        """Return the containers by service name, including those that were created but never started."""
         ids = must("docker", "ps", "--all", "--quiet", "--no-trunc", "--filter", self._label).split()
         if not ids:
             return {}
-        # One of them may be gone since; then inspect tells of the others and fails.
+        # If a container has just been removed, `inspect` fails but still prints the others.
         told = json.loads(attempt("docker", "inspect", "--type=container", *ids).stdout or "[]")
         return {container.service: container for container in map(Container.of, told)}
 
@@ -228,7 +228,7 @@ class Project:
 
     def events(self) -> list[Event]:
         size = os.fstat(self._events.fileno()).st_size
-        lines = os.pread(self._events.fileno(), size, 0).split(b"\n")[:-1]  # what has no end yet is not told yet
+        lines = os.pread(self._events.fileno(), size, 0).split(b"\n")[:-1]  # skip an incomplete last line
         return [Event.of(json.loads(line)) for line in lines]
 
     def wait_for_event(self, action: str, service: str, *, times: int = 1) -> Event:
@@ -236,7 +236,7 @@ class Project:
             found = [event for event in self.events() if (event.action, event.service) == (action, service)]
             return found[times - 1] if len(found) >= times else None
 
-        event = until(seen, f"{service} tells {action!r} {times} time(s)", timeout_s=PATIENCE_S)
+        event = until(seen, f"event {action!r} number {times} from {service}", timeout_s=PATIENCE_S)
         assert isinstance(event, Event)
         return event
 
@@ -249,11 +249,11 @@ class Project:
         until(are, "all six containers are healthy", timeout_s=PATIENCE_S)
 
     def get(self, path: str) -> str | None:
-        """What the first PD answers on its published port, as `get` below."""
+        """GET an API path from the first PD's published port. Return the body, or None on failure."""
         return get(f"http://localhost:{self.pd_port}/pd/api/v1/{path}")
 
     def stores_up(self) -> int:
-        """As `grep -c` counts them."""
+        """Count the stores that are Up by matching lines, as `grep -c` would."""
         return sum('"state_name": "Up"' in line for line in (self.get("stores") or "").splitlines())
 
     def wait_until_three_stores_are_up(self) -> None:
@@ -266,8 +266,8 @@ class Project:
         return int(json.loads(self.get("cluster") or "{}")["id"])
 
     def stop(self) -> None:
-        """Ends all that runs, and leaves the containers. Waits until each of them is old enough to hear it."""
-        until(self._can_hear, "no container is deaf", timeout_s=PATIENCE_S)
+        """Stop the containers without removing them, once each has run long enough to handle signals."""
+        until(self._can_hear, "every container can handle signals", timeout_s=PATIENCE_S)
         self.compose("stop")
 
     def _can_hear(self) -> bool:
@@ -276,7 +276,7 @@ class Project:
         return all(container.started is not None and container.started < heard for container in running)
 
     def stop_what_is_still_starting(self) -> None:
-        """Stops until nothing runs; the daemon may still be carrying out what an interrupted `up` asked for."""
+        """Repeat `stop` until nothing runs, since the daemon may still start containers for an interrupted `up`."""
 
         def is_quiet() -> bool:
             if any(container.status != "exited" for container in self.that_ran().values()):
@@ -291,7 +291,7 @@ class Project:
         return {name: container for name, container in self.containers().items() if container.started is not None}
 
     def assert_ended_in_good_order(self) -> None:
-        """Each container that ever ran ended with 0 by itself, when it was asked to, within its grace."""
+        """Assert that every container that was started exited with 0 within its grace period."""
         ran = self.that_ran()
         assert {name: (container.status, container.exit_code) for name, container in ran.items()} == dict.fromkeys(
             ran, ("exited", 0)
@@ -311,19 +311,19 @@ def end(process: subprocess.Popen[bytes], number: signal.Signals) -> None:
 
 
 def interrupt(process: subprocess.Popen[bytes]) -> None:
-    """Ctrl-C, as a terminal does it: to the command and to the plugin that it has started."""
+    """Simulate Ctrl-C by sending SIGINT to the process group, which includes the Compose plugin."""
     if process.poll() is None:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGINT)
     process.wait(COMMAND_S)
 
 
-# A proxy of the environment has no business with a port of this machine.
+# Ignore proxy variables, because all requests go to localhost.
 _opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def get(url: str) -> str | None:
-    """The body of an answer 200; None when nothing answers, or something else."""
+    """Return the response body, or None if the request fails or the status is not 200."""
     try:
         with _opener.open(url, timeout=10) as answer:
             return str(answer.read().decode()) if answer.status == 200 else None
@@ -331,8 +331,8 @@ def get(url: str) -> str | None:
         return None
 
 
-# Debian builds BusyBox without a time limit for wget, and then it crashes when -T is given. Images that have BusyBox's
-# wget (Alpine's) have one that knows it. So here another program keeps the limit; all else is BusyBox's own.
+# Debian's BusyBox wget is built without timeout support and crashes on -T, whereas Alpine's supports it. This wrapper
+# implements -T with `timeout` and passes all other arguments to BusyBox.
 _WGET = """#!/bin/sh
 limit=900
 left=$#
@@ -349,7 +349,7 @@ exec timeout "$limit" /bin/busybox wget "$@"
 
 
 def busybox() -> Path:
-    """The executable that runs without the libraries of its system."""
+    """Return the path of a statically linked BusyBox, installing it if possible."""
     if shutil.which("busybox") is None and os.geteuid() == 0 and shutil.which("apt-get"):
         must("apt-get", "update")
         must("apt-get", "install", "--yes", "--no-install-recommends", "busybox-static")
@@ -361,14 +361,14 @@ def busybox() -> Path:
 
 @contextlib.contextmanager
 def image(kind: str, base: str, home: Path, *, with_wget: bool) -> Iterator[str]:
-    """The base without curl, and with BusyBox's wget if wanted; the name is the image's while this lasts."""
+    """Build a temporary image from `base` without curl, optionally adding BusyBox's wget, and yield its name."""
     home.mkdir()
     lines = [f"FROM {base}", 'RUN rm "$(command -v curl)" && ! command -v wget']
     if with_wget:
         shutil.copy(busybox(), home / "busybox")
         (home / "wget").write_text(_WGET)
         (home / "wget").chmod(0o755)
-        # One of another machine would not start here; better to learn it now.
+        # Run wget during the build to fail early if BusyBox was built for another architecture.
         lines += ["COPY busybox /bin/busybox", "COPY wget /usr/bin/wget", "RUN wget -T 2 --help"]
     with _built(kind, home, lines) as name:
         yield name
@@ -376,7 +376,10 @@ def image(kind: str, base: str, home: Path, *, with_wget: bool) -> Iterator[str]
 
 @contextlib.contextmanager
 def image_of_binary(tikv: Path, home: Path) -> Iterator[str]:
-    """A real TiKV that is process 1, as in the vendor's images. It must run with the libraries of Debian bookworm."""
+    """Build a temporary image that runs a real TiKV as PID 1, as the official images do.
+
+    The binary must be compatible with Debian bookworm's libraries.
+    """
     home.mkdir()
     shutil.copy(tikv, home / "tikv-server")
     lines = ["FROM drillyard/base:local", "COPY tikv-server /", "RUN test -e /etc/localtime && /tikv-server --version"]
@@ -395,7 +398,7 @@ def _built(kind: str, home: Path, lines: Sequence[str]) -> Iterator[str]:
         attempt("docker", "image", "rm", "--force", name)
 
 
-# On the ports of both servers. Other paths than the one that is asked about get the opposite answer.
+# A stub server on the PD and TiKV status ports. Any path other than the configured one gets the opposite result.
 _SERVER = """
 import http.server, pathlib, threading
 
@@ -417,7 +420,7 @@ print("ready", flush=True)
 
 
 class Answering:
-    """A container in which something answers the health checks as it is told to. PD has listed its store as Up."""
+    """A container that gives scripted responses to health checks. Its store is marked as having been Up."""
 
     def __init__(self, image: str, *options: str) -> None:
         self._name = new_name()
@@ -426,7 +429,9 @@ class Answering:
     def __enter__(self) -> Answering:
         try:
             must("docker", "run", "--detach", "--name", self._name, *self._options)
-            until(lambda: "ready" in must("docker", "logs", self._name), "the server answers", timeout_s=PATIENCE_S)
+            until(
+                lambda: "ready" in must("docker", "logs", self._name), "the stub server is ready", timeout_s=PATIENCE_S
+            )
         except BaseException:
             self.__exit__()
             raise
@@ -439,5 +444,5 @@ class Answering:
         must("docker", "exec", self._name, "sh", "-c", f"printf %s '{code} {path} {body}' >/answer")
 
     def shell(self, line: str) -> Done:
-        """As the daemon runs the line of a health check."""
+        """Run a shell command in the container, the same way the daemon runs a health check."""
         return attempt("docker", "exec", self._name, "/bin/sh", "-c", line)

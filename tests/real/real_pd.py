@@ -1,7 +1,7 @@
-"""Three members of a real PD on loopback, of either era, and what tests ask of them.
+"""Runs and queries a three-member real PD cluster (8.1 or 6.6) on loopback.
 
-The executables come from `scripts/build-real-pd`, or from the directory that DRILLYARD_REAL_PD_DIR names. A missing one
-is an error: who runs these tests wants them run.
+The binaries are built by `scripts/build-real-pd` or taken from DRILLYARD_REAL_PD_DIR. A missing binary fails the
+tests instead of skipping them.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def executable(name: str) -> Path:
     path = BUILT / name
     if not path.exists():
         raise AssertionError(
-            f"{path} is missing; run scripts/build-real-pd, or name its directory in DRILLYARD_REAL_PD_DIR"
+            f"{path} is missing; run scripts/build-real-pd, or set DRILLYARD_REAL_PD_DIR to its directory"
         )
     return path
 
@@ -83,7 +83,7 @@ class RealPd:
         return ",".join(f"127.0.0.1:{port}" for port in self._client_ports)
 
     def ask(self, method: str, path: str, body: Any = None, *, index: int | None = None) -> Any:
-        """The answer of the member asked, or of the first that answers with 200; None if none does."""
+        """Return the JSON response from member `index` (default: the first that succeeds), or None on failure."""
         living = [number for number, process in enumerate(self._processes) if process.poll() is None]
         for number in living if index is None else [index]:
             url = f"http://127.0.0.1:{self._client_ports[number]}/pd/api/v1/{path}"
@@ -99,7 +99,7 @@ class RealPd:
         return self.ask("GET", path, index=index)
 
     def control(self, *arguments: str) -> str:
-        """What pd-ctl prints."""
+        """Run pd-ctl and return its output."""
         living = next(number for number, process in enumerate(self._processes) if process.poll() is None)
         url = f"http://127.0.0.1:{self._client_ports[living]}"
         command = [str(executable("pd-ctl")), "-u", url, *arguments]
@@ -110,7 +110,7 @@ class RealPd:
         return None if not answer else int(answer["name"].removeprefix("pd"))
 
     def kill(self, index: int) -> None:
-        """SIGTERM takes a real PD 13 s."""
+        """Kill a member with SIGKILL, because a real PD takes 13 s to exit after SIGTERM."""
         process = self._processes[index]
         if process.poll() is None:
             process.send_signal(signal.SIGKILL)
@@ -126,16 +126,16 @@ class RealPd:
         return {item["store"]["address"]: item["store"]["id"] for item in answer["stores"]}
 
     def regions(self) -> list[Any]:
-        """In the order of their keys."""
+        """Return the regions sorted by start key."""
         answer = self.get("regions") or {"regions": []}
         return sorted(answer["regions"] or [], key=lambda region: region["start_key"])
 
     def region(self) -> Any:
-        """The first one."""
+        """Return the first region, or None."""
         return next(iter(self.regions()), None)
 
     def voters(self) -> set[int]:
-        """The stores whose peer of the first region votes; none while it is in a joint state or has a peer pending."""
+        """Return the store IDs of the first region's voters, or an empty set if any peer is pending or not a voter."""
         region = self.region()
         return set() if region is None else voters_of(region)
 

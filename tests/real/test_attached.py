@@ -18,7 +18,7 @@ from tests.support.shell import drillyard as drillyard
 pytestmark = pytest.mark.timeout(400)
 
 
-def test_a_dead_store_gets_its_cause_without_one_write(drillyard, tmp_path):
+def test_a_dead_store_is_diagnosed_without_writes(drillyard, tmp_path):
     members = drillyard("up", "--pd-binary", str(executable("pd-server-81")), "--json").document["report"]["members"]
     other, recorder = Shell(tmp_path / "other"), Recorder(tmp_path / "sent")
     other.env |= recorder.environment
@@ -30,7 +30,7 @@ def test_a_dead_store_gets_its_cause_without_one_write(drillyard, tmp_path):
 
     drillyard("kill", members[-1]["name"])
     deadline, text = time.monotonic() + 90, ""
-    while "PD lists it as Disconnected" not in text:  # before PD notices it, and afterwards
+    while "PD lists it as Disconnected" not in text:  # check the cause both before and after PD notices
         assert time.monotonic() < deadline, text
         cause = other("verify", "--name", "prod", "--json").document["error"]["cause"]
         assert (cause["name"], cause["members"]) == ("store-down", [name]), json.dumps(cause)

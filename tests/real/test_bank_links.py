@@ -1,7 +1,7 @@
-"""The bank on containers, while links between them are cut: no sum is ever wrong, and transfers go on.
+"""Tests that bank transfers continue and the total balance stays correct during a partition between containers.
 
-The client is a process of its own, because the members are known to each other by names that only their network knows:
-it gets a file of hosts for itself.
+The client runs in a separate process with a private /etc/hosts, because the members advertise hostnames that only
+resolve inside their Docker network.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def yard(tmp_path: Path) -> Iterator[Shell]:
 
 
 class Run:
-    """The bank while it is open."""
+    """A running bank workload process."""
 
     def __init__(self, hosts: Path, output: Path, pd_endpoints: str) -> None:
         self._output = output
@@ -54,12 +54,12 @@ class Run:
         wanted, deadline = self.transfers() + more, time.monotonic() + WAIT_S
         while self.transfers() < wanted:
             assert self.process.poll() is None, self._output.read_text()[-3000:]
-            assert time.monotonic() < deadline, f"no {more} transfers: {self._output.read_text()[-1000:]}"
+            assert time.monotonic() < deadline, f"fewer than {more} new transfers: {self._output.read_text()[-1000:]}"
             time.sleep(0.1)
 
 
 def leader_of_accounts(cuts: Cuts) -> str:
-    """The member that leads the one region, by PD's word."""
+    """Return the member that leads the only region, according to PD."""
     pd = f"http://{cuts.address('pd0')}:2379/pd/api/v1"
     leader = httpx.get(f"{pd}/regions", timeout=5).json()["regions"][0]["leader"]["store_id"]
     address: str = httpx.get(f"{pd}/store/{leader}", timeout=5).json()["store"]["address"]
@@ -78,7 +78,7 @@ def test_the_bank_keeps_its_money_through_a_partition(yard: Shell, tmp_path: Pat
         for other in MEMBERS:
             if other.startswith("tikv") and other != alone:
                 cuts.between(alone, other)
-        time.sleep(PARTITION_S)  # it lasts long enough for another leader
+        time.sleep(PARTITION_S)  # long enough to elect a new leader
         run.wait_for_transfers(MORE_TRANSFERS)
         cuts.mend()
         run.wait_for_transfers(MORE_TRANSFERS)

@@ -1,5 +1,4 @@
-"""Causes that need a network to cut and a real PD: links between containers are cut inside their own network
-namespaces, and stores are removed from a real PD. Each cause is named, and no other."""
+"""Tests the diagnosis of causes that need real networking or a real PD: cut links and removed stores."""
 
 from __future__ import annotations
 
@@ -30,7 +29,7 @@ def yard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
 
 @pytest.fixture
 def cuts(yard: Shell) -> Iterator[Cuts]:
-    """Links to cut; all are mended afterwards, and the cluster is whole again before the next test."""
+    """Yield a `Cuts`. Afterwards, restore all links and wait until the cluster is healthy."""
     made = Cuts(PROJECT)
     yield made
     made.mend()
@@ -45,7 +44,7 @@ def cause(yard: Shell, *name: str) -> dict[str, Any]:
 
 
 def wait_for_cause(yard: Shell, name: str) -> dict[str, Any]:
-    """What is cut shows after a while; then this cause is named, and it stays."""
+    """Wait until `verify` reports this cause, and check that the next run reports it again."""
     seen: dict[str, dict[str, Any]] = {}
 
     def look() -> dict[str, Any] | None:
@@ -91,12 +90,12 @@ def test_pd_followers_that_do_not_reach_each_other(yard: Shell, cuts: Cuts) -> N
 
 
 @provokes("store-disconnected", "store-down")
-def test_a_store_that_pd_does_not_hear(yard: Shell, cuts: Cuts) -> None:
+def test_a_store_partitioned_from_pd(yard: Shell, cuts: Cuts) -> None:
     for pd in PDS:
         cuts.drop("tikv1", "OUTPUT", "-p", "tcp", "-d", cuts.address(pd))
     found = wait_for_cause(yard, "store-disconnected")
     assert found["members"] == ["tikv1"]
-    config = {"max-store-down-time": "25s"}  # only now, or a busy machine might miss the time before
+    config = {"max-store-down-time": "25s"}  # set only now, or a busy machine might miss the Disconnected state
     httpx.post(f"http://{cuts.address('pd0')}:2379/pd/api/v1/config", json=config, timeout=5).raise_for_status()
     found = wait_for_cause(yard, "store-down")
     assert found["members"] == ["tikv1"]

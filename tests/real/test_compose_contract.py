@@ -1,4 +1,4 @@
-"""The compose runtime on a real Docker daemon, with a real PD and emulated TiKV: the same contract, the same proof."""
+"""Runs the runtime contract and `prove` on the compose runtime, with a real PD and emulated TiKV."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_contract(scenario: Callable[[Subject], Coroutine[Any, Any, None]], tmp_
 
 
 @pytest.mark.timeout(300)
-def test_six_gates_open_and_nothing_is_left(tmp_path: Path) -> None:
+def test_all_health_checks_pass_and_nothing_is_left(tmp_path: Path) -> None:
     wanted = ClusterOptions(runtime="compose", pd_image=REAL_PD.pd, tikv_image=REAL_PD.tikv, timeout_s=120)
     proof = asyncio.run(Yard(tmp_path / "home").prove(wanted, "proof"))
     assert proof.report.is_ready, proof.report.trouble

@@ -1,5 +1,4 @@
-"""The command line on a real Docker daemon when things go wrong: each time the cause is named, and the evidence is
-saved before anything is removed."""
+"""Tests that the CLI reports the cause of failures on a real Docker daemon and saves evidence before cleaning up."""
 
 from __future__ import annotations
 
@@ -60,7 +59,7 @@ def server_pid(member: str) -> str:
 
 
 def crash(member: str) -> None:
-    """SIGKILL to the server, from inside; who does it may be gone with the container before it can say so."""
+    """Send SIGKILL to the server from inside its container. `docker exec` may fail because the container exits."""
     code = f"import os, signal; os.kill({server_pid(member)}, signal.SIGKILL)"
     docker("exec", container(member), "python3", "-c", code, check=False)
 
@@ -73,7 +72,7 @@ def member_of(document: dict[str, Any], name: str) -> dict[str, Any]:
 def check_evidence(directory: str, culprit: str) -> None:
     bundle = Path(directory)
     for member in ("pd0", "pd1", "pd2", "tikv0", "tikv1", "tikv2"):
-        assert (bundle / "logs" / f"{member}.log").stat().st_size, f"the log of {member}"
+        assert (bundle / "logs" / f"{member}.log").stat().st_size, f"{member}'s log is empty"
         assert json.loads((bundle / "docker" / f"{member}.json").read_text())["State"]
     state = json.loads((bundle / "docker" / f"{culprit}.json").read_text())["State"]
     assert {"ExitCode", "OOMKilled", "Health"} <= state.keys()
@@ -81,7 +80,7 @@ def check_evidence(directory: str, culprit: str) -> None:
     assert f" {culprit} die code " in (bundle / "docker" / "events.txt").read_text()
 
 
-def test_docker_kill_is_no_accident_of_the_member(yard: Shell) -> None:
+def test_docker_kill_is_reported_as_an_external_kill(yard: Shell) -> None:
     bring_up(yard)
     docker("kill", container("tikv1"))
     ran = yard("verify", "--name", NAME, "--json")
@@ -90,12 +89,12 @@ def test_docker_kill_is_no_accident_of_the_member(yard: Shell) -> None:
     assert (error["gate"], error["culprit"], error["cause"]["name"]) == ("processes", "tikv1", "killed")
     tikv1 = member_of(yard("status", "--name", NAME, "--json").document, "tikv1")
     assert tikv1["exit"] == {"code": None, "signal": "SIGKILL", "asked": False, "oom": False}
-    assert tikv1["restarts"] == 0, "who ends a container through Docker is not contradicted by the policy"
+    assert tikv1["restarts"] == 0, "the restart policy should not apply after `docker kill`"
     down = yard("down", "--name", NAME, "--json").document["down"]
     check_evidence(down["evidence"], "tikv1")
 
 
-def test_a_crash_that_the_policy_makes_good_is_counted_and_told(yard: Shell) -> None:
+def test_a_restart_by_the_restart_policy_is_reported(yard: Shell) -> None:
     bring_up(yard)
     crash("pd2")
     until(lambda: inspect(container("pd2"))["RestartCount"] == 1, "the restart", timeout_s=60)
@@ -107,9 +106,9 @@ def test_a_crash_that_the_policy_makes_good_is_counted_and_told(yard: Shell) -> 
     assert "restarted 1x" in yard("status", "--name", NAME).out
 
 
-def test_a_crash_during_the_wait_ends_it_though_the_policy_makes_it_good(yard: Shell) -> None:
+def test_a_crash_ends_the_wait_even_if_docker_restarts_the_member(yard: Shell) -> None:
     bring_up(yard)
-    assert yard("pause", "tikv0", "--name", NAME).code == 0  # so that there is something to wait for
+    assert yard("pause", "tikv0", "--name", NAME).code == 0  # keeps `verify --wait` waiting
     waiting = yard.begin("verify", "--wait", "--name", NAME)
     assert waiting.stdout is not None
     for line in waiting.stdout:
@@ -192,7 +191,7 @@ def test_too_few_open_files_are_refused_before_anything_is_made(yard: Shell) -> 
     assert objects_of(PROJECT) == []
 
 
-def test_a_port_that_somebody_has(yard: Shell) -> None:
+def test_a_port_in_use_by_a_process(yard: Shell) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -200,12 +199,13 @@ def test_a_port_that_somebody_has(yard: Shell) -> None:
         ran = up(yard)
         assert ran.code == exit_codes.COULD_NOT_START
         assert (
-            f"pd0 needs port {yard.env['PD_PORT']}, which is in use by pid {os.getpid()}" in ran.document["error"]["text"]
+            f"pd0 needs port {yard.env['PD_PORT']}, which is in use by pid {os.getpid()}"
+            in ran.document["error"]["text"]
         )
-    assert objects_of(PROJECT) == [], "nothing was made"
+    assert objects_of(PROJECT) == [], "no Docker objects should have been created"
 
 
-def test_a_port_that_a_container_has(yard: Shell) -> None:
+def test_a_port_in_use_by_a_container(yard: Shell) -> None:
     holder = docker("run", "-d", "--rm", "-p", "127.0.0.1::9", "drillyard/base:local", "sleep", "60")
     try:
         yard.env["TIKV_PORT"] = docker("port", holder, "9").rpartition(":")[2]
@@ -220,8 +220,10 @@ def test_a_port_that_a_container_has(yard: Shell) -> None:
 
 @pytest.fixture
 def racing_image(tmp_path: Path) -> Iterator[Callable[[int], str]]:
-    """Makes an image whose TiKV loses the race for its first timestamp so many times, as a real one dies of it. (A test
-    asks for it before its yard, so that no container uses it when it is removed.)"""
+    """Yield a function that builds a TiKV image which crashes on its first timestamp request a given number of times.
+
+    Request this fixture before `yard`, so that the containers are removed before the image.
+    """
     words = '[FATAL] [lib.rs:480] ["failed to get timestamp from PD: Other(\\"Timestamp channel is dropped\\")"]'
     made = []
 
@@ -256,7 +258,7 @@ def test_a_tikv_that_lost_the_race_for_a_timestamp_is_started_once_more(
 
 
 @pytest.mark.provokes("timestamp-race")
-def test_a_tikv_that_loses_it_again_is_not(racing_image: Callable[[int], str], yard: Shell) -> None:
+def test_a_second_timestamp_race_is_not_retried(racing_image: Callable[[int], str], yard: Shell) -> None:
     yard.env["TIKV_IMAGE"] = racing_image(9)
     ran = up(yard)
     assert ran.code == exit_codes.MEMBER_EXITED
@@ -274,7 +276,7 @@ def test_tikv_is_not_started_before_pd_grants_timestamps(yard: Shell) -> None:
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 1 GiB of which less than a fifth is free."""
+    """Mount a 1 GiB file system with less than 20% free space."""
     path = tmp_path / "small"
     path.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", str(path)], check=True)
@@ -289,7 +291,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 @pytest.mark.provokes("low-space")
 def test_a_disk_that_is_nearly_full_is_up_but_not_replicated(yard: Shell, small_disk: Path) -> None:
     yard.env["PD_IMAGE"] = REAL_PD.pd or ""
-    for member in ("tikv1", "tikv2"):  # two, because the store that begins has its replica already
+    for member in ("tikv1", "tikv2"):  # two stores, because the bootstrapping store already has a replica
         data = small_disk / member
         data.mkdir()
         options = ("--opt", "type=none", "--opt", f"device={data}", "--opt", "o=bind")
@@ -306,7 +308,7 @@ def test_a_disk_that_is_nearly_full_is_up_but_not_replicated(yard: Shell, small_
         assert yard("down", "--name", NAME, "--delete-data").code == exit_codes.OK
 
 
-def test_an_image_that_is_nowhere(yard: Shell) -> None:
+def test_a_missing_image(yard: Shell) -> None:
     yard.env["TIKV_IMAGE"] = "drillyard/no-such-image:1"
     ran = up(yard)
     assert ran.code == exit_codes.COULD_NOT_START
@@ -317,7 +319,7 @@ def test_an_image_that_is_nowhere(yard: Shell) -> None:
 
 
 def foreign_program() -> bytes:
-    """The head of an executable for another architecture (ELF, machine 183 AArch64 or 62 x86-64)."""
+    """Return an ELF header for another CPU architecture (machine 183 is AArch64, 62 is x86-64)."""
     machine = 62 if os.uname().machine == "aarch64" else 183
     head = b"\x7fELF" + bytes([2, 1, 1, 0]) + bytes(8)
     head += struct.pack("<HHIQQQIHHHHHH", 2, machine, 1, 0x400078, 64, 0, 0, 64, 56, 1, 0, 0, 0)
@@ -326,7 +328,7 @@ def foreign_program() -> bytes:
 
 @pytest.fixture
 def foreign_image(tmp_path: Path) -> Iterator[str]:
-    """An image for another architecture, made by changing what a saved one says of itself."""
+    """Create an image for another CPU architecture by editing a saved image's metadata."""
     tag, plain = "drillyard/test-foreign:local", tmp_path / "root.tar"
     with tarfile.open(plain, "w") as root:
         for name in ("bin/sh", "tikv-server"):
@@ -394,7 +396,10 @@ def test_no_permission_on_the_socket() -> None:
     environment = {**os.environ, "HOME": "/nonexistent"}
     done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
     assert done.returncode
-    assert explain_error(["version"], done.stderr).wrong == "this user does not have permission to access the Docker daemon"
+    assert (
+        explain_error(["version"], done.stderr).wrong
+        == "this user does not have permission to access the Docker daemon"
+    )
 
 
 def test_ctrl_c_saves_evidence_and_leaves_a_cluster_that_can_be_taken_down(yard: Shell) -> None:
@@ -412,7 +417,7 @@ def test_ctrl_c_saves_evidence_and_leaves_a_cluster_that_can_be_taken_down(yard:
     assert objects_of(PROJECT) == []
 
 
-def test_a_command_that_was_killed_leaves_nothing_that_the_next_cannot_take_up(yard: Shell) -> None:
+def test_up_recovers_from_a_killed_up(yard: Shell) -> None:
     waiting = yard.begin("up", *QUICK, "--json")
     until(lambda: docker("ps", "-q", "--filter", f"name={PROJECT}-pd0") != "", "a first container", timeout_s=60)
     waiting.kill()

@@ -1,4 +1,4 @@
-"""subjects/tikv/docker-compose.yaml holds what its comments say, to plain `docker compose` and without our code."""
+"""Tests that subjects/tikv/docker-compose.yaml behaves as documented under plain `docker compose`."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from tests.support.waiting import until
 
 MONITORING = FILE.with_name("monitoring.yaml")
 OLD_FILE = Path(__file__).with_name("compose-ba2a10a.yaml")
-pytestmark = pytest.mark.timeout(600)  # of a machine that does other things too; all of it takes minutes
+pytestmark = pytest.mark.timeout(600)  # the tests take minutes on a busy machine
 
 PD_PATH = "/pd/api/v1/health"
 TIKV_PATH = "/status"
@@ -52,7 +52,7 @@ class Images:
 
 @pytest.fixture(scope="module")
 def images(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Images]:
-    """Of the images that have curl alone, those with BusyBox's wget alone, and one with neither."""
+    """Build variants of the curl-only images: two with only BusyBox's wget, and one with neither tool."""
     home = tmp_path_factory.mktemp("images")
     with (
         image("busybox-pd", REAL_PD, home / "pd", with_wget=True) as pd,
@@ -64,7 +64,7 @@ def images(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Images]:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Project]:
-    """By hand, with a real PD and the emulated TiKV."""
+    """Start a cluster with plain `docker compose`, using a real PD and emulated TiKV."""
     with Project() as project:
         project.up()
         yield project
@@ -72,7 +72,7 @@ def cluster() -> Iterator[Project]:
 
 @pytest.fixture(scope="module")
 def second() -> Iterator[Project]:
-    """Another one, with the emulated PD, because that starts sooner. Tests leave it with all six healthy."""
+    """Start a second cluster, using the emulated PD for speed. Tests must leave all six members healthy."""
     with Project(PD_IMAGE=EMULATED_PD) as project:
         project.up()
         project.wait_until_healthy()
@@ -136,7 +136,7 @@ def test_only_the_first_pd_and_the_first_tikv_are_published_and_only_on_loopback
     }
 
 
-def test_stop_ends_all_in_good_order_and_the_data_outlives_the_containers() -> None:
+def test_stop_is_graceful_and_keeps_the_data() -> None:
     with Project() as project:
         project.up("--wait")
         assert project.stores_up() == 3
@@ -154,20 +154,24 @@ def test_stop_ends_all_in_good_order_and_the_data_outlives_the_containers() -> N
         assert project.stores_up() == 3
         assert project.cluster_id() == before
 
-        project.compose("kill")  # it has been seen to end by itself
+        project.compose("kill")  # graceful shutdown was already checked above
         project.compose("down", "--volumes")
         assert project.left() == {"container": [], "network": [], "volume": []}
 
 
-def test_the_file_of_ba2a10a_fails_and_todays_takes_over_its_volumes(tmp_path: Path) -> None:
-    """First for want of open files. With enough of them it is healthy too early, and its stop kills a store."""
+def test_the_old_compose_file_fails_and_the_current_one_reuses_its_volumes(tmp_path: Path) -> None:
+    """The old file's open-file limit is too low.
+
+    With that fixed, it reports healthy too early and `stop` kills a store.
+    """
     settings = tmp_path / "tikv.toml"
-    late = 'raftstore.pd-store-heartbeat-tick-interval = "10m"'  # so that a slow machine sees the same
+    late = 'raftstore.pd-store-heartbeat-tick-interval = "10m"'  # makes the result independent of machine speed
     settings.write_text(f"rocksdb.max-open-files = 256\nraftdb.max-open-files = 256\n{late}\n")
     text = OLD_FILE.read_text().replace("--pd=", "--config=/tikv.toml --pd=")
     enough = tmp_path / "enough.yaml"
     enough.write_text(text.replace("      - tikv", f"      - {settings}:/tikv.toml\n      - tikv"))
-    with Project(PD_IMAGE=EMULATED_PD, TIKV_OPEN_FILES="4096") as project:  # a daemon may refuse its 100,000
+    # some daemons reject the default of 100,000
+    with Project(PD_IMAGE=EMULATED_PD, TIKV_OPEN_FILES="4096") as project:
         project.use(OLD_FILE)
         project.up()
         project.wait_for_event("die", "tikv0")
@@ -231,7 +235,7 @@ def when_a_tikv_has_started(project: Project, _: subprocess.Popen[bytes]) -> Non
     [after(0.2), after(1), after(3), when_the_containers_exist, when_a_pd_has_started, when_a_tikv_has_started],
     ids=["0.2 s", "1 s", "3 s", "containers exist", "a PD started", "a TiKV started"],
 )
-def test_what_is_stopped_while_it_still_starts_ends_in_good_order(
+def test_stopping_during_startup_is_graceful(
     moment: Callable[[Project, subprocess.Popen[bytes]], None],
 ) -> None:
     with Project() as project:
@@ -242,7 +246,8 @@ def test_what_is_stopped_while_it_still_starts_ends_in_good_order(
         project.assert_ended_in_good_order()
         has_begun = bool(project.left()["container"])
         project.compose("down", "--volumes")
-        if not has_begun and project.left()["network"]:  # a busy daemon made it for the interrupted `up`, after `down`
+        # a busy daemon can create the interrupted `up`'s network after `down`
+        if not has_begun and project.left()["network"]:
             project.compose("down", "--volumes")
         assert project.left() == {"container": [], "network": [], "volume": []}
 
@@ -261,7 +266,7 @@ def test_images_that_have_the_wget_of_busybox_alone_become_healthy(images: Image
         project.wait_until_healthy()
 
 
-def test_an_image_that_has_neither_fails_the_start_and_says_what_is_missing(images: Images, tmp_path: Path) -> None:
+def test_an_image_without_curl_or_wget_fails_with_a_clear_message(images: Images, tmp_path: Path) -> None:
     impatient = {"healthcheck": {"start_period": "0s", "retries": 2}}
     overlay = tmp_path / "impatient.yaml"
     overlay.write_text(json.dumps({"services": dict.fromkeys(PDS, impatient)}))
@@ -289,7 +294,7 @@ def answering(tool_image: str) -> Iterator[Answering]:
 
 
 def line_of(service: str) -> str:
-    """The health check as the daemon gets it."""
+    """Return the service's health check command as the daemon receives it."""
     shell, line = json.loads(config("--format", "json"))["services"][service]["healthcheck"]["test"]
     assert shell == "CMD-SHELL"
     return str(line).replace("$$", "$")
@@ -305,7 +310,7 @@ def test_a_check_fails_on_an_http_error_and_passes_on_an_empty_answer(
             answering.answer(code, path, body)
             failed = answering.shell(line)
             assert failed.returncode != 0, f"{code} {body!r}"
-            assert str(code) in failed.stderr  # it failed for that, and not for something else
+            assert str(code) in failed.stderr  # the check failed because of the HTTP status
     for body in ("", "[]"):
         answering.answer(200, path, body)
         passed = answering.shell(line)
@@ -350,7 +355,10 @@ for process in pathlib.Path("/proc").glob("[0-9]*"):
 
 
 def signal_the_server(project: Project, service: str, number: signal.Signals) -> None:
-    """From inside, past Docker. The command goes down with its container, so that its own code tells nothing."""
+    """Signal the server from inside its container, bypassing Docker.
+
+    The exit code is ignored, because the command exits together with the container.
+    """
     project.execute(service, "python3", "-c", SIGNAL_THE_SERVER, str(int(number)))
 
 
@@ -364,7 +372,7 @@ def test_a_tikv_that_ends_by_an_error_is_started_again_and_its_store_comes_back(
     second.wait_for_event("start", "tikv1", times=2)
     until(
         lambda: born().get("tikv1:20160", 0) > birth["tikv1:20160"],
-        "the store of another birth is Up",
+        "the restarted store is Up",
         timeout_s=PATIENCE_S,
     )
     second.wait_until_healthy()
@@ -373,14 +381,14 @@ def test_a_tikv_that_ends_by_an_error_is_started_again_and_its_store_comes_back(
     second.wait_until_three_stores_are_up()
 
 
-@pytest.mark.parametrize("code", [137, 0], ids=["docker kill", "a good end of its own"])
-def test_what_was_killed_by_docker_or_ended_well_is_not_started_again(second: Project, code: int) -> None:
+@pytest.mark.parametrize("code", [137, 0], ids=["docker kill", "clean exit"])
+def test_no_restart_after_docker_kill_or_a_clean_exit(second: Project, code: int) -> None:
     before = second.container("tikv2")
     if code:
         must("docker", "kill", before.id)
     else:
         signal_the_server(second, "tikv2", signal.SIGTERM)
-    # The daemon decides about a restart when it notes the end: `restarting` would stand where `exited` stands.
+    # The daemon applies the restart policy when it records the exit, so a restart would show as `restarting` here.
     assert must("docker", "wait", before.id).strip() == str(code)
     after = second.container("tikv2")
     assert (after.status, after.exit_code, after.restarts) == ("exited", code, before.restarts)

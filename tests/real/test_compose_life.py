@@ -1,4 +1,4 @@
-"""The life of a compose deployment by the command line and the Python API: adopted, side by side, through a relay."""
+"""Tests the lifecycle of Compose clusters through the CLI and API, including adoption, scaling and relays."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def yard(tmp_path: Path) -> Iterator[Shell]:
 
 @pytest.fixture
 def plain_project() -> Iterator[str]:
-    """The project of the file, started by plain `docker compose` on ports of its own."""
+    """Start the Compose file with plain `docker compose` on non-default ports, and yield the project name."""
     project = f"plain-{os.urandom(4).hex()}"
     ports = {"PD_PORT": "14379", "TIKV_PORT": "14160", "TIKV_STATUS_PORT": "14180"}
     images = {"PD_IMAGE": EMULATED.pd or "", "TIKV_IMAGE": EMULATED.tikv or ""}
@@ -70,7 +70,7 @@ def test_a_cluster_that_plain_compose_started_is_adopted_operated_and_taken_down
     assert objects_of(plain_project) == []
 
 
-def test_what_is_no_project_is_refused_with_those_that_there_are(yard: Shell, plain_project: str) -> None:
+def test_adopting_an_unknown_project_lists_the_existing_ones(yard: Shell, plain_project: str) -> None:
     ran = yard("adopt", "no-such-project", "--json")
     assert ran.code == exit_codes.BAD_INPUT
     assert plain_project in ran.document["error"]["mend"]
@@ -87,10 +87,10 @@ def test_deployments_side_by_side_have_ports_of_their_own(yard: Shell) -> None:
     assert not published[0] & published[1]
     assert [yard("verify", "--name", name).code for name in names] == [exit_codes.OK] * 2
     assert yard("down", "--name", "left", "--delete-data").code == exit_codes.OK
-    assert yard("verify", "--name", "right").code == exit_codes.OK, "the other one is not touched"
+    assert yard("verify", "--name", "right").code == exit_codes.OK, "the other cluster should be unaffected"
 
 
-def test_what_is_another_homes_is_not_touched(yard: Shell, tmp_path: Path) -> None:
+def test_a_cluster_from_another_home_directory_is_not_touched(yard: Shell, tmp_path: Path) -> None:
     small = (*QUICK, "--pd", "1", "--tikv", "1")
     assert yard("up", *small).code == exit_codes.OK
     other = Shell(tmp_path / "other")
@@ -99,7 +99,7 @@ def test_what_is_another_homes_is_not_touched(yard: Shell, tmp_path: Path) -> No
     assert ran.code == exit_codes.BAD_INPUT
     assert "does not belong to this Drillyard home directory" in ran.document["error"]["text"]
     assert yard("down").code == exit_codes.OK
-    assert other("up", *small).code == exit_codes.BAD_INPUT, "its volumes are its own too"
+    assert other("up", *small).code == exit_codes.BAD_INPUT, "the volumes still belong to the first home directory"
     plan = other.home / "deployments" / "default" / "compose.json"
     plan.parent.mkdir(parents=True)
     plan.write_text((yard.home / "deployments" / "default" / "compose.json").read_text())
@@ -110,7 +110,7 @@ def test_what_is_another_homes_is_not_touched(yard: Shell, tmp_path: Path) -> No
     plan.unlink()
 
 
-def test_what_compose_run_makes_is_no_member(yard: Shell) -> None:
+def test_a_compose_run_container_is_not_a_member(yard: Shell) -> None:
     assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exit_codes.OK
     directory = yard.home / "deployments" / "default"
     files = ("-p", "drillyard-default", "--project-directory", str(directory))
@@ -133,12 +133,12 @@ def relays() -> str:
     return docker("ps", "-aq", "--filter", "label=drillyard.relay")
 
 
-def test_where_addresses_cannot_be_reached_a_relay_proves_the_same(yard: Shell) -> None:
+def test_health_checks_work_through_a_relay(yard: Shell) -> None:
     yard.env |= RELAY
     ran = yard("up", *QUICK, "--json")
     assert ran.code == exit_codes.OK, ran
     assert any("through the relay" in entry["text"] for entry in ran.document["report"]["timeline"])
-    assert relays() == "", "it lives no longer than the command"
+    assert relays() == "", "the relay should exit with the command"
     docker("kill", "drillyard-default-tikv2-1")
     ran = yard("verify", "--json")
     assert (ran.code, ran.document["error"]["culprit"]) == (exit_codes.NOT_READY, "tikv2")
@@ -164,7 +164,7 @@ def test_logs_are_followed_through_a_restart(yard: Shell) -> None:
     following = yard.begin("logs", "tikv0", "--follow", "--lines", "1")
     assert following.stdout is not None
     try:
-        following.stdout.readline()  # the last that was written before; from here on it follows
+        following.stdout.readline()  # skip the last existing line; the rest is new output
         assert yard("restart", "tikv0").code == exit_codes.OK
         told = []
         for line in following.stdout:
@@ -178,14 +178,14 @@ def test_logs_are_followed_through_a_restart(yard: Shell) -> None:
 
 
 def members_by_hand(yard: Shell, name: str = "default") -> list[str]:
-    """The services that run, as plain `docker compose` finds them by the deployment's file."""
+    """Return the running services that plain `docker compose ps` finds from the cluster's Compose file."""
     where = ("-p", f"drillyard-{name}", "--project-directory", str(yard.home / "deployments" / name))
     command = ["docker", "compose", *where, "ps", "--services"]
     return sorted(subprocess.run(command, capture_output=True, text=True, check=True).stdout.split())
 
 
 def test_a_cluster_grows_and_shrinks_with_its_compose_file_and_keeps_its_data(yard: Shell) -> None:
-    """Also when a change is killed on its way."""
+    """This also covers a `scale` command that is killed midway."""
     assert yard("up", *QUICK, "--pd", "1", "--tikv", "1").code == exit_codes.OK
     assert members_by_hand(yard) == ["pd0", "tikv0"]
     assert yard("put", "cart", "3 bolts").code == exit_codes.OK

@@ -1,4 +1,4 @@
-"""The outage ruler on containers, with a real PD: it asks in their network, and a killed container is not there."""
+"""Tests `--measure` on containers with a real PD, where a killed member disappears from the network."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def measured(yard: Shell, operation: str, member: str) -> dict[str, Any]:
 
 
 @pytest.mark.timeout(400)
-def test_members_are_killed_and_paused_and_what_that_costs_is_told(yard: Shell) -> None:
+def test_outages_from_kills_and_pauses_are_measured(yard: Shell) -> None:
     up = yard("up", "--runtime", "compose", "--profile", "laptop", "--name", NAME, "--json")
     assert up.code == exit_codes.OK, up
     proven = [up.document["report"]["proven"]]
@@ -54,8 +54,10 @@ def test_members_are_killed_and_paused_and_what_that_costs_is_told(yard: Shell) 
         assert verified.code == exit_codes.OK, verified
         proven.append(verified.document["report"]["proven"])
     assert all(words.startswith("real PD") for words in proven), proven
-    assert any(words.startswith("real PD 8.1") for words in proven), "no gate waits for a version, but PD reports one"
-    assert any(left.values()), "one of the three led a region"
+    assert any(words.startswith("real PD 8.1") for words in proven), (
+        "PD should report its version at least once, although no health check waits for it"
+    )
+    assert any(left.values()), "at least one store should have led a region"
 
     for kind in ("kill", "pause"):
         (fault,) = yard("fault", "add", kind, "tikv1", "--name", NAME, "--json").document["faults"]

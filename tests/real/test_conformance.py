@@ -1,4 +1,4 @@
-"""`drillyard conformance` with every program there is: all of them run, and what they cannot do is known."""
+"""Runs `drillyard conformance` with every supported client and checks that there are no unexpected failures."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from real_pd import BUILT
 
 from tests.support.schema_check import problems
 
-RUN_S = 1200  # members fail for three minutes
-# What a program cannot do on emulated members, by program and check, and why. One that can is taken out.
+RUN_S = 1200  # includes three minutes of fault injection
+# Expected failures on the emulator: (program, check) -> reason. Remove an entry once its check passes.
 KNOWN: dict[tuple[str, str], str] = {}
 
 
@@ -43,12 +43,12 @@ def test_everything_was_run(document: dict[str, Any]) -> None:
     assert not_run == []
 
 
-def test_what_fails_is_known(document: dict[str, Any]) -> None:
+def test_only_known_failures_occur(document: dict[str, Any]) -> None:
     rows = document["conformance"]["rows"]
     failed = {(row["program"], one["check"]): one["why"] for row in rows for one in row["checks"] if not one["passed"]}
     unknown = [f"{': '.join(name)}: {why}" for name, why in failed.items() if name not in KNOWN]
     assert not unknown, "\n".join(unknown)
-    assert [name for name in KNOWN if name not in failed] == [], "these pass: take them out of the list"
+    assert [name for name in KNOWN if name not in failed] == [], "these checks now pass; remove them from KNOWN"
 
 
 def test_the_page_is_dated_and_has_every_row(document: dict[str, Any], page: Path) -> None:

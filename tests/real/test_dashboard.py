@@ -1,4 +1,4 @@
-"""The live page in a real browser: somebody sees a store die, what it cost, and brings it back."""
+"""Tests the dashboard in a real browser, including a store failure, its reported impact and its repair."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SIZES = [(width, scheme) for width in (360, 1280) for scheme in ("light", "dark"
 
 @dataclass(frozen=True)
 class Live:
-    """The page in a browser, and the command line of the same home."""
+    """The dashboard in a browser, plus a CLI runner for the same cluster."""
 
     page: Browser
     yard: Shell
@@ -38,14 +38,14 @@ class Live:
         self.wait("Boolean(state.head)")
 
     def wait(self, expression: str) -> Any:
-        """What the expression is worth in the page, once it is worth something."""
+        """Wait until the JavaScript expression is truthy, and return its value."""
         return until(lambda: self.page.evaluate(expression), lambda: f"{expression}\n{self.text('body')}", PATIENCE_S)
 
     def text(self, selector: str) -> str:
         return str(self.page.evaluate(f"document.querySelector({json.dumps(selector)}).innerText"))
 
     def click(self, text: str) -> None:
-        """The first button that says so, as soon as it can be used."""
+        """Click the first button with this label as soon as it is enabled."""
         found = f"[...document.querySelectorAll('button')].find(b => b.innerText === {json.dumps(text)} && !b.disabled)"
         self.wait(f"Boolean({found})")
         self.page.evaluate(f"{found}.click()")
@@ -79,8 +79,11 @@ def test_a_store_dies_and_is_brought_back_through_the_page(live: Live) -> None:
     live.open()
     live.wait(f"state.head.title === '{HEALTHY}'")
     os.kill(live.page.evaluate("state.members.find(m => m.name === 'tikv1').pid"), signal.SIGKILL)
-    live.wait("document.querySelector('h1').innerText.startsWith('tikv1 was terminated by an external signal (SIGKILL)')")
-    live.wait("document.querySelector('#summary').innerText.includes('Clients could ')")  # not "cannot" any more
+    live.wait(
+        "document.querySelector('h1').innerText.startsWith('tikv1 was terminated by an external signal (SIGKILL)')"
+    )
+    # past tense: the outage is over
+    live.wait("document.querySelector('#summary').innerText.includes('Clients could ')")
     told = live.text("#summary")
     for words in ("impact", "fix", "drillyard start tikv1", "A region stays available as long as"):
         assert words in told
@@ -89,7 +92,7 @@ def test_a_store_dies_and_is_brought_back_through_the_page(live: Live) -> None:
 
     live.click("Start tikv1…")
     live.wait("document.querySelector('#act-cost').innerText.includes('No impact on clients')")
-    assert "exited" in live.yard("status").out, "nothing is done before it is confirmed"
+    assert "exited" in live.yard("status").out, "the action should not run before it is confirmed"
     live.click("Run")
     live.wait("document.querySelector('#act-answer').innerText.startsWith('Done.')")
     live.click("Close")
@@ -99,7 +102,7 @@ def test_a_store_dies_and_is_brought_back_through_the_page(live: Live) -> None:
 
 
 @pytest.mark.parametrize(("width", "scheme"), SIZES)
-def test_it_needs_nothing_from_elsewhere_and_fits(live: Live, width: int, scheme: str) -> None:
+def test_the_dashboard_is_self_contained_and_fits_the_screen(live: Live, width: int, scheme: str) -> None:
     live.open(width, scheme)
     live.wait("document.querySelector('#log').childElementCount")
     assert live.page.complaints == []
@@ -153,7 +156,7 @@ def test_the_headline_renders_backticks_as_code(live: Live) -> None:
     assert live.page.evaluate(f"{update}; $('title').innerHTML") == "stopped by <code>kill</code>"
 
 
-def test_text_of_others_stays_text(live: Live) -> None:
+def test_untrusted_text_is_escaped(live: Live) -> None:
     live.open()
     log = Path(live.page.evaluate("state.members.find(m => m.name === 'tikv2').log_path"))
     with log.open("a") as file:
@@ -176,7 +179,9 @@ def test_it_works_with_the_keyboard(live: Live) -> None:
     assert live.page.evaluate("[view.span, view.end]") == [300, None]
     live.page.evaluate("document.querySelector('[data-key=\"act tikv0\"]').focus()")
     live.page.evaluate("applyUpdate({members: state.members.map(m => ({...m, leads: 99}))})")
-    assert live.page.evaluate("document.activeElement.dataset.key") == "act tikv0", "news leave the focus where it was"
+    assert live.page.evaluate("document.activeElement.dataset.key") == "act tikv0", (
+        "an update should not move the focus"
+    )
     live.click("Change…")
     assert live.page.evaluate("document.querySelector('#act').open")
     for kind in ("rawKeyDown", "keyUp"):

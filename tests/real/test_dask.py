@@ -1,4 +1,4 @@
-"""Campaigns on a real Dask scheduler with TLS, from the wheel. No worker sees the campaign's folder."""
+"""Tests campaigns on a real Dask scheduler with TLS, from an installed wheel and without a shared campaign folder."""
 
 import json
 import signal
@@ -54,7 +54,7 @@ def compare_with_a_local_run(hosts, campaign, commands, kills, within_s):
     hosts.worker("third")
     assert process.wait(within_s) == 0, campaign.log
     until(lambda: not trial_of(hosts, "first"), "the end of the killed worker's trial", timeout_s=240, interval_s=0.2)
-    assert not (campaign.home / "campaigns").exists(), "no trial ran here"
+    assert not (campaign.home / "campaigns").exists(), "no trial should have run on the client"
     with CampaignCommand(campaign.folder, (commands / "drillyard",)) as local:
         local.run("whole", within_s=within_s)
         assert len(campaign.attempts("cut")) == len(local.attempts("whole"))
@@ -69,7 +69,7 @@ def test_a_killed_client_and_a_killed_worker_change_nothing(hosts, campaign, com
 
 @pytest.mark.long
 @pytest.mark.timeout(2 * HOURS_S)
-def test_the_same_on_all_of_oncall(hosts, campaign, commands):
+def test_oncall_results_match_a_local_run(hosts, campaign, commands):
     campaign.write(suite="oncall", operators=["expert", "blind", "random", "none"])
     compare_with_a_local_run(hosts, campaign, commands, [50, 130], HOURS_S)
 
@@ -79,7 +79,7 @@ def test_a_cancel_and_a_lost_scheduler_leave_no_cluster(hosts, campaign, command
     operator = f"exec:{commands / 'python'} {tmp_path / 'waiting.py'}"
     campaign.write(drills=["store-lost"], operators=[operator], trials=2, runtime="local")
     scheduler, worker, home = hosts.scheduler(), hosts.worker("only"), hosts.home_of("only")
-    there = Path(f"/proc/{worker.pid}/root{campaign.folder}")  # the worker's empty folder of that name
+    there = Path(f"/proc/{worker.pid}/root{campaign.folder}")  # the same path in the worker's mount namespace
     for is_cancelled in (True, False):
         assert worker.poll() is None
         process = campaign.begin("out")

@@ -1,4 +1,4 @@
-"""An operator that knows only `docker`, PD's API and Prometheus is graded as it is."""
+"""Tests grading of an unmodified operator that uses only `docker`, PD's API and Prometheus."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ limits = { diagnose_s = 180, restore_s = 180, stays_s = 3 }
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_it_passes_by_the_outcome(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_docker_operator_passes_outcome_grading(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     found = subprocess.run([ROOT / "scripts" / "prometheus"], capture_output=True, text=True, check=True)
     variables = dict(zip(("PD_PORT", "TIKV_PORT", "TIKV_STATUS_PORT"), free_ports(3), strict=True))
     variables |= {"PD_IMAGE": EMULATED.pd, "TIKV_IMAGE": EMULATED.tikv, "DRILLYARD_RELAY_IMAGE": EMULATED.tikv}

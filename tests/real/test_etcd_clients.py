@@ -1,4 +1,6 @@
-"""etcd's own client library and command line on emulated PD members; and a real PD, whose answers were recorded."""
+"""Runs etcd's client library and etcdctl against the emulated PD, and checks the recorded responses against a real
+PD.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pages of a bundle in a real browser: they load from a file, need nothing, and can be read on any screen."""
+"""Tests in a real browser that an evidence bundle's HTML report is self-contained and readable at any screen size."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def chromium() -> Iterator[Browser]:
 
 @pytest.fixture(scope="module")
 def bundle(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """Of six members, one of which was killed, with lines in its log that nobody should write."""
+    """Create an evidence bundle for a cluster whose killed store has HTML and a very long line in its log."""
     yard = Shell(tmp_path_factory.mktemp("evidence") / "home")
     try:
         ran = yard("up", "--topology", str(yard.topology()), "--json")
@@ -60,11 +60,11 @@ def test_every_page_loads_alone_and_fits(chromium: Browser, bundle: Path, width:
     for page in pages(bundle):
         chromium.load_page(page.as_uri(), width, scheme=scheme)
         assert chromium.complaints == [], page
-        assert chromium.requests == [page.as_uri()], "the page is all that it needs"
+        assert chromium.requests == [page.as_uri()], "the page should load no other resources"
         assert chromium.evaluate("document.documentElement.scrollWidth") <= width, f"{page.name} at {width} px"
         assert chromium.evaluate("document.scripts.length + document.images.length") == 0
         assert chromium.evaluate(IS_VISIBLE % "h1"), page
-        assert len(chromium.screenshot()) > 5 * len(blank), "something is drawn"
+        assert len(chromium.screenshot()) > 5 * len(blank), "the page looks blank"
         light = chromium.evaluate("getComputedStyle(document.body).backgroundColor") == "rgb(255, 255, 255)"
         assert light == (scheme == "light")
 
@@ -105,13 +105,13 @@ def test_lines_that_matter_stand_out_and_are_one_click_away(chromium: Browser, b
             assert marked["edge"] not in (plain["edge"], "rgba(0, 0, 0, 0)"), (mark, scheme)
     listed = chromium.evaluate("[...document.querySelectorAll('.list > div')].map(d => [d.className, d.innerText])")
     assert [name for name, _ in listed][-2:] == ["error", "fatal"]
-    assert CODE in listed[-2][1], "as text"
+    assert CODE in listed[-2][1], "HTML in a log line should be shown as text"
     target = chromium.evaluate("[...document.querySelectorAll('.list a')].at(-1).hash")
     chromium.evaluate("[...document.querySelectorAll('.list a')].at(-1).click()")
     box = chromium.evaluate(
         f"(({{top, bottom}}) => ({{top, bottom}}))(document.querySelector('{target}').getBoundingClientRect())"
     )
-    assert box["bottom"] > 0, "the browser has gone there"
+    assert box["bottom"] > 0, "the browser should have scrolled to the line"
     assert box["top"] < 900
 
 

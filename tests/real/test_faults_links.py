@@ -1,4 +1,4 @@
-"""Faults on real servers and in containers, each by what a client or PD sees of it. One cluster for each place."""
+"""Tests faults on real servers, as processes and in containers, by their effect on clients and PD."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Place:
         return asyncio.run(run())
 
     def answer_times(self, count=1, timeout_s=2.0):
-        """Of the real member, to a client; infinite when there is no answer."""
+        """Return the real member's response times as seen by a client, with infinity for a failed request."""
 
         async def one(access):
             began = time.monotonic()
@@ -99,19 +99,21 @@ def test_latency(place):
 def test_packet_loss(place):
     with place.cluster.fault("packet-loss", place.real, peer="clients", percent=20) as fault:
         assert "packets lost:" in fault.effect
-        until(lambda: max(place.answer_times(3)) >= 0.2, "an answer waits for a retransmission", timeout_s=PATIENCE_S)
+        until(
+            lambda: max(place.answer_times(3)) >= 0.2, "a response is delayed by a retransmission", timeout_s=PATIENCE_S
+        )
 
 
 def test_stutter(place):
     with place.cluster.fault("stutter", place.real, stop_ms=200, run_ms=5) as fault:
         assert "% of the time" in fault.effect
         until(
-            lambda: 0.1 <= max(place.answer_times(3, 20)) < float("inf"), "an answer comes late", timeout_s=PATIENCE_S
+            lambda: 0.1 <= max(place.answer_times(3, 20)) < float("inf"), "a response is delayed", timeout_s=PATIENCE_S
         )
 
 
 def test_low_space(place):
-    # A real store has not measured its disk again when the second fault begins.
+    # The second round covers a real store that has not yet refreshed its disk usage after the first fault.
     for left_mb in (500, 100) if place.real == "tikv1" else (100,):
         with place.cluster.fault("low-space", "tikv1", left_mb=left_mb) as fault:
             assert fault.has_effect
@@ -121,11 +123,11 @@ def test_low_space(place):
 
 def test_a_cut_between_two_members_leaves_clients_alone(place):
     ends = {"tikv0", "tikv1"}
-    if place.real not in ends:  # a cut from the leader has another cause
+    if place.real not in ends:  # cutting a link to the PD leader is diagnosed as a different cause
         ends = {"pd0", "pd1", "pd2"} - {place.cluster.verify(wait_s=PATIENCE_S).pd_leader}
     with place.cluster.fault("cut", min(ends), peer=max(ends)):
-        until(place.is_cut, "verify names the cut", timeout_s=PATIENCE_S)
-        until(place.answers, "a client gets an answer", timeout_s=PATIENCE_S)
+        until(place.is_cut, "verify reports the cut link", timeout_s=PATIENCE_S)
+        until(place.answers, "a client gets a response", timeout_s=PATIENCE_S)
     assert place.cluster.verify(wait_s=PATIENCE_S).is_ready
 
 
@@ -136,11 +138,11 @@ def test_a_cut_outlasts_a_restart_and_ends_with_a_killed_guard(place):
     place.cluster.start(place.real)
 
     def is_silent():
-        """A server that still starts refuses at once."""
+        """True if requests time out. A server that is still starting would refuse them immediately."""
         began = time.monotonic()
         return not place.answers() and time.monotonic() - began >= 2.0
 
-    until(is_silent, "the new run is cut off", timeout_s=PATIENCE_S)
+    until(is_silent, "the restarted member is unreachable", timeout_s=PATIENCE_S)
     os.kill(int((place.home / LOCK_FILE).read_text().split()[0]), signal.SIGKILL)
     until(place.answers, "the cut ends by itself", timeout_s=PATIENCE_S)
     place.cluster.heal()

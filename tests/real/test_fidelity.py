@@ -1,7 +1,7 @@
-"""The emulated PD beside a real one of its era, in the same states: answers are the same, or listed with their reason.
+"""Compares the emulated PD's responses with those of a real PD 8.1 in the same cluster states.
 
-`fidelity.toml` has the questions and the known differences. One that is not listed fails, and so does one that is
-listed and no longer there.
+`fidelity.toml` lists the requests and the known differences with their reasons. The tests fail on an unlisted
+difference, and on a listed one that no longer occurs.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ REFUSED = ("404", "405", "'UNIMPLEMENTED'")
 
 
 class Told:
-    """The answers to all questions, and both PDs' metrics at the end."""
+    """The compared responses to all requests, and both PDs' final metrics."""
 
     def __init__(self, compared: list[Compared], emulated: str, real: str) -> None:
         self.compared = compared
@@ -35,8 +35,7 @@ class Told:
 
 @pytest.fixture(scope="module")
 def told(tmp_path_factory: pytest.TempPathFactory) -> Told:
-    """Told again on new clusters when a leader was lost on the way: where the machine stands still for longer than a
-    lease, the questions went to members that led no more."""
+    """Run the comparison, retrying on new clusters if a machine stall causes an unexpected leader change."""
     for left in reversed(range(TRIES)):
         try:
             return _once(tmp_path_factory.mktemp("emulated"), tmp_path_factory.mktemp("real"))
@@ -48,7 +47,7 @@ def told(tmp_path_factory: pytest.TempPathFactory) -> Told:
 
 def _once(emulated_home: Path, real_home: Path) -> Told:
     emulated = PdProcesses(emulated_home)
-    (emulated_home / "pd.toml").write_text("")  # with PD's own timings
+    (emulated_home / "pd.toml").write_text("")  # use PD's default timings
     emulated.start()
     try:
         with RealPd("81", real_home) as real:
@@ -71,7 +70,7 @@ def test_every_difference_is_listed(told: Told) -> None:
         left = [part for part in one.unlike if not any(each.covers(part) for each in listed)]
         if left:
             unlisted.append(f"{one}\n    not listed: {', '.join(left[:12])}")
-    assert not unlisted, "\n".join(["list them in fidelity.toml, or make them the same:", *unlisted])
+    assert not unlisted, "\n".join(["fix these differences, or list them in fidelity.toml:", *unlisted])
 
 
 def test_every_listed_difference_is_there(told: Told) -> None:
@@ -85,21 +84,23 @@ def test_every_listed_difference_is_there(told: Told) -> None:
         missed = [state for state in listed.states if state not in seen] if listed.states else []
         if missed or not seen:
             gone.append(f"{listed.question}, {', '.join(missed) or 'any state'}: {listed.why}")
-    assert not gone, "\n".join(["no longer different, or never asked; take them out of fidelity.toml:", *gone])
+    assert not gone, "\n".join(
+        ["these no longer differ or are never requested; remove them from fidelity.toml:", *gone]
+    )
 
 
-def test_absent_is_what_is_refused_where_the_real_one_answers(told: Told) -> None:
+def test_unimplemented_requests_are_listed_as_absent(told: Told) -> None:
     wrong = []
     for one in told.compared:
         kinds = {listed.kind for listed in TABLE.differences_for(one.question, one.state)}
         is_absent = one.emulated["status"] in REFUSED and one.real["status"] not in REFUSED
         if kinds and one.unlike and is_absent != (DifferenceKind.ABSENT in kinds):
             wrong.append(f"[{one.state}] {one.question} is {'absent' if is_absent else 'different'}")
-    assert not wrong, "\n".join(["fidelity.toml calls these by the other name:", *wrong])
+    assert not wrong, "\n".join(["these have the wrong kind in fidelity.toml:", *wrong])
 
 
 def test_every_metric_is_one_of_the_real_pd(told: Told) -> None:
-    """Of the same type, with the same labels. The real one shows a family only once it has a value."""
+    """Types and label names must match too. A real PD only exports a metric family once it has a value."""
     ours, theirs = _metrics(told.emulated), _metrics(told.real)
     pairs = {name: (ours[name], theirs[name]) for name in sorted(ours) if name in theirs}
     assert {name: pair for name, pair in pairs.items() if pair[0] != pair[1]} == {}

@@ -1,4 +1,4 @@
-"""Harbor runs the tasks that an installed wheel writes: its oracle gets 1, and an agent that does nothing gets 0."""
+"""Runs the rendered tasks in Harbor. Its oracle agent must score 1 and its no-op agent 0."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.timeout(1800)
 
 ROOT = Path(__file__).parents[2]
 DRILL, AGENT_IMAGE = "port-taken", "drillyard/base:local"
-# In place of `python:3.12-slim`: a Python with a pip that finds the packages without a network.
+# An offline replacement for `python:3.12-slim`, whose pip installs from local wheels.
 BASE = f"""FROM {AGENT_IMAGE}
 COPY wheels /wheels
 RUN python3 -m zipfile -e /wheels/pip-*.whl /usr/local/lib/python3.11/dist-packages
@@ -54,7 +54,7 @@ def programs() -> Path:
 
 @pytest.fixture(scope="module")
 def tasks(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """With their image, built from the Dockerfile that comes with them."""
+    """Render the Harbor tasks, build their image from the generated Dockerfile, and yield the task directory."""
     folder, tag = tmp_path_factory.mktemp("harbor"), secrets.token_hex(4)
     base, image = f"drillyard/harbor-base:{tag}", f"drillyard/harbor:{tag}"
     run(folder, programs / "drillyard", "render", "harbor", DRILL, "--image", image, "--agent-image", AGENT_IMAGE)
@@ -96,7 +96,7 @@ def test_the_reward_is_the_grade(programs: Path, tasks: Path, tmp_path: Path, ag
     assert left == []
 
 
-IN_CI = "shrink-too-far"  # it declines a request. Containers add nothing here
+IN_CI = "shrink-too-far"  # this drill covers declining a request; the test needs no containers
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Inspect runs the suites from an installed wheel, and its score is our grade."""
+"""Runs the suites in Inspect from an installed wheel, and checks that its score matches Drillyard's grade."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ROOT = Path(__file__).parents[2]
 TOKENS = "tokens/litellm/litellm_core_utils/tokenizers"
 OPTIONS = "--model", "mockllm/model", "--display", "none", "--log-format", "json", "--ctl-server", "false"
 
-# The model reads the member from the page. Two of its calls are wrong, and it is told so.
+# A scripted model that repairs the member named in the alert. It makes two invalid calls, which must return errors.
 REPAIRING = """
 import json, sys
 from drillyard.integrations.inspect_tasks import tools
@@ -68,7 +68,7 @@ eval(
 
 
 class User:
-    """Works in a folder outside the checkout."""
+    """Runs the installed commands in a folder outside the checkout."""
 
     def __init__(self, venv: Path, folder: Path) -> None:
         self.venv, self.folder, self.home = venv, folder, folder / "home"
@@ -92,7 +92,7 @@ class User:
         return log
 
     def leftovers(self) -> list[object]:
-        """The fork server ends a moment after the command."""
+        """Return leftover processes and trial directories, allowing time for the fork server to exit."""
         over = time.monotonic() + 60
         while (found := self._left()) and time.monotonic() < over:
             time.sleep(0.2)

@@ -1,4 +1,7 @@
-"""The Kubernetes runtime on a real Kubernetes. The lane `kubernetes` runs one path; the others are `long`."""
+"""Tests the Kubernetes runtime on a real cluster.
+
+One test runs in the `kubernetes` lane; the rest are marked `long`.
+"""
 
 import json
 import signal
@@ -73,7 +76,7 @@ def test_data_survives_all_pods_and_down_until_it_is_deleted(node, shell):
     assert yard("put", "cart", "3 bolts").code == exit_codes.OK
 
     assert yard("kill", "tikv1", "--json").document["member"]["exit"]["signal"] == "SIGKILL"
-    assert "Welcome to TiKV" in yard("logs", "tikv1", "--tail", "999").out  # also while its next container starts
+    assert "Welcome to TiKV" in yard("logs", "tikv1", "--tail", "999").out  # works while the container restarts
     assert cause(yard)["name"] == "stopped"
     assert "Welcome to TiKV" in yard("logs", "tikv1", "--tail", "999").out
     assert yard("start", "tikv1").code == exit_codes.OK
@@ -201,7 +204,7 @@ def test_a_server_that_ends_after_each_start_has_its_cause(node, shell, tmp_path
 @pytest.mark.long
 def test_the_listed_permissions_are_needed_and_enough(node, shell):
     if "visitor" not in node.kubectl("config", "get-contexts", "-o", "name").split():
-        pytest.fail("it needs a context `visitor`, of a user `visitor` without permissions")
+        pytest.fail("this test needs a context `visitor` for a user `visitor` with no permissions")
     yard = named(shell, "rbac")
     start = partial(yard, "up", "--runtime", "kubernetes", "--context", "visitor", "--pd", "1", "--tikv", "1", "--json")
     document = start().document
@@ -243,7 +246,10 @@ def test_objects_of_others_are_left_alone(node, shell, tmp_path):
 
 
 def in_shape_of_operator(prefix, key):
-    """PD has its first flags only while it has no member/wal, and the store knows it by a Service."""
+    """Yield manifests that resemble TiDB Operator's.
+
+    PD gets --initial-cluster only while it has no member/wal directory, and TiKV connects to PD through a Service.
+    """
     pd = """how="--initial-cluster=$POD=http://$AT:2380"; [ ! -d /data/member/wal ] || how=
 exec /pd-server --name=$POD --data-dir=/data $how --client-urls='http://[::]:2379' --peer-urls='http://[::]:2380' \\
 --advertise-client-urls=http://$AT:2379 --advertise-peer-urls=http://$AT:2380"""

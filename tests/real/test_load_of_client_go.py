@@ -1,4 +1,4 @@
-"""The load of `./yard bench` through client-go does what it says it does."""
+"""Tests the client-go load generator used by `./yard bench`."""
 
 from __future__ import annotations
 

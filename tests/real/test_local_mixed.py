@@ -1,4 +1,4 @@
-"""The local runtime with a real PD and emulated TiKV: the same contract, and the same proof."""
+"""Runs the runtime contract and `prove` on the local runtime, with a real PD and emulated TiKV."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_contract(scenario: Callable[[Subject], Coroutine[Any, Any, None]], tmp_
 
 
 async def may_fail(cluster: Cluster, *text: str) -> None:
-    """A look says so before long, in sentences that begin like this."""
+    """Wait until the fault tolerance lines in the cluster status start with the given prefixes."""
 
     async def is_told() -> bool:
         seen = (await cluster.status()).survivability
@@ -39,7 +39,7 @@ async def may_fail(cluster: Cluster, *text: str) -> None:
 
 
 @pytest.mark.parametrize("era", ["81", "66"])
-def test_a_real_pd_tells_what_may_still_fail(era: str, tmp_path: Path) -> None:
+def test_fault_tolerance_is_reported_with_a_real_pd(era: str, tmp_path: Path) -> None:
     async def scenario() -> None:
         binary = str(executable(f"pd-server-{era}"))
         async with drillyard.cluster(home=tmp_path / "home", pd_binary=binary) as cluster:
@@ -48,7 +48,7 @@ def test_a_real_pd_tells_what_may_still_fail(era: str, tmp_path: Path) -> None:
             assert seen is not None
             assert list(seen.text) == [ANY_ONE]
             await cluster.kill("tikv1")
-            regions = "without tikv0 or tikv2, region"  # a real PD has the first one split
+            regions = "without tikv0 or tikv2, region"  # may be plural, since a real PD splits the first region
             await may_fail(cluster, "tolerates 1 PD failure", f"tolerates no TiKV failure: tikv1 is down; {regions}")
             await cluster.start("tikv1")
             await may_fail(cluster, ANY_ONE)

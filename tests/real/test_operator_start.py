@@ -1,5 +1,7 @@
-"""Emulated members start as TiDB Operator starts real ones. They listen on every address, so this file runs itself
-in a network namespace of its own."""
+"""Tests that emulated members start with the configuration that TiDB Operator uses.
+
+The members listen on all addresses, so this file reruns itself in a private network namespace.
+"""
 
 import http.client
 import json

@@ -1,4 +1,4 @@
-"""What a program gets besides its session: a sandbox with curl and pd-ctl, and a real Prometheus."""
+"""Tests the environment of an `exec:` operator: a sandbox with curl and pd-ctl, and a real Prometheus."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def program(script: str) -> Path:
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """With the home of a cluster that runs, and the tools on the PATH."""
+    """Start a cluster, put the tools on PATH, and yield the folder that contains the Drillyard home directory."""
     made = tmp_path_factory.mktemp("operator")
     (made / "tools").mkdir()
     for tool in (PD_CTL, program("prometheus"), program("bubblewrap")):
@@ -61,12 +61,13 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @pytest.mark.parametrize("kind", ["bubblewrap", "container"])
-def test_a_sandbox_has_the_tools_and_no_view_of_the_truth(kind: str, folder: Path, monkeypatch) -> None:
+def test_a_sandbox_has_the_tools_and_hides_the_cluster_files(kind: str, folder: Path, monkeypatch) -> None:
     monkeypatch.setenv("DRILLYARD_SANDBOX_IMAGE", IMAGE if kind == "container" else "")
     monkeypatch.setenv("GIVEN", "yes")
     monkeypatch.setenv("OTHER", "secret")
     package = Path(drillyard.__file__).parent
-    options = {"sandbox_paths": [folder, package.parent], "sandbox_env": ["GIVEN"]}  # both contain what is hidden
+    # both contain directories that must stay hidden
+    options = {"sandbox_paths": [folder, package.parent], "sandbox_env": ["GIVEN"]}
     (folder / "output").unlink(missing_ok=True)
 
     async def scenario() -> tuple[ProgramRun, str]:

@@ -1,4 +1,4 @@
-"""The same repairs and results on a real and an emulated PD: a full etcd, and the unmodified pd-recover."""
+"""Tests that repairing a full etcd and running pd-recover work the same way on a real and an emulated PD."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_a_full_database_is_repaired(pds: PdProcesses) -> None:
     pds.start()
     assert pds.told(0, f"{V1}/config")["quota-backend-bytes"] == "4MiB"
     put = {"key": coded("/tool"), "value": coded("x" * 100_000)}
-    until(lambda: pds.send(0, "POST", "/v3/kv/put", put)[0] == 429, "a refusal", timeout_s=60)
+    until(lambda: pds.send(0, "POST", "/v3/kv/put", put)[0] == 429, "a write is rejected", timeout_s=60)
     until(lambda: pds.get(0, f"{V1}/leader")[0] == 503, "no leader")
     assert pds.get(0, "/health")[0] == 503
     assert etcd(pds, "kv/put", key=coded("small")) == {"error": NO_SPACE, "code": 8, "message": NO_SPACE}
@@ -121,7 +121,7 @@ class TestOneOfThree:
         old_id = cluster_id(pds)
         assert not call(pds, PD.Bootstrap, store=STORE, region=REGION).header.HasField("error")
         etcd(pds, "kv/put", key=coded("kept"))
-        etcd(pds, "kv/put", key=coded("next"))  # a real member drops what it does not know to be agreed on
+        etcd(pds, "kv/put", key=coded("next"))  # a real member drops entries that it does not know are committed
         pds.kill(1, 2)
         restart(pds, force_new_cluster="true")
         assert pds.member_names(0) == ["pd0"]

@@ -1,5 +1,7 @@
-"""A real Prometheus reads the configuration and the rules that `render prometheus` makes, and finds every member. It
-has data for each query of the dashboard."""
+"""Runs a real Prometheus with the output of `render prometheus`.
+
+It must scrape every member, fire the expected alerts and have data for every dashboard query.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,7 @@ pytestmark = [pytest.mark.timeout(300), pytest.mark.alone]
 
 SCRIPT = Path(__file__).parents[2] / "scripts" / "prometheus"
 PATIENCE_S = 90
-QUERIES = {  # what the servers' own dashboards and alert rules read
+QUERIES = {  # metrics used by the upstream dashboards and alert rules
     'sum(pd_cluster_status{type=~"store_(up|slow)_count"})': "3",
     'sum(up{job="tikv"})': "3",
     'count(process_start_time_seconds{tidb_cluster="default"})': "6",
@@ -44,7 +46,7 @@ def options_of(kind: str, directory: Path, topology: Path, request: pytest.Fixtu
             f"--pd-binary={executable('pd-server-81')}",
         ]
     else:
-        write_certificate(directory, "*.elsewhere.test")  # not for the address that Prometheus asks
+        write_certificate(directory, "*.elsewhere.test")  # deliberately does not match the scraped address
         topology.write_text(security(directory) + topology.read_text())
     return options
 
@@ -66,7 +68,7 @@ def prometheus(
         up = yard("up", "--timeout", "100", *options_of(kind, directory, yard.topology(), request))
         assert up.code == exit_codes.OK, up.out + up.err
         config = directory / "prometheus.yaml"
-        interval = "5" if kind == "real" else "1"  # also the time-out of a scrape, and a real store has many series
+        interval = "5" if kind == "real" else "1"  # also the scrape timeout, and a real store has many series
         options = ("--interval", interval, "--metrics", watched, "--rules", str(directory / "rules.yaml"))
         config.write_text(yard("render", "prometheus", *options).out)
         command = [
@@ -94,7 +96,7 @@ def ask(address: str, query: str) -> list[Any]:
     try:
         with urllib.request.urlopen(url, timeout=10) as answer:
             return list(json.load(answer)["data"]["result"])
-    except OSError:  # it has only just been started
+    except OSError:  # Prometheus is still starting
         return []
 
 
@@ -125,7 +127,7 @@ def test_a_killed_store_fires_an_alert_and_every_panel_has_data(prometheus: tupl
     wait_for(address, 'up{member="tikv1"}', "1")
 
 
-def test_lost_quorums_are_alerts_and_one_lost_store_is_none(prometheus: tuple[Shell, str], kind: str) -> None:
+def test_quorum_alerts_fire_only_when_quorum_is_lost(prometheus: tuple[Shell, str], kind: str) -> None:
     yard, address = prometheus
     regions = 'count(ALERTS{alertname="RegionsWithoutLeader"%s}) or vector(0)'
     assert yard("fault", "heal", "--all").code == exit_codes.OK
@@ -136,7 +138,8 @@ def test_lost_quorums_are_alerts_and_one_lost_store_is_none(prometheus: tuple[Sh
     wait_for(address, regions % "", "0")
     assert yard("kill", "tikv1").code == exit_codes.OK
     wait_for(address, f"{leaderless_regions_query()} > bool 0", "1")
-    wait_for(address, regions % (', alertstate="firing"' if kind == "real" else ""), "1")  # pending saves half a minute
+    # accepting a pending alert saves 30 s
+    wait_for(address, regions % (', alertstate="firing"' if kind == "real" else ""), "1")
     wait_for(address, "sum(tikv_raftstore_leader_missing)", "0")
     assert yard("start", "tikv1").code == exit_codes.OK
     wait_for(address, regions % "", "0")

@@ -1,4 +1,4 @@
-"""Rules and panels on the series of both releases, evaluated by Prometheus' own `promtool`."""
+"""Evaluates the alert rules and dashboard panels with `promtool`, on the metric formats of 8.1 and 8.5.5."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from drillyard.monitoring.rules import alert_rules
 SCRIPT = Path(__file__).parents[2] / "scripts" / "prometheus"
 PANELS = {panel.title: next(iter(panel.queries.values())) for panel in CLUSTER_PANELS}
 LOST = {"MemberDown", "RegionsWithoutLeader"}
-CASES = {  # the leaders of 6 regions on each store that is scraped (None: no answer), and the alerts
+CASES = {  # (leader count per scraped store, or None if it is down; expected alerts), with 6 regions
     "healthy": ((2, 2, 2), set()),
     "one store lost": ((3, 3, None), {"MemberDown"}),
     "two stores lost": ((0, None, None), LOST),
-    "two stores lost, and the leaders sleep": ((6, None, None), LOST),
+    "two stores lost, and the leaders hibernate": ((6, None, None), LOST),
     "all stores lost": ((None, None, None), LOST),
     "stores cut from each other": ((1, 0, 0), {"RegionsWithoutLeader"}),
     "a store that is not scraped": ((2, 2), {"StoreNotScraped"}),
@@ -29,7 +29,7 @@ Series = dict[str, object]
 def series_of(release: str, leaders: tuple[int | None, ...]) -> Series:
     series: Series = {'up{job="pd"}': 1, 'etcd_server_is_leader{job="pd"}': 1}
     for kind, each in {"store_up_count": 1, "store_serving_count": 1, "leader_count": 2, "region_count": 6}.items():
-        for pd in ("pd0", "pd1"):  # the leader has just changed
+        for pd in ("pd0", "pd1"):  # both export the metric just after a leader change
             labels = f'instance="{pd}", type="{kind}"'
             if release == "8.1":
                 series[f"pd_cluster_status{{{labels}}}"] = 3 * each
@@ -45,7 +45,7 @@ def series_of(release: str, leaders: tuple[int | None, ...]) -> Series:
 
 
 def scenario(name: str, series: Series, wanted: dict[str, dict[str, int]]) -> dict[str, object]:
-    """`wanted`: for each query, the value of each set of labels after a minute."""
+    """Build a promtool test case. `wanted` maps each query to the expected value per label set after one minute."""
     return {
         "name": name,
         "interval": "5s",

@@ -1,4 +1,4 @@
-"""A real Alertmanager takes incidents as alerts, and sends its receivers what `watch --webhook` sends them."""
+"""Tests that a real Alertmanager accepts incidents and forwards the same payloads that `watch --webhook` sends."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ PATIENCE_S = 50
 
 @pytest.fixture
 def real(tmp_path: Path) -> Iterator[tuple[str, int]]:
-    """Its URL, and the port to which it sends all alerts, each in a message of its own."""
+    """Start Alertmanager, and yield its URL and the port that it sends each alert to, ungrouped."""
     program = subprocess.run([SCRIPT, "alertmanager"], capture_output=True, text=True, check=True).stdout.strip()
     port, address = free_port(), f"127.0.0.1:{free_port()}"
     config = {
@@ -54,7 +54,7 @@ def real(tmp_path: Path) -> Iterator[tuple[str, int]]:
 
 
 def shape(value: Any) -> Any:
-    """The names of fields and the types of values."""
+    """Return the JSON structure with each value replaced by its type."""
     if isinstance(value, dict):
         return {name: shape(inner) for name, inner in value.items()}
     return [shape(inner) for inner in value] if isinstance(value, list) else type(value)
@@ -82,7 +82,7 @@ def test_receivers_get_the_same_from_us_and_from_alertmanager(
             Webhook(ours, "default", pytest.fail) as webhook,
             Alertmanager(
                 Receiver.from_url(url), "default", print
-            ) as informer,  # it complains while the other one starts
+            ) as informer,  # prints errors while Alertmanager is starting
         ):
             for event, status in ((opened, "firing"), (closed, "resolved")):
                 webhook.on_change(event)
@@ -102,7 +102,7 @@ def test_receivers_get_the_same_from_us_and_from_alertmanager(
 
 
 def wait_for_repetitions(url: str) -> None:
-    """Until the alert was received three times; it is one alert all the same."""
+    """Wait until Alertmanager has received the alert three times, and check that it was deduplicated."""
     count = re.compile(r'_alerts_received_total{status="firing",version="v2"} (\d+)')
     until(lambda: any(int(n) >= 3 for n in count.findall(get(f"{url}/metrics"))), timeout_s=PATIENCE_S, interval_s=0.1)
     assert len(json.loads(get(f"{url}/api/v2/alerts"))) == 1

@@ -1,4 +1,4 @@
-"""Changes of a cluster with a real PD: members that join, elections, and a store that is replaced."""
+"""Tests PD membership changes, leader elections and store replacement with a real PD."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ def test_actions_and_faults_mean_the_new_store_of_a_replaced_member(cluster: Rea
             (new,) = until(lambda: stores() - old, "PD lists a new store", timeout_s=120)
         finally:
             replacing.kill()
-    for _ in range(4):  # PD lists them in another order each time
+    for _ in range(4):  # PD lists the stores in a different order each time
         cluster.run("act evict-leaders member=tikv1")
         assert cluster.evicted() == [new]
         refused = cluster.shell("fault", "add", "evict-leaders", "tikv1")

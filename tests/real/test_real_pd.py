@@ -1,4 +1,4 @@
-"""Emulated stores under a real PD, which checks every rule that it relies on."""
+"""Runs emulated stores under a real PD, which enforces its own protocol rules on them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.waiting import until
 
 @pytest.fixture(scope="module")
 def stores(pd: RealPd, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[TikvProcess]]:
-    """Four stores, the last not started yet."""
+    """Yield four stores for the tests to start."""
     home = tmp_path_factory.mktemp("stores")
     members = [TikvProcess(home / f"tikv{number}", pd.endpoints) for number in range(4)]
     try:
@@ -28,7 +28,7 @@ def stores(pd: RealPd, tmp_path_factory: pytest.TempPathFactory) -> Iterator[lis
 
 
 def write_and_read(pd: RealPd, key: bytes) -> None:
-    """Through whoever serves, as often as it takes."""
+    """Write a key and read it back, retrying until both succeed."""
 
     def attempt() -> bool:
         client = RawClient(pd.endpoints.split(","), timeout=3)
@@ -57,7 +57,7 @@ def is_led_by(pd: RealPd, store_id: int) -> bool:
 
 
 def stop_balancing(pd: RealPd) -> None:
-    """From here on PD moves what it is told to move and what lacks a replica, nothing of its own accord."""
+    """Remove the balance schedulers, so that PD only moves peers on request or to restore missing replicas."""
     balancers = {"balance-leader-scheduler", "balance-region-scheduler"}
 
     def are_gone() -> bool:
@@ -66,10 +66,10 @@ def stop_balancing(pd: RealPd) -> None:
             pd.control("scheduler", "remove", name)
         return not left and not pd.get("operators")
 
-    until(are_gone, "PD balances nothing any more")
+    until(are_gone, "PD has stopped balancing")
 
 
-# The tests of this file are one story: each begins where the one before it ended.
+# These tests must run in order. Each one continues from the state that the previous one left.
 
 
 def test_three_stores_come_up(pd: RealPd, stores: list[TikvProcess], tmp_path: Path) -> None:
@@ -103,7 +103,7 @@ def test_a_region_is_split_and_merged_by_pd_ctl(pd: RealPd, stores: list[TikvPro
     before = pd.region()
     pd.control("operator", "add", "split-region", str(before["id"]), "--policy=scan")
     until(lambda: len(pd.regions()) == 6, "six regions")
-    until(lambda: all(region["leader"].get("store_id") for region in pd.regions()), "each part is led")
+    until(lambda: all(region["leader"].get("store_id") for region in pd.regions()), "every region has a leader")
     left, right = pd.regions()[:2]
     assert right["id"] == before["id"]
     assert left["end_key"] == right["start_key"]
@@ -118,7 +118,10 @@ def test_a_region_is_split_and_merged_by_pd_ctl(pd: RealPd, stores: list[TikvPro
     client = RawClient(pd.endpoints.split(","))
     assert [client.get(key) for key in (b"a", b"b", b"c")] == [b"value of a", b"value of b", b"value of c"]
     client.close()
-    until(lambda: log_of(stores).count(f"absorbed region {left['id']} in a merge") == 3, "the source is gone everywhere")
+    until(
+        lambda: log_of(stores).count(f"absorbed region {left['id']} in a merge") == 3,
+        "all stores have applied the merge",
+    )
 
 
 def test_leadership_moves_by_pd_ctl(pd: RealPd, stores: list[TikvProcess]) -> None:
@@ -135,11 +138,11 @@ def test_a_peer_moves_to_a_fourth_store_through_the_joint_state(pd: RealPd, stor
     until(lambda: pd.store_states().get(stores[3].address) == "Up", "the fourth store is Up")
     fourth = pd.store_ids()[stores[3].address]
     region = pd.region()
-    leaving = leading_store(pd)  # the hardest one: leadership has to move on the way
+    leaving = leading_store(pd)  # the hardest case, because it also needs a leader transfer
     pd.control("operator", "add", "transfer-peer", str(region["id"]), str(leaving), str(fourth))
     until(lambda: fourth in pd.voters() and leaving not in pd.voters(), "the peer has moved")
     assert len(pd.voters()) == 3
-    # One for the learner, two for entering and two for leaving the joint state, one for the removal.
+    # conf_ver rises by 1 to add the learner, 2 to enter and 2 to leave joint consensus, and 1 to remove the peer.
     moved = {"conf_ver": region["epoch"]["conf_ver"] + 6, "version": region["epoch"]["version"]}
     assert pd.region()["epoch"] == moved
     write_and_read(pd, b"moved")
@@ -152,9 +155,9 @@ def test_a_killed_store_is_disconnected_and_comes_back(pd: RealPd, stores: list[
     killed = next(member for member in stores if pd.store_ids()[member.address] == leader)
     killed.kill()
     write_and_read(pd, b"without one")
-    until(lambda: pd.store_states()[killed.address] == "Disconnected", "PD notices", timeout_s=40)
+    until(lambda: pd.store_states()[killed.address] == "Disconnected", "the store is Disconnected", timeout_s=40)
     killed.start()
-    until(lambda: set(pd.store_states().values()) == {"Up"}, "it is Up again")
+    until(lambda: set(pd.store_states().values()) == {"Up"}, "the store is Up again")
     until(lambda: all(len(voters_of(region)) == 3 for region in pd.regions()), "no peer is pending")
 
 
@@ -168,8 +171,8 @@ def test_the_leader_of_pd_dies(pd: RealPd, stores: list[TikvProcess]) -> None:
     until(lambda: len(pd.voters()) == 3 and leading_store(pd), "PD knows the first region again")
     target = min(pd.voters() - {leading_store(pd)})
     transfer = ("operator", "add", "transfer-leader", str(pd.region()["id"]), str(target))
-    until(lambda: "Success" in pd.control(*transfer), "PD takes orders again")
-    until(lambda: leading_store(pd) == target, "steps reach the stores again")
+    until(lambda: "Success" in pd.control(*transfer), "PD accepts scheduling operators again")
+    until(lambda: leading_store(pd) == target, "the leader transfer completes")
 
 
 def test_nothing_that_was_acknowledged_is_lost(pd: RealPd, stores: list[TikvProcess]) -> None:

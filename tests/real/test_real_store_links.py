@@ -1,4 +1,4 @@
-"""`verify` on real stores in containers, while a store reaches no other store."""
+"""Tests `verify` on real stores in containers while one store is partitioned from the others."""
 
 from __future__ import annotations
 

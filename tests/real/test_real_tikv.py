@@ -1,4 +1,4 @@
-"""A real TiKV as a local member: its start, its limits, and the causes of its ends."""
+"""Tests a real TiKV on the local runtime: startup, open-file limits and the diagnosis of exits."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_up_needs_only_the_binaries(binaries: tuple[str, ...], yard: Shell, opti
     assert sum(path.stat().st_size for path in yard.home.glob("deployments/default/data/tikv*/**/*")) < 1 << 30
 
 
-def test_one_file_too_few_is_refused_and_the_demand_is_enough(binaries: tuple[str, ...], yard: Shell) -> None:
+def test_the_required_open_file_limit_is_exact(binaries: tuple[str, ...], yard: Shell) -> None:
     unprivileged = ["setpriv", "--bounding-set=-sys_resource"] if os.geteuid() == 0 else []
 
     def up(limit: int) -> subprocess.CompletedProcess[str]:
@@ -84,7 +84,7 @@ def test_one_file_too_few_is_refused_and_the_demand_is_enough(binaries: tuple[st
 
 
 async def ask_for_a_ttl(pd: str) -> None:
-    """A store without `storage.enable-ttl` panics on this."""
+    """Send RawGetKeyTTL, which makes a store without `storage.enable-ttl` panic."""
     with closing(RawClient([pd])) as client:
         await client._send_key_request(services.TIKV.RawGetKeyTTL, kvrpcpb.RawGetKeyTTLRequest(), b"k", is_write=True)
 

@@ -26,7 +26,7 @@ async def pd_ctl(cluster: ClusterAccess, *words: str) -> str:
 
 
 async def lose_three_stores(cluster: ClusterAccess) -> None:
-    """Some regions lose all their replicas, and others two."""
+    """Kill three stores and recover. Some regions lose two replicas, and some lose all three."""
     await lost.spread(cluster)
     failed = sorted(await cluster.store_names())[:3]
     gone = await lost.keys_only_on(cluster, failed)

@@ -1,4 +1,4 @@
-"""`verify` on real servers with many regions: its probes use only what they have, and its verdicts hold."""
+"""Tests that `verify` gives correct verdicts on real servers with many regions."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_verdicts_hold_on_real_stores(tmp_path, binaries):
 
 
 def test_a_real_store_within_its_reserve_is_full(tmp_path, binaries):
-    """It still takes RawKV, so every probe write succeeds."""
+    """Such a store still accepts RawKV writes, so the write probe alone would not detect the problem."""
     topology = parse_topology("""
         pd = 1
         tikv = 1

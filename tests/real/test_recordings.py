@@ -1,4 +1,4 @@
-"""A real TiKV 8.1.0 gives the answers with which emulated stores are compared."""
+"""Checks the recorded responses, which are the emulator's reference, against a real TiKV 8.1.0."""
 
 from __future__ import annotations
 
@@ -17,6 +17,6 @@ from tests.support.replaying import replay
 def test_a_real_tikv_gives_the_recorded_answers(name: str, real_tikv: Path, tmp_path: Path) -> None:
     version = subprocess.run([real_tikv, "--version"], capture_output=True, text=True, check=True, timeout=60).stdout
     if EMULATED_VERSION not in version.split():
-        pytest.skip(f"the answers are those of TiKV {EMULATED_VERSION}")
+        pytest.skip(f"the responses were recorded with TiKV {EMULATED_VERSION}")
     found = replay(*load(name), tmp_path, tikv_binary=str(real_tikv))
     assert not found, "\n".join(map(str, found))

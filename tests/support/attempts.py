@@ -1,6 +1,6 @@
-"""Calls of the client that makes one attempt only, made again until the cluster serves them.
+"""Retry helper for the raw client, which makes only one attempt per call.
 
-A cluster that is healthy moves leaders too, and a store refuses what it no longer leads.
+Even a healthy cluster transfers leaders, and a store rejects requests for regions that it no longer leads.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ SERVED_S = 20.0
 
 
 async def served(call: Callable[[], Awaitable[CallResult]], timeout_s: float = SERVED_S) -> CallResult:
-    """The first result that is OK. A call that may be done twice, with the same end."""
+    """Retry an idempotent call until it succeeds, and return its result."""
     results: list[CallResult] = []
 
     async def is_served() -> bool:

@@ -1,4 +1,4 @@
-"""`drillyard campaign` as a process that is killed on its way, and what is left afterwards."""
+"""Helpers that run `drillyard campaign` as a subprocess, kill it midway and inspect what it leaves behind."""
 
 import json
 import os
@@ -11,10 +11,10 @@ import psutil
 
 from tests.support.waiting import until
 
-signal.signal(signal.SIGINT, signal.default_int_handler)  # in the background of a shell, commands would ignore it
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background jobs inherit an ignored SIGINT
 
 WAIT_S = 240
-# It notes what it can see, and waits until the file `go` is there.
+# An operator that records its environment and the clusters it can see, then waits for the file `go` to exist.
 WAITING = """
 import json, os, pathlib, subprocess, sys, time
 listed = subprocess.run([sys.executable, "-m", "drillyard", "list", "--json"], capture_output=True).stdout
@@ -27,7 +27,7 @@ while not os.path.exists("go"):
 
 
 def processes_in(home):
-    """Those of trials whose homes are in this one, with their members and operators."""
+    """Return the trial, member and operator processes of the campaigns in this Drillyard home directory."""
     found = []
     for process in psutil.process_iter():
         with suppress(psutil.Error):
@@ -38,7 +38,7 @@ def processes_in(home):
 
 
 class CampaignCommand:
-    """A campaign file in a folder. `drillyard` is the beginning of the command line."""
+    """Writes a campaign file to `folder` and runs it. `drillyard` is the command that invokes the CLI."""
 
     def __init__(self, folder, drillyard=(sys.executable, "-m", "drillyard"), options=()):
         self.folder, self.home = folder, folder / "home"
@@ -75,7 +75,7 @@ class CampaignCommand:
         return sorted((self.folder / output / "trials").glob("[0-9a-f]*"))
 
     def kill_at(self, output, count, within_s=WAIT_S):
-        """With SIGKILL, when so many attempts have a result."""
+        """Start the campaign and send it SIGKILL once `count` attempts have finished."""
         process = self.begin(output)
         until(
             lambda: len(self.attempts(output)) >= count or process.poll() is not None,
@@ -87,7 +87,7 @@ class CampaignCommand:
         assert process.wait() == -signal.SIGKILL, self.log
 
     def seen(self, count):
-        """By so many operators that wait."""
+        """Wait until `count` WAITING operators have started, and return what each one recorded."""
         until(
             lambda: len(list(self.folder.glob("seen-*.json"))) >= count,
             f"{count} operators",
@@ -97,7 +97,7 @@ class CampaignCommand:
         return [json.loads(path.read_text()) for path in self.folder.glob("seen-*.json")]
 
     def report(self, output):
-        """Without wall times and attempts."""
+        """Return the campaign's JSON report without the fields that vary between runs, such as wall times."""
         command = [*self._drillyard, "campaign", "report", output, "--json"]
         done = subprocess.run(command, cwd=self.folder, env=self._variables, capture_output=True, check=True)
         found = json.loads(done.stdout)["campaign"]

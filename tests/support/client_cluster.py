@@ -1,4 +1,4 @@
-"""A cluster as the client tests see it: who leads what, according to PD."""
+"""A cluster wrapper for client tests that looks up leaders through PD."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SERVED_S = 20.0
 
 
 class ClientCluster:
-    """A running cluster and the questions that the tests ask of it."""
+    """A running cluster, with helpers to query, split and kill it."""
 
     def __init__(self, cluster: SyncCluster, home: Path | None = None) -> None:
         self.home = home
@@ -32,8 +32,8 @@ class ClientCluster:
         self.pd_endpoints = list(cluster.pd_endpoints)
 
     def region_leader(self) -> str:
-        """The TiKV member that leads the first region, once PD knows one that runs."""
-        return until(self._region_leader, "PD names a region leader that runs")
+        """Wait until PD reports a running leader for the first region, and return the member's name."""
+        return until(self._region_leader, "PD reports a running region leader")
 
     def other_store(self) -> str:
         """A TiKV member that does not lead the first region."""
@@ -41,23 +41,23 @@ class ClientCluster:
         return next(name for name in self._members("tikv") if name != leader)
 
     def pds(self) -> dict[str, str]:
-        """The client address of every PD that runs."""
+        """Return the client address of each running PD member, by name."""
         return self._members("pd")
 
     def pd_leader(self) -> str:
-        return until(self._pd_leader, "PD members name a leader that runs")
+        return until(self._pd_leader, "PD reports a running PD leader")
 
     def pids(self) -> list[int]:
         return [row.pid for row in self.cluster.status().members if row.pid is not None]
 
     def kill_all(self) -> None:
-        """SIGKILL to every member at once."""
+        """Send SIGKILL to all members at once."""
         for pid in self.pids():
             os.kill(pid, signal.SIGKILL)
-        until(lambda: not self.pids(), "the keeper has seen every member end")
+        until(lambda: not self.pids(), "the keeper has recorded every member's exit")
 
     def split(self, *keys: bytes) -> None:
-        """Has the regions that hold these keys cut there, one after the other, as an administrator would."""
+        """Split the regions at each of these keys in turn, using PD's scheduling operator API."""
         for key in keys:
             self._split_at(key.hex().upper())
 
@@ -70,10 +70,10 @@ class ClientCluster:
         url = f"http://{self.pds()[self.pd_leader()]}/pd/api/v1/operators"
         with urllib.request.urlopen(urllib.request.Request(url, json.dumps(order).encode(), method="POST"), timeout=5):
             pass
-        until(lambda: self._is_cut(wanted, len(regions) + 1), f"PD knows who leads on both sides of {wanted}")
+        until(lambda: self._is_cut(wanted, len(regions) + 1), f"PD knows the leaders on both sides of {wanted}")
 
     def _is_cut(self, wanted: str, count: int) -> bool:
-        """A client that asks PD between the meta of a region and its leader is told of none, and not all ask again."""
+        """True if the split is done and PD knows every leader. Some clients do not retry if PD returns no leader."""
         regions = (self.ask("regions") or {}).get("regions", [])
         starts = {each["start_key"] for each in regions if each["leader"].get("id")}
         return wanted in starts and len(starts) == count
@@ -86,12 +86,12 @@ class ClientCluster:
         return [row.name for row in self.cluster.status().members]
 
     def heal(self) -> None:
-        """All six gates open again."""
+        """Wait until all health checks pass."""
         report = self.cluster.verify(wait_s=READY_S)
         assert report.ending is ReportOutcome.OK, report.trouble
 
     def _members(self, role: str) -> dict[str, str]:
-        """The members of a role that run: name -> client address."""
+        """Return the client address of each running member with this role, by name."""
         rows = self.cluster.status().members
         return {row.name: row.addresses["client"] for row in rows if row.role == role and row.state == "running"}
 
@@ -106,7 +106,7 @@ class ClientCluster:
         return name if name in self.pds() else None
 
     def ask(self, path: str) -> Any | None:
-        """The first answer of any PD that runs; None while none has one."""
+        """GET an API path from the first running PD that responds. Return the JSON, or None if none does."""
         for address in self.pds().values():
             try:
                 with urllib.request.urlopen(f"http://{address}/pd/api/v1/{path}", timeout=2) as answer:
@@ -124,6 +124,6 @@ def started(home: Path, topology: Topology | None = None) -> Iterator[ClientClus
 
 
 def settled(topology: Topology) -> Topology:
-    """The topology on ports that are free now."""
+    """Return the topology with free ports assigned."""
     wanted = [(member.name, purpose) for member in topology.members for purpose in PURPOSES[member.role]]
     return topology.settle({key: free_port() for key in wanted})

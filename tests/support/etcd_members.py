@@ -8,7 +8,7 @@ from typing import Any
 from drillyard.wire.etcdserverpb_services import MAINTENANCE
 from drillyard.wire.rpc import Channel, RpcError
 
-DIGITS = {"key": b"0", "range_end": b":"}  # PD has keys of its own, which change with its leader
+DIGITS = {"key": b"0", "range_end": b":"}  # excludes PD's own keys, which change with the leader
 
 
 class Members:

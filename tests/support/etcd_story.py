@@ -1,7 +1,7 @@
-"""Requests to an etcd, one after the other, and its answers in a form in which two of them can be compared.
+"""Replays the etcd requests in etcd_story.txt and normalises the responses for comparison.
 
-Revisions are called by the order in which they are first seen: PD writes keys of its own in between. What only says who
-answered is left out.
+Revisions are renumbered in order of first appearance, because PD also writes keys of its own. Fields that only
+identify the responding member are dropped.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ STORY = Path(__file__).with_name("etcd_story.txt")
 
 
 def read() -> list[tuple[str, str]]:
-    """Requests and recorded answers."""
+    """Return the (request, recorded response) pairs."""
     lines = [line for line in STORY.read_text().splitlines() if not line.startswith("#")]
     return [(request, answer.strip()) for request, answer in zip(lines[::2], lines[1::2], strict=True)]
 
 
 async def tell(port: int) -> list[tuple[str, str]]:
-    """The requests, and what is answered on this port of a PD without etcd keys of others."""
+    """Replay the requests against a PD that has no user keys, and return (request, response) pairs."""
     channel = Channel("127.0.0.1", port)
     try:
         return await Teller(channel).tell()
@@ -37,9 +37,9 @@ async def tell(port: int) -> list[tuple[str, str]]:
 
 
 def unlike(told: list[tuple[str, str]]) -> list[str]:
-    """What is answered in another way than it was recorded."""
+    """Describe each response that differs from the recording."""
     return [
-        f"{request}\n  answered {answer}\n  wanted   {wanted}"
+        f"{request}\n  actual   {answer}\n  expected {wanted}"
         for (request, answer), (_, wanted) in zip(told, read(), strict=True)
         if answer != wanted
     ]
@@ -48,8 +48,8 @@ def unlike(told: list[tuple[str, str]]) -> list[str]:
 class Teller:
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
-        self._revisions: dict[str, str] = {}  # as they are -> as they are called
-        self._modified: dict[str, int] = {}  # key -> its first mod_revision that was seen
+        self._revisions: dict[str, str] = {}  # actual revision -> placeholder
+        self._modified: dict[str, int] = {}  # key -> first mod_revision seen
 
     async def tell(self) -> list[tuple[str, str]]:
         return [(request, await self._answer(request)) for request, _ in read()]
@@ -72,14 +72,14 @@ class Teller:
         except RpcError as error:
             return f"{error.status.name} {error.message}"
         if name == "LeaseTimeToLive" and answers[0].TTL > 40:
-            answers[0].TTL = 59  # what is left depends on the moment
+            answers[0].TTL = 59  # the remaining TTL depends on timing
         if fields.startswith("key") and name == "Put":
             self._modified.setdefault(request.key.decode(), answers[0].header.revision)
         told = [json_format.MessageToDict(each, preserving_proto_field_name=True) for each in answers]
         return " | ".join(str(self._plain(each)) for each in told)
 
     async def _listen(self, method: Any, request: Any) -> list[Any]:
-        """Up to the answer to a request for progress, which comes when all has been sent."""
+        """Collect watch responses up to the progress notification, which follows all pending events."""
         async with self._channel.open(method) as stream:
             await stream.send(request)
             answers = [await stream.recv()]

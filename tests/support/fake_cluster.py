@@ -1,4 +1,4 @@
-"""A cluster in memory behind the real `ClusterAccess`: three PD, three stores, one region. It notes each change."""
+"""An in-memory `ClusterAccess` with three PDs, three stores and one region, which records every change."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ STORES = dict(enumerate(scenes.TIKVS, 1))
 
 
 class FakeCluster(ClusterAccess):
-    """Also its own runtime, and the transport of its PD client."""
+    """A fake cluster that also acts as its own runtime and as the PD client's transport."""
 
     def __init__(self, **states: str) -> None:
         self.states = dict.fromkeys((*scenes.PDS, *scenes.TIKVS), "running") | states
-        self.schedulers: set[str] = set()  # with the store's id, where they have one
+        self.schedulers: set[str] = set()  # per-store schedulers have the store ID as a suffix
         self.settings = {"schedule": {"leader-schedule-limit": 4, "replica-schedule-limit": 64}}
         self.settings["schedule"]["max-store-down-time"] = "30m0s"
         self.settings["replication"] = {"max-replicas": 3}

@@ -1,8 +1,8 @@
-"""Just enough of PD to let stores start: one member, or several that share one mind.
+"""A minimal fake PD for store tests. Its members all share the same state.
 
-It hands out ids, bootstraps once, and asks for learners and promotions until a region has three voters. As PD does, it
-says its step with every heartbeat of the region, and again, unasked, with every heartbeat of a store: a region that
-sleeps tells nothing for long. What it was told is kept for tests to look at; what it should say next can be queued.
+It allocates IDs, bootstraps once, and adds and promotes learners until the region has three voters. Like a real PD,
+it sends the current scheduling step after each region heartbeat and resends it on each store heartbeat, because a
+hibernating region rarely reports. Tests can inspect the received heartbeats and queue their own steps.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Stream = ServerStream[pdpb.RegionHeartbeatRequest, pdpb.RegionHeartbeatResponse]
 
 @dataclass
 class Mind:
-    """What all members know."""
+    """The state shared by all fake PD members."""
 
     cluster_id: int = 4711
     wanted_voters: int = 3
@@ -34,10 +34,10 @@ class Mind:
     stores: dict[int, metapb.Store] = field(default_factory=dict)
     beats: dict[int, pdpb.StoreStats] = field(default_factory=dict)
     reports: list[pdpb.RegionHeartbeatRequest] = field(default_factory=list)
-    streams: dict[int, Stream] = field(default_factory=dict)  # store -> the way to it
+    streams: dict[int, Stream] = field(default_factory=dict)  # store ID -> region heartbeat stream
     queued: list[pdpb.RegionHeartbeatResponse] = field(default_factory=list)
-    learner: metapb.Peer | None = None  # the one that was asked for last
-    leads: int = 0  # which member
+    learner: metapb.Peer | None = None  # the most recently requested learner
+    leads: int = 0  # index of the PD leader
 
     def next_id(self) -> int:
         self.ids += 1
@@ -64,7 +64,7 @@ class Mind:
         return answer
 
     async def push(self) -> None:
-        """Says the step of the region as it was reported last, if its leader can be reached."""
+        """Send the next scheduling step for the last reported region state, if its leader is connected."""
         if not self.reports:
             return
         report = self.reports[-1]
@@ -75,7 +75,7 @@ class Mind:
 
 
 class PdService:
-    """The RPC handlers of all members, and what they were told. It has no sockets or event loop of its own."""
+    """The RPC handlers and state of all fake members. It has no sockets or event loop of its own."""
 
     def __init__(self, cluster_id: int = 4711) -> None:
         self.resolved: dict[int, int] = {}  # by store
@@ -229,7 +229,7 @@ class FakePd(PdService):
         return ",".join(self.addresses)
 
     def do(self, call: Callable[[], Any]) -> Any:
-        """Runs something on the loop, and waits for it."""
+        """Run `call` on the server's event loop and return its result."""
         done: Future[Any] = Future()
 
         async def run() -> None:

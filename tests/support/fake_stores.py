@@ -1,7 +1,7 @@
-"""Stores without data, for tests of PD: they register, send heartbeats and carry out PD's steps, as real ones would.
+"""Fake stores for PD tests. They hold no data, but register, send heartbeats and apply PD's scheduling steps.
 
-One `FakeStores` is all stores of a cluster, with one region that it leads from its first store. It follows PD's leader
-as clients do, by asking all members.
+A `FakeStores` represents all stores in a cluster, with one region led by the first store. Like a client, it finds the
+PD leader by querying all members.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Answer = TypeVar("Answer", bound=Message)
 
 
 class PdClient:
-    """Calls PD's leader; a call is repeated while there is none, for those that may be repeated."""
+    """Sends requests to the PD leader, by default retrying while there is none."""
 
     def __init__(self, ports: Sequence[int], host: str = "127.0.0.1") -> None:
         self.channels = {port: Channel(host, port) for port in ports}
@@ -51,7 +51,7 @@ class PdClient:
                     return port
             return 0
 
-        self.leader_port = await until_async(ask, "a PD leader that serves")
+        self.leader_port = await until_async(ask, "a PD leader is serving requests")
         return self.leader_port
 
     async def call(self, method: Method[Any, Answer], request: Any, *, repeat: bool = True) -> Answer:
@@ -72,7 +72,7 @@ class PdClient:
 
 
 async def stamps_of(client: PdClient, count: int) -> AsyncIterator[tuple[int, int]]:
-    """(first, last) of each batch of timestamps, for as long as anybody asks; never a repeat of a lost request."""
+    """Request timestamp batches forever, following leader changes, and yield each batch's (first, last)."""
     while True:
         if not client.leader_port:
             await client.find_leader()
@@ -100,7 +100,7 @@ class FakeStores:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def join(self) -> None:
-        """The start sequence of all stores; the first one bootstraps the cluster."""
+        """Register all stores with PD. The first one bootstraps the cluster."""
         for address in self.addresses:
             allocated = await self.pd.call(PD.AllocID, pdpb.AllocIDRequest())
             self.stores.append(_store(allocated.id, address))
@@ -164,7 +164,7 @@ class FakeStores:
         )
 
     async def _report(self) -> None:
-        """One stream of heartbeats from the region's leader; again to the next leader of PD when it ends."""
+        """Send region heartbeats, reconnecting to the current PD leader whenever the stream closes."""
         while True:
             if not self.pd.leader_port:
                 await self.pd.find_leader()

@@ -33,9 +33,9 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClientC
 
 @pytest.fixture
 def own_cluster(tmp_path: Path) -> Iterator[Callable[..., ClientCluster]]:
-    """`own_cluster(topology=None)` starts server processes for this test alone, and stops them after it.
+    """`own_cluster(topology=None)` starts server processes for this test alone, and stops them afterwards.
 
-    For tests of what only processes have: signals, files after a crash, ports, the keeper.
+    Use it for tests that need real processes, such as tests of signals, crash recovery, ports or the keeper.
     """
     with ExitStack() as stack:
 

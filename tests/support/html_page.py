@@ -1,4 +1,4 @@
-"""A page of ours, taken apart for tests."""
+"""An HTML parser for tests of generated reports."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ VOID = {"meta"}
 
 
 class Page(HTMLParser):
-    """A page taken apart; an element that is not closed, or closed twice, fails."""
+    """A parsed HTML page. Parsing fails on unbalanced tags or duplicate IDs."""
 
     def __init__(self, html: str) -> None:
         super().__init__()
@@ -20,7 +20,7 @@ class Page(HTMLParser):
         self.close()
         assert self.open == []
         ids = self.all("id")
-        assert len(ids) == len(set(ids)), "an id is unique"
+        assert len(ids) == len(set(ids)), "element IDs must be unique"
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         self.elements.append((tag, {key: value or "" for key, value in attrs}))

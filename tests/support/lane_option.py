@@ -46,7 +46,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _check_single_tests(lane: Lane, ids: list[str], config: pytest.Config) -> None:
-    """A test that was renamed would otherwise leave its lane unnoticed."""
+    """Fail if the lane lists a test that does not exist, so that a renamed test cannot silently drop out."""
     if any("::" in argument for argument in config.args):
         return
     files = {one.partition("::")[0] for one in ids}

@@ -1,4 +1,4 @@
-"""What a load has to do, whichever client it goes through."""
+"""Checks shared by the tests of each benchmark load generator."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tikv import RawClient
 from bench.load import Client, LoadGenerator
 from bench.plan import BenchFailed
 
-KEYS = 1200  # two full batches and one that is not
+KEYS = 1200  # two full batches and a partial one
 
 
 def check_every_action(client: Client, pd_endpoints: list[str]) -> None:
@@ -27,7 +27,7 @@ def check_every_action(client: Client, pd_endpoints: list[str]) -> None:
 
 
 def check_a_call_that_fails(client: Client, pd_endpoints: list[str]) -> None:
-    """A value that is not there is no figure."""
+    """Check that reading a missing key fails the benchmark instead of producing a measurement."""
     with RawClient(pd_endpoints) as other:
         other.delete_range(b"bench-", b"bench.")
     with pytest.raises(BenchFailed, match="bench-00000000"):

@@ -1,4 +1,4 @@
-"""The form of a log line: its level, its message without numbers, and the names of its fields."""
+"""Reduces a log line to its "form": the level, the message with numbers masked, and the field names."""
 
 from __future__ import annotations
 

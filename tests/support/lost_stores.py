@@ -24,7 +24,7 @@ def stores_of(region):
 
 
 async def spread(cluster):
-    """Thirty regions with data, each on three stores in a row. They stay where they are."""
+    """Create 30 regions with data, place each on three consecutive stores, and disable rebalancing."""
     stores = sorted(await cluster.store_names())
     for kind in ("merge", "region", "hot-region"):
         await cluster.pd.change_setting(f"schedule.{kind}-schedule-limit", 0)
@@ -41,7 +41,7 @@ async def spread(cluster):
         misplaced = [(region, to) for region, to in zip(regions, wanted, strict=True) if stores_of(region) != to]
         for region, to in misplaced:
             order = {"name": "transfer-region", "region_id": region["id"], "to_store_ids": sorted(to)}
-            with suppress(PdHttpError):  # it is on its way
+            with suppress(PdHttpError):  # the move is already in progress
                 await cluster.pd.request("POST", "/operators", order | {"peer_roles": ["voter"] * 3})
         return not misplaced
 
@@ -76,7 +76,7 @@ async def read_all(cluster):
 
 @asynccontextmanager
 async def load(cluster):
-    """Writes beside the keys, in every region."""
+    """Write to every region in the background, without modifying `KEYS`."""
 
     async def write(some):
         async with cluster.raw(1) as client:
@@ -95,7 +95,7 @@ async def load(cluster):
 
 
 async def kill(cluster, store_ids):
-    """Returns the members' names when PD calls the stores disconnected."""
+    """Kill the stores, wait until PD no longer lists them as Up, and return their member names."""
     names = await cluster.store_names()
     for store_id in store_ids:
         await operate(cluster, Operation.KILL, names[store_id])
@@ -103,7 +103,7 @@ async def kill(cluster, store_ids):
     async def are_missed():
         return all(store.state != "Up" for store in await cluster.pd.stores() if store.store_id in store_ids)
 
-    await until_async(are_missed, "PD misses the stores", timeout_s=120, interval_s=0.25)
+    await until_async(are_missed, "PD no longer lists the stores as Up", timeout_s=120, interval_s=0.25)
     return [names[store_id] for store_id in store_ids]
 
 
@@ -114,7 +114,7 @@ async def keys_only_on(cluster, store_ids):
 
 
 async def outcome(cluster, seconds=120):
-    """All stages, when the recovery has ended."""
+    """Wait until the recovery finishes or fails, and return its stages."""
 
     async def ended():
         stages = await cluster.pd.request("GET", f"{PATH}/show")
@@ -132,7 +132,7 @@ async def refilled(cluster, lost):
 
 
 async def forget(cluster, names):
-    """The lost members leave the deployment, which is healthy then."""
+    """Remove the lost members from the cluster and check that it becomes healthy."""
     for name in names:
         await cluster.runtime.resizing(cluster.name).remove(name)
     await cluster.refresh()

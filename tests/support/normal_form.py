@@ -1,7 +1,7 @@
-"""What differs from one cluster to another by nature, taken out of an answer before it is compared. Each rule says why.
+"""Normalises PD responses by masking the values that always differ between clusters.
 
-Pure. Names, ids and ports are replaced by what they stand for, not dropped, so that a wrong one still shows. A time is
-replaced only if there is one: zero stays zero.
+Names, IDs and ports are replaced by placeholders instead of being dropped, so a wrong value is still detected. Zero
+timestamps are left as they are.
 """
 
 from __future__ import annotations
@@ -13,45 +13,45 @@ from dataclasses import dataclass
 from typing import Any
 
 Json = Any
-Part = tuple[str, str]  # where in the answer, and what is there
+Part = tuple[str, str]  # a field's two differing values
 
 
-# In texts: pattern, what stands for it, why.
+# Replacements within strings: (pattern, placeholder, reason).
 TEXTS: tuple[tuple[str, str, str], ...] = (
-    (r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?( ?\+0000 UTC|Z)?( m=[+-][\d.]+)?", "<time>", "when it happened"),
-    (r"v8\.1\.0(-alpha)?", "<version>", "the real one is built from a commit before the release"),
-    (r"duration:[\d.µmns]+s?\b", "duration:<span>", "how long it took"),
-    (r"\(\d+\.?\d*[µmn]?s?\)", "(<span>)", "how long it took"),
-    (r"timeout: ?\d{10}", "timeout: <time>", "when it will end"),
-    (r'"TTL": ?"\d+"', '"TTL": "<span>"', "seconds may pass between the answers"),
+    (r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?( ?\+0000 UTC|Z)?( m=[+-][\d.]+)?", "<time>", "event time"),
+    (r"v8\.1\.0(-alpha)?", "<version>", "the real PD is built from a pre-release commit"),
+    (r"duration:[\d.µmns]+s?\b", "duration:<span>", "elapsed time"),
+    (r"\(\d+\.?\d*[µmn]?s?\)", "(<span>)", "elapsed time"),
+    (r"timeout: ?\d{10}", "timeout: <time>", "expiry time"),
+    (r'"TTL": ?"\d+"', '"TTL": "<span>"', "the TTL counts down between the two responses"),
 )
-# By the name of a field: what stands for any value but zero, why.
+# Replacements for non-zero field values: field name -> (placeholder, reason).
 FIELDS: Mapping[str, tuple[str, str]] = {
     "start_timestamp": ("<time>", "when the member was started"),
     "end_timestamp": ("<time>", "when an interval of statistics ended"),
-    "last_heartbeat": ("<time>", "when the store was heard last"),
-    "expired_at": ("<time>", "when a safe point of a service will end"),
+    "last_heartbeat": ("<time>", "time of the store's last heartbeat"),
+    "expired_at": ("<time>", "expiry time of a service safe point"),
     "created_at": ("<time>", "when the keyspace was made"),
     "create_timestamp": ("<time>", "when a placement rule was made"),
     "state_changed_at": ("<time>", "when the keyspace was last switched on or off"),
-    "timestamp": ("<time>", "when a scheduler was looked at"),
+    "timestamp": ("<time>", "time of the scheduler's diagnosis"),
     "physical": ("<time>", "milliseconds of a timestamp"),
     "uptime": ("<span>", "how long the store has run"),
-    "TTL": ("<span>", "seconds may pass between the answers; endless is told apart"),
-    "git_hash": ("<build>", "of which source it is built"),
-    "build_ts": ("<build>", "when it was built"),
+    "TTL": ("<span>", "the TTL counts down between the two responses; an infinite TTL is kept distinct"),
+    "git_hash": ("<build>", "source commit"),
+    "build_ts": ("<build>", "build time"),
     "deploy_path": ("<path>", "where the executable is"),
     "file": ("<path>", "where the log is"),
     "filename": ("<path>", "where the log is"),
     "data-dir": ("<path>", "where the data are"),
-    "revision": ("<number>", "how often etcd's keys were changed"),
+    "revision": ("<number>", "number of etcd writes so far"),
     "logical": ("<number>", "how many timestamps were granted in this millisecond"),
 }
-# Fields that are a time when they are this large, and the bound of a size in a histogram otherwise.
+# These fields are timestamps if they exceed LONG_AGO_S, and histogram bucket bounds otherwise.
 TIMES_OR_SIZES = ("start", "end")
 LONG_AGO_S = 10**9
-# Lists that the real one writes in the order of a Go map, or by a measure that several have alike: by the beginning of
-# the question. They are compared as sets.
+# Request prefixes whose lists are compared ignoring order, because a real PD builds them from a Go map or sorts them
+# by a key that has ties.
 UNORDERED = (
     "~/config/store",
     "~/hotspot",
@@ -71,14 +71,13 @@ MOST = (1 << 63) - 1
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """What stands for the numbers of one cluster: cluster and member ids, ports, directories. Its leader is called pd0,
-    whatever its name is."""
+    """Placeholders for one cluster's IDs, ports and directories. The leader is always renamed to pd0."""
 
     by_value: Mapping[str, str]
     leader: str = "pd0"
 
     def called(self, text: str) -> str:
-        """The text with the names of the leader and of pd0 exchanged, which also undoes it."""
+        """Swap the leader's name with pd0 in `text`. Applying this twice restores the original."""
         exchanged = {self.leader: "pd0", "pd0": self.leader}
         return re.sub(r"\bpd\d\b", lambda found: exchanged.get(found[0], found[0]), text)
 
@@ -92,13 +91,13 @@ class Names:
 
 
 def normal(value: Json, names: Names, key: str = "") -> Json:
-    """The same value with names for what is of one cluster; members in the order of their names."""
+    """Return the value with cluster-specific parts replaced by placeholders and member lists sorted by name."""
     if isinstance(value, dict):
         return {names.plain(field): normal(each, names, field) for field, each in value.items()}
     if isinstance(value, list):
         listed = [normal(each, names) for each in value]
         if listed and all(isinstance(each, dict) and "member_id" in each for each in listed):
-            listed.sort(key=lambda each: str(each["name"]))  # the order is that of random ids
+            listed.sort(key=lambda each: str(each["name"]))  # PD sorts members by their random IDs
         return listed
     if key == "ttl" and _is_endless(value):
         return _endless(int(value))
@@ -120,7 +119,7 @@ def is_unordered(path: str) -> bool:
 
 
 def in_order(value: Json) -> Json:
-    """The same with every list of objects or texts sorted."""
+    """Return the value with all lists sorted recursively."""
     if isinstance(value, dict):
         return {key: in_order(each) for key, each in value.items()}
     if isinstance(value, list):
@@ -133,12 +132,12 @@ def _is_endless(value: Json) -> bool:
 
 
 def _endless(seconds: int) -> str:
-    """The largest number there is, or that less the time of the answer."""
+    """Return the placeholder for an infinite TTL, which is either the int64 maximum or that minus the current time."""
     return "<endless, from now on>" if MOST - seconds > LONG_AGO_S else "<endless>"
 
 
 def parts(value: Json, where: str = "body") -> dict[str, str]:
-    """Every leaf of an answer by its place, and the order of each object's fields, which readers see too."""
+    """Flatten a response to a mapping from field path to value, including field order and list lengths."""
     found: dict[str, str] = {}
     _collect(value, where, found.__setitem__)
     return found

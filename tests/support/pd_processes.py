@@ -1,4 +1,4 @@
-"""Three emulated pd-servers as processes, for tests: started, killed, stopped for a while, started again."""
+"""Runs emulated PD members as processes that tests can start, kill, pause and restart."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ class PdProcesses:
         ports = free_ports(2 * members)
         self.client_ports, self.peer_ports = ports[:members], ports[members:]
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
-        self.newcomers: dict[int, str] = {}  # place -> what it joins
+        self.newcomers: dict[int, str] = {}  # member index -> value of --join
         (home / "pd.toml").write_text(CONFIG)
 
     def add(self, name: str) -> int:
-        """One more member, which joins the cluster of the first ones when it is started."""
+        """Add a member that joins the existing cluster when it is started, and return its index."""
         client_port, peer_port = free_ports(2)
         self.names.append(name)
         self.client_ports.append(client_port)
@@ -69,13 +69,13 @@ class PdProcesses:
                 self.processes[place] = subprocess.Popen(command, stdout=errors, stderr=errors)
 
     def run_to_its_end(self, place: int, **changes: str) -> tuple[int, str]:
-        """Exit code and stderr of a member that is expected to stop by itself."""
+        """Run a member that is expected to exit on its own, and return its exit code and stderr."""
         command = [*self.program, *self.arguments(place, **changes)]
         done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
         return done.returncode, done.stderr
 
     def kill(self, *places: int) -> None:
-        """SIGKILL, all at once."""
+        """Send SIGKILL to all given members, then wait for them to exit."""
         for place in places:
             self.processes[place].kill()
         for place in places:
@@ -98,26 +98,26 @@ class PdProcesses:
         return fetch(self.client_ports[place], path, headers)
 
     def are_introduced(self) -> bool:
-        """Whether every member has told its addresses to the others."""
+        """True if every member has published its client URLs."""
         answer = self.ask(0, "/pd/api/v1/members")
         return bool(answer) and all(member.get("client_urls") for member in answer["members"])
 
     def ask(self, place: int, path: str) -> Any:
-        """The JSON of an answer, or None if it is none with status 200."""
+        """GET a path and return the JSON response, or None if the status is not 200."""
         status, _, body = self.get(place, path)
         return json.loads(body) if status == 200 else None
 
     def told(self, place: int, path: str) -> Any:
-        """The JSON of an answer as soon as there is one: a member that knows no leader for a moment has none."""
+        """Like `ask`, but retry until the request succeeds, since a member may briefly have no leader."""
 
         def look() -> tuple[Any] | None:
             answer = self.ask(place, path)
             return None if answer is None else (answer,)
 
-        return until(look, f"{self.names[place]} answers {path}")[0]
+        return until(look, f"{self.names[place]} responds to {path}")[0]
 
     def send(self, place: int, method: str, path: str, body: object = None) -> tuple[int, Any]:
-        """Status and JSON of the answer to a request that may change something."""
+        """Send a request with any method, and return the status and the JSON response."""
         data = b"" if body is None else body if isinstance(body, bytes) else json.dumps(body).encode()
         url = f"http://127.0.0.1:{self.client_ports[place]}{path}"
         request = urllib.request.Request(url, data=data, method=method)
@@ -137,21 +137,21 @@ class PdProcesses:
         return sorted(member["name"] for member in answer["members"]) if answer else []
 
     def leader(self, *places: int) -> int | None:
-        """Whom the given members (default: all that run) name as the leader, if they agree."""
+        """Return the leader's index if the given members (default: all running ones) agree on it, otherwise None."""
         answers = [self.ask(place, "/pd/api/v1/leader") for place in places or list(self.processes)]
         names = {answer["name"] if answer else None for answer in answers}
         name = names.pop() if len(names) == 1 else None
         return None if name is None else self.names.index(name)
 
     def wait_until_whole(self) -> None:
-        """A majority elects the leader. The last member may still be starting, or have told its addresses to nobody."""
+        """Wait until all members are healthy. A leader can be elected while the last member is still starting."""
         self.wait_for_leader()
 
         def sees_all(place: int) -> bool:
             health = self.ask(place, "/pd/api/v1/health") or []
             return [each["health"] for each in health] == [True] * len(self.processes)
 
-        until(lambda: all(sees_all(place) for place in self.processes), "each member calls all members healthy")
+        until(lambda: all(sees_all(place) for place in self.processes), "each member reports all members as healthy")
 
     def wait_for_leader(self, within_s: float = 20.0) -> int:
         def look() -> tuple[int] | None:
@@ -162,7 +162,7 @@ class PdProcesses:
 
 
 def fetch(port: int, path: str, headers: dict[str, str] | None = None) -> tuple[int, str, bytes]:
-    """Status (0: no answer), content type and body."""
+    """GET a path and return the status (0 if there is no response), content type and body."""
     request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", headers=headers or {})
     try:
         with urllib.request.urlopen(request, timeout=5) as answer:

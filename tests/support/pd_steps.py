@@ -1,4 +1,4 @@
-"""What tests of PD's mechanisms do to a virtual cluster."""
+"""Helpers for testing PD on a virtual cluster."""
 
 import asyncio
 import base64
@@ -32,7 +32,7 @@ async def ask(cluster, name, path, body=None):
 
 
 async def etcd(cluster, name, method, **body):
-    """The answer of etcd's JSON gateway."""
+    """Call a method on etcd's JSON gateway and return the response."""
     return (await ask(cluster, name, f"/v3/{method}", body)).json()
 
 
@@ -47,7 +47,7 @@ async def leader(cluster, name="pd0"):
 
 
 async def timestamp(cluster, name):
-    """Physical and logical part."""
+    """Get a timestamp from a PD member, as (physical, logical)."""
     with closing(PdClient(name, cluster.member(name).address)) as client:
         cluster_id = (await client.members(timeout_s=5)).header.cluster_id
         return (await client.timestamps(cluster_id, 1, timeout_s=5))[0]

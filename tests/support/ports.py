@@ -1,8 +1,8 @@
-"""Ports for what a test starts itself.
+"""Allocates ports for servers that tests start directly.
 
-Rules: they lie below those that the system lends to connecting programs, so that a member that comes back finds its own
-still free, and below those that `up` chooses from. A test process gives no port twice, and holds the newest against
-the test processes beside it, by binding the same number in UDP, which no member uses.
+The range is below both the ephemeral ports and the ports that `up` uses, so a restarted member finds its port still
+free. A test process never returns the same port twice. It reserves its most recent ports against parallel test
+processes by binding the same number on UDP, which no member uses.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ import socket
 from collections import deque
 
 RANGE = range(10_000, 20_000)
-HELD = 400  # by then those that were asked for first have been listened on, or were never meant to be
+HELD = 400  # reservations to keep; older ports are either in use by now or never will be
 
 _given: set[int] = set()
 _held: deque[socket.socket] = deque()
 
 
 def free_port() -> int:
-    chance = random.Random()  # what seeds the other one must not make two processes choose alike
+    chance = random.Random()  # the global generator may be seeded identically in two processes
     while True:
         port = chance.choice(RANGE)
         if port not in _given and _take(port):

@@ -1,4 +1,4 @@
-"""A program as the operator of a session, without a trial."""
+"""Runs an `exec:` operator against a session, without a full trial."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class ProgramRun:
         )
 
     async def operate(self) -> str:
-        """Until the program exits; gives its output."""
+        """Run the program until it exits and return its output."""
         await asyncio.wait_for(self.operator.operate(self.session), 100)
         return self.output.read_text()
 
@@ -51,7 +51,7 @@ class ProgramRun:
 
 
 def kill_during(folder: Path, script: str, has_begun: Callable[[str], object], **options: Any) -> str:
-    """Runs a shell script as the operator, and sends SIGKILL to the process with its session. Gives the output."""
+    """Run a shell script as the operator, SIGKILL the process that hosts its session, and return the output."""
     run = f"ProgramRun(Path({str(folder)!r}), 'sh', '-c', {script!r}, **{options!r})"
     code = f"import asyncio; from tests.support.program_run import Path, ProgramRun; asyncio.run({run}.operate())"
     output = folder / "output"

@@ -1,8 +1,14 @@
-"""The recorded answers of a real TiKV 8.1.0 (`recorded/answers-*.jsonl.xz`): their format, and how two are compared.
+"""Loads and compares responses recorded from a real TiKV 8.1.0 (`recorded/answers-*.jsonl.xz`).
 
-The first line has the topology. Each case is a line {"case", "n"} and then its steps [method, request, answer]. Bytes
-are Latin-1 text. "~" is the case's key prefix, "v*300" is 300 times "v", "t12+1" is the case's 12th millisecond with
-logical part 1, and "id" is any id. Fields of a request that begin with "_" are for the sender (`replaying`).
+The first line of a file holds the topology. Each case is a {"case", "n"} line followed by one [method, request,
+response] line per step. Bytes are stored as Latin-1 text, with these abbreviations:
+
+- "~" is the case's key prefix.
+- "v*300" is "v" repeated 300 times.
+- "t12+1" is the timestamp 12 ms into the case, with logical part 1.
+- "id" matches any ID.
+
+Request fields that start with "_" are instructions for replaying.py.
 """
 
 from __future__ import annotations
@@ -19,16 +25,16 @@ from drillyard.emulator.store.mvcc import LOGICAL_BITS, MAX_TS
 
 RECORDED = Path(__file__).parents[1] / "cluster" / "emulator" / "tikv" / "recorded"
 SETS = sorted(path.name.removeprefix("answers-").partition(".")[0] for path in RECORDED.glob("answers-*"))
-FIRST_TS = 2_200_000_000_000 << LOGICAL_BITS  # in 2039, so that PD's own timestamps change no answer
+FIRST_TS = 2_200_000_000_000 << LOGICAL_BITS  # in 2039, so that PD's own timestamps affect no response
 CASE_TS = 1 << 36
 IDS = re.compile(r"(\w+_)?id|conf_ver|version|feedback_seq_no")
 UNSTEADY = {"duration_to_last_update_ms", "wait_time", "entry_size", "safe_ts"}
-TEXTS = {"abort", "retryable", "error", "other_error", "text"}  # their presence counts, their wording does not
+TEXTS = {"abort", "retryable", "error", "other_error", "text"}  # only the presence of these fields is compared
 IGNORED = {"message", "content-type"}
 
 
 class Case:
-    """Turns messages into plain data and back."""
+    """Converts one case's protobuf messages to and from the recording format."""
 
     def __init__(self, number: int) -> None:
         self._prefix, self._zero = f"c{number:04}/", FIRST_TS + number * CASE_TS
@@ -80,7 +86,7 @@ class Case:
         return value if field.type == field.TYPE_STRING else self._number(field.name, value)
 
     def _number(self, name: str, number: int) -> int | str:
-        if name == "ttl":  # it runs down meanwhile
+        if name == "ttl":  # rounded, because it counts down during the replay
             return round(number, -2) or number
         if IDS.fullmatch(name):
             return "id"
@@ -100,7 +106,7 @@ class Step:
 
 
 def load(name: str) -> tuple[str, list[Step]]:
-    """The topology file and the steps of a set."""
+    """Load a recording and return its topology file text and its steps."""
     head, *rows = map(json.loads, lzma.decompress((RECORDED / f"answers-{name}.jsonl.xz").read_bytes()).splitlines())
     steps = []
     for row in rows:
@@ -113,7 +119,7 @@ def load(name: str) -> tuple[str, list[Step]]:
 
 
 def differing_fields(real: Any, got: Any, path: tuple[str, ...] = ()) -> Iterator[str]:
-    """Where two answers differ in meaning."""
+    """Yield the paths of the fields in which two responses differ, ignoring error wording."""
     if isinstance(real, dict) and isinstance(got, dict):
         for key in sorted({*real, *got} - IGNORED):
             yield from differing_fields(real.get(key), got.get(key), (*path, key))

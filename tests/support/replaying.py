@@ -1,8 +1,12 @@
-"""Sends the steps of a recording to a new cluster.
+"""Replays a recording against a new cluster.
 
-Besides TiKV's methods there are the steps `http` (the status port; `_look` says what of the body counts), `sleep`,
-and `join`, which has the answer to a request that was sent with `_later`. `_at` is the key whose region
-gets the request. `_how` names a mistake in its context.
+A step is a TiKV method or one of the following:
+
+- `http` queries the status port. `_look` selects the part of the body to compare.
+- `sleep` waits.
+- `join` collects the response to an earlier request that was sent with `_later`.
+
+In a request, `_at` is the key used for routing, and `_how` selects a deliberate error in the request context.
 """
 
 from __future__ import annotations
@@ -24,7 +28,7 @@ from tests.support.recordings import Step, differing_fields
 
 STEP_S = 60
 PAUSE_S = 0.1
-DETECTOR_S = 0.7  # for a wait to reach the deadlock detector, which no request shows
+DETECTOR_S = 0.7  # time for a lock wait to reach the deadlock detector, which cannot be observed
 RETRIED = {"not_leader", "epoch_not_match", "max_timestamp_not_synced", "stale_command"}
 
 
@@ -56,7 +60,7 @@ async def _replay(pd: str, steps: list[Step]) -> list[Difference]:
 
 
 class Sender:
-    """For a cluster with one PD."""
+    """Sends recorded steps to a cluster that has a single PD."""
 
     def __init__(self, pd: str) -> None:
         self._pd = pd

@@ -1,8 +1,8 @@
-"""The contract: what every runtime owes for every mix of members, as scenarios that any tier can run on its subject.
+"""Contract tests that every runtime must pass, with any mix of stub, emulated and real members.
 
-A scenario is given a Subject and judges only from outside: by what the runtime answers, by sockets that accept or
-refuse, and by the life of processes. It knows neither stand-ins nor emulators, real servers or containers. A tier makes
-its subjects and runs `pytest.mark.parametrize("scenario", SCENARIOS)` over them.
+Each scenario takes a `Subject` and checks only external behaviour: the runtime's responses, whether sockets accept
+connections, and whether processes are alive. To test a runtime, implement `Subject` and use
+`pytest.mark.parametrize("scenario", SCENARIOS)`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from drillyard.system.processes import identity
 from tests.support.ports import free_port
 from tests.support.waiting import until_async
 
-SERVING_S = 60.0  # what the slowest real server may take on a busy machine
+SERVING_S = 60.0  # startup time of the slowest real server on a busy machine
 NAME = "contract"
 
 
@@ -44,22 +44,22 @@ class Subject(ABC):
 
     @abstractmethod
     async def kill_from_outside(self, member: DeployedMember) -> None:
-        """End the member behind the runtime's back, with SIGKILL."""
+        """Send SIGKILL to the member without going through the runtime."""
 
     @abstractmethod
     def is_alive(self, member: DeployedMember) -> bool:
-        """Whether the very process that this record tells of lives."""
+        """True if the process recorded in `member` is still alive."""
 
     @abstractmethod
     def check_nothing_left(self, report: StopReport, deployment: Deployment) -> None:
-        """Fail when the stop left anything, or did not look for all that there was."""
+        """Assert that stopping left nothing behind and that the report checked every resource."""
 
     @abstractmethod
     def has_data(self, deployment: Deployment) -> bool:
-        """Whether every member's data is there."""
+        """True if every member's data still exists."""
 
     async def start(self) -> Deployment:
-        """The deployment, once every address of every member accepts connections."""
+        """Start the cluster and wait until every member accepts connections on all of its addresses."""
         deployment = await self.begin()
         if any(member.is_held_back for member in deployment.members):
             await until_async(self.grants_timestamps, timeout_s=SERVING_S)
@@ -92,19 +92,19 @@ class Subject(ABC):
         return not any(await self._accepting(member))
 
     async def _accepting(self, member: str) -> list[bool]:
-        """Of each address of the member, whether it accepts connections."""
+        """Return, for each of the member's addresses, whether it accepts connections."""
         deployment = await self.runtime.deployment(NAME)
         async with self.runtime.reach(deployment) as reach:
             return [_accepts(reach.dial, address) for address in deployment.member(member).addresses.values()]
 
     @abstractmethod
     async def clear(self) -> None:
-        """Take the deployment down with its data, if there is one."""
+        """Stop the cluster, if it exists, and delete its data."""
 
 
 @dataclass
 class LocalSubject(Subject):
-    """Members as processes of this machine."""
+    """Runs the runtime contract against local processes."""
 
     runtime: LocalRuntime
     executables: Executables
@@ -134,7 +134,7 @@ class LocalSubject(Subject):
 
 
 def settled(topology: Topology) -> Topology:
-    """The topology on ports that are free now."""
+    """Return the topology with free ports assigned."""
     keys = [(member.name, purpose) for member in topology.members for purpose in PURPOSES[member.role]]
     return topology.settle({key: free_port() for key in keys})
 
@@ -151,9 +151,9 @@ def _accepts(dial: Callable[[str], str], address: str) -> bool:
 
 async def first_exit(events: AsyncIterator[MemberEvent]) -> MemberEvent:
     async for event in events:
-        if event.kind is RuntimeEventKind.EXITED:  # pushed, or told at the beginning when the watch came late
+        if event.kind is RuntimeEventKind.EXITED:  # a live event, or replayed if the watch started after the exit
             return event
-    raise AssertionError("the watch ended before any member's exit was told")
+    raise AssertionError("the watch ended without reporting an exit")
 
 
 async def start_runs_every_member(subject: Subject) -> None:
@@ -230,7 +230,7 @@ async def a_stop_proves_that_nothing_is_left_and_data_stays(subject: Subject) ->
     deployment = await subject.start()
     report = await subject.runtime.stop(NAME)
     assert report.is_clean
-    assert report.killed == (), f"these did not end by themselves when asked: {report.killed}"
+    assert report.killed == (), f"these members did not shut down gracefully: {report.killed}"
     assert set(report.stopped) == {m.name for m in deployment.members}
     subject.check_nothing_left(report, deployment)
     assert subject.has_data(deployment)
@@ -253,7 +253,7 @@ SCENARIOS: tuple[Callable[[Subject], Coroutine[Any, Any, None]], ...] = (
 
 
 def run(scenario: Callable[[Subject], Coroutine[Any, Any, None]], subject: Subject) -> None:
-    """Run one scenario, and take the deployment down whatever came of it."""
+    """Run one scenario, then remove the cluster even if the scenario failed."""
 
     async def both() -> None:
         try:

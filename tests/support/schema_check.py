@@ -1,6 +1,6 @@
-"""As much of JSON Schema as docs/drillyard.schema.json uses; a keyword it does not know is an error.
+"""A validator for the subset of JSON Schema that docs/drillyard.schema.json uses. Other keywords are errors.
 
-The schema leaves room for the fields of later releases. Here a field that it does not name is an error.
+The schema allows extra fields for forward compatibility, but this validator rejects them.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _KNOWN |= {"items", "enum", "const", "anyOf"}
 
 
 def problems(value: Any, schema: dict[str, Any] | None = None, at: str = "$") -> list[str]:
-    """Where the value breaks the schema; empty when it does not."""
+    """Return the value's schema violations, or an empty list if it is valid."""
     schema = SCHEMA if schema is None else schema
     assert set(schema) <= _KNOWN, f"unknown keywords at {at}: {set(schema) - _KNOWN}"
     found = []

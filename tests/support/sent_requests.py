@@ -1,4 +1,4 @@
-"""Records every byte that commands send over TCP, and reads the requests in them without the product's clients."""
+"""Records all TCP traffic that CLI commands send, and parses the requests independently of Drillyard's clients."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The command line as a subprocess, under a home of its own and on free ports."""
+"""Runs the CLI as a subprocess, with a temporary Drillyard home directory and free ports."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Ran:
 
     @property
     def document(self) -> dict[str, Any]:
-        """The one JSON document on stdout, which keeps to the schema."""
+        """The JSON document on stdout, validated against the schema."""
         told: dict[str, Any] = json.loads(self.out)
         assert problems(told) == []
         assert told["exit_code"] == self.code
@@ -44,7 +44,7 @@ class Ran:
 
 
 class Shell:
-    """Runs commands; nothing of them outlives the test."""
+    """Runs `drillyard` commands in the given home directory. `clear` removes the local clusters that they started."""
 
     def __init__(self, home: Path, patience_s: float = PATIENCE_S) -> None:
         self.patience_s = patience_s
@@ -63,7 +63,7 @@ class Shell:
         )
 
     def topology(self, pd: int = 3, tikv: int = 3) -> Path:
-        """A topology file on ports that are free now."""
+        """Write a topology file that uses free ports, and return its path."""
         ports = free_ports(2 * (pd + tikv))
         lines = []
         for role, count, second in (("pd", pd, "peer"), ("tikv", tikv, "status")):
@@ -86,7 +86,7 @@ class Shell:
 
 @pytest.fixture
 def drillyard(tmp_path: Path) -> Iterator[Shell]:
-    """A command line of its own for a test."""
+    """Yield a CLI runner with an empty home directory."""
     shell = Shell(tmp_path / "home")
     yield shell
     shell.clear()
@@ -94,10 +94,10 @@ def drillyard(tmp_path: Path) -> Iterator[Shell]:
 
 @contextmanager
 def deployed(tmp_path_factory: pytest.TempPathFactory, pd: int, tikv: int) -> Iterator[Shell]:
-    """A command line whose default deployment is up.
+    """Yield a CLI runner whose default cluster is running.
 
-    The `shared_cluster` fixture has a random name and is removed with the test's process. Both change what commands
-    print, so tests of their output share a deployment that `drillyard up` has created.
+    Tests of command output use this instead of `shared_cluster`, whose random name and automatic cleanup both change
+    what commands print.
     """
     shell = Shell(tmp_path_factory.mktemp("shell") / "home")
     try:
@@ -122,7 +122,7 @@ def full_deployment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]
 
 @pytest.fixture
 def small(small_deployment: Shell) -> Shell:
-    """A command line with one PD and one TiKV, which the tests of a file share. It is reset before each test."""
+    """Return a CLI runner for a cluster with one PD and one TiKV, shared within a file and reset for each test."""
     return small_deployment.reset()
 
 

@@ -28,14 +28,14 @@ pd-heartbeat-tick-interval = "500ms"
 
 @dataclass
 class TikvProcess:
-    """One member: started with real flags, stopped by its own pid."""
+    """An emulated tikv-server process, started with the same flags as a real one."""
 
     home: Path
     pd: str
     port: int = field(default_factory=free_port)
     status_port: int = field(default_factory=free_port)
     extra: tuple[str, ...] = ()
-    config: ClassVar[str] = ""  # more of it
+    config: ClassVar[str] = ""  # extra configuration, appended to CONFIG
     process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -78,7 +78,7 @@ class TikvProcess:
             self.process.wait(10)
 
     def ends(self) -> tuple[int, str]:
-        """The exit code, and what it said on stderr."""
+        """Wait for the process to exit, and return its exit code and stderr."""
         assert self.process is not None
         _, said = self.process.communicate(timeout=WAIT_S)
         return self.process.returncode, said.decode()
@@ -96,7 +96,7 @@ def call(address: str, method: Method[Any, Any], request: Any, timeout_s: float 
 
 @dataclass(frozen=True)
 class Place:
-    """Where the region is led now."""
+    """A region, its current leader and the leader's address."""
 
     address: str
     region: metapb.Region
@@ -109,7 +109,7 @@ class Place:
 
 
 def kind_of(error: errorpb.Error) -> str:
-    """Which field of a region error is set; empty for none."""
+    """Return the name of the field that is set in a region error, or an empty string."""
     named = [field.name for field, _ in error.ListFields() if field.name != "message"]
     assert len(named) <= 1, f"more than one kind: {error}"
     return named[0] if named else ""

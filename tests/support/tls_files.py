@@ -14,7 +14,7 @@ from cryptography.x509.oid import NameOID
 
 
 def write_certificate(folder: Path, host: str = "") -> None:
-    """One certificate that is its own authority, for members and clients alike."""
+    """Write a self-signed certificate and key, which serve as CA, server and client credentials."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "cluster")])
     subject = x509.DNSName(host) if host else x509.IPAddress(ip_address("127.0.0.1"))
@@ -36,6 +36,6 @@ def write_certificate(folder: Path, host: str = "") -> None:
 
 
 def security(folder: Path) -> str:
-    """The lines of a topology file for the certificate in this folder."""
+    """Return the topology file lines that enable TLS with the certificate in this folder."""
     files = f'"{folder}/cert.pem", cert-path = "{folder}/cert.pem", key-path = "{folder}/key.pem"'
     return f"pd-config.security = {{ cacert-path = {files} }}\ntikv-config.security = {{ ca-path = {files} }}\n"

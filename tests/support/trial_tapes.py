@@ -1,4 +1,4 @@
-"""A tape that can be changed: a store is killed, named and started."""
+"""Builds sample tapes in which a store is killed, diagnosed and restarted."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from drillyard.model.tape import TapeEvent, TapeEventKind
 
 
 def tape(*more: TapeEvent, restored_at: int = 15, **load: Any) -> tuple[TapeEvent, ...]:
-    """tikv1 is killed at 10 s; it is named at 12 s, and started."""
+    """Return a tape in which tikv1 is killed at 10 s, diagnosed at 12 s and then restarted, plus `more` events."""
     first = {
         "format": 1,
         "drill": "store-lost",

@@ -39,7 +39,7 @@ class FalseVerdict(AssertionError):
 
 
 class VerdictChecker:
-    """Works on any runtime, including virtual time."""
+    """Checks the verdicts of `verify` on any runtime, including the virtual one."""
 
     write_s = WRITE_S
 
@@ -81,7 +81,7 @@ class VerdictChecker:
         await self.check_healthy()
 
     async def lead_at(self, *members: str) -> None:
-        """Make these stores lead, in equal shares, all regions that they have a replica of."""
+        """Distribute leaders evenly across these stores, for all regions that they have a replica of."""
         addresses = {self.access.member(name).address for name in members}
         stores = [one["store"] for one in (await self.get("stores"))["stores"]]
         ids = {store["id"] for store in stores if store["address"] in addresses}
@@ -100,7 +100,10 @@ class VerdictChecker:
         await self.check_healthy()
 
     async def prove(self, faults: Sequence[Fault], chance: random.Random, victim: str = "") -> Report:
-        """Check and return the report under these faults. Kills `victim` if it may fail, or another member that may."""
+        """Inject the faults, check the resulting report against the cluster's behaviour, and return it.
+
+        If the report says that some members can safely fail, one of them is killed, preferably `victim`.
+        """
         killed = None
         try:
             for fault in faults:
@@ -157,7 +160,7 @@ class VerdictChecker:
 
 
 def may_fail(report: Report) -> list[str]:
-    """The members of which the report says so. A PD's failure is tried only where the stores serve."""
+    """Return the members that can safely fail according to the report. PDs count only if the stores are serving."""
     pd, tikv = report.survivability.pd, report.survivability.tikv
     stores = list(tikv.others) if not (tikv.lost.count or tikv.short.count) else []
     serves = report.is_ready or stores

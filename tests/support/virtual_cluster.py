@@ -12,7 +12,7 @@ from drillyard.runtimes.virtual import world
 
 
 def on_virtual_cluster(home, steps, topology=None, seed=1):
-    """The result of `steps`, which is called with the access to a cluster that is proven."""
+    """Start a virtual cluster, wait until it is healthy, and return the result of `await steps(cluster)`."""
 
     async def work(scope):
         async with scope.access("test") as cluster:

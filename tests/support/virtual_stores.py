@@ -1,4 +1,4 @@
-"""Three stores on virtual time under a fake PD, for tests that script what PD says or inspect what it is told."""
+"""Three stores on virtual time under a fake PD, for tests that script PD's responses or inspect its requests."""
 
 import asyncio
 from contextlib import closing

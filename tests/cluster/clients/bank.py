@@ -1,9 +1,9 @@
-"""Money that is moved between accounts by transactions of tikv-client, while others add it up as of one timestamp.
+"""A bank workload for tikv-client, with concurrent transfers and snapshot reads that check the total balance.
 
     python tests/cluster/clients/bank.py PD_ENDPOINTS
 
-prints what was done so far, as JSON, twice a second, until SIGTERM; it ends with 0 if no sum was ever wrong, and all
-transfers and sums fit one order in which each saw those before it.
+It prints its progress as JSON twice a second until SIGTERM. It exits with 0 if the total was always correct and the
+history is serialisable.
 """
 
 from __future__ import annotations
@@ -55,8 +55,10 @@ class Bank:
         await transaction.commit()
 
     async def _client(self, former: tikv_client.TransactionClient | None = None) -> tikv_client.TransactionClient:
-        """A client in the place of one that failed: once it was told of no leader of PD, it panics for good. Who has
-        none yet asks again for a while: to connect takes an answer of PD like any other call."""
+        """Create a client, or replace a failed one, since tikv-client keeps panicking once it has seen no PD leader.
+
+        The first connection is retried for a while, because connecting also needs a response from PD.
+        """
         deadline = time.monotonic() + SERVED_S
         while True:
             try:
@@ -94,7 +96,7 @@ class Bank:
             await transaction.commit()
             outcome = Outcome.OK
         except BaseException:
-            with contextlib.suppress(Exception):  # where it does not come through, its locks are left for others
+            with contextlib.suppress(Exception):  # if this fails, other transactions resolve the locks
                 await asyncio.wait_for(transaction.rollback(), 1)
             raise
         finally:
@@ -140,7 +142,7 @@ class Bank:
         assert judged.verdict is HistoryVerdict.LINEARIZABLE, judged.explain()
 
     def start(self) -> list[asyncio.Task[None]]:
-        """Everybody at work; the last one audits."""
+        """Start all workers and return their tasks. The last one is the auditor."""
         work = [self.clerk(pessimistic=number % 2 == 1) for number in range(CLERKS)]
         return [asyncio.create_task(each) for each in (*work, self.auditor())]
 
@@ -161,4 +163,4 @@ async def main(pd_endpoints: list[str]) -> None:
 
 if __name__ == "__main__":
     asyncio.run(main(sys.argv[1].split(",")))
-    os._exit(0)  # the threads of tikv-client do not survive the interpreter's end, and bring the process down with them
+    os._exit(0)  # tikv-client's threads crash the process during normal interpreter shutdown

@@ -1,4 +1,4 @@
-"""What happens to members while clients work, each with its own undo."""
+"""Faults that the client tests inject, each with a function that undoes it."""
 
 from __future__ import annotations
 

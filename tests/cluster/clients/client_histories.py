@@ -1,9 +1,11 @@
-"""Loads that record what they did: tikv-python in threads and our own client in one loop, on the same keys.
+"""Workloads that record an operation history, running tikv-python and Drillyard's client on the same keys.
 
-Rules: all times are one monotonic clock's. An answer is recorded as it was given. A write without an answer is unknown;
-one that tikv-python sent again by itself, after an attempt that may have been applied, is recorded as one more write of
-unknown outcome (it says so in its debug log). Keys written by compare-and-swap are written by nothing that does not
-take TiKV's atomic path. Values are never used twice.
+- All times come from one monotonic clock, and responses are recorded unchanged.
+- A write that gets no response has an unknown outcome.
+- If tikv-python's debug log shows that it retried a write which may already have been applied, an extra write with an
+  unknown outcome is recorded.
+- Keys used for compare-and-swap are only written in TiKV's atomic mode.
+- Every value is unique.
 """
 
 from __future__ import annotations
@@ -27,14 +29,14 @@ from drillyard.clients.tikv import RawClient as OurClient
 from drillyard.consistency.linearizability import ClientOperation, ClientOperationKind, Outcome
 from tests.support.waiting import until
 
-TIMEOUT_S = 2.0  # of one call: also how long a paused leader can hold one
+TIMEOUT_S = 2.0  # per call; also limits how long a paused leader can block a worker
 PACE_S = 0.004
-MOST_OPERATIONS = 4000  # of one worker
+MOST_OPERATIONS = 4000  # per worker
 
 
 @dataclass(slots=True)
 class Call:
-    """One call of a client while it runs: `repeats` counts the times that it was sent again in silence."""
+    """An in-flight client call. `repeats` counts the client's internal retries."""
 
     client: str
     called: float
@@ -45,7 +47,7 @@ class Call:
 
 
 class History:
-    """Operations of all workers, on keys of its own, and how many were acknowledged to each worker."""
+    """All workers' operations on a private set of keys, and each worker's count of acknowledged operations."""
 
     def __init__(self, seed: str) -> None:
         self._lock = threading.Lock()
@@ -72,7 +74,7 @@ class History:
 
 
 class _Repeats(logging.Filter):
-    """Counts, per thread, the attempts of tikv-python that may have been applied before it sent them again."""
+    """Counts, per thread, the attempts that tikv-python retried although they may have been applied."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -84,7 +86,7 @@ class _Repeats(logging.Filter):
             _, reason, cause = record.args
             harmless = reason == "pd_rpc" or "not_leader" in str(cause) or "no leader" in str(cause)
             call.repeats += not harmless
-        return False  # nothing of it is printed
+        return False  # suppress the log record
 
 
 @contextmanager
@@ -101,7 +103,7 @@ def repeats_told() -> Iterator[_Repeats]:
 
 
 class Worker:
-    """One client that does one thing after the other until it is told to stop."""
+    """A client that runs operations sequentially until it is stopped."""
 
     def __init__(self, name: str, history: History) -> None:
         self.name = name
@@ -117,14 +119,14 @@ class Worker:
         return sorted(self.chance.sample(self.history.plain, 3))
 
     def range(self) -> tuple[list[bytes], bytes, bytes]:
-        """Neighbouring keys, all of them recorded, and the bounds that hold just them."""
+        """Return some consecutive keys from the history and the scan bounds that cover exactly those keys."""
         first = self.chance.randrange(len(self.history.plain) - 2)
         keys = self.history.plain[first : first + 3]
         return keys, keys[0], keys[-1] + b"\0"
 
 
 class PlainPython(Worker):
-    """tikv-python with everything but swaps."""
+    """A tikv-python worker that uses every operation except compare-and-swap."""
 
     def __init__(self, name: str, history: History, endpoints: list[str], told: _Repeats) -> None:
         super().__init__(name, history)
@@ -212,7 +214,7 @@ class PlainPython(Worker):
 
 
 class AtomicPython(PlainPython):
-    """tikv-python in its atomic mode, on the keys of the swaps: it never sends a swap again by itself."""
+    """A tikv-python worker in atomic mode on the compare-and-swap keys. The client never retries a swap."""
 
     atomic = True
 
@@ -245,7 +247,7 @@ OUTCOMES = {AttemptResult.OK: Outcome.OK, AttemptResult.FAILED: Outcome.FAILED, 
 
 
 class Ours(Worker):
-    """Our own client: every call is one attempt."""
+    """A worker that uses Drillyard's own client, which never retries."""
 
     def __init__(self, name: str, history: History, client: OurClient) -> None:
         super().__init__(name, history)
@@ -302,7 +304,7 @@ class Ours(Worker):
 
 @dataclass(slots=True)
 class Load:
-    """All workers while they run."""
+    """The set of running workers."""
 
     history: History
     workers: list[str]
@@ -320,7 +322,7 @@ class Load:
 
 @contextmanager
 def load(endpoints: list[str], seed: str) -> Iterator[Load]:
-    """Five workers on the cluster for the block; all have ended after it."""
+    """Run five workers against the cluster for the duration of the block."""
     history = History(seed)
     with repeats_told() as told:
         pythons = [PlainPython(f"plain{i}", history, endpoints, told) for i in range(2)]

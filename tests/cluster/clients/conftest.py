@@ -1,4 +1,4 @@
-"""Clusters for other people's clients. A file for a client that this machine cannot have is not collected."""
+"""Fixtures for third-party client tests. Files whose client is unavailable on this platform are not collected."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.client_cluster import ClientCluster
 
-# tikv-client is a compiled extension for few machines; tikv-python runs everywhere.
+# tikv-client is a compiled extension that supports only a few platforms. tikv-python runs everywhere.
 collect_ignore = (
     []
     if importlib.util.find_spec("tikv_client")

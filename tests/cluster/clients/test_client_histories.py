@@ -1,4 +1,4 @@
-"""The recorder itself: what tikv-python repeats in silence is told, and recorded as a write of its own."""
+"""Tests that the history recorder detects tikv-python's internal retries and records each as a separate write."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tikv._backoff import Backoff, Wait
 from drillyard.consistency.linearizability import ClientOperationKind, Outcome
 
 
-def test_a_repeat_that_may_have_been_applied_is_told() -> None:
+def test_a_retry_that_may_have_been_applied_is_counted() -> None:
     call = Call("client", 0.0)
     with repeats_told() as told:
         told.calls[threading.get_ident()] = call
@@ -20,7 +20,9 @@ def test_a_repeat_that_may_have_been_applied_is_told() -> None:
         assert call.repeats == 2
         backoff.delay(Wait.REGION_SCHEDULING, Exception("region 3: not_leader: the leader is elsewhere"))
         backoff.delay(Wait.PD_RPC, ConnectionError("no PD answers"))
-        assert call.repeats == 2, "a store that does not lead proposes nothing, and PD writes nothing"
+        assert call.repeats == 2, (
+            "not_leader and PD errors should not count, because the write cannot have been applied"
+        )
 
 
 def test_each_repeat_is_a_write_of_unknown_outcome() -> None:

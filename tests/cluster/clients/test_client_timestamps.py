@@ -1,4 +1,4 @@
-"""PD's timestamps never go back, whoever grants them: every member is asked, one that was paused or killed too."""
+"""Tests that timestamps are monotonic across all PD members, including ones that were paused or killed."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Grants:
             pd.close()
 
     async def more(self, rounds: int) -> None:
-        """Ask all members in turn until so many rounds brought timestamps."""
+        """Query all members in turn until `rounds` rounds have returned timestamps."""
         deadline = time.monotonic() + SERVED_S
         goal = len(self.granted) + rounds
         while len(self.granted) < goal:
@@ -72,7 +72,7 @@ async def through_the_loss_of_all(cluster: ClientCluster) -> list[tuple[int, int
 
 
 @pytest.mark.parametrize("fault", PD_FAULTS, ids=str)
-def test_timestamps_rise_while(cluster: ClientCluster, fault: Fault) -> None:
+def test_timestamps_rise_during_a_fault(cluster: ClientCluster, fault: Fault) -> None:
     granted = asyncio.run(through(cluster, fault))
     assert granted == sorted(set(granted))
 

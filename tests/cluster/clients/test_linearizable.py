@@ -23,11 +23,11 @@ def judge(history: History, at_least: int = 500) -> None:
     judgement = check(history.operations)
     assert judgement.verdict is HistoryVerdict.LINEARIZABLE, f"seed {history.seed}: {judgement.explain()}"
     certain = sum(1 for op in history.operations if op.outcome is Outcome.OK)
-    assert certain > at_least, "too little happened for the verdict to mean much"
+    assert certain > at_least, "too few operations completed for a meaningful check"
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=str)
-def test_linearizable_while(cluster: ClientCluster, fault: Fault) -> None:
+def test_linearizable_during_a_fault(cluster: ClientCluster, fault: Fault) -> None:
     with load(cluster.pd_endpoints, secrets.token_hex(4)) as running:
         running.wait_for(40, SERVED_S, "not served before the fault")
         victim = fault.choose(cluster)
@@ -42,7 +42,7 @@ def test_linearizable_while(cluster: ClientCluster, fault: Fault) -> None:
 
 
 def test_linearizable_through_faults_that_overlap(cluster: ClientCluster) -> None:
-    """Members are killed and paused, quorums too, and come back, in an order that the printed seed decides."""
+    """Randomly kill, pause and restore members, sometimes losing quorum. The seed is printed."""
     seed = secrets.token_hex(4)
     chance = random.Random(seed)
     members = cluster.all_members()
@@ -83,7 +83,7 @@ def test_killing_all_six_at_once_loses_nothing_acknowledged(cluster: ClientClust
 
 
 async def read_back(cluster: ClientCluster, keys: list[bytes]) -> list[ClientOperation]:
-    """What each key holds now, as operations that end the history."""
+    """Read every key and return the reads as the history's final operations."""
     client = RawClient(cluster.pd_endpoints, timeout_s=READY_S)
     operations = []
     try:

@@ -1,4 +1,4 @@
-"""The load of `./yard bench` through tikv-client does what it says it does."""
+"""Tests the tikv-client load generator used by `./yard bench`."""
 
 from __future__ import annotations
 

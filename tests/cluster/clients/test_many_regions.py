@@ -1,4 +1,4 @@
-"""Regions that split while clients write, by size and on request; other people's clients then see every row."""
+"""Tests that third-party clients see every row after regions split under load, by size or on request."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def regions(cluster: ClientCluster) -> list[dict[str, Any]]:
 
 @contextmanager
 def load(cluster: ClientCluster) -> Iterator[dict[bytes, bytes]]:
-    """Rows that are written while the regions change; what was acknowledged is in the mapping."""
+    """Write rows in the background, and yield a dict that collects the acknowledged ones."""
     written: dict[bytes, bytes] = {}
     is_over = threading.Event()
 
@@ -70,7 +70,7 @@ def load(cluster: ClientCluster) -> Iterator[dict[bytes, bytes]]:
 
 @pytest.fixture(scope="module")
 def rows(cluster: ClientCluster) -> dict[bytes, bytes]:
-    """What the cluster holds once it has been split by size under load."""
+    """Write until the regions have split by size, and return the stored rows."""
     reconfigure(cluster, SMALL)
     with load(cluster) as written, tikv.RawClient(cluster.pd_endpoints) as client:
         client.put_many(ROWS)
@@ -79,7 +79,10 @@ def rows(cluster: ClientCluster) -> dict[bytes, bytes]:
 
 
 def are_whole(found: list[dict[str, Any]]) -> bool:
-    """Regions without a gap, each led and on three stores; PD hears of the two halves of a split one by one."""
+    """True if the regions have no gaps and each has a leader and three replicas.
+
+    PD learns about the two halves of a split separately.
+    """
     return (
         bool(found)
         and found[0]["start_key"] == found[-1]["end_key"] == ""
@@ -89,7 +92,7 @@ def are_whole(found: list[dict[str, Any]]) -> bool:
 
 
 def check(cluster: ClientCluster, rows: dict[bytes, bytes]) -> None:
-    until(lambda: are_whole(regions(cluster)), "the regions tile the keys, each led and on three stores")
+    until(lambda: are_whole(regions(cluster)), "the regions cover all keys, each with a leader and three replicas")
     with tikv.RawClient(cluster.pd_endpoints) as client:
         assert list(client.scan(prefix=b"row-")) == sorted(rows.items())
         assert list(client.scan(prefix=b"row-", reverse=True)) == sorted(rows.items(), reverse=True)
@@ -126,7 +129,7 @@ def test_a_client_has_a_region_split(cluster: ClientCluster, rows: dict[bytes, b
             return answer
 
     def split_last() -> tuple[kvrpcpb.SplitRegionRequest, kvrpcpb.SplitRegionResponse] | None:
-        """Not while PD's picture of the last region is old: under the load it may be split by size at any moment."""
+        """Try to split the last region. This fails if it has just split by size and PD's record is stale."""
         found = regions(cluster)
         if not are_whole(found):
             return None
@@ -148,7 +151,7 @@ def test_a_client_has_a_region_split(cluster: ClientCluster, rows: dict[bytes, b
     check(cluster, rows)
 
 
-def test_all_of_it_is_there_after_every_member_was_killed(cluster: ClientCluster, rows: dict[bytes, bytes]) -> None:
+def test_all_rows_survive_killing_every_member(cluster: ClientCluster, rows: dict[bytes, bytes]) -> None:
     cluster.kill_all()
     cluster.start(*cluster.all_members())
     cluster.heal()

@@ -1,4 +1,4 @@
-"""Regions that nobody uses sleep, and are there at once when somebody does, also without the store that led them."""
+"""Tests that idle regions hibernate and wake up on demand, even after their leader's store has failed."""
 
 from __future__ import annotations
 
@@ -73,16 +73,19 @@ def test_sleeping_regions_keep_their_terms_and_outlive_the_store_that_leads_them
     assert count > len(KEYS)
     members = stores(cluster)
     until(lambda: cluster.ask("operators") == [], "PD has nothing to move")
-    until(lambda: are_asleep(cluster, members, count), "all regions sleep")
+    until(lambda: are_asleep(cluster, members, count), "all regions hibernate")
     before = terms(cluster, members[0])
     now = metric(cluster, members[0], "process_cpu_seconds_total")
-    until(lambda: metric(cluster, members[0], "process_cpu_seconds_total") > now + 0.03, "the store has worked")
-    assert terms(cluster, members[0]) == before, "an idle cluster elects nobody"
+    until(
+        lambda: metric(cluster, members[0], "process_cpu_seconds_total") > now + 0.03,
+        "the store has used some CPU time",
+    )
+    assert terms(cluster, members[0]) == before, "an idle cluster should hold no elections"
     leader = cluster.region_leader()
     cluster.cluster.kill(leader)
     until(lambda: asyncio.run(is_all_read(cluster)), "every key is read again")
     others = [member for member in members if member != leader]
-    until(lambda: are_asleep(cluster, others, count), "the others sleep without it")
+    until(lambda: are_asleep(cluster, others, count), "the remaining stores hibernate")
     cluster.start(leader)
     cluster.heal()
-    until(lambda: are_asleep(cluster, members, count), "all sleep again")
+    until(lambda: are_asleep(cluster, members, count), "all regions hibernate again")

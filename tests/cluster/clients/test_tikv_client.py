@@ -1,6 +1,7 @@
-"""The PyPI client tikv-client (Rust inside): every raw operation, and service through faults.
+"""Tests every raw operation of the Rust-based PyPI package tikv-client, and its recovery from faults.
 
-It repeats by itself, so it is no witness of linearizability; what it says was written must be there afterwards.
+The client retries internally, so it cannot be used to check linearizability. The tests only check that acknowledged
+writes are not lost.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ def test_every_raw_operation(cluster: ClientCluster) -> None:
 
 
 def test_timestamps_never_go_back(cluster: ClientCluster) -> None:
-    """Killed, not paused: this client waits without end for a paused member when it connects."""
+    """The member is killed instead of paused, because this client hangs when it connects to a paused member."""
 
     async def scenario() -> None:
         granted: list[int] = []
@@ -59,7 +60,7 @@ def test_timestamps_never_go_back(cluster: ClientCluster) -> None:
 
 
 async def grant(cluster: ClientCluster, granted: list[int], more: int) -> None:
-    """That many timestamps; a client whose stream has ended does not always open another, so a new one is taken."""
+    """Fetch `more` timestamps, using a new client after an error because it does not always reopen its stream."""
     deadline = time.monotonic() + SERVED_S
     goal = len(granted) + more
     errors: list[str] = []
@@ -102,7 +103,7 @@ def test_served_again_and_nothing_acknowledged_is_lost(cluster: ClientCluster, f
 
 
 class Writer:
-    """Puts one key after the other; a failed or late one is left behind, it may be there or not."""
+    """Writes keys sequentially. A write that fails or times out is skipped, since its outcome is unknown."""
 
     def __init__(self, client: tikv_client.RawClient, prefix: str) -> None:
         self._client = client

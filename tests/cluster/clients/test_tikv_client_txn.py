@@ -1,4 +1,4 @@
-"""The PyPI client tikv-client (Rust inside): its transactional API, and money that no fault makes or loses."""
+"""Tests the transactional API of the Rust-based PyPI package tikv-client, including bank transfers under faults."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from drillyard.wire import keys
 from tests.support.client_cluster import ClientCluster
 from tests.support.waiting import until_async
 
-BANK_FAULTS = [fault for fault in FAULTS if fault.name != "PD leader paused"]  # this client waits for ever then
+BANK_FAULTS = [fault for fault in FAULTS if fault.name != "PD leader paused"]  # this client would hang
 
 
 def test_every_operation_optimistic_and_pessimistic(cluster: ClientCluster) -> None:
@@ -53,7 +53,7 @@ def test_transactions_over_several_regions(cluster: ClientCluster) -> None:
 
     async def scenario() -> None:
         client = await tikv_client.TransactionClient.connect(cluster.pd_endpoints)
-        before = await client.begin(False)  # it meets regions that it has not heard of when it commits
+        before = await client.begin(False)  # its region cache will be stale when it commits
         for key, value in wanted.items():
             await before.put(key, value)
         await asyncio.to_thread(cluster.split, *(keys.encode(b"region-%02d" % number) for number in (5, 10, 15)))
@@ -73,7 +73,7 @@ def test_transactions_over_several_regions(cluster: ClientCluster) -> None:
     asyncio.run(scenario())
 
 
-def test_conflicts_are_told(cluster: ClientCluster) -> None:
+def test_conflicts_are_reported(cluster: ClientCluster) -> None:
     async def scenario() -> None:
         client = await tikv_client.TransactionClient.connect(cluster.pd_endpoints)
         early, late = await client.begin(False), await client.begin(False)
@@ -96,7 +96,7 @@ def test_conflicts_are_told(cluster: ClientCluster) -> None:
 
 
 def test_the_blocking_client(cluster: ClientCluster) -> None:
-    """It runs the thread's event loop, which must be there."""
+    """The blocking client needs the current thread to have an event loop."""
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
     try:
@@ -114,7 +114,7 @@ def test_the_blocking_client(cluster: ClientCluster) -> None:
 # ---- the bank ----
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # of transactions that could not end
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # raised by unfinished transactions
 def test_the_bank_keeps_its_money_through_kills_and_pauses(cluster: ClientCluster) -> None:
     async def scenario() -> Tally:
         bank = Bank(cluster.pd_endpoints, seed=6)
@@ -122,14 +122,14 @@ def test_the_bank_keeps_its_money_through_kills_and_pauses(cluster: ClientCluste
         work = bank.start()
 
         def has_reached(transfers: int, reads: int) -> bool:
-            assert not any(task.done() for task in work), "somebody has found a wrong sum"
+            assert not any(task.done() for task in work), "a worker exited, probably after finding a wrong total"
             return bank.tally.transfers >= transfers and bank.tally.reads >= reads
 
         for fault in BANK_FAULTS:
             transfers, reads = bank.tally.transfers, bank.tally.reads
             member = await asyncio.to_thread(fault.choose, cluster)
             await asyncio.to_thread(fault.strike, cluster.cluster, member)
-            await asyncio.sleep(0.8)  # the fault lasts
+            await asyncio.sleep(0.8)  # keep the fault active for a while
             await asyncio.to_thread(fault.undo, cluster.cluster, member)
             await until_async(partial(has_reached, transfers + 10, reads + 3), "more transfers and reads", timeout_s=60)
         await bank.close()

@@ -1,4 +1,4 @@
-"""The PyPI client tikv-python: each operation of its raw client, blocking and asyncio, and what it says of refusals."""
+"""Tests the operations and errors of the PyPI package tikv-python's raw client, both blocking and asyncio."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import tikv
 
 from tests.support.client_cluster import ClientCluster
 
-PAIRS = {b"py-%03d" % i: b"value %d" % i for i in range(700)}  # more than one of its pages and batches
+PAIRS = {b"py-%03d" % i: b"value %d" % i for i in range(700)}  # exceeds the client's page and batch sizes
 
 
 def test_reads_and_writes(cluster: ClientCluster) -> None:
@@ -78,7 +78,7 @@ def test_a_value_as_large_as_tikv_takes(cluster: ClientCluster) -> None:
 @pytest.mark.parametrize(
     ("key", "value"), [(b"k" * (8 * 1024 + 1), b"v"), (b"py-too-large", b"v" * (9 << 20))], ids=["key", "value"]
 )
-def test_what_is_too_large_is_refused_and_the_cluster_goes_on(cluster: ClientCluster, key: bytes, value: bytes) -> None:
+def test_an_oversized_request_is_rejected_without_harm(cluster: ClientCluster, key: bytes, value: bytes) -> None:
     with tikv.RawClient(cluster.pd_endpoints, timeout=10) as client:
         with pytest.raises((tikv.ServerError, tikv.RegionError)):
             client.put(key, value)

@@ -1,4 +1,4 @@
-"""Our transactional client: its own transactions, and what it does about those that others left behind."""
+"""Tests Drillyard's transactional client, including how it resolves locks left by other clients."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def sent(client: TxnClient, command: str, key: str, request: object) -> ob
 
 
 async def prewritten(client: TxnClient, primary: str, *keys: str, **more: object) -> int:
-    """The locks of a client that dies after its first phase, each with the value "late"; when it began."""
+    """Prewrite the value "late" without committing, like a crashed client, and return the start timestamp."""
     start_ts = await client.timestamps.get(client.new_deadline())
     for key in keys:
         is_async = bool(more) and key == primary
@@ -120,7 +120,7 @@ def test_a_transaction_without_a_commit_is_rolled_back_once_its_time_is_over(clu
         await written(client, gone1="old", gone2="old")
         await prewritten(client, "gone1", "gone1", "gone2")
         assert await read(client, "gone1", "gone2") == {"gone1": "old", "gone2": "old"}
-        await written(client, gone1="next", gone2="next")  # the locks no longer hold anybody up
+        await written(client, gone1="next", gone2="next")  # the locks no longer block writes
 
     played(cluster, case)
 
@@ -139,7 +139,7 @@ def test_a_commit_of_the_primary_counts_for_all_keys(cluster: ClientCluster) -> 
 
 @pytest.mark.parametrize("is_complete", [True, False])
 def test_an_asynchronous_commit_counts_if_all_keys_were_prewritten(cluster: ClientCluster, is_complete: bool) -> None:
-    """Its client has died without a word; with a key missing, it cannot have reported a commit."""
+    """The client has crashed. If any key was not prewritten, it cannot have reported a successful commit."""
 
     async def case(client: TxnClient) -> None:
         await written(client, async1="old", async2="old", async3="old")

@@ -1,4 +1,4 @@
-"""The official client reads what our transactional client wrote, and ours what the official one wrote."""
+"""Tests that Drillyard's transactional client and the official client can read each other's writes."""
 
 from __future__ import annotations
 

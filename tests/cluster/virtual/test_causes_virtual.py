@@ -33,7 +33,7 @@ HUGE_RESERVE = {"storage.reserve-space": "900TB"}  # more than any disk has
 
 @pytest.fixture(autouse=True)
 def _poll_less_often(monkeypatch):
-    """Each poll runs all health checks, which is most of what a long wait costs on virtual time."""
+    """Poll less often, because running the health checks dominates the cost of a long wait on virtual time."""
     monkeypatch.setattr("drillyard.watch.observer.POLL_S", 0.5)
 
 
@@ -57,7 +57,7 @@ async def cause_of_up(cluster, topology=None, timeout_s=60):
 
 
 def cause_of_first_up(home, topology=None, *, timeout_s):
-    """For clusters that never become healthy, which the `virtual_cluster` fixture cannot provide."""
+    """Start a cluster that never becomes healthy, which `virtual_cluster` cannot do, and return the cause."""
 
     async def work(scope):
         async with scope.access("test") as cluster:
@@ -97,7 +97,7 @@ def test_killed(virtual_cluster):
 
 
 @provokes("paused", "stopped", "region-quorum-lost", "pd-quorum-lost")
-def test_what_is_done_on_request_one_after_another(virtual_cluster):
+def test_causes_as_members_are_paused_stopped_and_killed(virtual_cluster):
     async def steps(cluster):
         await api(cluster).pause("tikv2")
         cause = await check(cluster)

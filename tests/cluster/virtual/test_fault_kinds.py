@@ -1,4 +1,4 @@
-"""Kinds of faults that take long: their effect, and that their undo leaves a cluster that is ready."""
+"""Tests that slow-acting faults take effect, and that the cluster is healthy again after they are undone."""
 
 import asyncio
 
@@ -130,7 +130,7 @@ def test_a_job_fills_etcd(virtual_cluster):
     virtual_cluster(steps, topology)
 
 
-def test_concerns_tell_faults_apart_that_look_alike(virtual_cluster):
+def test_warnings_distinguish_similar_faults(virtual_cluster):
     faults = {
         "locks-left": Fault("lock-left", "usertable:"),
         "long-transaction": Fault("batch", "usertable:", {"ttl_s": 20}),

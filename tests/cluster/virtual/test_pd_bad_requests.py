@@ -14,7 +14,7 @@ from tests.support.virtual_pds import HOST, VirtualPds, on_virtual_pds
 from tests.support.waiting import until_async
 
 
-def test_what_bad_requests_are_told(tmp_path: Path) -> None:
+def test_errors_for_invalid_requests(tmp_path: Path) -> None:
     async def steps(servers: VirtualPds) -> None:
         client = servers.client()
         await client.find_leader()
@@ -72,14 +72,14 @@ def test_streams_refuse_what_calls_refuse(tmp_path: Path) -> None:
         return await end_of(channel, PD.Tso, pdpb.TsoRequest(header=header, count=count))
 
     async def end_of(channel: Channel, method: Any, request: Any) -> tuple[Status, str]:
-        """How a stream ends that was sent one request."""
+        """Send one request on a stream, and return the error status and message that close it."""
         try:
             async with channel.open(method) as stream:
                 await stream.send(request)
                 await stream.recv()
         except RpcError as error:
             return error.status, error.message
-        raise AssertionError("the stream was served")
+        raise AssertionError("the stream should have failed")
 
     async def steps(servers: VirtualPds) -> None:
         client = servers.client()
@@ -99,7 +99,7 @@ def test_streams_refuse_what_calls_refuse(tmp_path: Path) -> None:
     on_virtual_pds(tmp_path, steps)
 
 
-def test_old_epochs_are_refused_by_name(tmp_path: Path) -> None:
+def test_stale_epochs_are_rejected(tmp_path: Path) -> None:
     async def steps(servers: VirtualPds) -> None:
         stores = servers.fake_stores()
         await stores.pd.find_leader()
@@ -120,7 +120,7 @@ def test_old_epochs_are_refused_by_name(tmp_path: Path) -> None:
     on_virtual_pds(tmp_path, steps)
 
 
-def test_heartbeats_that_make_no_sense_are_refused_and_the_stream_lives_on(tmp_path: Path) -> None:
+def test_invalid_heartbeats_are_rejected_without_closing_the_stream(tmp_path: Path) -> None:
     async def steps(servers: VirtualPds) -> None:
         stores = servers.fake_stores()
         await stores.pd.find_leader()
@@ -159,7 +159,7 @@ def test_heartbeats_that_make_no_sense_are_refused_and_the_stream_lives_on(tmp_p
     on_virtual_pds(tmp_path, steps)
 
 
-def test_introductions_of_strangers_are_refused(tmp_path: Path) -> None:
+def test_introductions_from_another_cluster_are_rejected(tmp_path: Path) -> None:
     async def steps(servers: VirtualPds) -> None:
         channel = Channel(HOST, servers.peer_ports[0])
         with pytest.raises(RpcError) as caught:

@@ -1,4 +1,4 @@
-"""PD's etcd API on virtual time: all members serve one history, whichever of them leads."""
+"""Tests on virtual time that PD's etcd API is consistent across members and leader changes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.virtual_pds import HOST, VirtualPds, on_virtual_pds
 from tests.support.waiting import until_async
 
 
-def test_what_one_member_has_taken_all_others_read(tmp_path: Path) -> None:
+def test_a_write_is_visible_on_all_members(tmp_path: Path) -> None:
     async def steps(servers: VirtualPds) -> None:
         members = Members(servers.client_ports, HOST)
         for number in range(30):
@@ -25,7 +25,7 @@ def test_what_one_member_has_taken_all_others_read(tmp_path: Path) -> None:
             read = await members.ask((number + 1) % 3, KV.Range, key=b"k")
             assert (read.kvs[0].value, read.kvs[0].mod_revision) == (b"%d" % number, written.header.revision)
             same = await members.ask(number % 3, KV.Range, key=b"k", serializable=True)
-            assert same.kvs == read.kvs, "who has answered a write has applied it"
+            assert same.kvs == read.kvs, "a member must apply a write before acknowledging it"
 
     on_virtual_pds(tmp_path, steps)
 
@@ -84,14 +84,14 @@ def test_a_lease_ends_by_itself_and_never_early(tmp_path: Path) -> None:
         async def is_gone() -> bool:
             return not (await members.ask(0, KV.Range, key=b"k")).count
 
-        await until_async(is_gone, "the key has ended with its lease")
+        await until_async(is_gone, "the key expires with its lease")
         assert asyncio.get_running_loop().time() - renewed_at >= 3
         assert (await members.ask(0, LEASE.LeaseTimeToLive, ID=granted.ID)).TTL == -1
 
     on_virtual_pds(tmp_path, steps)
 
 
-def test_a_new_leader_gives_leases_their_time_again(tmp_path: Path) -> None:
+def test_a_new_leader_resets_lease_ttls(tmp_path: Path) -> None:
     async def steps(servers: VirtualPds) -> None:
         members = Members(servers.client_ports, HOST)
         leader = await servers.wait_for_leader()
@@ -126,7 +126,7 @@ def test_a_watch_goes_on_through_a_change_of_leaders(tmp_path: Path) -> None:
     on_virtual_pds(tmp_path, steps)
 
 
-def test_without_a_quorum_members_say_so(tmp_path: Path) -> None:
+def test_members_return_errors_without_a_quorum(tmp_path: Path) -> None:
     async def steps(servers: VirtualPds) -> None:
         members = Members(servers.client_ports, HOST)
         await members.ask(0, KV.Put, key=b"k", value=b"v")
@@ -160,7 +160,7 @@ def test_a_value_of_20_mb_is_replicated(tmp_path: Path) -> None:
     on_virtual_pds(tmp_path, steps, config='election-interval = "10s"')
 
 
-def test_the_limit_of_a_request_is_the_setting(tmp_path: Path) -> None:
+def test_the_request_size_limit_is_configurable(tmp_path: Path) -> None:
     async def steps(servers: VirtualPds) -> None:
         answers = [await servers.send(0, "POST", "/v3/kv/put", put(size)) for size in (2_999_000, 3_100_000, 4_000_000)]
         assert [(status, body.get("error")) for status, body in answers] == [  # as a real PD 8.1 responds

@@ -57,8 +57,11 @@ def test_timestamps_grow_and_ids_are_unique_over_the_deaths_of_leaders(tmp_path:
     on_virtual_pds(tmp_path, steps)
 
 
-def test_a_stopped_leader_gives_away_no_old_timestamps(tmp_path: Path) -> None:
-    """Its clients' requests wait in its socket while another member leads; awake again, it must not answer them."""
+def test_a_resumed_leader_serves_no_stale_timestamps(tmp_path: Path) -> None:
+    """Requests queue in the paused leader's socket while another member takes over.
+
+    On resuming, it must reject them.
+    """
 
     async def steps(servers: VirtualPds) -> None:
         old = await servers.wait_for_leader()
@@ -115,14 +118,14 @@ def test_stores_go_on_with_the_next_leader(tmp_path: Path) -> None:
         async def is_told() -> bool:
             return {each["name"]: each["health"] for each in await servers.ask(place, f"{V1}/health") or ()} == expected
 
-        await until_async(is_told, "only the one that was killed is ill")
+        await until_async(is_told, "only the killed member is unhealthy")
         assert not stores.errors
         await stores.close()
 
     on_virtual_pds(tmp_path, steps)
 
 
-def test_without_a_quorum_nothing_is_given_away_and_questions_are_answered_soon(tmp_path: Path) -> None:
+def test_requests_fail_fast_without_a_quorum(tmp_path: Path) -> None:
     async def steps(servers: VirtualPds) -> None:
         leader = await servers.wait_for_leader()
         await servers.kill(*(place for place in range(3) if place != leader))

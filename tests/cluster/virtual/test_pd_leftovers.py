@@ -1,4 +1,4 @@
-"""What tools and people leave in PD: its effect, and that actions show and end it."""
+"""Tests that settings and schedulers left behind in PD take effect, and that actions can show and remove them."""
 
 import asyncio
 import json

@@ -18,7 +18,7 @@ def said(log: Path, line: str) -> bool:
     return line in log.read_text()
 
 
-def test_the_lead_moves_on_request(tmp_path: Path) -> None:
+def test_leader_transfer_on_request(tmp_path: Path) -> None:
     async def steps(servers: VirtualPds) -> None:
         leader = await servers.wait_for_leader()
         other, third = (place for place in range(3) if place != leader)
@@ -28,7 +28,7 @@ def test_the_lead_moves_on_request(tmp_path: Path) -> None:
         submitted = (200, "The transfer command is submitted.")
         assert await servers.send(third, "POST", path) == submitted
         await servers.wait_for_leader(among=[other])
-        assert await servers.send(other, "POST", path) == submitted  # it leads already
+        assert await servers.send(other, "POST", path) == submitted  # already the leader
         assert await servers.send(other, "POST", f"{V1}/leader/resign") == (200, "The resign command is submitted.")
         leader = await servers.wait_for_leader(among=[leader, third])
         gone = next(place for place in range(3) if place != leader)
@@ -56,7 +56,7 @@ def test_a_member_of_higher_priority_comes_to_lead(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_leader", [False, True])
-def test_a_member_is_removed_and_stays_up_without_a_part(tmp_path: Path, is_leader: bool) -> None:
+def test_a_removed_member_keeps_running_but_is_inactive(tmp_path: Path, is_leader: bool) -> None:
     async def steps(servers: VirtualPds) -> None:
         leader = await servers.wait_for_leader()
         gone = leader if is_leader else next(place for place in range(3) if place != leader)
@@ -67,21 +67,23 @@ def test_a_member_is_removed_and_stays_up_without_a_part(tmp_path: Path, is_lead
         assert await servers.member_names(left[0]) == sorted(servers.names[place] for place in left)
         assert (await servers.send(left[0], "DELETE", path))[0] == 404
         log = servers.log(gone)
-        await until_async(lambda: "has been removed from the cluster" in log.read_text(), "the removed one knows")
+        await until_async(lambda: "has been removed from the cluster" in log.read_text(), "the member logs its removal")
         assert gone in servers.running
         term = await servers.ask(left[0], f"{V1}/leader")
         await servers.kill(gone)
-        await servers.start(gone)  # with its data, and the flags of before
-        await until_async(lambda: log.read_text().count("has been removed from the cluster") == 2, "it is told again")
+        await servers.start(gone)  # with its old data and flags
+        await until_async(
+            lambda: log.read_text().count("has been removed from the cluster") == 2, "the member logs its removal again"
+        )
         assert gone in servers.running
-        assert await servers.ask(left[0], f"{V1}/leader") == term  # nobody was disturbed
-        # Two are left: they need each other now.
+        assert await servers.ask(left[0], f"{V1}/leader") == term  # the leader is unchanged
+        # Both remaining members are now needed for a quorum.
         assert (await servers.send(left[0], "DELETE", f"{V1}/members/id/12345"))[0] == 500
 
     on_virtual_pds(tmp_path, steps)
 
 
-def test_a_newcomer_that_dies_on_its_way_in_comes_in_at_last(tmp_path: Path) -> None:
+def test_a_member_killed_while_joining_eventually_joins(tmp_path: Path) -> None:
     async def steps(servers: VirtualPds) -> None:
         new = servers.add("pd9")
         log = servers.log(new)
@@ -97,7 +99,7 @@ def test_a_newcomer_that_dies_on_its_way_in_comes_in_at_last(tmp_path: Path) -> 
         async def knows_the_others() -> bool:
             return await servers.member_names(new) == ["pd0", "pd1", "pd2", "pd9"]
 
-        await until_async(knows_the_others, "it knows the others")
+        await until_async(knows_the_others, "the new member lists the others")
 
     on_virtual_pds(tmp_path, steps)
 
@@ -124,7 +126,7 @@ def test_a_leader_that_dies_while_it_removes_a_member(tmp_path: Path) -> None:
         async def is_removed() -> bool:
             return await remove(other) in (200, 404)
 
-        await until_async(is_removed, "it is removed")
+        await until_async(is_removed, "the member is removed")
         await servers.wait_until_healthy(leader, other)
 
     on_virtual_pds(tmp_path, steps)

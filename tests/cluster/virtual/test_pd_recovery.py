@@ -1,4 +1,4 @@
-"""PD is recovered from one member or from nothing, with the requests of pd-recover, on virtual time."""
+"""Tests recovering PD from one surviving member or from scratch, using pd-recover's requests on virtual time."""
 
 import asyncio
 import re
@@ -72,7 +72,7 @@ async def peers(cluster):
 
 
 async def new_ids(cluster):
-    """Those that a split takes."""
+    """Return the IDs that PD allocates for a region split."""
     before, region = await peers(cluster), (await told(cluster, "regions"))["regions"][0]
     split = {"name": "split-region", "region_id": region["id"], "policy": "usekey", "keys": ["6d"]}
     await cluster.pd.request("POST", "/operators", split)
@@ -91,7 +91,7 @@ def highest_logged(cluster):
     return max(map(int, re.findall(r'"idAllocator allocates a new id"\] \[new-end=(\d+)', lines)))
 
 
-def test_one_member_with_data_becomes_the_group(virtual_cluster):
+def test_recovery_from_one_surviving_member(virtual_cluster):
     async def steps(cluster):
         resizing = cluster.runtime.resizing(cluster.name)
         await write(cluster)
@@ -140,7 +140,7 @@ def test_members_that_were_forced_out_do_not_disturb_the_new_group(virtual_clust
     virtual_cluster(steps)
 
 
-def test_an_empty_group_takes_the_id_of_the_stores(virtual_cluster):
+def test_an_empty_pd_adopts_the_stores_cluster_id(virtual_cluster):
     async def steps(cluster):
         await write(cluster)
         old_id, old_peers, highest = cluster.cluster_id, await peers(cluster), highest_logged(cluster)
@@ -164,7 +164,9 @@ def test_an_empty_group_takes_the_id_of_the_stores(virtual_cluster):
         for name in PDS:
             await ask(cluster, "pd0", f"/pd/api/v1/leader/transfer/{name}", {})
             await asyncio.sleep(2)
-        assert (await told(cluster, "members"))["header"]["cluster_id"] == fresh_id, "only a restart reads the id"
+        assert (await told(cluster, "members"))["header"]["cluster_id"] == fresh_id, (
+            "the new ID should only apply after a restart"
+        )
         for name in PDS:
             await restart(cluster, name)
         assert (await told(cluster, "cluster"))["id"] == old_id
@@ -178,7 +180,7 @@ def test_an_empty_group_takes_the_id_of_the_stores(virtual_cluster):
     virtual_cluster(steps)
 
 
-def test_with_too_low_a_floor_ids_are_given_twice(virtual_cluster):
+def test_too_low_an_alloc_id_causes_duplicate_ids(virtual_cluster):
     async def steps(cluster):
         used = await peers(cluster)
         await act(cluster, Operation.KILL, *STORES)

@@ -17,7 +17,7 @@ from tests.support.attempts import served
 
 
 async def write_until(done: asyncio.Event, endpoints: tuple[str, ...]) -> list[bytes]:
-    """Writes one key after the other, each until it is acknowledged."""
+    """Write keys sequentially, retrying each one until it is acknowledged."""
     client, written = RawClient(endpoints), []
     try:
         while not done.is_set():
@@ -39,7 +39,7 @@ def test_members_are_restarted_one_after_the_other_while_clients_write(virtual_c
         await cluster.evict_leaders("tikv0")
         report = await cluster.rolling_restart()
         evictions = [one for one in await cluster.schedulers() if one["members"]]
-        assert evictions == [{"name": "evict-leader-scheduler", "members": ["tikv0"]}], "they are as before"
+        assert evictions == [{"name": "evict-leader-scheduler", "members": ["tikv0"]}], "evictions should be unchanged"
         done.set()
         assert await writing == [], "no acknowledged write is lost"
         assert report.is_ready, report.trouble
@@ -49,8 +49,8 @@ def test_members_are_restarted_one_after_the_other_while_clients_write(virtual_c
         records = [json.loads(line) for line in journal.splitlines()]
         turns = [(one["what"], one["member"]) for one in records if one["what"] in ("exited", "started")]
         turns = turns[len(before) :]  # skip the first start of each member
-        assert len(turns) == 2 * len(before), "each once"
-        assert all(a[1] == b[1] for a, b in list(pairwise(turns))[::2]), "the next ends when the last one runs"
+        assert len(turns) == 2 * len(before), "each member should restart exactly once"
+        assert all(a[1] == b[1] for a, b in list(pairwise(turns))[::2]), "restarts should not overlap"
 
     virtual_cluster(steps)
 

@@ -84,7 +84,7 @@ def queue(stores, **step):
     )
 
 
-def test_steps_of_pd_are_obeyed_once_and_unknown_ones_declined(tmp_path):
+def test_scheduling_steps_are_applied_once_or_rejected(tmp_path):
     async def steps(stores):
         await stores.start_all()
         place, leader = stores.place(), stores.leader()

@@ -1,4 +1,4 @@
-"""The write quota, flow control, the block cache and garbage collection, by their effects and as concerns."""
+"""Tests the effects and warnings of the write quota, flow control, the block cache and garbage collection."""
 
 import asyncio
 
@@ -28,7 +28,7 @@ async def total(cluster, metric):
 
 
 async def write(cluster, times, size, behind_s=0):
-    """The seconds that it took."""
+    """Perform the writes and return the elapsed seconds."""
     began = cluster.clock.monotonic()
     async with cluster.transactions(60) as client:
         client.timestamps.behind_ms = 1000 * behind_s
@@ -68,7 +68,7 @@ def test_writes_wait_for_compaction(virtual_cluster):
     virtual_cluster(steps)
 
 
-def test_gc_keeps_what_is_younger_and_compaction_frees_the_rest(virtual_cluster):
+def test_gc_keeps_recent_versions_and_compaction_frees_the_rest(virtual_cluster):
     async def versions_at(cluster, behind_s):
         async with cluster.transactions() as client:
             client.timestamps.behind_ms = 1000 * behind_s

@@ -1,4 +1,4 @@
-"""Faults in the logs of stores. The forms are those of a real TiKV 8.1.0, without its field `thread_id`."""
+"""Tests that stores log faults in the same format as a real TiKV 8.1.0, apart from its `thread_id` field."""
 
 from contextlib import closing
 

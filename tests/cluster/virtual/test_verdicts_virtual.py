@@ -59,7 +59,7 @@ def test_verdicts_hold_after_random_faults(on_many_regions, seed):
 
 
 @provokes("link-cut")
-def test_links_that_carry_nothing_until_a_leader_fails(on_many_regions):
+def test_cuts_on_links_that_are_idle_until_a_failover(on_many_regions):
     async def steps(checker):
         await checker.lead_at("tikv0")
         report = await checker.prove([BETWEEN_FOLLOWERS], random.Random(0))

@@ -183,7 +183,7 @@ def test_no_action_points_a_member_outside_its_deployment(virtual_cluster):
     assert virtual_cluster(steps) == []
 
 
-def test_what_pd_send_changes_in_pd_is_in_the_state_of_a_trial(virtual_cluster):
+def test_pd_send_changes_appear_in_the_trial_state(virtual_cluster):
     resources = "/resource-manager/api/v1/config"
     group = {"name": "batch", "mode": 1, "r_u_settings": {"r_u": {"settings": {"fill_rate": 50}}}}
     changes = {

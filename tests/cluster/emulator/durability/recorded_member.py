@@ -1,9 +1,9 @@
-"""Runs an emulated server, and keeps a note of how much of each write-ahead log is durable.
+"""Runs an emulated server and records how many bytes of each write-ahead log are durable.
 
     recorded_member.py LENGTHS [--acknowledge-early] pd|tikv FLAGS...
 
-The note is replaced at each completed sync, before anything is acknowledged. --acknowledge-early plants a bug: the
-storage says "durable" when it is asked, and the disk follows slowly.
+The LENGTHS file is rewritten after each fsync, before any write is acknowledged. --acknowledge-early plants a bug in
+which the storage reports writes as durable immediately while the fsync is delayed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Three emulated PD and three emulated TiKV as processes, which can all lose their power in the same moment."""
+"""Three emulated PD and three emulated TiKV processes, for simulating a cluster-wide power failure."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class SixMembers:
                 self.processes[member.name] = subprocess.Popen([sys.executable, *command], stdout=errors, stderr=errors)
 
     async def until_three_voters(self) -> None:
-        """Waits until no membership change is under way, nor to come."""
+        """Wait until the region has three voters, so that no further membership change will happen."""
         pd = HttpClient(self.pds[0])
         try:
             async with asyncio.timeout(PATIENCE_S):
@@ -103,7 +103,7 @@ class SixMembers:
             pd.close()
 
     def kill_all(self) -> None:
-        """SIGKILL, to all before any is waited for."""
+        """Send SIGKILL to all members, then wait for them to exit."""
         for process in self.processes.values():
             os.kill(process.pid, signal.SIGKILL)
         for process in self.processes.values():
@@ -114,7 +114,7 @@ class SixMembers:
         return all(process.poll() is None for process in self.processes.values())
 
     def lose_what_was_not_synced(self, disk: Disk) -> int:
-        """Cuts each log to what was certainly durable; returns how many bytes were lost."""
+        """Discard the unsynced part of each write-ahead log, and return the number of bytes lost."""
         cut = 0
         for member in self.members:
             note = self._note(member)
@@ -131,7 +131,7 @@ class SixMembers:
 
 
 class Writer:
-    """Puts new keys as fast as they are acknowledged, and remembers which were."""
+    """Writes new keys as fast as possible and records which writes were acknowledged."""
 
     def __init__(self, cluster: SixMembers) -> None:
         self._cluster = cluster
@@ -139,7 +139,7 @@ class Writer:
         self.acknowledged: dict[bytes, bytes] = {}
 
     async def write_until(self, acknowledged: int, writers: int = 16) -> None:
-        """Returns, with writes still under way, when so many more are acknowledged; nobody waits for the rest."""
+        """Return as soon as `acknowledged` more writes have succeeded, leaving other writes in flight."""
         enough = len(self.acknowledged) + acknowledged
         client = RawClient(self._cluster.pds, timeout_s=2)
         tasks = [asyncio.create_task(self._write(client)) for _ in range(writers)]
@@ -165,7 +165,7 @@ class Writer:
                 await asyncio.sleep(0.02)
 
     async def lost(self) -> list[bytes]:
-        """The acknowledged keys that are not there, or not as they were written; asks until the cluster answers."""
+        """Return the acknowledged keys that are missing or have the wrong value, retrying failed reads."""
         client = RawClient(self._cluster.pds, timeout_s=2)
         lost = []
         try:

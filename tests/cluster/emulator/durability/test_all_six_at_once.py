@@ -1,7 +1,7 @@
-"""All six members die in the same moment, and what was acknowledged is there when they are back.
+"""Tests that acknowledged writes survive a simultaneous crash of all six members.
 
-SIGKILL leaves the page cache, a power cut does not: in its variants each write-ahead log is cut to what was durable at
-its last completed sync, or has garbage behind it. A cluster whose stores acknowledge before the disk must not pass.
+SIGKILL preserves the page cache, but a power failure does not. The power failure tests therefore truncate or corrupt
+each write-ahead log after its last fsync. They must detect stores that acknowledge writes before syncing.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def nothing_behind(durable: bytes, lost: bytes) -> bytes:
 
 
 def pages_missing(durable: bytes, lost: bytes) -> bytes:
-    """Pages arrive in any order, or hold what was there before."""
+    """Simulate out-of-order writeback, in which some unsynced pages keep their old contents."""
     pages = [lost[start : start + PAGE] for start in range(0, len(lost), PAGE)]
     return durable + b"".join(page if random.random() < 0.5 else random.randbytes(len(page)) for page in pages)
 
@@ -69,7 +69,7 @@ def test_stores_that_acknowledge_before_the_disk_are_caught(cluster: SixMembers)
         writer = Writer(cluster)
         cluster.start()
         await cluster.until_three_voters()
-        await writer.write_until(acknowledged=100)  # a cluster to come back to
+        await writer.write_until(acknowledged=100)  # make sure there is a cluster to recover
         cluster.start(bug=True)
         await writer.write_until(acknowledged=400)
         assert cluster.lose_what_was_not_synced(nothing_behind) > 0

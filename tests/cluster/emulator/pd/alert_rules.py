@@ -1,7 +1,7 @@
-"""The alert rules that PD and TiKV publish for Prometheus, as far as the emulator's metrics can satisfy them.
+"""The upstream Prometheus alert rules for PD and TiKV that the emulator's metrics can trigger.
 
-Facts, from the rule files of the two projects: name, expression, and how long it has to hold. `NEVER` are rules that
-cannot fire here, or nowhere, with the reason.
+The names, expressions and durations come from the two projects' rule files. `NEVER` lists the rules that cannot fire,
+with the reason.
 """
 
 from __future__ import annotations

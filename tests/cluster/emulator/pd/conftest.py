@@ -1,4 +1,4 @@
-"""Clusters of emulated pd-servers that many tests look at: one before the first store came, one with three stores."""
+"""Fixtures that provide emulated PD clusters, before bootstrap or with three stores."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def three_members(home: Path) -> Iterator[PdProcesses]:
 
 @pytest.fixture
 def servers(tmp_path: Path) -> Iterator[PdProcesses]:
-    """Three members for one test alone, which may break them."""
+    """Start three members for a single test, which is free to break them."""
     with three_members(tmp_path) as servers:
         yield servers
 

@@ -1,8 +1,7 @@
-"""A small evaluator of PromQL: the forms that the stock alert rules use, over scrapes that a test holds.
+"""A small evaluator for the subset of PromQL that the upstream alert rules use.
 
-A `History` is a list of scrapes at times of the test's choosing. Values are vectors: samples with labels. Rates are
-taken between the first and the last scrape of the window, without Prometheus' extrapolation, so that two scrapes that
-are the window apart give the plain quotient.
+A `History` is a list of scrapes at times chosen by the test. Values are vectors of labelled samples. Rates are
+computed from the first and last scrape in the window, without Prometheus' extrapolation.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ class History:
     scrapes: list[tuple[float, Vector]] = field(default_factory=list)
 
     def add(self, at_s: float, instance: str, job: str, text: str) -> None:
-        """One member's /metrics at a time. Scrapes come in the order of their times."""
+        """Add one member's /metrics output at time `at_s`. Scrapes must be added in chronological order."""
         if not self.scrapes or self.scrapes[-1][0] != at_s:
             self.scrapes.append((at_s, {}))
         for line in text.splitlines():
@@ -50,7 +49,7 @@ class History:
 
 
 def fires(history: History, expression: str) -> bool:
-    """Whether an alert's expression gives anything at the last scrape."""
+    """True if the alert expression returns any samples at the last scrape."""
     return bool(_Query(history, expression).run())
 
 
@@ -63,7 +62,7 @@ def _rate(points: list[tuple[float, float]]) -> float | None:
 
 
 def _increase(points: list[tuple[float, float]]) -> float | None:
-    """A counter that falls began again at nothing."""
+    """Return a counter's total increase, treating any decrease as a reset to zero."""
     if len(points) < 2:
         return None
     steps = pairwise(points)
@@ -101,7 +100,7 @@ _COMPARISONS: Mapping[str, Callable[[float, float], bool]] = {
 
 
 class _Query:
-    """Recursive descent: `and`, then comparisons, sums, products, and the atoms."""
+    """A recursive descent evaluator. Precedence from low to high: `and`, comparisons, sums, products, atoms."""
 
     def __init__(self, history: History, text: str) -> None:
         self._history = history
@@ -294,7 +293,7 @@ def _filtered(left: Vector | float, right: Vector | float, holds: Callable[[floa
 
 
 def _quantiles(share: float, buckets: Vector) -> Vector:
-    """Of each histogram, the value below which this share of its observations lies, within the bucket evenly spread."""
+    """Return the `share` quantile of each histogram, interpolating linearly within a bucket."""
     histograms: dict[Labels, list[tuple[float, float]]] = {}
     for labels, count in buckets.items():
         bound = float(dict(labels)["le"].replace("+Inf", "inf"))

@@ -1,8 +1,9 @@
-"""Records the data directory of one PD member as the version writes it that runs this: what later versions must open.
+"""Records a PD member's data directory as a fixture for upgrade tests.
 
-    python tests/cluster/emulator/pd/record_pd_format.py FILE.tar.xz  with the repository and that `src` on PYTHONPATH
+    python tests/cluster/emulator/pd/record_pd_format.py FILE.tar.xz
 
-It is made when the number of the on-disk format is raised, of the version before, and kept under recorded/.
+When the on-disk format version is raised, run this with the repository and the previous release's `src` on
+PYTHONPATH, and save the archive under recorded/.
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ from drillyard.wire.services import PD
 from tests.support.fake_stores import FakeStores
 from tests.support.pd_processes import PdProcesses
 
-PORTS = (23790, 23800)  # the member's id is made of the address that the others reach it by
+PORTS = (23790, 23800)  # fixed, because the member ID is derived from the peer address
 FOREVER_S = (1 << 63) - 1
-COLLECTED = 1100  # more commands than lead to a snapshot
-LEFT_OUT = ("drillyard.reserve", "drillyard.lock", "LOG")  # space, a pid, and talk
+COLLECTED = 1100  # enough commands to trigger a snapshot
+LEFT_OUT = ("drillyard.reserve", "drillyard.lock", "LOG")  # reserved space, a PID and RocksDB's log
 
 
 async def fill(servers: PdProcesses) -> None:

@@ -1,4 +1,4 @@
-"""The stock alert rules on what members export: each fires in its state, and none in a healthy cluster."""
+"""Tests that each upstream alert rule fires when it should, and never in a healthy cluster."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ STARTED = 1_800_000_000
 
 
 class Pd:
-    """One PD leader's metrics, over a cluster and a clock of the test's own: three stores, one region."""
+    """A PD leader's metrics for a fake cluster with three stores, one region and a manual clock."""
 
     def __init__(self, regions: int = 1) -> None:
         self.now_s = float(STARTED)
@@ -43,7 +43,7 @@ class Pd:
         self._fill(regions)
 
     def _member(self) -> PdMember:
-        """As much of a member as metrics look at."""
+        """Return a stub member with only the attributes that the metrics read."""
         consensus = SimpleNamespace(is_leader=True, leader=1, term=5, applied=9, commit=9, cluster=self.cluster)
         leadership = SimpleNamespace(
             consensus=consensus,
@@ -105,7 +105,7 @@ class Pd:
         self.history.add(self.now_s, "pd0", "pd", self.registry.render().decode())
 
     def wait(self, seconds: float, *heard: int) -> None:
-        """Time passes; some stores were heard at its end."""
+        """Advance the clock, then send heartbeats from the stores in `heard`."""
         self.now_s += seconds
         self.hear(*heard)
 
@@ -174,7 +174,7 @@ STATES: dict[str, Callable[[Pd], None]] = {
 
 
 def watched(spoil: Callable[[Pd], None] | None) -> History:
-    """Two scrapes, a minute apart, of a PD that was healthy at the first."""
+    """Return two scrapes a minute apart, taken before and after applying `spoil` to a healthy PD."""
     pd = Pd(regions=101)
     pd.events.timestamps["system_time_slow"] += 1  # long ago
     pd.events.timestamps["save"] += 1
@@ -195,27 +195,27 @@ def watched(spoil: Callable[[Pd], None] | None) -> History:
 def test_a_rule_fires_in_its_state(name: str) -> None:
     history = watched(STATES[name])
     if name in ("PD_cluster_down_tikv_nums", "PD_cluster_unhealthy_tikv_nums"):
-        history.scrapes = history.scrapes[-1:]  # the first is too old for a window of a minute
+        history.scrapes = history.scrapes[-1:]  # the first scrape is outside a one-minute window
     assert fires(history, RULES[name].expression)
 
 
 def test_no_rule_fires_in_a_healthy_cluster() -> None:
     history = watched(None)
-    # The clock of the test is not that of the process; what is measured of the process is looked at in `test_members`.
+    # Process metrics do not follow the test's fake clock, so they are checked in `test_members` instead.
     of_process = {"PD_cpu_quota"}
     assert [name for name, rule in RULES.items() if name not in of_process and fires(history, rule.expression)] == []
 
 
 @pytest.mark.parametrize("name", [name for name in STATES if STATES[name] in (down, unhealthy, disconnected, slow)])
 def test_a_store_is_counted_once(name: str) -> None:
-    """Of the rules about the state of a store, only the worst that fits fires."""
+    """Only the most severe matching store state rule fires."""
     history = watched(STATES[name])
     states = [each for each, spoil in STATES.items() if spoil in (down, unhealthy, disconnected, slow)]
     assert [each for each in states if fires(history, RULES[each].expression)] == [name]
 
 
 def _observe_raft(registry: Registry, more: dict[str, int]) -> None:
-    """What the store's own classes make of what happens to it."""
+    """Record Raft and region events through the store's real metric classes."""
     engine: Any = SimpleNamespace(store=SimpleNamespace(replicas={}))
     raft, regions = RaftMetrics(registry), RegionMetrics(registry, engine)
     raft.instrument_engine(engine)
@@ -235,7 +235,7 @@ def _observe_raft(registry: Registry, more: dict[str, int]) -> None:
 
 
 def store_metrics(at_s: float, *, started: float = 1, resident: int = 100 << 20, failures: int = 0, **more: int) -> str:
-    """A TiKV's metrics as far as the rules look at them, in the form in which members write them."""
+    """Return the TiKV metrics that the alert rules read, in the format that members export."""
     registry = Registry()
     failed = registry.counter("tikv_server_report_failure_msg_total", "-", ("type", "store_id"))
     failed.labels("unreachable", 4).inc(failures)
@@ -276,7 +276,7 @@ def store_metrics(at_s: float, *, started: float = 1, resident: int = 100 << 20,
         ("TiKV_approximate_region_size", 60, {"region_size": 3 << 30}),
     ],
 )
-def test_a_rule_about_tikv_fires_for_what_it_is_for(name: str, span_s: int, later: dict[str, Any]) -> None:
+def test_a_tikv_rule_fires_on_its_condition(name: str, span_s: int, later: dict[str, Any]) -> None:
     for spoiled in (False, True):
         history = History()
         history.add(0, "tikv0", "tikv", store_metrics(0))
@@ -296,13 +296,13 @@ def test_a_rule_about_tikv_fires_for_what_it_is_for(name: str, span_s: int, late
         ("sum(a) == 5", True),
         ("sum(a) by (instance) == 4", True),
         ("count(a) == 2", True),
-        ("a / b > 1", False),  # not the same labels
+        ("a / b > 1", False),  # the labels do not match
         ("sum(a) / sum(b) == 0.5", True),
         ("b - (b offset 1m) == 6", True),
         ("rate(b[1m]) == 0.1", True),
         ("increase(b[1m]) > 6", False),
         ("delta(a[1m]) < -10", True),
-        ("increase(a[1m]) == 1", True),  # it fell: it began again
+        ("increase(a[1m]) == 1", True),  # counter reset
         ("changes(a[1m]) > 0", True),
         ("changes(c[1m]) > 0", False),
         ("(sum(a) > 3) and (sum(b) > 99)", False),
@@ -325,7 +325,7 @@ def test_the_evaluator(expression: str, is_true: bool) -> None:
     assert fires(history, expression) is is_true
 
 
-def test_every_rule_is_looked_at_somewhere() -> None:
+def test_every_rule_is_tested() -> None:
     here = set(STATES) | {name for name in RULES if name.startswith("TiKV_")}
     in_processes = {"PD_leader_change", "PD_node_restart", "PD_cpu_quota", "PD_memory_quota"}
     assert here | in_processes == set(RULES)
@@ -333,7 +333,7 @@ def test_every_rule_is_looked_at_somewhere() -> None:
 
 
 def test_members(whole: PdProcesses) -> None:
-    """Three PD members as processes: nothing fires while all is well; a restart and a change of leaders are seen."""
+    """On real processes, no rule fires while PD is healthy, and a restart and a leader change are detected."""
     history = History()
 
     def scrape(at_s: float) -> None:
@@ -347,7 +347,7 @@ def test_members(whole: PdProcesses) -> None:
         )
 
     def next_leader(last: int | None = None) -> int:
-        """One that gives timestamps: it leads before it has saved how far they may go."""
+        """Wait for a leader that serves timestamps, which it only does after persisting their upper bound."""
 
         def found() -> tuple[int] | None:
             leader = whole.leader()
@@ -357,7 +357,8 @@ def test_members(whole: PdProcesses) -> None:
         return int(leader)
 
     leader = next_leader()
-    about_stores = {name for name in RULES if "tikv_nums" in name}  # those here were told to send no more heartbeats
+    # the fake stores have stopped sending heartbeats
+    about_stores = {name for name in RULES if "tikv_nums" in name}
     scrape(0)
     scrape(60)
     of_pd = {name: rule for name, rule in RULES.items() if name.startswith("PD_") and name not in about_stores}
@@ -371,7 +372,8 @@ def test_members(whole: PdProcesses) -> None:
     scrape(120)
     fired = {name for name, rule in of_pd.items() if fires(history, rule.expression)}
     assert {"PD_leader_change", "PD_node_restart"} <= fired
-    rest = fired - {"PD_leader_change", "PD_node_restart", "PD_system_time_slow"}  # a quick new leader runs ahead
+    # after a quick failover, timestamps are ahead of the clock
+    rest = fired - {"PD_leader_change", "PD_node_restart", "PD_system_time_slow"}
     assert rest == set()
     resident = "process_resident_memory_bytes"
     history.add(180, "pd0", "pd", f"{resident} 90\npd_service_memory_quota_bytes 100")

@@ -1,4 +1,4 @@
-"""PD's replicated state: commands, their refusals, region epochs and store states."""
+"""Tests PD's replicated state machine: commands, rejections, region epochs and store states."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SECOND = 10**9
 
 
 def region(region_id: int, start: bytes, end: bytes, epoch: tuple[int, int], *stores: int) -> metapb.Region:
-    """`epoch` is version and conf_ver."""
+    """Build a region. `epoch` is (version, conf_ver)."""
     return metapb.Region(
         id=region_id,
         start_key=start,
@@ -94,7 +94,7 @@ def test_a_cluster_is_bootstrapped_once() -> None:
         (pdpb.BootstrapRequest(store=store(1), region=region(2, b"", b"", (1, 1), 1)), ""),
     ],
 )
-def test_what_may_not_bootstrap(request_: pdpb.BootstrapRequest, mistake: str) -> None:
+def test_invalid_bootstrap_requests(request_: pdpb.BootstrapRequest, mistake: str) -> None:
     said = find_bootstrap_error(request_, 77)
     assert mistake in said
     assert bool(said) == bool(mistake)
@@ -112,7 +112,7 @@ def test_an_address_belongs_to_one_store() -> None:
     ("version", "words"),
     [("6.0.0", "version should compatible with version  8.1.0, got 6.0.0"), ("new", "new is not in dotted-tri format")],
 )
-def test_versions_that_do_not_fit(version: str, words: str) -> None:
+def test_incompatible_store_versions(version: str, words: str) -> None:
     cluster = bootstrapped()
     refusal = apply(cluster, put_store=store(5, version=version)).refusal
     assert refusal is not None
@@ -157,7 +157,7 @@ def test_a_store_is_preparing_until_its_first_heartbeat() -> None:
     assert cluster.stores[1].node_state == metapb.Serving
 
 
-def test_a_tombstone_stays_one() -> None:
+def test_a_tombstone_is_permanent() -> None:
     cluster = bootstrapped()
     cluster.stores[1].state = metapb.Tombstone
     refusal = apply(cluster, put_store=store(1)).refusal
@@ -168,14 +168,14 @@ def test_a_tombstone_stays_one() -> None:
 @pytest.mark.parametrize(
     ("newcomer", "is_taken"),
     [
-        (region(2, b"", b"", (5, 4)), True),  # the very same
+        (region(2, b"", b"", (5, 4)), True),  # identical
         (region(2, b"", b"", (5, 5)), True),
         (region(2, b"", b"", (5, 3)), False),  # an older conf_ver
         (region(2, b"", b"", (4, 9)), False),  # an older version
         (region(2, b"m", b"", (6, 4)), True),  # its left half was split off
-        (region(9, b"a", b"b", (4, 9)), False),  # would cover a newer one
-        (region(9, b"a", b"b", (5, 1)), True),  # a split of it
-        (region(2, b"a", b"", (1, 1)), True),  # made anew by hand
+        (region(9, b"a", b"b", (4, 9)), False),  # overlaps a newer region
+        (region(9, b"a", b"b", (5, 1)), True),  # split from the existing region
+        (region(2, b"a", b"", (1, 1)), True),  # recreated manually
     ],
 )
 def test_only_newer_epochs_are_taken(newcomer: metapb.Region, is_taken: bool) -> None:
@@ -186,11 +186,11 @@ def test_only_newer_epochs_are_taken(newcomer: metapb.Region, is_taken: bool) ->
     assert stale.startswith("region is stale") != is_taken
 
 
-def test_a_region_drops_what_it_covers() -> None:
+def test_a_region_replaces_overlapping_regions() -> None:
     tree = RegionTree()
     for place, (start, end) in enumerate([(b"", b"c"), (b"c", b"m"), (b"m", b"")], 1):
         tree.put(region(place, start, end, (3, 1), place, 9))
-    tree.put(region(2, b"", b"m", (4, 1), 2, 9))  # took its left neighbour in
+    tree.put(region(2, b"", b"m", (4, 1), 2, 9))  # merged with its left neighbour
     assert [each.id for each in tree] == [2, 3]
     assert tree.get(1) is None
     assert {store_id: number for store_id, number in tree.peers.items() if number} == {2: 1, 3: 1, 9: 2}
@@ -238,7 +238,7 @@ def test_regions_never_overlap(puts: list[tuple[int, int, int, int, int]]) -> No
         assert all(tree.find(each.start_key) is each for each in ordered)
 
 
-def test_id_windows_never_meet() -> None:
+def test_id_ranges_never_overlap() -> None:
     cluster = ClusterState()
     ends = [1]
     for _ in range(3):
@@ -280,17 +280,20 @@ def test_service_safe_points() -> None:
         wanted = drillpb.PdServiceSafePoint(service_id=service, safe_point=safe_point, expires_s=expires_s, now_s=now_s)
         return apply(cluster, service_safe_point=wanted).value
 
-    assert ask("backup", 100, 50, 10) == 0, "the collector has collected nothing yet"
+    assert ask("backup", 100, 50, 10) == 0, "GC has not run yet"
     assert ask("gc_worker", 150, 1 << 40, 10) == 100
-    assert ask("late", 70, 50, 10) == 100, "behind the lowest: not taken"
+    assert ask("late", 70, 50, 10) == 100, "a safe point below the minimum should be ignored"
     assert ask("gc_worker", 160, 1 << 40, 51) == 160, "the backup has expired"
     assert ask("backup", 170, 99, 51) == 160
-    assert ask("backup", 0, 0, 51) == 160, "given up"
+    assert ask("backup", 0, 0, 51) == 160, "the backup's safe point was removed"
     assert [each.service_id for each in cluster.safe_points().services] == ["gc_worker"]
 
 
-def test_members_of_a_former_version_count_revisions_alike_from_a_new_lead_on() -> None:
-    """One replays all commands, another starts from a snapshot in which the safe points were no keys yet."""
+def test_upgraded_members_agree_on_revisions_after_an_election() -> None:
+    """One member replays all commands.
+
+    Another restores a snapshot from before safe points were stored as etcd keys.
+    """
     replayed = bootstrapped()
     backup = drillpb.PdServiceSafePoint(service_id="backup", safe_point=8, expires_s=90, now_s=1)
     for command in ({"safe_point": 5}, {"safe_point": 6}, {"service_safe_point": backup}):
@@ -309,10 +312,10 @@ def test_members_of_a_former_version_count_revisions_alike_from_a_new_lead_on() 
     assert restored.to_message().etcd == replayed.to_message().etcd
     revision = restored.etcd.store.revision
     apply(restored, lead=drillpb.PdLead(member_id=2, term=4, now_ms=7, window_ms=3000, begins_keys=True))
-    assert restored.etcd.store.revision == revision, "only once"
+    assert restored.etcd.store.revision == revision, "the revision should only be adjusted once"
 
 
-def test_the_state_survives_its_record() -> None:
+def test_the_state_survives_serialisation() -> None:
     cluster = bootstrapped()
     apply(cluster, lead=drillpb.PdLead(member_id=1, term=3, cluster_id=4, ids=1000, now_ms=7, window_ms=3000))
     apply(cluster, publish=drillpb.PdMember(id=1, name="pd0", incarnation=5))

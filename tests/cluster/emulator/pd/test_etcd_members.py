@@ -24,8 +24,8 @@ def run(servers: PdProcesses, work: Callable[[Members], Coroutine[Any, Any, None
     asyncio.run(main())
 
 
-def test_all_is_there_after_a_restart(servers: PdProcesses) -> None:
-    """Beyond the snapshot that is taken on the way, with what was compacted and deleted."""
+def test_keys_and_leases_survive_a_restart(servers: PdProcesses) -> None:
+    """The test writes enough to trigger a snapshot, and includes compacted and deleted keys."""
 
     async def fill(members: Members) -> None:
         await members.ask(0, LEASE.LeaseGrant, ID=7, TTL=1000)

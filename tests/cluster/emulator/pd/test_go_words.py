@@ -1,4 +1,4 @@
-"""Mistakes of clients in the words of Go's decoders."""
+"""Tests that invalid client input produces the same error messages as Go's decoders."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_json(body: bytes, message: str, offset: int) -> None:
     assert (caught.value.mistake.message, caught.value.mistake.offset) == (message, offset)
 
 
-def test_broken_text_is_mended_and_not_guessed_at() -> None:
+def test_invalid_text_is_sanitised() -> None:
     assert parse_json(b'["\xff"]') == ["\ufffd"]
     with pytest.raises(InvalidJson):
         parse_json('"x"'.encode("utf-16"))

@@ -1,4 +1,4 @@
-"""When a peer becomes hot, stays so, and is forgotten."""
+"""Tests when a peer becomes hot, stays hot and is dropped from the statistics."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def region(region_id: int, *stores: int) -> metapb.Region:
 
 
 class Writes:
-    """One region on stores 1 to 3 that reports how much was written, and the hot peers that come of it."""
+    """Reports write traffic for one region on stores 1 to 3, and exposes the resulting hot peers."""
 
     def __init__(self) -> None:
         self.hot = HotPeerCache(WRITE)
@@ -68,7 +68,7 @@ def test_short_reports_add_up_to_a_minute_and_the_shortest_do_not_count() -> Non
     assert {peer.byte_rate for peers in writes.hot.hot_peers_by_store(0).values() for peer in peers} == {4096}
 
 
-def test_one_burst_does_not_raise_what_a_peer_is_said_to_carry() -> None:
+def test_one_burst_does_not_raise_the_reported_load() -> None:
     writes = Writes()
     for rate in (2048, 2048, 1 << 30, 2048, 2048):
         writes.report(rate)
@@ -80,16 +80,16 @@ def test_a_peer_cools_down_and_is_forgotten() -> None:
     for _ in range(4):
         writes.report(2048)
     writes.report(0)
-    assert writes.degrees() == {}  # not shown while it is doubtful
+    assert writes.degrees() == {}  # hidden while it is cooling down
     writes.report(2048)
     assert writes.degrees() == {1: 4, 2: 4, 3: 4}
     writes.report(0)
     writes.report(0)
     writes.report(2048)
-    assert writes.degrees() == {1: 1, 2: 1, 3: 1}  # begun again
+    assert writes.degrees() == {1: 1, 2: 1, 3: 1}  # the count restarts
 
 
-def test_what_is_no_more_or_silent_is_forgotten() -> None:
+def test_removed_and_silent_peers_are_dropped() -> None:
     writes = Writes()
     writes.report(2048)
     moved = region(7, 1, 2)
@@ -120,8 +120,8 @@ def test_reads_are_looked_at_six_times_as_often() -> None:
         assert bool(hot.hot_peers_by_store(3)[1]) is (look >= 18)
 
 
-def test_a_threshold_is_not_made_for_every_report(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With a thousand hot peers on a store, one made for each report would hold a member up for seconds."""
+def test_the_threshold_is_cached(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With 1,000 hot peers on a store, recomputing the threshold for every report would block PD for seconds."""
     medians = 0
 
     def counted(rates: Iterable[float]) -> float:
@@ -137,4 +137,4 @@ def test_a_threshold_is_not_made_for_every_report(monkeypatch: pytest.MonkeyPatc
             hot.on_heartbeat(region(region_id, 1), leader, 1, flow)
     assert medians < 10_000
     hot.on_heartbeat(region(1001, 1), leader, 1, TrafficReport(60 << 10, 0, 60, 130 * SECOND))
-    assert len(hot.hot_peers_by_store(0)[1]) == 1000  # too little beside the others, by a threshold that is of now
+    assert len(hot.hot_peers_by_store(0)[1]) == 1000  # the new peer is below the updated threshold

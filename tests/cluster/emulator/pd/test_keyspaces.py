@@ -1,4 +1,4 @@
-"""Keyspaces are made once, found by name and number, and pass through their states in order."""
+"""Tests keyspace creation, lookup by name and ID, and state transitions."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def create(keyspaces: Keyspaces, name: str, **config: str) -> drillpb.PdKeyspace
     return keyspaces.apply(drillpb.PdKeyspaceCommand(is_new=True, name=name, now_s=9, config=entries))
 
 
-def test_the_first_is_always_there(keyspaces: Keyspaces) -> None:
+def test_the_default_keyspace_always_exists(keyspaces: Keyspaces) -> None:
     keyspaces.add_default(6)
     assert (
         keyspaces.get_by_name("DEFAULT")
@@ -31,7 +31,7 @@ def test_the_first_is_always_there(keyspaces: Keyspaces) -> None:
     )
 
 
-def test_new_ones_are_numbered(keyspaces: Keyspaces) -> None:
+def test_new_keyspaces_get_ids(keyspaces: Keyspaces) -> None:
     assert [create(keyspaces, name).id for name in ("one", "two")] == [1, 2]
     assert [each.name for each in keyspaces.range()] == ["DEFAULT", "one", "two"]
     assert [each.name for each in keyspaces.range(1, 1)] == ["one"]
@@ -70,7 +70,7 @@ def test_configuration_is_patched(keyspaces: Keyspaces) -> None:
     assert dict(changed.config) == {"b": "2", "c": ""}
 
 
-def test_what_clients_write_there_breaks_nothing() -> None:
+def test_client_writes_to_keyspace_keys_are_harmless() -> None:
     store = EtcdStore()
     keyspaces = Keyspaces(store, 7)
     keyspaces.add_default(5)

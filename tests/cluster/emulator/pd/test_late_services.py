@@ -1,4 +1,4 @@
-"""What newer clients ask of PD, on three members with three stores: the services agree with each other."""
+"""Tests that the PD services used by newer clients are consistent with each other and with the older APIs."""
 
 from __future__ import annotations
 
@@ -48,19 +48,19 @@ def run(servers: PdProcesses, work: Callable[[Leader], Coroutine[Any, Any, None]
     asyncio.run(main())
 
 
-def test_old_and_new_ways_to_hold_garbage_back_are_one(whole: PdProcesses) -> None:
+def test_old_and_new_gc_apis_are_consistent(whole: PdProcesses) -> None:
     async def work(pd: Leader) -> None:
         await pd.ask(LATEPD.SetGCBarrier, barrier_id="backup", barrier_ts=500, ttl_seconds=1000)
         lowest = await pd.ask(PD.UpdateServiceGCSafePoint, service_id=b"cdc", TTL=1000, safe_point=700)
-        assert lowest.min_safe_point == 0, "the collector has not begun"
+        assert lowest.min_safe_point == 0, "GC has not run yet"
 
         moved = await pd.ask(LATEPD.AdvanceTxnSafePoint, target=900)
         assert (moved.old_txn_safe_point, moved.new_txn_safe_point) == (0, 500)
         assert "backup" in moved.blocker_description
-        assert (await pd.ask(KV.Range, key=SAFE_POINT)).kvs[0].value == b"500", "older clients read it there"
+        assert (await pd.ask(KV.Range, key=SAFE_POINT)).kvs[0].value == b"500", "older clients read this key"
 
         late = await pd.ask(LATEPD.AdvanceGCSafePoint, target=600)
-        assert late.header.error.message, "what transactions may still read is not collected"
+        assert late.header.error.message, "GC must not pass the transaction safe point"
         await pd.ask(LATEPD.AdvanceGCSafePoint, target=400)
         assert (await pd.ask(PD.GetGCSafePoint)).safe_point == 400
 
@@ -89,7 +89,7 @@ def test_regions_are_found_by_key_and_id(whole: PdProcesses) -> None:
         assert not found.regions_by_id[99].HasField("region")
         ranges = [pb.KeyRange(start_key=b"a", end_key=b"b"), pb.KeyRange(start_key=b"b", end_key=b"c")]
         scanned = await pd.ask(LATEPD.BatchScanRegions, ranges=ranges, limit=10, contain_all_key_range=True)
-        assert [each.region.id for each in scanned.regions] == [region_id], "once, though it is in both"
+        assert [each.region.id for each in scanned.regions] == [region_id], "a region in both ranges should appear once"
         refused = await pd.ask(LATEPD.BatchScanRegions, ranges=ranges[::-1])
         assert refused.header.error.message == "invalid key range, ranges overlapped"
 
@@ -195,7 +195,7 @@ def test_timestamps_that_others_leave(whole: PdProcesses) -> None:
     run(whole, work)
 
 
-def test_all_regions_are_sent_to_who_follows_them(whole: PdProcesses) -> None:
+def test_sync_regions_streams_all_regions(whole: PdProcesses) -> None:
     async def work(pd: Leader) -> None:
         async with pd.channel.open(LATEPD.SyncRegions) as stream:
             await stream.send(pb.SyncRegionRequest(header=pdpb.RequestHeader(cluster_id=pd.cluster_id)))

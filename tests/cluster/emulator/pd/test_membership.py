@@ -1,4 +1,4 @@
-"""Who may enter and leave PD's group, and who should lead it."""
+"""Tests the rules for adding and removing PD members and for choosing the preferred leader."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ def roll(voters: str, active: str) -> Membership:
     [
         ("123", "123", 3, ""),
         ("123", "123", 1, ""),  # the leader itself
-        ("123", "12", 3, ""),  # one that is away
-        ("123", "12", 2, UNHEALTHY),  # would leave one of two
+        ("123", "12", 3, ""),  # an unreachable member
+        ("123", "12", 2, UNHEALTHY),  # would leave only one of two members reachable
         ("123", "123", 4, NO_MEMBER),
         ("12", "12", 2, ""),
         ("12", "12", 1, ""),
@@ -67,11 +67,11 @@ KNOWN = [
         (drillpb.PdMember(id=4, name="pd4", peer_urls=["http://h:99999"]), "123", INCOMPLETE_MEMBER),
         (drillpb.PdMember(id=4, name="pd2", peer_urls=["http://h:4"]), "123", SAME_NAME),
         (drillpb.PdMember(id=4, name="pd4", peer_urls=["http://h:2"]), "123", SAME_ADDRESS),
-        (drillpb.PdMember(id=2, name="pd2", peer_urls=["http://h:2"], incarnation=2), "12", ""),  # is in already
+        (drillpb.PdMember(id=2, name="pd2", peer_urls=["http://h:2"], incarnation=2), "12", ""),  # already a member
         (drillpb.PdMember(id=2, name="pd2", peer_urls=["http://h:2"], incarnation=9), "123", SAME_NAME),
     ],
 )
-def test_who_may_come_in(new: drillpb.PdMember, active: str, mistake: str) -> None:
+def test_join_rules(new: drillpb.PdMember, active: str, mistake: str) -> None:
     assert find_join_error(roll("123", active), new, KNOWN) == mistake
 
 
@@ -80,18 +80,18 @@ def test_who_may_come_in(new: drillpb.PdMember, active: str, mistake: str) -> No
     [
         ({}, "123", 0),
         ({2: 1}, "123", 2),
-        ({2: 1}, "13", 0),  # away
+        ({2: 1}, "13", 0),  # unreachable
         ({1: 1, 2: 1}, "123", 0),
         ({1: -1}, "123", 2),
         ({2: 1, 3: 5}, "123", 3),
     ],
 )
-def test_who_should_lead(priorities: dict[int, int], active: str, chosen: int) -> None:
+def test_preferred_leader(priorities: dict[int, int], active: str, chosen: int) -> None:
     assert find_preferred_leader(priorities, roll("123", active)) == chosen
 
 
 class Newcomer(PdMember):
-    """A first member of five, whose others answer one at a time."""
+    """An initial member of a five-member cluster, in which only one other member responds at a time."""
 
     def __init__(self) -> None:
         first = {place: drillpb.PdMember(id=place, name=f"pd{place}") for place in range(1, 6)}

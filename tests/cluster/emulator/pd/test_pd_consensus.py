@@ -1,7 +1,7 @@
-"""Three members' consensus in one process, on real storages: what was acknowledged outlives a power cut of all three.
+"""Tests PD's consensus layer with three members in one process, on real storage.
 
-The power cut is a copy of each data directory, with every write-ahead log cut to what was durable at its last completed
-sync. A storage that acknowledges early is planted, and must be caught.
+A power failure is simulated by copying each data directory and truncating every write-ahead log to its last fsync.
+Acknowledged commands must survive it, and a planted bug that acknowledges early must be detected.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ SMALL = StorageOptions(memtable_bytes=1 << 20, reserve_bytes=0, low_water_bytes=
 
 
 class Network:
-    """Carries everything at once, except to and from members that are cut off."""
+    """A fake network that delivers messages immediately, except to and from partitioned members."""
 
     def __init__(self) -> None:
         self.nodes: dict[int, Consensus] = {}
@@ -47,7 +47,7 @@ class Network:
 
 
 class Ends:
-    """One member's end of the network, in place of a Transport."""
+    """A fake Transport that connects one member to the `Network`."""
 
     def __init__(self, network: Network, member: int) -> None:
         self._network = network
@@ -104,7 +104,7 @@ class Group:
             storage.close()
 
     async def leader(self) -> Consensus:
-        """One that a majority follows: after a start on a slow disk, the first leader may be replaced at once."""
+        """Wait for a leader that a majority follows. On a slow disk, the first leader may be replaced immediately."""
 
         def find() -> Consensus | None:
             leading = [
@@ -119,7 +119,7 @@ class Group:
                 return found
 
     def lose_power(self, where: Path) -> None:
-        """What the disks hold now, without what was not synced."""
+        """Copy the data directories to `where`, discarding unsynced writes."""
         for member in MEMBERS:
             target = where / str(member)
             shutil.copytree(self.home / str(member), target)
@@ -134,7 +134,7 @@ def safe_point(value: int) -> drillpb.PdCommand:
 
 
 async def write_until_power_is_lost(group: Group, where: Path, moment: int) -> int:
-    """The highest value that was acknowledged before the power went."""
+    """Write until a simulated power failure, and return the highest acknowledged value."""
     leader = await group.leader()
     acknowledged = 0
     pending = {leader.submit(safe_point(value)) for value in range(1, 4)}
@@ -144,7 +144,7 @@ async def write_until_power_is_lost(group: Group, where: Path, moment: int) -> i
         for answer in done:
             if answer.exception() is None:
                 acknowledged = max(acknowledged, answer.result().value)
-            else:  # another was elected meanwhile
+            else:  # the leader has changed
                 leader = await group.leader()
             pending.add(leader.submit(safe_point(value)))
             value += 1
@@ -165,7 +165,7 @@ async def what_is_left(home: Path) -> int:
 
 
 async def lost_by_a_power_cut(tmp_path: Path, moment: int) -> int:
-    """How many acknowledged steps are missing afterwards."""
+    """Simulate a power failure and return the number of acknowledged writes that were lost."""
     group = Group(tmp_path / f"before-{moment}")
     group.start()
     try:
@@ -235,7 +235,7 @@ def test_a_command_whose_leader_was_cut_off_is_not_acknowledged(tmp_path: Path) 
         assert new is not old
         assert (await new.submit(safe_point(6))).value == 6
         group.network.cut_off.clear()
-        await until_async(lambda: old.cluster.safe_points().gc == 6, "the old leader has come round")
+        await until_async(lambda: old.cluster.safe_points().gc == 6, "the old leader has caught up")
 
     run(work, tmp_path)
 
@@ -253,7 +253,7 @@ def test_only_the_leader_takes_commands_and_confirms(tmp_path: Path) -> None:
     run(work, tmp_path)
 
 
-def test_a_log_of_few_large_entries_is_forgotten(tmp_path: Path) -> None:
+def test_a_log_with_a_few_large_entries_is_compacted(tmp_path: Path) -> None:
     async def work(group: Group) -> None:
         leader = await group.leader()
         leader._replication.policy = SnapshotPolicy(SNAPSHOT_EVERY, 200, log_bytes=25_000)
@@ -264,10 +264,8 @@ def test_a_log_of_few_large_entries_is_forgotten(tmp_path: Path) -> None:
     run(work, tmp_path)
 
 
-def test_a_command_that_could_not_be_carried_to_the_others_is_not_taken(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """In the log it would never be agreed on, nor anything after it."""
+def test_a_command_too_large_to_replicate_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Such an entry could never be committed, and would block every entry after it."""
     monkeypatch.setattr("drillyard.emulator.pd.consensus.MAX_COMMAND_BYTES", 1 << 20)
 
     async def work(group: Group) -> None:
@@ -280,7 +278,7 @@ def test_a_command_that_could_not_be_carried_to_the_others_is_not_taken(
     run(work, tmp_path)
 
 
-def test_a_member_that_missed_more_than_the_log_keeps_gets_the_state(tmp_path: Path) -> None:
+def test_a_member_behind_the_compacted_log_gets_a_snapshot(tmp_path: Path) -> None:
     async def work(group: Group) -> None:
         leader = await group.leader()
         away = next(member for member, node in group.nodes.items() if node is not leader)
@@ -289,9 +287,9 @@ def test_a_member_that_missed_more_than_the_log_keeps_gets_the_state(tmp_path: P
             await asyncio.gather(*(leader.submit(safe_point(first + place)) for place in range(100)))
         group.network.cut_off.clear()
         member = group.nodes[away]
-        await until_async(lambda: member.cluster.safe_points().gc >= 2 * SNAPSHOT_EVERY, "the state")
+        await until_async(lambda: member.cluster.safe_points().gc >= 2 * SNAPSHOT_EVERY, "the snapshot is installed")
         assert (await leader.submit(safe_point(10_000))).value == 10_000
-        await until_async(lambda: member.cluster.safe_points().gc == 10_000, "the log goes on")
+        await until_async(lambda: member.cluster.safe_points().gc == 10_000, "replication continues")
 
     run(work, tmp_path)
 
@@ -301,8 +299,8 @@ def put(key: str, value: int) -> drillpb.PdCommand:
     return drillpb.PdCommand(etcd=drillpb.EtcdCommand(put=request.SerializeToString()))
 
 
-def test_keys_with_their_history_come_with_the_state_and_stay(tmp_path: Path) -> None:
-    """Each version is a record of its own on disk; those that the member had before are replaced."""
+def test_snapshots_carry_and_persist_key_history(tmp_path: Path) -> None:
+    """Each key version is a separate record on disk, and the snapshot must replace the member's old records."""
     kept: list[KeyValue] = []
 
     async def work(group: Group) -> None:
@@ -326,9 +324,12 @@ def test_keys_with_their_history_come_with_the_state_and_stay(tmp_path: Path) ->
         for first in range(0, 2 * SNAPSHOT_EVERY, 100):
             await asyncio.gather(*(leader.submit(put(f"late/{place}", first)) for place in range(100)))
         group.network.cut_off.clear()
-        await until_async(lambda: member.cluster.etcd.store.revision == leader.cluster.etcd.store.revision, "the state")
+        await until_async(
+            lambda: member.cluster.etcd.store.revision == leader.cluster.etcd.store.revision,
+            "the snapshot is installed",
+        )
         kept.extend(leader.cluster.etcd.store.versions())
-        assert len(kept) == 2 * SNAPSHOT_EVERY + 1, "the deleted ones are forgotten"
+        assert len(kept) == 2 * SNAPSHOT_EVERY + 1, "deleted keys should have been compacted away"
         assert member.cluster.etcd.store.versions() == kept
 
     async def look_again(group: Group) -> None:
@@ -351,14 +352,14 @@ def test_a_leader_that_resigns_is_followed_at_once(tmp_path: Path) -> None:
     run(work, tmp_path)
 
 
-def test_a_leader_that_resigns_waits_for_no_heir_that_is_gone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_resigning_leader_does_not_wait_for_a_dead_successor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(consensus, "RESIGN_S", 60.0)
 
     async def work(group: Group) -> None:
         leader = await group.leader()
         await leader.submit(safe_point(1))
         others = [member for member, node in group.nodes.items() if node is not leader]
-        await until_async(lambda: leader.active_members() >= set(others), "both others are heard")
+        await until_async(lambda: leader.active_members() >= set(others), "both followers are active")
         successor, third = max(others), min(others)
         group.network.cut_off = {successor}
         asyncio.get_running_loop().call_later(0.01, leader.report_unreachable, successor)
@@ -369,15 +370,16 @@ def test_a_leader_that_resigns_waits_for_no_heir_that_is_gone(tmp_path: Path, mo
     run(work, tmp_path)
 
 
-def test_the_last_of_a_group_resigns_to_nobody(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_last_member_resigns_without_a_successor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(consensus, "RESIGN_S", 60.0)
 
     async def work(group: Group) -> None:
         leader = await group.leader()
         others = [member for member, node in group.nodes.items() if node is not leader]
-        await until_async(lambda: leader.active_members() >= set(others), "both others are heard")
+        await until_async(lambda: leader.active_members() >= set(others), "both followers are active")
         group.network.cut_off = set(others)
-        for number, other in enumerate(others):  # one before it is asked to take the lead, one after
+        # one follower goes away before the leader transfer, the other after
+        for number, other in enumerate(others):
             asyncio.get_running_loop().call_later(0.01 * number, leader.report_unreachable, other)
         async with asyncio.timeout(10):
             await leader.resign()

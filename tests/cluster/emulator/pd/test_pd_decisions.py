@@ -1,4 +1,4 @@
-"""What an operator decides over HTTP, answer by answer as the real PD 8.1 gives it, and what comes of it."""
+"""Tests the effects of PD's administrative HTTP API, and that its responses match a real PD 8.1."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def coded(message: str, **data: Any) -> dict[str, Any]:
 
 NO_STORE = "[PD:core:ErrStoreNotFound]store 9 not found"
 NO_NUMBER = coded('strconv.ParseUint: parsing "x": invalid syntax')
-# Method, path, body, status, answer; a set is the words that the answer has to have. None of them changes anything.
+# Requests that change nothing: (method, path, body, status, response). A set lists substrings of the response.
 REFUSED: list[tuple[str, str, object, int, object]] = [
     ("DELETE", "store/x", None, 400, NO_NUMBER),
     ("DELETE", "store/9", None, 404, NO_STORE),
@@ -152,7 +152,9 @@ def leader_of(servers: PdProcesses) -> int:
 
 
 @pytest.mark.parametrize(("method", "path", "body", "status", "answer"), REFUSED)
-def test_what_is_refused(whole: PdProcesses, method: str, path: str, body: object, status: int, answer: object) -> None:
+def test_invalid_requests_are_rejected(
+    whole: PdProcesses, method: str, path: str, body: object, status: int, answer: object
+) -> None:
     given = whole.send(leader_of(whole), method, f"{V1}/{path}", body)
     assert given[0] == status, given
     if isinstance(answer, set):
@@ -162,7 +164,7 @@ def test_what_is_refused(whole: PdProcesses, method: str, path: str, body: objec
 
 
 @pytest.mark.parametrize(("path", "answer"), READ)
-def test_what_is_shown(whole: PdProcesses, path: str, answer: object) -> None:
+def test_read_only_responses(whole: PdProcesses, path: str, answer: object) -> None:
     assert whole.send(leader_of(whole), "GET", f"{V1}/{path}") == (200, answer)
 
 
@@ -201,14 +203,14 @@ def test_the_default_configuration_has_the_shape_of_the_present_one(whole: PdPro
     assert default["client-urls"] == "http://127.0.0.1:2379"
 
 
-def test_a_mistake_among_settings_changes_none(whole: PdProcesses) -> None:
+def test_one_invalid_setting_rejects_the_whole_update(whole: PdProcesses) -> None:
     leader = leader_of(whole)
     before = whole.ask(leader, f"{V1}/config")
     assert whole.send(leader, "POST", f"{V1}/config", {"leader-schedule-limit": 9, "nope": 1})[0] == 400
     assert whole.ask(leader, f"{V1}/config") == before
 
 
-def test_what_is_said_about_a_store_outlives_its_leader(whole: PdProcesses) -> None:
+def test_store_settings_survive_a_leader_change(whole: PdProcesses) -> None:
     leader = leader_of(whole)
 
     def say(method: str, path: str, body: object, answer: str) -> None:
@@ -250,7 +252,7 @@ def test_what_is_said_about_a_store_outlives_its_leader(whole: PdProcesses) -> N
 
 
 def test_a_destroyed_store_ends_as_a_tombstone(whole: PdProcesses) -> None:
-    """The last test here: the store stays gone."""
+    """This test must run last, because it removes the store permanently."""
     leader = leader_of(whole)
     assert whole.send(leader, "DELETE", f"{V1}/store/3?force") == (200, "The store is set as Offline.")
     shown = whole.told(leader, f"{V1}/store/3")["store"]
@@ -259,4 +261,4 @@ def test_a_destroyed_store_ends_as_a_tombstone(whole: PdProcesses) -> None:
     destroyed = "[PD:core:ErrStoreDestroyed]store 3 has been physically destroyed"
     assert whole.send(leader, "POST", f"{V1}/store/3/state?state=Up") == (400, destroyed)
     assert whole.send(leader, "DELETE", f"{V1}/stores/remove-tombstone") == (200, "Remove tombstone successfully.")
-    assert whole.told(leader, f"{V1}/stores")["count"] == 3  # it is none yet: it has a peer of the region
+    assert whole.told(leader, f"{V1}/stores")["count"] == 3  # not a tombstone yet, because it still has a peer

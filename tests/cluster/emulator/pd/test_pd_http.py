@@ -1,4 +1,4 @@
-"""What PD's HTTP interface answers, field by field, as a real PD 8.1 was seen to answer: on leader and follower."""
+"""Checks PD's HTTP responses on the leader and on followers against those observed from a real PD 8.1."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ REPLICATE = {
     "isolation-level": str,
 }
 HISTOGRAM = [{"start": int, "end": int, "count": int}]
-# Path -> content type and shape, once there is a cluster of three stores with one whole region.
+# Path -> content type and JSON structure, for a cluster with three stores and one healthy region.
 ANSWERS: dict[str, tuple[str, Any]] = {
     f"{V1}/health": (JSON, [{"name": str, "member_id": int, "client_urls": [str], "health": bool}]),
     "/pd/health": (JSON, [{"name": str, "member_id": int, "client_urls": [str], "health": bool}]),
@@ -209,7 +209,7 @@ CONFIG_KEYS = [
 
 
 def shape_of(value: Any, like: Any) -> Any:
-    """The types in a value, with fields in their order; an integer may stand where Go has a whole float."""
+    """Return a value's types and field order. Integers may match floats, since Go prints 1.0 as 1."""
     if isinstance(value, dict):
         inside = like if isinstance(like, dict) else {}
         return {key: shape_of(each, inside.get(key)) for key, each in value.items()}
@@ -311,7 +311,7 @@ def test_headers_for_browsers(fresh: PdProcesses) -> None:
 
 
 def raw(port: int, data: bytes) -> bytes:
-    """What comes back for some bytes, until the other side closes."""
+    """Send raw bytes and return everything received until the server closes the connection."""
     with socket.create_connection(("127.0.0.1", port), timeout=5) as connection:
         connection.sendall(data)
         connection.shutdown(socket.SHUT_WR)
@@ -390,7 +390,7 @@ def test_metrics(whole: PdProcesses) -> None:
     assert not [line for line in followers if line.startswith("pd_cluster_status{")]
 
 
-def test_one_port_speaks_both(fresh: PdProcesses) -> None:
+def test_one_port_serves_http_and_grpc(fresh: PdProcesses) -> None:
     async def members() -> int:
         client = PdClient(fresh.client_ports)
         try:

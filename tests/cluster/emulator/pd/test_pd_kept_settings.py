@@ -1,4 +1,4 @@
-"""The configuration file counts at a cluster's first start; what it said then is kept by PD."""
+"""Tests that PD persists the settings from its configuration file at the first start and ignores later edits."""
 
 import json
 
@@ -13,7 +13,7 @@ OURS = PlacementSettings(max_replicas=1, max_store_down_time=1200 * SECOND_NS, l
 
 
 def lead(cluster: ClusterState, placing: PlacementSettings) -> tuple[CurrentSettings, list[Proposal]]:
-    """A new leader with a file of its own looks at the cluster; its settings, and what it wants agreed on."""
+    """Simulate a new leader with its own configuration file. Return its settings and the commands it proposes."""
     options = PdOptions("pd1", "", "", "", "", "", "", placing=placing)
     settings = CurrentSettings(options, lambda: cluster.settings)
     coordinator = Coordinator(cluster, settings, (1000, 2000))
@@ -27,13 +27,13 @@ def carry_out(cluster: ClusterState, proposals: list[Proposal]) -> None:
         cluster.apply(proposal.command.SerializeToString())
 
 
-def test_the_first_file_counts_for_good() -> None:
+def test_the_first_configuration_file_is_persisted() -> None:
     cluster = ClusterState()
     settings, proposals = lead(cluster, OURS)
     assert (settings.placement_settings(), proposals) == (
         OURS,
         [],
-    )  # nothing is kept before the cluster is bootstrapped
+    )  # nothing is persisted before the cluster is bootstrapped
     cluster.bootstrapped = True
     settings, proposals = lead(cluster, OURS)
     assert len(proposals) == 1
@@ -43,12 +43,12 @@ def test_the_first_file_counts_for_good() -> None:
     assert ClusterState.from_message(cluster.to_message()).settings == cluster.settings
 
 
-def test_a_change_counts_before_the_file() -> None:
+def test_an_api_change_overrides_the_file() -> None:
     cluster = ClusterState()
     cluster.bootstrapped = True
     _, proposals = lead(cluster, OURS)
     change = drillpb.PdSetting(key="replication.max-replicas", value=json.dumps(3))
-    cluster.apply(drillpb.PdCommand(setting=change).SerializeToString())  # it overtakes the leader's command
+    cluster.apply(drillpb.PdCommand(setting=change).SerializeToString())  # applied before the leader's command
     carry_out(cluster, proposals)
     settings, _ = lead(cluster, OURS)
     assert settings.placement_settings() == PlacementSettings(

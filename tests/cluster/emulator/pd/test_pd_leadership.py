@@ -1,4 +1,4 @@
-"""One lead, alone: ids and timestamps only from what was agreed on, and never after the lead is gone."""
+"""Tests that a PD leader allocates IDs and timestamps only from committed ranges, and only while it is the leader."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from drillyard.wire import drillpb, metapb, pdpb
 
 
 class Agreement:
-    """Stands in for the group: applies at once, or not at all."""
+    """A fake consensus layer that applies commands immediately, or fails them once `is_lost` is set."""
 
     def __init__(self) -> None:
         self.cluster = ClusterState()
@@ -81,9 +81,9 @@ def test_ids_start_at_one_and_come_in_windows() -> None:
     with_lead(work)
 
 
-def test_a_window_that_does_not_join_leaves_the_rest_of_the_old_one_out() -> None:
+def test_a_non_adjacent_id_range_discards_the_old_range() -> None:
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
-        agreement.cluster.ids_end = 5001  # somebody else had a window in between
+        agreement.cluster.ids_end = 5001  # another leader reserved a range in between
         ids = await lead.allocate_ids(2000)
         assert len(set(ids)) == 2000
         assert not [each for each in ids if 1001 <= each < 5001]
@@ -111,7 +111,7 @@ def test_no_timestamp_once_the_lead_is_lost() -> None:
     with_lead(work)
 
 
-def test_a_lead_that_ended_grants_nothing_even_if_its_member_leads_again() -> None:
+def test_an_ended_term_grants_nothing_after_reelection() -> None:
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
         lead.end()
         with pytest.raises(RaftNotLeader):
@@ -123,7 +123,7 @@ def test_a_lead_that_ended_grants_nothing_even_if_its_member_leads_again() -> No
 
 
 class Turns:
-    """Ends a loop that never lets others run: a test could not be stopped in it."""
+    """Fails a loop that never yields to the event loop, which would otherwise hang the test."""
 
     def __init__(self) -> None:
         self._left = 100
@@ -131,18 +131,18 @@ class Turns:
     def counted(self, call: Callable[..., Any]) -> Callable[..., Any]:
         def counting(*given: Any) -> Any:
             self._left -= 1
-            assert self._left, "it turns without a pause"
+            assert self._left, "the loop is spinning without yielding"
             return call(*given)
 
         return counting
 
 
 @pytest.mark.parametrize("ends", [False, True])
-def test_a_window_that_is_there_but_not_taken_in_yet_is_waited_for(monkeypatch: pytest.MonkeyPatch, ends: bool) -> None:
-    """Whoever asks in just this moment lets the others run; and if the lead ends in it, hears so."""
+def test_a_committed_but_unapplied_id_range_is_awaited(monkeypatch: pytest.MonkeyPatch, ends: bool) -> None:
+    """A request at this exact moment must yield to the event loop, and must fail if leadership is lost meanwhile."""
 
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
-        await lead.allocate_ids(950)  # the next window is on its way
+        await lead.allocate_ids(950)  # triggers reservation of the next range
         while lead.coordinator.allocate_id():
             pass
         monkeypatch.setattr(lead, "flush_output", Turns().counted(lead.flush_output))
@@ -157,13 +157,13 @@ def test_a_window_that_is_there_but_not_taken_in_yet_is_waited_for(monkeypatch: 
     with_lead(work)
 
 
-def test_a_lead_that_ends_while_it_waits_for_a_window_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_losing_leadership_fails_a_pending_id_request(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
         while lead.coordinator.allocate_id():
             pass
         monkeypatch.setattr(lead, "flush_output", Turns().counted(lead.flush_output))
         waiting = asyncio.create_task(lead.allocate_ids(1))
-        await asyncio.sleep(0)  # it has asked, and the answer is on its way
+        await asyncio.sleep(0)  # the reservation is now in flight
         lead.end()
         with pytest.raises(RaftNotLeader):
             await waiting
@@ -171,7 +171,7 @@ def test_a_lead_that_ends_while_it_waits_for_a_window_says_so(monkeypatch: pytes
     with_lead(work)
 
 
-def test_a_bound_that_is_there_but_not_taken_in_yet_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_committed_but_unapplied_timestamp_bound_is_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
     now_ms = 1_000_000
 
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
@@ -187,7 +187,7 @@ def test_a_bound_that_is_there_but_not_taken_in_yet_is_waited_for(monkeypatch: p
         assert len({(each.physical, each.logical) for each in stamps}) == 2
 
     async def _later(asked: Awaitable[Any]) -> Any:
-        await asyncio.sleep(0)  # so that it is granted its confirmation as the bound of the first one is settled
+        await asyncio.sleep(0)  # so that leadership is confirmed just as the first request's bound is committed
         return await asked
 
     with_lead(work, WallClock(lambda: now_ms * 10**6))
@@ -207,8 +207,8 @@ def test_the_bound_rises_before_it_is_passed() -> None:
     with_lead(work, WallClock(lambda: now_ms * 10**6))
 
 
-def test_a_wait_that_is_given_up_does_not_take_the_others_along() -> None:
-    """Two requests wait for the same window; the client of one goes away."""
+def test_cancelling_one_waiter_does_not_cancel_others() -> None:
+    """Two requests wait for the same ID range, and one of them is cancelled."""
 
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
         settle: list[Any] = []
@@ -244,7 +244,7 @@ def heartbeat(term: int, conf_ver: int = 1, leader: int = 5) -> pdpb.RegionHeart
 
 
 def bound(lead: PdLeadership) -> StoreStream:
-    """The way to both stores."""
+    """Return a heartbeat stream that is bound to both stores."""
     store_stream = StoreStream()
     for store_id in (1, 2):
         lead.bind_stream(store_id, store_stream)
@@ -252,14 +252,14 @@ def bound(lead: PdLeadership) -> StoreStream:
     return store_stream
 
 
-def test_what_waits_for_a_store_that_stands_still_is_bounded() -> None:
+def test_the_queue_for_a_stalled_store_is_bounded() -> None:
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
         agreement.submit(drillpb.PdCommand(bootstrap=drillpb.PdBootstrap(store=metapb.Store(id=1, address="a"))))
         store_stream = bound(lead)
         lead.on_region_heartbeat(heartbeat(7, leader=6))
         for _ in range(STORE_STREAM_CAPACITY + 1):
             lead.on_region_heartbeat(heartbeat(6))
-            for _ in range(5):  # it may go through the log
+            for _ in range(5):  # allow time for a log commit
                 await asyncio.sleep(0)
         assert store_stream.queue.qsize() == STORE_STREAM_CAPACITY
         assert lead.events.messages["a", 1, "push", "ok"] == STORE_STREAM_CAPACITY
@@ -296,7 +296,7 @@ def test_a_meta_goes_through_the_log_only_when_it_changed() -> None:
     with_lead(work)
 
 
-def test_a_store_is_written_down_now_and_then() -> None:
+def test_store_heartbeats_are_persisted_periodically() -> None:
     now_ns = 10**18
 
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
@@ -316,7 +316,7 @@ def test_a_store_is_written_down_now_and_then() -> None:
     with_lead(work, WallClock(lambda: now_ns))
 
 
-def test_a_placement_that_breaks_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_placement_crash_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work(lead: PdLeadership, agreement: Agreement) -> None:
         alarm = asyncio.get_running_loop().create_future()
         asyncio.get_running_loop().set_exception_handler(lambda loop, context: alarm.set_result(context["exception"]))

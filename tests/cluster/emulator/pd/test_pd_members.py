@@ -88,13 +88,14 @@ def test_a_member_that_lost_its_data_directory_is_refused(shared: PdProcesses) -
     leader = shared.wait_for_leader()
     lost = (leader + 1) % 3
     shared.kill(lost)
-    code, said = shared.run_to_its_end(lost, data_dir=str(shared.home / "empty"))  # its own is kept for later tests
+    # keep the real directory for later tests
+    code, said = shared.run_to_its_end(lost, data_dir=str(shared.home / "empty"))
     assert code == 1
     assert "has already been part of this cluster with another data directory" in said
 
 
 def test_a_lost_data_directory_is_noticed_before_the_member_votes(servers: PdProcesses) -> None:
-    """Everything is down; one of the two that come back has lost its data, and must not elect the other."""
+    """After a full outage, two members restart. The one that lost its data must not vote for the other."""
     leader = servers.wait_for_leader()
     lost, other = (leader + 1) % 3, (leader + 2) % 3
     servers.kill(0, 1, 2)
@@ -121,7 +122,7 @@ def url(servers: PdProcesses) -> str:
     return f"http://127.0.0.1:{servers.peer_ports[2]}"
 
 
-def test_a_new_member_with_another_idea_of_the_cluster_is_refused(shared: PdProcesses) -> None:
+def test_a_different_initial_cluster_is_rejected(shared: PdProcesses) -> None:
     shared.kill(2)
     code, said = shared.run_to_its_end(
         2,
@@ -150,7 +151,7 @@ def test_a_data_directory_of_somebody_else_is_left_alone(tmp_path: Path) -> None
         (b"pd/snapshot", "cannot decode the snapshot of PD's state"),
     ],
 )
-def test_a_record_that_cannot_be_read_stops_the_member_by_name(tmp_path: Path, key: bytes, words: str) -> None:
+def test_a_corrupt_record_stops_the_member_with_a_clear_error(tmp_path: Path, key: bytes, words: str) -> None:
     servers = PdProcesses(tmp_path, members=1)
     storage = Storage.open(tmp_path / "pd0", "pd")
     batch = Batch()
@@ -189,7 +190,7 @@ def test_unknown_keys_of_the_configuration_are_named(tmp_path: Path) -> None:
     assert "unknown key tick-intervall, did you mean tick-interval?" in said
 
 
-def test_bytes_that_are_no_message(shared: PdProcesses) -> None:
+def test_malformed_messages(shared: PdProcesses) -> None:
     leader = shared.wait_for_leader()
     channel = grpc.insecure_channel(f"127.0.0.1:{shared.client_ports[leader]}")
     call = channel.unary_unary("/pdpb.PD/GetStore")
@@ -204,7 +205,7 @@ def test_bytes_that_are_no_message(shared: PdProcesses) -> None:
 
 
 def test_the_calls_of_an_official_client(servers: PdProcesses) -> None:
-    """tikv-python's own PD client: over two regions, with endpoints of which one is dead, past a leader's death."""
+    """Run tikv-python's PD client with two regions, one dead endpoint and a leader failover."""
     from tikv._backoff import Backoff
     from tikv._region import RegionCache
     from tikv._sync._pd import PDClient

@@ -1,4 +1,4 @@
-"""Placement over real processes, asked for as pd-ctl asks: three PD members, three stores and then a fourth."""
+"""Tests region placement on server processes with pd-ctl's requests, using three PDs and up to four stores."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Yard:
         return sorted(found, key=lambda region: str(region["start_key"]))
 
     def places(self) -> list[set[int]]:
-        """The stores of each region, once all of them have three voters, none of them pending; else nothing."""
+        """Return each region's store IDs, or an empty list unless all regions have three voters and no pending peer."""
         regions = self.regions()
         whole = [
             len(region["peers"]) == 3
@@ -67,11 +67,11 @@ class Yard:
         asyncio.run(put())
 
     def read(self) -> dict[bytes, bytes]:
-        self.pd.wait_for_leader()  # this client does not survive a member that knows none
+        self.pd.wait_for_leader()  # this client fails if a PD member has no leader
 
         async def scan() -> dict[bytes, bytes]:
             client = await tikv_client.RawClient.connect(self.endpoints)
-            for key in KEYS:  # it waits for a leader when it gets, but leaves a region without one out of a scan
+            for key in KEYS:  # the client's get waits for a leader, but its scan skips leaderless regions
                 await client.get(key)
             return dict(await client.scan(b"k", b"l", 100))
 
@@ -121,7 +121,8 @@ def test_a_region_is_split_merged_and_moved_and_a_store_is_emptied(yard: Yard) -
     until(lambda: len(yard.places()) == 2 and yard.is_calm(), "two regions")
     assert yard.read() == KEYS
 
-    assert yard.do("POST", f"{V1}/config", {"region-schedule-limit": 0})[0] == 200  # balance would move peers, too
+    # disable balancing, which also moves peers
+    assert yard.do("POST", f"{V1}/config", {"region-schedule-limit": 0})[0] == 200
     before = yard.store_ids()
     yard.stores[3].start()
     until(lambda: len(yard.store_ids()) == 4, "a fourth store is up")
@@ -133,7 +134,8 @@ def test_a_region_is_split_merged_and_moved_and_a_store_is_emptied(yard: Yard) -
     wanted_place = (region_stores(region) - {victim}) | {fourth}
     until(lambda: yard.places()[:1] == [wanted_place] and yard.is_calm(), "the peer has moved")
     records = "\n".join(yard.ask(f"{OPERATORS}/records"))
-    for text in ("admin-merge-region", "admin-move-peer", "use joint consensus"):  # the last of each region
+    # each region's last scheduling operator
+    for text in ("admin-merge-region", "admin-move-peer", "use joint consensus"):
         assert text in records
 
     assert yard.do("DELETE", f"{V1}/store/{before[0]}")[0] == 200
@@ -165,7 +167,7 @@ def test_clients_split_and_scatter(yard: Yard) -> None:
 
     until(yard.is_calm, "calm")
     asyncio.run(scenario())
-    until(yard.is_calm, "calm again", timeout_s=60)
+    until(yard.is_calm, "no scheduling operators are pending", timeout_s=60)
     assert yard.read() == KEYS
 
 
@@ -184,7 +186,7 @@ def test_schedulers_outlive_the_leader_of_pd(yard: Yard) -> None:
     def leads_nothing() -> bool:
         return all(region["leader"].get("store_id", store_id) != store_id for region in yard.regions())
 
-    until(leads_nothing, "its leaders are gone")
+    until(leads_nothing, "the store has no leaders")
     leader = yard.pd.wait_for_leader()
     yard.pd.kill(leader)
     yard.pd.wait_for_leader()

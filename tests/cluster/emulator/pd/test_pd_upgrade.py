@@ -1,4 +1,4 @@
-"""Data directories of former versions: all that they held is there, and what is new can be written."""
+"""Tests that PD data directories from earlier releases keep their data and accept new writes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_a_directory_of_a_former_format_is_opened(tmp_path: Path, former: int) -
     with tarfile.open(RECORDED / f"format-{former}.tar.xz") as archive:
         archive.extractall(tmp_path, filter="data")
     servers = PdProcesses(tmp_path, 1)
-    address = f"http://127.0.0.1:{PORTS[1]}"  # it is who it was, wherever it listens now
+    address = f"http://127.0.0.1:{PORTS[1]}"  # the recorded peer address determines the member's identity
     try:
         for start in (1, 2):
             servers.start(advertise_peer_urls=address, initial_cluster=f"pd0={address}")

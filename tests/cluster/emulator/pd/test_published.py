@@ -1,4 +1,4 @@
-"""What PD writes into etcd's keys for others follows its state."""
+"""Tests that the etcd keys which PD publishes for other components track its state."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def led() -> ClusterState:
     return cluster
 
 
-def test_others_read_who_leads() -> None:
+def test_the_leader_is_published() -> None:
     cluster = led()
     assert kept(cluster, b"/pd/cluster_id") == bytes([0] * 7 + [7])
     assert kept(cluster, b"/pd/7/alloc_id") == (1001).to_bytes(8, "big")
@@ -37,7 +37,7 @@ def test_others_read_who_leads() -> None:
     assert leader == pdpb.Member(name="pd5", member_id=5, client_urls=["http://a:1"], peer_urls=["http://a:2"])
 
 
-def test_others_read_which_stores_there_are() -> None:
+def test_the_stores_are_published() -> None:
     cluster = led()
     assert kept(cluster, b"/pd/7/raft/status/raft_bootstrap_time") is None
     region = metapb.Region(id=2, peers=[metapb.Peer(id=3, store_id=1)])
@@ -49,7 +49,7 @@ def test_others_read_which_stores_there_are() -> None:
     revision = apply(cluster, put_store=store)
     assert metapb.Store.FromString(kept(cluster, STORE) or b"").address == "b"
     assert apply(cluster, put_store=store) == revision, "nothing changed"
-    apply(cluster, put_region=metapb.Region(id=2, region_epoch={"version": 2}))  # held by nobody
+    apply(cluster, put_region=metapb.Region(id=2, region_epoch={"version": 2}))  # the region has no peers
     apply(cluster, remove_store=drillpb.PdStoreRemoval(store_id=1, replicas=0))
     apply(cluster, bury_store=1)
     assert metapb.Store.FromString(kept(cluster, STORE) or b"").state == metapb.Tombstone

@@ -1,4 +1,4 @@
-"""What keeps old versions from being collected: the newer methods and the older ones agree on it."""
+"""Tests GC safe points and barriers, and that the old and new APIs agree on them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_the_txn_safe_point_stops_at_the_first_barrier(points: SafePoints) -> No
     points.set_barrier(ServiceSafePoint("backup", 100, 50))
     points.set_barrier(ServiceSafePoint("late", 20, 10))
     done = points.advance_txn(80, now_s=30)
-    assert (done.old, done.new) == (0, 50), "the other one has expired"
+    assert (done.old, done.new) == (0, 50), "the other barrier has expired"
     assert done.blocker.startswith(
         'GCBarrier { BarrierID: "backup", BarrierTS: 50, ExpirationTime: "1970-01-01 00:01:40'
     )
@@ -31,7 +31,7 @@ def test_the_txn_safe_point_stops_at_the_first_barrier(points: SafePoints) -> No
     assert points.advance_txn(80, now_s=30).new == 80
 
 
-def test_nothing_moves_back_or_past_the_other(points: SafePoints) -> None:
+def test_safe_points_are_monotonic_and_ordered(points: SafePoints) -> None:
     points.advance_txn(80, now_s=0)
     with pytest.raises(BadSafePoint, match="to a smaller value, current value: 80, given: 79"):
         points.advance_txn(79, now_s=0)
@@ -80,14 +80,14 @@ def test_a_global_barrier_stops_every_keyspace() -> None:
     assert own.advance_txn(30, now_s=0).new == 30
 
 
-def test_what_clients_write_themselves_counts() -> None:
-    """client-go and TiDB of before PD 9.0 keep the safe point of transactions as a key of etcd."""
+def test_a_safe_point_written_to_etcd_is_honoured() -> None:
+    """Before PD 9.0, client-go and TiDB store the transaction safe point directly in an etcd key."""
     store = EtcdStore()
     points = SafePoints(store, CLUSTER)
     store.put(b"/tidb/store/gcworker/saved_safe_point", b"450")
     assert points.txn == 450
     points.raise_gc(500)
-    assert points.txn == 500, "what may be collected cannot be read"
+    assert points.txn == 500, "the transaction safe point must not be below the GC safe point"
     for nonsense in (b"", b"x", b"-1", b"\xff"):
         store.put(b"/tidb/store/gcworker/saved_safe_point", nonsense)
         store.put(etcd_keys.barriers(CLUSTER, NO_KEYSPACE) + b"x", nonsense)

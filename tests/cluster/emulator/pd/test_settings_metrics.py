@@ -1,4 +1,4 @@
-"""What a leader's metrics say of settings, stores' limits and labels, and schedulers."""
+"""Tests the PD leader's metrics for settings, store limits, store labels and schedulers."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from test_alerts import Pd
 from drillyard.wire import drillpb, metapb
 
 
-def test_a_leader_shows_what_it_was_told() -> None:
+def test_the_leader_exports_its_settings() -> None:
     pd = Pd()
     pd.apply(setting=drillpb.PdSetting(key="replication.location-labels", value='["zone"]'))
     pd.apply(label_store=drillpb.PdStoreLabels(store_id=1, labels=[metapb.StoreLabel(key="zone", value="z1")]))

@@ -1,4 +1,4 @@
-"""A store leaves: its regions move away, it becomes a tombstone, and its process is not taken back."""
+"""Tests store removal: its regions move away, it becomes a tombstone, and it cannot rejoin."""
 
 from __future__ import annotations
 
@@ -79,14 +79,18 @@ def test_a_store_leaves(cluster: Cluster) -> None:
     assert pd.send(0, "DELETE", f"{V1}/store/{leaving}") == (200, "The store is set as Offline.")
     refusal = pd.send(0, "DELETE", f"{V1}/store/{staying}")
     assert (refusal[0], "ErrStoresNotEnough" in refusal[1]) == (400, True)
-    until(lambda: cluster.stores()[leaving]["store"]["state_name"] == "Tombstone", "it is a tombstone", timeout_s=40)
+    until(
+        lambda: cluster.stores()[leaving]["store"]["state_name"] == "Tombstone",
+        "the store is a tombstone",
+        timeout_s=40,
+    )
     peers = pd.told(0, f"{V1}/regions")["regions"][0]["peers"]
     assert [peer["store_id"] for peer in peers] == [staying]
     assert leaving not in {each["store"]["id"] for each in pd.told(0, f"{V1}/stores")["stores"]}
     place = cluster.place_of(leaving)
     log = cluster.home / f"tikv{place}.log"
-    until(lambda: "store is tombstone" in log.read_text(), "the store is told")
-    assert cluster.processes[place].poll() is None  # like the real one it stays up until somebody stops it
+    until(lambda: "store is tombstone" in log.read_text(), "the store logs that it is a tombstone")
+    assert cluster.processes[place].poll() is None  # like a real TiKV, it keeps running until it is stopped
     cluster.processes[place].kill()
     cluster.processes[place].communicate()
     cluster.processes[place] = again = cluster.start(place)

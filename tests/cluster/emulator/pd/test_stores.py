@@ -1,4 +1,4 @@
-"""A store's life in PD's replicated state, and the watch over those that leave."""
+"""Tests the store lifecycle in PD's replicated state, and progress tracking for store removal."""
 
 from __future__ import annotations
 
@@ -75,10 +75,10 @@ def test_with_as_many_stores_as_replicas_none_may_leave_but_a_destroyed_one() ->
     assert cluster.stores[2].physically_destroyed
 
 
-def test_a_store_leaves_and_is_buried_when_it_is_empty() -> None:
+def test_an_offline_store_becomes_a_tombstone_when_empty() -> None:
     cluster = cluster_of(4)
     assert remove(cluster, 1) == ""
-    assert remove(cluster, 1) == ""  # once more is nothing new
+    assert remove(cluster, 1) == ""  # removal is idempotent
     leaving = cluster.stores[1]
     assert (leaving.state, leaving.node_state) == (OFFLINE, metapb.Removing)
     assert cluster.store_records.profile(1).remove_peer == UNLIMITED_RATE
@@ -126,17 +126,17 @@ def test_a_destroyed_store_does_not_come_back_and_frees_its_address() -> None:
         ),
     ],
 )
-def test_what_is_refused(command: dict[str, object], message: str) -> None:
+def test_invalid_requests_are_rejected(command: dict[str, object], message: str) -> None:
     assert said(apply(cluster_of(3), **command)) == message
 
 
 def test_a_tombstone_is_forgotten_only_without_regions() -> None:
     cluster = cluster_of(4)
     remove(cluster, 4)
-    assert apply(cluster, forget_store=4).refusal is None  # no tombstone yet: stays
+    assert apply(cluster, forget_store=4).refusal is None  # ignored, because the store is not a tombstone yet
     assert 4 in cluster.stores
     apply(cluster, bury_store=4)
-    move_region(cluster, 1, 4)  # a late report that still names it
+    move_region(cluster, 1, 4)  # a late heartbeat that still lists the store
     assert said(apply(cluster, forget_store=4)) == "failed stores: 4"
     move_region(cluster, 1)
     apply(cluster, forget_store=4)
@@ -155,7 +155,7 @@ def test_stores_and_their_profiles_outlive_a_snapshot() -> None:
     assert again.store_records.profile(4).remove_peer == 15
 
 
-def test_the_cluster_is_of_the_release_of_its_oldest_living_store() -> None:
+def test_the_cluster_version_follows_the_oldest_live_store() -> None:
     cluster = cluster_of(3)
     for store_id in (2, 3):
         apply(cluster, put_store=store(store_id, version="8.2.0"))
@@ -212,12 +212,12 @@ def reported(cluster: ClusterState, size_mib: int) -> HeartbeatCache:
     return reports
 
 
-def test_how_far_a_store_has_come() -> None:
+def test_store_removal_progress() -> None:
     cluster, departures = cluster_of(4), StoreRemovalTracker()
     now = 10**18
     assert departures.check(cluster, reported(cluster, 100), now) == []
     remove(cluster, 1)
-    assert departures.check(cluster, reported(cluster, 100), now + 1) == []  # begins at once
+    assert departures.check(cluster, reported(cluster, 100), now + 1) == []  # tracking starts immediately
     told = departures.progress()[1]
     assert (told.fraction, told.speed, told.left_s) == (0, 0, FOREVER_S)
     now += CHECK_EVERY_NS
@@ -225,7 +225,8 @@ def test_how_far_a_store_has_come() -> None:
     told = departures.progress()[1]
     assert (round(told.fraction, 6), told.speed, told.left_s) == (0.4, 4, 15)
     move_region(cluster, 2)
-    assert departures.check(cluster, reported(cluster, 60), now + 1) == []  # only at the next look
+    # only counted at the next periodic check
+    assert departures.check(cluster, reported(cluster, 60), now + 1) == []
     commands = departures.check(cluster, reported(cluster, 60), now + CHECK_EVERY_NS)
     assert commands == [drillpb.PdCommand(bury_store=1)]
     cluster.apply(commands[0].SerializeToString())
@@ -234,7 +235,7 @@ def test_how_far_a_store_has_come() -> None:
 
 
 def test_sizes_are_summed_only_while_a_store_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
-    """That is a walk over all regions, of milliseconds with a thousand of them."""
+    """Summing sizes iterates over all regions, which takes milliseconds with 1,000 regions."""
     cluster, reports = cluster_of(4), HeartbeatCache()
     monkeypatch.setattr(HeartbeatCache, "totals", lambda *given: pytest.fail("nobody leaves"))
     assert StoreRemovalTracker().check(cluster, reports, 10**18) == []

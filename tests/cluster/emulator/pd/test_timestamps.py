@@ -1,4 +1,4 @@
-"""Timestamps never repeat and never go back: over batches, clocks that jump, bounds, leaders and restarts."""
+"""Tests that timestamps are unique and monotonic across batches, clock jumps, leader changes and restarts."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_batches_of_an_impossible_size(count: int) -> None:
 
 
 class Members:
-    """Leaders that come and go, each with a clock of its own; only the replicated state is common to them."""
+    """A succession of PD leaders that have separate clocks and share only the replicated state."""
 
     def __init__(self) -> None:
         self.cluster = ClusterState()
@@ -71,7 +71,7 @@ class Members:
         self.oracles.append(TimestampOracle(first, first + WINDOW_MS))
 
     def grant(self, count: int, now_ms: int) -> tuple[int, int]:
-        """The newest leader grants."""
+        """Allocate timestamps from the current leader."""
         oracle = self.oracles[-1]
         stamp = oracle.allocate(count, now_ms)
         while stamp is None:
@@ -81,7 +81,7 @@ class Members:
         return stamp.physical, stamp.logical
 
     def grant_old(self, count: int, now_ms: int) -> tuple[int, int] | None:
-        """A deposed leader that has not noticed: it has its window, and cannot widen it."""
+        """Allocate from a deposed leader, which can still use its reserved range but cannot extend it."""
         stamp = self.oracles[-2].allocate(count, now_ms) if len(self.oracles) > 1 else None
         return None if stamp is None else (stamp.physical, stamp.logical)
 
@@ -102,7 +102,7 @@ def test_stamps_grow_over_leaders_restarts_and_clocks(moves: list[tuple[str, int
         count = min(count, LOGICAL_END - 1)
         if move == "lead":
             members.lead(now_ms)
-        elif move == "restart":  # of all members: what is left is the record of the state
+        elif move == "restart":  # all members restart, so only the persisted state survives
             record = members.cluster.to_message().SerializeToString()
             members.cluster = ClusterState.from_message(drillpb.PdState.FromString(record))
             members.oracles.clear()
@@ -116,4 +116,4 @@ def test_stamps_grow_over_leaders_restarts_and_clocks(moves: list[tuple[str, int
             given_ranges.append((late[0], late[1] - count, late[1]))
     given_ranges.sort()
     for (physical, _, end), (other, start, _) in itertools.pairwise(given_ranges):
-        assert physical < other or end <= start, "a stamp was given twice"
+        assert physical < other or end <= start, "a timestamp was allocated twice"

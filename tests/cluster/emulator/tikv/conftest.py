@@ -11,7 +11,7 @@ from tests.support.tikv_members import TikvProcess
 
 
 class SteadyProcess(TikvProcess):
-    """Leads on through moments in which the machine lets nobody run: its tests ask a place once."""
+    """A store that keeps its leadership through machine stalls, for tests that do not retry requests."""
 
     config = """raft-election-timeout-ticks = 100
 [pessimistic-txn]
@@ -21,7 +21,7 @@ wait-for-lock-timeout = "60s"
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three stores that nobody harms."""
+    """Start three shared stores. Tests must not stop or break them."""
     home = tmp_path_factory.mktemp("stores")
     with FakePd() as pd:
         members = [SteadyProcess(home / f"tikv{number}", pd.endpoints) for number in range(3)]
@@ -38,7 +38,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def fragile(tmp_path: Path) -> Iterator[Cluster]:
-    """Stores of this test's own, none started yet, under two PD members."""
+    """Yield unstarted stores for a single test, under two fake PD members."""
     with FakePd(members=2) as pd:
         members = [TikvProcess(tmp_path / f"tikv{number}", pd.endpoints) for number in range(3)]
         try:

@@ -1,4 +1,4 @@
-"""One store in this process that leads one region alone: requests go in as clients send them, without a network."""
+"""An in-process store with one single-replica region, which handles client requests without a network."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ ME = Peer(3, 2)
 
 
 class Nobody:
-    """In place of what a store of one region never asks: other stores, PD."""
+    """A placeholder for PD and the other stores, which this store never contacts."""
 
     def __getattr__(self, name: str) -> Any:
         return Nobody()
@@ -85,7 +85,7 @@ def play(
     end: bytes = b"",
     version: ApiVersion = ApiVersion.V1,
 ) -> None:
-    """Runs the scenario on a store whose region reaches from `start` to `end`."""
+    """Run the scenario on a store whose region spans `start` to `end`."""
 
     async def run() -> None:
         storage = Storage.open(home, "tikv", StorageOptions(reserve_bytes=0, low_water_bytes=0, has_statistics=True))

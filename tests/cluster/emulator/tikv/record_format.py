@@ -1,9 +1,9 @@
-"""Records the data directory of one store as the version writes it that runs this: what later versions must open.
+"""Records a store's data directory as a fixture for upgrade tests.
 
-    python tests/cluster/emulator/tikv/record_format.py FILE.tar.xz  with the repository and the version's `src` on
-    PYTHONPATH
+    python tests/cluster/emulator/tikv/record_format.py FILE.tar.xz
 
-It is made when the number of the on-disk format is raised, of the version before, and kept under recorded/.
+When the on-disk format version is raised, run this with the repository and the previous release's `src` on
+PYTHONPATH, and save the archive under recorded/.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.support.waiting import until
 
 PAIRS = {b"k%03d" % number: b"value %d" % number for number in range(200)}
 DELETED = b"k100"
-LEFT_OUT = ("drillyard.reserve", "drillyard.lock", "LOG")  # space, a pid, and talk
+LEFT_OUT = ("drillyard.reserve", "drillyard.lock", "LOG")  # reserved space, a PID and RocksDB's log
 
 
 def record(file: Path) -> None:
@@ -32,7 +32,7 @@ def record(file: Path) -> None:
     with tempfile.TemporaryDirectory() as home, FakePd() as pd:
         member = TikvProcess(Path(home), pd.endpoints).start()
         try:
-            until(lambda: pd.snapshot(lambda mind: mind.leader), "the region is led")
+            until(lambda: pd.snapshot(lambda mind: mind.leader), "the region has a leader")
             place = Cluster(pd, [member]).place()
             pairs = [kvrpcpb.KvPair(key=key, value=value) for key, value in PAIRS.items()]
             put = kvrpcpb.RawBatchPutRequest(context=place.context(), pairs=pairs)

@@ -1,4 +1,4 @@
-"""A store of API version 2 in a process of its own: our client, what expires beside transactions, and its directory."""
+"""Tests an API V2 store process: client version detection, TTL expiry and its data directory."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with FakePd() as pd:
         member = KeyspaceProcess(tmp_path_factory.mktemp("keyspaces") / "tikv0", pd.endpoints).start()
         try:
-            until(lambda: pd.snapshot(lambda mind: mind.leader), "the region is led")
+            until(lambda: pd.snapshot(lambda mind: mind.leader), "the region has a leader")
             yield Cluster(pd, [member])
         finally:
             member.kill()
@@ -53,7 +53,7 @@ def commit(store: Cluster, key: bytes, value: bytes, start: int) -> None:
     assert not ask(store, TIKV.KvCommit, ended).HasField("error")
 
 
-def test_our_client_changes_over(store: Cluster) -> None:
+def test_the_client_switches_to_api_v2(store: Cluster) -> None:
     async def scenario() -> None:
         client = RawClient([store.pd.endpoints], timeout_s=10)
         try:
@@ -74,12 +74,12 @@ def test_our_client_changes_over(store: Cluster) -> None:
 
 
 def test_what_transactions_wrote_never_expires(store: Cluster) -> None:
-    value = bytes(300)  # in the family of RawKV's pairs, and ending like a time long past
+    value = bytes(300)  # shares RawKV's column family, and its last bytes look like an old expiry time
     value = value[:-8] + (1).to_bytes(8, "big")
     commit(store, b"x\0\0\0long", value, 1 << 43)
     put = kvrpcpb.RawPutRequest(key=b"r\0\0\0short", value=b"v", ttl=1)
     assert not ask(store, TIKV.RawPut, put).error
-    until(lambda: "expired pairs are deleted" in store.members[0].log_text, "it is swept")
+    until(lambda: "expired pairs are deleted" in store.members[0].log_text, "expired keys are deleted")
     get = kvrpcpb.GetRequest(key=b"x\0\0\0long", version=1 << 44)
     assert ask(store, TIKV.KvGet, get).value == value
 

@@ -1,4 +1,4 @@
-"""API versions: who may ask what of which store, and version 2 with its keyspaces."""
+"""Tests which requests each API version accepts, and keyspaces in API V2."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ RAW, TXN = b"r" + SPACE, b"x" + SPACE
         (ApiVersion.V1_TTL, V1, True, False),
         (ApiVersion.V1_TTL, V1_TTL, False, False),
         (ApiVersion.V1_TTL, V2, False, False),
-        (ApiVersion.V2, V1, False, True),  # of TiDB
+        (ApiVersion.V2, V1, False, True),  # TiDB's requests
         (ApiVersion.V2, V1_TTL, False, False),
         (ApiVersion.V2, V2, True, True),
     ],
@@ -81,7 +81,8 @@ def test_ranges_of_transactions_are_checked_as_they_lie_on_disk() -> None:
     ApiVersion.V2.check_transaction(kvrpcpb.ScanRequest(context=context, start_key=b"xa", end_key=b"xz"))
     with pytest.raises(VersionMismatch):
         ApiVersion.V2.check_transaction(kvrpcpb.ScanRequest(context=context, start_key=b"xa", end_key=b"y"))
-    whole_region = kvrpcpb.ScanLockRequest(context=context, start_key=b"", end_key=b"")  # as garbage collection asks
+    # as sent by garbage collection
+    whole_region = kvrpcpb.ScanLockRequest(context=context, start_key=b"", end_key=b"")
     ApiVersion.V2.check_transaction(whole_region)
 
 
@@ -97,7 +98,7 @@ def test_version_2_needs_expiries(tmp_path: Path) -> None:
 
 def test_ranges_end_in_their_mode() -> None:
     context = kvrpcpb.Context(api_version=V2)
-    for end in (b"rz", b"s"):  # the latter is the end of all of RawKV's keys
+    for end in (b"rz", b"s"):  # b"s" is the end of the whole RawKV key range
         ApiVersion.V2.check_raw(context, "raw_scan", ranges=[(b"ra", end)])
     for end in (b"", b"sa", b"x"):
         with pytest.raises(VersionMismatch, match="raw_scan"):
@@ -141,7 +142,7 @@ def test_raw_keys_of_a_keyspace(tmp_path: Path) -> None:
 def test_transactions_beside_raw_keys(tmp_path: Path) -> None:
     async def scenario(store: OneStore) -> None:
         start, commit = await store.latest_ts(), await store.latest_ts()
-        value = b"long" * 100  # it lies in the family of RawKV's pairs
+        value = b"long" * 100  # long values share RawKV's column family
         for version, key in ((V2, TXN + b"k"), (V1, b"t_k")):
             prewrite = kvrpcpb.PrewriteRequest(
                 mutations=[kvrpcpb.Mutation(key=key, value=value)], primary_lock=key, start_version=start, lock_ttl=9

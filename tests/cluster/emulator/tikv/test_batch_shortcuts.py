@@ -1,4 +1,4 @@
-"""Gets and puts that arrive together in BatchCommands get the answers that each would get alone."""
+"""Tests that gets and puts batched in BatchCommands get the same responses as when sent individually."""
 
 import asyncio
 
@@ -33,7 +33,7 @@ def addressed(store, request, version=ApiVersion.V1):
 
 
 async def together(store, requests):
-    """Each in a message of its own, all in one write, as client-go sends them."""
+    """Send the requests as separate messages in a single socket write, as client-go does."""
     async with await asyncio.get_running_loop().create_server(
         protocol_factory(store.handlers), "127.0.0.1", 0
     ) as server:

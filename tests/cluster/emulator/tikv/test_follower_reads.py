@@ -1,4 +1,4 @@
-"""Reads that clients send to followers (`replica_read`): as fresh as the leader's own."""
+"""Tests that follower reads (`replica_read`) are as fresh as leader reads."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.tikv_members import call, kind_of
 
 
 def followers(cluster: Cluster) -> list[tuple[str, kvrpcpb.Context]]:
-    """Where the region's followers are, and how to address them."""
+    """Return the address and request context for each of the region's followers."""
     place = cluster.place()
     found = []
     for peer in place.region.peers:
@@ -41,7 +41,7 @@ def test_a_follower_reads_what_was_just_written(cluster: Cluster) -> None:
         assert [pair.value for pair in many.pairs] == [value]
 
 
-def test_without_the_wish_a_follower_names_the_leader(cluster: Cluster) -> None:
+def test_a_follower_redirects_without_replica_read(cluster: Cluster) -> None:
     address, context = followers(cluster)[0]
     context.replica_read = False
     answer = call(address, TIKV.RawGet, kvrpcpb.RawGetRequest(context=context, key=b"follow"))
@@ -57,7 +57,7 @@ def test_a_follower_names_what_is_wrong_with_the_request(cluster: Cluster) -> No
 
 @pytest.mark.parametrize("way", ["get", "batch_get", "scan"])
 def test_a_read_at_a_follower_comes_before_later_commits(cluster: Cluster, way: str) -> None:
-    """An asynchronous commit gets its timestamp from the leader, which has to know of reads elsewhere."""
+    """The leader chooses an async commit's timestamp, so it must know about reads served by followers."""
     place, key = cluster.place(), b"async-" + way.encode()
     start = 1 << 40
     read_at = start + 1000

@@ -1,4 +1,4 @@
-"""A request that names another store's address is answered by that store."""
+"""Tests that a store forwards requests that are addressed to another store."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ WAIT_S = 30.0
 
 @contextlib.asynccontextmanager
 async def store(name: bytes) -> AsyncIterator[str]:
-    """A server that answers each read with its name; its address."""
+    """Start a server that responds to every read with `name`, and yield its address."""
 
     async def get(_: kvrpcpb.RawGetRequest) -> kvrpcpb.RawGetResponse:
         return kvrpcpb.RawGetResponse(value=name)

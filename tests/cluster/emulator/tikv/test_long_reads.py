@@ -1,4 +1,4 @@
-"""Reads that take several slices, while others write."""
+"""Tests reads that span several time slices while writes run concurrently."""
 
 from __future__ import annotations
 
@@ -52,14 +52,14 @@ def test_no_read_of_the_newest_version_sees_half_of_a_transaction(
             await write(store, b"old", *KEYS)
             writes.append(b"new")
             pairs = (await store.ask(method, request)).pairs
-            assert not writes  # one came between two slices
+            assert not writes  # a write ran between two slices
             assert (len(pairs), pairs[0].value, pairs[-1].value) == (600, b"old", b"old")
 
     play(scenario, tmp_path)
 
 
 def test_no_scan_of_the_newest_version_waits_for_writers() -> None:
-    """There may always be one more: none commits later than "the newest"."""
+    """Such a scan could wait forever, because every new write commits before the maximum timestamp."""
 
     async def scenario() -> None:
         nobody: Any = Nobody()

@@ -1,6 +1,6 @@
-"""RawKV requests: written whole or not at all, and what TiKV 8.1 answers at the edges of a region.
+"""Tests that RawKV writes are atomic and that requests at region boundaries behave as in TiKV 8.1.
 
-The region reaches from `c` to `p`.
+The test region spans `c` to `p`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ async def keys_in(store: OneStore) -> list[bytes]:
     return [pair.key for pair in answer.kvs]
 
 
-def test_a_batch_is_seen_whole_whatever_its_size(tmp_path: Path) -> None:
+def test_a_batch_of_any_size_is_atomic(tmp_path: Path) -> None:
     names = [b"k%05d" % number for number in range(MANY)]
 
     async def scenario(store: OneStore) -> None:
@@ -102,7 +102,7 @@ def test_a_range_up_to_the_edge_is_deleted(tmp_path: Path) -> None:
         (b"g", b"a", True, [b"f"]),
         (b"c", b"", True, []),
         (b"q", b"", True, None),
-        (b"", b"", True, None),  # without a start: the first key of all, which is not in the region
+        (b"", b"", True, None),  # an empty start means the smallest key, which is outside the region
     ],
 )
 def test_where_a_scan_may_begin(
@@ -135,7 +135,7 @@ def test_backwards_without_a_start_in_the_first_region_finds_nothing(tmp_path: P
 
 
 def test_the_largest_entry(tmp_path: Path) -> None:
-    """A batch that no log entry holds is refused, and nothing of it is written."""
+    """A batch that exceeds the Raft entry size limit is rejected without writing anything."""
 
     async def scenario(store: OneStore) -> None:
         names = [b"k%d" % number for number in range(9)]

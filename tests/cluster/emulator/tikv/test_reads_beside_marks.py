@@ -1,4 +1,4 @@
-"""Reads beside many deleted keys. A read that meets their marks waits for a compaction: those are counted."""
+"""Counts the compactions that reads trigger when they run into many tombstones of deleted keys."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def compactions(monkeypatch: pytest.MonkeyPatch) -> list[TooManyTombstones]:
 
     async def counted(storage: Storage, marks: TooManyTombstones) -> None:
         found.append(marks)
-        assert len(found) < 10, "compactions do not remove the marks"
+        assert len(found) < 10, "compactions are not removing the tombstones"
         await clear(storage, marks)
 
     monkeypatch.setattr(storage_module, "_MAX_TOMBSTONES", MOST)
@@ -37,7 +37,7 @@ def compactions(monkeypatch: pytest.MonkeyPatch) -> list[TooManyTombstones]:
 
 
 def fill(storage: Storage, *deleted: bytes) -> None:
-    """The key `m` exists. Keys with these prefixes were deleted in each family; each run of marks has its own file."""
+    """Write the key `m`, and a separate file of tombstones for each `deleted` prefix in each column family."""
     storage._database.set_options({"disable_auto_compactions": "true"})
     for family in FAMILIES:
         for prefix in deleted:
@@ -93,7 +93,7 @@ def test_measuring_a_region_meets_no_marks_of_other_regions(
 def test_marks_beside_the_ranges_of_a_batch_need_at_most_one_compaction(
     tmp_path: Path, compactions: list[TooManyTombstones], reverse: bool
 ) -> None:
-    """Its ranges share one view of the whole region."""
+    """The ranges in a batch share one snapshot of the whole region."""
 
     async def scenario(store: OneStore) -> None:
         fill(store.engine.storage, b"a", b"z")

@@ -1,4 +1,4 @@
-"""One BatchCommands stream against clients that do not read, go away, or ask for more than a message may hold."""
+"""Tests a BatchCommands stream with clients that stop reading, disconnect or request oversized responses."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Send = Callable[[tikvpb.BatchCommandsResponse], Any]
 
 
 class Raw:
-    """Answers each get at once, with a value of the size that the key says. Every second one takes the shortcut."""
+    """A fake RawKV service whose values have the size given by the key. Every second get takes the fast path."""
 
     asked = 0
 
@@ -41,7 +41,7 @@ class Raw:
 
 
 class Unmarked:
-    """A storage without deletion marks."""
+    """A fake storage with no tombstones."""
 
     async def read_with_compaction(self, read: Callable[..., Any], *arguments: Any) -> Any:
         return await read(*arguments)
@@ -117,8 +117,8 @@ def test_answers_that_are_large_together_are_sent_apart() -> None:
     asyncio.run(scenario())
 
 
-def test_a_request_that_the_store_does_not_know_is_answered_without_an_arm() -> None:
-    """As TiKV answers it; client-go then reports `Unknown command response` instead of waiting for its timeout."""
+def test_an_unknown_command_gets_an_empty_response() -> None:
+    """This matches TiKV, and makes client-go report `Unknown command response` instead of timing out."""
     unknown = tikvpb.BatchCommandsRequest.Request.FromString(b"\xa2\x06\x00")  # field 100, an empty message
     assert unknown.WhichOneof("cmd") is None
     sent: list[tikvpb.BatchCommandsResponse] = []
@@ -162,7 +162,7 @@ def test_an_answer_that_cannot_be_sent_ends_the_stream_at_once() -> None:
 
 @pytest.mark.parametrize("turns", range(12))
 def test_a_client_that_leaves_while_it_is_answered_harms_nobody(turns: int) -> None:
-    """Whatever the order in which sender and handler learn of it: an exception that nobody fetched ends a member."""
+    """The sender and the handler may notice in either order. An unretrieved task exception would crash the member."""
 
     async def gone(message: tikvpb.BatchCommandsResponse) -> None:
         raise RpcError(Status.UNAVAILABLE, "the stream is closed")
@@ -188,7 +188,7 @@ def test_a_client_that_leaves_while_it_is_answered_harms_nobody(turns: int) -> N
 def test_an_answer_without_a_field_for_the_refusal_ends_the_stream_and_not_the_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As an arm would that a later version of the protocol adds."""
+    """This could happen with a command type added by a later protocol version."""
 
     def no_field(answer: Any, name: str) -> None:
         raise RpcError(Status.UNIMPLEMENTED, name)

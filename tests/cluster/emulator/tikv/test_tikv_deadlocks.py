@@ -1,4 +1,4 @@
-"""One detector for all stores: asked over the wire, followed when it moves, done without when it is away."""
+"""Tests the cluster-wide deadlock detector, including when it moves to another store or is unavailable."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from drillyard.wire.services import DEADLOCKS
 
 
 class Stores:
-    """Stores in one process; PD and the wire are method calls."""
+    """In-process stores that use method calls in place of PD and the network."""
 
     def __init__(self, count: int) -> None:
-        self.detector = 1  # by PD's word
-        self.leads = 1  # in truth
+        self.detector = 1  # the detector's store according to PD
+        self.leads = 1  # the store that actually is the leader
         self.term = 1
         self.away: set[int] = set()
         self.closed = 0
@@ -78,7 +78,7 @@ def run(scenario: Any) -> None:
     asyncio.run(asyncio.wait_for(scenario(), 20))
 
 
-def test_a_circle_over_three_stores() -> None:
+def test_a_deadlock_across_three_stores() -> None:
     async def scenario() -> None:
         stores = Stores(3)
         assert await stores.each[2].detect(WaitForEdge(1, 2, b"b")) is None
@@ -102,7 +102,7 @@ def test_a_detector_that_moves_is_found_again_and_begins_anew() -> None:
         stores.leads = stores.detector = 3
         assert (
             await stores.each[2].detect(WaitForEdge(2, 1, b"a")) is None
-        )  # the new one has not heard of the first wait
+        )  # the new detector does not know about the first wait
         assert await stores.each[2].detect(WaitForEdge(1, 2, b"b")) == WaitCycle((WaitForEdge(2, 1, b"a"),))
         assert stores.closed == 1
 
@@ -110,7 +110,7 @@ def test_a_detector_that_moves_is_found_again_and_begins_anew() -> None:
 
 
 def test_a_detector_that_leads_again_begins_anew() -> None:
-    """It has not heard which waits ended while another was the detector."""
+    """Its old wait-for graph is stale, because waits may have ended while another store was the detector."""
 
     async def scenario() -> None:
         stores = Stores(3)
@@ -123,11 +123,12 @@ def test_a_detector_that_leads_again_begins_anew() -> None:
     run(scenario)
 
 
-def test_the_end_of_a_wait_is_told_after_the_question_about_it() -> None:
+def test_a_wait_is_removed_only_after_its_detect_request() -> None:
     async def scenario() -> None:
         stores = Stores(2)
         for asking in stores.each.values():
-            asked = asyncio.create_task(asking.detect(WaitForEdge(1, 2, b"b")))  # begins after what follows
+            # does not start until the test yields
+            asked = asyncio.create_task(asking.detect(WaitForEdge(1, 2, b"b")))
             asking.remove_wait(WaitForEdge(1, 2, b"b"), asked)
             await asyncio.gather(*asking._tasks)
             assert asked.done()
@@ -138,7 +139,7 @@ def test_the_end_of_a_wait_is_told_after_the_question_about_it() -> None:
 
 
 class SilentDetector:
-    """In place of `DeadlockDetector`: the question is never answered."""
+    """A fake `DeadlockDetector` that never responds."""
 
     def __init__(self) -> None:
         self.left: list[WaitForEdge] = []

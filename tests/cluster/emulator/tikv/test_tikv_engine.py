@@ -1,4 +1,4 @@
-"""A store's shell against snapshots that are not what they say: refused, without harm to what is there."""
+"""Tests that the store engine installs valid snapshots and rejects malformed ones without damaging existing data."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ PAIRS = _frame_part(
 
 
 class Nowhere:
-    """In place of a transport: nobody is there."""
+    """A fake transport with no peers."""
 
     def send(self, target: int, envelope: bytes) -> None:
         pass
@@ -89,7 +89,7 @@ def test_a_snapshot_is_moved_into_place(tmp_path: Path) -> None:
 
 
 def test_a_snapshot_is_kept_until_a_busy_store_comes_to_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A turn ends when its time is up, here after one region; the others' work comes first."""
+    """The engine's time budget allows only one region per turn here, so other regions are processed first."""
     monkeypatch.setattr(engine_module, "MAX_TURN_S", -1.0)
 
     async def scenario(engine: Engine) -> None:
@@ -131,7 +131,7 @@ def test_a_message_that_brings_no_such_snapshot_is_refused(tmp_path: Path, envel
     play(scenario, tmp_path)
 
 
-def test_a_part_that_says_it_is_larger_than_any_can_be_is_refused_before_it_is_gathered(tmp_path: Path) -> None:
+def test_an_oversized_part_is_rejected_before_buffering(tmp_path: Path) -> None:
     async def scenario(engine: Engine) -> None:
         with pytest.raises(RpcError, match="part of the snapshot") as raised:
             await engine.receive_snapshot(packed(SNAPSHOT), chunks((MAX_PART_BYTES + 1).to_bytes(4, "big")))
@@ -143,7 +143,7 @@ def test_a_part_that_says_it_is_larger_than_any_can_be_is_refused_before_it_is_g
 
 
 def test_a_part_that_cannot_be_read_is_refused_before_anything_is_replaced(tmp_path: Path) -> None:
-    """On disk under a promise to install it, it would stop the store at every start."""
+    """If the part were persisted for installation, it would crash the store at every start."""
 
     async def scenario(engine: Engine) -> None:
         with pytest.raises(RpcError) as raised:
@@ -180,7 +180,7 @@ def test_many_replicas_are_taken_up_in_parts(tmp_path: Path) -> None:
     play(scenario, tmp_path)
 
 
-def test_why_snapshots_were_refused_is_not_remembered_for_ever(tmp_path: Path) -> None:
+def test_snapshot_rejection_reasons_are_bounded(tmp_path: Path) -> None:
     async def scenario(engine: Engine) -> None:
         for peer_id in range(100, 100 + 2 * MAX_REMEMBERED_SNAPSHOT_ERRORS):
             message = Message(MessageKind.SNAPSHOT, 3, peer_id, 6, snapshot=META)

@@ -1,4 +1,4 @@
-"""Requests whose client has gone: no wait for a lock and no view is left of them."""
+"""Tests that a disconnected client's requests leak neither lock waiters nor storage snapshots."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ BLOCKED = TxnCommandResult(
 
 
 class Proposals:
-    """In place of an engine: keeps the ticket of what is proposed."""
+    """A fake engine that records the ticket of each proposal."""
 
     def __init__(self) -> None:
         self.tickets: list[Any] = []
@@ -38,7 +38,7 @@ class Proposals:
 
 
 @pytest.mark.parametrize("is_applied_first", [False, True])
-def test_nobody_waits_for_a_client_that_has_gone(is_applied_first: bool) -> None:
+def test_a_disconnected_client_leaves_no_lock_waiter(is_applied_first: bool) -> None:
     async def scenario() -> None:
         engine: Any = Proposals()
         nobody: Any = None

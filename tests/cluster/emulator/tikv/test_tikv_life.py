@@ -1,4 +1,4 @@
-"""How a store starts, what stops it by name, and what it survives."""
+"""Tests store startup, crash recovery and fatal error messages."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def start_all(cluster: Cluster) -> None:
 
 
 def put(cluster: Cluster, key: bytes, value: bytes) -> None:
-    """Writes through whoever leads, as often as it takes."""
+    """Write a key through the current leader, retrying until it succeeds."""
 
     def attempt() -> bool:
         import grpc
@@ -80,7 +80,7 @@ def test_stores_wait_for_pd(tmp_path: Path) -> None:
     port = free_port()
     member = TikvProcess(tmp_path / "tikv", f"127.0.0.1:{port}").start()
     try:
-        until(lambda: "failed to connect to PD" in member.log_text, "it says that it waits")
+        until(lambda: "failed to connect to PD" in member.log_text, "the store logs that PD is unreachable")
         assert member.process is not None
         assert member.process.poll() is None
         member.send(signal.SIGTERM)
@@ -89,12 +89,12 @@ def test_stores_wait_for_pd(tmp_path: Path) -> None:
         member.kill()
 
 
-# ---- named stops ----
+# ---- fatal errors ----
 
 
 def test_data_of_another_cluster(fragile: Cluster, tmp_path: Path) -> None:
     member = fragile.members[0].start()
-    until(lambda: "ready to serve" in member.log_text, "it serves")
+    until(lambda: "ready to serve" in member.log_text, "the store is ready")
     member.kill()
     with FakePd(cluster_id=4712) as other:
         member.pd = other.endpoints
@@ -107,7 +107,7 @@ def test_data_of_another_cluster(fragile: Cluster, tmp_path: Path) -> None:
 
 def test_pd_that_turns_into_another_cluster(fragile: Cluster) -> None:
     member = fragile.members[0].start()
-    until(lambda: "ready to serve" in member.log_text, "it serves")
+    until(lambda: "ready to serve" in member.log_text, "the store is ready")
 
     def replace_cluster() -> None:
         fragile.pd.mind.cluster_id = 9999
@@ -122,7 +122,7 @@ def test_pd_that_turns_into_another_cluster(fragile: Cluster) -> None:
 def test_an_address_that_another_store_has(fragile: Cluster) -> None:
     first, second = fragile.members[:2]
     first.start()
-    until(lambda: "ready to serve" in first.log_text, "it serves")
+    until(lambda: "ready to serve" in first.log_text, "the store is ready")
     second.extra = (f"--advertise-addr={first.address}",)
     code, said = second.start().ends()
     assert code == 1

@@ -1,4 +1,4 @@
-"""What a store counts under TiKV's names, after requests whose number and outcome are known."""
+"""Checks a store's TiKV-compatible metrics after a known sequence of requests."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def put(store: OneStore, key: bytes, **context: object) -> kvrpcpb.RawPutR
     return await store.ask(TIKV.RawPut, kvrpcpb.RawPutRequest(key=key, value=b"v" * 1000), **context)
 
 
-def test_everything_that_can_be_known_begins_at_zero(tmp_path: Path) -> None:
+def test_known_series_start_at_zero(tmp_path: Path) -> None:
     async def scenario(store: OneStore) -> None:
         found = values(store.registry)
         for name in (
@@ -68,11 +68,12 @@ def test_commands_writes_and_reads_are_counted(tmp_path: Path) -> None:
         assert found[f'{REQUESTS}_duration_seconds_count{{type="write"}}'] == 3
         assert found[f'{REQUESTS}_total{{type="snapshot",status="success"}}'] == 2
         whole = found[f'{REQUESTS}_duration_seconds_sum{{type="write"}}']
-        assert found["tikv_raftstore_commit_log_duration_seconds_count"] == 3  # one at a time: no two in one batch
+        assert found["tikv_raftstore_commit_log_duration_seconds_count"] == 3  # sequential writes are not batched
         assert 0 < found["tikv_raftstore_commit_log_duration_seconds_sum"] <= whole
         assert found["tikv_raftstore_apply_log_duration_seconds_count"] >= 3
         assert found['tikv_raftstore_raft_process_duration_secs_count{type="ready"}'] >= 3
-        assert found['tikv_raftstore_raft_process_duration_secs_count{type="tick"}'] == 0  # nobody ticks here
+        # this test runs no Raft ticks
+        assert found['tikv_raftstore_raft_process_duration_secs_count{type="tick"}'] == 0
 
     play(scenario, tmp_path / "data")
 
@@ -88,11 +89,11 @@ def test_a_message_without_an_answer_is_a_failure(tmp_path: Path) -> None:
     play(scenario, tmp_path / "data")
 
 
-def test_rocksdb_is_read_when_somebody_asks(tmp_path: Path) -> None:
+def test_rocksdb_metrics_are_read_on_scrape(tmp_path: Path) -> None:
     async def scenario(store: OneStore) -> None:
         registry = Registry()
         rocksdb = RocksDbMetrics(registry, store.engine.storage, FlowControl(store.engine.storage, registry))
-        await put(store, b"first")  # by then what the election wrote is synced
+        await put(store, b"first")  # ensures that the election's writes have been synced
         rocksdb.update()
         before, synced = values(registry), 'tikv_engine_wal_file_synced{db="kv"}'
         for number in range(5):
@@ -103,7 +104,8 @@ def test_rocksdb_is_read_when_somebody_asks(tmp_path: Path) -> None:
         rocksdb.update()
         found = values(registry)
         written = 'tikv_engine_flow_bytes{db="kv",type="wal_file_bytes"}'
-        assert 10_000 < found[written] - before[written] < 20_000  # a kilobyte each, once in the log and once as a pair
+        # 1 KB per put, written to both the Raft log and the data
+        assert 10_000 < found[written] - before[written] < 20_000
         assert found[synced] - before[synced] == 5
         assert found['tikv_engine_write_micro_seconds{db="kv",type="write_max"}'] > 0
         assert found['tikv_engine_write_stall{db="kv",type="write_stall_max"}'] == 0
@@ -127,7 +129,7 @@ def test_regions_are_counted_when_they_are_measured_and_reported(tmp_path: Path)
         regions = RegionMetrics(registry, store.engine)
         regions.record_size(3 << 20, 1000)
         regions.record_heartbeat(store.region.id)
-        regions.record_heartbeat(99)  # has left meanwhile
+        regions.record_heartbeat(99)  # a region that is no longer on this store
         found = values(registry)
         assert found['tikv_raftstore_region_size_bucket{le="2097152"}'] == 0
         assert found['tikv_raftstore_region_size_bucket{le="4194304"}'] == 1

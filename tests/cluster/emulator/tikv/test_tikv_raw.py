@@ -92,7 +92,7 @@ def test_compare_and_swap(cluster: Cluster, client: Any) -> None:
         ({"region_epoch": metapb.RegionEpoch(version=99)}, "epoch_not_match"),
     ],
 )
-def test_requests_in_the_wrong_place(cluster: Cluster, change: dict[str, Any], kind: str) -> None:
+def test_misrouted_requests(cluster: Cluster, change: dict[str, Any], kind: str) -> None:
     place = cluster.place()
     context = place.context(**change)
     get = call(place.address, TIKV.RawGet, kvrpcpb.RawGetRequest(context=context, key=b"k"))
@@ -157,7 +157,7 @@ def test_another_api_version_is_refused(cluster: Cluster) -> None:
     )
 
 
-def test_a_version_that_is_none_counts_as_the_first(cluster: Cluster) -> None:
+def test_an_unknown_api_version_is_treated_as_v1(cluster: Cluster) -> None:
     place = cluster.place()
     context = kvrpcpb.Context.FromString(place.context().SerializeToString() + b"\xa8\x01\x63")  # api_version = 99
     assert context.api_version == 99
@@ -188,7 +188,7 @@ def test_a_batch_of_scans(cluster: Cluster, client: Any) -> None:
         return [pair.key for pair in answer.kvs]
 
     assert scanned((b"k0", b"k1"), (b"k5", b"k9")) == [b"k0", b"k5", b"k6"]
-    assert scanned((b"k8", b""), (b"k9", b"")) == [b"k8", b"k9"]  # an open end is the next one's start
+    assert scanned((b"k8", b""), (b"k9", b"")) == [b"k8", b"k9"]  # an open range ends where the next range starts
     assert scanned((b"k9", b"k5"), (b"k2", b"k0"), reverse=True) == [b"k8", b"k7", b"k1", b"k0"]
 
 
@@ -246,7 +246,7 @@ def test_the_largest_keys_and_values(cluster: Cluster) -> None:
     assert not call(place.address, TIKV.RawDelete, delete).HasField("region_error")
 
 
-def test_an_answer_that_no_message_holds_is_refused(cluster: Cluster) -> None:
+def test_an_oversized_response_is_rejected(cluster: Cluster) -> None:
     place = cluster.place()
     context = place.context()
     keys = [b"large%d" % number for number in range(7)]
@@ -266,7 +266,7 @@ def test_an_answer_that_no_message_holds_is_refused(cluster: Cluster) -> None:
     assert not call(place.address, TIKV.RawBatchDelete, remove).HasField("region_error")
 
 
-def test_bytes_that_are_no_message(cluster: Cluster) -> None:
+def test_malformed_messages(cluster: Cluster) -> None:
     place = cluster.place()
     with grpc.insecure_channel(place.address) as channel:
         stub = channel.unary_unary(TIKV.RawPut.path)
@@ -285,7 +285,7 @@ def test_bytes_that_are_no_message(cluster: Cluster) -> None:
 
 
 def batch(address: str, messages: list[tikvpb.BatchCommandsRequest]) -> dict[int, Any]:
-    """Every answer by its request id."""
+    """Send the messages and return the responses by request ID."""
     wanted = {request_id for message in messages for request_id in message.request_ids}
     answers: dict[int, Any] = {}
     method = TIKV.BatchCommands
@@ -348,12 +348,12 @@ def test_a_batch_carries_many_requests(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("method", [TIKV.KvImport, TIKV.Coprocessor])
-def test_what_is_not_served_is_refused_in_words(cluster: Cluster, method: Any) -> None:
+def test_unsupported_requests_get_an_error_message(cluster: Cluster, method: Any) -> None:
     answer = call(cluster.place().address, method, method.request())
     assert "does not serve" in str(answer)
 
 
-# ---- what else it answers ----
+# ---- status, health and heartbeats ----
 
 
 def test_the_status_server(cluster: Cluster) -> None:
@@ -387,7 +387,7 @@ def test_health_is_serving(cluster: Cluster) -> None:
     assert answer.status == health.HealthCheckResponse.SERVING
 
 
-def test_pd_is_told_what_it_decides_by(cluster: Cluster) -> None:
+def test_heartbeats_carry_scheduling_statistics(cluster: Cluster) -> None:
     stores = cluster.pd.snapshot(lambda mind: dict(mind.stores))
     assert len(stores) == 3
     for store in stores.values():

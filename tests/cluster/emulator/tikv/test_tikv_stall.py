@@ -1,4 +1,4 @@
-"""A store that stands still without dying: writes go on without it, and nobody keeps for it more than is bounded."""
+"""Tests that writes continue while a store is paused, and that the memory buffered for it is bounded."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.tikv_members import Place, TikvProcess, call
 from tests.support.waiting import until
 
 VALUE = b"x" * (512 << 10)
-WRITES = 160  # 80 MiB: more than a log keeps for a peer that is silent, and than a queue to it holds
+WRITES = 160  # 80 MiB, more than the Raft log or the send queue retains for an unresponsive peer
 MOST_GROWTH = 128 << 20  # right after the writes, while memtables wait for their flush
 MOST_KEPT = 64 << 20  # afterwards: a full queue to the peer, the log, and the memtables
 
@@ -25,8 +25,9 @@ def put(place: Place, key: bytes, value: bytes) -> bool:
 
 
 @pytest.mark.timeout(120)
-def test_a_store_that_stands_still(fragile: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("MALLOC_MMAP_THRESHOLD_", "131072")  # else glibc keeps some 100 MiB that were freed
+def test_a_paused_store(fragile: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    # otherwise glibc holds on to about 100 MiB of freed memory
+    monkeypatch.setenv("MALLOC_MMAP_THRESHOLD_", "131072")
     for member in fragile.members:
         member.start()
     fragile.wait_replicated()
@@ -45,29 +46,29 @@ def _a_follower(place: Place, leader: TikvProcess, stalled: TikvProcess) -> None
     stalled.send(signal.SIGSTOP)
     try:
         for number in range(WRITES):
-            assert put(place, b"stall %d" % (number % 8), VALUE)  # each within the time for a call
+            assert put(place, b"stall %d" % (number % 8), VALUE)  # each put must finish within the call timeout
         grown = process.memory_info().rss - before
         assert grown < MOST_GROWTH, f"{grown >> 20} MiB are kept for a store that does not read"
-        until(lambda: process.memory_info().rss - before < MOST_KEPT, "less is kept than was written")
+        until(lambda: process.memory_info().rss - before < MOST_KEPT, "memory use drops below the amount written")
     finally:
         stalled.send(signal.SIGCONT)
 
 
 def _the_leader(fragile: Cluster) -> None:
-    """It is replaced while it stands still, and follows when it goes on."""
+    """Check that a paused leader is replaced, and becomes a follower when it resumes."""
     place = fragile.place()
     leader = fragile.member(place.leader.store_id)
     leader.send(signal.SIGSTOP)
     try:
         until(lambda: fragile.place().leader.store_id != place.leader.store_id, "another leader")
-        until(lambda: put(fragile.place(), b"after", b"v"), "it serves")
+        until(lambda: put(fragile.place(), b"after", b"v"), "the new leader accepts a write")
     finally:
         leader.send(signal.SIGCONT)
-    until(fragile.is_replicated, "all three follow")
+    until(fragile.is_replicated, "all three replicas are up to date")
     answers: list[kvrpcpb.RawGetResponse] = []
 
     def is_answered() -> bool:
-        """Not by a region error: who leads may have changed once more when the former leader went on."""
+        """True if a read gets no region error. The leader may change again when the old one resumes."""
         place = fragile.place()
         request = kvrpcpb.RawGetRequest(context=place.context(), key=b"after")
         answers.append(call(place.address, TIKV.RawGet, request))

@@ -1,4 +1,4 @@
-"""Stores whose values expire (`storage.enable-ttl`), as clients see them, and as their directories remember it."""
+"""Tests key expiry (`storage.enable-ttl`), and that the data directory records whether it is enabled."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ class TtlProcess(TikvProcess):
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """One store is enough: what expires is decided in its log."""
+    """Start a single store, which is enough because expiry is decided in the Raft log."""
     home = tmp_path_factory.mktemp("mortal")
     with FakePd() as pd:
         member = TtlProcess(home / "tikv0", pd.endpoints).start()
         try:
             cluster = Cluster(pd, [member])
-            until(lambda: pd.snapshot(lambda mind: mind.leader), "the region is led")
+            until(lambda: pd.snapshot(lambda mind: mind.leader), "the region has a leader")
             yield cluster
         finally:
             member.kill()
@@ -78,13 +78,14 @@ def test_one_ttl_for_all_pairs_or_one_for_each(store: Cluster) -> None:
     assert wrong.error == "The length of ttls does not equal to the length of pairs"
 
 
-def test_what_expired_is_shown_nowhere_and_swept(store: Cluster) -> None:
+def test_expired_keys_are_hidden_and_deleted(store: Cluster) -> None:
     put(store, b"x1", b"stays")
     put(store, b"x3", b"goes", SHORT_S)
-    put(store, b"x2", b"goes", SHORT_S)  # the last to expire: the next second may have begun between the two
+    # expires last, since the clock may reach the next second between the two writes
+    put(store, b"x2", b"goes", SHORT_S)
     ranges = [kvrpcpb.KeyRange(start_key=b"x", end_key=b"y")]
     get = kvrpcpb.RawGetRequest(key=b"x2")
-    until(lambda: ask(store, TIKV.RawGet, get).not_found, "the second is over")
+    until(lambda: ask(store, TIKV.RawGet, get).not_found, "the key has expired")
     assert ttl_of(store, b"x2").not_found
     both = kvrpcpb.RawBatchGetRequest(keys=[b"x1", b"x2"])
     assert [pair.key for pair in ask(store, TIKV.RawBatchGet, both).pairs] == [b"x1"]
@@ -101,13 +102,13 @@ def test_what_expired_is_shown_nowhere_and_swept(store: Cluster) -> None:
     swap = kvrpcpb.RawCASRequest(key=b"x3", previous_not_exist=True, value=b"new", ttl=LONG_S)
     assert ask(store, TIKV.RawCompareAndSwap, swap).succeed
     assert ttl_of(store, b"x3").ttl > 0
-    until(lambda: "expired pairs are deleted" in store.members[0].log_text, "it is swept")
+    until(lambda: "expired pairs are deleted" in store.members[0].log_text, "expired keys are deleted")
 
 
 def test_a_directory_remembers_whether_its_values_expire(tmp_path: Path) -> None:
     with FakePd() as pd:
         bare = TikvProcess(tmp_path / "tikv0", pd.endpoints).start()
-        until(lambda: "ready to serve" in bare.log_text, "it serves")
+        until(lambda: "ready to serve" in bare.log_text, "the store is ready")
         bare.kill()
         mortal = TtlProcess(bare.home, pd.endpoints).start()
         code, said = mortal.ends()
@@ -116,7 +117,7 @@ def test_a_directory_remembers_whether_its_values_expire(tmp_path: Path) -> None
 
 
 def test_settings_change_while_it_runs(store: Cluster) -> None:
-    """What is changed is in effect and shown; what may not change says so in TiKV's words."""
+    """Changed settings take effect and are reported. Invalid changes are rejected with TiKV's error messages."""
     base = f"http://127.0.0.1:{store.members[0].status_port}"
 
     def post(change: Any, path: str = "/config") -> tuple[int, str]:
@@ -161,7 +162,7 @@ def test_settings_change_while_it_runs(store: Cluster) -> None:
         ("/config?full=maybe", 400, "provided string was not `true` or `false`"),
     ],
 )
-def test_what_the_status_server_refuses(store: Cluster, path: str, code: int, text: str) -> None:
+def test_invalid_status_server_requests(store: Cluster, path: str, code: int, text: str) -> None:
     with pytest.raises(urllib.error.HTTPError) as refused:
         urllib.request.urlopen(f"http://127.0.0.1:{store.members[0].status_port}{path}", timeout=10)
     assert (refused.value.code, refused.value.read().decode()) == (code, text)

@@ -1,4 +1,4 @@
-"""Transactions over the wire: what only a running store shows, waiting for locks above all."""
+"""Tests transaction behaviour that needs a running store, mainly lock waits."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.tikv_members import Place, call, kind_of
 from tests.support.waiting import until
 
 Op = kvrpcpb.Op
-clock = iter(range(1000, 1 << 40, 10))  # timestamps, each of them larger than all before
+clock = iter(range(1000, 1 << 40, 10))  # strictly increasing timestamps
 
 
 class Client:
@@ -224,7 +224,7 @@ def test_a_circle_of_waits_is_a_deadlock(cluster: Cluster, client: Client, pool:
     client.unlock(first, b"dead-a")
 
 
-def test_requests_that_belong_elsewhere(client: Client) -> None:
+def test_misrouted_requests(client: Client) -> None:
     epoch = client.place.region.region_epoch
     old = type(epoch)(conf_ver=epoch.conf_ver, version=epoch.version + 1)
     for method, fields in (
@@ -236,7 +236,8 @@ def test_requests_that_belong_elsewhere(client: Client) -> None:
         request.context.region_epoch.CopyFrom(old)
         assert kind_of(call(client.place.address, method, request).region_error) == "epoch_not_match"
     long = b"k" * 8193
-    assert client.ask(TIKV.KvGet, key=long, version=9).not_found  # only what gets a lock has a limit
+    # the key size limit only applies to requests that take locks
+    assert client.ask(TIKV.KvGet, key=long, version=9).not_found
     assert "KeyTooLarge { size: 9225, limit: 8192 }" in client.prewrite(next(clock), {long: b"v"}).errors[0].abort
     newer = client.ask(TIKV.KvGet, key=b"k", version=9, context={"api_version": kvrpcpb.APIVersion.V2})
     assert "ApiVersionNotMatched { cmd: get, storage_api_version: V1, req_api_version: V2 }" in newer.error.abort

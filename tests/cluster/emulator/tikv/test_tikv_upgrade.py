@@ -1,4 +1,4 @@
-"""Data directories of former versions: opened, upgraded once, and kept from the versions that wrote them."""
+"""Tests that old store data directories are upgraded once, and that newer formats are rejected."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ UPGRADED = "data directory upgraded"
 def started(member: TikvProcess, pd: FakePd) -> Cluster:
     pd.snapshot(lambda mind: setattr(mind, "leader", None))
     member.start()
-    until(lambda: pd.snapshot(lambda mind: mind.leader), "the region is led")
+    until(lambda: pd.snapshot(lambda mind: mind.leader), "the region has a leader")
     return Cluster(pd, [member])
 
 
@@ -40,13 +40,13 @@ def number_in(member: TikvProcess) -> int:
 
 @pytest.mark.parametrize("former", range(1, ON_DISK_FORMAT))
 def test_a_directory_of_a_former_format_is_upgraded_once(tmp_path: Path, former: int) -> None:
-    """What it held is there, what is new can be written, and the next start finds nothing to upgrade."""
+    """The old data is readable, new writes succeed, and the next start has nothing to upgrade."""
     with FakePd() as pd:
         member = TikvProcess(tmp_path, pd.endpoints)
         with tarfile.open(RECORDED / f"format-{former}.tar.xz") as archive:
             archive.extractall(tmp_path, filter="data")
         assert number_in(member) == former
-        # PD knows the cluster of the recording: its first store has id 1 and led region 2, the only one there was.
+        # Give PD the state of the recorded cluster, in which store 1 led region 2, the only region.
         known = metapb.Region(id=2, region_epoch=metapb.RegionEpoch(conf_ver=1, version=1))
         known.peers.add(id=3, store_id=1)
         pd.snapshot(lambda mind: setattr(mind, "region", known))

@@ -1,4 +1,4 @@
-"""What TiDB's clean-up and tools ask of a store."""
+"""Tests the store RPCs used by TiDB's garbage collection and by debugging tools."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def test_the_versions_of_a_key(tmp_path: Path) -> None:
         by_key = await store.ask(TIKV.MvccGetByKey, kvrpcpb.MvccGetByKeyRequest(key=b"k"))
         assert by_key.info == wanted
         by_ts = await store.ask(TIKV.MvccGetByStartTs, kvrpcpb.MvccGetByStartTsRequest(start_ts=first[0]))
-        del wanted.writes[:-1]  # TiKV leaves out the records after that of the transaction
+        del wanted.writes[:-1]  # TiKV omits write records newer than the transaction's own
         assert (by_ts.key, by_ts.info) == (b"k", wanted)
         none = await store.ask(TIKV.MvccGetByStartTs, kvrpcpb.MvccGetByStartTsRequest(start_ts=7))
         assert none == kvrpcpb.MvccGetByStartTsResponse(info=kvrpcpb.MvccInfo())

@@ -1,4 +1,4 @@
-"""Unusual requests of transactions, as clients send them, and what a real TiKV 8.1 answers."""
+"""Tests that unusual transactional requests get the same responses as from a real TiKV 8.1."""
 
 from __future__ import annotations
 
@@ -43,7 +43,8 @@ def test_scans(tmp_path: Path) -> None:
         start = await store.latest_ts()
         await prewrite(store, start, keys[1])
         locked = (await scan(store, 3)).pairs
-        assert [pair.key for pair in locked] == [keys[0], b"", keys[2]]  # the lock names its key
+        # a locked pair has its key in the lock error instead
+        assert [pair.key for pair in locked] == [keys[0], b"", keys[2]]
         assert locked[1].error.locked.key == keys[1]
         refused = await scan(store, isolation_level=kvrpcpb.IsolationLevel.RCCheckTS)
         assert refused.error.conflict.conflict_ts == start
@@ -102,7 +103,7 @@ def test_a_transaction_that_is_known_to_be_committed_is_not_prewritten_again(tmp
         ended = kvrpcpb.ResolveLockRequest(
             start_version=start,
             commit_version=await store.latest_ts(),
-            txn_infos=[kvrpcpb.TxnInfo(txn=start)],  # without effect beside a start
+            txn_infos=[kvrpcpb.TxnInfo(txn=start)],  # ignored when start_version is set
         )
         assert not (await store.ask(TIKV.KvResolveLock, ended)).HasField("error")
         other = OneStore(store.engine, store.region, ApiVersion.V1)  # as a new leader, which has seen no commit
