@@ -1,4 +1,4 @@
-"""Our messages against tikv-python's own: written with the one, read with the other, field by field."""
+"""Test that our protobuf messages are wire-compatible with tikv-python's, field by field."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def messages_in_common() -> list[tuple[str, ModuleType, ModuleType]]:
 
 
 def filled(message: Any, depth: int = 0) -> Any:
-    """The message with a telling value in every field."""
+    """Set every field of the message to a distinctive value."""
     for field in message.DESCRIPTOR.fields:
         if field.message_type is not None and field.message_type.GetOptions().map_entry:
             continue  # only one field is a map, and tikv-python lacks it
@@ -58,7 +58,7 @@ def value_of(field: FieldDescriptor) -> Any:
 
 
 def by_number(message: Any) -> dict[int, Any]:
-    """What is set, by field number: names differ between the two, numbers must not."""
+    """Return the populated fields by number, because the two packages use different field names."""
     seen: dict[int, Any] = {}
     for field, value in message.ListFields():
         if field.type == FieldDescriptor.TYPE_MESSAGE:
@@ -77,15 +77,15 @@ def test_we_have_every_message_of_theirs() -> None:
 
 
 @pytest.mark.parametrize(("name", "theirs", "ours"), messages_in_common(), ids=lambda value: str(value)[:40])
-def test_what_they_write_we_read(name: str, theirs: ModuleType, ours: ModuleType) -> None:
+def test_we_decode_tikv_python_messages(name: str, theirs: ModuleType, ours: ModuleType) -> None:
     written = filled(getattr(theirs, name)())
     read = getattr(ours, name).FromString(written.SerializeToString())
     assert by_number(read) == by_number(written)
 
 
 @pytest.mark.parametrize(("name", "theirs", "ours"), messages_in_common(), ids=lambda value: str(value)[:40])
-def test_what_we_write_they_keep(name: str, theirs: ModuleType, ours: ModuleType) -> None:
-    """They know fewer fields; what they do not know they must pass on unharmed."""
+def test_tikv_python_preserves_our_messages(name: str, theirs: ModuleType, ours: ModuleType) -> None:
+    """tikv-python defines fewer fields, and must preserve the unknown ones."""
     written = filled(getattr(ours, name)())
     passed_on = getattr(theirs, name).FromString(written.SerializeToString()).SerializeToString()
     assert getattr(ours, name).FromString(passed_on) == written

@@ -1,4 +1,4 @@
-"""A transactional scan goes on behind a region that ends at any bytes."""
+"""Test finding the key at which a transactional scan resumes when a region ends at arbitrary bytes."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,7 +9,7 @@ BYTES = st.lists(st.sampled_from([0, 1, 97, 246, 247, 248, 250, 254, 255]), max_
 
 
 @given(BYTES, BYTES, st.integers(0, 40))
-def test_it_is_the_smallest_key_that_lies_at_or_behind_the_bound(plain, tail, length):
+def test_returns_the_smallest_key_at_or_after_the_bound(plain, tail, length):
     for bound in (tail, keys.encode(plain)[:length] + tail):
         first = keys.first_key_at_or_after(bound)
         assert keys.encode(first) >= bound

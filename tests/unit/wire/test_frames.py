@@ -1,4 +1,4 @@
-"""Joined frames mean what the frames meant, wherever the network cuts them."""
+"""Test that joining HTTP/2 frames preserves their content, however the input is fragmented."""
 
 from itertools import pairwise
 
@@ -30,7 +30,7 @@ def unpacked(data):
 
 
 def meaning(frames):
-    """Plain DATA byte by byte, all other frames whole."""
+    """Normalise frames for comparison by splitting DATA frames without flags into single bytes."""
     return [
         part for frame in frames for part in ([frame] if any(frame[:2]) else [(frame[2], byte) for byte in frame[3]])
     ]

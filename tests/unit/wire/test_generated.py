@@ -1,4 +1,4 @@
-"""The generated files are those of the .proto files, and the classes live beside anybody else's."""
+"""Test that the generated code matches the .proto files and can coexist with other protobuf packages."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_the_pure_python_runtime_serves_as_well() -> None:
 
 
 def test_importing_everything_leaves_the_pure_python_runtime_alone() -> None:
-    """It costs every member some 30 ms and 4 MB; protobuf's C runtime does without."""
+    """The pure Python runtime would cost every member about 30 ms and 4 MB, and the C runtime does not need it."""
     code = "import sys, drillyard.wire.services; print('google.protobuf.internal.python_message' in sys.modules)"
     answer = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True, timeout=60)
     assert answer.stdout.strip() == "False"
@@ -58,8 +58,8 @@ def test_methods_have_the_real_paths_and_kinds() -> None:
     assert services.PEER.Snapshot.kind is Kind.CLIENT_STREAM
 
 
-def test_every_arm_of_batch_commands_can_carry_a_refusal() -> None:
-    """Whatever a client asks in a batch, there is a field that says no."""
+def test_batched_command_responses_have_an_error_field() -> None:
+    """Every batched command that can be rejected has an error field in its response."""
     for arm in tikvpb.BatchCommandsResponse.Response.DESCRIPTOR.oneofs_by_name["cmd"].fields:
         assert arm.message_type is not None
         names = {field.name for field in arm.message_type.fields}
@@ -69,7 +69,7 @@ def test_every_arm_of_batch_commands_can_carry_a_refusal() -> None:
         assert asked.name == arm.name
 
 
-def test_an_empty_membership_change_is_not_no_change() -> None:
+def test_empty_membership_change_differs_from_a_missing_one() -> None:
     leave_joint = drillpb.Entry(index=1, change=drillpb.ConfigurationChange())
     assert drillpb.Entry.FromString(leave_joint.SerializeToString()).HasField("change")
     assert not drillpb.Entry.FromString(drillpb.Entry(index=1).SerializeToString()).HasField("change")

@@ -1,4 +1,4 @@
-"""The memcomparable form: known answers, and the properties that its users rely on."""
+"""Test the memcomparable key encoding with known values and property-based tests."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_order_is_kept(one: bytes, other: bytes) -> None:
 
 
 @given(KEYS, KEYS)
-def test_no_encoded_key_begins_another(one: bytes, other: bytes) -> None:
+def test_no_encoded_key_is_a_prefix_of_another(one: bytes, other: bytes) -> None:
     assert one == other or not keys.encode(other).startswith(keys.encode(one))
 
 
@@ -60,7 +60,7 @@ def test_other_bytes_are_refused_or_were_an_encoded_key(blob: bytes) -> None:
         (b"abcdefgh\xff", "ends early"),
     ],
 )
-def test_what_is_wrong_is_said(blob: bytes, reason: str) -> None:
+def test_decoding_errors_give_a_reason(blob: bytes, reason: str) -> None:
     with pytest.raises(keys.BadKey, match=reason):
         keys.decode(blob)
 

@@ -1,4 +1,4 @@
-"""Our client, against the official grpcio server, against our own, and against sockets that misbehave."""
+"""Test our gRPC client against the grpcio server, our own server and misbehaving sockets."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from drillyard.wire import drillpb, kvrpcpb, pdpb, services, tikvpb
 from drillyard.wire.method import Method
 from drillyard.wire.rpc import Channel, ClientStream, RpcError, ServerStream, Status, protocol_factory
 
-PATIENCE_S = 20.0
+TIMEOUT_S = 20.0
 TIKV, PD, PEER = services.TIKV, services.PD, services.PEER
 
 
@@ -72,7 +72,7 @@ def ask(test: Callable[[Channel], Awaitable[None]]) -> None:
             await test(channel)
             channel.close()
 
-    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+    asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 
 
 def get(key: bytes) -> kvrpcpb.RawGetRequest:
@@ -178,7 +178,7 @@ def test_leaving_a_stream_cancels_it() -> None:
             await left.wait()
             channel.close()
 
-    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+    asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 
 
 @asynccontextmanager
@@ -204,10 +204,10 @@ def failure_against(behaves: Callable[[asyncio.StreamReader, asyncio.StreamWrite
             channel.close()
             return failed.value
 
-    return asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+    return asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 
 
-def test_nobody_there_is_unavailable() -> None:
+def test_closed_port_is_unavailable() -> None:
     async def run() -> None:
         async with our_server({}) as port:
             pass
@@ -220,7 +220,7 @@ def test_nobody_there_is_unavailable() -> None:
         with pytest.raises(RpcError, match="is closed"):
             await channel.unary(TIKV.RawGet, get(b"k"))
 
-    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+    asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 
 
 def test_a_lost_connection_is_unavailable_and_made_anew() -> None:
@@ -250,16 +250,16 @@ def test_a_lost_connection_is_unavailable_and_made_anew() -> None:
         assert failed.value.status is Status.UNAVAILABLE
         assert (await channel.unary(TIKV.RawGet, get(b"k"))).value == b"k"
         wires[1].end_connection()
-        with contextlib.suppress(RpcError):  # the goodbye may not have arrived yet
+        with contextlib.suppress(RpcError):  # the GOAWAY frame may not have arrived yet
             await channel.unary(TIKV.RawGet, get(b"k"))
         assert (await channel.unary(TIKV.RawGet, get(b"k"), timeout_s=5)).value == b"k"
         channel.close()
         server.close()
 
-    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+    asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 
 
-def test_a_socket_that_says_nothing_is_a_passed_deadline() -> None:
+def test_silent_server_exceeds_the_deadline() -> None:
     async def silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
         writer.close()
@@ -279,7 +279,7 @@ def test_a_socket_that_speaks_something_else_is_unavailable(says: bytes) -> None
     assert failure_against(stranger, 5).status is Status.UNAVAILABLE
 
 
-def test_keepalive_gives_up_a_connection_that_stands_still() -> None:
+def test_keepalive_closes_an_unresponsive_connection() -> None:
     async def mute(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
         writer.close()
@@ -287,11 +287,11 @@ def test_keepalive_gives_up_a_connection_that_stands_still() -> None:
     async def run() -> None:
         async with socket_that(mute) as port:
             channel = Channel("127.0.0.1", port, keepalive_s=0.05)
-            with pytest.raises(RpcError, match="no sign of life"):
+            with pytest.raises(RpcError, match="keepalive timeout"):
                 await channel.unary(TIKV.RawGet, get(b"k"))
             channel.close()
 
-    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+    asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 
 
 def test_keepalive_leaves_a_living_connection_alone() -> None:
@@ -308,11 +308,11 @@ def test_keepalive_leaves_a_living_connection_alone() -> None:
             assert (await channel.unary(TIKV.RawGet, get(b"k"))).value == b"k"
             channel.close()
 
-    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+    asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 
 
 def test_a_cancelled_call_leaves_the_task_sane_and_the_channel_usable() -> None:
-    """A lost stream must not count as a cancellation of the task, or task groups after it break."""
+    """A lost stream must not count as a cancellation of the task, which would break later task groups."""
 
     async def check(channel: Channel) -> None:
         with pytest.raises(TimeoutError):
@@ -326,7 +326,7 @@ def test_a_cancelled_call_leaves_the_task_sane_and_the_channel_usable() -> None:
 
 
 def test_many_streams_that_each_take_a_little_do_not_starve_the_connection() -> None:
-    """Windows are given back late, because it is dear; never so late that the connection stands still."""
+    """Window updates are expensive and therefore delayed, but never for so long that the connection stalls."""
 
     async def run() -> None:
         async def serve(stream: ServerStream[tikvpb.BatchCommandsRequest, tikvpb.BatchCommandsResponse]) -> None:
@@ -337,7 +337,7 @@ def test_many_streams_that_each_take_a_little_do_not_starve_the_connection() -> 
             channel = Channel("127.0.0.1", port)
             request = tikvpb.BatchCommandsRequest(requests=[{"raw_put": {"value": b"x" * 16_367}}], request_ids=[1])
             assert request.ByteSize() + 5 == 1 << 14  # so that the window is used up at the end of a message
-            for _ in range(66):  # half a MiB each, 33 MiB in all; the connection's window is 32
+            for _ in range(66):  # 0.5 MiB each and 33 MiB in total, which exceeds the 32 MiB connection window
                 stream = await stack.enter_async_context(channel.open(TIKV.BatchCommands))
                 for _ in range(32):
                     await stream.send(request)
@@ -345,11 +345,11 @@ def test_many_streams_that_each_take_a_little_do_not_starve_the_connection() -> 
                     assert answer is not None
             channel.close()
 
-    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+    asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 
 
 def test_closing_is_quiet(caplog: pytest.LogCaptureFixture) -> None:
-    """Calls in flight, then the end: no warning, no complaint about tasks or sockets."""
+    """Closing a channel with calls in flight causes no warnings about tasks or sockets."""
 
     async def run() -> None:
         async with official_server() as port:
@@ -360,10 +360,10 @@ def test_closing_is_quiet(caplog: pytest.LogCaptureFixture) -> None:
             results = await asyncio.gather(*calls, return_exceptions=True)
             assert {type(result) for result in results} == {RpcError}
 
-    gc.collect()  # what other tests left
+    gc.collect()  # discard garbage from other tests
     with warnings.catch_warnings(record=True) as said:
         warnings.simplefilter("always")
-        asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+        asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
         gc.collect()
     assert [str(warning.message) for warning in said if warning.category is ResourceWarning] == []
     assert [record.getMessage() for record in caplog.records if record.name == "asyncio"] == []

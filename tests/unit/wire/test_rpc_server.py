@@ -1,4 +1,4 @@
-"""Our server, asked by the official grpcio client and by raw HTTP/2 frames."""
+"""Test our gRPC server with the grpcio client and with raw HTTP/2 frames."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from h2.settings import SettingCodes
 from drillyard.wire import drillpb, kvrpcpb, pdpb, services, tikvpb
 from drillyard.wire.rpc import MAX_MESSAGE, Handlers, RpcError, ServerStream, Status, protocol_factory
 
-PATIENCE_S = 20.0
+TIMEOUT_S = 20.0
 OPTIONS = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
 TIKV = services.TIKV
 
 
 class Store:
-    """Handlers, and what they saw."""
+    """Request handlers that record calls, cancellations and errors."""
 
     def __init__(self) -> None:
         self.broken: list[tuple[str, Exception]] = []
@@ -95,7 +95,7 @@ def ask(store_test: Callable[[Store, grpc.aio.Channel], Awaitable[None]]) -> Non
         async with serving(store) as port, grpc.aio.insecure_channel(f"127.0.0.1:{port}", options=OPTIONS) as channel:
             await store_test(store, channel)
 
-    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+    asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 
 
 def unary(channel: grpc.aio.Channel, method: Any) -> Any:
@@ -163,7 +163,7 @@ def test_malformed_protobuf_is_refused_and_nothing_else_suffers() -> None:
             with pytest.raises(grpc.aio.AioRpcError) as failed:
                 await unary(channel, TIKV.RawGet)(garbage)
             assert failed.value.code() is grpc.StatusCode.INTERNAL
-            assert "no kvrpcpb.RawGetRequest" in failed.value.details()
+            assert f"cannot parse {len(garbage)} bytes as kvrpcpb.RawGetRequest" in failed.value.details()
         assert not beside.done()
         beside.cancel()
         assert store.broken == []
@@ -254,11 +254,11 @@ def test_client_streaming() -> None:
     ask(check)
 
 
-# ---- what no gRPC library sends ----
+# ---- malformed requests ----
 
 
 class RawClient:
-    """Frames by hand."""
+    """A client that sends hand-built HTTP/2 frames."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
@@ -281,7 +281,7 @@ class RawClient:
         return stream_id
 
     async def status(self, stream_id: int) -> tuple[str, str]:
-        """gRPC (or else HTTP) status and message of a stream that the server ends."""
+        """Wait for the stream to end. Return its gRPC status (or else its HTTP status) and message."""
         while True:
             self.writer.write(self.h2.data_to_send())
             for event in self.events:
@@ -304,7 +304,7 @@ def raw(test: Callable[[Store, RawClient], Awaitable[None]]) -> None:
             await test(store, RawClient(reader, writer))
             writer.close()
 
-    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+    asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 
 
 def test_an_oversized_message_is_refused_before_it_arrives() -> None:
@@ -329,7 +329,7 @@ def test_an_oversized_message_is_refused_before_it_arrives() -> None:
         ({"content_type": "application/json"}, b"{}", 415),
     ],
 )
-def test_requests_that_are_no_grpc(changes: dict[str, str], data: bytes, expected: Status | int) -> None:
+def test_malformed_grpc_requests(changes: dict[str, str], data: bytes, expected: Status | int) -> None:
     async def check(store: Store, client: RawClient) -> None:
         stream = client.headers(**changes)
         client.h2.send_data(stream, data, end_stream=True)
@@ -365,14 +365,15 @@ def test_garbage_after_the_preface_ends_that_connection_alone() -> None:
             other_writer.close()
             assert store.broken == []
 
-    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+    asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 
 
 def test_a_client_that_does_not_read_holds_up_only_itself() -> None:
-    """Answers wait for the client's window; the other stream of the same connection goes on."""
+    """A response that is blocked by flow control does not block another stream on the same connection."""
 
     async def check(store: Store, client: RawClient) -> None:
-        client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 1000})  # of which nothing is given back
+        # the client never sends a window update
+        client.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 1000})
         stuck, other = client.headers(), client.headers()
         body = get(b"x" * 10_000).SerializeToString()
         client.h2.send_data(stuck, b"\x00" + len(body).to_bytes(4, "big") + body, end_stream=True)
@@ -398,4 +399,4 @@ def test_losing_the_connection_cancels_its_handlers() -> None:
             await store.cancelled.wait()
             assert store.broken == []
 
-    asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+    asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))

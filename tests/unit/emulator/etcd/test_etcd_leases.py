@@ -1,4 +1,4 @@
-"""Leases end by the leader's clock, and never early after a change of leaders."""
+"""Test that etcd leases expire by the leader's clock, and never early after a leader change."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from drillyard.emulator.placement.etcd.store import EtcdStore
 from drillyard.wire import drillpb, etcdserverpb
 
 
-def test_a_lease_lives_for_its_time_after_each_renewal() -> None:
+def test_renewal_extends_a_lease_by_its_ttl() -> None:
     leases = {1: Lease(10), 2: Lease(20)}
     lessor = Lessor(leases, now_s=0, extra_s=0)
     assert lessor.expired_ids(9.9) == []
     assert lessor.renew(1, 9.9)
     assert lessor.expired_ids(19.8) == []
     assert lessor.expired_ids(19.9) == [1]
-    assert not lessor.renew(1, 19.9), "it has expired, though its end is not agreed on yet"
+    assert not lessor.renew(1, 19.9), "an expired lease cannot be renewed, even before its revocation is committed"
     assert lessor.remaining_s(1, 19.9) == 0
     assert not lessor.renew(3, 0)
     assert lessor.remaining_s(3, 0) is None
@@ -66,7 +66,7 @@ def filled(revisions: int) -> EtcdStore:
     return store
 
 
-def test_history_is_cut_each_hour_to_an_hour_ago() -> None:
+def test_history_older_than_an_hour_is_compacted_hourly() -> None:
     store, compactor = filled(10), Compactor(now_s=0)
     cuts = {}
     for minute in range(0, 200, 5):

@@ -1,4 +1,4 @@
-"""The size of the database file, and what an alarm refuses."""
+"""Test the size of etcd's database file, and which requests a space alarm rejects."""
 
 from drillyard.emulator.placement.etcd.errors import EtcdError
 from drillyard.emulator.placement.etcd.quota import MAX_QUOTA_BYTES, DatabaseFile, bytes_in_use, effective_quota
@@ -40,7 +40,7 @@ def test_the_quota_has_an_upper_bound() -> None:
     assert [effective_quota(size) for size in (0, 4 << 20, 8 << 30)] == [MAX_QUOTA_BYTES, 4 << 20, MAX_QUOTA_BYTES]
 
 
-def test_an_alarm_is_kept_and_refuses_only_what_needs_space() -> None:
+def test_alarm_persists_and_rejects_only_requests_that_need_space() -> None:
     state = EtcdState()
     state.apply(drillpb.EtcdCommand(raise_alarm=7))
     state = EtcdState.from_message(state.to_message(with_records=True))

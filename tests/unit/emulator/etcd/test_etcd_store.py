@@ -1,4 +1,4 @@
-"""The versions of keys, held to a model that keeps a whole copy of the keys for every revision."""
+"""Compare etcd's MVCC store with a model that keeps a full copy of the keys for every revision."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def compact(store: EtcdStore, model: Model, revision: int) -> None:
 
 
 def restarted(store: EtcdStore) -> EtcdStore:
-    """As a member does that reads its disk."""
+    """Return a copy of the store, loaded the way a member loads it from disk."""
     again = EtcdStore()
     again.revision, again.compacted = store.revision, store.compacted
     again.load(reversed(store.versions()))
@@ -126,7 +126,7 @@ def check(store: EtcdStore, model: Model) -> None:
             store.range_at(ALL, model.compacted - 1)
 
 
-def test_what_was_superseded_is_forgotten() -> None:
+def test_sweep_removes_superseded_versions() -> None:
     store = EtcdStore()
     for number in range(100):
         store.put(b"k", b"%d" % number)
@@ -137,7 +137,7 @@ def test_what_was_superseded_is_forgotten() -> None:
     store.compact(store.revision)
     while store.needs_sweep:
         store.sweep(7)
-    assert {each.key for each in store.versions()} == {b"k", b"gone"}  # the deletion is of the last revision
+    assert {each.key for each in store.versions()} == {b"k", b"gone"}  # the deletion is in the last revision
     store.put(b"k", b"last")
     store.commit()
     store.compact(store.revision)
@@ -147,8 +147,8 @@ def test_what_was_superseded_is_forgotten() -> None:
     assert store.size == store.present_size == store.versions()[0].size
 
 
-def test_what_is_kept_one_by_one_is_the_whole() -> None:
-    """Whoever adds and forgets as told has the same versions."""
+def test_incremental_changes_reproduce_the_store() -> None:
+    """Replaying the reported additions and removals reproduces the store's versions."""
     store, kept = EtcdStore(), {}
     for number in range(50):
         store.put(b"%d" % (number % 7), b"x")

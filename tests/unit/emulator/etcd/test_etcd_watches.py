@@ -1,4 +1,4 @@
-"""A watch sees every change of its keys once, in order, whenever it looks."""
+"""Test that a watch receives every change to its keys exactly once and in order."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from drillyard.wire import etcdserverpb as pb
 from drillyard.wire import mvccpb
 
 
-def news(watches: Watches, store: EtcdStore) -> list[pb.WatchResponse]:
-    """All there is to send now."""
+def drain_responses(watches: Watches, store: EtcdStore) -> list[pb.WatchResponse]:
+    """Return all pending watch responses."""
     found = []
     while (responses := watches.pending_responses(store)) is not None:
         found += responses
@@ -28,53 +28,53 @@ def write(store: EtcdStore, *keys: bytes, value: bytes = b"") -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_nothing_is_missed_and_nothing_comes_twice(seed: int) -> None:
-    dice, store = random.Random(seed), EtcdStore()
+    rng, store = random.Random(seed), EtcdStore()
     watches = Watches(1 << 20)
     watches.create(store, pb.WatchCreateRequest(key=b"a", range_end=b"c", start_revision=1))
     seen: list[tuple[int, bytes, int]] = []
     written: list[tuple[int, bytes, int]] = []
     for _ in range(300):
-        keys = dice.sample([b"a", b"b", b"c"], dice.randint(1, 3))
+        keys = rng.sample([b"a", b"b", b"c"], rng.randint(1, 3))
         for key in keys:
-            if dice.random() < 0.3 and store.get(key) is not None:
+            if rng.random() < 0.3 and store.get(key) is not None:
                 store.delete(EtcdRange.from_request(key, b""))
                 written.append((store.revision + 1, key, mvccpb.Event.DELETE))
             else:
                 store.put(key, b"")
                 written.append((store.revision + 1, key, mvccpb.Event.PUT))
         store.commit()
-        if dice.random() < 0.2:
-            for response in news(watches, store):
+        if rng.random() < 0.2:
+            for response in drain_responses(watches, store):
                 assert response.header.revision == store.revision
                 seen += [(event.kv.mod_revision, event.kv.key, event.type) for event in response.events]
-    news_at_the_end = news(watches, store)
-    seen += [(event.kv.mod_revision, event.kv.key, event.type) for each in news_at_the_end for event in each.events]
+    last_responses = drain_responses(watches, store)
+    seen += [(event.kv.mod_revision, event.kv.key, event.type) for each in last_responses for event in each.events]
     assert seen == [each for each in written if each[1] != b"c"]
 
 
-def test_a_watch_begins_with_what_comes_next() -> None:
+def test_watch_starts_at_the_next_revision() -> None:
     store, watches = EtcdStore(), Watches(1 << 20)
     write(store, b"k")
     created = watches.create(store, pb.WatchCreateRequest(key=b"k"))
     assert (created.watch_id, created.created, created.header.revision) == (0, True, 2)
-    assert news(watches, store) == []
+    assert drain_responses(watches, store) == []
     write(store, b"k")
-    [response] = news(watches, store)
+    [response] = drain_responses(watches, store)
     assert [event.kv.mod_revision for event in response.events] == [3]
 
 
-def test_one_that_falls_behind_a_compaction_ends() -> None:
+def test_watch_behind_a_compaction_is_cancelled() -> None:
     store, watches = EtcdStore(), Watches(1 << 20)
     watches.create(store, pb.WatchCreateRequest(key=b"k", start_revision=1))
     write(store, b"k")
     write(store, b"k")
     store.compact(3)
-    [response] = news(watches, store)
+    [response] = drain_responses(watches, store)
     assert (response.canceled, response.compact_revision) == (True, 3)
     assert len(watches) == 0
 
 
-def test_numbers_are_the_clients_or_free_ones() -> None:
+def test_watch_ids_are_chosen_by_the_client_or_allocated() -> None:
     store, watches = EtcdStore(), Watches(1 << 20)
     wanted = [0, 1, 0, 0, 1]
     given = [watches.create(store, pb.WatchCreateRequest(key=b"k", watch_id=each)) for each in wanted]
@@ -86,12 +86,12 @@ def test_numbers_are_the_clients_or_free_ones() -> None:
     assert watches.cancel(store, 2) is None
 
 
-def test_a_large_revision_is_split_for_those_who_allow_it() -> None:
+def test_large_revision_is_fragmented_if_the_watch_allows_it() -> None:
     store, watches = EtcdStore(), Watches(1000)
     for may_split in (False, True):
         watches.create(store, pb.WatchCreateRequest(key=b"a", range_end=b"z", fragment=may_split))
     write(store, b"a", b"b", b"c", b"d", value=b"x" * 400)
-    whole, *parts = news(watches, store)
+    whole, *parts = drain_responses(watches, store)
     assert len(whole.events) == 4
     assert [(len(part.events), part.fragment) for part in parts] == [(2, True), (2, False)]
 
@@ -103,11 +103,11 @@ def test_progress_is_reported_when_all_was_sent() -> None:
     assert [each.watch_id for each in watches.periodic_progress(store)] == [0]
     write(store, b"k")
     assert watches.progress(store) is None
-    news(watches, store)
+    drain_responses(watches, store)
     answer = watches.progress(store)
     assert answer is not None
     assert (answer.watch_id, answer.header.revision) == (-1, 2)
-    assert watches.periodic_progress(store) == [], "it has just been sent something"
+    assert watches.periodic_progress(store) == [], "a watch that just received an event needs no progress report"
     assert [each.watch_id for each in watches.periodic_progress(store)] == [0]
 
 
@@ -116,4 +116,4 @@ def test_a_history_of_large_values_comes_in_whole_revisions() -> None:
     watches.create(store, pb.WatchCreateRequest(key=b"a", range_end=b"z"))
     for keys in ((b"a", b"b"), (b"c",), (b"d",)):
         write(store, *keys, value=bytes(5 << 20))
-    assert [len(response.events) for response in news(watches, store)] == [2, 1, 1]
+    assert [len(response.events) for response in drain_responses(watches, store)] == [2, 1, 1]

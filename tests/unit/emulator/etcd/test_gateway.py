@@ -1,4 +1,4 @@
-"""etcd's v3 interface as JSON over HTTP. The expected values are answers of the etcd in a real PD 8.1."""
+"""Test etcd's v3 JSON gateway. The expected responses come from the etcd in a real PD 8.1."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_a_refusal_has_its_code(body: bytes) -> None:
     assert post("kv/range", body) == (400, {"error": text, "message": text, "code": 3})
 
 
-def test_what_is_no_request_is_refused() -> None:
+def test_malformed_requests_are_rejected() -> None:
     assert post("kv/range", b"x")[0] == 400
     assert post("kv/range", b'{"key": 1}')[0] == 400
     assert post("kv/nosuch", b"{}") == (404, b"Not Found\n")

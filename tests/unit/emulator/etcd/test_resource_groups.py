@@ -1,4 +1,4 @@
-"""Resource groups of PD. The expected messages are answers of a real PD 8.1."""
+"""Test PD's resource groups. The expected messages come from a real PD 8.1."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_a_change_is_checked(known: pb.ResourceGroup | None, wanted: pb.Resource
         validate_group_update(known, wanted)
 
 
-def test_a_group_is_shown_without_what_is_zero() -> None:
+def test_group_json_omits_zero_values() -> None:
     assert format_group(validate_group_update(group(), group(priority=3, rate=200))) == {
         "name": "g",
         "mode": 1,

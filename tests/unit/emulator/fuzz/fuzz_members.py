@@ -1,7 +1,7 @@
-"""One PD and one store with all that belongs to them, in this process: on a loop in a thread, over real sockets.
+"""Run one PD and one store in this process, on an event loop in a thread, with real sockets.
 
-They are what `pd-server` and `tikv-server` run, without the signals. What a request breaks is written to their logs, so
-`check` looks there, and asks both for service.
+They run the same code as `pd-server` and `tikv-server`, without the signal handling. Handler failures are logged, so
+`check` scans the logs in addition to sending a request to each server.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from tests.support.ports import free_ports
 START_S = 30.0
 CALL_S = 10.0
 KEY = b"serving"
-BROKEN = ("a request broke its handler", "a background task broke", "this is a defect", "[FATAL]")
+FAILURE_MARKERS = ("a request handler failed", "a background task failed", "this is a defect", "[FATAL]")
 
 
 class Members:
@@ -63,7 +63,7 @@ class Members:
         return f"127.0.0.1:{self.port}"
 
     def check(self) -> None:
-        """Both serve, and nothing broke in them."""
+        """Assert that both servers still respond and that neither has logged a failure."""
         head = pdpb.RequestHeader(cluster_id=self.cluster_id)
         known = self.call(self.pd, PD.GetMembers.path, pdpb.GetMembersRequest(header=head), pdpb.GetMembersResponse)
         assert known.leader.name == "pd", known
@@ -74,11 +74,14 @@ class Members:
         for log in self._home.glob("*.log"):
             text = log.read_text()
             fresh, self._read[log] = text[self._read.get(log, 0) :], len(text)
-            broken = [line for line in fresh.splitlines() if any(sign in line for sign in BROKEN)]
+            broken = [line for line in fresh.splitlines() if any(sign in line for sign in FAILURE_MARKERS)]
             assert not broken, broken[0].replace("\\n", "\n")
 
     def _write(self) -> None:
-        """By what the store itself says of its regions: a senseless split is one, and PD was told of many."""
+        """Write a key, routing by the store's own region errors.
+
+        Fuzzed requests may have split the region, and may have registered bogus regions with PD.
+        """
         until = time.monotonic() + CALL_S
         while True:
             put = kvrpcpb.RawPutRequest(context=self.context, key=KEY, value=b"yes")
@@ -94,7 +97,7 @@ class Members:
             time.sleep(0.05)
 
     def call(self, address: str, path: str, request: Any, response: Any) -> Any:
-        """Unary; `request` may be bytes, which are sent as they are."""
+        """Make a unary call. If `request` is bytes, it is sent unchanged."""
         with grpc.insecure_channel(address) as channel:
             stub = channel.unary_unary(path, request_serializer=_packed, response_deserializer=response.FromString)
             return stub(request, timeout=CALL_S)
@@ -131,7 +134,7 @@ class Members:
         while not self.context.region_id:
             for task in self._tasks:
                 assert not task.done(), task
-            assert self._loop.time() < until, "no region within time"
+            assert self._loop.time() < until, "timed out waiting for the first region"
             await asyncio.sleep(0.02)
             await asyncio.to_thread(self._ask_region)
 

@@ -1,4 +1,4 @@
-"""Messages that are well formed and make no sense, drawn from what their descriptors allow."""
+"""Hypothesis strategies for well-formed protobuf messages with arbitrary field values."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
 
-# The same few examples each time; DRILLYARD_FUZZ=N takes N times as many, and others each time. Not a profile: other
-# directories run in the same process.
+# By default, every run uses the same few examples. DRILLYARD_FUZZ=N runs N times as many, chosen at random. This is
+# not a Hypothesis profile, because a profile would affect other tests in the same process.
 _TIMES = int(os.environ.get("DRILLYARD_FUZZ", "0"))
 
 
@@ -64,7 +64,7 @@ def _value(field: FieldDescriptor, depth: int) -> SearchStrategy[Any]:
     if kind == FieldDescriptor.CPPTYPE_BOOL:
         return st.booleans()
     if kind == FieldDescriptor.CPPTYPE_ENUM:
-        return st.integers(-1, 12)  # unknown ones too
+        return st.integers(-1, 12)  # includes undefined enum values
     if kind in _INTEGERS:
         least, most = _INTEGERS[kind]
         return st.one_of(st.integers(0, 10), st.sampled_from([least, most, most - 1]), st.integers(least, most))
@@ -108,5 +108,5 @@ def _put_entry(mapping: Any, field: FieldDescriptor, entry: dict[str, Any]) -> N
 
 
 def _is_repeated(field: FieldDescriptor) -> bool:
-    told: Any = field  # the older way to ask is deprecated, and the newer one is not in every runtime
+    told: Any = field  # `label` is deprecated, and older protobuf runtimes lack `is_repeated`
     return bool(told.is_repeated if hasattr(told, "is_repeated") else told.label == FieldDescriptor.LABEL_REPEATED)

@@ -1,4 +1,4 @@
-"""Every method of PD and TiKV under random bytes and under senseless messages: an answer or a status, and no harm."""
+"""Fuzz every PD and TiKV gRPC method. Each call must return a response or a status and leave the server working."""
 
 from __future__ import annotations
 
@@ -21,13 +21,15 @@ METHODS: list[Method[Any, Any]] = [
 NAMES = [method.path.lstrip("/") for method in METHODS]
 
 
-def place_of(members: Members, method: Method[Any, Any]) -> str:
+def server_address(members: Members, method: Method[Any, Any]) -> str:
     return members.store if method.service in ("tikvpb.Tikv", "drillpb.Peer") else members.pd
 
 
-def ask(members: Members, method: Method[Any, Any], *requests: Any, timeout_s: float = CALL_S) -> grpc.StatusCode:
-    """How the call ended. It ends: within the time for a call, or as a stream that takes what it is sent."""
-    with grpc.insecure_channel(place_of(members, method)) as channel:
+def call_method(
+    members: Members, method: Method[Any, Any], *requests: Any, timeout_s: float = CALL_S
+) -> grpc.StatusCode:
+    """Send the requests, read all responses and return the call's status code."""
+    with grpc.insecure_channel(server_address(members, method)) as channel:
         make = {
             Kind.UNARY: channel.unary_unary,
             Kind.CLIENT_STREAM: channel.stream_unary,
@@ -50,20 +52,20 @@ def ask(members: Members, method: Method[Any, Any], *requests: Any, timeout_s: f
     return grpc.StatusCode.OK
 
 
-def aimed(members: Members, message: Any) -> Any:
-    """At this cluster and at the region that is here, so that it is not turned away at the door."""
+def address_to_cluster(members: Members, message: Any) -> Any:
+    """Address the message to this cluster and region, so that it gets past the initial validation."""
     fields = message.DESCRIPTOR.fields_by_name
     if "header" in fields and "cluster_id" in fields["header"].message_type.fields_by_name:
         message.header.cluster_id = members.cluster_id
     if "context" in fields and message.context.term % 2 == 0:
         message.context.CopyFrom(members.context)
     if "retry_limit" in fields:
-        message.retry_limit %= 2  # PD waits between its tries, as the real one does
+        message.retry_limit %= 2  # PD sleeps between retries, like the real PD
     if isinstance(message, tikvpb.BatchCommandsRequest):
         for request in message.requests:
             arm = request.WhichOneof("cmd")
             if arm is not None:
-                aimed(members, getattr(request, arm))
+                address_to_cluster(members, getattr(request, arm))
     return message
 
 
@@ -71,30 +73,32 @@ def aimed(members: Members, message: Any) -> Any:
 def test_random_bytes(members: Members, method: Method[Any, Any]) -> None:
     refused = {grpc.StatusCode.INTERNAL, grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNIMPLEMENTED}
     for garbage in (b"\xff" * 7, b"\x0a\xff\xff\xff\xff\x0f", b"\x00" * 33):
-        assert ask(members, method, garbage) in refused
+        assert call_method(members, method, garbage) in refused
 
 
 @pytest.mark.parametrize("method", METHODS, ids=NAMES)
-def test_senseless_messages(members: Members, method: Method[Any, Any]) -> None:
-    # A stream of answers may go on for ever.
+def test_arbitrary_messages(members: Members, method: Method[Any, Any]) -> None:
+    # A server stream may never end.
     timeout_s = 0.05 if method.kind is Kind.SERVER_STREAM else CALL_S
 
     @fuzz(25)
     @given(st.lists(messages(method.request), min_size=1, max_size=3))
     def sends(requests: list[Any]) -> None:
-        code = ask(members, method, *(aimed(members, request) for request in requests), timeout_s=timeout_s)
+        code = call_method(
+            members, method, *(address_to_cluster(members, request) for request in requests), timeout_s=timeout_s
+        )
         assert code is not grpc.StatusCode.DEADLINE_EXCEEDED or method.kind is Kind.SERVER_STREAM, requests
 
     sends()
     members.check()
 
 
-def test_heartbeats_that_end_as_they_are_refused_end_at_once(members: Members) -> None:
-    """Found here: the end of the stream and the refusal came at once, and the handler stayed for a minute."""
+def test_rejected_heartbeat_stream_closes_promptly(members: Members) -> None:
+    """Regression test: when the end of the stream coincided with the rejection, the handler hung for a minute."""
     head = pdpb.RequestHeader(cluster_id=members.cluster_id)
     beat = pdpb.RegionHeartbeatRequest(header=head, leader=metapb.Peer(id=1, store_id=members.context.peer.store_id))
     for _ in range(20):
-        assert ask(members, services.PD.RegionHeartbeat, beat) is grpc.StatusCode.OK
+        assert call_method(members, services.PD.RegionHeartbeat, beat) is grpc.StatusCode.OK
 
 
 @fuzz(25)

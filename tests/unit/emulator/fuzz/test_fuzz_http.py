@@ -1,4 +1,4 @@
-"""The HTTP ports of PD and of a store under what no client should send: an answer or an end, and no harm."""
+"""Fuzz the HTTP ports of PD and a store. The server must respond or disconnect, and keep working."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def ports(members: Members) -> tuple[int, int]:
 
 
 def raw(port: int, *pieces: bytes) -> bytes:
-    """All that comes back until the member ends the connection, as it does once the client has sent its last."""
+    """Send the pieces, half-close the socket and return all bytes received until the server disconnects."""
     with socket.create_connection(("127.0.0.1", port), CALL_S) as connection:
         connection.settimeout(CALL_S)
         answer = b""
@@ -98,7 +98,7 @@ def test_any_path_with_any_method_and_body(members: Members) -> None:
 def check_bytes(members: Members, data: bytes) -> None:
     for port in ports(members):
         answer = raw(port, data)
-        assert answer == b"" or answer.startswith((b"HTTP/1.1 ", b"\0\0"))  # or a frame of HTTP/2
+        assert answer == b"" or answer.startswith((b"HTTP/1.1 ", b"\0\0"))  # or an HTTP/2 frame
 
 
 def test_random_bytes(members: Members) -> None:
@@ -115,7 +115,7 @@ def check_cuts(members: Members, first: int, second: int) -> None:
     start, end = sorted((first, second))
     for port in ports(members):
         assert raw(port, WHOLE[:start], WHOLE[start:end], WHOLE[end:]).startswith(b"HTTP/1.1 ")
-        raw(port, WHOLE[:start])  # and one that ends too early
+        raw(port, WHOLE[:start])  # also send a truncated request
 
 
 def test_requests_cut_at_any_place(members: Members) -> None:
@@ -138,7 +138,7 @@ def test_requests_cut_at_any_place(members: Members) -> None:
         (b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: gzip\r\n\r\n", b""),
     ],
 )
-def test_heads_that_are_none(members: Members, head: bytes, code: bytes) -> None:
+def test_malformed_request_headers(members: Members, head: bytes, code: bytes) -> None:
     for port in ports(members):
         answer = raw(port, head)
         assert answer.startswith(b"HTTP/1.1 " + code) or answer == b""
@@ -160,7 +160,7 @@ def test_many_requests_at_once_are_answered_in_order(members: Members) -> None:
 @pytest.mark.parametrize(
     "host", [b"evil.example", b"evil.example:2379", b"localhost.evil.example", b"", b"127.0.0.1.x"]
 )
-def test_a_write_under_a_foreign_name_is_refused(members: Members, host: bytes) -> None:
+def test_write_with_an_unknown_host_header_is_rejected(members: Members, host: bytes) -> None:
     for port, path in ((members.pd_port, b"/pd/api/v1/config"), (members.status_port, b"/config")):
         request = b"POST %s HTTP/1.1\r\nHost: %s\r\nContent-Length: 2\r\n\r\n{}" % (path, host)
         assert raw(port, request).startswith(b"HTTP/1.1 403 ")

@@ -1,8 +1,8 @@
-"""What another member may send over the peer protocol, made senseless: refused, ignored, or an end by name.
+"""Fuzz the peer protocol. An invalid message must be rejected, be ignored or raise `RaftInvariantError`.
 
-A message of the same cluster, from a peer of the region to the right peer, is trusted to mean what it says: one that
-contradicts what the group had promised (a commit beyond the log, another entry where one was committed) is a disk that
-lost data or a broken peer, and ends the member as `RaftInvariantError`, as it ends a TiKV. Nothing else may.
+A correctly addressed message from another peer of the region is trusted. If it contradicts Raft's guarantees (a
+commit index beyond the log, or a different entry at a committed index), then a disk has lost data or the peer is
+faulty. The member then exits with `RaftInvariantError`, as TiKV would. No other exception is acceptable.
 """
 
 from __future__ import annotations
@@ -49,14 +49,14 @@ NEAR = st.integers(0, 12)
 
 
 def store() -> Store:
-    """One follower in a region of three, with a log from 6 to 9 of which 8 are committed."""
+    """Return a store with one follower of a three-peer region. Its log has entries 6 to 9, committed up to 8."""
     made = Store(1, StoreSettings(), lambda n: 0)
     made.restore(RestoredReplica(REGION, ME.id, RESTORED))
     return made
 
 
-def aimed(sender: Peer, numbers: dict[str, Any], entries: list[bytes], extra: dict[str, Any]) -> bytes:
-    """At the replica that is here, and near what it knows."""
+def encode_for_replica(sender: Peer, numbers: dict[str, Any], entries: list[bytes], extra: dict[str, Any]) -> bytes:
+    """Encode a Raft message that is addressed to the local replica."""
     first = numbers.get("index", 0) + 1
     logged = tuple(LogEntry(numbers["term"], index, data) for index, data in enumerate(entries, first))
     message = Message(sender=sender.id, to=ME.id, entries=logged, **numbers, **extra)
@@ -87,8 +87,8 @@ EXTRA = st.fixed_dictionaries(
 )
 DATA = st.one_of(st.sampled_from([entry.data for entry in ENTRIES]), messages(drillpb.Command), st.binary(max_size=6))
 DATA = DATA.map(lambda data: data if isinstance(data, bytes) else data.SerializeToString())
-AIMED = st.builds(
-    aimed,
+ADDRESSED = st.builds(
+    encode_for_replica,
     st.sampled_from([SECOND, THIRD, Peer(9, 4)]),
     st.fixed_dictionaries(
         {"kind": st.integers(0, 16), "term": st.integers(5, 8)},
@@ -97,9 +97,9 @@ AIMED = st.builds(
     st.lists(DATA, max_size=3),
     EXTRA,
 )
-# A leader's append that fits, of entries that make no sense, and commits them.
-FITTING = st.builds(
-    aimed,
+# Appends that match the follower's log, but carry invalid entries and may commit them.
+MATCHING_APPENDS = st.builds(
+    encode_for_replica,
     st.just(SECOND),
     st.fixed_dictionaries(
         {"kind": st.just(int(MessageKind.APPEND)), "term": st.sampled_from([6, 7]), "log_term": st.just(6)},
@@ -139,7 +139,7 @@ def settle(made: Store, state: MemoryState) -> None:
 
 
 @fuzz(150)
-@given(st.lists(ENVELOPES | AIMED | FITTING, min_size=1, max_size=5), st.sampled_from([0, 1, 30]))
+@given(st.lists(ENVELOPES | ADDRESSED | MATCHING_APPENDS, min_size=1, max_size=5), st.sampled_from([0, 1, 30]))
 def check_store(envelopes: list[bytes], ticks: int) -> None:
     made = store()
     try:
@@ -154,11 +154,11 @@ def check_store(envelopes: list[bytes], ticks: int) -> None:
             assert raft.term >= 6
 
 
-def test_a_store_survives_senseless_messages() -> None:
+def test_store_survives_arbitrary_messages() -> None:
     check_store()
 
 
-class Nowhere:
+class NullTransport:
     def send(self, target: int, envelope: bytes) -> None:
         pass
 
@@ -170,7 +170,7 @@ PARTS = (
 )
 WHOLE = b"".join(PARTS)
 META = SnapshotMeta(9, 6, raft_configuration(REGION))
-BRINGS = raft_codec.pack_message(
+SNAPSHOT_ENVELOPE = raft_codec.pack_message(
     Envelope(REGION.id, REGION.epoch, SECOND, ME, Message(MessageKind.SNAPSHOT, 4, 3, 6, snapshot=META))
 )
 
@@ -181,7 +181,7 @@ def engine(tmp_path: Path) -> Any:
 
         async def make() -> Engine:
             storage = Storage.open(tmp_path, "tikv", StorageOptions(reserve_bytes=0, low_water_bytes=0))
-            transport: Any = Nowhere()
+            transport: Any = NullTransport()
             made = Engine(StoreIds(1, 1), storage, transport, StoreSettings(), Logger(2, "fatal"))
             await made.load(lambda n: 0)
             return made
@@ -193,7 +193,9 @@ def engine(tmp_path: Path) -> Any:
 
 
 def test_a_snapshot_that_is_cut_or_changed_is_refused(engine: tuple[asyncio.Runner, Engine]) -> None:
-    """Whatever is done to its bytes, and wherever the carrier cuts them: refused with a status, or as good as whole."""
+    """A corrupted snapshot is either rejected with a gRPC status or handled like an intact one, however it is
+    chunked.
+    """
     runner, made = engine
     broken: list[Exception] = []
     made.on_broken = broken.append
@@ -214,7 +216,7 @@ def test_a_snapshot_that_is_cut_or_changed_is_refused(engine: tuple[asyncio.Runn
 
         async def receive() -> None:
             try:
-                await made.receive_snapshot(BRINGS, chunks())
+                await made.receive_snapshot(SNAPSHOT_ENVELOPE, chunks())
             except RpcError:
                 assert data != WHOLE or made.snapshot_counts()[2]
 
@@ -225,10 +227,10 @@ def test_a_snapshot_that_is_cut_or_changed_is_refused(engine: tuple[asyncio.Runn
 
 
 def test_entries_that_cannot_be_read_are_refused_before_they_are_kept() -> None:
-    """Found here: it was taken into the log, and ended the member without a name once it was committed."""
+    """Regression test: such an entry was appended, and crashed the member when it was committed."""
     numbers = {"kind": int(MessageKind.APPEND), "term": 7, "log_term": 6, "index": 8, "commit": 9}
     with pytest.raises(raft_codec.MalformedRecord):
-        unpack_envelope(aimed(SECOND, numbers, [b"\0"], {}))
+        unpack_envelope(encode_for_replica(SECOND, numbers, [b"\0"], {}))
 
 
 @pytest.mark.parametrize(
@@ -239,10 +241,10 @@ def test_entries_that_cannot_be_read_are_refused_before_they_are_kept() -> None:
         drillpb.Command(version=1, swap=drillpb.CompareAndSwap(key=b"c", family=9)),
     ],
 )
-def test_an_entry_that_makes_no_sense_ends_the_member_by_name(command: drillpb.Command) -> None:
+def test_invalid_committed_entry_raises_an_invariant_error(command: drillpb.Command) -> None:
     numbers = {"kind": int(MessageKind.APPEND), "term": 7, "log_term": 6, "index": 9, "commit": 10}
     made, state = store(), MemoryState()
     state.put(b"c", b"v" * 8)
-    made.step(unpack_envelope(aimed(SECOND, numbers, [command.SerializeToString()], {})))
-    with pytest.raises(RaftInvariantError, match="entry 10 of region 2 makes no sense"):
+    made.step(unpack_envelope(encode_for_replica(SECOND, numbers, [command.SerializeToString()], {})))
+    with pytest.raises(RaftInvariantError, match="entry 10 of region 2 is malformed"):
         settle(made, state)

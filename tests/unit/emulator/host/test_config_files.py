@@ -1,4 +1,4 @@
-"""Configuration files as people have them."""
+"""Test loading realistic PD and TiKV configuration files."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def configured(tmp_path: Path, text: str | bytes) -> LoadedConfig:
     return load_config(path, KEYS, known)
 
 
-def test_a_file_that_is_taken(tmp_path: Path) -> None:
+def test_valid_file_is_loaded(tmp_path: Path) -> None:
     text = """
 lease = 2
 name = "x"
@@ -75,10 +75,9 @@ inline = { deep = 1 }
     with pytest.raises(BadFlag) as refused:
         configured(tmp_path, text)
     assert str(refused.value).removeprefix(f"invalid configuration: {tmp_path / 'member.toml'}: ").split("; ") == [
-        "line 1: lease: 0 is not usable, it must be more than zero",
-        "line 3: metric.interval: 15 is not usable, a duration is written like 100ms, 1s or 1h30m",
-        "line 6: raftstore.raft-base-tick-interval: 'soon' is not usable, "
-        "a duration is written like 100ms, 1s or 1h30m",
+        "line 1: lease: 0 is invalid, it must be more than zero",
+        "line 3: metric.interval: 15 is invalid, expected a duration such as 100ms, 1s or 1h30m",
+        "line 6: raftstore.raft-base-tick-interval: 'soon' is invalid, expected a duration such as 100ms, 1s or 1h30m",
         "line 7: unknown key raftstore.raft-base-tick, did you mean raftstore.raft-base-tick-interval?",
         "line 8: unknown key raftstore.inline.deep",
     ]
@@ -99,7 +98,7 @@ def test_files_that_cannot_be_read(tmp_path: Path, text: bytes, message: str) ->
 
 
 def test_a_file_that_is_missing(tmp_path: Path) -> None:
-    with pytest.raises(BadFlag, match=r"missing\.toml cannot be read: No such file or directory; name a file"):
+    with pytest.raises(BadFlag, match=r"missing\.toml cannot be read: No such file or directory; check the path"):
         load_config(tmp_path / "missing.toml", KEYS)
 
 
@@ -157,11 +156,11 @@ enable-compaction-filter = true
 """
 
 
-def test_a_usual_file_of_tikv(tmp_path: Path) -> None:
+def test_typical_tikv_file(tmp_path: Path) -> None:
     path = tmp_path / "tikv.toml"
     path.write_text(TIKV_FILE)
     found = tikv.configure([f"--config={path}", "--label=rack=r1", "--labels", "host=h2", "--metrics-addr=here:1"])
-    assert found.labels == {"rack": "r1", "host": "h2"}  # flags count before the file
+    assert found.labels == {"rack": "r1", "host": "h2"}  # flags override the file
     assert [endpoint.port for endpoint in found.pd] == [2379, 2382]
     assert found.log_level == "warn"
     assert (found.keys["raftstore.capacity"], found.wait_limits.timeout_s) == (10 << 30, 2.0)
@@ -169,7 +168,7 @@ def test_a_usual_file_of_tikv(tmp_path: Path) -> None:
     assert not {"server.labels", "raftstore.capacity", "log.level"} & set(found.ignored_keys)
 
 
-def test_a_usual_file_of_pd(tmp_path: Path) -> None:
+def test_typical_pd_file(tmp_path: Path) -> None:
     path = tmp_path / "pd.toml"
     path.write_text("""
 lease = 3
@@ -199,7 +198,7 @@ internal-proxy = false
 @pytest.mark.parametrize("server", [tikv.KNOWN_KEYS, pd.KNOWN_KEYS])
 def test_the_tables_of_known_keys_can_be_read(tmp_path: Path, server: Path) -> None:
     (tmp_path / "empty.toml").write_text('security.redact-info-log = "no"')
-    with pytest.raises(BadFlag, match="true or false is wanted"):
+    with pytest.raises(BadFlag, match="expected true or false"):
         load_config(tmp_path / "empty.toml", (), server)
 
 
@@ -210,7 +209,7 @@ def test_the_sample_can_be_used(tmp_path: Path) -> None:
     assert found.keys == tikv.configure(["--pd=127.0.0.1:2379"]).keys
 
 
-def test_a_tikv_without_a_named_pd_asks_the_usual_one() -> None:
+def test_tikv_uses_the_default_pd_address() -> None:
     assert [str(endpoint) for endpoint in tikv.configure([]).pd] == ["127.0.0.1:2379"]
 
 

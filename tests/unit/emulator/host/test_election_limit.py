@@ -1,4 +1,4 @@
-"""Elections without a quorum do not fill the disk with log lines, and hide no election that has a result."""
+"""Test that repeated failed elections do not flood the log, and that elections with a result are still logged."""
 
 from __future__ import annotations
 

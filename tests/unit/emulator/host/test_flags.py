@@ -1,4 +1,4 @@
-"""Flags and configuration: what is taken, and what a refusal says."""
+"""Test flag parsing: the accepted forms and the error messages."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ KEYS = [
         (["--addr=[::1]:1"], {"addr": ("::1", 1)}),
     ],
 )
-def test_flags_that_are_taken(arguments: list[str], changed: dict[str, Any]) -> None:
+def test_valid_flags(arguments: list[str], changed: dict[str, Any]) -> None:
     defaults = {"name": "default", "addr": ("127.0.0.1", 20160), "log-level": "info", "version": False}
     assert flags.parse_flags(FLAGS, arguments) == {**defaults, **changed}
 
@@ -48,16 +48,16 @@ def test_flags_that_are_taken(arguments: list[str], changed: dict[str, Any]) -> 
     ("arguments", "message"),
     [
         (["--nam=x"], "unknown flag --nam; did you mean --name?"),
-        (["--zzz"], "unknown flag --zzz; known are --addr, --log-level, --name, --version, -L, -V"),
-        (["pd0"], "unknown argument pd0; known are --addr, --log-level, --name, --version, -L, -V"),
+        (["--zzz"], "unknown flag --zzz; valid flags are --addr, --log-level, --name, --version, -L, -V"),
+        (["pd0"], "unknown argument pd0; valid flags are --addr, --log-level, --name, --version, -L, -V"),
         (["--name"], "--name has no value; write --name=VALUE"),
-        (["-L", "loud"], "-L: 'loud' is not usable; one of debug, info, warn, error, fatal is wanted"),
-        (["--addr=20160"], "--addr: '20160' is not usable; an address is written host:port, with a port up to 65535"),
+        (["-L", "loud"], "-L: 'loud' is invalid; expected one of debug, info, warn, error, fatal"),
+        (["--addr=20160"], "--addr: '20160' is invalid; expected host:port, with a port up to 65535"),
         (
             ["--addr=x:70000"],
-            "--addr: 'x:70000' is not usable; an address is written host:port, with a port up to 65535",
+            "--addr: 'x:70000' is invalid; expected host:port, with a port up to 65535",
         ),
-        (["--version=yes"], "--version: 'yes' is not usable; true or false is wanted"),
+        (["--version=yes"], "--version: 'yes' is invalid; expected true or false"),
     ],
 )
 def test_flags_that_are_refused(arguments: list[str], message: str) -> None:
@@ -76,7 +76,7 @@ def test_durations(text: str, seconds: float) -> None:
 
 @pytest.mark.parametrize("text", ["", "s", "1", "1x", "-1s", "1s2", "ms1"])
 def test_bad_durations(text: str) -> None:
-    with pytest.raises(ValueError, match="a duration is written like"):
+    with pytest.raises(ValueError, match="expected a duration such as"):
         flags.parse_duration(text)
 
 
@@ -90,7 +90,7 @@ def test_sizes(text: Any, count: int) -> None:
 
 @pytest.mark.parametrize("text", ["", "GiB", "-1", "5XB", "five", True])
 def test_bad_sizes(text: Any) -> None:
-    with pytest.raises(ValueError, match="a size is written like"):
+    with pytest.raises(ValueError, match="expected a size such as"):
         flags.parse_size(text)
 
 

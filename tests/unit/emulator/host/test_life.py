@@ -1,4 +1,4 @@
-"""How a member lives and ends: signals, named stops, defects, and what the one who started it gets to see."""
+"""Test a member's exit code, stderr and log after signals, fatal errors and unexpected exceptions."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SIGNALS = TIKV_SIGNALS
 ENDING = """
 sys.exit(run(main, open_log(sys.argv[1]), SIGNALS))
 """
-PATIENCE_S = 30
+TIMEOUT_S = 30
 
 
 def start(tmp_path: Path, main: str) -> subprocess.Popen[str]:
@@ -36,16 +36,16 @@ def start(tmp_path: Path, main: str) -> subprocess.Popen[str]:
 
 
 def finish(process: subprocess.Popen[str], tmp_path: Path) -> tuple[int, str, str]:
-    """Exit code, stderr and log."""
-    _, said = process.communicate(timeout=PATIENCE_S)
-    return process.returncode, said, (tmp_path / "member.log").read_text()
+    """Wait for the process to exit, and return its exit code, stderr and log."""
+    _, stderr = process.communicate(timeout=TIMEOUT_S)
+    return process.returncode, stderr, (tmp_path / "member.log").read_text()
 
 
 WAITING = """
 async def main(member: ServerProcess) -> None:
     print("ready", flush=True)
     try:
-        await member.until_stopped()
+        await member.wait_until_stopped()
     finally:
         await asyncio.sleep(0.01)
         member.log.info("cleaned up")
@@ -53,19 +53,19 @@ async def main(member: ServerProcess) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_is_a_clean_end(tmp_path: Path, number: signal.Signals) -> None:
+def test_signal_causes_a_clean_exit(tmp_path: Path, number: signal.Signals) -> None:
     process = start(tmp_path, WAITING)
     assert process.stdout is not None
     assert process.stdout.readline() == "ready\n"
     process.send_signal(number)
-    code, said, log = finish(process, tmp_path)
-    assert (code, said) == (0, "")
+    code, stderr, log = finish(process, tmp_path)
+    assert (code, stderr) == (0, "")
     assert f"[signal={number.name}]" in log
     assert '["cleaned up"]' in log
     assert log.rstrip().endswith("[stopped]")
 
 
-def test_a_second_signal_does_not_break_into_the_cleaning_up(tmp_path: Path) -> None:
+def test_second_signal_does_not_interrupt_cleanup(tmp_path: Path) -> None:
     process = start(
         tmp_path,
         WAITING.replace("sleep(0.01)", "sleep(0.5)").replace("finally:", "finally:\n        print(flush=True)"),
@@ -76,8 +76,8 @@ def test_a_second_signal_does_not_break_into_the_cleaning_up(tmp_path: Path) -> 
     process.stdout.readline()
     process.send_signal(signal.SIGTERM)
     process.send_signal(signal.SIGINT)
-    code, said, log = finish(process, tmp_path)
-    assert (code, said) == (0, "")
+    code, stderr, log = finish(process, tmp_path)
+    assert (code, stderr) == (0, "")
     assert '["cleaned up"]' in log
 
 
@@ -91,17 +91,17 @@ def test_a_second_signal_does_not_break_into_the_cleaning_up(tmp_path: Path) -> 
         (
             "async def main(member):\n"
             "    member.loop.call_later(0.01, member.fail, FatalServerError('the disk is full', 'make room'))\n"
-            "    await member.until_stopped()",
+            "    await member.wait_until_stopped()",
             "the disk is full; make room",
         ),
         (
             "async def broken(): raise KeyError('x')\n"
-            "async def main(member):\n    member.spawn(broken(), 'ticker')\n    await member.until_stopped()",
+            "async def main(member):\n    member.spawn(broken(), 'ticker')\n    await member.wait_until_stopped()",
             "the member broke: KeyError: 'x'; its log has the details",
         ),
         (
             "def broken(): raise KeyError('x')\n"
-            "async def main(member):\n    member.loop.call_soon(broken)\n    await member.until_stopped()",
+            "async def main(member):\n    member.loop.call_soon(broken)\n    await member.wait_until_stopped()",
             "the member broke: KeyError: 'x'; its log has the details",
         ),
         (
@@ -111,18 +111,18 @@ def test_a_second_signal_does_not_break_into_the_cleaning_up(tmp_path: Path) -> 
     ],
     ids=["named", "named-later", "task", "callback", "main"],
 )
-def test_every_other_end_has_a_line_and_exit_code_1(tmp_path: Path, main: str, line: str) -> None:
-    code, said, log = finish(start(tmp_path, main), tmp_path)
+def test_failure_prints_one_line_and_exits_with_code_1(tmp_path: Path, main: str, line: str) -> None:
+    code, stderr, log = finish(start(tmp_path, main), tmp_path)
     assert code == 1
-    assert said == line + "\n"
-    assert "Traceback" not in said
+    assert stderr == line + "\n"
+    assert "Traceback" not in stderr
     assert re.search(r"^\[[^]]+\] \[FATAL\] ", log, re.MULTILINE)
     assert ("stack=" in log) == ("KeyError" in line)
 
 
-def test_a_main_that_returns_is_a_clean_end(tmp_path: Path) -> None:
-    code, said, _ = finish(start(tmp_path, "async def main(member):\n    return None"), tmp_path)
-    assert (code, said) == (0, "")
+def test_returning_from_main_is_a_clean_exit(tmp_path: Path) -> None:
+    code, stderr, _ = finish(start(tmp_path, "async def main(member):\n    return None"), tmp_path)
+    assert (code, stderr) == (0, "")
 
 
 def test_it_runs_without_uvloop(tmp_path: Path) -> None:
@@ -146,7 +146,7 @@ async def main(member: ServerProcess) -> None:
     print(member.metrics.render().decode())
 """
     process = start(tmp_path, main)
-    out, _ = process.communicate(timeout=PATIENCE_S)
+    out, _ = process.communicate(timeout=TIMEOUT_S)
     assert process.returncode == 0
     found = re.search(r"^drillyard_loop_lag_seconds (\S+)$", out, re.MULTILINE)
     assert found is not None
@@ -165,17 +165,17 @@ async def main(member: ServerProcess) -> None:
         ("PD_SIGNALS", "SIGQUIT", 1),
     ],
 )
-def test_a_member_ends_as_the_real_server(tmp_path: Path, rules: str, name: str, code: int) -> None:
+def test_exit_code_after_a_signal_matches_the_real_server(tmp_path: Path, rules: str, name: str, code: int) -> None:
     process = start(tmp_path, f"SIGNALS = {rules}\n{WAITING}")
     assert process.stdout is not None
     assert process.stdout.readline() == "ready\n"
     process.send_signal(signal.Signals[name])
-    ended, said, log = finish(process, tmp_path)
-    assert (ended, said) == (code, "")
+    ended, stderr, log = finish(process, tmp_path)
+    assert (ended, stderr) == (code, "")
     assert (f"[signal={name}]" in log) == ("cleaned up" in log) == (code >= 0)
 
 
-def test_pd_survives_what_no_go_program_waits_for(tmp_path: Path) -> None:
+def test_pd_ignores_the_signals_that_go_ignores(tmp_path: Path) -> None:
     process = start(tmp_path, f"SIGNALS = PD_SIGNALS\n{WAITING}")
     assert process.stdout is not None
     assert process.stdout.readline() == "ready\n"

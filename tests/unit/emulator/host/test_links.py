@@ -1,4 +1,4 @@
-"""Faults of the network between a member and its peers: bytes wait, come later, and are never lost."""
+"""Test network faults between a member and its peers: bytes are held or delayed, but never lost."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from drillyard.wire.rpc import Channel
 
 ME = (os.getpid(),)
 SECRET = {SECRET_HEADER: "sesame"}
-SHORT_S = 0.3  # in which an answer would have come
+SHORT_S = 0.3  # long enough for a response to arrive on a healthy link
 CUT = RuleCondition(is_cut=True)
 
 
@@ -52,7 +52,7 @@ async def raw_get(request: kvrpcpb.RawGetRequest) -> kvrpcpb.RawGetResponse:
 
 @asynccontextmanager
 async def member(tmp_path: Path) -> AsyncIterator[tuple[LinkFaultController, Channel, str]]:
-    """Its links, a client's connection that is there already, and where it takes HTTP."""
+    """Start a listener and yield its fault controller, a connected gRPC channel and its HTTP URL."""
     links, router, controls = LinkFaultController(), Router(), ControlEndpoints(b"sesame")
     controls.add(PATH, links.handle_request)
 
@@ -76,13 +76,13 @@ async def get(channel: Channel, key: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("rule", [Rule(ME, incoming=CUT), Rule(ME, outgoing=CUT), Rule((1,), True, CUT, CUT)])
-def test_a_cut_link_goes_on_where_it_was(run: Any, tmp_path: Path, rule: Rule) -> None:
+def test_traffic_resumes_after_a_cut_is_removed(run: Any, tmp_path: Path, rule: Rule) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, url):
             links.set_rules(LinkRules((rule,), 60))
             asked = [asyncio.create_task(get(channel, b"%d" % number)) for number in range(5)]
             other = Channel(*url.removeprefix("http://").split(":"))  # type: ignore[arg-type]
-            asked.append(asyncio.create_task(get(other, b"new")))  # a connection that is made meanwhile
+            asked.append(asyncio.create_task(get(other, b"new")))  # a connection opened during the fault
             done, _ = await asyncio.wait(asked, timeout=SHORT_S)
             assert not done
             links.set_rules(LinkRules((), 0))
@@ -105,7 +105,7 @@ def test_a_delay_counts_for_each_direction(run: Any, tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_delayed_link_reads_on_after_it_held_too_much(run: Any, tmp_path: Path) -> None:
+def test_delayed_link_resumes_reading_after_its_queue_was_full(run: Any, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, _):
             links.set_rules(LinkRules((Rule(ME, incoming=RuleCondition(delay_ms=300)),), 60))
@@ -125,8 +125,8 @@ def test_what_was_sent_before_a_connection_is_closed_arrives(run: Any, tmp_path:
 
 
 @pytest.mark.parametrize("has_diag", [True, False])
-def test_the_far_end_of_a_connection_belongs_to_a_process(monkeypatch: pytest.MonkeyPatch, has_diag: bool) -> None:
-    """By what the kernel tells of one connection, where it does, and by ports elsewhere."""
+def test_remote_socket_is_mapped_to_its_process(monkeypatch: pytest.MonkeyPatch, has_diag: bool) -> None:
+    """The owner is found through sock_diag where the kernel supports it, and by port number elsewhere."""
     if has_diag and sys.platform != "linux":
         return
     assert (sys.platform == "linux") == socket_owners.HAS_DIAG
@@ -140,7 +140,7 @@ def test_the_far_end_of_a_connection_belongs_to_a_process(monkeypatch: pytest.Mo
             assert number != socket_owners.remote_socket_id(here.getpeername(), here.getsockname())
 
 
-def test_others_are_not_touched(run: Any, tmp_path: Path) -> None:
+def test_rules_do_not_affect_other_processes(run: Any, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, _):
             links.set_rules(LinkRules((Rule(ME, is_inverted=True, incoming=CUT), Rule((1,), incoming=CUT)), 60))
@@ -149,7 +149,7 @@ def test_others_are_not_touched(run: Any, tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_rules_end_by_themselves(run: Any, tmp_path: Path) -> None:
+def test_rules_expire(run: Any, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, _):
             links.set_rules(LinkRules((Rule(ME, incoming=CUT),), 0.05))
@@ -172,7 +172,7 @@ def test_without_the_secret_a_control_path_is_like_an_unknown_one(tmp_path: Path
             links.set_rules(LinkRules((Rule(ME, incoming=CUT),), 60))
             asked = asyncio.create_task(ask(url + PATH, "GET"))
             done, _ = await asyncio.wait([asked], timeout=SHORT_S)
-            assert not done, "it is held back like any other request"
+            assert not done, "a control request without the secret must be held like any other request"
             links.set_rules(LinkRules((), 0))
             assert (await asked)[0] == 404
 

@@ -1,4 +1,4 @@
-"""The log's line format, and that nothing in a line can break it."""
+"""Test the log line format, including the escaping of special characters."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def test_it_appends(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /dev/full")
-def test_lines_that_a_full_disk_took_are_counted_and_said() -> None:
+def test_lines_lost_to_a_full_disk_are_counted() -> None:
     full = os.open("/dev/full", os.O_WRONLY)
     reader, writer = os.pipe()
     log = logs.Logger(full)

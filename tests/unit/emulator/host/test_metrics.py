@@ -1,4 +1,4 @@
-"""Metrics, read back by Prometheus' own parser."""
+"""Test the metrics output by reading it back with the official Prometheus parser."""
 
 from __future__ import annotations
 
@@ -83,12 +83,12 @@ def test_values_can_be_refreshed_and_forgotten() -> None:
     assert ("pd_stores", (("state", "down"),)) not in parsed(registry)
 
 
-def test_mistakes_of_ours_raise() -> None:
+def test_registry_misuse_raises() -> None:
     registry = Registry()
     family = registry.counter("a_total", "A.", ("type",))
-    with pytest.raises(ValueError, match="exists already"):
+    with pytest.raises(ValueError, match="already exists"):
         registry.gauge("a_total", "A.")
-    with pytest.raises(ValueError, match="no metric name"):
+    with pytest.raises(ValueError, match="not a valid metric name"):
         registry.gauge("a-b", "A.")
     with pytest.raises(ValueError, match="labels"):
         family.labels()

@@ -1,4 +1,4 @@
-"""One port, two protocols: what tells them apart, and what misbehaving clients get."""
+"""Test serving gRPC and HTTP on one port: protocol detection and the handling of misbehaving clients."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from drillyard.emulator.host.member import FatalServerError, PortListener
 from drillyard.wire import kvrpcpb, services
 from tests.support.waiting import until_async
 
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
 
 def loops() -> list[Any]:
@@ -34,7 +34,7 @@ def loops() -> list[Any]:
 def run(request: pytest.FixtureRequest) -> Callable[[Awaitable[None]], None]:
     def run_on(test: Awaitable[None]) -> None:
         with asyncio.Runner(loop_factory=request.param) as runner:
-            runner.run(asyncio.wait_for(test, PATIENCE_S))
+            runner.run(asyncio.wait_for(test, TIMEOUT_S))
 
     return run_on
 
@@ -82,13 +82,13 @@ async def get_over_grpc(port: int) -> bytes:
     return answer.value
 
 
-async def say(port: int, *pieces: bytes, pause_s: float = 0.0) -> bytes:
-    """Sends pieces and gives all that comes back until the server closes."""
+async def send_raw(port: int, *pieces: bytes, pause_s: float = 0.0) -> bytes:
+    """Send the pieces and return all bytes received until the server disconnects."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     answer = b""
     with contextlib.suppress(ConnectionError):
         for piece in pieces:
-            if writer.is_closing():  # uvloop raises no ConnectionError for a write after that
+            if writer.is_closing():  # uvloop does not raise ConnectionError on a closed transport
                 break
             writer.write(piece)
             await writer.drain()
@@ -121,7 +121,7 @@ def test_the_official_grpc_client_on_the_shared_port(log: Logger) -> None:
             )
             assert (await call(kvrpcpb.RawGetRequest(key=b"k"))).value == b"k"
 
-    asyncio.run(asyncio.wait_for(check(), PATIENCE_S))
+    asyncio.run(asyncio.wait_for(check(), TIMEOUT_S))
 
 
 @pytest.mark.parametrize("size", [1, 3, 14, 24])
@@ -164,13 +164,13 @@ def test_statuses(log: Logger, method: str, path: str, headers: dict[str, str], 
         async with listening(log) as listener:
             fields = {"Host": f"127.0.0.1:{listener.port}", "Connection": "close", **headers}
             head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
-            answer = await say(listener.port, f"{method} {path} HTTP/1.1\r\n{head}\r\n".encode())
+            answer = await send_raw(listener.port, f"{method} {path} HTTP/1.1\r\n{head}\r\n".encode())
             first, _, rest = answer.decode().partition("\r\n")
             assert first.split()[1] == str(status)
             if body is not None:
                 assert rest.partition("\r\n\r\n")[2] == body
 
-    asyncio.run(asyncio.wait_for(check(), PATIENCE_S))
+    asyncio.run(asyncio.wait_for(check(), TIMEOUT_S))
 
 
 def test_a_handler_that_breaks_is_logged_and_the_connection_lives_on(run: Any, log: Logger, tmp_path: Path) -> None:
@@ -189,7 +189,7 @@ def test_head_answers_without_the_body(run: Any, log: Logger) -> None:
     async def check() -> None:
         async with listening(log) as listener:
             request = b"HEAD /store/4 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
-            head, _, body = (await say(listener.port, request)).partition(b"\r\n\r\n")
+            head, _, body = (await send_raw(listener.port, request)).partition(b"\r\n\r\n")
             assert b"200 OK" in head
             assert b"Content-Length: 45" in head
             assert body == b""
@@ -202,7 +202,7 @@ def test_requests_in_one_piece_are_answered_in_order(run: Any, log: Logger) -> N
         async with listening(log) as listener:
             many = b"".join(b"GET /store/%d HTTP/1.1\r\nHost: x\r\n\r\n" % number for number in range(20))
             last = b"GET /store/last HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
-            answer = await say(listener.port, many + last)
+            answer = await send_raw(listener.port, many + last)
             ids = [json.loads(part.partition(b"\r\n\r\n")[2])["id"] for part in answer.split(b"HTTP/1.1 200 OK")[1:]]
             assert ids == [*map(str, range(20)), "last"]
 
@@ -217,7 +217,7 @@ def test_a_client_that_closes_after_asking_still_gets_its_answer(run: Any, log: 
             writer.write_eof()
             assert b'"id": "4"' in await reader.read()
             writer.close()
-            await gone(listener)
+            await wait_for_disconnects(listener)
 
     run(check())
 
@@ -237,38 +237,38 @@ def test_a_client_that_closes_after_asking_still_gets_its_answer(run: Any, log: 
         (b"PRI * HTTP/1.1\r\n\r\n", 400),
     ],
 )
-def test_what_is_no_http_is_refused_and_the_others_live_on(run: Any, log: Logger, sent: bytes, status: int) -> None:
+def test_invalid_http_is_rejected_without_affecting_other_clients(
+    run: Any, log: Logger, sent: bytes, status: int
+) -> None:
     async def check() -> None:
         async with listening(log) as listener:
-            answer = await say(listener.port, sent)
+            answer = await send_raw(listener.port, sent)
             assert answer.split()[1] == str(status).encode()
             assert answer.startswith(b"HTTP/1.1 ")
-            await gone(listener)
+            await wait_for_disconnects(listener)
             assert await get_over_grpc(listener.port) == b"k"
 
     run(check())
 
 
-def test_a_port_without_http_closes_on_it(run: Any, log: Logger) -> None:
+def test_grpc_only_port_closes_http_connections(run: Any, log: Logger) -> None:
     async def check() -> None:
         listener = PortListener(log)
         await listener.start("127.0.0.1", 0, {services.TIKV.RawGet: raw_get})
-        assert await say(listener.port, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n") == b""
+        assert await send_raw(listener.port, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n") == b""
         assert await get_over_grpc(listener.port) == b"k"
         await listener.close()
 
     run(check())
 
 
-async def gone(listener: PortListener) -> None:
-    """Until the server has forgotten every connection."""
+async def wait_for_disconnects(listener: PortListener) -> None:
+    """Wait until the listener has no open connections."""
     await until_async(lambda: listener.connections == 0)
 
 
 @pytest.mark.parametrize("opening", [b"", b"P", b"PRI * HTTP/2", b"GET /store/4 HTT", b"GET / HTTP/1.1\r\nHost: x\r\n"])
-def test_half_open_connections_are_given_up(
-    run: Any, log: Logger, monkeypatch: pytest.MonkeyPatch, opening: bytes
-) -> None:
+def test_half_open_connections_time_out(run: Any, log: Logger, monkeypatch: pytest.MonkeyPatch, opening: bytes) -> None:
     monkeypatch.setattr(member, "SNIFF_S", 0.1)
     monkeypatch.setattr(http, "HEAD_S", 0.1)
 
@@ -279,48 +279,48 @@ def test_half_open_connections_are_given_up(
             with contextlib.suppress(ConnectionError):
                 assert await reader.read() == b""
             writer.close()
-            await gone(listener)
+            await wait_for_disconnects(listener)
 
     run(check())
 
 
-def test_a_head_that_trickles_in_is_given_up(run: Any, log: Logger, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A byte now and then does not buy more time."""
+def test_slow_headers_time_out(run: Any, log: Logger, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Sending an occasional byte does not extend the header timeout."""
     monkeypatch.setattr(http, "HEAD_S", 0.2)
 
     async def check() -> None:
         async with listening(log) as listener:
             trickle = [b"GET /store/4 HTTP/1.1\r\n", *[b"X-%d: y\r\n" % n for n in range(100)]]
-            assert await say(listener.port, *trickle, pause_s=0.02) == b""
-            await gone(listener)
+            assert await send_raw(listener.port, *trickle, pause_s=0.02) == b""
+            await wait_for_disconnects(listener)
 
     run(check())
 
 
-def test_a_body_that_trickles_in_is_given_up(run: Any, log: Logger, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_body_times_out(run: Any, log: Logger, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http, "BODY_S", 0.2)
 
     async def check() -> None:
         async with listening(log) as listener:
             head = b"POST /store/4 HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\n"
-            assert await say(listener.port, head, *[b"x"] * 100, pause_s=0.02) == b""
-            await gone(listener)
+            assert await send_raw(listener.port, head, *[b"x"] * 100, pause_s=0.02) == b""
+            await wait_for_disconnects(listener)
 
     run(check())
 
 
-def test_an_idle_connection_is_given_up(run: Any, log: Logger, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_connection_times_out(run: Any, log: Logger, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http, "IDLE_S", 0.1)
 
     async def check() -> None:
         async with listening(log) as listener:
-            answer = await say(listener.port, b"GET /store/4 HTTP/1.1\r\nHost: x\r\n\r\n")
+            answer = await send_raw(listener.port, b"GET /store/4 HTTP/1.1\r\nHost: x\r\n\r\n")
             assert b"200 OK" in answer
 
     run(check())
 
 
-def test_a_client_that_does_not_read_is_given_up(run: Any, log: Logger, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_that_does_not_read_times_out(run: Any, log: Logger, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http, "DRAIN_S", 0.2)
 
     async def check() -> None:
@@ -328,22 +328,20 @@ def test_a_client_that_does_not_read_is_given_up(run: Any, log: Logger, monkeypa
             _, writer = await asyncio.open_connection("127.0.0.1", listener.port, limit=1024)
             writer.write(b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n" * 8)
             await until_async(lambda: listener.connections > 0)
-            await gone(listener)
+            await wait_for_disconnects(listener)
             writer.close()
 
     run(check())
 
 
-def test_a_grpc_connection_that_shows_no_life_is_given_up(
-    run: Any, log: Logger, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_silent_grpc_connection_times_out(run: Any, log: Logger, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(member, "SILENCE_S", 0.05)
 
     async def check() -> None:
         async with listening(log) as listener:
-            answer = await say(listener.port, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-            assert answer[3] == 4  # SETTINGS, then pings, then the end
-            await gone(listener)
+            answer = await send_raw(listener.port, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+            assert answer[3] == 4  # the server sends SETTINGS and pings, then disconnects
+            await wait_for_disconnects(listener)
 
     run(check())
 
@@ -357,10 +355,10 @@ def test_too_many_connections_are_turned_away(
         async with listening(log) as listener:
             held = [await asyncio.open_connection("127.0.0.1", listener.port) for _ in range(5)]
             await until_async(lambda: listener.connections == 5)
-            assert await say(listener.port, b"GET /store/4 HTTP/1.1\r\nHost: x\r\n\r\n") == b""
+            assert await send_raw(listener.port, b"GET /store/4 HTTP/1.1\r\nHost: x\r\n\r\n") == b""
             for _, writer in held:
                 writer.close()
-            await gone(listener)
+            await wait_for_disconnects(listener)
             assert await get_over_grpc(listener.port) == b"k"
 
     run(check())
@@ -380,12 +378,12 @@ def test_closing_ends_every_connection(run: Any, log: Logger) -> None:
                 with contextlib.suppress(ConnectionError):
                     await reader.read()
                 writer.close()
-            await gone(listener)
+            await wait_for_disconnects(listener)
 
     run(check())
 
 
-def test_a_taken_port_is_a_named_stop(run: Any, log: Logger) -> None:
+def test_port_in_use_is_a_fatal_error(run: Any, log: Logger) -> None:
     async def check() -> None:
         async with listening(log) as first:
             with pytest.raises(FatalServerError, match=rf"cannot listen on 127.0.0.1:{first.port}: .*in use"):

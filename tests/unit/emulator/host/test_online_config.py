@@ -1,4 +1,4 @@
-"""A store's /config against the recorded one of a real TiKV 8.1.0, and changes of it."""
+"""Compare a store's /config with a recording from a real TiKV 8.1.0, and test online changes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def flat(table: dict[str, Any], prefix: str = "") -> dict[str, Any]:
     return found
 
 
-def test_it_has_the_real_keys_and_forms(tmp_path: Path) -> None:
+def test_config_has_the_same_keys_and_types_as_real_tikv(tmp_path: Path) -> None:
     (tmp_path / "tikv.toml").write_text(RECORDED_WITH)
     online = OnlineConfig(configure([f"--config={tmp_path / 'tikv.toml'}"]), lambda changed: None)
     shown = flat(online.document(is_full=False))
@@ -74,7 +74,7 @@ def test_a_change_is_applied_and_shown() -> None:
     ids=lambda text: text[:40],
 )
 def test_a_refused_change_changes_nothing(name: str, text: str, why: str) -> None:
-    online = OnlineConfig(configure([]), lambda changed: pytest.fail("it was applied"))
+    online = OnlineConfig(configure([]), lambda changed: pytest.fail("the rejected change was applied"))
     before = online.document(is_full=True)
     with pytest.raises(ConfigChangeRejected, match=why):
         online.change({"raftstore.raft-log-gc-threshold": "7", name: text})

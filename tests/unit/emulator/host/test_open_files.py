@@ -1,4 +1,4 @@
-"""A member's limit of open files, on a stand-in for the kernel."""
+"""Test raising a member's open-files limit, with fake rlimit calls."""
 
 import resource
 

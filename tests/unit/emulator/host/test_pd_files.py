@@ -1,4 +1,4 @@
-"""Settings of a configuration file of PD that the emulator does not act on, and older names of those it does."""
+"""Test PD configuration files with deprecated keys and with settings that the emulator ignores."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_settings_without_effect_are_kept_for_config(tmp_path: Path) -> None:
     assert options.shown == {"schedule.enable-witness": "true", "replication-mode.dr-auto-sync.label-key": "a"}
 
 
-def test_older_keys_say_the_contrary(tmp_path: Path) -> None:
+def test_deprecated_keys_are_translated(tmp_path: Path) -> None:
     options = started(
         tmp_path,
         "[schedule]\ndisable-remove-down-replica = true\nstore-balance-rate = 3.0\n"

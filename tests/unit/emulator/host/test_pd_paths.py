@@ -1,4 +1,4 @@
-"""PD sends clients on from paths that are written in another way than its own."""
+"""Test that PD redirects non-canonical URL paths."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which regions a store reports to PD, and when."""
+"""Test which regions a store reports to PD, and when."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from drillyard.emulator.tikv.heartbeats import HeartbeatIntervals, HeartbeatSend
 
 
 def test_the_parts_of_a_split_are_reported_before_they_have_leaders() -> None:
-    """PD has no region for their keys until then. Other regions are reported by their leaders alone."""
+    """Until they are reported, PD has no region for their keys. Other regions are reported only by their leaders."""
     asked: list[tuple[int, bool]] = []
 
     def report(region_id: int, *, may_be_candidate: bool) -> None:

@@ -1,4 +1,4 @@
-"""A cluster put together by hand, for one look of a checker or one turn of a scheduler."""
+"""A hand-built cluster state for running a single checker or scheduler pass."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ ROLES = {"": metapb.Voter, "L": metapb.Learner, "+": metapb.IncomingVoter, "-": 
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """What a leader says of its region. Peers are named by their stores."""
+    """The peer health in a region heartbeat. Peers are identified by store ID."""
 
     pending: tuple[int, ...] = ()
     down: tuple[int, ...] = ()
-    leader: int = 0  # none: the first peer's store
+    leader: int = 0  # 0 means the first peer's store
 
 
-SOUND = Health()
+HEALTHY = Health()
 
 
 class Bench:
@@ -65,9 +65,17 @@ class Bench:
         return self
 
     def region(
-        self, region_id: int, peers: str, health: Health = SOUND, size: int = 10, keys: tuple[bytes, bytes] = (b"", b"")
+        self,
+        region_id: int,
+        peers: str,
+        health: Health = HEALTHY,
+        size: int = 10,
+        keys: tuple[bytes, bytes] = (b"", b""),
     ) -> metapb.Region:
-        """Peers as "1 2 3L 4+ 5-": their stores and roles. Their ids are the region's and the store's together."""
+        """Add a region. `peers` lists store IDs with suffixes from `ROLES`, such as "1 2 3L 4+ 5-".
+
+        A peer's ID is 100 times the region ID plus the store ID.
+        """
         metas = [
             metapb.Peer(
                 id=region_id * 100 + int(text.rstrip("L+-")),
@@ -99,7 +107,7 @@ class Bench:
         return meta
 
     def flow(self, region_id: int, megabytes_s: int) -> None:
-        """So much was written to a region every second, for five minutes on end."""
+        """Report a constant write rate for the region over the last five minutes."""
         meta = self.cluster.regions.get(region_id)
         assert meta is not None
         leader = self.reports.regions[region_id].leader
@@ -109,7 +117,7 @@ class Bench:
                 self.hot.on_heartbeat(meta, leader, peer.store_id, flow)
         self.placement.flows.set_statistics(self.hot, HotPeerCache(READ))
 
-    # ---- looks ----
+    # ---- queries ----
 
     def cluster_view(self) -> ClusterView:
         return self.placement.cluster_view(self.now_ns)
@@ -120,7 +128,7 @@ class Bench:
         return view
 
     def wanted(self, region_id: int) -> list[PlacementOperator]:
-        """What a region needs, as the checkers see it."""
+        """Return the scheduling operators that the checkers create for a region."""
         cluster_view = self.cluster_view()
         region = cluster_view.region(region_id)
         assert region is not None
@@ -130,8 +138,8 @@ class Bench:
         return self.placement._new_scheduler_context(self.cluster_view())
 
 
-def told(operators: list[PlacementOperator]) -> list[str]:
-    """Names and briefs, as PD shows them."""
+def summarise(operators: list[PlacementOperator]) -> list[str]:
+    """Format each scheduling operator's description and summary as PD does."""
     return [f"{each.desc}: {each.brief}" for each in operators]
 
 

@@ -1,9 +1,8 @@
-"""A cluster without Raft, on virtual time: stores that apply PD's steps or lose them, and the shipped decisions
-of PD's leader.
+"""A seeded cluster simulation without Raft, which runs the PD leader's real scheduling code on virtual time.
 
-Regions are kept as one truth each: who its peers are, which of them leads, who has caught up. A step is taken only if
-it reaches the region's leader while the region's epoch is the one that came with it, as a store takes it. Everything is
-by one seed.
+Each region has a single shared state: its peers, its leader and the peers that are still catching up. PD's steps can
+be lost or delayed. As on a real store, a step is applied only if it reaches the region's leader and its epoch is
+still current.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ V, L, IN, OUT = metapb.Voter, metapb.Learner, metapb.IncomingVoter, metapb.Demot
 @dataclass(slots=True)
 class Region:
     meta: metapb.Region
-    leader: int  # a peer
+    leader: int  # peer ID
     size: int
     term: int = 6
     beat_ns: int = 0
@@ -49,7 +48,7 @@ class Region:
 @dataclass(slots=True)
 class Store:
     id: int
-    silent_since: int = -1  # -1: it is there
+    silent_since: int = -1  # -1 while the store is alive
     beat_ns: int = 0
     slow_score: int = 1
 
@@ -59,8 +58,8 @@ class Store:
 
 
 @dataclass(frozen=True, slots=True)
-class Trouble:
-    """What goes wrong, in percent."""
+class FaultPercentages:
+    """Fault probabilities, in percent."""
 
     lost_steps: int = 0
     lost_beats: int = 0
@@ -74,18 +73,18 @@ class World:
         self.cluster = ClusterState()
         self.stores = {store_id: Store(store_id) for store_id in range(1, stores + 1)}
         self.regions: dict[int, Region] = {}
-        self.trouble = Trouble()
-        self.orders: list[str] = []  # every step that was sent, in words
+        self.faults = FaultPercentages()
+        self.orders: list[str] = []  # the text of every step that PD has sent
         self._late: list[tuple[int, StoreResponse]] = []
         self._term = 0
         self._seen_peers: set[int] = set()
         self.set({"patrol-region-interval": "1s", **(settings or {})})
-        self.mind = self.lead()
+        self.coordinator = self.lead()
 
     # ---- PD ----
 
     def lead(self) -> Coordinator:
-        """A leader of PD that knows what was agreed on, and nothing else."""
+        """Start a new PD leader that knows only the replicated state."""
         self._term += 1
         self._late.clear()
         command = build_lead_command(Candidate(1, 7), self._term, self.now_ns // 10**6)
@@ -95,8 +94,8 @@ class World:
             region.beat_ns = 0
         for store in self.stores.values():
             store.beat_ns = 0
-        self.mind = Coordinator(self.cluster, settings, start.ids)
-        return self.mind
+        self.coordinator = Coordinator(self.cluster, settings, start.ids)
+        return self.coordinator
 
     def apply(self, command: drillpb.PdCommand) -> None:
         outcome = self.cluster.apply(command.SerializeToString())
@@ -108,10 +107,10 @@ class World:
             name = key if key.startswith("scheduler.") else next(own)
             self.apply(drillpb.PdCommand(setting=drillpb.PdSetting(key=name, value=json.dumps(value))))
 
-    # ---- the beginning ----
+    # ---- setup ----
 
     def bootstrap(self, cuts: int, size: int, voters: int = 1) -> None:
-        """The whole key space in regions of one size, all on the first stores."""
+        """Divide the key space into `cuts` regions of equal size, with peers on the first `voters` stores."""
         metas: list[metapb.Region] = []
         edges = [b"", *(b"k%04d" % place for place in range(1, cuts)), b""]
         for place in range(cuts):
@@ -141,10 +140,10 @@ class World:
         self.apply(drillpb.PdCommand(label_store=drillpb.PdStoreLabels(store_id=store_id, labels=pairs)))
 
     def take_id(self) -> int:
-        taken = self.mind.allocate_id()
+        taken = self.coordinator.allocate_id()
         if not taken:
             self._drive()
-            taken = self.mind.allocate_id()
+            taken = self.coordinator.allocate_id()
         assert taken
         return taken
 
@@ -161,21 +160,21 @@ class World:
             if (
                 store.is_alive
                 and self.now_ns - store.beat_ns >= STORE_BEAT_NS
-                and not self._is(self.trouble.lost_beats)
+                and not self._happens(self.faults.lost_beats)
             ):
                 store.beat_ns = self.now_ns
                 self._beat(store)
         for region in list(self.regions.values()):
-            self._live(region)
+            self._tick_region(region)
         due = [send for at_ns, send in self._late if at_ns <= self.now_ns]
         self._late = [(at_ns, send) for at_ns, send in self._late if at_ns > self.now_ns]
         for send in due:
-            self._obey(send)
-        while self.mind.tick(self.now_ns):
+            self._apply_step(send)
+        while self.coordinator.tick(self.now_ns):
             self._drive()
         self._drive()
 
-    def _is(self, percent: int) -> bool:
+    def _happens(self, percent: int) -> bool:
         return self.random_below.below(100) < percent
 
     def _beat(self, store: Store) -> None:
@@ -192,32 +191,32 @@ class World:
             region_count=len(held),
             slow_score=store.slow_score,
         )
-        assert self.mind.on_store_heartbeat(stats, self.now_ns) is None
+        assert self.coordinator.on_store_heartbeat(stats, self.now_ns) is None
         self._drive()
 
     def _drive(self) -> None:
-        """Carries out what the mind wants, until it wants nothing more."""
-        while (output := self.mind.take_output()).proposals or output.sends:
+        """Apply the coordinator's proposals and queue its messages until it has no more output."""
+        while (output := self.coordinator.take_output()).proposals or output.sends:
             for proposal in output.proposals:
                 outcome = self.cluster.apply(proposal.command.SerializeToString())
-                self.mind.on_proposal_applied(proposal, outcome, self.now_ns)
+                self.coordinator.on_proposal_applied(proposal, outcome, self.now_ns)
             for send in output.sends:
                 if send.response.HasField("header") and send.response.header.HasField("error"):
                     continue
                 self.orders.append(str(send.response))
-                if self._is(self.trouble.lost_steps):
+                if self._happens(self.faults.lost_steps):
                     continue
-                delay_ns = self.random_below.below(3 * SECOND_NS) if self._is(self.trouble.late_steps) else 0
+                delay_ns = self.random_below.below(3 * SECOND_NS) if self._happens(self.faults.late_steps) else 0
                 self._late.append((self.now_ns + delay_ns, send))
 
     # ---- regions ----
 
-    def _live(self, region: Region) -> None:
+    def _tick_region(self, region: Region) -> None:
         region.pending = {peer: at_ns for peer, at_ns in region.pending.items() if at_ns > self.now_ns}
         leader = region.peer(region.leader)
         if leader is None or not self.stores[leader.store_id].is_alive:
             self._elect(region)
-        elif self.now_ns - region.beat_ns >= REGION_BEAT_NS and not self._is(self.trouble.lost_beats):
+        elif self.now_ns - region.beat_ns >= REGION_BEAT_NS and not self._happens(self.faults.lost_beats):
             self.report(region)
 
     def _elect(self, region: Region) -> None:
@@ -230,7 +229,7 @@ class World:
             self.report(region)
 
     def report(self, region: Region) -> None:
-        """The leader tells PD, unless it lags behind a merge that took the region away."""
+        """Send a region heartbeat to PD, if the region has a live leader."""
         region.beat_ns = self.now_ns
         leader = region.peer(region.leader)
         if leader is None or not self.stores[leader.store_id].is_alive:
@@ -251,12 +250,12 @@ class World:
             down_peers=[stats for stats in down if stats.down_seconds >= 30],
             pending_peers=[peer for peer in meta.peers if peer.id in region.pending or peer in dead],
         )
-        self.mind.on_region_heartbeat(request, self.now_ns)
+        self.coordinator.on_region_heartbeat(request, self.now_ns)
         self._drive()
 
     # ---- steps ----
 
-    def _obey(self, send: StoreResponse) -> None:
+    def _apply_step(self, send: StoreResponse) -> None:
         order = send.response
         region = self.regions.get(order.region_id)
         if region is None or order.region_epoch != region.meta.region_epoch or order.target_peer.id != region.leader:
@@ -294,24 +293,24 @@ class World:
         peer, known = change.peer, region.peer(change.peer.id)
         on_store = next((each for each in region.meta.peers if each.store_id == peer.store_id), None)
         if change.change_type == eraftpb.RemoveNode:
-            assert known is not None, "a peer that is not there is removed"
-            assert known.id != region.leader, "a leader is removed"
+            assert known is not None, "PD removed a peer that does not exist"
+            assert known.id != region.leader, "PD removed a leader"
             region.meta.peers.remove(known)
             region.pending.pop(known.id, None)
             return
         if known is None:
-            assert change.change_type == eraftpb.AddLearnerNode, "a voter is added at once"
+            assert change.change_type == eraftpb.AddLearnerNode, "PD added a voter that was not a learner first"
             assert on_store is None, "two peers on one store"
             assert peer.id not in self._seen_peers, "an id was given to two peers"
             self._seen_peers.add(peer.id)
             region.meta.peers.add(id=peer.id, store_id=peer.store_id, role=L)
             region.pending[peer.id] = self.now_ns + self.random_below.below(4 * SECOND_NS)
         elif change.change_type == eraftpb.AddNode:
-            assert known.role == L, "a voter is promoted"
-            assert peer.id not in region.pending, "a learner that lags behind is promoted"
+            assert known.role == L, "PD promoted a peer that is not a learner"
+            assert peer.id not in region.pending, "PD promoted a learner that has not caught up"
             known.role = IN if joint else V
         else:
-            assert joint or known.id != region.leader, "a leader is demoted"
+            assert joint or known.id != region.leader, "PD demoted a leader"
             known.role = OUT if joint else L
 
     def _transfer_leader(self, region: Region, order: pdpb.RegionHeartbeatResponse) -> None:
@@ -333,7 +332,7 @@ class World:
         meta = region.meta
         assert not meta.end_key or key < meta.end_key
         ids = [self.take_id() for _ in range(1 + len(meta.peers))]
-        self.mind.placement.record_split([meta.id, ids[0]], self.now_ns)
+        self.coordinator.placement.record_split([meta.id, ids[0]], self.now_ns)
         left = metapb.Region()
         left.CopyFrom(meta)
         left.id, left.end_key = ids[0], key
@@ -356,7 +355,9 @@ class World:
         if target is None or target.meta.region_epoch != order.merge.target.region_epoch:
             return
         mine = {peer.store_id: peer.role for peer in region.meta.peers}
-        assert mine == {peer.store_id: peer.role for peer in target.meta.peers}, "merged before they were aligned"
+        assert mine == {peer.store_id: peer.role for peer in target.meta.peers}, (
+            "PD merged regions whose peers are not on the same stores"
+        )
         if region.pending or target.pending or not self._has_quorum(target):
             return
         if region.meta.end_key and region.meta.end_key == target.meta.start_key:
@@ -370,7 +371,7 @@ class World:
         del self.regions[region.meta.id]
         self.report(target)
 
-    # ---- judgement ----
+    # ---- faults and checks ----
 
     def kill(self, store_id: int) -> None:
         self.stores[store_id].silent_since = self.now_ns
@@ -380,7 +381,7 @@ class World:
         self.stores[store_id].beat_ns = 0
 
     def counts(self) -> dict[int, int]:
-        """Peers on each store."""
+        """Return the number of peers on each store."""
         found = dict.fromkeys(self.stores, 0)
         for region in self.regions.values():
             for peer in region.meta.peers:
@@ -395,8 +396,8 @@ class World:
             found[leader.store_id] += 1
         return found
 
-    def complaints(self, replicas: int) -> list[str]:
-        """What is wrong with the regions as they are."""
+    def find_problems(self, replicas: int) -> list[str]:
+        """Describe every key range gap, unhealthy region and unfinished scheduling operator."""
         found: list[str] = []
         reached = b""
         for region in sorted(self.regions.values(), key=lambda each: each.meta.start_key):
@@ -411,6 +412,6 @@ class World:
                 found.append(f"region {meta.id} is not healthy: {dead} {region.pending}")
         if reached:
             found.append(f"nothing covers {reached!r} to the end")
-        for region_id, operator in self.mind.placement.controller.running.items():
+        for region_id, operator in self.coordinator.placement.controller.running.items():
             found.append(f"region {region_id} is still being worked on: {operator.desc}")
         return found

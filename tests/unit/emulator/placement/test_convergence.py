@@ -1,7 +1,7 @@
-"""Clusters by seed: stores that die and come back, steps that get lost or come late, leaders of PD that change.
+"""Test that scheduling converges after random store failures, lost or late steps and PD leader changes.
 
-After the trouble every region must be whole and in its place, leaders and peers in balance, no operator left; and then
-nothing may move any more.
+After the faults end, every region must be fully replicated, leaders and peers must be balanced, and no scheduling
+operator may remain. After that, PD must not move anything.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import placement_world
 import pytest
-from placement_world import Trouble, V, World
+from placement_world import FaultPercentages, V, World
 
 from drillyard.emulator.placement import checkers, placement
 from drillyard.emulator.placement.builder import OperatorBuilder
@@ -25,20 +25,20 @@ from drillyard.emulator.placement.steps import AddLearner, LeaveJoint, OperatorI
 
 SEEDS = range(12)
 REPLICAS = (1, 3, 3, 3, 5)
-LEADER_GAP = 10  # two stores that differ by more are out of balance: PD's tolerance at both ends
+LEADER_GAP = 10  # the largest allowed difference in leader counts: PD's tolerance of 5 for each store
 
 
-class Broken(AssertionError):
-    """A promise that was not kept."""
+class NotConverged(AssertionError):
+    """The cluster did not converge."""
 
 
-def troubled(seed: int) -> tuple[World, int]:
-    """A cluster in trouble for two minutes, with whatever the seed brings."""
+def run_with_faults(seed: int) -> tuple[World, int]:
+    """Run a random cluster under faults for two minutes. Return it with its replica count."""
     random = World(seed, 1).random_below
     replicas = REPLICAS[random.below(len(REPLICAS))]
     stores = max(replicas, 3 + random.below(4))
     size = (1, 3, 30)[random.below(3)]
-    interval = ("1h", "20s")[random.below(2)]  # after which small regions are merged
+    interval = ("1h", "20s")[random.below(2)]  # the delay before small regions are merged
     settings: dict[str, object] = {
         "max-replicas": replicas,
         "max-store-down-time": "60s",
@@ -54,14 +54,14 @@ def troubled(seed: int) -> tuple[World, int]:
     world.bootstrap(1 + random.below(30), size)
     for store_id in world.stores:
         world.label(store_id, zone=f"z{store_id % 3}")
-    world.trouble = Trouble(lost_steps=30, lost_beats=20, late_steps=50)
+    world.faults = FaultPercentages(lost_steps=30, lost_beats=20, late_steps=50)
     for _ in range(12):
         world.run(10)
-        mishap(world, replicas)
+        inject_fault(world, replicas)
     return world, replicas
 
 
-def mishap(world: World, replicas: int) -> None:
+def inject_fault(world: World, replicas: int) -> None:
     kind = world.random_below.below(6)
     alive = [store.id for store in world.stores.values() if store.is_alive]
     dead = [store.id for store in world.stores.values() if not store.is_alive]
@@ -85,8 +85,8 @@ def mishap(world: World, replicas: int) -> None:
 
 
 def heal(world: World, replicas: int) -> None:
-    """All stores come back, nothing gets lost; ends when nothing moves for half a minute, or with a verdict."""
-    world.trouble = Trouble()
+    """End all faults and run until PD has sent no step for 45 seconds, or a time limit passes."""
+    world.faults = FaultPercentages()
     world.set({"max-replicas": replicas, "scheduler.evict-leader-scheduler": None})
     for store in world.stores.values():
         if not store.is_alive:
@@ -101,25 +101,25 @@ def heal(world: World, replicas: int) -> None:
 
 
 def zones(store_ids: set[int]) -> set[int]:
-    """Where stores are, as `troubled` labels them."""
+    """Return the zones of the stores, as labelled by `run_with_faults`."""
     return {store_id % 3 for store_id in store_ids}
 
 
-def judge(world: World, replicas: int) -> None:
-    if complaints := world.complaints(replicas):
-        raise Broken(f"not healed: {complaints[:3]}")
+def check_converged(world: World, replicas: int) -> None:
+    if problems := world.find_problems(replicas):
+        raise NotConverged(f"not healed: {problems[:3]}")
     leaders = world.leaders()
     for region in world.regions.values():
         mine = region.peer(region.leader)
         assert mine is not None
         for peer in region.meta.peers:
             if leaders[mine.store_id] - leaders[peer.store_id] > LEADER_GAP and peer.role == V:
-                raise Broken(f"leaders are not in balance: {leaders}")
+                raise NotConverged(f"leaders are not in balance: {leaders}")
     sizes = dict.fromkeys(world.stores, 0)
     for region in world.regions.values():
         for peer in region.meta.peers:
             sizes[peer.store_id] += region.size
-    is_labelled = bool(world.mind.settings.placement_settings().location_labels)
+    is_labelled = bool(world.coordinator.settings.placement_settings().location_labels)
     average = sum(region.size for region in world.regions.values()) / len(world.regions)
     for region in world.regions.values():
         held = {peer.store_id for peer in region.meta.peers}
@@ -127,25 +127,25 @@ def judge(world: World, replicas: int) -> None:
             for target in set(sizes) - held:
                 may_move = not is_labelled or len(zones(held - {source} | {target})) >= len(zones(held))
                 if may_move and sizes[source] - sizes[target] > 2 * (average + region.size) + 2:
-                    raise Broken(f"regions are not in balance: {sizes}")
+                    raise NotConverged(f"regions are not in balance: {sizes}")
     before = len(world.orders)
     world.run(60)
     if len(world.orders) > before:
-        raise Broken(f"something moves still: {world.orders[-1]}")
+        raise NotConverged(f"PD is still scheduling: {world.orders[-1]}")
 
 
-def live(seed: int) -> None:
-    world, replicas = troubled(seed)
+def run_seed(seed: int) -> None:
+    world, replicas = run_with_faults(seed)
     heal(world, replicas)
-    judge(world, replicas)
+    check_converged(world, replicas)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_cluster_comes_to_rest(seed: int) -> None:
-    live(seed)
+def test_scheduling_converges(seed: int) -> None:
+    run_seed(seed)
 
 
-# ---- planted bugs: the same clusters must show each of them ----
+# ---- planted bugs, which the same simulation must detect ----
 
 Patch = Callable[[pytest.MonkeyPatch], None]
 
@@ -180,7 +180,7 @@ def balance_without_tolerance(patch: pytest.MonkeyPatch) -> None:
 
 
 def balance_by_what_reports_say_alone(patch: pytest.MonkeyPatch) -> None:
-    """Peers on their way to the emptiest store do not count, and there is no limit on how many go there."""
+    """Ignore moves in progress and remove the store limits, so that too many peers go to the emptiest store."""
     patch.setattr(OperatorController, "influence", lambda self, cluster_view, with_done=False: OperatorInfluence())
     patch.setattr(StoreSelector, "can_add_peer_now", lambda self, store: True)
     patch.setattr(StoreSelector, "can_remove_peer_now", lambda self, store: True)
@@ -211,11 +211,11 @@ def operators_of_merged_regions_stay(patch: pytest.MonkeyPatch) -> None:
         self._drop(operator)
         self._end_operator(operator, status, reason, now_ns)
 
-    patch.setattr(OperatorController, "_submit_removal", remove)
+    patch.setattr(OperatorController, "_remove", remove)
 
 
 def ids_from_the_beginning(patch: pytest.MonkeyPatch) -> None:
-    """Every lead begins its ids where the first one did."""
+    """Make every PD leader allocate the same IDs as the first leader."""
     patch.setattr(
         placement_world,
         "read_leadership_start",
@@ -246,7 +246,7 @@ def test_a_planted_bug_is_found(bug: Patch, monkeypatch: pytest.MonkeyPatch) -> 
     bug(monkeypatch)
     for seed in range(30):
         try:
-            live(seed)
+            run_seed(seed)
         except AssertionError:
             return
-    pytest.fail("it lived through thirty seeds")
+    pytest.fail("none of the 30 seeds detected the bug")

@@ -1,4 +1,4 @@
-"""The mind of PD's leader, driven by hand: nothing here has a clock, a socket or a loop."""
+"""Test the PD leader's coordinator step by step, without a clock, sockets or an event loop."""
 
 from __future__ import annotations
 
@@ -17,24 +17,24 @@ SECOND_NS = 10**9
 
 
 class Lead:
-    """A coordinator over a state that agrees to everything at once."""
+    """A coordinator whose proposals are applied immediately."""
 
     def __init__(self) -> None:
         self.cluster = ClusterState()
         outcome = self.cluster.apply(build_lead_command(Candidate(1, 7), 1, 1000).SerializeToString())
         start = read_leadership_start(outcome, self.cluster)
-        self.mind = Coordinator(
+        self.coordinator = Coordinator(
             self.cluster, CurrentSettings(PdOptions("pd0", "", "", "", "", "", ""), dict), start.ids
         )
         self.now_ns = SECOND_NS
 
     def drive(self) -> list[StoreResponse]:
-        """Carries out all that it wants until it wants nothing more; what it sends."""
+        """Apply proposals until the coordinator has no more output, and return the messages that it sent."""
         sends: list[StoreResponse] = []
-        while (output := self.mind.take_output()).proposals or output.sends:
+        while (output := self.coordinator.take_output()).proposals or output.sends:
             sends += output.sends
             for proposal in output.proposals:
-                self.mind.on_proposal_applied(
+                self.coordinator.on_proposal_applied(
                     proposal, self.cluster.apply(proposal.command.SerializeToString()), self.now_ns
                 )
         return sends
@@ -57,8 +57,8 @@ def test_a_step_follows_a_heartbeat_and_is_repeated_later() -> None:
     lead = Lead()
     region = lead.bootstrap(2)
     for store_id in (1, 2):
-        assert lead.mind.on_store_heartbeat(pdpb.StoreStats(store_id=store_id), lead.now_ns) is None
-    lead.mind.on_region_heartbeat(
+        assert lead.coordinator.on_store_heartbeat(pdpb.StoreStats(store_id=store_id), lead.now_ns) is None
+    lead.coordinator.on_region_heartbeat(
         pdpb.RegionHeartbeatRequest(region=region, leader=region.peers[0], term=6), lead.now_ns
     )
     (first,) = lead.drive()
@@ -67,31 +67,33 @@ def test_a_step_follows_a_heartbeat_and_is_repeated_later() -> None:
     (change,) = first.response.change_peer_v2.changes
     assert change.peer.store_id == 2
     lead.now_ns += 10 * SECOND_NS
-    lead.mind.tick(lead.now_ns)
+    lead.coordinator.tick(lead.now_ns)
     assert [send.response for send in lead.drive()] == [first.response]
 
 
-def test_a_meta_that_is_not_agreed_on_is_not_acted_on() -> None:
+def test_region_change_is_scheduled_only_after_it_is_replicated() -> None:
     lead = Lead()
     region = lead.bootstrap(2)
     for store_id in (1, 2):
-        lead.mind.on_store_heartbeat(pdpb.StoreStats(store_id=store_id), lead.now_ns)
+        lead.coordinator.on_store_heartbeat(pdpb.StoreStats(store_id=store_id), lead.now_ns)
     lead.drive()
     moved = metapb.Region()
     moved.CopyFrom(region)
     moved.region_epoch.conf_ver = 2
     request = pdpb.RegionHeartbeatRequest(region=moved, leader=region.peers[0], term=6)
-    lead.mind.on_region_heartbeat(request, lead.now_ns)
-    output = lead.mind.take_output()
+    lead.coordinator.on_region_heartbeat(request, lead.now_ns)
+    output = lead.coordinator.take_output()
     assert not output.sends
     (proposal,) = output.proposals
     assert proposal.command.put_region == moved
-    lead.mind.on_proposal_applied(proposal, lead.cluster.apply(proposal.command.SerializeToString()), lead.now_ns)
+    lead.coordinator.on_proposal_applied(
+        proposal, lead.cluster.apply(proposal.command.SerializeToString()), lead.now_ns
+    )
     assert [send.response.region_epoch.conf_ver for send in lead.drive()] == [2]
 
 
-def test_no_heartbeat_overtakes_the_one_that_brings_a_new_meta() -> None:
-    """The command was applied, and before its driver says so the region's next heartbeat comes in."""
+def test_heartbeats_stay_in_order_during_a_region_change() -> None:
+    """The next heartbeat arrives after the command is applied, but before the coordinator is notified."""
     lead = Lead()
     region = lead.bootstrap(1)
     moved = metapb.Region()
@@ -99,20 +101,24 @@ def test_no_heartbeat_overtakes_the_one_that_brings_a_new_meta() -> None:
     moved.region_epoch.conf_ver = 2
     moved.peers.add(id=102, store_id=2)
     before = pdpb.RegionHeartbeatRequest(region=moved, leader=moved.peers[0], term=6, pending_peers=[moved.peers[1]])
-    lead.mind.on_region_heartbeat(before, lead.now_ns)
-    (proposal,) = lead.mind.take_output().proposals
+    lead.coordinator.on_region_heartbeat(before, lead.now_ns)
+    (proposal,) = lead.coordinator.take_output().proposals
     outcome = lead.cluster.apply(proposal.command.SerializeToString())
-    lead.mind.on_region_heartbeat(pdpb.RegionHeartbeatRequest(region=moved, leader=moved.peers[0], term=6), lead.now_ns)
-    lead.mind.on_proposal_applied(proposal, outcome, lead.now_ns)
+    lead.coordinator.on_region_heartbeat(
+        pdpb.RegionHeartbeatRequest(region=moved, leader=moved.peers[0], term=6), lead.now_ns
+    )
+    lead.coordinator.on_proposal_applied(proposal, outcome, lead.now_ns)
     lead.drive()
-    assert not lead.mind.reports.regions[100].request.pending_peers
+    assert not lead.coordinator.reports.regions[100].request.pending_peers
 
 
-def test_ids_that_run_out_are_asked_for_once() -> None:
+def test_exhausted_id_window_is_refilled_once() -> None:
     lead = Lead()
-    taken = [lead.mind.allocate_id() for _ in range(1001)]
+    taken = [lead.coordinator.allocate_id() for _ in range(1001)]
     assert taken[-2:] == [1000, 0]
-    output = lead.mind.take_output()
+    output = lead.coordinator.take_output()
     (proposal,) = output.proposals
-    lead.mind.on_proposal_applied(proposal, lead.cluster.apply(proposal.command.SerializeToString()), lead.now_ns)
-    assert lead.mind.allocate_id() == 1001
+    lead.coordinator.on_proposal_applied(
+        proposal, lead.cluster.apply(proposal.command.SerializeToString()), lead.now_ns
+    )
+    assert lead.coordinator.allocate_id() == 1001

@@ -1,4 +1,4 @@
-"""A client can have PD go on from a timestamp that it gives, as after a restore."""
+"""Test resetting PD's timestamp oracle to a given timestamp, as is done after a restore."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ HOUR_MS = 3_600_000
 
 
 def oracle() -> TimestampOracle:
-    """It has granted five stamps in the millisecond 1000."""
+    """Return an oracle that has allocated five timestamps at physical time 1000 ms."""
     made = TimestampOracle(1000, 10_000)
     made.allocate(5, 1000)
     return made

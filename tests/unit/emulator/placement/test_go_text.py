@@ -1,4 +1,4 @@
-"""Messages in PD's errors, as a Go program prints them."""
+"""Test that protobuf messages in PD's errors are formatted as Go formats them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""PD's side of an unsafe recovery: from reports to plans."""
+"""Test how PD turns store reports into plans during an unsafe recovery."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def replica(region_id, stores, start=b"", end=b"", *, version=5, last=10, **flag
 
 
 class Rounds:
-    """Stores 1 and 2 are alive, 3 to 5 have failed."""
+    """Drives a recovery in which stores 1 and 2 are alive and stores 3 to 5 have failed."""
 
     def __init__(self, failed=frozenset({3, 4, 5}), ids=None):
         self.recovery = UnsafeRecovery(failed, (1, 2), (ids or count(100)).__next__, 0, 600)
@@ -87,7 +87,7 @@ def test_an_outdated_replica_is_removed_and_its_keys_get_an_empty_region():
     assert find_conflicting_regions(rounds.recovery.result, known, HeartbeatCache()) == [7]
 
 
-def test_a_hole_waits_for_ids():
+def test_key_range_gap_is_filled_once_ids_are_available():
     rounds = Rounds(ids=iter((0, 0, 100, 101)))
     assert rounds.report([]) is RecoveryStage.CREATE
     assert not rounds.plans[1].creates

@@ -1,4 +1,4 @@
-"""Rules that give regions labels. The expected messages are answers of a real PD 8.1."""
+"""Test region label rules. The expected messages come from a real PD 8.1."""
 
 from __future__ import annotations
 

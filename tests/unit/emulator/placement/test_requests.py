@@ -1,11 +1,11 @@
-"""What people ask of PD by hand: what they are told, and what is begun."""
+"""Test manual requests for PD scheduling operators: the operators created and the errors returned."""
 
 from __future__ import annotations
 
 from typing import Any
 
 import pytest
-from placement_bench import Bench, Health, steps, told
+from placement_bench import Bench, Health, steps, summarise
 
 from drillyard.emulator.placement.operator_api import CANNOT_ADD, OperatorApi, OperatorRefused
 from drillyard.emulator.placement.operators import PlacementOperator
@@ -58,9 +58,9 @@ def ask(bench: Bench, name: str, **wanted: Any) -> list[PlacementOperator]:
         ),
     ],
 )
-def test_what_is_begun(name: str, wanted: dict[str, Any], expected: str) -> None:
+def test_request_creates_an_operator(name: str, wanted: dict[str, Any], expected: str) -> None:
     (operator,) = ask(cluster(), name, **wanted)
-    assert told([operator]) == [expected]
+    assert summarise([operator]) == [expected]
     assert operator.kind.text.startswith("admin")
 
 
@@ -125,7 +125,7 @@ def test_a_merge_is_two_operators_with_the_peers_aligned() -> None:
         ({"name": "scatter-regions"}, 400, "region_ids is invalid"),
     ],
 )
-def test_what_is_refused(wanted: dict[str, Any], status: int, message: str) -> None:
+def test_invalid_request_is_rejected(wanted: dict[str, Any], status: int, message: str) -> None:
     bench = cluster()
     with pytest.raises(OperatorRefused) as refused:
         OperatorApi.at(bench.placement, bench.now_ns).add(wanted)
@@ -141,7 +141,7 @@ def test_the_first_and_the_last_region_are_not_adjacent() -> None:
         ask(bench, "merge-region", source_region_id=9, target_region_id=7)
 
 
-def test_one_operator_a_region() -> None:
+def test_only_one_operator_per_region() -> None:
     bench = cluster()
     ask(bench, "add-peer", region_id=7, store_id=4)
     with pytest.raises(OperatorRefused) as refused:
@@ -149,7 +149,7 @@ def test_one_operator_a_region() -> None:
     assert refused.value.message == CANNOT_ADD
 
 
-def test_what_is_asked_for_takes_the_place_of_what_pd_does_by_itself() -> None:
+def test_manual_operator_replaces_an_automatic_one() -> None:
     bench = cluster()
     bench.placement.controller.add(bench.cluster_view(), *bench.wanted(9))
     bench.placement.controller.take_changes()
@@ -159,7 +159,7 @@ def test_what_is_asked_for_takes_the_place_of_what_pd_does_by_itself() -> None:
     assert bench.placement.controller.running[9] is mine
 
 
-def test_several_are_scattered_and_the_answer_says_how_many() -> None:
+def test_scatter_regions_reports_the_processed_percentage() -> None:
     bench = cluster()
     answer = OperatorApi.at(bench.placement, bench.now_ns).add({"name": "scatter-regions", "region_ids": [7, 8, 9, 99]})
     assert answer == {"processed-percentage": 50, "error": ""}

@@ -1,4 +1,4 @@
-"""Placement rules: what PD takes, in which order they count, and by which the emulator places."""
+"""Test the validation, precedence and versioning of placement rules."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def rule(**fields: Any) -> Any:
     return parse_placement_rule({"group_id": "a", "id": "b", "role": "voter", "count": 1} | fields)
 
 
-def book() -> PlacementRuleSet:
+def rule_set() -> PlacementRuleSet:
     return PlacementRuleSet.from_settings({}, PlacementSettings())
 
 
@@ -64,7 +64,7 @@ def test_a_store_with_an_exclusive_label_has_to_be_named() -> None:
 
 
 def test_versions_count_changes() -> None:
-    made = book().with_change(lambda wanted: wanted.put(rule(role="learner")), now_s=7)
+    made = rule_set().with_change(lambda wanted: wanted.put(rule(role="learner")), now_s=7)
     assert made.rules["a", "b"]["create_timestamp"] == 7
     assert "version" not in made.rules["a", "b"]
     again = made.with_change(lambda wanted: wanted.put(made.rules["a", "b"]), now_s=8)
@@ -75,23 +75,23 @@ def test_versions_count_changes() -> None:
 
 def test_every_key_needs_a_voter() -> None:
     with pytest.raises(RuleRefused, match="no rule left"):
-        book().with_change(lambda wanted: wanted.drop(lambda group, _: group == "pd"), now_s=0)
+        rule_set().with_change(lambda wanted: wanted.drop(lambda group, _: group == "pd"), now_s=0)
 
     def only_a_part(wanted: PlacementRuleSet) -> None:
         wanted.drop(lambda group, _: group == "pd")
         wanted.put(rule(start_key=KEY))
 
     with pytest.raises(RuleRefused) as refused:
-        book().with_change(only_a_part, now_s=0)
+        rule_set().with_change(only_a_part, now_s=0)
     assert (str(refused.value), refused.value.status) == (f"{BUILD} no rule for range {{, {KEY}}}", 500)
 
 
-def test_a_group_can_put_those_before_it_out_of_force() -> None:
+def test_group_can_override_earlier_groups() -> None:
     def change(wanted: PlacementRuleSet) -> None:
         wanted.put(rule(group_id="z"))
         wanted.put_group("z", 3, override=True)
 
-    made = book().with_change(change, now_s=0)
+    made = rule_set().with_change(change, now_s=0)
     assert [each["group_id"] for each in made.sorted()] == ["pd", "z"]
     assert [each["group_id"] for each in made.rules_for_range(b"", b"") or ()] == ["z"]
     assert made.bundle("z")["group_override"] is True
@@ -100,8 +100,8 @@ def test_a_group_can_put_those_before_it_out_of_force() -> None:
 
 def test_the_settings_make_the_default_rule_as_long_as_nobody_changes_it() -> None:
     before, after = PlacementSettings(), PlacementSettings(max_replicas=5)
-    assert find_replication_change_error(book(), before, after) == ""
-    changed = book().with_change(
+    assert find_replication_change_error(rule_set(), before, after) == ""
+    changed = rule_set().with_change(
         lambda wanted: wanted.put(default_rule(PlacementSettings(location_labels=("zone",)))), now_s=0
     )
     assert "do not consistent with replication config" in find_replication_change_error(changed, before, after)

@@ -1,4 +1,4 @@
-"""The settings that schedulers have of their own. The expected values are answers of a real PD 8.1."""
+"""Test per-scheduler settings. The expected values come from a real PD 8.1."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_a_value_of_another_type_is_refused() -> None:
     assert str(refused.value) == message
 
 
-def test_schedulers_that_do_nothing_here_can_be_made() -> None:
+def test_no_op_schedulers_can_be_created() -> None:
     wanted = {"start_key": "a", "end_key": "b", "range_name": "test"}
     name, state = parse_new_scheduler("scatter-range", wanted)
     assert name == "scatter-range-test"

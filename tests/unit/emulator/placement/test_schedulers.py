@@ -1,11 +1,11 @@
-"""One turn of each scheduler, and of scattering: what is moved, what is left alone, and what holds a scheduler back."""
+"""Test single passes of each PD scheduler and of the region scatterer."""
 
 from __future__ import annotations
 
 from typing import Any
 
 import pytest
-from placement_bench import Bench, Health, told
+from placement_bench import Bench, Health, summarise
 from placement_world import World
 
 from drillyard.emulator.placement.operators import OperatorBuildError, PlacementOperator
@@ -14,7 +14,7 @@ from drillyard.wire import drillpb, metapb
 
 
 def filled(leaders: dict[int, int], others: str = "1 2 3", **placing: Any) -> Bench:
-    """Regions on three stores, of which each store leads so many; a fourth store is empty."""
+    """Return regions on stores 1 to 3, with the given leader count per store. Store 4 is empty."""
     bench = Bench(**placing).stores(1, 2, 3, 4)
     region_id = 10
     for store_id, number in leaders.items():
@@ -39,8 +39,8 @@ def turn(bench: Bench, name: str, args: dict[str, Any] | None = None) -> list[Pl
     ("leaders", "expected"),
     [
         ({1: 5, 2: 5, 3: 5}, 0),
-        ({1: 10, 2: 5, 3: 1}, 0),  # within PD's tolerance of five at both ends
-        ({1: 12, 2: 5, 3: 1}, 1),  # one move, then it is
+        ({1: 10, 2: 5, 3: 1}, 0),  # within PD's tolerance of five leaders for each store
+        ({1: 12, 2: 5, 3: 1}, 1),  # within the tolerance after one move
         ({1: 30, 2: 0, 3: 0}, 4),  # a batch
     ],
 )
@@ -61,7 +61,7 @@ def test_leaders_by_size() -> None:
 
 
 @pytest.mark.parametrize("setting", [{"leader_schedule_limit": 0}, {"tolerant_size_ratio": 20.0}])
-def test_what_holds_leader_balance_back(setting: dict[str, Any]) -> None:
+def test_settings_that_prevent_leader_balancing(setting: dict[str, Any]) -> None:
     assert turn(filled({1: 30, 2: 0, 3: 0}, **setting), "balance-leader") == []
 
 
@@ -80,11 +80,11 @@ def test_regions_go_to_the_empty_store() -> None:
 
 
 @pytest.mark.parametrize("setting", [{"region_schedule_limit": 0}, {"tolerant_size_ratio": 50.0}, {"max_replicas": 5}])
-def test_what_holds_region_balance_back(setting: dict[str, Any]) -> None:
+def test_settings_that_prevent_region_balancing(setting: dict[str, Any]) -> None:
     assert turn(filled({1: 4, 2: 4, 3: 4}, **setting), "balance-region") == []
 
 
-def test_balance_keeps_regions_apart() -> None:
+def test_balancing_preserves_zone_isolation() -> None:
     bench = Bench(location_labels=("zone",))
     bench.stores(1, 2, 3, 4, labels={1: "a", 2: "b", 3: "c", 4: "c"})
     for region_id in range(10, 20):
@@ -103,8 +103,8 @@ def test_weights() -> None:
 # ---- hot regions ----
 
 
-def relieve(bench: Bench) -> list[PlacementOperator]:
-    """Reads or writes are looked at by chance: one of a few turns is about writes."""
+def run_hot_scheduler(bench: Bench) -> list[PlacementOperator]:
+    """Run the hot region scheduler until it moves something. Each pass picks reads or writes at random."""
     for _ in range(8):
         if moved := turn(bench, "balance-hot-region"):
             return moved
@@ -115,13 +115,15 @@ def test_a_hot_leader_goes_to_the_least_loaded_follower() -> None:
     bench = filled({1: 3, 2: 1, 3: 1})
     for region_id, rate in ((10, 5), (11, 4), (13, 2)):
         bench.flow(region_id, rate)
-    (operator,) = relieve(bench)
-    assert told([operator]) == ["transfer-hot-write-leader: transfer leader: store 1 to 3"]
+    (operator,) = run_hot_scheduler(bench)
+    assert summarise([operator]) == ["transfer-hot-write-leader: transfer leader: store 1 to 3"]
     assert operator.kind.text == "hot-region,leader"
     assert bench.placement.controller.add(bench.cluster_view(), operator)
     for _ in range(4):
-        for other in relieve(bench):
-            assert other.region_id != operator.region_id, "what it brings is waited for"
+        for other in run_hot_scheduler(bench):
+            assert other.region_id != operator.region_id, (
+                "a region must not be scheduled again while its move is pending"
+            )
             assert "leader" not in other.desc, "leaders are even now"
 
 
@@ -129,7 +131,7 @@ def test_a_hot_peer_moves_to_the_idle_store_when_leaders_are_even() -> None:
     bench = filled({1: 2, 2: 2, 3: 2})
     for region_id in (10, 12, 14):
         bench.flow(region_id, 5)
-    (operator,) = relieve(bench)
+    (operator,) = run_hot_scheduler(bench)
     assert operator.desc == "move-hot-write-peer"
     assert operator.brief.endswith("to [4]")
 
@@ -138,11 +140,11 @@ def test_one_hot_region_alone_is_left_where_it_is() -> None:
     bench = Bench().stores(1, 2, 3)
     bench.region(7, "1 2 3")
     bench.flow(7, 50)
-    assert relieve(bench) == []
+    assert run_hot_scheduler(bench) == []
     assert bench.cluster_view().is_hot(7)
 
 
-def test_hot_regions_are_nobody_elses_business() -> None:
+def test_other_schedulers_skip_hot_regions() -> None:
     bench = filled({1: 30, 2: 0, 3: 0})
     for region_id in range(10, 40):
         bench.flow(region_id, 1)
@@ -152,7 +154,7 @@ def test_hot_regions_are_nobody_elses_business() -> None:
         bench.placement.scatterer.scatter(bench.placement.new_region_check(bench.view(10), bench.cluster_view()), "")
 
 
-# ---- what people ask for ----
+# ---- leader eviction and optional schedulers ----
 
 
 def test_leaders_are_evicted() -> None:
@@ -172,7 +174,7 @@ def test_nobody_brings_leaders_to_an_evicted_store() -> None:
 
 def test_leaders_are_granted() -> None:
     (operator,) = turn(filled({1: 5, 2: 0, 3: 0}), "grant-leader", {"store-id-ranges": {"3": []}})
-    assert told([operator]) == ["grant-leader: transfer leader: store 1 to 3"]
+    assert summarise([operator]) == ["grant-leader: transfer leader: store 1 to 3"]
 
 
 @pytest.mark.parametrize(
@@ -201,20 +203,20 @@ def test_a_slow_store_has_no_leaders_until_it_has_recovered() -> None:
     assert leads_after(20, 1)
     assert not leads_after(40, 100)
     world.lead()
-    assert not leads_after(60, 1), "a new leader of PD goes on, and the time is not over"
+    assert not leads_after(60, 1), "the eviction must survive a PD leader change"
     assert not leads_after(160, 2)
     assert leads_after(40, 1)
 
 
 @pytest.mark.parametrize("name", ["shuffle-leader", "shuffle-region"])
-def test_disorder(name: str) -> None:
+def test_shuffle_schedulers(name: str) -> None:
     assert len(turn(filled({1: 2, 2: 2, 3: 2}), name)) == 1
 
 
-# ---- when ----
+# ---- scheduler timing and configuration ----
 
 
-def test_a_scheduler_that_finds_nothing_comes_back_later_and_later() -> None:
+def test_idle_scheduler_backs_off() -> None:
     bench = filled({1: 1, 2: 1, 3: 1})
     scheduler = SCHEDULER_CLASSES["balance-leader-scheduler"]("balance-leader-scheduler", {})
     waits: list[int] = []
@@ -227,14 +229,14 @@ def test_a_scheduler_that_finds_nothing_comes_back_later_and_later() -> None:
     assert (waits[0], waits[-1]) == (13 * 10**6, 5 * 10**9)
 
 
-def test_which_there_are_is_agreed_on() -> None:
+def test_scheduler_list_comes_from_replicated_settings() -> None:
     defaults = list(configured_schedulers({}))
     assert defaults[:2] == ["balance-region-scheduler", "balance-leader-scheduler"]
     settings = {"scheduler.balance-region-scheduler": "null", "scheduler.shuffle-leader-scheduler": "{}", "x": "1"}
     assert list(configured_schedulers(settings)) == [*defaults[1:], "shuffle-leader-scheduler"]
 
 
-def test_a_pause_ends_by_itself_or_when_somebody_says_so() -> None:
+def test_pause_expires_or_can_be_cancelled() -> None:
     schedulers = Schedulers()
     schedulers.sync_with_settings({})
     schedulers.pause("balance-leader-scheduler", 5, 10)
@@ -258,7 +260,7 @@ def test_a_group_is_spread_evenly() -> None:
     assert {store_id: group.leaders[store_id] for store_id in (1, 2, 3, 4)} == {1: 2, 2: 2, 3: 2, 4: 2}
 
 
-def test_what_is_not_whole_is_not_scattered() -> None:
+def test_under_replicated_region_is_not_scattered() -> None:
     bench = Bench().stores(1, 2, 3)
     bench.region(7, "1 2")
     with pytest.raises(OperatorBuildError, match="region 7 is not fully replicated"):

@@ -1,4 +1,4 @@
-"""What PD says to a change of its settings. The expected values are answers of a real PD 8.1."""
+"""Test PD's responses to configuration changes. The expected values come from a real PD 8.1."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_a_value_of_another_type_is_refused(name: str, value: Any, message: str)
         ("replication-mode", {"replication-mode": "x"}, "invalid replication mode: x"),
     ],
 )
-def test_settings_have_to_go_together(name: str, change: dict[str, Any], message: str) -> None:
+def test_inconsistent_settings_are_rejected(name: str, change: dict[str, Any], message: str) -> None:
     now = render_section(name, settings(), ClusterState())
     assert find_section_error(name, now) == ""
     assert find_section_error(name, now | change) == message

@@ -1,4 +1,4 @@
-"""The settings that the emulated PD acts on, as they are read from the replicated state and from files."""
+"""Test parsing the settings that affect the emulated PD."""
 
 from __future__ import annotations
 
@@ -53,9 +53,9 @@ def test_a_change_is_read(key: str, value: Any, expected: Any) -> None:
         ("enable-joint-consensus", "yes"),
     ],
 )
-def test_what_makes_no_sense_is_refused(key: str, value: Any) -> None:
+def test_invalid_value_is_rejected(key: str, value: Any) -> None:
     read = next(read for name, read in SETTING_PARSERS.items() if name.endswith(f".{key}"))
-    with pytest.raises(ValueError, match="wanted"):
+    with pytest.raises(ValueError, match=r"^expected "):
         read(value)
 
 
@@ -66,10 +66,10 @@ def test_every_setting_is_in_one_section() -> None:
 
 
 @pytest.mark.parametrize(("text", "span"), [("1h30m", 5400 * 10**9), ("10ms", 10**7), ("1m1.5s", 61_500_000_000)])
-def test_spans(text: str, span: int) -> None:
+def test_durations(text: str, span: int) -> None:
     assert parse_duration(text) == span
 
 
 @pytest.mark.parametrize("text", ["", "10", "10x", "s", "1h 30m"])
-def test_what_is_no_span(text: str) -> None:
+def test_invalid_durations(text: str) -> None:
     assert parse_duration(text) is None

@@ -1,4 +1,4 @@
-"""Operators as PD shows them: one line of text, fields, and what became of them."""
+"""Test the text and JSON forms in which PD shows scheduling operators."""
 
 from __future__ import annotations
 

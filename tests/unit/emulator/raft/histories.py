@@ -1,4 +1,4 @@
-"""From a simulation's history to the judge's words."""
+"""Run a Raft simulation and check its client history."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from drillyard.consistency import linearizability
 
 
 def run(seed: int, scale: RaftScale | None = None) -> RaftResult:
-    """Simulate a seed and judge what its clients saw."""
+    """Simulate one seed, and raise `Violation` if the history is not linearizable."""
     outcome = simulate(seed, scale)
     history = [
         linearizability.ClientOperation(

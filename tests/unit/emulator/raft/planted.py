@@ -1,9 +1,10 @@
-"""Bugs to plant in the core: each is one patch that breaks one rule of Raft, as somebody might break it by mistake.
+"""Planted bugs for the Raft core. Each patch breaks one Raft rule in a plausible way.
 
-`expected` names the invariants by which the simulation may notice it, `seeds` how many it may need. Three more rules
-are so seldom decisive that no affordable number of seeds shows it; they are tested directly: a node with an unapplied
-membership change does not campaign, answers of older terms do not count (test_core), and a batch that was overwritten
-on its way to the disk makes nothing durable (test_log).
+`expected` lists the invariants that may detect the bug, and `seeds` is the maximum number of seeds to try.
+
+Three other rules matter too rarely for a practical number of seeds, so they have direct tests: a node with an
+unapplied membership change does not campaign (test_core), responses from older terms are ignored (test_core), and a
+write batch that was overwritten while in flight makes nothing durable (test_log).
 """
 
 from __future__ import annotations
@@ -62,36 +63,36 @@ class Planted:
 
 
 def _double_vote(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Raft._on_vote_request
+    original = Raft._on_vote_request
 
     def vote_for_everyone(raft: Raft, message: Message) -> None:
         if message.kind is MessageKind.VOTE:
             raft._vote = 0
-        rightly(raft, message)
+        original(raft, message)
 
     monkeypatch.setattr(Raft, "_on_vote_request", vote_for_everyone)
 
 
 def _vote_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Raft.__init__
+    original = Raft.__init__
 
     def begin(
         raft: Raft, node: int, restored: RestoredRaftState, options: RaftOptions, random_below: Callable[[int], int]
     ) -> None:
         state = HardState(restored.hard_state.term, 0, restored.hard_state.commit)
-        rightly(raft, node, replace(restored, hard_state=state), options, random_below)
+        original(raft, node, replace(restored, hard_state=state), options, random_below)
 
     monkeypatch.setattr(Raft, "__init__", begin)
 
 
 def _term_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Raft.__init__
+    original = Raft.__init__
 
     def begin(
         raft: Raft, node: int, restored: RestoredRaftState, options: RaftOptions, random_below: Callable[[int], int]
     ) -> None:
         term = restored.entries[-1].term if restored.entries else restored.snapshot_term
-        rightly(
+        original(
             raft,
             node,
             replace(restored, hard_state=replace(restored.hard_state, term=term, vote=0)),
@@ -112,10 +113,10 @@ def _older_term_by_counting(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _read_without_round(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Leadership._start_read_batch
+    original = Leadership._start_read_batch
 
     def confirm_at_once(leader: Leadership) -> None:
-        rightly(leader)
+        original(leader)
         for progress in leader.progress.values():
             progress.acknowledged_reads = leader._read_batch
         leader._confirm_reads()
@@ -128,22 +129,22 @@ def _read_before_own_commit(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _acknowledge_before_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Raft.ready
+    original = Raft.ready
 
     def send_at_once(raft: Raft) -> Ready:
-        ready = rightly(raft)
+        ready = original(raft)
         return replace(ready, messages=ready.messages + ready.deferred, deferred=())
 
     monkeypatch.setattr(Raft, "ready", send_at_once)
 
 
 def _own_copy_before_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Leadership._append
+    original = Leadership._append
 
     def count_at_once(
         leader: Leadership, data: bytes, change: ConfigurationChange | None, *, is_urgent: bool = True
     ) -> LogEntry:
-        entry = rightly(leader, data, change, is_urgent=is_urgent)
+        entry = original(leader, data, change, is_urgent=is_urgent)
         leader.progress[leader._node].match = entry.index
         return entry
 
@@ -165,11 +166,11 @@ def _elected_by_one_half_of_joint(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _two_changes_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Leadership.propose_change
+    original = Leadership.propose_change
 
     def propose(leader: Leadership, change: ConfigurationChange, data: bytes, applied: int) -> LogEntry:
         leader._change_index = 0
-        return rightly(leader, change, data, applied)
+        return original(leader, change, data, applied)
 
     monkeypatch.setattr(Leadership, "propose_change", propose)
 
@@ -183,22 +184,22 @@ def _longer_log_wins(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _no_consistency_check(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = EntryLog.maybe_append
+    original = EntryLog.maybe_append
 
     def accept(log: EntryLog, index: int, term: int, entries: tuple[LogEntry, ...]) -> bool:
         known = log.term_at(index)
-        return rightly(log, index, term if known is None else known, entries)
+        return original(log, index, term if known is None else known, entries)
 
     monkeypatch.setattr(EntryLog, "maybe_append", accept)
 
 
 def _every_append_cuts(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = EntryLog.maybe_append
+    original = EntryLog.maybe_append
 
     def accept(log: EntryLog, index: int, term: int, entries: tuple[LogEntry, ...]) -> bool:
         if log.term_at(index) == term and index + len(entries) < log.last_index:
             log._truncate_from(index + len(entries) + 1)
-        return rightly(log, index, term, entries)
+        return original(log, index, term, entries)
 
     monkeypatch.setattr(EntryLog, "maybe_append", accept)
 
@@ -221,10 +222,10 @@ def _old_snapshot_installed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _own_vote_before_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Raft._start_election
+    original = Raft._start_election
 
     def seek(raft: Raft, *, forced: bool) -> None:
-        rightly(raft, forced=forced)
+        original(raft, forced=forced)
         if raft.role is RaftRole.CANDIDATE:
             raft._count_vote(raft.node, granted=True)
 
@@ -232,12 +233,12 @@ def _own_vote_before_sync(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _lost_probe_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Leadership.on_heartbeat_reply
+    original = Leadership.on_heartbeat_reply
 
     def hear(leader: Leadership, node: int, context: bytes) -> None:
         progress = leader.progress.get(node)
         if progress is None or progress.state is not ProgressState.PROBE:
-            rightly(leader, node, context)
+            original(leader, node, context)
         else:
             progress.recent_active = True
 
@@ -245,16 +246,16 @@ def _lost_probe_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _heartbeats_tell_no_commit(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Leadership._build_heartbeat
-    monkeypatch.setattr(Leadership, "_build_heartbeat", lambda leader, node: replace(rightly(leader, node), commit=0))
+    original = Leadership._build_heartbeat
+    monkeypatch.setattr(Leadership, "_build_heartbeat", lambda leader, node: replace(original(leader, node), commit=0))
 
 
 def _joint_learner_never_joins(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Leadership._set_configuration
+    original = Leadership._set_configuration
 
     def adopt(leader: Leadership, configuration: Configuration) -> None:
         known = {node: progress for node, progress in leader.progress.items() if node != leader._node}
-        rightly(leader, configuration)
+        original(leader, configuration)
         if known:
             for node in set(leader.progress) - set(known) - {leader._node}:
                 leader.progress[node].probe_sent = True
@@ -264,18 +265,18 @@ def _joint_learner_never_joins(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _send_before_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    """In the order that ships, not in the core: votes and acknowledgements leave before they are on the disk."""
+    """Make `Replication`, rather than the core, send votes and acknowledgements before they are persisted."""
 
     def carry_out(replication: Replication, ready: Ready) -> None:
-        rightly(replication, replace(ready, messages=ready.messages + ready.deferred, deferred=()))
+        original(replication, replace(ready, messages=ready.messages + ready.deferred, deferred=()))
 
-    rightly = Replication._handle_ready
+    original = Replication._handle_ready
     monkeypatch.setattr(Replication, "_handle_ready", carry_out)
 
 
 LIVENESS = frozenset({"liveness"})
 
-# Where a bug needs a rare coincidence, the simulation looks for that kind of trouble; the sound core must survive it.
+# Fault profiles for bugs that need a rare coincidence. The unpatched core must pass under each profile.
 SLOW_DISKS = RaftScale(
     voters=3,
     spares=0,
@@ -349,9 +350,9 @@ PLANTED = (
     Planted("term forgotten on restart", _term_forgotten, 40),
     Planted("older term committed by counting", _older_term_by_counting, 60, scale=SMALL_STEPS),
     Planted("read on a deposed leader", _read_without_round, 60, scale=DEPOSED),
-    Planted("read before a commit in the own term", _read_before_own_commit, 60, scale=SLOW_DISKS),
+    Planted("read before a commit in the current term", _read_before_own_commit, 60, scale=SLOW_DISKS),
     Planted("acknowledge before sync", _acknowledge_before_sync, 20, scale=SLOW_DISKS),
-    Planted("the shell sends before it syncs", _send_before_sync, 20, scale=SLOW_DISKS),
+    Planted("the I/O layer sends before it syncs", _send_before_sync, 20, scale=SLOW_DISKS),
     Planted("leader counts its own copy before sync", _own_copy_before_sync, 60, scale=SLOW_DISKS),
     Planted("candidate wins before its own vote is on disk", _own_vote_before_sync, 100, scale=ELECTION_CRASHES),
     Planted("commit by one half of a joint configuration", _one_majority_of_joint, 60, scale=REPLACEMENTS),
@@ -360,10 +361,10 @@ PLANTED = (
     Planted("no log check on vote", _no_log_check_on_vote, 20),
     Planted("longer log wins over later term", _longer_log_wins, 60, scale=SMALL_STEPS),
     Planted("append without consistency check", _no_consistency_check, 20),
-    Planted("every append cuts the log", _every_append_cuts, 10),
+    Planted("every append truncates the log", _every_append_cuts, 10),
     Planted("apply before commit", _apply_before_commit, 10),
     Planted("old snapshot installed", _old_snapshot_installed, 60, scale=STRAGGLING_SNAPSHOTS),
     Planted("lost probe is not repeated", _lost_probe_not_repeated, 20, LIVENESS),
-    Planted("what is not urgent is told to nobody", _heartbeats_tell_no_commit, 20, LIVENESS),
-    Planted("a newcomer gets no log", _joint_learner_never_joins, 60, LIVENESS, scale=CHANGES),
+    Planted("heartbeats omit the commit index", _heartbeats_tell_no_commit, 20, LIVENESS),
+    Planted("a new member receives no log", _joint_learner_never_joins, 60, LIVENESS, scale=CHANGES),
 )

@@ -1,20 +1,19 @@
-"""Whole Raft groups on virtual time, from one seed.
+"""A seeded simulation of a whole Raft group on virtual time.
 
-`simulate(seed)` runs a group through two phases. In the *fault phase* all faults occur that a design must survive:
-messages are lost, delayed, doubled and reordered, links are cut, members stall, crash and lose unsynced writes, the
-membership changes, leadership is transferred, logs are compacted. Whatever happens, nothing that Raft promises may be
-broken. Then the group is *healed*, and within a bounded time it must serve every client again and end up with equal
-states. A core that is safe only because it stands still fails there.
+`simulate(seed)` has two phases. In the fault phase, messages are lost, delayed, duplicated and reordered, links are
+cut, members stall, crash and lose unsynced writes, the membership changes, leadership is transferred and logs are
+compacted. Raft's safety properties must hold throughout. In the healing phase, the group must serve every client and
+converge within a time limit. This detects a core that is safe only because it makes no progress.
 
-The members are PD's: `Replication` carries out what the core asks for. Clients write and read PD's settings. The
-result has their history. Whether it is linearizable is judged by somebody else.
+The members use PD's `Replication` layer, and clients read and write PD settings. The result contains the client
+history, which `histories.run` checks for linearizability.
 
-Each seed draws its own rates of faults; some are nearly zero, because a quiet group hides other bugs. A `RaftScale` can
-order one kind of fault instead. Faults are injected at random, and at *failpoints*: when a leader is elected or changes
-the membership. Most of what can go wrong in Raft goes wrong there.
+Each seed chooses its own fault rates. Some are nearly zero, because a quiet group exposes different bugs. A
+`RaftScale` can select specific faults instead. Faults are injected at random times and at failpoints: when a leader
+is elected or changes the membership, which is where most Raft bugs show up.
 
-Clients send an operation once and never again. A refusal before the proposal was taken, and an entry that was replaced
-by another, are certain failures; silence is not knowing.
+Clients never retry. An operation has definitely failed if it was rejected before being proposed or if its entry was
+overwritten. After a timeout, its outcome is unknown.
 """
 
 from __future__ import annotations
@@ -67,16 +66,16 @@ FAILPOINT_FAULTS = ("crash", "stall", "isolate", "halve", "separate")
 
 
 class RaftScale(Struct, frozen=True):
-    """How large a simulation is, and which kind of trouble it searches for; what is None is drawn by the seed."""
+    """The size and fault profile of a simulation. Fields left as None are chosen at random."""
 
     voters: int | None = None
-    spares: int = 2  # members that the group may take in
+    spares: int = 2  # extra members that can be added to the group
     clients: int = 4
     keys: int = 3
     fault_phase_ms: int = 2_000
-    healing_ms: int = 6_000  # at most; it ends as soon as the group has converged
+    healing_ms: int = 6_000  # an upper limit; healing ends as soon as the group has converged
     fault_rates: FaultRates | None = None
-    failpoint_faults: tuple[str, ...] = FAILPOINT_FAULTS  # of a leader that was elected or changes the membership
+    failpoint_faults: tuple[str, ...] = FAILPOINT_FAULTS  # injected into the leader at a failpoint
     options: RaftOptions | None = None
     snapshots: SnapshotPolicy | None = None
     faults: tuple[str, ...] | None = None  # names of `RaftSimulation`'s methods for faults, without the underscore
@@ -98,7 +97,7 @@ class RaftResult(Struct, frozen=True):
     """The result of a simulation without a violation."""
 
     seed: int
-    trace: str  # a hash over everything that happened: equal seeds give equal traces
+    trace: str  # a hash of all events; the same seed always gives the same trace
     history: tuple[RaftCall, ...]
     virtual_us: int
     elections: int
@@ -109,7 +108,7 @@ class RaftResult(Struct, frozen=True):
 
 
 def simulate(seed: int, scale: RaftScale | None = None) -> RaftResult:
-    """Run one seed; every exception says which."""
+    """Run one seed. Any exception gets a note with the seed."""
     try:
         return RaftSimulation(seed, scale).run()
     except Exception as failure:
@@ -118,7 +117,7 @@ def simulate(seed: int, scale: RaftScale | None = None) -> RaftResult:
 
 
 class RelaxedRaft(Raft):
-    """Half of the proposals are not urgent, as in a store, and half are, as in PD."""
+    """A Raft node that treats half of its proposals as urgent, like PD, and half as not urgent, like a store."""
 
     __slots__ = ()
 
@@ -127,7 +126,7 @@ class RelaxedRaft(Raft):
 
 
 class RaftMember(GroupMember):
-    """A member whose every step is checked by the witness."""
+    """A member that reports every step to the invariant checker."""
 
     core = RelaxedRaft
 
@@ -135,7 +134,7 @@ class RaftMember(GroupMember):
         super().__init__(f"member {number}", number, simulation.network, simulation.members, TICK_US)
         self.snapshots_sent = 0
         self._simulation = simulation
-        self._witness = simulation.witness
+        self._checker = simulation.checker
         self._applied = 0
 
     def start(self) -> None:
@@ -167,25 +166,25 @@ class RaftMember(GroupMember):
         self.replication.confirm_leadership(confirmed)
 
     def change_members(self, change: ConfigurationChange) -> bool:
-        """Whether the change was proposed."""
+        """Propose a membership change. Return False if the proposal was dropped."""
         try:
             self.replication.propose(b"", change, lambda outcome: None)
         except ProposalDropped:
             return False
         return True
 
-    # ---- what the replication asks for ----
+    # ---- callbacks from `Replication` ----
 
     def put_log(self, ready: Ready) -> None:
-        if self.raft.role is RaftRole.LEADER and self._witness.check_leader(self.raft):
+        if self.raft.role is RaftRole.LEADER and self._checker.check_leader(self.raft):
             self.world.failpoint("election", self)
         if ready.entries:
-            self._witness.check_log_matching(self.raft, ready.entries)
+            self._checker.check_log_matching(self.raft, ready.entries)
         super().put_log(ready)
 
     def send(self, message: Message) -> None:
         if message.kind is MessageKind.VOTE_REPLY and not message.reject:
-            self._witness.check_vote(message)
+            self._checker.check_vote(message)
         super().send(message)
 
     def send_snapshot(self, message: Message, state: bytes) -> None:
@@ -198,23 +197,23 @@ class RaftMember(GroupMember):
     def entry_applied(self, entry: LogEntry, outcome: CommandOutcome) -> None:
         if entry.change is not None and self.raft.role is RaftRole.LEADER:
             self.world.failpoint("membership change", self)
-        self._witness.check_applied_entry(self.raft, entry)
+        self._checker.check_applied_entry(self.raft, entry)
         self._applied = entry.index
         self.world.add_to_trace(f"{self.number} applied {entry.index}")
 
     def snapshot_installed(self, meta: SnapshotMeta) -> None:
-        self._witness.check_installed_snapshot(self.raft, meta, self._applied)
+        self._checker.check_installed_snapshot(self.raft, meta, self._applied)
         self._applied = meta.index
 
 
 class RaftClient:
-    """Does one operation after another, at whichever member it takes for the leader."""
+    """A client that sends one operation at a time to the member that it believes to be the leader."""
 
     def __init__(self, number: int) -> None:
         self.number = number
         self.target = 1
-        self.writes = (0, 300, 1000)[number % 3]  # permille of its operations: some only read, some only write
-        self.operation = 0  # under way; 0: none
+        self.writes = (0, 300, 1000)[number % 3]  # writes per 1000 operations
+        self.operation = 0  # the ID of the operation in flight, or 0
         self.has_put = self.has_got = False  # since the group was healed
 
 
@@ -227,7 +226,7 @@ class RaftSimulation:
         self.world.failpoint = self._on_failpoint
         self.random = self.world.random
         self.network = SimulatedNetwork(self.world)
-        self.witness = RaftInvariantChecker()
+        self.checker = RaftInvariantChecker()
         self.history: list[RaftCall] = []
         self.options = self.scale.options or self._draw_options()
         self.snapshot_policy = self.scale.snapshots or self._draw_snapshot_policy()
@@ -271,14 +270,14 @@ class RaftSimulation:
             world.trace,
             tuple(self.history + unknown),
             world.now_us,
-            self.witness.elections,
-            self.witness.last_decided,
+            self.checker.elections,
+            self.checker.last_decided,
             self._crashes,
             self._changes,
             sum(member.snapshots_sent for member in self.members.values()),
         )
 
-    # ---- what the seed draws ----
+    # ---- random parameters ----
 
     def _draw_fault_rates(self) -> FaultRates:
         random = self.random
@@ -309,7 +308,7 @@ class RaftSimulation:
         return SnapshotPolicy(self.random.pick((1, 10, 1_000)), self.random.pick((0, 2, 10)))
 
     def _draw_faults(self) -> tuple[Callable[[], None], ...]:
-        """Each seed injects much of some faults and none of others, because one fault can hide a bug."""
+        """Choose a weighted subset of the faults, because one fault can hide a bug that another would expose."""
         if self.scale.faults is not None:
             return tuple(getattr(self, f"_{name}") for name in self.scale.faults)
         kinds = (
@@ -349,7 +348,7 @@ class RaftSimulation:
 
     def _carry_out(self, target: RaftMember, operation: int, answer: Callable[[str, bytes | None], None]) -> None:
         call = self._calls.get(operation)
-        if call is None:  # its client has given up: it was recorded as unknown, and that includes never
+        if call is None:  # the client timed out and recorded an unknown outcome, so the operation need not run
             return
         if call.value is not None:
             target.put(call.key, call.value, answer)
@@ -357,7 +356,7 @@ class RaftSimulation:
             target.get(call.key, answer)
 
     def _answer(self, operation: int, outcome: str, value: bytes | None) -> None:
-        """The client may have given up on it."""
+        """Deliver a response after a random delay. The client may have timed out by then."""
         delay_us = self.random.between(1, MILLISECOND_US)
         self.world.schedule(delay_us, partial(self._end_operation, operation, outcome, value))
 
@@ -438,7 +437,7 @@ class RaftSimulation:
             self._cut_around({leader.number})
 
     def _cut_link(self) -> None:
-        """One direction only: the worse case."""
+        """Cut a random link in one direction, which is harder on Raft than a symmetric cut."""
         self.network.cut([self._random_member()], [self._random_member()], both_ways=False)
 
     def _reconnect(self) -> None:
@@ -458,12 +457,12 @@ class RaftSimulation:
             self._stall(leader)
 
     def _stall(self, leader: RaftMember) -> None:
-        """It does not run for a while and, when it wakes, still believes that it leads."""
+        """Pause the leader for a while. When it resumes, it still believes that it is the leader."""
         if leader.is_up:
             leader.stall(self.random.between(2, 40) * TICK_US)
 
     def _cut_power(self) -> None:
-        """Everything goes down at once and is up again at once."""
+        """Crash every member and restart it immediately."""
         for member in self.members.values():
             self._crash(member)
             if not member.is_up:
@@ -485,7 +484,7 @@ class RaftSimulation:
         return self.random.pick(list(self.members.values()))
 
     def _random_leader(self) -> RaftMember | None:
-        """Any member that believes that it leads, even if it is the only one to believe it."""
+        """Return a random member that believes that it is the leader, even if it has been deposed."""
         leaders = [member for member in self.members.values() if member.is_up and member.replication.is_leader]
         return self.random.pick(leaders) if leaders else None
 
@@ -495,7 +494,7 @@ class RaftSimulation:
             leader.transfer_leader(self.random.pick(sorted(all_voters(leader.raft.configuration))))
 
     def _compact(self) -> None:
-        """From now on, until it starts again, a member compacts its log at other moments and keeps more or less."""
+        """Give a random member a different log compaction policy until its next restart."""
         policy = SnapshotPolicy(self.random.pick((1, 1, 10)), self.random.below(6))
         self._random_member().replication.policy = policy
 
@@ -513,7 +512,7 @@ class RaftSimulation:
         self._changes += leader.change_members(ConfigurationChange(changes))
 
     def _replace_voters(self) -> None:
-        """All voters but the leader, by all that have no vote: the two halves of the joint state share one member."""
+        """Swap all voters except the leader for the non-voters, so that the joint halves share only one member."""
         leader = self._random_leader()
         if leader is not None:
             configuration = leader.raft.configuration
@@ -527,7 +526,7 @@ class RaftSimulation:
     # ---- healing ----
 
     def _heal(self) -> None:
-        """Ends all faults: from now on only earlier ones can keep the group from working."""
+        """End all faults and restart the members that are down."""
         world = self.world
         world.log("the group is healed")
         world.fault_rates, world.in_fault_phase = FAULT_FREE, False
@@ -541,7 +540,7 @@ class RaftSimulation:
         self._leave_joint()
 
     def _leave_joint(self) -> None:
-        """End a joint configuration that was left, as PD does."""
+        """Periodically propose leaving any remaining joint configuration, as PD does."""
         for member in self.members.values():
             if member.replication.is_leader and is_joint(member.raft.configuration):
                 self._changes += member.change_members(ConfigurationChange())
@@ -556,10 +555,10 @@ class RaftSimulation:
             return f"clients {waiting} are not served"
         leaders = [member for member in self.members.values() if member.replication.is_leader]
         if len(leaders) != 1:
-            return f"{len(leaders)} members lead"
+            return f"there are {len(leaders)} leaders"
         leader = leaders[0]
         if is_joint(leader.raft.configuration):
-            return "the joint configuration is not left"
+            return "the group is still in a joint configuration"
         for number in sorted(members(leader.raft.configuration)):
             member = self.members[number]
             if member.raft.applied != leader.raft.last_index or member.cluster.settings != leader.cluster.settings:

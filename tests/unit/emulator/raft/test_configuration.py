@@ -1,4 +1,4 @@
-"""Quorum arithmetic against brute force, and membership changes against what makes them safe."""
+"""Check quorum calculations against brute force, and test the safety of membership changes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ changes = st.lists(st.builds(MemberChange, st.sampled_from(ChangeKind), nodes), 
 
 
 def quorums(configuration: Configuration) -> list[frozenset[int]]:
-    """Every set of electors that is a quorum, by the definition."""
+    """Return all quorums, found by enumerating every subset of the voters."""
     everybody = sorted(all_voters(configuration))
     subsets = chain.from_iterable(combinations(everybody, size) for size in range(len(everybody) + 1))
     halves = [half for half in (configuration.voters, configuration.outgoing) if half]
@@ -43,7 +43,9 @@ def test_a_quorum_is_a_majority_of_each_half(configuration: Configuration, some:
 
 
 @given(configurations, st.lists(st.integers(0, 9), min_size=7, max_size=7))
-def test_agreed_is_the_best_that_some_quorum_has_reached(configuration: Configuration, reached: list[int]) -> None:
+def test_quorum_value_is_the_highest_value_reached_by_a_quorum(
+    configuration: Configuration, reached: list[int]
+) -> None:
     best = max(min(reached[node] for node in quorum) for quorum in quorums(configuration))
     assert quorum_value(configuration, reached.__getitem__) == best
 
@@ -59,7 +61,7 @@ def test_tally_knows_the_outcome_as_soon_as_it_is_certain(configuration: Configu
 
 
 @given(st.frozensets(nodes, min_size=1, max_size=5), st.lists(changes, max_size=6))
-def test_quorums_of_neighbouring_configurations_always_meet(
+def test_quorums_of_consecutive_configurations_intersect(
     voters: frozenset[int], steps: list[list[MemberChange]]
 ) -> None:
     configuration = Configuration(voters)
@@ -81,7 +83,7 @@ def test_quorums_of_neighbouring_configurations_always_meet(
         configuration = after
 
 
-def test_nobody_agrees_on_nothing() -> None:
+def test_empty_configuration_has_no_quorum() -> None:
     assert quorum_value(Configuration(), lambda node: 7) == 0
     assert not has_quorum(Configuration(), {1, 2})
     assert tally_votes(Configuration(), {1: True}) is VoteResult.LOST
@@ -120,7 +122,7 @@ def test_a_voter_that_is_demoted_votes_in_the_old_half_until_the_joint_state_is_
         ),
     ],
 )
-def test_a_change_that_makes_no_sense_says_why(
+def test_invalid_change_is_rejected_with_a_reason(
     configuration: Configuration, change: ConfigurationChange, reason: str
 ) -> None:
     with pytest.raises(ValueError, match=reason):

@@ -1,6 +1,6 @@
-"""The core's contract with its shell, one promise at a time.
+"""Test the contract between the Raft core and its I/O layer.
 
-Conversations are in tests/unit/emulator/raft/transcripts.
+Scenarios with several nodes are in tests/unit/emulator/raft/transcripts.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ def role_of(raft: Raft) -> RaftRole:
     return raft.role
 
 
-def carry_out(raft: Raft) -> list[Ready]:
-    """What a shell with an immediate disk does."""
+def process_ready(raft: Raft) -> list[Ready]:
+    """Process and return all pending `Ready` batches, as if disk writes were instant."""
     done = []
     while raft.has_ready():
         ready = raft.ready()
@@ -58,17 +58,17 @@ def sent(readys: list[Ready]) -> list[Message]:
 
 
 def lead(raft: Raft) -> list[Message]:
-    """Make node 1 of three the leader, with its mark committed; what it sent meanwhile."""
+    """Elect node 1 of three and commit its no-op entry. Return the messages that it sent."""
     raft.campaign()
-    said = sent(carry_out(raft))
+    outgoing = sent(process_ready(raft))
     raft.step(Message(MessageKind.PRE_VOTE_REPLY, 2, 1, raft.term + 1))
-    said += sent(carry_out(raft))
+    outgoing += sent(process_ready(raft))
     raft.step(Message(MessageKind.VOTE_REPLY, 2, 1, raft.term))
-    said += sent(carry_out(raft))
+    outgoing += sent(process_ready(raft))
     acknowledge(raft, 2, raft.last_index)
     assert role_of(raft) is RaftRole.LEADER
     assert raft.commit == raft.last_index
-    return said + sent(carry_out(raft))
+    return outgoing + sent(process_ready(raft))
 
 
 def acknowledge(raft: Raft, node: int, index: int) -> None:
@@ -100,7 +100,7 @@ def test_a_single_voter_answers_reads_without_asking_anybody() -> None:
     raft.persisted(raft.ready().number)
     raft.read_index(b"early")
     mark = raft.ready()
-    assert mark.reads == (), "no entry of the own term is committed yet"
+    assert mark.reads == (), "no entry of the current term is committed yet"
     raft.persisted(mark.number)
     assert [read.context for read in raft.ready().reads] == [b"early"]
     raft.read_index(b"late")
@@ -110,7 +110,7 @@ def test_a_single_voter_answers_reads_without_asking_anybody() -> None:
 # ---- the disk ----------------------------------------------------------------------------------------------------
 
 
-def test_promises_wait_for_every_ready_before_them() -> None:
+def test_acknowledgements_wait_for_all_earlier_writes() -> None:
     raft = make(node=2)
     raft.step(Message(MessageKind.APPEND, 1, 2, 1, 0, 0, 0, (LogEntry(1, 1, b"a"),)))
     first = raft.ready()
@@ -118,8 +118,10 @@ def test_promises_wait_for_every_ready_before_them() -> None:
     raft.step(Message(MessageKind.APPEND, 1, 2, 1, 1, 1, 1))
     second = raft.ready()
     assert not second.must_persist
-    assert [message.index for message in second.deferred] == [1], "it says the same, and must wait as well"
-    assert not second.committed, "committed, but not on this disk"
+    assert [message.index for message in second.deferred] == [1], (
+        "a repeated acknowledgement must also wait for the disk"
+    )
+    assert not second.committed, "the entry is committed, but not yet persisted locally"
     raft.persisted(second.number)
     assert [entry.index for entry in raft.ready().committed] == [1]
     raft.step(Message(MessageKind.APPEND, 1, 2, 1, 1, 1, 1))
@@ -129,9 +131,9 @@ def test_promises_wait_for_every_ready_before_them() -> None:
 def test_a_commit_index_alone_is_not_written() -> None:
     raft = make(node=2)
     raft.step(Message(MessageKind.APPEND, 1, 2, 1, 0, 0, 0, (LogEntry(1, 1, b"a"),)))
-    carry_out(raft)
+    process_ready(raft)
     raft.step(Message(MessageKind.HEARTBEAT, 1, 2, 1, commit=1))
-    readys = carry_out(raft)
+    readys = process_ready(raft)
     assert not any(ready.must_persist for ready in readys)
     assert raft.applied == 1
     raft.step(Message(MessageKind.APPEND, 1, 2, 1, 1, 1, 1, (LogEntry(1, 2, b"b"),)))
@@ -153,11 +155,11 @@ def test_answers_of_older_terms_do_not_count() -> None:
     lead(raft)
     raft.propose(b"x")
     raft.read_index(b"r")
-    context = next(one.context for one in sent(carry_out(raft)) if one.kind is MessageKind.HEARTBEAT)
+    context = next(one.context for one in sent(process_ready(raft)) if one.kind is MessageKind.HEARTBEAT)
     raft.step(Message(MessageKind.APPEND_REPLY, 2, 1, 4, 2))
     raft.step(Message(MessageKind.HEARTBEAT_REPLY, 2, 1, 4, context=context))
     assert raft.commit == 1
-    assert not [read for ready in carry_out(raft) for read in ready.reads]
+    assert not [read for ready in process_ready(raft) for read in ready.reads]
 
 
 def test_two_leaders_in_one_term_stop_the_node() -> None:
@@ -167,16 +169,16 @@ def test_two_leaders_in_one_term_stop_the_node() -> None:
         raft.step(Message(MessageKind.HEARTBEAT, 2, 3, 1))
 
 
-def test_the_state_is_given_out_in_portions() -> None:
+def test_committed_entries_are_delivered_in_limited_batches() -> None:
     raft = make(options=RaftOptions(max_committed_bytes=100), node=2)
     entries = tuple(LogEntry(1, index, b"x" * 50) for index in range(1, 5))
     raft.step(Message(MessageKind.APPEND, 1, 2, 1, 0, 0, 4, entries))
-    assert [len(ready.committed) for ready in carry_out(raft) if ready.committed] == [1, 1, 1, 1]
+    assert [len(ready.committed) for ready in process_ready(raft) if ready.committed] == [1, 1, 1, 1]
 
 
-def test_a_shell_that_miscounts_is_told() -> None:
+def test_api_misuse_raises() -> None:
     raft = make()
-    with pytest.raises(ValueError, match="not given out"):
+    with pytest.raises(ValueError, match="has not been delivered"):
         raft.applied_to(1)
     with pytest.raises(ValueError, match="not applied"):
         raft.compact(1)
@@ -187,15 +189,15 @@ def test_a_shell_that_miscounts_is_told() -> None:
 # ---- elections ---------------------------------------------------------------------------------------------------
 
 
-def test_a_candidate_is_ignored_while_the_leader_is_heard_unless_it_was_sent() -> None:
+def test_vote_request_is_ignored_under_a_live_leader_unless_forced() -> None:
     raft = make(node=2)
     raft.step(Message(MessageKind.HEARTBEAT, 1, 2, 1))
-    carry_out(raft)
+    process_ready(raft)
     raft.step(Message(MessageKind.VOTE, 3, 2, 2))
     raft.step(Message(MessageKind.PRE_VOTE, 3, 2, 2))
     assert (raft.term, raft.has_ready()) == (1, False)
     raft.step(Message(MessageKind.VOTE, 3, 2, 2, forced=True))
-    assert [message.kind for message in sent(carry_out(raft))] == [MessageKind.VOTE_REPLY]
+    assert [message.kind for message in sent(process_ready(raft))] == [MessageKind.VOTE_REPLY]
     assert raft.term == 2
 
 
@@ -208,7 +210,7 @@ def test_after_the_minimum_timeout_a_candidate_is_heard() -> None:
     assert raft.term == 2
 
 
-def test_timeouts_are_spread_by_chance() -> None:
+def test_election_timeouts_are_randomised() -> None:
     def ticks_until_campaign(draw: int) -> int:
         raft = Raft(1, RestoredRaftState(THREE), RaftOptions(), lambda n: draw)
         for tick in range(1, 100):
@@ -220,47 +222,47 @@ def test_timeouts_are_spread_by_chance() -> None:
     assert [ticks_until_campaign(draw) for draw in (0, 4, 9)] == [10, 14, 19]
 
 
-def crossed() -> list[RaftRole]:
-    """Two of three sound each other out at the same moment, and the third is dead; what becomes of them."""
+def run_simultaneous_pre_votes() -> list[RaftRole]:
+    """Start simultaneous pre-votes on two of three nodes, with the third down. Return their final roles."""
     nodes = {node: make(node=node) for node in (1, 2)}
     for raft in nodes.values():
         raft.campaign()
-    while said := [message for raft in nodes.values() for message in sent(carry_out(raft))]:
-        for message in said:
+    while outgoing := [message for raft in nodes.values() for message in sent(process_ready(raft))]:
+        for message in outgoing:
             if message.to in nodes:
                 nodes[message.to].step(message)
     return [raft.role for raft in nodes.values()]
 
 
-def test_of_two_that_ask_at_the_same_moment_one_is_elected(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert crossed() == [RaftRole.FOLLOWER, RaftRole.LEADER]
+def test_simultaneous_pre_votes_elect_one_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert run_simultaneous_pre_votes() == [RaftRole.FOLLOWER, RaftRole.LEADER]
     monkeypatch.setattr(Raft, "_wins_pre_vote_tie", lambda raft, rival: False)
-    assert crossed() == [RaftRole.CANDIDATE, RaftRole.CANDIDATE]
+    assert run_simultaneous_pre_votes() == [RaftRole.CANDIDATE, RaftRole.CANDIDATE]
 
 
 @pytest.mark.parametrize(
     ("rival", "ticks", "is_refused"),
     [
-        pytest.param(Message(MessageKind.PRE_VOTE, 1, 2, 1), 0, True, id="its equal"),
-        pytest.param(Message(MessageKind.PRE_VOTE, 3, 2, 1), 0, False, id="who goes before it"),
-        pytest.param(Message(MessageKind.PRE_VOTE, 1, 2, 1), 4, True, id="still a moment ago"),
-        pytest.param(Message(MessageKind.PRE_VOTE, 1, 2, 1), 5, False, id="it may not be heard by the others"),
-        pytest.param(Message(MessageKind.PRE_VOTE, 1, 2, 1, 1, 1), 0, False, id="who has more"),
-        pytest.param(Message(MessageKind.VOTE, 1, 2, 1), 0, False, id="who is a candidate already"),
+        pytest.param(Message(MessageKind.PRE_VOTE, 1, 2, 1), 0, True, id="rival with a lower id"),
+        pytest.param(Message(MessageKind.PRE_VOTE, 3, 2, 1), 0, False, id="rival with a higher id"),
+        pytest.param(Message(MessageKind.PRE_VOTE, 1, 2, 1), 4, True, id="own pre-vote is recent"),
+        pytest.param(Message(MessageKind.PRE_VOTE, 1, 2, 1), 5, False, id="own pre-vote is old"),
+        pytest.param(Message(MessageKind.PRE_VOTE, 1, 2, 1, 1, 1), 0, False, id="rival with a longer log"),
+        pytest.param(Message(MessageKind.VOTE, 1, 2, 1), 0, False, id="rival is already a candidate"),
     ],
 )
-def test_who_has_just_asked_holds_a_rival_back(rival: Message, ticks: int, is_refused: bool) -> None:
+def test_pre_vote_tie_breaking(rival: Message, ticks: int, is_refused: bool) -> None:
     raft = make(node=2)
     raft.campaign()
-    carry_out(raft)
+    process_ready(raft)
     for _ in range(ticks):
         raft.tick()
     raft.step(rival)
-    assert [message.reject for message in sent(carry_out(raft))] == [is_refused]
+    assert [message.reject for message in sent(process_ready(raft))] == [is_refused]
 
 
 @pytest.mark.parametrize("configuration", [Configuration(), Configuration(frozenset({2}), frozenset({1}))])
-def test_nobody_campaigns_without_a_vote(configuration: Configuration) -> None:
+def test_non_voter_does_not_campaign(configuration: Configuration) -> None:
     raft = make(RestoredRaftState(configuration))
     raft.campaign()
     for _ in range(100):
@@ -276,19 +278,19 @@ def test_nobody_campaigns_before_applying_the_changes_that_are_committed() -> No
     raft.campaign()
     raft.step(Message(MessageKind.TIMEOUT_NOW, 2, 1, 1))
     assert role_of(raft) is RaftRole.FOLLOWER
-    carry_out(raft)
+    process_ready(raft)
     raft.campaign()
     assert role_of(raft) is RaftRole.PRE_CANDIDATE
-    assert {message.to for message in sent(carry_out(raft))} == {2}
+    assert {message.to for message in sent(process_ready(raft))} == {2}
 
 
-def test_answers_to_an_earlier_question_do_not_count() -> None:
+def test_vote_replies_for_another_term_are_ignored() -> None:
     raft = make(RestoredRaftState(THREE, HardState(5, 0, 0)))
     raft.campaign()
     raft.step(Message(MessageKind.PRE_VOTE_REPLY, 2, 1, 9))
     assert role_of(raft) is RaftRole.PRE_CANDIDATE
     raft.step(Message(MessageKind.PRE_VOTE_REPLY, 2, 1, 6))
-    carry_out(raft)
+    process_ready(raft)
     assert (raft.role, raft.term) == (RaftRole.CANDIDATE, 6)
     raft.step(Message(MessageKind.VOTE_REPLY, 2, 1, 5))
     assert role_of(raft) is RaftRole.CANDIDATE
@@ -297,57 +299,57 @@ def test_answers_to_an_earlier_question_do_not_count() -> None:
 # ---- proposals and replication -----------------------------------------------------------------------------------
 
 
-def test_only_a_leader_takes_wishes_and_others_say_who_leads() -> None:
+def test_follower_rejects_requests_with_a_leader_hint() -> None:
     raft = make(node=2)
     raft.step(Message(MessageKind.HEARTBEAT, 1, 2, 1))
-    for wish in (
+    for request in (
         lambda: raft.propose(b"x"),
         lambda: raft.read_index(b"r"),
         lambda: raft.transfer_leader(2),
         lambda: raft.propose_change(ConfigurationChange()),
     ):
         with pytest.raises(RaftNotLeader) as refusal:
-            wish()
+            request()
         assert refusal.value.leader == 1
     assert raft.progress() == {}
 
 
-def test_proposals_between_two_readys_share_one_append_a_follower() -> None:
+def test_proposals_are_batched_into_one_append_per_follower() -> None:
     raft = make()
     lead(raft)
     raft.step(Message(MessageKind.APPEND_REPLY, 3, 1, 1, 1))
-    carry_out(raft)
+    process_ready(raft)
     for text in (b"a", b"b", b"c"):
         raft.propose(text)
     appends = [message for message in raft.ready().messages if message.kind is MessageKind.APPEND]
     assert [(message.to, len(message.entries)) for message in appends] == [(2, 3), (3, 3)]
 
 
-def test_that_an_entry_is_committed_is_told_at_once_only_where_it_is_urgent() -> None:
+def test_only_urgent_commits_are_announced_immediately() -> None:
     raft = make(options=RaftOptions(heartbeat_ticks=1))
     lead(raft)
     raft.propose(b"x", is_urgent=False)
-    carry_out(raft)
+    process_ready(raft)
     acknowledge(raft, 2, 2)
-    assert (raft.commit, sent(carry_out(raft))) == (2, [])
+    assert (raft.commit, sent(process_ready(raft))) == (2, [])
     raft.tick()
-    assert [(one.kind, one.commit) for one in sent(carry_out(raft)) if one.to == 2] == [(MessageKind.HEARTBEAT, 2)]
+    assert [(one.kind, one.commit) for one in sent(process_ready(raft)) if one.to == 2] == [(MessageKind.HEARTBEAT, 2)]
     raft.propose(b"y")
     raft.propose(b"z", is_urgent=False)
-    carry_out(raft)
+    process_ready(raft)
     acknowledge(raft, 2, 4)
-    assert [(one.kind, one.commit) for one in sent(carry_out(raft)) if one.to == 2] == [(MessageKind.APPEND, 4)]
+    assert [(one.kind, one.commit) for one in sent(process_ready(raft)) if one.to == 2] == [(MessageKind.APPEND, 4)]
 
 
-def test_a_silent_follower_is_not_buried() -> None:
+def test_appends_in_flight_are_limited() -> None:
     raft = make(options=RaftOptions(max_inflight=2))
     lead(raft)
     for _ in range(5):
         raft.propose(b"x")
-        carry_out(raft)
-    assert raft.progress()[2].next == 4, "two appends are under way"
+        process_ready(raft)
+    assert raft.progress()[2].next == 4, "two appends are in flight"
     acknowledge(raft, 2, 3)
-    appends = [one for one in sent(carry_out(raft)) if one.to == 2 and one.entries]
+    appends = [one for one in sent(process_ready(raft)) if one.to == 2 and one.entries]
     assert [(one.entries[0].index, one.entries[-1].index) for one in appends] == [(4, 6)]
 
 
@@ -356,16 +358,16 @@ def test_a_long_tail_is_cut_into_appends_of_limited_size() -> None:
     lead(raft)
     for _ in range(6):
         raft.propose(b"x" * 100)
-    sizes = [len(one.entries) for one in sent(carry_out(raft)) if one.to == 2 and one.entries]
+    sizes = [len(one.entries) for one in sent(process_ready(raft)) if one.to == 2 and one.entries]
     assert sizes == [1, 1, 1, 1, 1, 1] or sum(sizes) == 6
     assert max(sizes) <= 2
 
 
-def test_what_is_reported_as_unreachable_is_probed() -> None:
+def test_unreachable_follower_is_probed() -> None:
     raft = make()
     lead(raft)
     raft.propose(b"x")
-    carry_out(raft)
+    process_ready(raft)
     raft.report_unreachable(2)
     assert (raft.progress()[2].state, raft.progress()[2].next) == (ProgressState.PROBE, 2)
     raft.report_unreachable(9)
@@ -404,10 +406,10 @@ def test_reads_between_two_readys_share_one_round() -> None:
     lead(raft)
     for name in (b"a", b"b", b"c"):
         raft.read_index(name)
-    rounds = [one for one in sent(carry_out(raft)) if one.kind is MessageKind.HEARTBEAT]
+    rounds = [one for one in sent(process_ready(raft)) if one.kind is MessageKind.HEARTBEAT]
     assert sorted(one.to for one in rounds) == [2, 3]
     raft.step(Message(MessageKind.HEARTBEAT_REPLY, 2, 1, 1, context=rounds[0].context))
-    reads = [(read.context, read.index) for ready in carry_out(raft) for read in ready.reads]
+    reads = [(read.context, read.index) for ready in process_ready(raft) for read in ready.reads]
     assert reads == [(b"a", 1), (b"b", 1), (b"c", 1)]
 
 
@@ -415,33 +417,33 @@ def test_a_lost_round_is_repeated_by_the_next_heartbeat_and_later_reads_have_to_
     raft = make()
     lead(raft)
     raft.read_index(b"a")
-    carry_out(raft)
+    process_ready(raft)
     assert raft.has_read_in_flight
     raft.read_index(b"b")
-    assert sent(carry_out(raft)) == []
+    assert sent(process_ready(raft)) == []
     raft.tick()
     raft.tick()
-    again = [one for one in sent(carry_out(raft)) if one.kind is MessageKind.HEARTBEAT]
+    again = [one for one in sent(process_ready(raft)) if one.kind is MessageKind.HEARTBEAT]
     raft.step(Message(MessageKind.HEARTBEAT_REPLY, 3, 1, 1, context=again[0].context))
-    readys = carry_out(raft)
+    readys = process_ready(raft)
     assert [read.context for ready in readys for read in ready.reads] == [b"a"]
     second = [one for one in sent(readys) if one.kind is MessageKind.HEARTBEAT]
     assert second[0].context != again[0].context
-    raft.step(Message(MessageKind.HEARTBEAT_REPLY, 3, 1, 1, context=again[0].context))  # late, and doubled
-    assert not [read for ready in carry_out(raft) for read in ready.reads]
+    raft.step(Message(MessageKind.HEARTBEAT_REPLY, 3, 1, 1, context=again[0].context))  # a late duplicate
+    assert not [read for ready in process_ready(raft) for read in ready.reads]
     raft.step(Message(MessageKind.HEARTBEAT_REPLY, 3, 1, 1, context=second[0].context))
-    assert [read.context for ready in carry_out(raft) for read in ready.reads] == [b"b"]
+    assert [read.context for ready in process_ready(raft) for read in ready.reads] == [b"b"]
     assert not raft.has_read_in_flight
 
 
-def test_reads_are_given_up_with_the_leadership() -> None:
+def test_reads_are_aborted_when_leadership_is_lost() -> None:
     raft = make()
     lead(raft)
     raft.read_index(b"a")
-    carry_out(raft)
+    process_ready(raft)
     raft.read_index(b"b")
     raft.step(Message(MessageKind.HEARTBEAT, 3, 1, 2))
-    assert [context for ready in carry_out(raft) for context in ready.aborted_reads] == [b"a", b"b"]
+    assert [context for ready in process_ready(raft) for context in ready.aborted_reads] == [b"a", b"b"]
 
 
 # ---- snapshots and membership ------------------------------------------------------------------------------------
@@ -453,7 +455,7 @@ def test_a_snapshot_replaces_log_state_and_membership() -> None:
     raft.step(Message(MessageKind.SNAPSHOT, 1, 4, 3, snapshot=SnapshotMeta(7, 2, four)))
     raft.step(Message(MessageKind.APPEND, 1, 4, 3, 7, 2, 8, (LogEntry(3, 8, b"x"),)))
     raft.campaign()
-    assert role_of(raft) is RaftRole.FOLLOWER, "not before the snapshot is durable"
+    assert role_of(raft) is RaftRole.FOLLOWER, "the node must not campaign before the snapshot is durable"
     ready = raft.ready()
     assert ready.snapshot is not None
     assert (ready.snapshot.index, ready.hard_state, ready.committed) == (7, HardState(3, 0, 8), ())
@@ -471,7 +473,7 @@ def test_a_snapshot_that_says_nothing_new_is_only_acknowledged() -> None:
     raft = make(restored, node=2)
     for index in (1, 3):
         raft.step(Message(MessageKind.SNAPSHOT, 1, 2, 2, snapshot=SnapshotMeta(index, 2, THREE)))
-    readys = carry_out(raft)
+    readys = process_ready(raft)
     assert not any(ready.snapshot for ready in readys)
     assert [message.index for message in sent(readys)] == [2, 3]
     assert (raft.commit, raft.first_index) == (3, 1)
@@ -481,22 +483,22 @@ def test_one_change_at_a_time_and_none_before_the_old_entries_are_applied() -> N
     add = ConfigurationChange((MemberChange(ChangeKind.ADD_LEARNER, 4),))
     raft = make(RestoredRaftState(THREE, HardState(1, 0, 0), entries=(LogEntry(1, 1, b"", add),)))
     raft.campaign()
-    carry_out(raft)
+    process_ready(raft)
     raft.step(Message(MessageKind.PRE_VOTE_REPLY, 2, 1, 2))
-    carry_out(raft)
+    process_ready(raft)
     raft.step(Message(MessageKind.VOTE_REPLY, 2, 1, 2))
     with pytest.raises(ProposalDropped, match="not applied"):
         raft.propose_change(add)
-    carry_out(raft)
+    process_ready(raft)
     acknowledge(raft, 2, 2)
-    carry_out(raft)
+    process_ready(raft)
     assert raft.configuration.learners == {4}
     assert raft.propose_change(ConfigurationChange((MemberChange(ChangeKind.ADD_VOTER, 4),)), b"why") == (2, 3)
     with pytest.raises(ProposalDropped, match="not applied"):
         raft.propose_change(add)
 
 
-def test_a_change_that_the_shell_rejects_changes_nothing() -> None:
+def test_change_rejected_by_the_caller_has_no_effect() -> None:
     raft = make()
     lead(raft)
     raft.propose_change(ConfigurationChange((MemberChange(ChangeKind.REMOVE, 3),)))
@@ -512,31 +514,31 @@ def test_a_leader_without_a_vote_steps_down_after_telling_the_others() -> None:
     raft = make()
     lead(raft)
     raft.propose_change(ConfigurationChange((MemberChange(ChangeKind.ADD_LEARNER, 1),)))
-    carry_out(raft)
+    process_ready(raft)
     assert role_of(raft) is RaftRole.LEADER
     raft.read_index(b"a")
     acknowledge(raft, 2, 2)
-    readys = carry_out(raft)
+    readys = process_ready(raft)
     assert role_of(raft) is RaftRole.FOLLOWER
     assert any(one.kind is MessageKind.APPEND and one.commit == 2 and one.to == 2 for one in sent(readys))
     assert [context for ready in readys for context in ready.aborted_reads] == [b"a"]
 
 
-def test_compaction_keeps_what_the_next_append_is_checked_against() -> None:
+def test_compaction_keeps_the_term_of_the_last_removed_entry() -> None:
     raft = make()
     lead(raft)
     for _ in range(3):
         raft.propose(b"x" * 10)
-    carry_out(raft)
+    process_ready(raft)
     acknowledge(raft, 2, 4)
-    carry_out(raft)
+    process_ready(raft)
     before = raft.log_bytes
     raft.compact(3)
     assert (raft.first_index, raft.last_index, raft.term_at(3), raft.term_at(2)) == (4, 4, 1, None)
     assert raft.log_bytes < before
     raft.step(Message(MessageKind.HEARTBEAT_REPLY, 3, 1, 1))
     raft.step(Message(MessageKind.APPEND_REPLY, 3, 1, 1, 0, reject=True))
-    assert [one.kind for one in sent(carry_out(raft)) if one.to == 3] == [MessageKind.SNAPSHOT]
+    assert [one.kind for one in sent(process_ready(raft)) if one.to == 3] == [MessageKind.SNAPSHOT]
     raft.report_snapshot(3, ok=False)
     assert raft.progress()[3].state is ProgressState.PROBE
 
@@ -547,11 +549,11 @@ def test_a_silent_follower_that_needs_a_snapshot_gets_it_when_it_answers() -> No
     acknowledge(raft, 3, 1)
     for _ in range(3):
         raft.propose(b"x")
-        carry_out(raft)
+        process_ready(raft)
     acknowledge(raft, 2, 2)
-    carry_out(raft)
+    process_ready(raft)
     acknowledge(raft, 2, 4)
-    carry_out(raft)
+    process_ready(raft)
     acknowledge(raft, 3, 2)
     for _ in range(RaftOptions().election_ticks):
         raft.tick()
@@ -559,4 +561,4 @@ def test_a_silent_follower_that_needs_a_snapshot_gets_it_when_it_answers() -> No
     raft.ready()
     assert not raft.has_ready(), "there is nothing to do until the follower answers"
     raft.step(Message(MessageKind.HEARTBEAT_REPLY, 3, 1, 1))
-    assert [one.kind for one in sent(carry_out(raft))] == [MessageKind.SNAPSHOT]
+    assert [one.kind for one in sent(process_ready(raft))] == [MessageKind.SNAPSHOT]

@@ -1,4 +1,4 @@
-"""The log against a plain list, and its disk marks against a disk that is written in order."""
+"""Check the Raft log against a plain list, and its stable index against a model disk."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def entries_of(terms: list[int], first: int = 1) -> tuple[LogEntry, ...]:
 
 
 @given(rising, rising, st.integers(0, 9))
-def test_accept_makes_the_log_agree_or_refuses(ours: list[int], theirs: list[int], index: int) -> None:
+def test_append_makes_the_log_match_or_is_rejected(ours: list[int], theirs: list[int], index: int) -> None:
     log = EntryLog(0, 0, entries_of(ours), 0)
     leader = (0, *theirs)
     index = min(index, len(theirs))
@@ -35,7 +35,7 @@ def test_accept_makes_the_log_agree_or_refuses(ours: list[int], theirs: list[int
 
 
 @given(rising, rising)
-def test_the_hints_lead_to_agreement_without_passing_it(ours: list[int], theirs: list[int]) -> None:
+def test_conflict_hints_find_the_last_matching_entry(ours: list[int], theirs: list[int]) -> None:
     follower, leader = EntryLog(0, 0, entries_of(ours), 0), EntryLog(0, 0, entries_of(theirs), 0)
     following, exchanges = len(theirs), 0
     while follower.term_at(following) != leader.term_at(following):
@@ -43,13 +43,13 @@ def test_the_hints_lead_to_agreement_without_passing_it(ours: list[int], theirs:
         after, _ = leader.find_conflict_by_term(index, term) if term else (index, 0)
         assert after < following
         for place in range(after + 1, min(following, len(ours)) + 1):
-            assert ours[place - 1] != theirs[place - 1], "an entry on which both agree must not be passed"
+            assert ours[place - 1] != theirs[place - 1], "a matching entry must not be skipped"
         following, exchanges = after, exchanges + 1
     assert exchanges <= len(set(ours) | set(theirs)) + 1
 
 
 @given(rising, st.integers(0, 9), st.integers(1, 5))
-def test_last_not_after_by_brute_force(terms: list[int], index: int, term: int) -> None:
+def test_find_conflict_by_term_matches_brute_force(terms: list[int], index: int, term: int) -> None:
     log = EntryLog(0, 0, entries_of(terms), 0)
     fitting = [place for place in range(1, min(index, len(terms)) + 1) if terms[place - 1] <= term]
     expected = max(fitting, default=0)
@@ -69,7 +69,7 @@ def test_slice_is_a_prefix_within_the_limit(terms: list[int], start: int, end: i
 @settings(max_examples=300)
 @given(st.lists(st.tuples(st.sampled_from("atmps"), st.integers(1, 8), st.integers(0, 3)), max_size=25))
 def test_stable_never_claims_what_the_disk_does_not_hold(steps: list[tuple[str, int, int]]) -> None:
-    """The disk takes batches in order and whole; `stable` may claim only what it holds with the very same terms."""
+    """The disk writes batches atomically and in order. Every entry up to `stable` must be on it with the same term."""
     log = EntryLog(0, 0, (), 0)
     disk: list[LogEntry] = []
     batches: list[tuple[int, tuple[LogEntry, ...]]] = []

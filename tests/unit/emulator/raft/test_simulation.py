@@ -1,4 +1,4 @@
-"""Whole groups from seeds: several hundred here; more with
+"""Simulate Raft groups with several hundred seeds. To run more seeds:
 
 DRILLYARD_SEEDS=5000 DRILLYARD_FIRST_SEED=1000 pytest tests/unit/emulator/raft/test_simulation.py --timeout=0
 """
@@ -47,13 +47,13 @@ def test_any_weather(chunk: int) -> None:
 
 
 @pytest.mark.parametrize("scale", SCALES.values(), ids=SCALES.keys())
-def test_one_kind_of_trouble(scale: RaftScale) -> None:
+def test_targeted_fault_profile(scale: RaftScale) -> None:
     for seed in range(FIRST, FIRST + SEEDS // 16):
         run(seed, scale)
 
 
 def test_the_fault_phase_has_faults() -> None:
-    """What the simulation is for must happen in it: else it proves nothing."""
+    """Guard against a simulation that passes only because nothing happens in it."""
     outcomes = [simulate(seed) for seed in range(20)]
     assert sum(outcome.elections for outcome in outcomes) > 40
     assert sum(outcome.crashes for outcome in outcomes) > 100
@@ -66,7 +66,7 @@ def test_the_fault_phase_has_faults() -> None:
     }
 
 
-def test_a_seed_says_everything() -> None:
+def test_simulation_is_deterministic() -> None:
     assert [simulate(seed).trace for seed in range(5)] == [simulate(seed).trace for seed in range(5)]
     assert len({simulate(seed).trace for seed in range(5)}) == 5
 

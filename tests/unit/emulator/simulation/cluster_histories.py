@@ -1,4 +1,4 @@
-"""From a simulated cluster's history to the judge's words."""
+"""Run a cluster simulation and check its client history."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def operation_of(call: ClientCall) -> linearizability.ClientOperation:
 
 
 def run(seed: int, scale: SimulationScale | None = None) -> SimulationResult:
-    """Simulates a seed and judges what its clients saw."""
+    """Simulate one seed, and raise `Violation` if the history is not linearizable."""
     outcome = simulate(seed, scale)
     judgement = linearizability.check(map(operation_of, outcome.history), steps_per_key=STEPS_PER_KEY)
     if judgement.verdict is linearizability.HistoryVerdict.NOT_LINEARIZABLE:

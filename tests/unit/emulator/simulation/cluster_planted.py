@@ -1,7 +1,7 @@
-"""Bugs to plant in the store and in PD: each is one patch that breaks one rule, as somebody might break it by mistake.
+"""Planted bugs for the store and PD. Each patch breaks one rule in a plausible way.
 
-`expected` names the invariants by which the simulation may notice it, `scale` the kind of trouble that it looks for
-where a bug needs a rare coincidence.
+`expected` lists the invariants that may detect the bug. `scale` selects a fault profile for a bug that needs a rare
+coincidence.
 """
 
 from __future__ import annotations
@@ -53,13 +53,13 @@ LIVENESS = frozenset({"liveness"})
 class Planted:
     name: str
     patch: Patch
-    seed: int  # that killed it last; it is tried first
+    seed: int  # the seed that last detected the bug; tried first
     expected: frozenset[str]
     scale: SimulationScale | None = None
-    seeds: int = 150  # that are tried when that one does not any more: any change of the code gives it another course
+    seeds: int = 150  # the number of fallback seeds, since any code change can alter what a seed does
 
 
-# Where a bug needs a rare coincidence, the simulation looks for that kind of trouble; a sound cluster must survive it.
+# Fault profiles for bugs that need a rare coincidence. The unpatched cluster must pass under each profile.
 DEPOSED = SimulationScale(
     clients=6,
     keys=2,
@@ -67,7 +67,7 @@ DEPOSED = SimulationScale(
     fault_rates=FaultRates(delay_us=1_000, fault_every_ms=500, failpoint=50),
     faults=("stall_leader", "isolate_leader"),
 )
-# Replies are on their way when the leader stops, and reach it after the next election.
+# Replies are in flight when the leader stalls, and reach it after the next election.
 LATE_REPLIES = SimulationScale(
     stores=3,
     clients=6,
@@ -76,7 +76,7 @@ LATE_REPLIES = SimulationScale(
     fault_rates=FaultRates(delay_us=60_000, fault_every_ms=1_000),
     faults=("stall_leader",),
 )
-# Turns come late, so that each has several writes and several regions.
+# Event loop iterations are delayed, so that each handles several writes and regions.
 FULL_TURNS = SimulationScale(
     stores=3,
     clients=8,
@@ -97,7 +97,7 @@ CLOCKS = SimulationScale(
     fault_rates=FaultRates(delay_us=1_000, fault_every_ms=300),
     faults=("jump_clock", "jump_clock", "move_pd_leader", "isolate_leader", "restart"),
 )
-# What was proposed before a split or a merge is applied after it: writers, and rounds of the log that last.
+# With many writers and slow replication, writes proposed before a split or merge are applied after it.
 RACES = SimulationScale(
     stores=3,
     clients=8,
@@ -107,7 +107,7 @@ RACES = SimulationScale(
     faults=("reconnect",),
     steps=("split", "merge", "merge"),
 )
-# Another leader takes over, and the old one does not know it for a while, nor do some clients.
+# Leadership moves, and the old leader and some clients do not find out for a while.
 HANDOVERS = SimulationScale(
     stores=3,
     clients=8,
@@ -117,7 +117,7 @@ HANDOVERS = SimulationScale(
     faults=("strand_leader",),
     steps=("transfer",),
 )
-# The others elect a leader while the old one, which they cannot reach, is asked by clients.
+# The other peers elect a new leader while clients still send requests to the isolated old leader.
 LEFT_BEHIND = SimulationScale(
     stores=3,
     clients=8,
@@ -126,7 +126,7 @@ LEFT_BEHIND = SimulationScale(
     fault_rates=FaultRates(delay_us=1_000, fault_every_ms=800),
     faults=("isolate_leader", "isolate_leader", "crash_store", "restart", "restart"),
 )
-# A step comes late, or again, when others have changed the region.
+# PD's steps are delayed or duplicated, and arrive after the region has changed.
 LATE_STEPS = SimulationScale(
     stores=5,
     fault_rates=FaultRates(delay_us=30_000, duplication=200, straggling=200),
@@ -144,10 +144,10 @@ SPLITS = SimulationScale(
 
 
 def _tombstone_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Store._destroy_replica
+    original = Store._destroy_replica
 
     def destroy(store: Store, *arguments: Any) -> Any:
-        store_ready = rightly(store, *arguments)
+        store_ready = original(store, *arguments)
         store.tombstones.clear()
         return store_ready
 
@@ -155,12 +155,12 @@ def _tombstone_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _stale_peer_answers_reads(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = RequestRouter.read
+    original = RequestRouter.read
 
     def read(requests: RequestRouter, ticket: Any, context: Context) -> Any:
         replica = requests._replicas.get(context.region_id)
         if replica is None or replica.is_destroyed or replica.is_installing or not replica.raft.leader:
-            return rightly(requests, ticket, context)
+            return original(requests, ticket, context)
         assert callable(ticket)
         ticket(ReadPermit(replica.region))
         return None
@@ -169,17 +169,17 @@ def _stale_peer_answers_reads(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _follower_does_not_catch_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = RequestRouter.read_at
+    original = RequestRouter.read_at
     monkeypatch.setattr(
-        RequestRouter, "read_at", lambda requests, ticket, context, index: rightly(requests, ticket, context, 0)
+        RequestRouter, "read_at", lambda requests, ticket, context, index: original(requests, ticket, context, 0)
     )
 
 
 def _acknowledged_when_proposed(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Replica.write
+    original = Replica.write
 
     def write(replica: Replica, ticket: Any, context: Context, command: Any) -> Any:
-        error = rightly(replica, ticket, context, command)
+        error = original(replica, ticket, context, command)
         if error is None:
             ticket(WriteApplied())
         return error
@@ -188,69 +188,69 @@ def _acknowledged_when_proposed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _acknowledged_before_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Raft.ready
+    original = Raft.ready
 
     def ready(raft: Raft) -> Ready:
-        due = rightly(raft)
+        due = original(raft)
         return replace(due, messages=due.messages + due.deferred, deferred=())
 
     monkeypatch.setattr(Raft, "ready", ready)
 
 
 def _write_at_a_wrong_version(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = commands.apply_write
+    original = commands.apply_write
 
     def apply(record: drillpb.Command, region: Any, *arguments: Any) -> Any:
         record.version = region.epoch.version
-        return rightly(record, region, *arguments)
+        return original(record, region, *arguments)
 
     monkeypatch.setattr("drillyard.emulator.store.applying.apply_write", apply)
 
 
 def _applied_before_data(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The index is in a batch of its own, before the pairs: a crash between the two loses them for ever."""
-    rightly = ReadyExecutor.write
+    """Write the applied index in a separate batch before the data, so that a crash in between loses the data."""
+    original = ReadyExecutor.write
 
     def write(execution: ReadyExecutor, work: Any) -> None:
         disk: Any = execution._batch
-        if work.applied and not work.destroyed and not work.install and disk._open:
-            pairs, disk._open = disk._open, []
+        if work.applied and not work.destroyed and not work.install and disk._current_batch:
+            pairs, disk._current_batch = disk._current_batch, []
             disk.write("applied", work.region.id, work.applied)
             disk.end_batch()
-            disk._open = pairs
-        rightly(execution, work)
+            disk._current_batch = pairs
+        original(execution, work)
 
     monkeypatch.setattr(ReadyExecutor, "write", write)
 
 
 def _durable_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The replica learns that its batch is durable as soon as that is written."""
-    rightly = SimulatedStore.when_durable
+    """Report a batch as durable as soon as it is written, before the fsync."""
+    original = SimulatedStore.when_durable
 
     def when_durable(member: SimulatedStore, call: Callable[[], None]) -> None:
-        rightly(member, call)
+        original(member, call)
         call()
 
     monkeypatch.setattr(SimulatedStore, "when_durable", when_durable)
 
 
 def _shared_entry_loses_writes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only the first write of those that share an entry is in it."""
-    rightly = WriteQueue.add
+    """When several writes share a log entry, keep only the first."""
+    original = WriteQueue.add
 
     def add(queue: WriteQueue, raft: Raft, ticket: Any, data: bytes, *, may_share: bool) -> None:
-        rightly(queue, raft, ticket, b"" if may_share and queue.gathered else data, may_share=may_share)
+        original(queue, raft, ticket, b"" if may_share and queue.gathered else data, may_share=may_share)
 
     monkeypatch.setattr(WriteQueue, "add", add)
 
 
 def _last_region_decides_on_the_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A batch of several regions is written lazily when the last of them only applied entries."""
-    rightly = ReadyExecutor.write
+    """Skip the fsync of a multi-region batch if its last region does not need one."""
+    original = ReadyExecutor.write
 
     def write(execution: ReadyExecutor, work: Any) -> None:
         execution._needs_sync = False
-        rightly(execution, work)
+        original(execution, work)
 
     monkeypatch.setattr(ReadyExecutor, "write", write)
 
@@ -260,17 +260,17 @@ def _no_snapshot_for_who_needs_it(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _snapshot_of_a_later_state(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The view is taken when the transfer has begun, not with the batch."""
-    rightly = SimulatedStore.send_snapshot
+    """Read the snapshot's data 20 ms late, so that it is newer than the snapshot's index."""
+    original = SimulatedStore.send_snapshot
 
     def send(member: SimulatedStore, envelope: Any) -> None:
-        member.call_later(20_000, lambda: rightly(member, envelope))
+        member.call_later(20_000, lambda: original(member, envelope))
 
     monkeypatch.setattr(SimulatedStore, "send_snapshot", send)
 
 
 def _merge_without_catching_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The target takes over what the source holds on this store, whether or not that is all."""
+    """Commit a merge without waiting for the local source replica to catch up."""
 
     def has_source(replica: Replica, record: drillpb.Command, here: Mapping[int, Replica]) -> bool:
         source = here.get(record.commit_merge.source.id)
@@ -280,17 +280,17 @@ def _merge_without_catching_up(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _merge_into_a_changed_target(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The commit of a merge does not ask whether the target is still what the source was ended for."""
-    rightly = applying._has_stale_epoch
+    """Commit a merge without checking that the target's epoch is unchanged."""
+    original = applying._has_stale_epoch
 
     def is_late(replica: Replica, record: drillpb.Command, *arguments: Any) -> bool:
-        return False if record.HasField("commit_merge") else rightly(replica, record, *arguments)
+        return False if record.HasField("commit_merge") else original(replica, record, *arguments)
 
     monkeypatch.setattr(applying, "_has_stale_epoch", is_late)
 
 
 def _source_takes_late_writes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A region that is being merged keeps its version, so what was proposed before has an effect."""
+    """Keep the version of a merge source unchanged, so that writes proposed earlier still take effect."""
 
     def ended(source: Region) -> Region:
         return replace(source, epoch=Epoch(source.epoch.version, source.epoch.conf_ver + 1))
@@ -299,7 +299,7 @@ def _source_takes_late_writes(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _read_index_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A leader takes its own word for it that it still leads."""
+    """Confirm reads without checking leadership with a quorum."""
 
     def confirm(leadership: Leadership) -> None:
         if leadership._batch is not None:
@@ -310,30 +310,30 @@ def _read_index_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _lease_outlasts_the_promise(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = LeaderLease.renew
+    original = LeaderLease.renew
     monkeypatch.setattr(
-        LeaderLease, "renew", lambda lease, term, asked_at, lasts_s: rightly(lease, term, asked_at, 8 * lasts_s)
+        LeaderLease, "renew", lambda lease, term, asked_at, lasts_s: original(lease, term, asked_at, 8 * lasts_s)
     )
 
 
 def _lease_renewed_by_sending(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Shared heartbeats count before anybody has answered them."""
-    rightly = envelopes.take_heartbeats
+    """Renew the lease when batched heartbeats are sent, before any peer has replied."""
+    original = envelopes.take_heartbeats
 
     def take(replica: Replica) -> Any:
         if replica.has_lease:
             replica._lease.renew(replica.raft.term, replica._lease.now(), replica.settings.lease_s)
-        return rightly(replica)
+        return original(replica)
 
     monkeypatch.setattr(batched_heartbeats, "take_heartbeats", take)
 
 
 def _lease_counted_from_the_reply(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = LeaderLease.on_heartbeat_ack
+    original = LeaderLease.on_heartbeat_ack
     monkeypatch.setattr(
         LeaderLease,
         "on_heartbeat_ack",
-        lambda lease, raft, peer, _, lasts_s: rightly(lease, raft, peer, lease.now(), lasts_s),
+        lambda lease, raft, peer, _, lasts_s: original(lease, raft, peer, lease.now(), lasts_s),
     )
 
 
@@ -342,16 +342,16 @@ def _lease_survives_a_handover(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _lease_by_a_clock_that_stops(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As the clock of an event loop does while its process is stopped: it is set when the loop begins to wait."""
+    """Never expire a lease, as if it used an event loop's cached time while the process is paused."""
     monkeypatch.setattr(LeaderLease, "is_valid", lambda lease, raft: lease._term == raft.term and raft.may_lease)
 
 
 def _step_at_a_wrong_epoch(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = Store.apply_step
+    original = Store.apply_step
 
     def apply_step(store: Store, step: RegionStep) -> str:
         replica = store.replicas.get(step.region_id)
-        return rightly(store, step if replica is None else replace(step, epoch=replica.region.epoch))
+        return original(store, step if replica is None else replace(step, epoch=replica.region.epoch))
 
     monkeypatch.setattr(Store, "apply_step", apply_step)
 
@@ -360,16 +360,16 @@ def _step_at_a_wrong_epoch(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _ids_given_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The window of a new leader is not agreed on."""
-    rightly = ClusterState._lead
+    """Do not record a new leader's ID window in the replicated state."""
+    original = ClusterState._lead
 
     def lead(cluster: ClusterState, command: drillpb.PdLead) -> CommandOutcome:
         before = cluster.ids_end
-        outcome = rightly(cluster, command)
+        outcome = original(cluster, command)
         cluster.ids_end = max(before, command.ids + 1)
         return outcome
 
-    monkeypatch.setattr(ClusterState, "_require_leadership", lead)
+    monkeypatch.setattr(ClusterState, "_lead", lead)
 
 
 def _bound_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -377,22 +377,22 @@ def _bound_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _leader_starts_by_its_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = ClusterState._lead
+    original = ClusterState._lead
 
     def lead(cluster: ClusterState, command: drillpb.PdLead) -> CommandOutcome:
         cluster.bound_ms = 0
-        return rightly(cluster, command)
+        return original(cluster, command)
 
-    monkeypatch.setattr(ClusterState, "_require_leadership", lead)
+    monkeypatch.setattr(ClusterState, "_lead", lead)
 
 
 def _stamps_follow_the_clock_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = TimestampOracle.allocate
+    original = TimestampOracle.allocate
 
     def grant(oracle: TimestampOracle, count: int, now_ms: int) -> TsoTimestamp | None:
         if now_ms < oracle._physical:
             oracle._physical, oracle._logical = now_ms, 0
-        return rightly(oracle, count, now_ms)
+        return original(oracle, count, now_ms)
 
     monkeypatch.setattr(TimestampOracle, "allocate", grant)
 
@@ -402,11 +402,11 @@ def _stamps_without_a_round(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _pd_durable_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The group learns that a PD member's log is durable as soon as it is written."""
-    rightly = Replication._handle_ready
+    """Report a PD member's log as durable as soon as it is written, before the fsync."""
+    original = Replication._handle_ready
 
     def carry_out(replication: Replication, ready: Ready) -> None:
-        rightly(replication, ready)
+        original(replication, ready)
         if ready.waits_for_disk:
             replication._on_persisted(ready)
 
@@ -440,7 +440,7 @@ PLANTED = (
         frozenset({"logs are synced"}),
         FULL_TURNS,
     ),
-    Planted("no snapshot for who needs it", _no_snapshot_for_who_needs_it, 0, LIVENESS),
+    Planted("snapshots are never sent", _no_snapshot_for_who_needs_it, 0, LIVENESS),
     Planted("snapshot of a later state", _snapshot_of_a_later_state, 1, DATA),
     Planted("merge without catching up", _merge_without_catching_up, 6, RANGES | DATA | PEERS, SPLITS),
     Planted("merge into a changed target", _merge_into_a_changed_target, 2, RANGES | DATA | PEERS | LIVENESS, RACES),
@@ -458,7 +458,7 @@ PLANTED = (
     Planted("timestamp bound not kept", _bound_not_kept, 0, STAMPS, CLOCKS),
     Planted("PD leader starts by its clock", _leader_starts_by_its_clock, 0, STAMPS, CLOCKS),
     Planted("timestamps follow the clock back", _stamps_follow_the_clock_back, 1, STAMPS),
-    Planted("timestamps without a round", _stamps_without_a_round, 24, STAMPS, DEPOSED),
+    Planted("timestamps without confirming leadership", _stamps_without_a_round, 24, STAMPS, DEPOSED),
     Planted("PD durable as soon as written", _pd_durable_at_once, 15, PD_STATE, PD_POWER_CUTS),
     Planted("older heartbeat taken", _older_heartbeat_taken, 26, frozenset({"PD never goes back"})),
 )

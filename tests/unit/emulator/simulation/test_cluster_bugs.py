@@ -1,4 +1,4 @@
-"""Each planted bug must be caught by the simulation, on seeds that the sound cluster passes."""
+"""The simulation must detect each planted bug, with a seed that passes on the unpatched cluster."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from drillyard.emulator.simulation.clusters import Violation
 
 
 @pytest.mark.parametrize("bug", PLANTED, ids=lambda bug: bug.name)
-def test_the_simulation_catches(bug: Planted) -> None:
+def test_planted_bug_is_detected(bug: Planted) -> None:
     caught: Violation | None = None
     with pytest.MonkeyPatch.context() as monkeypatch:
         bug.patch(monkeypatch)

@@ -1,7 +1,7 @@
-"""Whole clusters from seeds: some hundreds here; more with
+"""Simulate whole clusters with several hundred seeds.
 
-DRILLYARD_SEEDS=20000 DRILLYARD_FIRST_SEED=5000 pytest -n auto tests/unit/emulator/simulation/test_clusters.py
---timeout=0
+To run more, set for example `DRILLYARD_SEEDS=20000 DRILLYARD_FIRST_SEED=5000` and run pytest on this file with `-n
+auto --timeout=0`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from drillyard.emulator.simulation.world import FaultRates
 
 FIRST = int(os.environ.get("DRILLYARD_FIRST_SEED", "0"))
 SEEDS = int(os.environ.get("DRILLYARD_SEEDS", "400"))
-CHUNKS = 40  # short ones: a test may not take long on a busy machine
+CHUNKS = 40  # many small chunks keep each test short on a busy machine
 
 
 @pytest.mark.parametrize("chunk", range(CHUNKS))
@@ -30,7 +30,7 @@ def test_any_weather(chunk: int) -> None:
 
 
 def test_the_fault_phase_has_faults() -> None:
-    """What the simulation is for must happen in it: else it proves nothing."""
+    """Guard against a simulation that passes only because nothing happens in it."""
     outcomes = [simulate(seed) for seed in range(30)]
     assert sum(outcome.elections for outcome in outcomes) > 60
     assert sum(outcome.moves for outcome in outcomes) > 60
@@ -63,8 +63,8 @@ def test_faults_hit_sleeping_regions(monkeypatch: pytest.MonkeyPatch) -> None:
     assert asleep > 10, asleep
 
 
-def test_a_seed_says_everything() -> None:
-    """In other processes, too, where strings and bytes have other hashes."""
+def test_simulation_is_deterministic() -> None:
+    """The trace must also be the same in processes with a different PYTHONHASHSEED."""
     program = (
         "from drillyard.emulator.simulation.clusters import simulate\n"
         "print([simulate(seed).trace for seed in range(6)])"

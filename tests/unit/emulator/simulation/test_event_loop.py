@@ -1,4 +1,4 @@
-"""The event loop on virtual time keeps asyncio's promises, and a crash leaves nothing running."""
+"""Test that the virtual-time event loop follows asyncio's semantics, and that a crash stops all its tasks."""
 
 from __future__ import annotations
 

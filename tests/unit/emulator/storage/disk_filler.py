@@ -1,10 +1,9 @@
-"""A process that writes until its disk is full, and says what was acknowledged and how the storage ended.
+"""A subprocess that writes until its disk is full, then reports how the storage failed.
 
     disk_filler.py DATA [--file-limit BYTES]
 
-Prints JSON: the number of acknowledged batches, the cause and text of the failure, whether it was reported to
-on_failure, whether the low-water mark was seen before, and what further use of the storage and a restart in the same
-place do.
+It prints JSON with the number of acknowledged batches, the failure's cause and message, the number of `on_failure`
+calls, whether the low-water mark was reached first, and the results of using and reopening the storage afterwards.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""A process that writes through the storage and says what was acknowledged, until it is killed.
+"""A subprocess that writes to the storage and records acknowledgements until it is killed.
 
     storage_writer.py DATA LENGTHS ACKNOWLEDGED [--planted-bug NAME] [--cut-in-sync N]
 
-Each acknowledged batch appends its number to ACKNOWLEDGED; each completed sync replaces LENGTHS by the bytes of each
-log file that are durable. With --cut-in-sync the disk never completes its Nth sync, and the power goes while it is
-under way. The planted bugs acknowledge before the disk has answered.
+The number of each acknowledged batch is appended to ACKNOWLEDGED. After each fsync, LENGTHS holds the durable length
+of each log file. --cut-in-sync simulates a power cut during the Nth fsync. The planted bugs acknowledge writes before
+the fsync has completed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from drillyard.emulator.host.storage import Batch, Storage, StorageOptions
 
 
 class DyingDisk:
-    """RocksDB, but one sync is never completed: the machine loses its power in the middle of it."""
+    """A RocksDB wrapper that kills the process in the middle of a chosen fsync."""
 
     def __init__(self, database: Any, last_sync: int) -> None:
         self._database = database
@@ -35,9 +35,9 @@ class DyingDisk:
     def flush_wal(self, sync: bool) -> None:
         self._left -= 1
         self.begun += 1
-        time.sleep(0.005)  # much is written while it works
+        time.sleep(0.005)  # let more writes arrive during the fsync
         if self._left == 0:
-            time.sleep(0.3)  # whoever does not wait for the disk has time to say so
+            time.sleep(0.3)  # give a buggy storage time to acknowledge early
             os.kill(os.getpid(), signal.SIGKILL)
         self._database.flush_wal(sync)
 
@@ -89,7 +89,7 @@ async def write_forever(storage: Storage, acknowledged: int, syncs_begun: Callab
             storage.write(batch)
             storage.when_durable(partial(say, acknowledged, number))
             number += 1
-        # Do not run away from the disk, but always write something while it works on a sync.
+        # Limit the backlog, but always write something during an fsync.
         begun = syncs_begun()
         while len(storage._waiting) > 64 and syncs_begun() == begun:  # noqa: ASYNC110
             await asyncio.sleep(0)

@@ -1,6 +1,6 @@
-"""Reads where many keys were deleted: RocksDB keeps a mark for each, and a read must not pass more than it has to.
+"""Test that reads skip as few RocksDB tombstones (markers of deleted keys) as possible.
 
-How many marks a read passes is measured by the limit at which a reader on the loop stops, not by the time it takes.
+Instead of measuring time, the tests lower the tombstone limit at which a read on the event loop aborts.
 """
 
 from __future__ import annotations
@@ -19,50 +19,50 @@ from drillyard.emulator.tikv.records import to_storage_key
 from drillyard.emulator.tikv.storage_batch import StorageBatch
 from drillyard.wire import keys
 
-MOST = 50
+MAX_TOMBSTONES = 50
 OPTIONS = StorageOptions(memtable_bytes=1 << 20, reserve_bytes=1 << 20, low_water_bytes=1 << 20)
 
 
-def gone(number: int) -> bytes:
+def deleted_key(number: int) -> bytes:
     return b"gone%04d" % number
 
 
 @pytest.fixture
 def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Storage]:
-    """`a` and `z` live; between them 1,000 keys were deleted."""
-    monkeypatch.setattr(storage_module, "_MAX_TOMBSTONES", MOST)
-    monkeypatch.setattr(storage_module, "_MAX_TOMBSTONES_REVERSE", MOST)
+    """A storage with the keys `a` and `z`, and 1,000 deleted keys between them."""
+    monkeypatch.setattr(storage_module, "_MAX_TOMBSTONES", MAX_TOMBSTONES)
+    monkeypatch.setattr(storage_module, "_MAX_TOMBSTONES_REVERSE", MAX_TOMBSTONES)
     storage = Storage.open(tmp_path, "tikv", OPTIONS)
     written, deleted = Batch(), Batch()
     for key in (b"a", b"z"):
         written.put(key, b"v")
     for number in range(1000):
-        written.put(gone(number), b"v")
-        deleted.delete(gone(number))
+        written.put(deleted_key(number), b"v")
+        deleted.delete(deleted_key(number))
     storage.write(written)
     storage.write(deleted)
     yield storage
     storage.close()
 
 
-def test_single_keys_pass_no_marks_of_others(storage: Storage) -> None:
+def test_point_reads_do_not_scan_tombstones(storage: Storage) -> None:
     view = storage.view(may_stop=True)
     try:
-        assert view.get(gone(0)) is None
+        assert view.get(deleted_key(0)) is None
         assert view.get(b"a") == b"v"
-        assert storage.get(gone(0)) is None
+        assert storage.get(deleted_key(0)) is None
     finally:
         view.close()
 
 
-def test_a_range_ends_before_the_marks_behind_it(storage: Storage) -> None:
-    assert storage.scan(b"a", gone(0), 10, may_stop=True) == [(b"a", b"v")]
+def test_scan_ignores_tombstones_after_its_range(storage: Storage) -> None:
+    assert storage.scan(b"a", deleted_key(0), 10, may_stop=True) == [(b"a", b"v")]
     assert storage.scan(b"a", None, 1, may_stop=True) == [(b"a", b"v")]
-    assert storage.scan(gone(10), gone(10) + b"\0", 10, may_stop=True) == []
+    assert storage.scan(deleted_key(10), deleted_key(10) + b"\0", 10, may_stop=True) == []
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_a_reader_on_the_loop_stops_and_begins_again_when_the_marks_are_gone(storage: Storage, reverse: bool) -> None:
+def test_read_aborts_and_retries_after_tombstones_are_compacted(storage: Storage, reverse: bool) -> None:
     with pytest.raises(TooManyTombstones):
         storage.scan(b"a", None, 2, reverse=reverse, may_stop=True)
     tries = 0
@@ -82,46 +82,48 @@ def test_a_reader_on_the_loop_stops_and_begins_again_when_the_marks_are_gone(sto
 
 
 @pytest.mark.parametrize("alive", [(), (0,), (0, 1), (500,), (0, 1, 2, 998), (300, 600, 999)], ids=str)
-@pytest.mark.parametrize("start", [b"a", gone(0), gone(500), gone(990)])
-def test_a_backward_read_between_marks_finds_each_pair(storage: Storage, alive: tuple[int, ...], start: bytes) -> None:
+@pytest.mark.parametrize("start", [b"a", deleted_key(0), deleted_key(500), deleted_key(990)])
+def test_reverse_scan_finds_every_key_between_tombstones(
+    storage: Storage, alive: tuple[int, ...], start: bytes
+) -> None:
     batch = Batch()
     for number in alive:
-        batch.put(gone(number), b"v")
+        batch.put(deleted_key(number), b"v")
     storage.write(batch)
 
     async def read() -> list[bytes]:
         return [key for key, _ in storage.scan(start, None, 99, reverse=True, may_stop=True)]
 
-    wanted = [key for key in (b"a", *map(gone, alive), b"z") if key >= start]
+    wanted = [key for key in (b"a", *map(deleted_key, alive), b"z") if key >= start]
     assert asyncio.run(storage.read_with_compaction(read)) == wanted[::-1]
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_marks_that_a_view_still_needs_are_passed_at_last(
+def test_read_succeeds_when_a_view_pins_the_tombstones(
     storage: Storage, monkeypatch: pytest.MonkeyPatch, reverse: bool
 ) -> None:
-    """Whoever is sent a snapshot slowly must not keep others from reading."""
-    monkeypatch.setattr(storage_module, "_MAX_TOMBSTONES", 4 * MOST)
+    """A slow snapshot transfer must not block other readers."""
+    monkeypatch.setattr(storage_module, "_MAX_TOMBSTONES", 4 * MAX_TOMBSTONES)
     batch = Batch()
     for number in range(1000):
-        batch.put(gone(number), b"new")
+        batch.put(deleted_key(number), b"new")
     storage.write(batch)
     slow = storage.view()
     batch = Batch()
     for number in range(1000):
-        batch.delete(gone(number))
+        batch.delete(deleted_key(number))
     storage.write(batch)
 
     async def read() -> int:
         return len(storage.scan(b"a", None, 3, reverse=reverse, may_stop=True))
 
     assert asyncio.run(storage.read_with_compaction(read)) == 2
-    assert slow.get(gone(1)) == b"new"
+    assert slow.get(deleted_key(1)) == b"new"
     assert len(slow.scan(b"a", None, 2000)) == 1002
     slow.close()
 
 
-def test_a_storage_closes_while_it_clears_marks(storage: Storage) -> None:
+def test_storage_can_close_during_compaction(storage: Storage) -> None:
     async def read() -> list[tuple[bytes, bytes]]:
         return storage.scan(b"a", None, 2, may_stop=True)
 
@@ -136,8 +138,10 @@ def test_a_storage_closes_while_it_clears_marks(storage: Storage) -> None:
     asyncio.run(scenario())
 
 
-def test_versions_of_one_key_pass_no_marks_of_others(storage: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As commands read them when they are applied."""
+def test_version_lookup_does_not_scan_tombstones_of_other_keys(
+    storage: Storage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Read through a `StorageBatch`, as commands do when they are applied."""
     live, dead = keys.encode(b"live"), [keys.encode(b"dead%04d" % number) for number in range(1000)]
     written, deleted = Batch(), Batch()
     written.put(to_storage_key(versioned_key(live, 20), ColumnFamily.WRITE), b"P\x0av\x01x")

@@ -1,4 +1,4 @@
-"""Two transports on loopback: delivery in order, loss and return of a target, full queues, snapshots that break off."""
+"""Test the peer transport on loopback: ordering, reconnection, full queues and interrupted snapshots."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def envelope(number: int, *, size: int = 0) -> bytes:
 
 @dataclass
 class Address:
-    """What PD would know; `known` is what it answers, or raises."""
+    """A fake address resolver that returns `known`, or raises it if it is an error."""
 
     known: str | RpcError | None = None
     asked: int = 0
@@ -52,7 +52,7 @@ class Address:
 
 @dataclass
 class Lines:
-    """A log that can be read."""
+    """A logger whose output can be searched."""
 
     path: Path
 
@@ -65,7 +65,7 @@ class Lines:
 
 @dataclass
 class Receiver:
-    """Member 2: a server whose transport takes things in."""
+    """The receiving member, which records the messages and snapshots that arrive."""
 
     member: int = 2
     options: TransportOptions = QUICK
@@ -207,11 +207,11 @@ def test_an_idle_stream_that_ends_is_noticed_before_the_next_envelope() -> None:
     play(scenario)
 
 
-def test_with_nobody_to_ask_the_last_known_address_is_tried() -> None:
+def test_last_known_address_is_used_when_resolution_fails() -> None:
     async def scenario(scene: Scene) -> None:
         scene.sender.send(2, envelope(1))
         await until_async(lambda: scene.receiver.arrived == [1], interval_s=0.002)
-        for answer in (RpcError(Status.UNAVAILABLE, "PD is away"), None):
+        for answer in (RpcError(Status.UNAVAILABLE, "PD is down"), None):
             scene.address.known = answer
             asked = scene.address.asked
             for connection in scene.receiver.connections:
@@ -226,13 +226,13 @@ def test_with_nobody_to_ask_the_last_known_address_is_tried() -> None:
     play(scenario)
 
 
-@pytest.mark.parametrize("answer", [None, RpcError(Status.UNAVAILABLE, "PD is away"), "nonsense", ":1", "host:port"])
+@pytest.mark.parametrize("answer", [None, RpcError(Status.UNAVAILABLE, "PD is down"), "nonsense", ":1", "host:port"])
 def test_a_member_without_a_usable_address_is_unreachable(answer: str | RpcError | None) -> None:
     async def scenario(scene: Scene) -> None:
         working, scene.address.known = scene.address.known, answer
         scene.sender.send(2, envelope(1))
         await until_async(lambda: len(scene.unreachable) >= 2, interval_s=0.002)
-        assert scene.lines.count(" failed") == 1  # not for each attempt
+        assert scene.lines.count(" failed") == 1  # logged once, not once per attempt
         scene.address.known = working
         scene.sender.send(2, envelope(2))
         await until_async(lambda: 2 in scene.receiver.arrived, interval_s=0.002)
@@ -268,9 +268,9 @@ def test_envelopes_that_waited_too_long_for_a_connection_are_left_out() -> None:
     play(scenario, replace(QUICK, stale_s=0))
 
 
-def test_a_message_from_the_other_side_ends_the_pause() -> None:
+def test_incoming_message_ends_the_backoff() -> None:
     async def scenario(scene: Scene) -> None:
-        """The pause would last longer than the test."""
+        """The reconnection backoff is longer than the test's timeout."""
         server = PortListener(scene.lines.log)
         await server.start("127.0.0.1", 0, {}, raft=scene.sender.receiver_factory(lambda each: None))
         working, scene.address.known = scene.address.known, None
@@ -287,9 +287,9 @@ def test_a_message_from_the_other_side_ends_the_pause() -> None:
     play(scenario, replace(QUICK, shortest_pause_s=1000, longest_pause_s=1000, stale_s=1000))
 
 
-def test_a_sign_of_life_during_an_attempt_that_fails_ends_the_pause_after_it() -> None:
+def test_retry_request_during_a_failing_attempt_skips_the_backoff() -> None:
     async def scenario(scene: Scene) -> None:
-        """The pause would last longer than the test."""
+        """The reconnection backoff is longer than the test's timeout."""
         attempts: list[int] = []
 
         async def nowhere(member: int) -> str | None:
@@ -306,7 +306,7 @@ def test_a_sign_of_life_during_an_attempt_that_fails_ends_the_pause_after_it() -
     play(scenario, replace(QUICK, shortest_pause_s=1000, longest_pause_s=1000, stale_s=1000))
 
 
-def test_a_full_queue_drops_and_says_so_and_sending_never_waits() -> None:
+def test_full_queue_drops_messages_without_blocking() -> None:
     async def scenario(scene: Scene) -> None:
         arrived = scene.receiver.arrived
         scene.sender.send(2, envelope(0))
@@ -317,8 +317,8 @@ def test_a_full_queue_drops_and_says_so_and_sending_never_waits() -> None:
             scene.sender.send(2, envelope(number, size=100_000))
             number += 1
             await asyncio.sleep(0)
-        assert number < 500  # what is queued and under way is bounded
-        await until_async(lambda: scene.unreachable == [2], interval_s=0.002)  # once, and not for each
+        assert number < 500  # queued and in-flight data is bounded
+        await until_async(lambda: scene.unreachable == [2], interval_s=0.002)  # reported once, not per message
         scene.receiver.connections[0].transport.resume_reading()
         await until_async(lambda: len(arrived) == number - 10, interval_s=0.002)
         scene.sender.send(2, envelope(12345))
@@ -352,13 +352,13 @@ def test_messages_for_another_cluster_or_member_are_refused_and_logged(stranger:
         assert raised.value.status is Status.FAILED_PRECONDITION
         assert scene.receiver.states == []
         scene.receiver.transport.set_identity(CLUSTER, 2)
-        scene.sender.send(2, envelope(2))  # the next stream is as good as any
+        scene.sender.send(2, envelope(2))  # a new stream is accepted
         await until_async(lambda: scene.receiver.arrived == [2], interval_s=0.002)
 
     play(scenario)
 
 
-def test_a_member_that_does_not_know_yet_who_it_is_takes_nothing_in() -> None:
+def test_member_without_an_identity_rejects_messages() -> None:
     async def scenario(scene: Scene) -> None:
         scene.receiver.transport.set_identity(0, 0)
         scene.sender.send(2, envelope(0))
@@ -378,11 +378,11 @@ HELLO = PREFACE + encode_frame(drillpb.PeerHello(cluster_id=CLUSTER, sender=1, t
     ("data", "refusal"),
     [
         (HELLO + encode_frame(b"\xff\xff"), b"cannot be read"),
-        (PREFACE + encode_frame(b"\xff\xff"), b"begins with its sender"),
+        (PREFACE + encode_frame(b"\xff\xff"), b"must identify its sender"),
         (HELLO + b"\xff" * 4, b""),
     ],
 )
-def test_bytes_that_are_no_envelope_end_their_stream_only(data: bytes, refusal: bytes) -> None:
+def test_malformed_frame_closes_only_its_stream(data: bytes, refusal: bytes) -> None:
     async def scenario(scene: Scene) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", scene.receiver.server.port)
         writer.write(data + encode_frame(envelope(7)))
@@ -411,7 +411,7 @@ def test_a_stream_may_arrive_byte_by_byte_and_a_flood_is_read_in_slices() -> Non
     play(scenario)
 
 
-def test_only_a_member_that_stands_still_is_given_up() -> None:
+def test_keepalive_disconnects_only_an_unresponsive_member() -> None:
     async def scenario(scene: Scene) -> None:
         scene.sender.send(2, envelope(1))
         await asyncio.sleep(1)
@@ -442,7 +442,7 @@ def test_a_forgotten_member_is_not_tried_any_more() -> None:
 
 
 class Source:
-    """Chunks of data, which knows how far it was read and that it was closed."""
+    """A snapshot source that records how much was read and whether it was closed."""
 
     def __init__(self, sizes: list[int], error: Exception | None = None) -> None:
         self.sizes = sizes
@@ -491,7 +491,7 @@ def test_a_slow_receiver_slows_the_source() -> None:
 
         await until_async(stands_still, interval_s=0.002)
         assert source.read < 40 * MIB
-        scene.sender.send(2, envelope(1))  # messages do not wait behind it
+        scene.sender.send(2, envelope(1))  # messages are not blocked by the snapshot
         await until_async(lambda: scene.receiver.arrived == [1], interval_s=0.002)
         scene.receiver.gate.set()
         await sending
@@ -501,7 +501,7 @@ def test_a_slow_receiver_slows_the_source() -> None:
 
 
 @pytest.mark.parametrize("stage", ["before it is read", "while it is read"])
-def test_a_snapshot_that_its_sender_gives_up_never_looks_whole(stage: str) -> None:
+def test_cancelled_snapshot_is_never_treated_as_complete(stage: str) -> None:
     async def scenario(scene: Scene) -> None:
         if stage == "while it is read":
             scene.receiver.gate.set()
@@ -524,14 +524,14 @@ def test_a_snapshot_that_its_sender_gives_up_never_looks_whole(stage: str) -> No
         await until_async(lambda: "broken off" in scene.receiver.states, interval_s=0.002)
         assert "source closed" in scene.receiver.states
         scene.receiver.gate.set()
-        await scene.sender.send_snapshot(2, envelope(10), chunks(5))  # nothing is in its way
+        await scene.sender.send_snapshot(2, envelope(10), chunks(5))  # the next snapshot is not blocked
         assert scene.receiver.states[-1] == "whole 10"
         assert scene.receiver.transport._receiving == 0
 
     play(scenario)
 
 
-def test_a_snapshot_whose_sender_falls_silent_is_broken_off_where_it_arrives() -> None:
+def test_receiver_aborts_a_stalled_snapshot() -> None:
     async def scenario(scene: Scene) -> None:
         scene.receiver.gate.set()
 
@@ -541,7 +541,7 @@ def test_a_snapshot_whose_sender_falls_silent_is_broken_off_where_it_arrives() -
 
         sending = asyncio.create_task(scene.sender.send_snapshot(2, envelope(9), stuck()))
         await until_async(lambda: scene.receiver.states == ["begun", "broken off"], interval_s=0.002)
-        await scene.sender.send_snapshot(2, envelope(10), chunks(5))  # nothing is in its way
+        await scene.sender.send_snapshot(2, envelope(10), chunks(5))  # the next snapshot is not blocked
         assert scene.receiver.states[-1] == "whole 10"
         sending.cancel()
         with suppress(asyncio.CancelledError):

@@ -1,4 +1,4 @@
-"""What is packed for the disk and for peers comes back equal; what cannot be a value is refused."""
+"""Test that Raft records survive an encoding round trip, and that malformed records are rejected."""
 
 from __future__ import annotations
 
@@ -58,8 +58,8 @@ def test_an_entry_comes_back_equal(entry: LogEntry) -> None:
     assert raft_codec.decode_entry(raft_codec.encode_entry(entry)) == entry
 
 
-def test_a_message_keeps_its_bytes() -> None:
-    """The order of the fields is the protocol between members."""
+def test_message_encoding_is_stable() -> None:
+    """The field order is part of the wire protocol between members."""
     message = Message(MessageKind.APPEND, 1, 2, 3, 4, 5, 6, (LogEntry(3, 5, b"x"),), hint_index=7, hint_term=8)
     assert raft_codec.pack_message(message).hex() == "9e0501020304050691940305c40178c0c20708c400c2c0"
 
@@ -71,7 +71,7 @@ def test_a_term_that_is_no_natural_number_is_refused(term) -> None:
 
 
 @given(METAS)
-def test_the_place_of_a_snapshot_comes_back_equal(meta: SnapshotMeta) -> None:
+def test_snapshot_metadata_round_trips(meta: SnapshotMeta) -> None:
     assert raft_codec.unpack_meta(raft_codec.pack_meta(meta)) == meta
 
 

@@ -1,4 +1,4 @@
-"""A group's log on disk: what a Ready says is what a restart finds."""
+"""Test that the on-disk Raft log restores everything that a `Ready` asked to persist."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_hard_state_and_entries_are_found_again(tmp_path: Path, storage: Storage
     assert loaded(tmp_path) == LoadedLog(HardState(2, 3, 2), (*entries(1, 3), change), 0, 0)
 
 
-def test_entries_replace_all_from_the_first_of_them_on(tmp_path: Path, storage: Storage, log: RaftLog) -> None:
+def test_new_entries_replace_the_conflicting_suffix(tmp_path: Path, storage: Storage, log: RaftLog) -> None:
     stage(storage, log, Ready(1, entries=entries(1, 9)))
     stage(storage, log, Ready(2, entries=entries(4, 5, term=2)))
     stage(storage, log, Ready(3, entries=entries(6, 6, term=2)))
@@ -81,7 +81,7 @@ def test_compaction_forgets_the_front_and_remembers_where_it_ended(
     tmp_path: Path, storage: Storage, log: RaftLog
 ) -> None:
     stage(storage, log, Ready(1, entries=(*entries(1, 3), *entries(4, 9, term=2))))
-    for upto in (4, 2, 7, 7):  # what is forgotten already is no error
+    for upto in (4, 2, 7, 7):  # compacting entries again is not an error
         batch = Batch()
         log.compact(batch, upto)
         storage.write(batch)
@@ -100,7 +100,7 @@ def test_all_entries_may_be_compacted(tmp_path: Path, storage: Storage, log: Raf
     assert loaded(tmp_path) == LoadedLog(HardState(), entries(6, 6), 5, 1)
 
 
-def test_what_is_not_there_cannot_be_compacted(storage: Storage, log: RaftLog) -> None:
+def test_compacting_past_the_end_is_rejected(storage: Storage, log: RaftLog) -> None:
     stage(storage, log, Ready(1, entries=entries(1, 5)))
     with pytest.raises(ValueError, match="1 to 5"):
         log.compact(Batch(), 6)
@@ -118,7 +118,7 @@ def test_a_snapshot_replaces_the_whole_log(tmp_path: Path, storage: Storage, log
 
 
 @pytest.mark.parametrize("first", [7, 12])
-def test_entries_must_join_the_log(storage: Storage, log: RaftLog, first: int) -> None:
+def test_entries_must_be_contiguous_with_the_log(storage: Storage, log: RaftLog, first: int) -> None:
     stage(storage, log, Ready(1, entries=entries(1, 10)))
     batch = Batch()
     log.compact(batch, 7)
@@ -138,7 +138,7 @@ def test_groups_and_data_do_not_touch_each_other(tmp_path: Path, storage: Storag
     batch.put(b"\x02", b"data")
     log.destroy(batch)
     storage.write(batch)
-    stage(storage, log, Ready(1, entries=entries(1, 2, term=7)))  # the group may come back
+    stage(storage, log, Ready(1, entries=entries(1, 2, term=7)))  # a destroyed group can be recreated
     assert storage.get(b"\x02") == b"data"
     storage.close()
     assert loaded(tmp_path, GROUP) == LoadedLog(HardState(), entries(1, 2, term=7), 0, 0)

@@ -1,4 +1,4 @@
-"""A delay of each sync: it is measured, and it ends by itself."""
+"""Test that an injected fsync delay is measured and expires automatically."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_a_sync_that_waits_goes_on_when_the_delay_ends_or_the_storage_is_closed(
     ("wrong", "status"),
     [({"delay_ms": 5}, 400), ({"delay_ms": -1}, 400), ([], 400), ({"delay_ms": 5, "ttl_s": 1, "not_after": 1}, 409)],
 )
-def test_what_is_no_delay_is_refused(tmp_path: Path, wrong: object, status: int) -> None:
+def test_invalid_delay_is_rejected(tmp_path: Path, wrong: object, status: int) -> None:
     storage = Storage.open(tmp_path, "tikv", OPTIONS)
     assert asyncio.run(put(SlowSyncs(storage), wrong)) == status
     storage.close()

@@ -1,4 +1,4 @@
-"""A limit below what the disk has: what it leaves, and that it ends by itself."""
+"""Test that an injected disk space limit reduces the available space and expires automatically."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def asked(space: DiskSpaceLimiter, body: object) -> tuple[int, Any]:
     return answer.status, json.loads(answer.body) if answer.status == 200 else answer.body
 
 
-def test_a_limit_leaves_so_much_and_writes_use_it_up(tmp_path: Path) -> None:
+def test_limit_caps_the_available_space(tmp_path: Path) -> None:
     async def scenario() -> None:
         storage = Storage.open(tmp_path, "tikv", OPTIONS)
         space, capacity, free = DiskSpaceLimiter(storage), storage.capacity, storage.available
@@ -35,7 +35,7 @@ def test_a_limit_leaves_so_much_and_writes_use_it_up(tmp_path: Path) -> None:
         batch = Batch()
         batch.put(b"k", b"v" * 3 * MIB)
         storage.write(batch)
-        space.set_limit(SpaceLimitRequest(storage.limit_bytes, ttl_s=60))  # the same again
+        space.set_limit(SpaceLimitRequest(storage.limit_bytes, ttl_s=60))  # renew the same limit
         assert storage.available <= before - 3 * MIB
         assert storage.is_almost_full()
         assert storage.capacity == capacity
@@ -46,7 +46,7 @@ def test_a_limit_leaves_so_much_and_writes_use_it_up(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_a_limit_ends_by_itself(tmp_path: Path) -> None:
+def test_limit_expires(tmp_path: Path) -> None:
     async def scenario() -> None:
         storage = Storage.open(tmp_path, "tikv", OPTIONS)
         DiskSpaceLimiter(storage).set_limit(SpaceLimitRequest(0, ttl_s=0.05))
@@ -59,7 +59,7 @@ def test_a_limit_ends_by_itself(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("wrong", [{"limit_bytes": 5}, {"limit_bytes": -1, "ttl_s": 1}, {"limit": 5}, [], 7])
-def test_what_is_no_limit_is_refused(tmp_path: Path, wrong: object) -> None:
+def test_invalid_limit_is_rejected(tmp_path: Path, wrong: object) -> None:
     storage = Storage.open(tmp_path, "tikv", OPTIONS)
     status, _ = asked(DiskSpaceLimiter(storage), wrong)
     assert (status, storage.limit_bytes) == (400, None)

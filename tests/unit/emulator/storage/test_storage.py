@@ -1,4 +1,4 @@
-"""The storage against a dict, its group commit, and what a failing disk does to it."""
+"""Test the storage's reads and writes, its group commit and its handling of disk failures."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def put(storage: Storage, *keys: bytes, value: bytes = b"v") -> None:
 
 
 class Disk:
-    """Stands between the storage and RocksDB: each sync can be watched, held up, or made to fail."""
+    """A RocksDB wrapper that can count, block or fail fsyncs."""
 
     def __init__(self, storage: Storage) -> None:
         self._database: Any = storage._database
@@ -90,7 +90,7 @@ def test_what_was_written_is_read_scanned_and_kept_over_a_restart(tmp_path: Path
         assert storage.scan(b"a", b"z", 0) == []
 
 
-def test_a_view_shows_one_moment(tmp_path: Path) -> None:
+def test_view_is_a_consistent_snapshot(tmp_path: Path) -> None:
     with opened(tmp_path) as storage:
         put(storage, b"a", b"b", value=b"old")
         view = storage.view()
@@ -104,7 +104,7 @@ def test_a_view_shows_one_moment(tmp_path: Path) -> None:
 
 
 def test_a_walk_over_large_values_reads_little_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever walks on the loop can only pause between two reads."""
+    """A caller on the event loop can yield only between reads, so each read must be small."""
     read, slices = Cursor.read, []
 
     def recorded(*arguments: Any, **more: Any) -> list[tuple[bytes, bytes]]:
@@ -205,7 +205,7 @@ def batch_of(operations: list[tuple[str, bytes, bytes]], model: dict[bytes, byte
 # Group commit
 
 
-def test_all_that_waits_shares_one_sync_and_is_called_in_order(tmp_path: Path) -> None:
+def test_waiting_writes_share_one_sync_and_complete_in_order(tmp_path: Path) -> None:
     async def scenario(storage: Storage) -> None:
         disk, called = Disk(storage), list[int]()
         disk.gate.clear()
@@ -216,17 +216,17 @@ def test_all_that_waits_shares_one_sync_and_is_called_in_order(tmp_path: Path) -
             put(storage, b"key %d" % number)
             storage.when_durable(lambda number=number: called.append(number))  # type: ignore[misc]
         await asyncio.sleep(0)
-        assert called == []  # the disk has not answered
+        assert called == []  # the fsync has not completed
         disk.gate.set()
         await until_async(lambda: len(called) == 65, interval_s=0.001)
         assert called == list(range(65))
-        assert disk.syncs == 2  # what came during the first sync shares the second
+        assert disk.syncs == 2  # writes made during the first fsync share the second
 
     with opened(tmp_path) as storage:
         asyncio.run(scenario(storage))
 
 
-def test_with_nothing_to_make_durable_the_call_comes_without_a_sync_and_never_at_once(tmp_path: Path) -> None:
+def test_callback_without_pending_writes_runs_later_without_a_sync(tmp_path: Path) -> None:
     async def scenario(storage: Storage) -> None:
         disk, called = Disk(storage), list[str]()
         storage.when_durable(lambda: called.append("idle"))
@@ -237,7 +237,8 @@ def test_with_nothing_to_make_durable_the_call_comes_without_a_sync_and_never_at
         put(storage, b"a")
         storage.when_durable(lambda: called.append("written"))
         await until_async(disk.entered.is_set, interval_s=0.001)
-        storage.when_durable(lambda: called.append("after"))  # keeps its place although it waits for nothing new
+        # runs in order, although it has no new write to wait for
+        storage.when_durable(lambda: called.append("after"))
         disk.gate.set()
         await until_async(lambda: len(called) == 3, interval_s=0.001)
         assert called == ["idle", "written", "after"]
@@ -246,7 +247,7 @@ def test_with_nothing_to_make_durable_the_call_comes_without_a_sync_and_never_at
         asyncio.run(scenario(storage))
 
 
-def test_what_is_written_lazily_waits_for_a_sync_that_is_made_for_others(tmp_path: Path) -> None:
+def test_lazy_write_does_not_trigger_a_sync(tmp_path: Path) -> None:
     async def scenario(storage: Storage) -> None:
         disk, called = Disk(storage), list[str]()
         batch = Batch()
@@ -265,7 +266,7 @@ def test_what_is_written_lazily_waits_for_a_sync_that_is_made_for_others(tmp_pat
         asyncio.run(scenario(storage))
 
 
-def test_the_last_of_many_syncs_is_noted_soon_after_it(tmp_path: Path) -> None:
+def test_position_of_the_last_sync_is_recorded(tmp_path: Path) -> None:
     def noted() -> int:
         return int.from_bytes((tmp_path / "drillyard.synced").read_bytes()[:8], "big")
 
@@ -279,8 +280,8 @@ def test_the_last_of_many_syncs_is_noted_soon_after_it(tmp_path: Path) -> None:
         asyncio.run(scenario(storage))
 
 
-def test_a_table_that_is_written_out_after_the_last_sync_is_noted_too(tmp_path: Path) -> None:
-    """The log that it was made of is gone by then: without a note its loss would be taken for a torn write."""
+def test_manifest_position_is_recorded_after_a_flush(tmp_path: Path) -> None:
+    """The flush deletes the write-ahead log, so a lost MANIFEST record must not be mistaken for a torn write."""
 
     def noted() -> int:
         return (storage._directory.load_manifest_position() or (0, 0))[1]
@@ -295,7 +296,7 @@ def test_a_table_that_is_written_out_after_the_last_sync_is_noted_too(tmp_path: 
         await until_async(lambda: noted() == length(), interval_s=0.001)
         before = length()
         for number in range(40):
-            put(storage, b"large %d" % number, value=random.randbytes(1 << 16))  # nobody asks for a sync of these
+            put(storage, b"large %d" % number, value=random.randbytes(1 << 16))  # written without an fsync
         await until_async(lambda: noted() == length() > before, interval_s=0.001)
 
     with opened(tmp_path) as storage:
@@ -368,7 +369,7 @@ def test_a_failed_sync_ends_the_storage_acknowledges_nothing_and_is_not_tried_ag
         assert raised.value is storage.failure
         assert str(tmp_path) in str(raised.value)
         assert raised.value.fix in str(raised.value)
-        disk.failure = None  # the disk works again; the storage must not
+        disk.failure = None  # the disk recovers, but the storage must stay failed
         for use in (
             lambda: put(storage, b"b"),
             lambda: storage.get(b"a"),
@@ -388,7 +389,7 @@ def test_a_failed_sync_ends_the_storage_acknowledges_nothing_and_is_not_tried_ag
 
     asyncio.run(scenario(Storage.open(tmp_path, "tikv", SMALL)))
     with opened(tmp_path):
-        pass  # it let go of the directory
+        pass  # the directory lock was released
 
 
 @pytest.mark.parametrize(
@@ -440,7 +441,7 @@ def test_a_view_on_another_thread_reports_damage_on_the_loop(tmp_path: Path) -> 
         put(storage, b"a")
         await storage.wait_durable()
         view = storage.view()
-        view._cursor = None  # as good as any damage
+        view._cursor = None  # simulate corruption
         with pytest.raises(StorageFailed):
             await asyncio.to_thread(view.scan, b"", None, 1)
         await until_async(lambda: bool(told), interval_s=0.001)

@@ -1,7 +1,7 @@
-"""Bytes of a stopped member's files that changed: it refuses, fails by name, or gives right data. Never wrong data.
+"""Test that corrupted files cause a corruption error or return correct data, but never wrong data.
 
-What the sync note vouches for must be there; a flip in a write-ahead log's last, unsynced bytes cannot be told from a
-power cut and may lose them, so all is synced here.
+Corruption in the unsynced tail of a write-ahead log looks like a power cut and may lose those writes, so the tests
+sync everything first.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ FLIPS = 40
 
 @pytest.fixture(scope="module")
 def intact(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Tables and a log, as a SIGKILL leaves them, and all of it vouched for.
+    """A data directory with SST files and a write-ahead log, left by a SIGKILL after a complete sync.
 
-    Made again if RocksDB has written a table out after the last sync.
+    The directory is recreated if RocksDB flushed a table after the last sync.
     """
     for _ in range(20):
         data = tmp_path_factory.mktemp("intact") / "data"
@@ -56,7 +56,7 @@ def intact(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def is_noted(data: Path) -> bool:
-    """Whether the last sync knew the whole MANIFEST."""
+    """True if the recorded sync position covers the whole MANIFEST."""
     (manifest,) = (data / "db").glob("MANIFEST-*")
     directory = DataDirectory(data)
     directory.acquire("tikv", 0)
@@ -99,13 +99,13 @@ def test_no_flip_of_bytes_gives_wrong_data(intact: Path, tmp_path: Path) -> None
         else:
             assert found == right, (seed, where)
             outcomes["right"] += 1
-        shutil.rmtree(data, ignore_errors=True)  # a thread of RocksDB may still be at it
-    assert outcomes.keys() <= {"StorageRefused CORRUPTED", "StorageFailed CORRUPTED", "right"}, outcomes
-    assert outcomes["StorageRefused CORRUPTED"] > 5, outcomes
+        shutil.rmtree(data, ignore_errors=True)  # a RocksDB thread may still be using the directory
+    assert outcomes.keys() <= {"StorageOpenError CORRUPTED", "StorageFailed CORRUPTED", "right"}, outcomes
+    assert outcomes["StorageOpenError CORRUPTED"] > 5, outcomes
 
 
 def test_a_manifest_that_ends_too_early_is_refused(intact: Path, tmp_path: Path) -> None:
-    """Found above: RocksDB takes it for a torn write, and opens without the tables that the rest told of."""
+    """Regression test: RocksDB treats the truncation as a torn write, and opens without some of its tables."""
     data = shutil.copytree(intact, tmp_path / "data")
     (manifest,) = (data / "db").glob("MANIFEST-*")
     whole = manifest.read_bytes()
@@ -114,5 +114,5 @@ def test_a_manifest_that_ends_too_early_is_refused(intact: Path, tmp_path: Path)
     with pytest.raises(StorageOpenError) as refused:
         read(data)
     assert refused.value.cause is StorageProblem.CORRUPTED
-    manifest.write_bytes(whole + whole[:5])  # behind what was durable, a write may be torn
+    manifest.write_bytes(whole + whole[:5])  # a torn write after the synced part is acceptable
     assert read(data)

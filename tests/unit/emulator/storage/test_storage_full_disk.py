@@ -1,7 +1,7 @@
-"""A disk that fills up: the storage ends by name, nothing acknowledged is lost, and the reserve lets it open again.
+"""Test that a full disk is reported, loses no acknowledged write, and can be reopened using the reserved space.
 
-Everywhere a limit on the size of files stands in for the full disk: it needs no rights. Where a small file system can
-be mounted (as root, or in a user namespace) the same is seen on a disk that is full indeed.
+A file size limit simulates the full disk without privileges. Where a small file system can be mounted (as root or in
+a user namespace), the test also fills a real one.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ MOUNT = (
 
 
 def ways_to_fill_a_disk() -> dict[str, list[str] | None]:
-    """The limit, and the first way to mount that works here."""
+    """Return the available methods: a file size limit, and the first way to mount a tmpfs that works here."""
     ways: dict[str, list[str] | None] = {"file size limit": None}
     prefixes = ([], ["unshare", "--user", "--map-root-user", "--mount"]) if sys.platform == "linux" else ()
     for prefix in prefixes:
@@ -62,9 +62,7 @@ def check(report: dict[str, Any], data: Path) -> None:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_full_disk_ends_the_storage_by_name_and_what_was_acknowledged_is_there_afterwards(
-    tmp_path: Path, way: str
-) -> None:
+def test_full_disk_is_reported_and_acknowledged_writes_survive(tmp_path: Path, way: str) -> None:
     prefix = WAYS[way]
     if prefix is None:
         report = run([sys.executable, str(FILLER), str(tmp_path / "data"), "--file-limit", str(600_000)])
@@ -74,6 +72,6 @@ def test_a_full_disk_ends_the_storage_by_name_and_what_was_acknowledged_is_there
     mount = tmp_path / "small"
     mount.mkdir()
     report = run([*prefix, "sh", "-c", MOUNT, str(mount), sys.executable, str(FILLER), str(mount / "data")])
-    assert report["warned"]  # before it was too late
+    assert report["warned"]  # the low-water mark was reached before the disk filled up
     assert report["restart"] == "opened with the reserve"
     check(report, tmp_path / "small.kept")

@@ -1,9 +1,9 @@
-"""What a power cut leaves holds everything that was acknowledged.
+"""Test that every acknowledged write survives a power cut.
 
-SIGKILL alone shows nothing: what was never synced is still in the page cache. So a child records how much of each
-write-ahead log was durable at each completed sync; after the kill the logs are cut to that length, or somewhere behind
-it with whatever a disk may have there; and the storage must come back with all that was acknowledged, and with
-nothing in half. A storage that acknowledges before the disk has answered must not pass.
+SIGKILL alone is not enough, because unsynced data stays in the page cache. A subprocess therefore records the durable
+length of each write-ahead log at each fsync. After the kill, the test removes or corrupts everything beyond that
+length. The storage must reopen with every acknowledged batch and no partial batch. Planted bugs verify that
+acknowledging before the fsync is detected.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ def nothing_behind(durable: bytes, lost: bytes) -> bytes:
 
 
 def torn(durable: bytes, lost: bytes) -> bytes:
-    """Some of what was on its way arrived."""
+    """Keep a random prefix of the unsynced data."""
     return durable + lost[: random.randrange(len(lost) + 1)]
 
 
 def zeros_behind(durable: bytes, lost: bytes) -> bytes:
-    """The length arrived, the data did not."""
+    """Keep the file length, but replace the unsynced data with zeros."""
     return durable + b"\0" * len(lost)
 
 
@@ -44,7 +44,7 @@ def garbage_behind(durable: bytes, lost: bytes) -> bytes:
 
 
 def pages_missing(durable: bytes, lost: bytes) -> bytes:
-    """Pages arrive in any order."""
+    """Zero random unsynced pages, because a disk may write pages in any order."""
     pages = [lost[start : start + PAGE] for start in range(0, len(lost), PAGE)]
     return durable + b"".join(page if random.random() < 0.5 else b"\0" * len(page) for page in pages)
 
@@ -53,7 +53,7 @@ DISKS = [nothing_behind, torn, zeros_behind, garbage_behind, pages_missing]
 
 
 class Machine:
-    """A data directory, and a process that writes to it until the power goes."""
+    """A data directory, and a subprocess that writes to it until a simulated power cut."""
 
     def __init__(self, home: Path) -> None:
         self.data = home / "data"
@@ -62,7 +62,7 @@ class Machine:
         self.command = [sys.executable, str(WRITER), str(self.data), str(self.lengths), str(self.log)]
 
     def run_until_cut(self, *arguments: str, batches: int = 0) -> None:
-        """Runs until so many batches are acknowledged, or until it dies of its own disk."""
+        """Run the writer until it has acknowledged `batches` batches or has killed itself."""
         child = subprocess.Popen([*self.command, *arguments])
         try:
             until(lambda: child.poll() is not None or 0 < batches <= len(self.acknowledged()), timeout_s=60)
@@ -82,7 +82,7 @@ class Machine:
             log.write_bytes(disk(content[:length], content[length:]))
 
     def missing(self) -> list[int]:
-        """Acknowledged batches that are not there; and nothing may be there in half, or with a gap before it."""
+        """Return the acknowledged batches that were lost, and assert that there are no partial batches or gaps."""
         storage = Storage.open(self.data, "tikv", StorageOptions(reserve_bytes=0))
         try:
             heads = {int(key[5:]): value for key, value in storage.scan(b"head ", b"head!", 1 << 30)}
@@ -107,7 +107,7 @@ def test_what_was_acknowledged_survives_a_power_cut(
 
 
 @pytest.mark.parametrize("sync", [1, 2, 40])
-def test_a_power_cut_in_the_middle_of_a_sync_loses_only_what_nobody_was_promised(tmp_path: Path, sync: int) -> None:
+def test_power_cut_during_a_sync_loses_only_unacknowledged_writes(tmp_path: Path, sync: int) -> None:
     machine = Machine(tmp_path)
     machine.run_until_cut("--cut-in-sync", str(sync))
     machine.lose_what_was_not_synced(nothing_behind)
@@ -117,7 +117,7 @@ def test_a_power_cut_in_the_middle_of_a_sync_loses_only_what_nobody_was_promised
 
 @pytest.mark.parametrize("bug", ["without-sync", "all-lazily", "when-sync-begins", "with-the-sync-under-way"])
 def test_acknowledging_before_the_disk_has_answered_is_caught(tmp_path: Path, bug: str) -> None:
-    # Whether anything was written in the unlucky moment is up to the threads, so the bug gets several chances.
+    # Triggering the bug depends on thread timing, so try several times.
     for cut in range(5, 13):
         home = tmp_path / str(cut)
         home.mkdir()

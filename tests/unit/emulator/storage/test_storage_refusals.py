@@ -1,4 +1,4 @@
-"""Which directories a member refuses, and in which words: a reason and a fix."""
+"""Test which data directories a member rejects, and that each error gives a reason and a fix."""
 
 from __future__ import annotations
 
@@ -48,8 +48,8 @@ def contents(path: Path) -> dict[str, bytes]:
     return {str(file.relative_to(path)): file.read_bytes() for file in path.rglob("*") if file.is_file()}
 
 
-def made(path: Path, keys: int = 100) -> Path:
-    """A directory with data in tables and in the log."""
+def create_data_directory(path: Path, keys: int = 100) -> Path:
+    """Create a data directory that contains some keys."""
     storage = Storage.open(path, "tikv", SMALL)
     for number in range(keys):
         batch = Batch()
@@ -60,7 +60,7 @@ def made(path: Path, keys: int = 100) -> Path:
 
 
 def test_a_new_directory_is_private_and_says_whose_it_is(tmp_path: Path) -> None:
-    data = made(tmp_path / "deep" / "data")
+    data = create_data_directory(tmp_path / "deep" / "data")
     assert data.stat().st_mode & 0o777 == 0o700
     assert json.loads((data / "drillyard.json").read_text()) == {"kind": "tikv", "format": ON_DISK_FORMAT}
     assert (data / "drillyard.reserve").stat().st_size == SMALL.reserve_bytes
@@ -69,14 +69,14 @@ def test_a_new_directory_is_private_and_says_whose_it_is(tmp_path: Path) -> None
 def test_a_fresh_mount_with_lost_and_found_counts_as_empty(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
     tmp_path.chmod(0o755)
-    made(tmp_path)
+    create_data_directory(tmp_path)
     assert tmp_path.stat().st_mode & 0o777 == 0o700
 
 
 def test_a_crash_while_the_identity_was_written_leaves_a_usable_directory(tmp_path: Path) -> None:
     (tmp_path / "drillyard.json.new").write_text('{"ki')
     (tmp_path / "drillyard.lock").write_text("")
-    made(tmp_path)
+    create_data_directory(tmp_path)
 
 
 @pytest.mark.parametrize("stranger", ["raftdb.info", "member", "notes.txt"])
@@ -96,14 +96,14 @@ def test_a_file_in_the_place_of_the_directory_is_refused(tmp_path: Path) -> None
 
 
 def test_the_directory_of_another_kind_of_member_is_refused(tmp_path: Path) -> None:
-    refused = refusal(made(tmp_path / "data"), "pd")
+    refused = refusal(create_data_directory(tmp_path / "data"), "pd")
     assert refused.cause is StorageProblem.OTHER_KIND
     assert "tikv" in refused.reason
     assert "pd" in refused.reason
 
 
 def test_a_newer_format_is_refused_before_the_database_is_touched(tmp_path: Path) -> None:
-    data = made(tmp_path / "data")
+    data = create_data_directory(tmp_path / "data")
     (data / "drillyard.json").write_text(json.dumps({"kind": "tikv", "format": ON_DISK_FORMAT + 1, "more": "fields"}))
     before = contents(data / "db")
     refused = refusal(data)
@@ -114,29 +114,29 @@ def test_a_newer_format_is_refused_before_the_database_is_touched(tmp_path: Path
 
 @pytest.mark.parametrize("text", ["", "{", "[]", '{"kind": "tikv"}', '{"kind": "tikv", "format": "x"}', "\x00" * 40])
 def test_an_unreadable_identity_is_refused_as_corrupted(tmp_path: Path, text: str) -> None:
-    data = made(tmp_path / "data")
+    data = create_data_directory(tmp_path / "data")
     (data / "drillyard.json").write_text(text)
     assert refusal(data).cause is StorageProblem.CORRUPTED
 
 
-def spoil(file: Path) -> None:
+def corrupt_header(file: Path) -> None:
     file.write_bytes(b"\xee" * 20 + file.read_bytes()[20:])
 
 
 @pytest.mark.parametrize("pattern", ["CURRENT", "MANIFEST-*"])
 def test_a_spoilt_database_is_refused_as_corrupted_and_released(tmp_path: Path, pattern: str) -> None:
-    data = made(tmp_path / "data")
+    data = create_data_directory(tmp_path / "data")
     intact = shutil.copytree(data / "db", tmp_path / "intact")
     for file in (data / "db").glob(pattern):
-        spoil(file)
+        corrupt_header(file)
     assert refusal(data).cause is StorageProblem.CORRUPTED
     shutil.rmtree(data / "db")
     intact.rename(data / "db")
-    Storage.open(data, "tikv", SMALL).close()  # the refusal let go of the lock
+    Storage.open(data, "tikv", SMALL).close()  # the failed open released the lock
 
 
 def recyclable(kind: int, size: int) -> bytes:
-    """Garbage that RocksDB takes for a record of a recycled log; its reader never comes back from it."""
+    """Return garbage that looks like a record of a recycled log, which makes RocksDB's reader hang."""
     return struct.pack("<IHBI", 1, 100, kind, 77) + random.randbytes(size)
 
 
@@ -146,14 +146,14 @@ def test_garbage_that_would_trap_rocksdb_is_cut_off_the_log_or_refused(tmp_path:
     subprocess.run([sys.executable, "-c", KILLED_CHILD, str(data)], timeout=60)
     intact = shutil.copytree(data, tmp_path / "intact")
     (log,) = (data / "db").glob("*.log")
-    with log.open("ab") as file:  # behind what was synced
+    with log.open("ab") as file:  # append after the synced part
         file.write(recyclable(kind, 50_000))
     storage = Storage.open(data, "tikv", SMALL)
     assert len(storage.scan(b"key ", b"key!", 1000)) == 500
     storage.close()
     (log,) = (intact / "db").glob("*.log")
     content = log.read_bytes()
-    log.write_bytes(content[:32768] + recyclable(kind, len(content) - 32768 - 11))  # where a block begins
+    log.write_bytes(content[:32768] + recyclable(kind, len(content) - 32768 - 11))  # at a block boundary
     assert "acknowledged" in refusal(intact).reason
     (manifest,) = (data / "db").glob("MANIFEST-*")
     with manifest.open("ab") as file:
@@ -183,8 +183,8 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-def test_what_stands_behind_a_hole_in_the_log_is_not_taken_up(tmp_path: Path) -> None:
-    # Nothing was synced, and the power went: the page with the third record never arrived, that with the fourth did.
+def test_records_after_a_hole_in_the_log_are_discarded(tmp_path: Path) -> None:
+    # Simulate a power cut before any fsync, in which the third record's page is lost and the fourth's is written.
     data = tmp_path / "data"
     done = subprocess.run([sys.executable, "-c", HOLED_CHILD, str(data)], timeout=60, capture_output=True, text=True)
     begin, end = map(int, done.stdout.split())
@@ -201,7 +201,7 @@ def test_what_stands_behind_a_hole_in_the_log_is_not_taken_up(tmp_path: Path) ->
 
 
 def test_a_missing_table_is_refused_as_corrupted(tmp_path: Path) -> None:
-    data = made(tmp_path / "data")
+    data = create_data_directory(tmp_path / "data")
     for table in (data / "db").glob("*.sst"):
         table.unlink()
     assert refusal(data).cause is StorageProblem.CORRUPTED
@@ -214,14 +214,14 @@ def test_a_log_damaged_before_its_synced_end_is_refused_again_and_again(tmp_path
     with log.open("r+b") as file:
         file.seek(log.stat().st_size // 2)
         file.write(b"\xee" * 20)
-    for _ in range(2):  # RocksDB alone opens it, with half of the keys, and has forgotten the damage the second time
+    for _ in range(2):  # RocksDB itself would open with half of the keys, and see no damage the second time
         refused = refusal(data)
         assert refused.cause is StorageProblem.CORRUPTED
         assert "acknowledged" in refused.reason
 
 
-def test_a_note_of_the_last_sync_that_cannot_be_read_only_weakens_the_check(tmp_path: Path) -> None:
-    data = made(tmp_path / "data")
+def test_unreadable_sync_position_does_not_prevent_opening(tmp_path: Path) -> None:
+    data = create_data_directory(tmp_path / "data")
     for garbage in (b"", b"\xff" * 5, b"\xff" * 12, b"\xff" * 40):
         (data / "drillyard.synced").write_bytes(garbage)
         Storage.open(data, "tikv", SMALL).close()
@@ -245,11 +245,11 @@ def test_a_directory_in_use_names_the_process_that_uses_it(tmp_path: Path) -> No
     finally:
         child.kill()
         child.communicate(timeout=30)
-    Storage.open(data, "tikv", SMALL).close()  # the lock ended with its process
+    Storage.open(data, "tikv", SMALL).close()  # the lock was released when the process exited
 
 
 def test_a_directory_that_cannot_be_written_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Root may write anywhere, so the answer of the system is played."""
+    """The permission error is faked, because root can write anywhere."""
 
     def denied(*arguments: object) -> int:
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(tmp_path / "data"))
@@ -258,11 +258,11 @@ def test_a_directory_that_cannot_be_written_is_refused(tmp_path: Path, monkeypat
     assert refusal(tmp_path / "data").cause is StorageProblem.NOT_WRITABLE
 
 
-# A disk that is full, as the storage sees it
+# Disk space
 
 
 class Disk:
-    """Plays how much space is free."""
+    """Fakes the amount of free disk space."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, free: int) -> None:
         self.free = free
@@ -275,7 +275,7 @@ class Disk:
         return self.free + (SMALL.reserve_bytes if released else 0)
 
 
-def test_the_low_water_mark_is_seen_and_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_almost_full_follows_the_low_water_mark(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     disk = Disk(monkeypatch, free=100 * MIB)
     monkeypatch.setattr("drillyard.emulator.host.storage._SPACE_AGE_S", -1.0)
     storage = Storage.open(tmp_path, "tikv", SMALL)
@@ -289,7 +289,7 @@ def test_the_low_water_mark_is_seen_and_passes(tmp_path: Path, monkeypatch: pyte
 
 
 def test_the_reserve_is_released_only_to_open_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    data = made(tmp_path / "data")
+    data = create_data_directory(tmp_path / "data")
     disk = Disk(monkeypatch, free=3 * MIB)  # too little to write much, enough to open
     disk.reserve = data / "drillyard.reserve"
     storage = Storage.open(data, "tikv", SMALL)
@@ -303,17 +303,17 @@ def test_the_reserve_is_released_only_to_open_on_a_full_disk(tmp_path: Path, mon
     storage.close()
     assert not disk.reserve.exists()
     disk.reserve, disk.free = None, 0
-    refused = refusal(data)  # and there is no second reserve
+    refused = refusal(data)  # the reserve has already been used
     assert refused.cause is StorageProblem.DISK_FULL
     assert "free" in refused.fix
     disk.free = 100 * MIB
     Storage.open(data, "tikv", SMALL).close()
-    assert (data / "drillyard.reserve").stat().st_size == SMALL.reserve_bytes  # set aside again
+    assert (data / "drillyard.reserve").stat().st_size == SMALL.reserve_bytes  # the reserve was recreated
 
 
 def test_without_room_for_it_no_reserve_is_set_aside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     Disk(monkeypatch, free=SMALL.reserve_bytes + SMALL.low_water_bytes - 1)
-    data = made(tmp_path / "data")
+    data = create_data_directory(tmp_path / "data")
     assert not (data / "drillyard.reserve").exists()
 
 

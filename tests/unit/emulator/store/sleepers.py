@@ -1,4 +1,4 @@
-"""Stores with many regions each, quick disks, and a network that can be cut: to see a night pass."""
+"""A simulated cluster for hibernation tests, with many regions, instant disks and a network that can be cut."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SETTINGS = StoreSettings(
 
 
 class Pairs:
-    """Users' pairs; a night has only writes of single keys."""
+    """A minimal key-value state that supports only single-key operations."""
 
     def __init__(self) -> None:
         self.held: dict[bytes, bytes] = {}
@@ -43,28 +43,28 @@ class Pairs:
         self.held.pop(key, None)
 
     def delete_range(self, span: Span) -> None:
-        raise AssertionError("nobody deletes ranges here")
+        raise AssertionError("unexpected range deletion")
 
     def scan(self, span: Span, limit: int, reverse: bool = False) -> list[Pair]:
-        raise AssertionError("nobody scans here")
+        raise AssertionError("unexpected scan")
 
 
 @dataclass
-class Night:
-    """`regions` regions, each with a peer on each of the stores. One tick of all stores is one step of time."""
+class TickedCluster:
+    """A cluster in which every region has a peer on every store. Time advances by ticking all stores."""
 
     regions: int = 1
     stores: int = 3
     seed: int = 0
     settings: StoreSettings = SETTINGS
-    cut: set[tuple[int, int]] = field(default_factory=set)  # one direction each
-    down: set[int] = field(default_factory=set)  # stopped, with all they know
-    messages_a_tick: int = 1 << 30  # that the machine can carry; the others wait
+    cut: set[tuple[int, int]] = field(default_factory=set)  # blocked (sender, receiver) pairs
+    down: set[int] = field(default_factory=set)  # stopped stores, which keep their state
+    messages_a_tick: int = 1 << 30  # the delivery limit; further messages wait for the next tick
     has_leases: bool = False
     ticks: int = 0
-    sent: int = 0  # messages, without pulses
+    sent: int = 0  # the number of messages, excluding pulses
     pulses: int = 0
-    elections: int = 0  # votes that were asked for, not only sounded out
+    elections: int = 0  # the number of vote requests, excluding pre-votes
 
     def __post_init__(self) -> None:
         self.random_below = random.Random(self.seed)
@@ -101,7 +101,7 @@ class Night:
                 }
 
     def settle(self) -> None:
-        """Carries everything out that can go on without time passing."""
+        """Process all work and messages that do not need time to advance."""
         while True:
             for store_id, store in self.there.items():
                 if store_id not in self.down:
@@ -137,15 +137,15 @@ class Night:
         store = self.there[to]
         self.queue.extend(store.step(said) if isinstance(said, Envelope) else store.on_message(said))
 
-    # ---- mishaps ----
+    # ---- faults ----
 
     def part(self, *stores: int) -> None:
-        """Cuts the stores off from all others."""
+        """Partition the given stores from all others."""
         ends = set(stores)
         self.cut |= {(a, b) for a in self.there for b in self.there if (a in ends) != (b in ends)}
 
     def kill(self, store_id: int) -> None:
-        """Its connections break, and the others notice."""
+        """Stop a store, and report it as unreachable to the others."""
         self.down.add(store_id)
         for other, store in self.there.items():
             if other not in self.down:
@@ -153,7 +153,7 @@ class Night:
         self.settle()
 
     def restart(self, store_id: int) -> None:
-        """With the disk as it was: everything that was written is durable here."""
+        """Restart a store from its saved state. All writes count as durable."""
         before = self.there[store_id]
         store = self.there[store_id] = self._new_store(store_id)
         for replica in before.replicas.values():
@@ -171,13 +171,13 @@ class Night:
         self.down.discard(store_id)
         self.settle()
 
-    # ---- what is seen ----
+    # ---- queries ----
 
     def replicas(self, region_id: int = 100) -> dict[int, Replica]:
         return {store_id: store.replicas[region_id] for store_id, store in self.there.items()}
 
     def asleep(self, region_id: int = 100) -> set[int]:
-        """The stores whose replica sleeps, of those that run."""
+        """Return the IDs of the running stores on which the region is hibernating."""
         running = set(self.there) - self.down
         return {store_id for store_id, replica in self.replicas(region_id).items() if replica.rest.is_asleep} & running
 
@@ -189,7 +189,7 @@ class Night:
         return range(100, 100 + self.regions)
 
     def leader(self, region_id: int = 100) -> Store | None:
-        """The latest, among the stores that run."""
+        """Return the running store that leads the region in the highest term."""
         leading = [
             store
             for store_id, store in self.there.items()
@@ -201,13 +201,13 @@ class Night:
         return {region_id: max(r.raft.term for r in self.replicas(region_id).values()) for region_id in self.ids}
 
     def until(self, holds: object, ticks: int = 100) -> int:
-        """Ticks until it is so."""
+        """Tick until `holds()` is true, and return the number of ticks."""
         assert callable(holds)
         for passed in range(ticks):
             if holds():
                 return passed
             self.tick()
-        raise AssertionError(f"not within {ticks} ticks")
+        raise AssertionError(f"the condition was not met within {ticks} ticks")
 
     def fall_asleep(self) -> None:
         self.until(self.all_asleep)
@@ -219,7 +219,7 @@ class Night:
         return Context(region_id, replica.region.epoch.version, replica.me.id, store.id)
 
     def write(self, region_id: int = 100, value: bytes = b"value") -> list[Outcome]:
-        """The answers come into the list; it stays empty while there is none."""
+        """Write to the region, and return a list that receives the outcome when the write completes."""
         answers: list[Outcome] = []
         store = self.leader(region_id)
         if store is not None:

@@ -1,4 +1,4 @@
-"""Commits whose timestamp the store chooses: asynchronous ones, and those in one phase."""
+"""Test async commit and one-phase commit, in which the store chooses the commit timestamp."""
 
 from __future__ import annotations
 
@@ -46,7 +46,8 @@ def test_an_asynchronous_commit_gets_a_timestamp_after_all_reads(bench: AsyncBen
 def test_the_primary_of_an_asynchronous_commit_does_not_expire_alone(bench: AsyncBench) -> None:
     bench.commit_with(10, put(K), use_async_commit=True, secondaries=[L])
     assert bench.check(10, K, now=MAX_TS).HasField("lock_info")
-    assert bench.check(10, K, caller=90).lock_info.min_commit_ts == READ_TS + 1  # nor is it pushed
+    # a reader does not push min_commit_ts
+    assert bench.check(10, K, caller=90).lock_info.min_commit_ts == READ_TS + 1
     assert bench.check_secondaries(10, L).commit_ts == 0
     assert bench.commit_with(10, put(L), use_async_commit=True).errors[0].HasField("conflict")
     expired = bench.check(10, K, now=MAX_TS, force_sync_commit=True)
@@ -54,7 +55,7 @@ def test_the_primary_of_an_asynchronous_commit_does_not_expire_alone(bench: Asyn
 
 
 @pytest.mark.parametrize("is_async", [True, False])
-def test_a_heart_beat_leaves_the_timestamp_of_a_commit(bench: AsyncBench, is_async: bool) -> None:
+def test_heartbeat_does_not_change_min_commit_ts(bench: AsyncBench, is_async: bool) -> None:
     bench.commit_with(10, put(K), use_async_commit=is_async)
     request = kvrpcpb.TxnHeartBeatRequest(primary_lock=K, start_version=10, advise_lock_ttl=9000, min_commit_ts=999)
     assert bench.do(Kind.TXN_HEART_BEAT, request).lock_ttl == 9000
@@ -69,7 +70,7 @@ def test_a_commit_in_one_phase_leaves_no_lock(bench: AsyncBench) -> None:
     assert [bench.get(key, READ_TS) for key in (K, L)] == [None, b"old"]
     assert [bench.get(key, READ_TS + 1) for key in (K, L)] == [b"x" * 300, None]
     again = bench.commit_with(10, put(K, b"x" * 300), delete(L), try_one_pc=True, read_ts=70)
-    assert (kind_of(again), again.one_pc_commit_ts) == ("", READ_TS + 1)  # the answer was lost: the same once more
+    assert (kind_of(again), again.one_pc_commit_ts) == ("", READ_TS + 1)  # a retry gets the same response
 
 
 def test_a_pessimistic_commit_in_one_phase_releases_its_locks(bench: AsyncBench) -> None:
@@ -108,7 +109,7 @@ def test_a_late_prewrite_of_a_committed_transaction_succeeds(bench: AsyncBench) 
 def test_a_repeated_prewrite_answers_with_the_timestamp_of_its_locks(bench: AsyncBench) -> None:
     first = bench.commit_with(10, put(K), use_async_commit=True)
     again = bench.commit_with(10, put(K), use_async_commit=True, min_commit_ts=90, read_ts=95)
-    assert again.min_commit_ts == first.min_commit_ts == READ_TS + 1  # whoever resolves the lock commits it there
+    assert again.min_commit_ts == first.min_commit_ts == READ_TS + 1  # lock resolvers commit at this timestamp
     with_another = bench.commit_with(10, put(K), put(L), use_async_commit=True, min_commit_ts=99)
     assert with_another.min_commit_ts == 99
 

@@ -1,4 +1,4 @@
-"""Readers and prewrites in flight."""
+"""Test how reads interact with in-flight prewrites."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def test_a_prewrite_commits_after_all_reads() -> None:
     assert state.begin_prewrite([b"k"]).least_commit_ts == 11
 
 
-def test_readers_wait_for_what_they_may_have_to_see() -> None:
+def test_readers_wait_for_prewrites_that_may_be_visible() -> None:
     state, ended = ConcurrencyState(), []
     state.on_read(10)
     first = state.begin_prewrite([b"a", b"k"])

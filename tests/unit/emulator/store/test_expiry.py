@@ -1,4 +1,4 @@
-"""Values that expire, in the pure store: how they are kept, and that replicas decide alike."""
+"""Test the encoding of values with a TTL, and that expiry is deterministic across replicas."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_a_value_lives_up_to_its_last_second(expires_s: int, now_s: int, value: 
     assert expiry.unexpired_value(expiry.pack(b"v", expires_s), now_s) == value
 
 
-def test_it_is_kept_as_tikv_keeps_it() -> None:
+def test_encoding_matches_tikv() -> None:
     assert expiry.pack(b"value", 258) == b"value\0\0\0\0\0\0\x01\x02"
     assert expiry.unpack(b"\0\0\0\0\0\0\0\x09") == expiry.ExpiringValue(b"", 9)
     with pytest.raises(ValueError, match="carries no expiry"):
@@ -47,11 +47,11 @@ def test_it_is_kept_as_tikv_keeps_it() -> None:
 
 
 @pytest.mark.parametrize(("ttl_s", "expires_s"), [(0, 0), (5, 1005), ((1 << 64) - 1, (1 << 64) - 1)])
-def test_when_it_expires(ttl_s: int, expires_s: int) -> None:
+def test_expiry_time(ttl_s: int, expires_s: int) -> None:
     assert expiry.expiry_time(ttl_s, 1000) == expires_s
 
 
-def test_what_expired_is_not_there_for_a_swap() -> None:
+def test_compare_and_swap_treats_an_expired_value_as_missing() -> None:
     state = MemoryState()
     apply(state, Write((Put(b"k", expiry.pack(b"old", 100)),)))
     assert apply(state, CompareAndSwap(b"k", None, b"new", lifetime=TtlContext(99, 0))) == SwapResult(False, b"old")
@@ -60,7 +60,7 @@ def test_what_expired_is_not_there_for_a_swap() -> None:
     assert state.get(b"k") == expiry.pack(b"new", 200)
 
 
-def test_a_bare_swap_takes_values_as_they_are() -> None:
+def test_compare_and_swap_without_ttl_uses_raw_values() -> None:
     state = MemoryState()
     assert apply(state, CompareAndSwap(b"k", None, b"12345678")) == SwapResult(True, None)
     assert apply(state, CompareAndSwap(b"k", b"12345678", b"v")) == SwapResult(True, b"12345678")
@@ -86,7 +86,7 @@ def test_a_sweep_leaves_what_was_written_anew() -> None:
     assert state.get(b"k") == expiry.pack(b"new", 300)
 
 
-def test_bare_values_in_a_store_that_expects_expiries_end_no_replica() -> None:
+def test_values_without_an_expiry_do_not_crash_a_ttl_store() -> None:
     state = MemoryState()
     apply(state, Write((Put(b"k", b"short"),)))
     assert apply(state, Write((Expire(b"k", 1),))) == WriteApplied()

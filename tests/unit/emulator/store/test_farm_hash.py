@@ -1,4 +1,4 @@
-"""The hash of keys, against values that github.com/dgryski/go-farm gives for the same bytes."""
+"""Compare the key hash with values computed by github.com/dgryski/go-farm."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lock requests that come again after their transaction was committed, and primaries that are none any more."""
+"""Test lock requests that are repeated after their transaction has committed, and stale primary locks."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ START = ts(1000)
 
 @pytest.fixture
 def late() -> Bench:
-    """A committed transaction whose forced lock request has come a second time."""
+    """A committed transaction whose forced lock request has arrived a second time."""
     bench = Bench()
     bench.lock(START, START, K, **FORCED)
     assert bench.prewrite(START, put(K, b"new"), for_update_ts=START, pessimistic_actions=[1]) == ""
@@ -26,7 +26,7 @@ def late() -> Bench:
     return bench
 
 
-def test_resolving_it_keeps_the_committed_value(late: Bench) -> None:
+def test_resolving_a_late_lock_keeps_the_committed_value(late: Bench) -> None:
     assert late.resolve(START, START + 5, K) == ""
     assert late.get(K, MAX_TS) == b"new"
     assert late.lock_of(K) is None
@@ -39,7 +39,7 @@ def test_the_transaction_is_still_committed(late: Bench, for_a_pessimistic_lock:
     assert late.lock_of(K) is None
 
 
-def test_as_a_secondary_it_is_still_committed(late: Bench) -> None:
+def test_secondary_check_still_reports_the_commit(late: Bench) -> None:
     assert late.check_secondaries(START, K).commit_ts == START + 5
     assert late.lock_of(K) is None
 

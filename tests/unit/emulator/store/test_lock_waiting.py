@@ -1,4 +1,4 @@
-"""Who is woken when, and which wait would close a circle."""
+"""Test the wake-up order of lock waiters, and deadlock detection."""
 
 from __future__ import annotations
 
@@ -41,11 +41,13 @@ def test_the_oldest_is_woken_first_and_only_those_who_wait_for_this_lock() -> No
         ([(2, 1)], (1, 2), [(2, 1)]),
         ([(2, 3), (3, 1)], (1, 2), [(2, 3), (3, 1)]),
         ([(2, 3), (3, 4)], (1, 2), None),
-        ([(1, 2)], (1, 2), None),  # it is only said again
-        ([(2, 3), (2, 4), (4, 1), (3, 5), (5, 1)], (1, 2), [(2, 4), (4, 1)]),  # the shortest
+        ([(1, 2)], (1, 2), None),  # a repeated edge
+        ([(2, 3), (2, 4), (4, 1), (3, 5), (5, 1)], (1, 2), [(2, 4), (4, 1)]),  # the shortest cycle is reported
     ],
 )
-def test_circles(waits: list[tuple[int, int]], last: tuple[int, int], circle: list[tuple[int, int]] | None) -> None:
+def test_deadlock_cycles(
+    waits: list[tuple[int, int]], last: tuple[int, int], circle: list[tuple[int, int]] | None
+) -> None:
     graph = WaitForGraph()
     for txn, holder in waits:
         assert graph.detect(WaitForEdge(txn, holder, b"%d" % holder), 0) is None
@@ -53,7 +55,7 @@ def test_circles(waits: list[tuple[int, int]], last: tuple[int, int], circle: li
     assert graph.detect(WaitForEdge(*last, b"last"), 0) == expected
 
 
-def test_waits_end_by_being_told_or_by_not_being_repeated() -> None:
+def test_wait_edges_are_removed_or_expire() -> None:
     graph = WaitForGraph()
     graph.detect(WaitForEdge(2, 1, b"k"), 0)
     graph.remove(WaitForEdge(2, 1, b"k"))
@@ -67,12 +69,12 @@ def test_waits_end_by_being_told_or_by_not_being_repeated() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_is_let_in_the_graph_has_no_circle(seed: int) -> None:
+def test_wait_graph_never_contains_a_cycle(seed: int) -> None:
     random_below, graph = random.Random(seed), WaitForGraph()
     edges: set[tuple[int, int]] = set()
     for _ in range(60):
         txn, holder = random_below.sample(range(8), 2)
-        reach = _reach(edges, holder)
+        reach = _reachable(edges, holder)
         refused = graph.detect(WaitForEdge(txn, holder, b""), 0)
         assert (refused is not None) == (txn in reach)
         if refused is None:
@@ -83,7 +85,7 @@ def test_whatever_is_let_in_the_graph_has_no_circle(seed: int) -> None:
             graph.remove(WaitForEdge(*gone, b""))
 
 
-def _reach(edges: set[tuple[int, int]], start: int) -> set[int]:
+def _reachable(edges: set[tuple[int, int]], start: int) -> set[int]:
     reached, frontier = {start}, [start]
     while frontier:
         here = frontier.pop()

@@ -1,4 +1,4 @@
-"""A log entry of an earlier release is judged by its own rules: other replicas have applied it that way."""
+"""Test that log entries from an earlier release are applied with that release's rules, so that replicas agree."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from drillyard.wire import keys, kvrpcpb
 
 
 def records_after(*commands: tuple[Kind, Any], is_old: bool) -> list[int]:
-    """The transactions that have a record on the key `k`."""
+    """Apply the commands, and return the start timestamps of the write records on key `k`."""
     state = MemoryState()
     for kind, request in commands:
         record = build_txn_command(kind, request, read_ts=1).record

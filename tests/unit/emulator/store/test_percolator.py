@@ -1,4 +1,4 @@
-"""Every rule of the transactions, on one key or two."""
+"""Test each rule of the Percolator transaction protocol on one or two keys."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ def error_of(answer: Any) -> kvrpcpb.KeyError:
     return error
 
 
-# ---- two phases ----
+# ---- two-phase commit ----
 
 
 @pytest.mark.parametrize("value", [b"", b"short", b"x" * 255, LONG])
-def test_a_value_is_there_from_its_commit_on(bench: Bench, value: bytes) -> None:
+def test_value_is_visible_from_its_commit_timestamp(bench: Bench, value: bytes) -> None:
     assert bench.prewrite(10, put(K, value), put(L, b"other")) == ""
     assert bench.get(K, 9) is None
     assert bench.get(K, 10) == bench.get(L, 30) == "locked"
@@ -53,7 +53,7 @@ def test_a_delete_hides_and_a_lock_does_not(bench: Bench) -> None:
     assert [bench.get(K, at) for at in (20, 45, 60)] == [LONG, LONG, None]
 
 
-def test_whatever_comes_twice_succeeds_and_changes_nothing(bench: Bench) -> None:
+def test_commands_are_idempotent(bench: Bench) -> None:
     def twice(act: Callable[[], str]) -> None:
         assert act() == ""
         before = {family: dict(pairs) for family, pairs in bench.state.pairs.items()}
@@ -72,13 +72,13 @@ def test_whatever_comes_twice_succeeds_and_changes_nothing(bench: Bench) -> None
 @pytest.mark.parametrize(
     ("mutation", "start", "expected"),
     [
-        (put(K), 15, "conflict"),  # it began before the commit that is there
-        (put(K), 20, ""),  # another transaction's commit at its very start
+        (put(K), 15, "conflict"),  # starts before the existing commit
+        (put(K), 20, ""),  # starts exactly at the existing commit timestamp
         (put(K), 25, ""),
         (insert(K), 25, "already_exist"),
         (insert(b"new"), 25, ""),
         (insert(b"gone"), 25, ""),
-        (insert(b"touched"), 55, "already_exist"),  # a lock record hides nothing
+        (insert(b"touched"), 55, "already_exist"),  # a lock record does not hide the value
         (kvrpcpb.Mutation(op=Op.CheckNotExists, key=K), 25, "already_exist"),
         (kvrpcpb.Mutation(op=Op.CheckNotExists, key=b"new"), 25, ""),
         (kvrpcpb.Mutation(op=Op.Rollback, key=K), 25, "abort"),
@@ -96,7 +96,7 @@ def test_prewrite_against_what_is_committed(
     assert is_locked == (expected == "" and mutation.op != Op.CheckNotExists)
 
 
-def test_a_conflict_says_with_whom(bench: Bench) -> None:
+def test_conflict_identifies_the_other_transaction(bench: Bench) -> None:
     bench.write(10, 20, put(K))
     assert bench.prewrite(15, put(K), primary_lock=L) == "conflict"
     error = bench.outcome.answer.errors[0]
@@ -106,7 +106,7 @@ def test_a_conflict_says_with_whom(bench: Bench) -> None:
     assert error.retryable  # for old clients
 
 
-def test_all_locks_in_the_way_are_told_and_nothing_is_written(bench: Bench) -> None:
+def test_prewrite_reports_all_blocking_locks_and_writes_nothing(bench: Bench) -> None:
     bench.prewrite(10, put(K), put(L), lock_ttl=77)
     assert bench.prewrite(20, put(b"a"), put(K), put(L)) == "locked"
     errors = bench.outcome.answer.errors
@@ -136,7 +136,7 @@ def test_assertions(bench: Bench, assertion: Any, level: Any, key: bytes, expect
         assert (failed.existing_start_ts, failed.existing_commit_ts) == ((10, 20) if key == K else (0, 0))
 
 
-def test_a_commit_needs_its_lock_and_the_least_timestamp(bench: Bench) -> None:
+def test_commit_requires_its_lock_and_respects_min_commit_ts(bench: Bench) -> None:
     assert bench.commit(10, 20, K) == "retryable"
     assert bench.prewrite(10, put(K), min_commit_ts=30) == ""
     assert bench.commit(10, 10, K) == "abort"
@@ -156,14 +156,14 @@ def test_a_command_takes_effect_as_a_whole_or_not_at_all(bench: Bench) -> None:
 # ---- rollback ----
 
 
-def test_what_was_rolled_back_never_comes_back(bench: Bench) -> None:
+def test_rolled_back_transaction_cannot_commit(bench: Bench) -> None:
     bench.prewrite(10, put(K, LONG))
     assert bench.roll_back(10, K) == ""
     assert bench.state.scan(Span(b"", b""), 9) == []  # the long value is gone too
     assert bench.prewrite(10, put(K)) == "conflict"
     assert error_of(bench.outcome.answer).conflict.reason == Reason.SelfRolledBack
     assert bench.commit(10, 20, K) == "retryable"
-    assert bench.roll_back(30, L) == ""  # before its prewrite came
+    assert bench.roll_back(30, L) == ""  # the rollback arrives before the prewrite
     assert bench.prewrite(30, put(L)) == "conflict"
 
 
@@ -178,7 +178,7 @@ def test_later_rollbacks_replace_earlier_ones_unless_they_are_protected(bench: B
     assert bench.writes_of(K)[40].is_protected
 
 
-def test_a_rollback_shares_the_place_of_a_commit(bench: Bench) -> None:
+def test_rollback_overlapping_a_commit_record(bench: Bench) -> None:
     bench.write(10, 20, put(K))
     bench.roll_back(20, K)  # unprotected: the commit's record stays as it is
     assert bench.writes_of(K) == {20: WriteRecord(WriteKind.PUT, 10, b"v")}
@@ -206,7 +206,7 @@ def test_clean_up_waits_for_the_time_to_live(bench: Bench) -> None:
     assert bench.clean_up(ts(2000), K, 0).commit_version == ts(2001)
 
 
-# ---- the state of a transaction ----
+# ---- transaction status ----
 
 
 @pytest.mark.parametrize(
@@ -214,7 +214,7 @@ def test_clean_up_waits_for_the_time_to_live(bench: Bench) -> None:
     [
         ({"now": ts(1500)}, {"lock_ttl": 500, "action": "NoAction"}),
         ({"now": ts(1501)}, {"action": "TTLExpireRollback"}),
-        ({"caller": ts(900)}, {"lock_ttl": 500, "action": "MinCommitTSPushed"}),  # the reader began before
+        ({"caller": ts(900)}, {"lock_ttl": 500, "action": "MinCommitTSPushed"}),  # the reader started earlier
         ({"caller": ts(1200), "now": ts(1300)}, {"lock_ttl": 500, "action": "MinCommitTSPushed"}),
         ({"caller": MAX_TS}, {"lock_ttl": 500, "action": "MinCommitTSPushed"}),
         ({"verify_is_primary": True}, {"lock_ttl": 500}),
@@ -229,14 +229,14 @@ def test_the_state_of_a_living_transaction(bench: Bench, check: dict[str, Any], 
     assert (bench.lock_of(K) is None) == (expected.get("action") == "TTLExpireRollback")
 
 
-def test_pushing_lets_a_reader_pass(bench: Bench) -> None:
+def test_pushing_min_commit_ts_unblocks_a_reader(bench: Bench) -> None:
     start = ts(1000)
     bench.prewrite(start, put(K), put(L), min_commit_ts=start + 1)
     reader = ts(1200)
     assert bench.get(L, reader) == "locked"
     assert bench.check(start, K, caller=reader, now=ts(1100)).lock_info.min_commit_ts == reader + 1
     assert bench.get(L, reader, resolved=frozenset({start})) is None
-    assert bench.get(K, reader) is None  # the primary's own lock tells
+    assert bench.get(K, reader) is None  # the primary lock carries the pushed min_commit_ts
     assert bench.commit(start, reader, K) == "commit_ts_expired"
 
 
@@ -256,7 +256,7 @@ def test_the_state_of_a_transaction_without_a_lock(bench: Bench) -> None:
 
 def test_a_lock_that_is_not_the_primary(bench: Bench) -> None:
     bench.prewrite(10, put(K), primary_lock=L)
-    assert bench.check(10, K).lock_info.key == L  # as a real store has it
+    assert bench.check(10, K).lock_info.key == L  # matches real TiKV
     mismatch = bench.check(10, K, now=ts(9999), verify_is_primary=True).error.primary_mismatch
     assert (mismatch.lock_info.key, mismatch.lock_info.primary_lock) == (K, L)
     assert bench.lock_of(K) is not None
@@ -305,7 +305,7 @@ def test_resolving(bench: Bench) -> None:
 # ---- pessimistic ----
 
 
-def test_a_pessimistic_lock_keeps_writers_away_and_no_readers(bench: Bench) -> None:
+def test_pessimistic_lock_blocks_writers_but_not_readers(bench: Bench) -> None:
     bench.write(10, 20, put(K))
     assert kind_of(bench.lock(30, 30, K)) == ""
     assert bench.get(K, 40) == b"v"
@@ -330,7 +330,7 @@ def test_what_a_pessimistic_lock_returns(
 ) -> None:
     bench.write(10, 20, put(K))
     bench.write(21, 22, kvrpcpb.Mutation(op=Op.Lock, key=K))
-    for _ in range(2):  # the second time it has the locks
+    for _ in range(2):  # on the second pass, the transaction already holds the locks
         answer = bench.lock(30, 30, K, L, **fields)
         assert (list(answer.values), list(answer.not_founds)) == (values, not_founds)
 
@@ -341,7 +341,7 @@ def test_a_pessimistic_lock_against_what_is_committed(bench: Bench) -> None:
     assert (conflict.conflict_commit_ts, conflict.reason) == (20, Reason.PessimisticRetry)
     assert kind_of(bench.lock(5, 20, K)) == ""
     assert bench.unlock(5, 19, K) == ""
-    assert bench.lock_of(K) is not None  # it was renewed since
+    assert bench.lock_of(K) is not None  # the lock has a newer for_update_ts
     assert bench.unlock(5, 20, K) == ""
     assert bench.lock_of(K) is None
     assert kind_of(bench.lock(30, 30, K, must_be_new=True)) == "already_exist"
@@ -349,9 +349,9 @@ def test_a_pessimistic_lock_against_what_is_committed(bench: Bench) -> None:
     assert kind_of(bench.lock(40, 50, K)) == "abort"
 
 
-def test_a_lock_that_is_taken_again_is_as_the_last_request_wants_it(bench: Bench) -> None:
+def test_relocking_with_a_newer_for_update_ts_updates_the_lock(bench: Bench) -> None:
     bench.lock(30, 30, K, lock_ttl=900, min_commit_ts=95)
-    bench.lock(30, 30, K, lock_ttl=100, min_commit_ts=31)  # repeated: without effect
+    bench.lock(30, 30, K, lock_ttl=100, min_commit_ts=31)  # a repeated request has no effect
     for for_update_ts, expected in ((30, (900, 95)), (40, (100, 41))):
         bench.lock(30, for_update_ts, K, lock_ttl=100, min_commit_ts=for_update_ts + 1)
         lock = bench.lock_of(K)
@@ -381,7 +381,7 @@ def test_a_forced_lock_is_taken_in_spite_of_a_conflict(bench: Bench) -> None:
     ("history", "check", "expected"),
     [
         ("kept", 1, ""),
-        ("lost", 1, ""),  # nobody has written since: the lock is made up for
+        ("lost", 1, ""),  # the key is unchanged, so the lost lock is amended
         ("lost and written", 1, "abort"),
         ("taken by another", 1, "abort"),
         ("taken by another", 0, "locked"),
@@ -400,7 +400,8 @@ def test_prewrite_over_a_pessimistic_lock(bench: Bench, history: str, check: Any
         bench.lock(40, 40, K)
     assert bench.prewrite(30, put(K), for_update_ts=30, pessimistic_actions=[check]) == expected
     if expected == "locked":
-        assert error_of(bench.outcome.answer).locked.lock_ttl == 0  # to be resolved at once
+        # a TTL of 0 makes the client resolve the lock at once
+        assert error_of(bench.outcome.answer).locked.lock_ttl == 0
 
 
 def test_an_assertion_counts_where_a_pessimistic_lock_was_lost(bench: Bench) -> None:
@@ -417,10 +418,10 @@ def test_a_pessimistic_prewrite_writes_as_many_keys_as_it_has_actions(bench: Ben
     constraint = kvrpcpb.PrewriteRequest.ForUpdateTSConstraint(index=1, expected_for_update_ts=30)
     again: dict[str, Any] = {"pessimistic_actions": [1], "for_update_ts_constraints": [constraint]}
     assert bench.prewrite(30, put(K), put(L), for_update_ts=30, **again) == "abort"
-    assert bench.prewrite(40, put(b"m"), **again) == ""  # an optimistic one has neither
+    assert bench.prewrite(40, put(b"m"), **again) == ""  # an optimistic prewrite ignores both fields
 
 
-def test_prewrite_keeps_what_was_made_of_the_pessimistic_lock(bench: Bench) -> None:
+def test_prewrite_keeps_the_pessimistic_lock_ttl_and_min_commit_ts(bench: Bench) -> None:
     bench.lock(30, 30, K, lock_ttl=100, min_commit_ts=31)
     bench.heart_beat(30, K, 9000)
     bench.check(30, K, caller=70)
@@ -485,7 +486,7 @@ def test_texts_of_errors_are_those_of_a_real_store(bench: Bench, act: Callable[[
     assert (error.abort or error.retryable) == f"Error(Txn(Error(Mvcc(Error({text})))))"
 
 
-def test_a_prewrite_may_use_what_is_left_of_a_disk(bench: Bench) -> None:
+def test_prewrite_can_be_allowed_on_an_almost_full_disk(bench: Bench) -> None:
     allowed = kvrpcpb.Context(disk_full_opt=kvrpcpb.DiskFullOpt.AllowedOnAlmostFull)
     for context, needs in ((kvrpcpb.Context(), True), (allowed, False)):
         assert needs_disk_space(build_txn_command(Kind.PREWRITE, kvrpcpb.PrewriteRequest(context=context))) is needs
@@ -498,7 +499,7 @@ def test_a_prewrite_may_use_what_is_left_of_a_disk(bench: Bench) -> None:
 # ---- reading ----
 
 
-def test_who_may_pass_a_lock(bench: Bench) -> None:
+def test_which_readers_bypass_a_lock(bench: Bench) -> None:
     bench.write(10, 20, put(K, b"old"))
     bench.prewrite(30, put(K, b"new"), put(L, LONG), primary_lock=K)
     assert bench.get(K, 29) == b"old"
@@ -508,7 +509,8 @@ def test_who_may_pass_a_lock(bench: Bench) -> None:
     assert bench.get(K, 40, committed=frozenset({30})) == b"new"
     assert bench.get(L, 40, committed=frozenset({30})) == LONG
     assert bench.get(K, MAX_TS) == b"old"  # the primary is not committed yet
-    assert bench.get(K, MAX_TS, committed=frozenset({30})) == b"old"  # only a lock in the way is read through
+    # `committed` applies only to locks that block the read
+    assert bench.get(K, MAX_TS, committed=frozenset({30})) == b"old"
     assert bench.get(L, MAX_TS) == "locked"
     assert bench.scan(40) == [(K, "locked"), (L, "locked")]
 
@@ -535,7 +537,7 @@ def test_a_scan_over_many_slices(bench: Bench, reverse: bool) -> None:
         if number % 3 == 0:
             bench.write(2000, 2001, delete(b"%04d" % number))
             del expected[b"%04d" % number]
-    for number in range(300):  # more locks than a slice holds, on keys that exist and others
+    for number in range(300):  # more locks than fit in one slice
         key = b"%04d.5" % number
         bench.prewrite(3000, put(key))
         expected[key] = "locked"
@@ -547,7 +549,7 @@ def test_a_scan_over_many_slices(bench: Bench, reverse: bool) -> None:
     assert bench.scan(4000, limit=1, key_only=True) == [(b"0000", b"")]
 
 
-# ---- garbage ----
+# ---- garbage collection ----
 
 
 def test_garbage_collection_changes_nothing_that_a_reader_sees(bench: Bench) -> None:
@@ -571,7 +573,7 @@ def test_garbage_collection_changes_nothing_that_a_reader_sees(bench: Bench) -> 
     assert set(bench.writes_of(K)) == {90}
 
 
-# ---- what must never stop a store ----
+# ---- invalid input must not crash a store ----
 
 
 @pytest.mark.parametrize(
@@ -586,12 +588,12 @@ def test_garbage_collection_changes_nothing_that_a_reader_sees(bench: Bench) -> 
         lambda bench: bench.prewrite(MAX_TS, put(K), primary_lock=b"", lock_ttl=MAX_TS, min_commit_ts=MAX_TS),
     ],
 )
-def test_numbers_without_meaning_are_answered(bench: Bench, act: Callable[[Bench], str]) -> None:
+def test_out_of_range_values_do_not_crash(bench: Bench, act: Callable[[Bench], str]) -> None:
     assert act(bench) in ("", "abort")
 
 
 @pytest.mark.parametrize("family", [ColumnFamily.LOCK, ColumnFamily.WRITE])
-def test_foreign_bytes_are_answered(bench: Bench, family: ColumnFamily) -> None:
+def test_corrupt_records_abort_the_command(bench: Bench, family: ColumnFamily) -> None:
     key = keys.encode(K)
     bench.state.put(key if family is ColumnFamily.LOCK else key + b"\0" * 8, b"P", family)
     assert bench.prewrite(10, put(K)) == "abort"

@@ -1,4 +1,4 @@
-"""Ranges, epochs and membership of a region, as tables."""
+"""Table-driven tests of region key ranges, epochs and membership changes."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ def test_changes_of_peers(before: Region, changes: tuple[PeerChange, ...], after
         (region((1, 1, V), (2, 2, V)), (change(REMOVE, 2, 2), change(LEARN, 3, 3)), "demoted"),
     ],
 )
-def test_changes_that_do_not_fit(before: Region, changes: tuple[PeerChange, ...], word: str) -> None:
+def test_invalid_peer_changes_are_rejected(before: Region, changes: tuple[PeerChange, ...], word: str) -> None:
     with pytest.raises(RegionChangeRejected, match=word):
         change_peers(before, changes)
 

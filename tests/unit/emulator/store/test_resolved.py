@@ -1,17 +1,17 @@
-"""Whose word counts for a store's resolved timestamp."""
+"""Test which peers' responses count towards a store's resolved timestamp."""
 
 from __future__ import annotations
 
-from sleepers import Night
+from sleepers import TickedCluster
 
 from drillyard.emulator.store.resolved_index import peer_position, required_applied_index
 
 
 def test_a_deposed_leader_does_not_count() -> None:
-    night = Night()
-    night.fall_asleep()
-    replicas = night.replicas()
-    old = night.leader().id
+    cluster = TickedCluster()
+    cluster.fall_asleep()
+    replicas = cluster.replicas()
+    old = cluster.leader().id
 
     def needed(*answering: int) -> int | None:
         return required_applied_index(
@@ -20,9 +20,9 @@ def test_a_deposed_leader_does_not_count() -> None:
 
     assert needed(1, 2, 3) == replicas[old].raft.commit
     assert needed(old) is None
-    night.down.add(old)
-    night.tick(60)
+    cluster.down.add(old)
+    cluster.tick(60)
     follower, new = sorted(set(replicas) - {old}, key=lambda each: replicas[each].is_leader)
-    assert replicas[old].is_leader, "it was stopped, and does not know"
+    assert replicas[old].is_leader, "the stopped leader should not know that it was deposed"
     assert needed(old, follower) is None
     assert needed(1, 2, 3) == replicas[new].raft.commit > replicas[old].raft.applied

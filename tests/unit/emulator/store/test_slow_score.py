@@ -1,4 +1,4 @@
-"""The slow score: how fast it rises and falls."""
+"""Test how fast a store's slow score rises and falls."""
 
 from __future__ import annotations
 

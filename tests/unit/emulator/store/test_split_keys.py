@@ -1,4 +1,4 @@
-"""Where regions are cut."""
+"""Test the choice of region split keys."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_a_large_region_is_cut_into_parts_and_the_rest_is_not_made_too_small(cou
         assert [end - start for start, end in zip([0, *cuts], ends, strict=True)] == parts
 
 
-def test_so_many_regions_are_made_at_once() -> None:
+def test_new_regions_limit_allows_more_split_keys() -> None:
     assert (
         len(walked(400, SplitLimits(split_keys=10, max_keys=15, new_regions=100)).split_keys_if_oversized(WHOLE)) == 39
     )
@@ -52,11 +52,11 @@ def test_the_middle_is_found_in_regions_of_any_size(count: int) -> None:
 
 
 @pytest.mark.parametrize("count", [0, 1])
-def test_what_holds_less_than_two_keys_has_no_middle(count: int) -> None:
+def test_region_with_fewer_than_two_keys_has_no_middle_key(count: int) -> None:
     assert walked(count, SplitLimits()).middle_key(WHOLE) == ()
 
 
-def test_the_middle_is_one_of_bytes_not_of_keys() -> None:
+def test_middle_key_is_chosen_by_size() -> None:
     survey = SplitChecker(SplitLimits())
     for number in range(100):
         survey.add_key(b"%06d" % number, 1000 if number < 10 else 1)
@@ -70,6 +70,6 @@ def test_versions_of_one_key_stay_together() -> None:
     assert strip_timestamp(b"plain") == b"plain"
     region = Region(2, encoded, b"")
     assert valid_split_keys(region, [encoded + b"\x01" * 8, b"zz", b"zz"]) == (b"zz",), (
-        "the start of a region is no cut"
+        "a region's start key is not a valid split key"
     )
     assert valid_split_keys(Region(2, b"", b"m"), [b"", b"a", b"m"]) == (b"a",)

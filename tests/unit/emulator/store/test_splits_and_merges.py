@@ -1,10 +1,20 @@
-"""The rules of splits and merges, one by one; whole groups are in `test_simulated_regions`."""
+"""Test the rules for region splits and merges on one store. The cluster simulation covers whole groups."""
 
 from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
-from test_store import GOOD, REGION, SETTINGS, Bench, acknowledge_all, alone, from_peer, lead, of_three
+from test_store import (
+    GOOD,
+    REGION,
+    SETTINGS,
+    Bench,
+    acknowledge_all,
+    from_peer,
+    lead,
+    single_peer_bench,
+    three_peer_bench,
+)
 
 from drillyard.emulator.raft import Raft
 from drillyard.emulator.raft.types import HardState, LogEntry, Message, MessageKind, RestoredRaftState
@@ -35,7 +45,7 @@ PART = SplitIds(20, (21, 22, 23))
 
 
 def test_the_leader_of_a_split_region_asks_for_votes_in_the_new_one_at_once() -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     lead(bench)
     acknowledge_all(bench)
     assert bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, Split((b"m",), (PART,)))) == ""
@@ -52,7 +62,7 @@ def test_the_leader_of_a_split_region_asks_for_votes_in_the_new_one_at_once() ->
 
 
 def test_a_new_region_can_be_reported_before_its_leader_is_elected() -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     lead(bench)
     acknowledge_all(bench)
     bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, Split((b"m",), (PART,))))
@@ -64,15 +74,15 @@ def test_a_new_region_can_be_reported_before_its_leader_is_elected() -> None:
     assert (report.region.end, report.leader, report.pending) == (b"m", Peer(21, 1), ())
 
 
-def question(span: tuple[bytes, bytes] | None) -> Envelope:
+def vote_request(span: tuple[bytes, bytes] | None) -> Envelope:
     asks = Message(MessageKind.PRE_VOTE, 22, 21, 6, 5, 5)
     return Envelope(20, Epoch(2, 3), Peer(22, 2), Peer(21, 1), asks, range=span)
 
 
-def test_a_question_that_overtakes_the_split_is_answered_after_it() -> None:
-    bench = of_three()
-    bench.step(question((b"", b"m")))
-    assert 20 not in bench.store.replicas, "the range is still region 7's"
+def test_vote_request_before_the_split_is_answered_after_it() -> None:
+    bench = three_peer_bench()
+    bench.step(vote_request((b"", b"m")))
+    assert 20 not in bench.store.replicas, "the range still belongs to region 7"
     split = LogEntry(6, 6, encode_split((b"m",), (PART,), bench.region))
     bench.step(from_peer(4, Message(MessageKind.APPEND, 4, 3, 6, 5, 5, commit=6, entries=(split,))))
     assert bench.store.replicas[20].me == Peer(21, 1)
@@ -80,28 +90,28 @@ def test_a_question_that_overtakes_the_split_is_answered_after_it() -> None:
     assert [(message.kind, message.reject) for message in answered] == [(MessageKind.PRE_VOTE_REPLY, False)]
 
 
-def test_a_question_about_a_region_that_never_comes_is_dropped() -> None:
+def test_buffered_vote_requests_expire() -> None:
     """The sender may have been wrong about the split, or long gone by the time it is applied."""
-    questions = PendingVotes()
-    first, second = question((b"", b"m")), replace(question((b"", b"m")), region_id=30)
-    questions.add(first)
+    pending = PendingVotes()
+    first, second = vote_request((b"", b"m")), replace(vote_request((b"", b"m")), region_id=30)
+    pending.add(first)
     for _ in range(RETENTION_TIMEOUTS * 10):
-        questions.tick(10)
-    questions.add(second)
-    questions.tick(10)
-    assert list(questions.take(20)) == []
-    assert list(questions.take(30)) == [second]
-    assert len(questions) == 0
+        pending.tick(10)
+    pending.add(second)
+    pending.tick(10)
+    assert list(pending.take(20)) == []
+    assert list(pending.take(30)) == [second]
+    assert len(pending) == 0
 
 
-def test_questions_are_kept_for_so_many_regions() -> None:
-    questions = PendingVotes()
+def test_vote_request_buffer_is_bounded() -> None:
+    pending = PendingVotes()
     for region_id in range(2 * MAX_BUFFERED_REGIONS):
-        questions.add(replace(question((b"", b"m")), region_id=region_id))
-    assert len(questions) == MAX_BUFFERED_REGIONS
-    again = replace(question((b"", b"n")), region_id=0)
-    questions.add(again)
-    assert list(questions.take(0)) == [again]
+        pending.add(replace(vote_request((b"", b"m")), region_id=region_id))
+    assert len(pending) == MAX_BUFFERED_REGIONS
+    again = replace(vote_request((b"", b"n")), region_id=0)
+    pending.add(again)
+    assert list(pending.take(0)) == [again]
 
 
 def replica_of(peer_id: int, state: HardState, peers: tuple[Peer, ...] = ()) -> Replica:
@@ -121,13 +131,13 @@ def replica_of(peer_id: int, state: HardState, peers: tuple[Peer, ...] = ()) -> 
         (replica_of(21, HardState(6, 0, 0), (Peer(21, 1),)), None),
     ],
 )
-def test_what_a_new_peer_begins_with(known: Replica | None, begins: HardState | None) -> None:
+def test_initial_hard_state_of_a_split_peer(known: Replica | None, begins: HardState | None) -> None:
     assert initial_hard_state(known, 21) == begins
 
 
-def test_what_became_durable_of_the_replica_before_is_not_the_new_ones() -> None:
-    bench = of_three()
-    bench.step(question(None))
+def test_ready_numbers_continue_when_a_split_replaces_a_replica() -> None:
+    bench = three_peer_bench()
+    bench.step(vote_request(None))
     before = bench.store.replicas[20].raft
     split = LogEntry(6, 6, encode_split((b"m",), (PART,), bench.region))
     bench.step(from_peer(4, Message(MessageKind.APPEND, 4, 3, 6, 5, 5, commit=6, entries=(split,))))
@@ -136,8 +146,8 @@ def test_what_became_durable_of_the_replica_before_is_not_the_new_ones() -> None
     assert after.ready_number >= before.ready_number > 0
 
 
-def test_a_split_does_not_raise_the_dead() -> None:
-    bench = alone()
+def test_split_does_not_recreate_a_tombstoned_peer() -> None:
+    bench = single_peer_bench()
     bench.store.tombstones[20] = 21
     assert bench.write(Write((Put(b"a", b"1"), Put(b"x", b"2")))) == WriteApplied()
     assert (
@@ -146,15 +156,15 @@ def test_a_split_does_not_raise_the_dead() -> None:
     bench.turn()
     assert set(bench.store.replicas) == {REGION}
     assert bench.region.start == b"m"
-    assert bench.state == {b"x": b"2"}, "nobody else would look after what was cut off"
+    assert bench.state == {b"x": b"2"}, "the data of the tombstoned region must be deleted"
 
 
 # ---- merges ----
 
 
-def of_two() -> Bench:
-    """Regions 20 and 7, cut at m, with one peer each."""
-    bench = alone()
+def two_region_bench() -> Bench:
+    """Return a store with the single-peer regions 20 and 7, split at key `m`."""
+    bench = single_peer_bench()
     bench.write(Write((Put(b"a", b"1"), Put(b"x", b"2"))))
     bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, Split((b"m",), (SplitIds(20, (21,)),))))
     bench.turn()
@@ -166,12 +176,12 @@ def source_of(bench: Bench) -> Region:
 
 
 def test_a_region_becomes_a_part_of_its_neighbour() -> None:
-    bench = of_two()
+    bench = two_region_bench()
     step = RegionStep(20, source_of(bench).epoch, 21, Merge(bench.region))
     assert bench.store.apply_step(step) == ""
     late = Context(20, 2, 21, 1)
     assert bench.store.requests.write("late", late, Write((Put(b"b", b""),))) is None, (
-        "it is behind the end of the region"
+        "the write should be proposed after the prepare-merge entry"
     )
     bench.turn()
     assert bench.region == Region(REGION, b"", b"", Epoch(4, 1), (Peer(3, 1),), (20,))
@@ -180,12 +190,12 @@ def test_a_region_becomes_a_part_of_its_neighbour() -> None:
     (work,) = [work for work in bench.works if work.merged]
     assert [(region.id, peer_id) for region, peer_id in work.merged] == [(20, 21)]
     assert isinstance(dict(bench.outcomes)["late"], EpochNotMatch)
-    assert "not here" in bench.store.apply_step(step)
+    assert "not on this store" in bench.store.apply_step(step)
     assert bench.write(Write((Put(b"b", b""),)), replace(GOOD, version=4)) == WriteApplied()
 
 
-def test_an_ended_region_serves_nothing_and_is_not_changed() -> None:
-    bench = of_two()
+def test_merge_source_rejects_requests_and_steps() -> None:
+    bench = two_region_bench()
     source = bench.store.replicas[20]
     source.merging = PendingMerge(replace(bench.region, epoch=Epoch(9, 9)), 6, 7)
     context = Context(20, 2, 21, 1)
@@ -244,12 +254,12 @@ def test_the_epochs_of_a_merge() -> None:
         ([replace(RIGHT, id=30)], MergeStatus.UNDECIDED),
     ],
 )
-def test_how_a_merge_ended(here: list[Region], fate: MergeStatus) -> None:
+def test_merge_status(here: list[Region], fate: MergeStatus) -> None:
     assert merge_status(20, PendingMerge(RIGHT, 6, 7), here) is fate
 
 
 def test_a_merge_whose_target_has_moved_is_rolled_back() -> None:
-    bench = of_two()
+    bench = two_region_bench()
     source = bench.store.replicas[20]
     last = source.raft.last_index
     source.region = after_prepare_merge(source.region)
@@ -277,10 +287,10 @@ def test_a_merge_whose_target_has_moved_is_rolled_back() -> None:
         (None, Region(8, epoch=Epoch(2, 1), peers=THREE), PeerValidity.STALE),
     ],
 )
-def test_what_pd_says_of_a_peer_that_hears_no_leader(
+def test_leaderless_peer_is_validated_against_pd(
     known: Region | None, covering: Region | None, verdict: PeerValidity
 ) -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     store: Store = bench.store
     store.settings = replace(SETTINGS, leader_missing_ticks=25)
     for _ in range(25):
@@ -290,7 +300,7 @@ def test_what_pd_says_of_a_peer_that_hears_no_leader(
     assert store.validate_peer(region.id, peer_id, {REGION: known} if known else {}, covering) is verdict
     bench.turn()
     assert (REGION in store.replicas) is (verdict is not PeerValidity.STALE)
-    assert store.leaderless_replicas() == [], "it is not asked about again at once"
+    assert store.leaderless_replicas() == [], "the replica must not be validated again immediately"
 
 
 @pytest.mark.parametrize(
@@ -301,8 +311,8 @@ def test_what_pd_says_of_a_peer_that_hears_no_leader(
     ],
     ids=["PD may not have heard of it yet", "it was merged into another"],
 )
-def test_a_peer_that_holds_nothing_goes_with_its_region(covering: Region, verdict: PeerValidity) -> None:
-    """It was removed before its first snapshot came; then its region was merged away, and PD knows neither."""
+def test_uninitialised_peer_is_destroyed_after_its_region_is_merged(covering: Region, verdict: PeerValidity) -> None:
+    """The peer was removed before its first snapshot, and its region was then merged, so PD knows neither."""
     store = Store(4, replace(SETTINGS, leader_missing_ticks=1), lambda n: 0)
     leader, learner = Peer(3, 1), Peer(9, 4, RegionPeerRole.LEARNER)
     first_word = Message(MessageKind.APPEND, leader.id, learner.id, 6)
@@ -315,7 +325,7 @@ def test_a_peer_that_holds_nothing_goes_with_its_region(covering: Region, verdic
 
 
 def test_a_source_is_kept_while_its_target_here_is_behind() -> None:
-    bench = of_two()
+    bench = two_region_bench()
     store = bench.store
     source = store.replicas[20]
     source.leaderless_ticks = 1
@@ -329,11 +339,11 @@ def test_a_source_is_kept_while_its_target_here_is_behind() -> None:
 @pytest.mark.parametrize(
     ("began_at", "verdict"),
     [(None, PeerValidity.UNKNOWN), (Epoch(9, 9), PeerValidity.UNKNOWN), (Epoch(1, 1), PeerValidity.STALE)],
-    ids=["the target may yet take it", "the target has not come there", "the target has gone on"],
+    ids=["the target can still merge", "the target is behind", "the target has a newer epoch"],
 )
-def test_a_source_is_kept_for_its_target_here_whatever_pd_knows(began_at: Epoch | None, verdict: PeerValidity) -> None:
-    """PD has heard of a child of the target only, and shows the target as it was before the merge."""
-    bench = of_two()
+def test_merge_source_is_kept_while_the_local_target_needs_it(began_at: Epoch | None, verdict: PeerValidity) -> None:
+    """PD knows only of a region split off from the target, and still has the target's pre-merge state."""
+    bench = two_region_bench()
     store = bench.store
     source, target = store.replicas[20], store.replicas[REGION].region
     source.merging = PendingMerge(replace(target, epoch=began_at or target.epoch), 6, 6)

@@ -1,4 +1,4 @@
-"""The three families: a plain model and the state of a member under an unwritten batch say the same."""
+"""Check that reads through an unwritten storage batch match an in-memory model, in all column families."""
 
 from __future__ import annotations
 

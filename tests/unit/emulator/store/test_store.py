@@ -1,4 +1,4 @@
-"""What one store answers to requests, messages and PD's steps."""
+"""Test how a single store handles client requests, Raft messages and PD's scheduling steps."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ GOOD = Context(REGION, version=1, peer_id=3, store_id=1)
 
 
 class Memory(MemoryState):
-    """A state whose default family is compared with a plain dict."""
+    """An in-memory state whose default column family can be compared with a dict."""
 
     def __eq__(self, other: object) -> bool:
         return self.pairs[ColumnFamily.DEFAULT] == other
@@ -69,7 +69,7 @@ class Memory(MemoryState):
 
 
 class Bench:
-    """One store with an instant disk; what it sends is kept."""
+    """A single store with an instant disk. Its outgoing messages are recorded."""
 
     def __init__(self, region: Region, peer_id: int = 3, store_id: int = 1) -> None:
         self.now = 0.0
@@ -113,17 +113,17 @@ class Bench:
         return self.store.replicas[REGION].region
 
 
-def alone(start: bytes = b"", end: bytes = b"") -> Bench:
+def single_peer_bench(start: bytes = b"", end: bytes = b"") -> Bench:
     return Bench(replace(first_region(REGION, Peer(3, 1)), start=start, end=end))
 
 
-def of_three() -> Bench:
+def three_peer_bench() -> Bench:
     peers = (Peer(3, 1), Peer(4, 2), Peer(5, 3))
     return Bench(Region(REGION, b"", b"", Epoch(1, 3), peers))
 
 
 def lead(bench: Bench) -> None:
-    """Elects the store's replica with the votes of peer 4."""
+    """Elect the store's replica with the vote of peer 4."""
     replica = bench.store.replicas[REGION]
     replica.raft.campaign()
     bench.store._touched[REGION] = None
@@ -147,7 +147,7 @@ def acknowledge_all(bench: Bench, peer_id: int = 4) -> None:
 
 
 def test_the_only_voter_leads_and_serves_at_once() -> None:
-    bench = alone()
+    bench = single_peer_bench()
     assert bench.write(Write((Put(b"a", b"1"),))) == WriteApplied()
     assert bench.store.requests.read("read", GOOD) is None
     bench.turn()
@@ -164,15 +164,15 @@ def test_the_only_voter_leads_and_serves_at_once() -> None:
         (replace(GOOD, store_id=9, region_id=8, peer_id=4), StoreNotMatch(9, 1)),
     ],
 )
-def test_requests_for_somebody_else(context: Context, error: RegionError) -> None:
-    bench = alone()
+def test_misaddressed_requests_are_rejected(context: Context, error: RegionError) -> None:
+    bench = single_peer_bench()
     assert bench.write(Write((Put(b"a", b"1"),)), context) == error
     assert bench.store.requests.read("read", context) == error
     assert bench.state == {}
 
 
 def test_writes_of_one_turn_share_an_entry_and_keep_their_order() -> None:
-    bench = alone()
+    bench = single_peer_bench()
     raft = bench.store.replicas[REGION].raft
     before = raft.last_index
     commands = [
@@ -193,7 +193,7 @@ def test_writes_of_one_turn_share_an_entry_and_keep_their_order() -> None:
 
 
 def test_only_writes_that_were_never_proposed_are_refused_as_certainly_failed() -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     lead(bench)
     raft = bench.store.replicas[REGION].raft
     for ticket in ("proposed", "with it"):
@@ -210,14 +210,14 @@ def test_only_writes_that_were_never_proposed_are_refused_as_certainly_failed() 
     assert raft.last_index == last
 
 
-def test_another_range_than_the_client_believes() -> None:
-    bench = alone()
+def test_stale_region_version_is_rejected() -> None:
+    bench = single_peer_bench()
     stale = replace(GOOD, version=0)
     assert bench.write(Write((Put(b"a", b"1"),)), stale) == EpochNotMatch((bench.region,))
     assert bench.store.requests.read("read", stale) == EpochNotMatch((bench.region,))
 
 
-def test_another_membership_does_not_matter_to_requests() -> None:
+def test_requests_ignore_conf_ver() -> None:
     bench = Bench(replace(first_region(REGION, Peer(3, 1)), epoch=Epoch(1, 99)))
     assert bench.write(Write((Put(b"a", b"1"),))) == WriteApplied()
 
@@ -232,26 +232,26 @@ def test_another_membership_does_not_matter_to_requests() -> None:
     ],
 )
 def test_keys_outside_are_refused(command: Write | CompareAndSwap, key: bytes) -> None:
-    bench = alone(b"g", b"p")
+    bench = single_peer_bench(b"g", b"p")
     assert bench.write(command) == KeyNotInRegion(key, bench.region)
 
 
 def test_a_range_is_deleted_only_inside() -> None:
-    bench = alone(b"g", b"p")
+    bench = single_peer_bench(b"g", b"p")
     for key in (b"a", b"h", b"k", b"q"):
         bench.state.put(key, b"")
     assert bench.write(Write((DeleteRange(b"h", b""),))) == WriteApplied()
     assert bench.state == {b"a": b"", b"q": b""}
 
 
-def test_a_command_larger_than_an_entry_may_be() -> None:
-    outcome = alone().write(Write((Put(b"a", b"x" * 2000),)))
+def test_oversized_command_is_rejected() -> None:
+    outcome = single_peer_bench().write(Write((Put(b"a", b"x" * 2000),)))
     assert isinstance(outcome, RaftEntryTooLarge)
     assert outcome.size > 2000
 
 
 def test_writes_that_pile_up_make_the_store_busy() -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     lead(bench)
     answers = [bench.store.requests.write(number, GOOD, Write((Put(b"a", b"x" * 900),))) for number in range(3)]
     assert answers[:2] == [None, None]
@@ -259,21 +259,21 @@ def test_writes_that_pile_up_make_the_store_busy() -> None:
 
 
 def test_a_follower_names_the_leader() -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     assert bench.store.requests.read("read", GOOD) == NotLeader(REGION, None)
     bench.step(from_peer(4, Message(MessageKind.HEARTBEAT, 4, 3, 6)))
     assert bench.write(Write((Put(b"a", b""),))) == NotLeader(REGION, Peer(4, 2))
 
 
 def test_a_term_long_past_is_stale() -> None:
-    bench = alone()
+    bench = single_peer_bench()
     term = bench.store.replicas[REGION].raft.term
     assert bench.store.requests.read("read", replace(GOOD, term=term - 2)) == StaleCommand()
     assert bench.store.requests.read("read", replace(GOOD, term=term - 1)) is None
 
 
-def test_after_proposing_the_loss_of_leadership_is_a_stale_command_and_a_read_may_go_elsewhere() -> None:
-    bench = of_three()
+def test_losing_leadership_fails_pending_writes_and_redirects_reads() -> None:
+    bench = three_peer_bench()
     lead(bench)
     acknowledge_all(bench)
     assert bench.store.requests.write("write", GOOD, Write((Put(b"a", b"1"),))) is None
@@ -286,7 +286,7 @@ def test_after_proposing_the_loss_of_leadership_is_a_stale_command_and_a_read_ma
 
 
 def test_a_read_is_answered_even_if_a_snapshot_comes_with_the_loss_of_leadership() -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     lead(bench)
     acknowledge_all(bench)
     assert bench.store.requests.read("read", GOOD) is None
@@ -299,7 +299,7 @@ def test_a_read_is_answered_even_if_a_snapshot_comes_with_the_loss_of_leadership
 
 
 def test_a_deposed_leader_reads_nothing_before_others_confirm_it() -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     lead(bench)
     acknowledge_all(bench)
     bench.store.requests.read("read", GOOD)
@@ -314,13 +314,13 @@ def test_a_deposed_leader_reads_nothing_before_others_confirm_it() -> None:
 
 
 def with_lease() -> Bench:
-    """Peer 4 confirmed a read that was asked at second 0."""
-    bench = of_three()
+    """Return a leader with a lease, obtained when peer 4 confirmed a read sent at time 0."""
+    bench = three_peer_bench()
     lead(bench)
     acknowledge_all(bench)
     assert bench.store.requests.read("first", GOOD) is None
     bench.turn()
-    bench.now = SETTINGS.lease_s / 2  # the answer takes its time, and the lease does not wait for it
+    bench.now = SETTINGS.lease_s / 2  # the reply is slow, and the lease counts from the request
     confirm_reads(bench)
     assert bench.outcomes == [("first", ReadPermit(bench.region, 6))]
     return bench
@@ -365,7 +365,7 @@ def test_a_handover_ends_the_lease_for_good() -> None:
         bench.step(from_peer(5, Message(MessageKind.HEARTBEAT_REPLY, 5, 3, bench.store.replicas[REGION].raft.term)))
         bench.store.tick()
         bench.turn()
-    assert bench.store.replicas[REGION].raft.transferee == 0, "the handover was given up"
+    assert bench.store.replicas[REGION].raft.transferee == 0, "the leader transfer should have timed out"
     bench.now = 10.0
     assert bench.store.requests.read("after", GOOD) is None
     bench.turn()
@@ -387,15 +387,15 @@ def test_the_lease_of_another_term_does_not_count() -> None:
 
 
 def answers_a_candidate(bench: Bench, *, forced: bool = False) -> bool:
-    """Whether peer 5 gets an answer when it asks for a vote in a term that is far ahead."""
+    """True if the store replies to a vote request from peer 5 with a much higher term."""
     sent = len(bench.sent)
     bench.step(from_peer(5, Message(MessageKind.VOTE, 5, 3, 30, index=99, log_term=29, forced=forced)))
     kinds = [envelope.message.kind for envelope in bench.sent[sent:] if envelope.message is not None]
     return MessageKind.VOTE_REPLY in kinds
 
 
-def test_who_confirmed_a_read_elects_nobody_else_for_longer_than_the_lease() -> None:
-    bench = of_three()
+def test_follower_withholds_its_vote_for_longer_than_the_lease() -> None:
+    bench = three_peer_bench()
     bench.step(from_peer(4, Message(MessageKind.HEARTBEAT, 4, 3, 6, context=b"round")))
     bench.store.replicas[REGION].raft.suspect_leader(1)
     assert SETTINGS.raft.promise_ticks > SETTINGS.raft.lease_ticks + SETTINGS.raft.heartbeat_ticks
@@ -408,14 +408,14 @@ def test_who_confirmed_a_read_elects_nobody_else_for_longer_than_the_lease() -> 
     assert answers_a_candidate(bench)
 
 
-def test_a_successor_that_the_leader_named_is_elected_in_spite_of_the_promise() -> None:
-    bench = of_three()
+def test_leader_transfer_overrides_the_lease_promise() -> None:
+    bench = three_peer_bench()
     bench.step(from_peer(4, Message(MessageKind.HEARTBEAT, 4, 3, 6, context=b"round")))
     assert answers_a_candidate(bench, forced=True)
 
 
-def test_a_store_that_starts_keeps_promises_that_it_may_have_forgotten() -> None:
-    bench = of_three()
+def test_restarted_store_withholds_its_vote_for_a_while() -> None:
+    bench = three_peer_bench()
     restarted = Store(1, SETTINGS, lambda n: 0)
     restarted.restore(
         RestoredReplica(bench.region, 3, replace(initial_raft_state(bench.region), hard_state=HardState(6, 4, 5)))
@@ -428,7 +428,7 @@ def test_a_store_that_starts_keeps_promises_that_it_may_have_forgotten() -> None
 
 
 def test_during_a_transfer_writes_are_sent_away_without_a_hint() -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     lead(bench)
     acknowledge_all(bench)
     step = RegionStep(REGION, bench.region.epoch, 3, TransferLeader(Peer(4, 2)))
@@ -454,7 +454,7 @@ def test_during_a_transfer_writes_are_sent_away_without_a_hint() -> None:
 def test_compare_and_swap(
     before: bytes | None, expected: bytes | None, outcome: SwapResult, after: bytes | None
 ) -> None:
-    bench = alone()
+    bench = single_peer_bench()
     if before is not None:
         bench.state.put(b"k", before)
     assert bench.write(CompareAndSwap(b"k", expected, b"new")) == outcome
@@ -462,7 +462,7 @@ def test_compare_and_swap(
 
 
 def test_a_swap_sees_what_the_entry_before_it_wrote() -> None:
-    bench = alone()
+    bench = single_peer_bench()
     bench.store.requests.write("put", GOOD, Write((Put(b"k", b"1"),)))
     bench.store.requests.write("swap", GOOD, CompareAndSwap(b"k", b"1", b"2"))
     bench.store.requests.write("again", GOOD, CompareAndSwap(b"k", b"1", b"3"))
@@ -494,7 +494,7 @@ def add_learner(peer_id: int, store_id: int) -> ChangePeers:
 
 
 def test_a_step_is_taken_once() -> None:
-    bench = alone()
+    bench = single_peer_bench()
     step = RegionStep(REGION, bench.region.epoch, 3, add_learner(4, 2))
     assert bench.store.apply_step(step) == ""
     assert bench.store.apply_step(step) != ""
@@ -509,7 +509,7 @@ def test_a_step_is_taken_once() -> None:
 @pytest.mark.parametrize(
     ("step", "word"),
     [
-        (RegionStep(8, Epoch(1, 1), 3, add_learner(4, 2)), "not here"),
+        (RegionStep(8, Epoch(1, 1), 3, add_learner(4, 2)), "not on this store"),
         (RegionStep(REGION, Epoch(1, 1), 9, add_learner(4, 2)), "does not lead"),
         (RegionStep(REGION, Epoch(1, 0), 3, add_learner(4, 2)), "epoch"),
         (RegionStep(REGION, Epoch(1, 2), 3, add_learner(4, 2)), "epoch"),
@@ -524,7 +524,7 @@ def test_a_step_is_taken_once() -> None:
     ],
 )
 def test_steps_that_are_declined_change_nothing(step: RegionStep, word: str) -> None:
-    bench = alone()
+    bench = single_peer_bench()
     before, last = bench.region, bench.store.replicas[REGION].raft.last_index
     assert word in bench.store.apply_step(step)
     bench.turn()
@@ -533,7 +533,7 @@ def test_steps_that_are_declined_change_nothing(step: RegionStep, word: str) -> 
 
 
 def test_the_leader_does_not_remove_or_demote_itself() -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     lead(bench)
     acknowledge_all(bench)
     for kind in (ChangeKind.REMOVE, ChangeKind.ADD_LEARNER):
@@ -542,11 +542,11 @@ def test_the_leader_does_not_remove_or_demote_itself() -> None:
 
 
 def test_a_region_with_one_peer_is_split() -> None:
-    bench = alone(b"b", b"y")
+    bench = single_peer_bench(b"b", b"y")
     bench.write(Write((Put(b"c", b"1"), Put(b"k", b"2"), Put(b"x", b"3"))))
     keys, parts = (b"f", b"p"), (SplitIds(20, (21,)), SplitIds(30, (31,)))
     assert bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, Split(keys))) == ""
-    assert bench.region.epoch == Epoch(1, 1), "without ids nothing happens yet"
+    assert bench.region.epoch == Epoch(1, 1), "the split must wait for new IDs"
     assert bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, Split(keys, parts))) == ""
     bench.turn()
     regions = {region_id: replica.region for region_id, replica in bench.store.replicas.items()}
@@ -567,7 +567,7 @@ def test_a_region_with_one_peer_is_split() -> None:
 
 
 def test_a_write_proposed_before_a_split_has_no_effect_after_it() -> None:
-    bench = alone()
+    bench = single_peer_bench()
     split = Split((b"m",), (SplitIds(20, (21,)),))
     assert bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, split)) == ""
     assert bench.store.requests.write("late", GOOD, Write((Put(b"a", b"1"),))) is None
@@ -577,7 +577,7 @@ def test_a_write_proposed_before_a_split_has_no_effect_after_it() -> None:
 
 
 def test_pd_hears_at_once_of_leadership_and_of_every_change() -> None:
-    bench = alone()
+    bench = single_peer_bench()
     assert bench.store.reports_due() == {REGION}
     assert bench.store.reports_due() == set()
     bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, add_learner(4, 2)))
@@ -589,9 +589,9 @@ def test_pd_hears_at_once_of_leadership_and_of_every_change() -> None:
     assert [peer.id for peer in report.pending] == [4]
 
 
-def test_pd_hears_at_once_that_a_peer_waits_no_more() -> None:
-    """Its answer may leave nothing else to do: it had heard of all there is with what it answers to."""
-    bench = of_three()
+def test_caught_up_peer_is_reported_to_pd_immediately() -> None:
+    """The report is due even if the peer's acknowledgement causes no other work."""
+    bench = three_peer_bench()
     lead(bench)
     acknowledge_all(bench)
     raft = bench.store.replicas[REGION].raft
@@ -608,7 +608,7 @@ def test_pd_hears_at_once_that_a_peer_waits_no_more() -> None:
 
 
 def test_a_silent_peer_is_reported_down_with_its_seconds() -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     bench.store.settings = replace(SETTINGS, max_peer_down_s=3)
     bench.store.replicas[REGION].settings = bench.store.settings
     lead(bench)
@@ -622,7 +622,7 @@ def test_a_silent_peer_is_reported_down_with_its_seconds() -> None:
 
 
 def test_written_bytes_are_reported_once() -> None:
-    bench = alone()
+    bench = single_peer_bench()
     bench.write(Write((Put(b"ab", b"cde"), Delete(b"x"))))
     report, again = bench.store.report(REGION), bench.store.report(REGION)
     assert report is not None
@@ -631,7 +631,7 @@ def test_written_bytes_are_reported_once() -> None:
     assert (again.written_bytes, again.written_keys) == (0, 0)
 
 
-# ---- replicas that come and go ----
+# ---- creating and destroying replicas ----
 
 
 def newcomer() -> Store:
@@ -657,20 +657,20 @@ def test_a_message_makes_a_replica_and_a_snapshot_fills_it() -> None:
     assert work.region == region
     assert work.applied == 9
     assert work.ready is not None
-    assert not store.replicas[REGION].has_ready, "nothing goes on while a snapshot is being installed"
+    assert not store.replicas[REGION].has_ready, "the replica must pause while a snapshot is being installed"
     store.on_snapshot_installed(REGION, 6, work.ready.number)
     assert store.replicas[REGION].raft.applied == 9
 
 
 @pytest.mark.parametrize("kind", [MessageKind.APPEND_REPLY, MessageKind.HEARTBEAT_REPLY, MessageKind.TIMEOUT_NOW])
-def test_only_what_a_leader_or_candidate_says_makes_a_replica(kind: MessageKind) -> None:
+def test_only_leader_and_candidate_messages_create_a_replica(kind: MessageKind) -> None:
     store = newcomer()
     store.step(replace(HEARTBEAT, message=Message(kind, 3, 6, 6)))
     assert store.replicas == {}
 
 
 def test_a_snapshot_over_another_region_is_refused() -> None:
-    bench = alone(b"", b"m")
+    bench = single_peer_bench(b"", b"m")
     wide = Region(8, b"", b"", Epoch(1, 2), (Peer(20, 3), Peer(21, 1)))
     meta = SnapshotMeta(9, 6, raft_configuration(wide))
     message = Message(MessageKind.SNAPSHOT, 20, 21, 6, snapshot=meta)
@@ -679,8 +679,8 @@ def test_a_snapshot_over_another_region_is_refused() -> None:
     assert any("overlaps" in note for note in bench.notes)
 
 
-def test_the_dead_stay_dead() -> None:
-    bench = of_three()
+def test_destroyed_peer_is_not_recreated() -> None:
+    bench = three_peer_bench()
     bench.step(from_peer(4, None, Epoch(1, 4)))
     assert bench.works[-1].destroyed
     assert bench.store.replicas == {}
@@ -691,14 +691,14 @@ def test_the_dead_stay_dead() -> None:
     assert bench.store.replicas[REGION].me.id == 9
 
 
-def test_a_removal_older_than_what_is_known_is_not_believed() -> None:
-    bench = of_three()
+def test_stale_removal_notice_is_ignored() -> None:
+    bench = three_peer_bench()
     bench.step(from_peer(4, None, Epoch(1, 2)))
     assert REGION in bench.store.replicas
 
 
 def test_a_newer_peer_of_the_region_replaces_an_old_one() -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     envelope = from_peer(4, Message(MessageKind.HEARTBEAT, 4, 9, 9), Epoch(1, 7), Peer(9, 1))
     bench.step(envelope)
     assert bench.works[-1].destroyed
@@ -707,8 +707,8 @@ def test_a_newer_peer_of_the_region_replaces_an_old_one() -> None:
     assert not bench.store.replicas[REGION].region.is_initialized
 
 
-def test_a_removed_peer_that_asks_is_told_so() -> None:
-    bench = of_three()
+def test_removed_peer_gets_a_removal_notice() -> None:
+    bench = three_peer_bench()
     removed = Envelope(REGION, Epoch(1, 2), Peer(99, 4), Peer(3, 1), Message(MessageKind.PRE_VOTE, 99, 3, 9, 20, 9))
     (told,) = bench.step(removed)
     assert told.message is None
@@ -719,7 +719,7 @@ def test_a_removed_peer_that_asks_is_told_so() -> None:
 
 
 def test_a_leader_tells_a_peer_that_it_removed() -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     lead(bench)
     acknowledge_all(bench)
     step = RegionStep(REGION, bench.region.epoch, 3, ChangePeers((PeerChange(ChangeKind.REMOVE, Peer(5, 3)),)))
@@ -731,7 +731,7 @@ def test_a_leader_tells_a_peer_that_it_removed() -> None:
 
 
 def test_a_write_on_a_destroyed_replica_may_yet_be_applied_elsewhere() -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     lead(bench)
     acknowledge_all(bench)
     bench.store.requests.write("write", GOOD, Write((Put(b"a", b""),)))
@@ -741,8 +741,8 @@ def test_a_write_on_a_destroyed_replica_may_yet_be_applied_elsewhere() -> None:
 
 
 def test_a_leader_that_applies_its_own_removal_says_so_before_it_is_gone() -> None:
-    """Its store answers for it no more: whoever has not heard that the change is committed could wait for its vote."""
-    bench = of_three()
+    """Otherwise a peer that does not know of the commit could wait forever for the removed leader's vote."""
+    bench = three_peer_bench()
     lead(bench)
     acknowledge_all(bench)
     replica = bench.store.replicas[REGION]
@@ -757,7 +757,7 @@ def test_a_leader_that_applies_its_own_removal_says_so_before_it_is_gone() -> No
 
 
 def test_messages_for_another_store_are_ignored() -> None:
-    bench = of_three()
+    bench = three_peer_bench()
     bench.step(from_peer(4, Message(MessageKind.HEARTBEAT, 4, 3, 9), to=Peer(3, 8)))
     assert bench.store.replicas[REGION].raft.term < 9
 
@@ -765,8 +765,8 @@ def test_messages_for_another_store_are_ignored() -> None:
 # ---- the log ----
 
 
-def test_the_log_is_forgotten_when_everybody_has_it() -> None:
-    bench = alone()
+def test_fully_replicated_log_is_compacted() -> None:
+    bench = single_peer_bench()
     for number in range(120):
         bench.write(Write((Put(b"%d" % number, b""),)))
     raft = bench.store.replicas[REGION].raft
@@ -778,8 +778,8 @@ def test_the_log_is_forgotten_when_everybody_has_it() -> None:
     assert any(work.compact_to for work in bench.works)
 
 
-def test_a_long_log_is_forgotten_in_portions_one_after_the_other() -> None:
-    bench = alone()
+def test_long_log_is_compacted_in_batches() -> None:
+    bench = single_peer_bench()
     writes = 3 * MAX_COMPACTION_ENTRIES
     for _ in range(writes):
         bench.write(Write((Put(b"k", b""),)))
@@ -793,8 +793,8 @@ def test_a_long_log_is_forgotten_in_portions_one_after_the_other() -> None:
     assert max(after - one for one, after in pairwise(marks)) <= MAX_COMPACTION_ENTRIES + 1
 
 
-def test_a_long_log_does_not_wait_for_the_silent() -> None:
-    bench = of_three()
+def test_long_log_is_compacted_despite_a_silent_peer() -> None:
+    bench = three_peer_bench()
     small = replace(SETTINGS, log_gc_count_limit=60)
     bench.store.replicas[REGION].settings = small
     lead(bench)
@@ -812,6 +812,6 @@ def test_a_long_log_does_not_wait_for_the_silent() -> None:
     write_and_tick(30)
     first = raft.first_index
     write_and_tick(10)
-    assert raft.first_index == first, "peer 5 lacks the log, which is short: it waits"
+    assert raft.first_index == first, "a short log must be kept for the lagging peer 5"
     write_and_tick(60)
-    assert raft.first_index > first + 30, "peer 5 is silent and the log is long: it waits no more"
+    assert raft.first_index > first + 30, "a long log must be compacted although peer 5 is silent"

@@ -1,4 +1,4 @@
-"""Snapshot isolation under every order of events that the seeds bring, and bugs that must not pass for it."""
+"""Check snapshot isolation under random interleavings, and verify that the check detects planted bugs."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def run_all(seeds: Iterable[int]) -> None:
         World(seed).run(STEPS)
 
 
-def test_the_seeds_see_what_they_are_meant_to_see() -> None:
+def test_seeds_cover_all_outcomes() -> None:
     told: dict[str, int] = {}
     reads = collections = 0
     for seed in range(12):
@@ -87,31 +87,31 @@ BUGS: dict[str, Patch] = {
     "a pessimistic lock overlooks newer commits": lambda patch: patch.setattr(
         transactions, "acquire_pessimistic_lock", _lock_in_spite_of_conflicts
     ),
-    "a lost pessimistic lock is always made up for": lambda patch: patch.setattr(
+    "a lost pessimistic lock is always amended": lambda patch: patch.setattr(
         prewrite, "_check_unchanged", lambda draft, mutation: None
     ),
-    "a reader passes every lock": lambda patch: patch.setattr(reads, "lock_conflict", lambda reader, key, lock: None),
+    "a reader ignores all locks": lambda patch: patch.setattr(reads, "lock_conflict", lambda reader, key, lock: None),
     "a rollback leaves no record": lambda patch: patch.setattr(
         percolator, "_write_rollback", lambda draft, key, fate, is_protected: None
     ),
-    "a commit does not look at the least timestamp": lambda patch: patch.setattr(
-        percolator, "commit", _commit_at_any_time
-    ),
-    "a check takes a committed primary for rolled back": lambda patch: patch.setattr(
+    "a commit ignores min_commit_ts": lambda patch: patch.setattr(percolator, "commit", _commit_at_any_time),
+    "a status check reports a committed primary as rolled back": lambda patch: patch.setattr(
         lock_resolution, "_check_missing_lock", lambda draft, key, foreign, check: lock_resolution.TxnStatus()
     ),
-    "garbage collection drops what is still seen": lambda patch: patch.setattr(
+    "garbage collection drops visible versions": lambda patch: patch.setattr(
         lock_resolution, "collect_garbage", _collect_too_much
     ),
-    "anybody's lock is one's own": lambda patch: patch.setattr(TxnBuffer, "own_lock", _own_lock_of_anybody),
-    "the records behind the newest are not looked at": lambda patch: patch.setattr(
+    "a transaction treats any lock as its own": lambda patch: patch.setattr(
+        TxnBuffer, "own_lock", _own_lock_of_anybody
+    ),
+    "commit and rollback records are never found": lambda patch: patch.setattr(
         drafts, "find_txn_record", lambda reading, key, start_ts: TxnRecord()
     ),
 }
 
 
 @pytest.mark.parametrize("bug", BUGS)
-def test_planted_bugs_die(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_bug_is_detected(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     BUGS[bug](monkeypatch)
     with pytest.raises(AssertionError):
         run_all(range(100))

@@ -1,4 +1,4 @@
-"""One state under transactions: requests as clients send them, judged as a region judges them."""
+"""Helpers that apply transactional requests to an in-memory state, as a region would."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def insert(key: bytes, value: bytes = b"v") -> kvrpcpb.Mutation:
 
 
 def apply_transaction(record, state, count) -> TxnCommandResult:
-    """All slices at once."""
+    """Run all slices of a transaction command and return its result."""
     execution = TxnExecution(record, state)
     while (outcome := execution.advance(count)) is None:
         pass
@@ -56,7 +56,7 @@ class Bench:
         self.outcome = apply_transaction(command.record, self.state, lambda key, value: None)
         return self.outcome.answer
 
-    # ---- commands; each gives the kind of its error, or an empty string ----
+    # ---- commands; a string result is the error kind, or empty on success ----
 
     def prewrite(self, start: int, *mutations: kvrpcpb.Mutation, **fields: Any) -> str:
         fields.setdefault("primary_lock", mutations[0].key)
@@ -109,10 +109,10 @@ class Bench:
         request = kvrpcpb.TxnHeartBeatRequest(primary_lock=key, start_version=start, advise_lock_ttl=ttl)
         return self.do(Kind.TXN_HEART_BEAT, request)
 
-    # ---- looking ----
+    # ---- reads ----
 
     def get(self, key: bytes, at: int, **reader: Any) -> bytes | str | None:
-        """The value, or the kind of the error."""
+        """Return the value at timestamp `at`, or the error kind."""
         try:
             found = get(MvccReader(self.state, at, **reader), keys.encode(key))
         except TxnRejected as refused:
@@ -145,6 +145,6 @@ def kind_of(answer: Any) -> str:
 
 
 def kind_of_error(error: kvrpcpb.KeyError) -> str:
-    """A conflict has a text beside it, for old clients."""
+    """Return the name of the error's field. A conflict also sets `retryable` for old clients, which is ignored."""
     named = [field.name for field, _ in error.ListFields()]
     return "conflict" if "conflict" in named else named[0]

@@ -1,10 +1,10 @@
-"""A bank of transactions in one seed: clients that stop anywhere, requests that come late or twice, and a judge.
+"""A seeded bank simulation that checks snapshot isolation under client crashes and late or duplicate requests.
 
-The clients are generators that hand out one request at a time; chance decides whose turn it is, who dies, how time
-passes and which old request comes again. Every transfer moves money between two accounts, so at each instant the sum
-is what it was. The judge holds the store to snapshot isolation: every reader sees the whole sum, the same timestamp
-always shows the same, nobody's update is lost (each committed transfer had read what its commit replaced), and what a
-client was told is so at the end.
+Each client is a generator that yields one request at a time. The seed decides which client runs or crashes, how time
+advances and which old request is repeated. Every transfer moves money between two accounts, so the total is constant.
+
+The checks are that every reader sees the correct total, reads at the same timestamp agree, no update is lost, and the
+outcome reported to each client matches the final state.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ Work = Generator[Any, Any, None]
 
 
 class Violation(AssertionError):
-    """What no reader of this store may ever see."""
+    """A violation of snapshot isolation."""
 
 
 @dataclass
@@ -40,12 +40,12 @@ class Transfer:
     primary: bytes = b""
     read: dict[bytes, int] = field(default_factory=dict)
     wrote: dict[bytes, int] = field(default_factory=dict)
-    told: str = ""  # what the client knows: committed, rolled back, or nothing
+    told: str = ""  # the outcome that the client saw: "committed", "rolled back", or empty if unknown
 
 
 @dataclass(frozen=True)
-class Ask:
-    """One request; what comes back is its answer."""
+class CommandRequest:
+    """A request that a client yields in order to receive the response."""
 
     kind: Kind
     request: Any
@@ -57,7 +57,7 @@ class Ask:
 
 
 @dataclass(frozen=True)
-class Look:
+class ReadRequest:
     """A read of one account as of a timestamp."""
 
     key: bytes
@@ -72,7 +72,7 @@ class World:
         self.now_ms = 1000
         self.logical = 0
         self.transfers: list[Transfer] = []
-        self.asked: list[Ask] = []
+        self.asked: list[CommandRequest] = []
         self.seen: dict[int, dict[bytes, int]] = {}
         self.running: dict[int, Work] = {}
         self.starts: dict[int, int] = {}
@@ -90,7 +90,7 @@ class World:
         padding = 300 if self.random_below.random() < 0.2 else 6
         return kvrpcpb.Mutation(op=Op.Put, key=account, value=(b"%d" % amount).zfill(padding))
 
-    # ---- the course of things ----
+    # ---- main loop ----
 
     def run(self, steps: int) -> None:
         for _ in range(steps):
@@ -100,12 +100,13 @@ class World:
             self._step(number)
             what = self.random_below.random()
             if what < 0.02:
-                self._forget(self.random_below.choice(sorted(self.running) or [0]))  # the client dies where it is
+                self._forget(self.random_below.choice(sorted(self.running) or [0]))  # crash a client
             elif what < 0.08:
                 self.now_ms += self.random_below.choice((1, 5, 40))
             elif what < 0.16 and self.asked:
                 again = self.random_below.choice(self.asked[-60:])
-                if again.start_ts > self.safe_point:  # no request is as late as that: the rollbacks are collected too
+                # requests older than the safe point cannot occur, and their rollback records are gone
+                if again.start_ts > self.safe_point:
                     self.bench.do(again.kind, again.request)
             elif what < 0.17:
                 self._collect()
@@ -118,7 +119,7 @@ class World:
             (self.optimist, self.optimist, self.pessimist, self.pessimist, self.reader, self.reader)
         )
         if kind == self.reader and self.seen and self.random_below.random() < 0.5:
-            start = self.random_below.choice(sorted(self.seen))  # to see the same again
+            start = self.random_below.choice(sorted(self.seen))  # repeat an earlier snapshot read
         self.running[self.count] = kind(start)
         self.starts[self.count] = start
         self.answers[self.count] = None
@@ -136,20 +137,20 @@ class World:
         self.answers[number] = self._carry_out(asked)
 
     def _carry_out(self, asked: Any) -> Any:
-        if isinstance(asked, Look):
+        if isinstance(asked, ReadRequest):
             try:
                 found = self.bench.get(asked.key, asked.at, resolved=asked.resolved)
             except MvccCorruption as damaged:
                 raise Violation(str(damaged)) from damaged
             return found if isinstance(found, str) or found is None else int(found)
-        if isinstance(asked, Ask):
+        if isinstance(asked, CommandRequest):
             self.asked.append(asked)
             answer = self.bench.do(asked.kind, asked.request)
-            return None if self.random_below.random() < 0.03 else answer  # the answer is lost
+            return None if self.random_below.random() < 0.03 else answer  # sometimes lose the response
         return None
 
     def _collect(self) -> None:
-        """Up to where nobody reads any more; only where no lock is left."""
+        """Collect garbage up to the oldest timestamp in use, unless an older lock remains."""
         safe_point = min([*self.starts.values(), *sorted(self.seen)[-3:], self.tick()]) - 1
         locks = scan_locks_slice(self.bench.state, Span(b"", b""), safe_point).locks
         if not locks and safe_point > self.safe_point:
@@ -176,7 +177,7 @@ class World:
         for_update = start
         for key in transfer.read:
             for _ in range(ATTEMPTS):
-                answer = yield Ask(Kind.PESSIMISTIC_LOCK, self._lock_request(transfer, key, for_update))
+                answer = yield CommandRequest(Kind.PESSIMISTIC_LOCK, self._lock_request(transfer, key, for_update))
                 if answer is None:
                     continue
                 refusal = kind_of(answer)
@@ -187,11 +188,11 @@ class World:
                     yield from self._resolve(answer.errors[0].locked, 0)
                 for_update = self.tick()
             else:
-                yield Ask(Kind.PESSIMISTIC_ROLLBACK, self._unlock_request(transfer, for_update))
+                yield CommandRequest(Kind.PESSIMISTIC_ROLLBACK, self._unlock_request(transfer, for_update))
                 return
         self._decide(transfer)
         if self.random_below.random() < 0.3:
-            yield Ask(
+            yield CommandRequest(
                 Kind.TXN_HEART_BEAT,
                 kvrpcpb.TxnHeartBeatRequest(
                     primary_lock=transfer.primary, start_version=start, advise_lock_ttl=3 * TTL_MS
@@ -212,7 +213,7 @@ class World:
         if self.seen.setdefault(at, seen) != seen:
             raise Violation(f"as of {at} the same reader saw {self.seen[at]} and {seen}")
 
-    # ---- parts of clients ----
+    # ---- client steps ----
 
     def _choose(self, start: int) -> Generator[Any, Any, Transfer]:
         accounts = self.random_below.sample(ACCOUNTS, 2)
@@ -246,7 +247,7 @@ class World:
     def _read(self, key: bytes, at: int) -> Generator[Any, Any, int | None]:
         resolved: set[int] = set()
         for _ in range(ATTEMPTS):
-            balance = yield Look(key, at, frozenset(resolved))
+            balance = yield ReadRequest(key, at, frozenset(resolved))
             if isinstance(balance, int):
                 return balance
             assert balance == "locked", balance
@@ -257,7 +258,7 @@ class World:
         return None
 
     def _resolve(self, lock: kvrpcpb.LockInfo, reader: int) -> Generator[Any, Any, set[int]]:
-        """Finds out about the primary and ends the lock accordingly; the transactions that need not be waited for."""
+        """Resolve a lock according to its primary's status. Return the transactions that the reader may ignore."""
         check = kvrpcpb.CheckTxnStatusRequest(
             primary_key=lock.primary_lock,
             lock_ts=lock.lock_version,
@@ -265,14 +266,14 @@ class World:
             current_ts=self.tick(),
             rollback_if_not_exist=True,
         )
-        status = yield Ask(Kind.CHECK_TXN_STATUS, check)
+        status = yield CommandRequest(Kind.CHECK_TXN_STATUS, check)
         if status is None or status.HasField("error"):
             return set()
         if status.lock_ttl:
             return {lock.lock_version} if status.action == kvrpcpb.Action.MinCommitTSPushed else set()
         if reader and status.commit_version > reader:
             return {lock.lock_version}
-        yield Ask(
+        yield CommandRequest(
             Kind.RESOLVE_LOCK,
             kvrpcpb.ResolveLockRequest(
                 start_version=lock.lock_version, commit_version=status.commit_version, keys=[lock.key]
@@ -281,13 +282,13 @@ class World:
         return set()
 
     def _end(self, transfer: Transfer, for_update: int) -> Work:
-        """Two phases. Prewrites may go key by key, in any order."""
+        """Run a two-phase commit. Keys may be prewritten separately and in any order."""
         mutations = [self._put(key, amount) for key, amount in transfer.wrote.items()]
         parts = [mutations] if self.random_below.random() < 0.4 else [[each] for each in mutations]
         self.random_below.shuffle(parts)
         for part in parts:
             if not (yield from self._prewrite(transfer, part, for_update)):
-                yield Ask(
+                yield CommandRequest(
                     Kind.BATCH_ROLLBACK,
                     kvrpcpb.BatchRollbackRequest(start_version=transfer.start_ts, keys=list(transfer.wrote)),
                 )
@@ -307,7 +308,7 @@ class World:
         if for_update:
             request.pessimistic_actions.extend([1] * len(part))  # type: ignore[list-item]
         for _ in range(ATTEMPTS):
-            answer = yield Ask(Kind.PREWRITE, request)
+            answer = yield CommandRequest(Kind.PREWRITE, request)
             if answer is None:
                 continue
             kinds = {kind_of_error(error) for error in answer.errors}
@@ -323,14 +324,14 @@ class World:
         others = [key for key in transfer.wrote if key != transfer.primary]
         for _ in range(ATTEMPTS):
             commit = self.tick()
-            yield None  # the timestamp is older than what happens meanwhile
-            answer = yield Ask(Kind.COMMIT, self._commit_request(transfer, commit, [transfer.primary]))
+            yield None  # let other clients run between taking the timestamp and committing
+            answer = yield CommandRequest(Kind.COMMIT, self._commit_request(transfer, commit, [transfer.primary]))
             if answer is None:
-                return  # it is not known
+                return  # the outcome is unknown
             refusal = kind_of(answer)
             if refusal == "":
                 transfer.told = "committed"
-                yield Ask(Kind.COMMIT, self._commit_request(transfer, commit, others))
+                yield CommandRequest(Kind.COMMIT, self._commit_request(transfer, commit, others))
                 return
             if refusal != "commit_ts_expired":
                 transfer.told = "rolled back"
@@ -340,7 +341,7 @@ class World:
     def _commit_request(transfer: Transfer, commit: int, wanted: list[bytes]) -> kvrpcpb.CommitRequest:
         return kvrpcpb.CommitRequest(start_version=transfer.start_ts, commit_version=commit, keys=wanted)
 
-    # ---- the judgement ----
+    # ---- final checks ----
 
     def _finish(self) -> None:
         self.running.clear()
@@ -370,9 +371,9 @@ class World:
             fates = [self._commit_ts_of(key, transfer) for key in transfer.wrote]
             known = {fate for fate in fates if fate is not None}
             if transfer.told == "rolled back" and known - {0}:
-                raise Violation(f"{transfer} was told to be rolled back")
+                raise Violation(f"{transfer} was reported as rolled back, but is committed")
             if transfer.told == "committed" and 0 in known:
-                raise Violation(f"{transfer} was told to be committed, and is not on every key: {fates}")
+                raise Violation(f"{transfer} was reported as committed, but is missing on some keys: {fates}")
             if len(known) > 1:
                 raise Violation(f"{transfer} is committed in part: {fates}")
             if known - {0}:
@@ -380,10 +381,11 @@ class World:
         self._judge_updates(committed)
 
     def _commit_ts_of(self, key: bytes, transfer: Transfer) -> int | None:
-        """0: rolled back, or never there. None: nothing is known any more, because its record was collected.
+        """Return the commit timestamp, 0 if there was no commit, or None if the record may have been garbage
+        collected.
 
-        A check that comes again after that finds nothing, and writes a rollback which means nothing: every lock of the
-        transaction was resolved before.
+        A status check repeated after garbage collection finds nothing and writes a rollback. That is harmless,
+        because all of the transaction's locks were resolved earlier.
         """
         fate = find_txn_record(self.bench.state, keys.encode(key), transfer.start_ts)
         if fate.version is not None and fate.is_committed:
@@ -391,7 +393,7 @@ class World:
         return 0 if transfer.start_ts > self.safe_point else None
 
     def _judge_updates(self, committed: list[tuple[int, Transfer]]) -> None:
-        """Between the versions that are left: each transfer had read the version before its own."""
+        """Check for lost updates: among the remaining versions, each transfer must have read its predecessor."""
         before: dict[bytes, int] = {}
         for commit_ts, transfer in sorted(committed, key=lambda pair: pair[0]):
             for key, balance in transfer.wrote.items():

@@ -1,1 +1,1 @@
-"""Simulated transactions: the shipped store code and models of real clients on virtual time, from one seed."""
+"""A seeded transaction simulation that runs the store code against models of real clients on virtual time."""

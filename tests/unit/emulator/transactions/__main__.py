@@ -1,4 +1,4 @@
-"""Run seeds: `PYTHONPATH=tests/unit python -m transactions 0..99 [--log]`."""
+"""Run seeds: `PYTHONPATH=tests/unit/emulator python -m transactions 0..99 [--log]`."""
 
 import argparse
 import gc
@@ -11,8 +11,8 @@ from transactions.world import BankWorld
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m transactions")
     parser.add_argument("seeds", help="7, or 0..99")
-    parser.add_argument("--log", action="store_true", help="what happened, for a person to read")
-    parser.add_argument("--keep-going", action="store_true", help="go on after a seed that fails")
+    parser.add_argument("--log", action="store_true", help="print the event log")
+    parser.add_argument("--keep-going", action="store_true", help="continue after a seed fails")
     given = parser.parse_args()
     first, _, last = given.seeds.partition("..")
     gc.disable()

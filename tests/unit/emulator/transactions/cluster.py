@@ -1,4 +1,4 @@
-"""A simulated cluster for transactions: a PD, stores with the shipped code, and what happens to them."""
+"""The cluster for the transaction simulation: a fake PD, stores that run the production code, and their faults."""
 
 from __future__ import annotations
 
@@ -35,18 +35,19 @@ from drillyard.wire.method import Method
 from transactions.regions import RegionEngine, Regions
 
 STORES = 3
-FIRST_MS = 1_000_000  # of PD's clock
+FIRST_MS = 1_000_000  # the initial time on PD's clock
 CLUSTER_ID = 7
 
 
 class Pd:
-    """Timestamps, and what PD knows of regions: a little behind."""
+    """A fake PD that serves timestamps and slightly stale region routes."""
 
     def __init__(self, world: World) -> None:
         self.routes: dict[int, tuple[metapb.Region, metapb.Peer]] = {}  # by the region's id
         self.safe_point = 0
         self.is_away = False
-        self.on_timestamp: Callable[[Process], None] = lambda process: None  # before it is taken
+        # called before a process receives a timestamp
+        self.on_timestamp: Callable[[Process], None] = lambda process: None
         self._world = world
         self._last_ts = 0
         self._last_id = 1000
@@ -63,7 +64,7 @@ class Pd:
         self._last_id += 1
         return self._last_id
 
-    def on_message(self, region: Region, leader: Peer | None) -> None:
+    def on_region_report(self, region: Region, leader: Peer | None) -> None:
         known = self.routes.get(region.id)
         if known is not None and known[0].region_epoch.version > region.epoch.version:
             return
@@ -81,7 +82,7 @@ class Pd:
 
 
 class PdLink:
-    """One process's way to PD."""
+    """A process's simulated connection to PD."""
 
     def __init__(self, process: Process, pd: Pd) -> None:
         self._process = process
@@ -100,7 +101,7 @@ class PdLink:
     async def _ask(
         self, question: Callable[[], Any], on_answer: Callable[[Process], None] = lambda process: None
     ) -> Any:
-        """Clients try again until PD answers, so it always does, at some time."""
+        """Send a request to PD. This always succeeds eventually, because real clients retry."""
         process, world = self._process, self._process.world
         loop = process.loop
         answered = loop.create_future()
@@ -129,7 +130,7 @@ class PdLink:
 
 
 class Log:
-    """What a store logs goes into the tale."""
+    """A logger that writes to the simulation's event log."""
 
     def __init__(self, name: str, world: World) -> None:
         self._name = name
@@ -142,7 +143,7 @@ class Log:
 
 
 class Transport:
-    """A store's way to other stores, as the detector of deadlocks needs it."""
+    """A fake transport for RPCs between stores, such as those of the deadlock detector."""
 
     def __init__(self, store: TxnStore, cluster: Cluster) -> None:
         self._store = store
@@ -171,7 +172,7 @@ class NoSplitting:
 
 
 class TxnStore(Server):
-    """The shipped shells of a store, from its service down to its engine, which is a stand-in."""
+    """A store with the production request handlers on top of a fake engine."""
 
     def __init__(self, store_id: int, cluster: Cluster) -> None:
         super().__init__(f"store{store_id}", store_id, cluster.world)
@@ -229,7 +230,7 @@ class Cluster:
         self.stores = {store_id: TxnStore(store_id, self) for store_id in range(1, STORES + 1)}
 
     def found(self, bounds: list[bytes]) -> None:
-        """Regions that meet at the bounds, each with a leader."""
+        """Start the stores, create regions split at `bounds` and elect their leaders."""
         for store in self.stores.values():
             store.start()
         self.world.run(self.world.now_us + 10 * MILLISECOND_US)
@@ -240,13 +241,15 @@ class Cluster:
         self.world.run(self.world.now_us + 100 * MILLISECOND_US)
 
     def _report(self, region: Region, leader: Peer | None) -> None:
-        """PD hears of it soon."""
-        self.world.schedule(self.world.random.below(50 * MILLISECOND_US), partial(self.pd.on_message, region, leader))
+        """Report a region to PD after a short random delay."""
+        self.world.schedule(
+            self.world.random.below(50 * MILLISECOND_US), partial(self.pd.on_region_report, region, leader)
+        )
 
-    # ---- what happens to it ----
+    # ---- faults ----
 
     def move_leader(self, region_id: int, *, blind_us: int = 0) -> None:
-        """The region gets another leader; the old one does not know it for a while."""
+        """Elect a different leader. The old leader finds out after `blind_us` microseconds."""
         group = self.regions.groups[region_id]
         lead = group.lead
         up = [peer for peer in group.region.peers if self.stores[peer.store_id].is_up]
@@ -254,12 +257,12 @@ class Cluster:
         if not others:
             return
         to = self.world.random.pick(others)
-        self.world.log(f"region {region_id} moves to store {to.store_id}, its leader is blind for {blind_us} us")
+        self.world.log(f"region {region_id} moves to store {to.store_id}; the old leader finds out in {blind_us} us")
         group.depose(knows_it_after_us=blind_us)
         group.elect_soon(to.id)
 
     def expel_leader(self, region_id: int) -> None:
-        """The leader is cut off, and another peer takes its place."""
+        """Isolate the leader and replace it with a new peer."""
         group = self.regions.groups[region_id]
         lead = group.lead
         if lead is None or sum(store.is_up for store in self.stores.values()) < STORES:
@@ -282,7 +285,7 @@ class Cluster:
         self.world.log(f"region {region_id} is split at {key!r}: {reason or 'yes'}")
 
     def crash(self, store_id: int, *, for_us: int) -> None:
-        """The store's process ends; its regions get other leaders, and it comes back later."""
+        """Crash a store, move its leaders elsewhere and restart it after `for_us` microseconds."""
         store = self.stores[store_id]
         if not store.is_up or sum(other.is_up for other in self.stores.values()) < STORES:
             return

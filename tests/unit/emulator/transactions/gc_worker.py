@@ -1,4 +1,4 @@
-"""Garbage collection as client-go carries it out (`tikv/gc.go`): resolve all old locks, then move PD's safe point."""
+"""A model of client-go's garbage collection (`tikv/gc.go`), which resolves old locks before moving the safe point."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ SCAN_LIMIT = 16
 
 
 class GcWorker:
-    """`client` is a `GoClient`."""
+    """Resolves old locks through a `GoClient`."""
 
     def __init__(self, client: Any) -> None:
         self._client = client
         self._resolver = client.locks
 
     async def resolve_before(self, safe_point: int) -> None:
-        """Ends every transaction that began at or before the safe point and still has locks, expired or not."""
+        """Resolve the locks, expired or not, of every transaction that started at or before the safe point."""
         start = b""
         while True:
             backoffer = self._client.backoffer()
@@ -42,7 +42,7 @@ class GcWorker:
                 start = keys.decode(location.end)[0]
 
     async def _resolve_batch(self, backoffer: Backoffer, location: Location, locks: list[Any]) -> bool:
-        """Whether the region was still as it was known."""
+        """Resolve one region's locks. Return False after a region error."""
         ends: dict[int, int] = {}
         for lock in locks:
             if lock.lock_version in ends:
@@ -65,7 +65,7 @@ class GcWorker:
                 except NotAsync:
                     status = await self._resolver.check(backoffer, lock, 0, MAX_TS, rolls_back=True, force_sync=True)
             if status.ttl:
-                raise Unexpected(f"{lock.lock_version} is not rolled back, although it has to be: {status}")
+                raise Unexpected(f"transaction {lock.lock_version} should have been rolled back: {status}")
             ends[lock.lock_version] = status.commit_ts
         if not ends:
             return True

@@ -1,9 +1,8 @@
-"""Transactions as client-go carries them out (`txnkv/transaction`, `txnkv/txnsnapshot`), the newest and 2.0.7.
+"""A model of client-go's transactions (`txnkv/transaction`, `txnkv/txnsnapshot`), for 2.0.7 and the latest version.
 
-A `GoClient` is a program with the library in it; its `GoTxn`s end in `commit`, with one of three outcomes: a
-timestamp, `UndeterminedOutcome`, or `Failed`: the transaction is certainly not there. client-go itself claims that
-too often, because it takes an answer such as StaleCommand for a failure when its patience ends; `Failed.is_certain`
-is False then.
+A `GoClient` represents one program that uses the library. `GoTxn.commit` returns a timestamp, or raises
+`Undetermined` or `Failed`. When its retries run out, client-go also reports ambiguous responses such as StaleCommand
+as failures. In that case `Failed.is_certain` is False.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ RESULT = kvrpcpb.PessimisticLockKeyResultType
 
 
 class Undetermined(Exception):
-    """The transaction may be committed, or not."""
+    """The transaction may or may not have committed."""
 
 
 class Failed(Exception):
@@ -51,15 +50,15 @@ class Failed(Exception):
 
 
 class Conflict(Exception):
-    """A pessimistic lock met a newer commit: the statement is to be tried again."""
+    """A pessimistic lock conflicted with a newer commit, so the statement must be retried."""
 
 
 class NotLocked(Exception):
-    """A pessimistic lock was not to be had in time, or only in a circle."""
+    """A pessimistic lock request timed out or would have deadlocked."""
 
 
 class Options(Struct, frozen=True):
-    """What a program chooses, and what it could set; times are shorter than the defaults where the seed says so."""
+    """Client settings. The simulation usually chooses shorter times than these defaults."""
 
     version: Version = Version.NEW
     is_pessimistic: bool = False
@@ -78,7 +77,7 @@ class Mutation(Struct):
     op: int
     key: bytes
     value: bytes = b""
-    is_locked: bool = False  # pessimistically
+    is_locked: bool = False  # True if the key has a pessimistic lock
 
 
 class Batch(Struct):
@@ -112,7 +111,7 @@ class GoClient:
 
 
 class Snapshot:
-    """Reads as of a timestamp; MAX_TS is the newest, for single keys."""
+    """Reads at one timestamp. For single keys, MAX_TS reads the latest version."""
 
     def __init__(self, client: GoClient, at: int) -> None:
         self.at = at
@@ -216,8 +215,8 @@ class GoTxn:
         self.start_ts = start_ts
         self.for_update_ts = 0
         self.primary = b""
-        self.way = ""  # in which it was committed
-        self.locked: dict[bytes, int] = {}  # with the for_update_ts that the lock has; 0: nobody checks it
+        self.way = ""  # the commit protocol that was used; empty for two-phase commit
+        self.locked: dict[bytes, int] = {}  # key -> the lock's for_update_ts, or 0 if it is not checked
         self.buffer: dict[bytes, Mutation] = {}
         self.snapshot = client.snapshot(start_ts)
         self._client = client
@@ -240,7 +239,7 @@ class GoTxn:
     # ---- pessimistic locks ----
 
     async def lock(self, keys: list[bytes], wait_ms: int) -> dict[bytes, bytes | None]:
-        """Locks the keys for a new statement and gives their newest values."""
+        """Lock the keys for a new statement and return their latest values."""
         self.for_update_ts = max(self.for_update_ts, await self._client.timestamp())
         wanted = sorted(set(keys))
         had_primary = bool(self.primary)
@@ -316,7 +315,7 @@ class GoTxn:
                 return
             failures = 0
 
-    # ---- the end ----
+    # ---- commit ----
 
     async def commit(self) -> int:
         mutations = sorted(self.buffer.values(), key=lambda mutation: mutation.key)
@@ -348,7 +347,7 @@ class _Locking:
         self._until_s = self._client.process.loop.time() + wait_ms / 1000
 
     async def run(self, backoffer: Backoffer, keys: list[bytes]) -> None:
-        """The primary's region first, then the others together."""
+        """Lock the keys in the primary's region first, then the others concurrently."""
         groups = await self._client.cache.group(backoffer, keys)
         first = [group for group in groups if self._txn.primary in group[1]]
         others = [group for group in groups if self._txn.primary not in group[1]]
@@ -385,10 +384,10 @@ class _Locking:
                 return
             locks = [_lock_in(error) for error in answer.errors]
             if self._is_forced and not any(result.type == RESULT.LockResultFailed for result in answer.results):
-                raise Unexpected(f"a forced lock failed, and no result says so: {answer}")
+                raise Unexpected(f"a forced lock failed without a LockResultFailed result: {answer}")
             result = await client.locks.resolve(backoffer, 0, locks)
             if result.wait_ms > 0 and client.process.loop.time() >= self._until_s:
-                raise NotLocked("in time")
+                raise NotLocked("timeout")
 
     def _take(self, answer: Any, keys: list[bytes]) -> None:
         if not self._is_forced:
@@ -407,7 +406,7 @@ class _Locking:
 
 
 class _Committer:
-    """The commit of one transaction, by whichever of the three protocols works out."""
+    """Commits one transaction with one-phase, async or two-phase commit."""
 
     def __init__(self, txn: GoTxn, client: GoClient, mutations: list[Mutation]) -> None:
         self._txn = txn
@@ -435,7 +434,7 @@ class _Committer:
             raise
         except (GaveUp, Conflict, Unexpected, Failed) as error:
             if self._is_committed and not isinstance(error, Unexpected):
-                return self._commit_ts  # the primary is: the others will be
+                return self._commit_ts  # the primary is committed, so the secondaries will be too
             if self._is_undetermined:
                 raise Undetermined(str(error)) from error
             if isinstance(error, Unexpected):
@@ -454,7 +453,7 @@ class _Committer:
         await self._prewrite(backoffer, self._mutations, is_retry=False, had_retries=False)
         if self._is_one_pc:
             if not self._one_pc_ts:
-                raise Unexpected("one phase without a timestamp")
+                raise Unexpected("a one-phase commit returned no timestamp")
             self._txn.way = "one phase"
             return self._one_pc_ts
         if self._is_async:
@@ -467,7 +466,7 @@ class _Committer:
         return self._commit_ts
 
     async def _batches(self, backoffer: Backoffer, mutations: list[Mutation], *, with_values: bool) -> list[Batch]:
-        """By region, and then by size; the primary's first."""
+        """Group the mutations by region and then by size, with the primary's batch first."""
         batches: list[Batch] = []
         for location, group in await self._client.cache.group(backoffer, mutations, lambda one: one.key):
             if with_values:
@@ -575,11 +574,11 @@ class _Committer:
                 self._one_pc_ts = answer.one_pc_commit_ts
             else:
                 if answer.min_commit_ts:
-                    raise Unexpected("a least timestamp where one phase falls back to two")
+                    raise Unexpected("min_commit_ts is set after a fallback from one-phase commit")
                 self._is_one_pc = self._is_async = False
             return
         if answer.one_pc_commit_ts:
-            raise Unexpected("committed in one phase, which nobody asked for")
+            raise Unexpected("the store used one-phase commit although it was not requested")
         if self._is_async:
             if answer.min_commit_ts:
                 self._min_commit_ts = max(self._min_commit_ts, answer.min_commit_ts)
@@ -636,7 +635,7 @@ class _Committer:
                 raise Unexpected(f"commit of {self._txn.start_ts} after its primary: {answer.error}")
             expired = answer.error.commit_ts_expired
             if self._options.version is Version.NEW and not (batch.is_primary and expired.key == self._primary):
-                raise Unexpected(f"the commit's time is over for {expired.key!r}, which is not the primary")
+                raise Unexpected(f"commit_ts_expired for {expired.key!r}, which is not the primary")
             self._commit_ts = request.commit_version = await client.timestamp()
 
     # ---- clean up ----
@@ -665,11 +664,11 @@ class _Committer:
             await self._clean_keys(backoffer, batch.mutations)
 
 
-# ---- pieces ----
+# ---- helpers ----
 
 
 async def _wait_for_region(backoffer: Backoffer, error: errorpb.Error) -> None:
-    """A real EpochNotMatch came with the regions as they are now: no need to wait."""
+    """Back off, unless the error is an EpochNotMatch that includes the current regions."""
     if not error.epoch_not_match.current_regions:
         await backoffer.wait(REGION_MISS)
 
@@ -689,13 +688,16 @@ def _plain(encoded: bytes) -> bytes:
 
 
 async def quietly(work: Coroutine[Any, Any, Any]) -> None:
-    """What fails in the background is logged by client-go, and nobody learns it."""
+    """Run background work and ignore its failures, which client-go only logs."""
     with contextlib.suppress(GaveUp, Failed, Conflict, NotLocked):
         await work
 
 
 async def gather(works: list[Coroutine[Any, Any, Any]], on_failure: Callable[[], None] | None = None) -> None:
-    """All at once. The first failure is raised when all have ended; `on_failure` cancels the rest first."""
+    """Run the coroutines concurrently, and raise the first failure once all have finished.
+
+    If `on_failure` is given, a failure calls it and cancels the remaining coroutines.
+    """
     if len(works) == 1:
         await works[0]
         return
@@ -706,7 +708,7 @@ async def gather(works: list[Coroutine[Any, Any, Any]], on_failure: Callable[[],
     try:
         while pending:
             done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-            for task in tasks:  # a set's order is not the seed's
+            for task in tasks:  # not `done`, because set order is not deterministic
                 if task not in done or task.cancelled() or task.exception() is None:
                     continue
                 if failure is None or isinstance(task.exception(), Undetermined):

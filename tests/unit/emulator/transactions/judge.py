@@ -1,13 +1,12 @@
-"""What clients of one simulation saw, held against what the store committed.
+"""Check what the simulated clients observed against what the store committed.
 
-The witness sees every write of the state. So the judge knows each version of each key with its timestamps, and holds
-to it everything that clients read or were told:
+The checker sees every write to the state, so it knows all versions of each key. It verifies that:
 
-- a reader at a timestamp saw of each key the newest version committed at or before it, however often it was asked;
-- a reader of the newest version never saw less than somebody had seen, or had committed, before the read began;
-- each version was made from the one before it: no update was lost;
-- a transaction is committed on all its keys at one timestamp, or on none, and its client was told nothing else;
-- what was committed stays committed until garbage collection may drop it.
+- a snapshot read returns the latest version committed at or before its timestamp;
+- a read of the latest version is at least as new as any version read or committed before the read started;
+- each version is derived from its predecessor, so no update is lost;
+- a transaction commits on all its keys at one timestamp or on none, consistent with the outcome its client saw;
+- committed data remains until garbage collection is allowed to drop it.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ MAX_TS = (1 << 64) - 1
 
 
 class Value(Struct, frozen=True):
-    """What an account holds. `version` counts its changes."""
+    """The value of an account. `version` counts its updates."""
 
     balance: int
     version: int
-    writer: int = 0  # the start of the transaction that wrote it
+    writer: int = 0  # the start timestamp of the transaction that wrote the value
 
     def pack(self, padding: int = 0) -> bytes:
         return b"%d %d %d " % (self.balance, self.version, self.writer) + b"." * padding
@@ -54,15 +53,15 @@ class Transfer(Struct):
     start_ts: int
     read: dict[bytes, Value] = field(default_factory=dict)
     wrote: dict[bytes, Value] = field(default_factory=dict)
-    told: str = ""  # committed, failed or undetermined; nothing: the client died before it was told
+    told: str = ""  # "committed", "failed" or "undetermined"; empty if the client crashed first
     commit_ts: int = 0
     client: str = ""
 
 
-class WitnessedPairs(StoredPairs):
-    """The state, with a witness of all commits."""
+class ObservedPairs(StoredPairs):
+    """A key-value state that reports every change to a write record to the checker."""
 
-    def __init__(self, storage: MemoryStorage, judge: Judge) -> None:
+    def __init__(self, storage: MemoryStorage, judge: HistoryChecker) -> None:
         super().__init__(storage)
         self._judge = judge
 
@@ -77,21 +76,21 @@ class WitnessedPairs(StoredPairs):
         super().delete(key, family)
 
 
-class Judge:
+class HistoryChecker:
     def __init__(self, world: World) -> None:
         self.versions: dict[bytes, list[Version]] = {}
         self.transfers: list[Transfer] = []
         self.safe_point = 0
         self.reads = 0
         self._world = world
-        self._commits: dict[int, int] = {}  # by the transaction's start
-        self._seen: dict[bytes, int] = {}  # the highest version of a key that somebody has seen or committed
+        self._commits: dict[int, int] = {}  # start timestamp -> commit timestamp
+        self._seen: dict[bytes, int] = {}  # the highest version of each key that any client has read or committed
         self._snapshots: list[tuple[int, dict[bytes, Value | None]]] = []
-        self.newest_commit = 0  # the highest timestamp of a commit that somebody has seen or was told of
+        self.newest_commit = 0  # the highest commit timestamp that any client has observed
 
-    # ---- the witness ----
+    # ---- writes to the store ----
 
-    def see_record(self, place: bytes, record: bytes, before: bytes | None, pairs: WitnessedPairs) -> None:
+    def see_record(self, place: bytes, record: bytes, before: bytes | None, pairs: ObservedPairs) -> None:
         encoded, commit_ts = split_versioned_key(place)
         write = decode_write(record)
         old = decode_write(before) if before is not None else None
@@ -123,10 +122,10 @@ class Judge:
         if newer is None or newer.commit_ts > self.safe_point:
             raise Violation("committed data stays", f"the version of {place!r} at {commit_ts} is dropped")
 
-    # ---- what clients see ----
+    # ---- client observations ----
 
     def expect(self, key: bytes) -> int:
-        """What a read of the newest version that begins now has to reach."""
+        """Return the minimum version that a read of the latest value must see if it starts now."""
         return self._seen.get(key, 0)
 
     def see_newest(self, key: bytes, value: Value | None, expected: int) -> None:
@@ -140,7 +139,7 @@ class Judge:
             self._remember(key, value)
 
     def see_snapshot(self, at: int, seen: dict[bytes, Value | None]) -> None:
-        """Checked against what is known to be committed, and once more at the end."""
+        """Record a snapshot read, to be checked at the end of the simulation."""
         self.reads += 1
         self._snapshots.append((at, seen))
         for key, value in seen.items():
@@ -148,11 +147,11 @@ class Judge:
                 self._remember(key, value)
 
     def see_begin(self, start_ts: int, floor: int) -> None:
-        """`floor`: what `newest_commit` was before the timestamp was asked for."""
+        """Check a start timestamp against `floor`, the value of `newest_commit` before the timestamp was requested."""
         if start_ts < floor:
             raise Violation("commits are in the past", f"a transaction begins at {start_ts}, after a commit at {floor}")
 
-    def see_told(self, transfer: Transfer, told: str, commit_ts: int = 0) -> None:
+    def record_outcome(self, transfer: Transfer, told: str, commit_ts: int = 0) -> None:
         transfer.told, transfer.commit_ts = told, commit_ts
         if told == "committed":
             for key, value in transfer.wrote.items():
@@ -163,7 +162,7 @@ class Judge:
             self._seen[key] = value.version
             self.newest_commit = max(self.newest_commit, self._commits.get(value.writer, 0))
 
-    # ---- the end ----
+    # ---- final checks ----
 
     def judge(self) -> None:
         for transfer in self.transfers:
@@ -178,9 +177,9 @@ class Judge:
     def _judge_transfer(self, transfer: Transfer) -> None:
         commit_ts = self._commits.get(transfer.start_ts, 0)
         if transfer.told == "failed" and commit_ts:
-            raise Violation("clients are told the truth", f"{transfer} is committed at {commit_ts}")
+            raise Violation("reported outcomes are correct", f"{transfer} is committed at {commit_ts}")
         if transfer.told == "committed" and commit_ts != transfer.commit_ts:
-            raise Violation("clients are told the truth", f"{transfer} is committed at {commit_ts or 'no time'}")
+            raise Violation("reported outcomes are correct", f"{transfer} is committed at {commit_ts or 'no time'}")
         if not commit_ts:
             return
         missing = [key for key in transfer.wrote if not self._has(key, transfer.start_ts)]
@@ -205,5 +204,5 @@ class Judge:
 
 
 def _short(transfer: Transfer) -> str:
-    told = transfer.told or "told nothing"
+    told = transfer.told or "no outcome reported"
     return f"transaction {transfer.start_ts} of {transfer.client} on {len(transfer.wrote)} keys ({told})"

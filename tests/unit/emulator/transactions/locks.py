@@ -1,7 +1,7 @@
-"""How client-go resolves locks that its requests meet (`txnkv/txnlock`).
+"""A model of client-go's lock resolver (`txnkv/txnlock`).
 
-`Version.OLD` is 2.0.7, `Version.NEW` the newest. They differ in what they do about dead pessimistic locks (with the
-key, or for the whole region), and in who resolves several locks of one small transaction together.
+`Version.OLD` is 2.0.7 and `Version.NEW` is the latest version. The old version handles abandoned pessimistic locks
+and the locks of small transactions key by key. The new version handles them together for each region.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from transactions.routing import (
 )
 
 MAX_TS = (1 << 64) - 1
-LITE_BELOW = 16  # keys of a transaction in the region
+LITE_BELOW = 16  # a transaction with fewer keys in the region is resolved by key
 LOW_RESOLUTION_S = 2.0
 Action = kvrpcpb.Action
 
@@ -37,7 +37,7 @@ class Version(Enum):
 
 
 class Unexpected(Exception):
-    """An answer that the protocol does not have here."""
+    """The store sent a response that the protocol does not allow at this point."""
 
 
 class PrimaryMismatch(Exception):
@@ -49,7 +49,7 @@ class TxnNotFound(Exception):
 
 
 class NotAsync(Exception):
-    """A secondary's lock is not of an asynchronous commit: the transaction has fallen back to two phases."""
+    """A secondary lock is not an async commit lock, so the transaction has fallen back to two-phase commit."""
 
 
 class Status(Struct):
@@ -73,7 +73,7 @@ class Status(Struct):
 
 
 class Resolved(Struct):
-    """After all locks were looked at: how long to wait, whose locks to ignore, whose to read through."""
+    """The result of resolving locks: how long to wait, and which transactions to ignore or to read as committed."""
 
     wait_ms: int = 0
     ignored: set[int] = set()
@@ -97,7 +97,7 @@ class LockResolver:
     # ---- time ----
 
     async def low_timestamp(self) -> int:
-        """A timestamp that may be two seconds old, as client-go uses to judge locks."""
+        """Return a cached timestamp up to two seconds old, which client-go uses to check lock expiry."""
         if self._loop.time() - self._low_at >= LOW_RESOLUTION_S:
             self.saw(await self.cache.pd.timestamp())
         return self._low_ts
@@ -118,7 +118,7 @@ class LockResolver:
         return await work.run(locks)
 
     def background(self, work: Any) -> None:
-        """Readers do not wait for the end of what they resolve, nor learn that it failed."""
+        """Resolve locks in the background. Readers neither wait for the result nor see failures."""
         self.cache.process.run(_quietly(work))
 
     async def send(self, backoffer: Backoffer, method: Any, request: Any, location: Location) -> Any:
@@ -189,14 +189,14 @@ class LockResolver:
         return status
 
     def remember(self, start_ts: int, status: Status) -> None:
-        """client-go panics where two answers contradict each other."""
+        """Cache a transaction's final status. Raise on a contradiction, where client-go would panic."""
         known = self._known.setdefault(start_ts, status)
         if (known.is_committed, known.commit_ts) != (status.is_committed, status.commit_ts):
             raise Unexpected(f"transaction {start_ts} was {known} and is {status}")
 
 
 class Resolving:
-    """One call of `resolve`: what it has done already is not done again."""
+    """The state of one `resolve` call, which avoids resolving the same locks twice."""
 
     def __init__(
         self, resolver: LockResolver, backoffer: Backoffer, caller_ts: int, for_read: bool, lite: bool
@@ -273,7 +273,10 @@ class Resolving:
     # ---- asynchronous commits ----
 
     async def _resolve_async(self, lock: Any, status: Status) -> Status:
-        """All secondaries are there: it is committed, whoever may have died. One is missing: that one says."""
+        """Resolve an async commit transaction.
+
+        It is committed if all secondary locks exist. Otherwise, the status of a key without a lock decides.
+        """
         resolver, start_ts = self._resolver, lock.lock_version
         if status.is_determined and resolver.version is Version.NEW and status.ttl == 0:
             keys = [*status.primary.secondaries, lock.primary_lock]
@@ -304,7 +307,7 @@ class Resolving:
             raise Unexpected(f"secondaries of {start_ts}: {answer.error}")
         found.add(answer, len(keys), start_ts)
 
-    # ---- what is sent ----
+    # ---- requests ----
 
     async def _resolve_keys(self, lock: Any, keys: list[bytes], status: Status) -> None:
         for location, group in await self._resolver.cache.group(self._backoffer, sorted(set(keys))):
@@ -322,7 +325,7 @@ class Resolving:
             raise Unexpected(f"resolving {lock.lock_version} as {status}: {answer.error}")
 
     async def _resolve_one(self, lock: Any, status: Status, cleaned: set[Any]) -> None:
-        """Only this lock, or all locks of a large transaction in the region."""
+        """Resolve this lock or, for a large transaction, all of its locks in the region."""
         is_lite = self._lite or lock.txn_size < LITE_BELOW
         if is_lite and lock.key == lock.primary_lock:
             return
@@ -344,7 +347,7 @@ class Resolving:
             return
 
     async def release(self, lock: Any, *, is_whole: bool) -> None:
-        """A pessimistic lock of a transaction that is not alive. `is_whole`: all that it has in the region."""
+        """Roll back an abandoned pessimistic lock or, with `is_whole`, all of the transaction's in the region."""
         if lock.key == lock.primary_lock:
             return
         released = self._released.setdefault(lock.lock_version, set())
@@ -392,7 +395,7 @@ class Secondaries:
 
 
 async def _together(works: Any) -> None:
-    """All at once; the first failure is raised when all have ended."""
+    """Run the coroutines concurrently, and raise the first failure once all have finished."""
     results = await asyncio.gather(*works, return_exceptions=True)
     for result in results:
         if isinstance(result, BaseException):

@@ -1,7 +1,7 @@
-"""Bugs to plant in the code of transactions: each takes out one rule, and the simulation has to notice.
+"""Planted bugs for the transaction code. Each patch breaks one rule, and the simulation must detect it.
 
-Most of them were real. `scale` looks for the kind of trouble that a bug needs, where that is rare; `seed` is the one
-that caught it last, and is tried first.
+Most are modelled on real bugs. `scale` selects a fault profile for a bug that needs rare conditions. `seed` is the
+seed that last detected the bug, and is tried first.
 """
 
 from __future__ import annotations
@@ -40,34 +40,36 @@ class Planted:
     patch: Callable[[pytest.MonkeyPatch], None]
     seed: int = 0
     scale: Scale | None = None
-    seeds: int = 60  # that are tried when that one does not catch it any more
+    seeds: int = 60  # the number of fallback seeds to try if `seed` no longer detects the bug
 
 
 LATE_LOCKS = Scale(
     accounts=8,
     deaths=20,
     faults=CallFaults(repeated=400, latest_ms=300),
-    habits={"aggressive": True, "is_pessimistic": True, "managed_ttl_ms": 30, "lock_ttl_ms": 20},
+    client_options={"aggressive": True, "is_pessimistic": True, "managed_ttl_ms": 30, "lock_ttl_ms": 20},
 )
 TWO_PHASES = {"is_pessimistic": True, "async_commit": False, "one_pc": False}
-PESSIMISTS = Scale(accounts=12, borders=0, pause_ms=1_000, deaths=1, faults=CallFaults(broken=50), habits=TWO_PHASES)
-FAULT_FREE = Scale(accounts=3, pause_ms=2_000, deaths=1, faults=CallFaults(), habits=TWO_PHASES)
+PESSIMISTS = Scale(
+    accounts=12, borders=0, pause_ms=1_000, deaths=1, faults=CallFaults(broken=50), client_options=TWO_PHASES
+)
+FAULT_FREE = Scale(accounts=3, pause_ms=2_000, deaths=1, faults=CallFaults(), client_options=TWO_PHASES)
 HANDOVERS = Scale(
     accounts=3,
     borders=0,
     pause_ms=1_500,
     deaths=1,
     faults=CallFaults(),
-    habits={"async_commit": True, "one_pc": True, "is_linearizable": False, "is_pessimistic": False},
+    client_options={"async_commit": True, "one_pc": True, "is_linearizable": False, "is_pessimistic": False},
 )
-NEWEST_CLIENTS = Scale(accounts=8, habits={"is_pessimistic": True, "version": Version.NEW})
-ASYNC = Scale(accounts=3, habits={"async_commit": True, "one_pc": False, "is_linearizable": False})
-ONE_PHASE = Scale(accounts=3, habits={"one_pc": True, "is_linearizable": False})
+NEWEST_CLIENTS = Scale(accounts=8, client_options={"is_pessimistic": True, "version": Version.NEW})
+ASYNC = Scale(accounts=3, client_options={"async_commit": True, "one_pc": False, "is_linearizable": False})
+ONE_PHASE = Scale(accounts=3, client_options={"one_pc": True, "is_linearizable": False})
 
 
 def _newest_goes_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A read of the newest version looks at what was there when the transaction that holds the lock began."""
-    rightly = reads.get
+    """Make a read of the latest version return the value from before the lock holder started."""
+    original = reads.get
 
     def get(reader: reads.MvccReader, key: bytes) -> reads.VersionedValue | None:
         lock = reads.load_lock(reader.reading, key)
@@ -77,7 +79,7 @@ def _newest_goes_back(monkeypatch: pytest.MonkeyPatch) -> None:
             or reader.at != MAX_TS
             or decode_user_key(key) != lock.primary
         ):
-            return rightly(reader, key)
+            return original(reader, key)
         version = newest_change(reader.reading, key, lock.start_ts - 1)
         value = None if version is None else load_value(reader.reading, key, version.write)
         return None if version is None or value is None else reads.VersionedValue(value, version.commit_ts)
@@ -86,12 +88,12 @@ def _newest_goes_back(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _pessimistic_lock_is_committed(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = percolator.commit
+    original = percolator.commit
 
     def commit(draft: Any, key: bytes, commit_ts: int) -> None:
         lock = draft.own_lock(key)
         if lock is None or lock.kind is not LockKind.PESSIMISTIC or commit_ts < lock.min_commit_ts:
-            rightly(draft, key, commit_ts)
+            original(draft, key, commit_ts)
             return
         draft.put_write(key, commit_ts, WriteRecord(WriteKind.LOCK, draft.start_ts))
         draft.release(key, commit_ts)
@@ -101,14 +103,14 @@ def _pessimistic_lock_is_committed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _stale_primary_decides(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A pessimistic lock that a late request took beside the commit is believed."""
+    """Trust a pessimistic lock that a late request acquired after the commit."""
     monkeypatch.setattr(lock_resolution, "_status_from_record", lambda fate: None)
-    rightly = lock_resolution._check_missing_lock
+    original = lock_resolution._check_missing_lock
 
     def check_missing(draft: Any, key: bytes, foreign: Any, check: Any) -> Any:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(lock_resolution, "_status_from_record", STATUS_OF)
-            return rightly(draft, key, foreign, check)
+            return original(draft, key, foreign, check)
 
     monkeypatch.setattr(lock_resolution, "_check_missing_lock", check_missing)
 
@@ -117,16 +119,16 @@ STATUS_OF = lock_resolution._status_from_record
 
 
 def _rollback_without_keys_does_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = TxnKv.pessimistic_rollback
+    original = TxnKv.pessimistic_rollback
 
     async def roll_back(txn: TxnKv, request: Any) -> Any:
-        return await rightly(txn, request) if request.keys else kvrpcpb.PessimisticRollbackResponse()
+        return await original(txn, request) if request.keys else kvrpcpb.PessimisticRollbackResponse()
 
     monkeypatch.setattr(TxnKv, "pessimistic_rollback", roll_back)
 
 
 def _commit_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    rightly = TxnKv.commit
+    original = TxnKv.commit
 
     async def commit(txn: TxnKv, request: Any) -> Any:
         answer = kvrpcpb.CommitResponse()
@@ -135,7 +137,7 @@ def _commit_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
             part.CopyFrom(request)
             del part.keys[:]
             part.keys.extend(request.keys[first : first + PART_KEYS])
-            answer = await rightly(txn, part)
+            answer = await original(txn, part)
             if answer.HasField("error") or answer.HasField("region_error"):
                 break
         return answer
@@ -148,7 +150,7 @@ def _waits_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _no_sync_with_pd(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A new leader chooses commit timestamps without knowing what was read under the one before it."""
+    """Let a new leader choose commit timestamps without accounting for reads served by the previous leader."""
 
     async def synchronize(manager: ConcurrencyManager, context: Any) -> None:
         manager.state.on_read(1)
@@ -170,12 +172,12 @@ def _reads_are_not_registered(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _newest_passes_async_locks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An asynchronous commit may be over while its primary is still locked."""
-    rightly = reads.lock_conflict
+    """Let reads of the latest version ignore the primary lock of an async commit, which may already be committed."""
+    original = reads.lock_conflict
 
     def obstacle_of(reader: reads.MvccReader, key: bytes, lock: Any) -> Any:
         is_newest = reader.at == MAX_TS and decode_user_key(key) == lock.primary
-        return None if is_newest else rightly(reader, key, lock)
+        return None if is_newest else original(reader, key, lock)
 
     monkeypatch.setattr(reads, "lock_conflict", obstacle_of)
 
@@ -185,7 +187,7 @@ PLANTED = (
     Planted("a pessimistic lock is committed", _pessimistic_lock_is_committed, 10, scale=LATE_LOCKS),
     Planted("a stale primary decides", _stale_primary_decides, 21, scale=LATE_LOCKS, seeds=150),
     Planted("a rollback without keys does nothing", _rollback_without_keys_does_nothing, scale=NEWEST_CLIENTS),
-    Planted("a commit goes in parts", _commit_in_parts, 10, scale=PESSIMISTS, seeds=150),
+    Planted("a commit request is not atomic", _commit_in_parts, 10, scale=PESSIMISTS, seeds=150),
     Planted("lock waits last as long as clients allow", _waits_without_end, 4, scale=NEWEST_CLIENTS),
     Planted("a new leader does not ask PD for a timestamp", _no_sync_with_pd, 6, scale=HANDOVERS),
     Planted("reads pass prewrites in flight", _reads_pass_prewrites_in_flight, 15, scale=ASYNC),

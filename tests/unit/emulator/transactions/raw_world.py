@@ -1,11 +1,10 @@
-"""Our own RawKV client in one seed: the shipped `clients.tikv.StoreChannels` on simulated stores, and its histories
-judged.
+"""Run Drillyard's RawKV client (`clients.tikv.StoreChannels`) against simulated stores and check linearizability.
 
-The client says of each write that it happened, that it certainly did not, or that nobody knows. The judge takes it at
-its word: a write that is seen although it "certainly did not happen" is no history of a linearizable store.
+The client classifies each write as successful, definitely failed or unknown. If a write that was classified as failed
+is read later, the history is not linearizable.
 
-Where emulated stores answer StaleCommand, real ones also answer `UndeterminedResult`, or a text in the answer's
-error. So a part of the answers is replaced by those on its way.
+Where emulated stores return StaleCommand, real stores may also return `UndeterminedResult` or an error string. The
+simulation therefore replaces some responses with these.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from drillyard.wire.services import TIKV
 from transactions.cluster import Channel, Cluster
 
 TIMEOUT_S = 0.5
-WORDS = (
+AMBIGUOUS_RESPONSES = (
     {"region_error": errorpb.Error(undetermined_result=errorpb.UndeterminedResult())},
     {"error": 'undetermined write result "async write on_applied callback is dropped"'},
 )
@@ -56,7 +55,7 @@ class RawWorld:
             world.run(world.now_us + SECOND_US)
             judgement = linearizability.check(self.history, steps_per_key=100_000)
             if judgement.verdict is linearizability.HistoryVerdict.NOT_LINEARIZABLE:
-                raise Violation("clients are told the truth", judgement.explain())
+                raise Violation("reported outcomes are correct", judgement.explain())
         except Exception as failure:
             failure.add_note(f"seed {world.seed} of RawWorld")
             raise
@@ -75,7 +74,7 @@ class RawWorld:
 
 
 class SimulatedStores(StoreChannels):
-    """The shipped client; only its connections are not real."""
+    """The production client with simulated connections."""
 
     def __init__(self, user: Process, cluster: Cluster) -> None:
         super().__init__(TIMEOUT_S)
@@ -87,7 +86,7 @@ class SimulatedStores(StoreChannels):
         answer = await await_rpc(channel.unary(method, request, timeout_s=TIMEOUT_S), address, TIMEOUT_S)
         random = self._user.world.random
         if method is not TIKV.RawGet and not answer.HasField("region_error") and random.happens(20):
-            return method.response(**random.pick(WORDS))
+            return method.response(**random.pick(AMBIGUOUS_RESPONSES))
         return answer
 
 

@@ -1,10 +1,10 @@
-"""Regions whose Raft groups are stand-ins: real stores and replicas, and one object in the place of each group's nodes.
+"""Real stores and replicas on top of fake Raft groups.
 
-The group keeps Raft's promises and breaks none of its silences: entries are committed in their order, after a while;
-when the leader changes, a part of what was proposed survives and is applied by the next leader before all else, the
-rest never is, and nobody who waits at the old leader learns which. An old leader may not know for a while that it is
-one. The state is kept once and not on each store, so that a command is applied once: a group is three times as fast as
-one of real nodes.
+A fake group gives Raft's guarantees and no more. Entries commit in order after a delay. On a leader change, a prefix
+of the proposed entries survives and the new leader applies it first. The rest is dropped, and clients of the old
+leader do not learn which entries survived. A deposed leader may not find out for a while.
+
+All stores share one state, so each command is applied only once. This is three times as fast as real Raft nodes.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from drillyard.emulator.tikv.engine import StoreIds
 
 
 class Node:
-    """One replica's view of its group: what `store.replica` asks a Raft node for."""
+    """A fake Raft node with the part of the interface that `store.replica` uses."""
 
     def __init__(self, group: Group, peer_id: int) -> None:
         self.group = group
@@ -38,15 +38,15 @@ class Node:
         self.leader = 0
         self.term = group.term
         self.applied = 0
-        self.is_reading = False
-        self.may_lease = False  # each read asks the group
-        self.number = self.transferee = 0
+        self.has_read_in_flight = False
+        self.may_lease = False  # every read uses a read index request
+        self.ready_number = self.transferee = 0
         self.failed: frozenset[int] = frozenset()
         self.committed: list[LogEntry] = []
         self.reads: list[ReadState] = []
         self.aborted: list[bytes] = []
         self.asked: list[bytes] = []
-        self.is_deposed = False  # and its replica has not noticed yet
+        self.is_deposed = False  # True until the replica has processed the loss of leadership
         self.wake: Callable[[], None] = lambda: None
 
     @property
@@ -66,10 +66,10 @@ class Node:
         if self.role is not RaftRole.LEADER:
             raise RaftNotLeader(self.leader)
         if self.group.is_moving and self.group.lead is self:
-            raise ProposalDropped("leadership is on its way")
+            raise ProposalDropped("a leader transfer is in progress")
 
     def campaign(self) -> None:
-        """A new region on the store that led the old one."""
+        """Start an election. After a split, this is called on the store that led the parent region."""
         self.group.elect_soon(self.node)
 
     def has_ready(self) -> bool:
@@ -93,7 +93,7 @@ class Node:
     first_index = 1
 
     def progress(self) -> dict[int, Progress]:
-        """Only for the store's reports, which are dropped: the group reports to PD."""
+        """Return dummy progress for the store's reports, which are discarded because the group reports to PD itself."""
         return dict.fromkeys(self.group.nodes, Progress(0, 1, 1))
 
 
@@ -110,15 +110,15 @@ class Group:
         self._regions = regions
         self._last = 5
         self._log: list[LogEntry] = []  # proposed by the leader and not committed
-        self._inherited: list[LogEntry] = []  # for the next leader
+        self._inherited: list[LogEntry] = []  # surviving entries for the next leader
         self._is_planned = False
         self._opening = 0  # the entry that the leader has to commit before it may serve reads
 
-    # ---- what nodes ask ----
+    # ---- requests from nodes ----
 
     def propose(self, node: Node, data: bytes) -> tuple[int, int]:
         if node is not self.lead:
-            return node.term, 1 << 60  # an old leader that does not know it: this entry goes nowhere
+            return node.term, 1 << 60  # an entry from a deposed leader is discarded
         self._last += 1
         self._log.append(LogEntry(node.term, self._last, data))
         self.plan(node)
@@ -130,7 +130,7 @@ class Group:
             self._world.schedule(self._regions.draw_round_us(), partial(self._commit, node))
 
     def _commit(self, node: Node) -> None:
-        """A round of messages has come back: it confirms reads, and commits some or all of what was proposed."""
+        """Complete a replication round: confirm reads, and commit some or all of the proposed entries."""
         self._is_planned = False
         if node is not self.lead:
             return
@@ -146,10 +146,10 @@ class Group:
         if log:
             self.plan(node)
 
-    # ---- who leads ----
+    # ---- leadership ----
 
     def depose(self, *, knows_it_after_us: int = 0) -> None:
-        """The leader loses its leadership, and learns it now or later."""
+        """Depose the leader, which finds out after the given delay."""
         old, self.lead, self.is_moving = self.lead, None, False
         if old is None:
             return
@@ -170,7 +170,7 @@ class Group:
         node.wake()
 
     def expel(self, *, after_us: int) -> None:
-        """The leader is cut off, and the others replace it by another peer; it learns that later."""
+        """Isolate the leader and replace it with a new peer. Its store finds out after `after_us` microseconds."""
         old = self.lead
         if old is None:
             return
@@ -182,10 +182,10 @@ class Group:
         peers = tuple(successor if other.id == peer.id else other for other in self.region.peers)
         epoch = replace(self.region.epoch, conf_ver=self.region.epoch.conf_ver + 2)
         self.region = replace(self.region, peers=peers, epoch=epoch)
-        self._world.schedule(after_us, partial(self._regions.bury, peer, self))
+        self._world.schedule(after_us, partial(self._regions.destroy_peer, peer, self))
 
     def elect(self, peer_id: int) -> None:
-        """Whoever cannot lead, or still believes to, leaves it to another one."""
+        """Elect the peer. If it is unavailable or has not stepped down yet, retry with a random peer."""
         if self.lead is not None:
             return
         peer = self.region.peer(peer_id)
@@ -219,7 +219,7 @@ class Group:
 
 
 class RegionStore(Store):
-    """A real store, but for the Raft nodes of its replicas."""
+    """A real store whose replicas use fake Raft nodes."""
 
     def __init__(self, store_id: int, regions: Regions, wake: Callable[[], None]) -> None:
         super().__init__(store_id, regions.settings, regions.world.random.below)
@@ -227,7 +227,7 @@ class RegionStore(Store):
         self._wake_engine = wake
 
     def restore(self, found: RestoredReplica) -> Replica:
-        """Also a region that a split of this store's has just cut off."""
+        """Create the group and replica for a region, including a region that was just split off."""
         region = found.region
         self._regions.add(region)
         return self.replicas[region.id]
@@ -249,7 +249,7 @@ class RegionStore(Store):
 
 
 class Regions:
-    """All groups, and who is where."""
+    """The registry of all Raft groups and running stores."""
 
     def __init__(self, world: World, storage: MemoryStorage, pairs: WritableState) -> None:
         self.world = world
@@ -275,17 +275,17 @@ class Regions:
         return group
 
     def hand_over(self, group: Group, node: Node) -> None:
-        """The new leader's replica has applied all that the old one had."""
+        """Bring the new leader's region metadata up to date."""
         peer = group.region.peer(node.node)
         assert peer is not None
         replica = self.stores[peer.store_id].replicas[group.region.id]
         replica.region = group.region
 
     def applied(self, region: Region) -> None:
-        """A leader has applied a change of its region."""
+        """Propagate a region change that the leader has applied to PD and the followers."""
         group = self.groups[region.id]
         if region.epoch <= group.region.epoch:
-            return  # as it was, or as a peer knows it that is out
+            return  # the region is unchanged, or this is a removed peer's stale copy
         group.region = region
         self.report(group)
         for store in self.stores.values():
@@ -293,13 +293,13 @@ class Regions:
 
     @staticmethod
     def _follow(store: RegionStore, region: Region) -> None:
-        """A follower has applied it, too."""
+        """Apply a region change on a follower."""
         replica = store.replicas.get(region.id)
         if replica is not None and replica.region.epoch < region.epoch:
             replica.region = region
 
-    def bury(self, peer: Peer, group: Group) -> None:
-        """The store hears that its peer is out, and gets the new one."""
+    def destroy_peer(self, peer: Peer, group: Group) -> None:
+        """Destroy a removed peer's replica, and add its replacement shortly afterwards."""
         store = self.stores.get(peer.store_id)
         replica = store.replicas.get(group.region.id) if store is not None else None
         if store is None or replica is None or replica.me.id != peer.id:
@@ -318,7 +318,7 @@ class Regions:
 
 
 class RegionEngine:
-    """What `tikv.engine.Engine` is to the code above it, over stand-ins."""
+    """A replacement for `tikv.engine.Engine` that uses the fake Raft groups."""
 
     def __init__(self, regions: Regions, process: Process, identity: StoreIds) -> None:
         self.identity = identity
@@ -349,8 +349,8 @@ class RegionEngine:
         self.wake()
         return error
 
-    def announce(self, region_id: int, index: int) -> None:
-        """The state is kept once: nobody lags behind."""
+    def announce_commit(self, region_id: int, index: int) -> None:
+        """Do nothing, because all replicas share one state and none can lag."""
 
     def apply_step(self, step: Any) -> str:
         reason = self.store.apply_step(step)

@@ -1,7 +1,7 @@
-"""How client-go finds regions, sends requests to them and waits between attempts (`internal/locate`, `config/retry`).
+"""A model of client-go's region cache, request sender and backoff (`internal/locate`, `config/retry`).
 
-What a client makes of each region error decides which requests come twice, late, or at another leader; so this follows
-the source closely. What is left out: replica reads, forwarding, health checks of stores, buckets.
+The handling of region errors determines which requests are duplicated, delayed or sent to another leader, so the
+model follows the Go source closely. It omits replica reads, forwarding, store health checks and buckets.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from drillyard.wire.method import Method
 from drillyard.wire.rpc import RpcError
 from transactions.cluster import Cluster, PdLink
 
-ATTEMPTS = 9  # at the peers of a region, before it is looked up again
+ATTEMPTS = 9  # attempts on a region's peers before the region is looked up again
 
 encode = lru_cache(maxsize=100_000)(keys.encode)
 
 
 class GaveUp(Exception):
-    """The client's time for this step is over."""
+    """The client has used up its retry budget."""
 
 
 class Backoff(Struct, frozen=True):
@@ -46,7 +46,7 @@ MAX_TS_NOT_SYNCED = Backoff("maxTsNotSynced", 2, 500)
 
 
 class Backoffer:
-    """Waits longer from time to time, and gives up when all waits together have taken too long."""
+    """Exponential backoff with a limit on the total waiting time."""
 
     def __init__(self, process: Process, budget_ms: int) -> None:
         self._random = process.world.random
@@ -100,7 +100,7 @@ class RegionCache:
             self.insert(Location(*found))
 
     def insert(self, location: Location) -> None:
-        """What overlaps it is older."""
+        """Cache a region, and evict the regions that it overlaps."""
         for other in tuple(self._known.values()):
             is_left = location.end and location.end <= other.start
             is_right = other.end and other.end <= location.start
@@ -116,7 +116,7 @@ class RegionCache:
             del self._known[location.region.id]
 
     async def group(self, backoffer: Backoffer, wanted: list[Any], key_of: Any = lambda key: key) -> list[Any]:
-        """Sorted things by the regions of their keys."""
+        """Group sorted items by the region that contains their key."""
         groups: list[tuple[Location, list[Any]]] = []
         for one in wanted:
             if not groups or not groups[-1][0].has(key_of(one)):
@@ -125,19 +125,19 @@ class RegionCache:
         return groups
 
 
-FAKE = errorpb.Error(epoch_not_match=errorpb.EpochNotMatch())  # "look the region up again"
+FAKE = errorpb.Error(epoch_not_match=errorpb.EpochNotMatch())  # makes the caller look the region up again
 
 
 class Sender:
-    """Sends one request to one region until it is answered, or the region has to be looked up again.
+    """Retries a request on one region until there is a response or the region must be looked up again.
 
-    `lost`: some attempt ended without an answer. `attempts`: how many there were.
+    `lost` is True if any attempt got no response. `attempts` counts the attempts.
     """
 
     def __init__(self, cache: RegionCache, timeout_s: float) -> None:
         self.lost = False
         self.attempts = 0
-        self.may_be_done = False  # an answer said that the request may have been carried out, and no later one did
+        self.may_be_done = False  # True after an ambiguous error, until a definite response arrives
         self._cache = cache
         self._calls: SimulatedCalls = cache.cluster.calls
         self._timeout_s = timeout_s
@@ -175,7 +175,7 @@ class Sender:
             if not answer.HasField("region_error"):
                 self.may_be_done = False
                 return answer
-            next_peer = await self._digest(backoffer, answer.region_error, location, peer)
+            next_peer = await self._handle_region_error(backoffer, answer.region_error, location, peer)
             if next_peer is None:
                 return answer
             peer = next_peer
@@ -186,10 +186,10 @@ class Sender:
         places = [place for place, other in enumerate(peers) if other.id == peer.id]
         return peers[(places[0] + 1) % len(peers)] if places else peers[0]
 
-    async def _digest(
+    async def _handle_region_error(
         self, backoffer: Backoffer, error: errorpb.Error, location: Location, peer: metapb.Peer
     ) -> metapb.Peer | None:
-        """The peer to try next; None: the caller has to look."""
+        """Handle a region error. Return the peer to try next, or None to pass the error to the caller."""
         cache = self._cache
         if error.HasField("undetermined_result"):
             return None
@@ -201,7 +201,7 @@ class Sender:
             await backoffer.wait(SCHEDULING)
             return self._next_peer(location, peer)
         if error.HasField("epoch_not_match"):
-            return await self._digest_epoch(backoffer, error.epoch_not_match, location, peer)
+            return await self._handle_epoch_mismatch(backoffer, error.epoch_not_match, location, peer)
         if error.HasField("stale_command"):
             self.may_be_done = True
             return self._next_peer(location, peer)
@@ -219,7 +219,7 @@ class Sender:
         cache.invalidate(location)
         return None
 
-    async def _digest_epoch(
+    async def _handle_epoch_mismatch(
         self, backoffer: Backoffer, error: errorpb.EpochNotMatch, location: Location, peer: metapb.Peer
     ) -> metapb.Peer | None:
         epoch = location.region.region_epoch

@@ -1,12 +1,13 @@
-"""Transactions as client-rust 0.4.0 carries them out (`src/transaction`, `src/request/plan.rs`).
+"""A model of the transactions in client-rust 0.4.0 (`src/transaction`, `src/request/plan.rs`).
 
-It has the methods of `go_client` that the bank uses. What it does differently, and what matters to a store:
-- the primary is the key that was written or locked first;
-- asynchronous and one-phase commits come without a least or greatest timestamp, and repeated requests are not marked;
-- locks are resolved for a whole region, also pessimistic ones; a reader waits until nothing is locked;
-- each request is tried ten times, and sharded anew after each region error.
+It offers the methods of `go_client` that the bank uses. These differences from client-go matter to a store:
 
-Where it takes a lost answer for a failure, `Failed.is_certain` is False.
+- The primary is the first key that was written or locked.
+- Async and one-phase commits set no minimum or maximum commit timestamp, and retries are not flagged.
+- Locks, including pessimistic locks, are resolved for a whole region. A reader waits until no lock remains.
+- Each request is tried ten times, and is sharded again after each region error.
+
+When the client reports a lost response as a failure, `Failed.is_certain` is False.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ LONGEST_MS = 500
 
 
 class Retries:
-    """Doubling pauses from 2 ms, ten of them."""
+    """Exponential backoff that starts at 2 ms and allows ten retries."""
 
     def __init__(self, used: int = 0) -> None:
         self._used = used
@@ -51,8 +52,8 @@ class RustClient:
         self.process = process
         self.options = options
         self.cache = RegionCache(process, cluster)
-        self.was_lost = 0  # requests that may have been carried out without an answer
-        self._known: dict[int, int] = {}  # how transactions ended
+        self.was_lost = 0  # the number of requests with an unknown outcome
+        self._known: dict[int, int] = {}  # start timestamp -> commit timestamp, or 0 for a rollback
 
     async def timestamp(self) -> int:
         return await self.cache.pd.timestamp()
@@ -66,7 +67,7 @@ class RustClient:
     # ---- requests ----
 
     async def send(self, method: Any, parts: list[Any], make: Callable[[list[Any]], Any], key_of: Any) -> list[Any]:
-        """Makes a request for each region, and gives all answers without a region error and without locks."""
+        """Send one request per region and return the responses, retrying after region errors and locks."""
         answers: list[Any] = []
         await self._send(method, parts, (make, key_of), answers, Retries())
         return answers
@@ -86,7 +87,7 @@ class RustClient:
         await gather([one(location, group) for location, group in groups])
 
     async def _attempt(self, method: Any, request: Any, location: Location, retries: Retries) -> Any:
-        """None: it has to be sharded again."""
+        """Send a request and resolve any blocking locks. Return None if it must be sharded again."""
         waits = Retries()
         while True:
             answer = await self._call(method, request, location, retries)
@@ -129,7 +130,7 @@ class RustClient:
     # ---- locks ----
 
     async def _resolve(self, locks: list[Any]) -> int:
-        """How many of the transactions are alive."""
+        """Resolve the locks, and return how many belong to live transactions."""
         now = await self.timestamp()
         alive = 0
         cleaned: set[Any] = set()
@@ -154,7 +155,7 @@ class RustClient:
         return alive
 
     async def _end_of(self, lock: Any, now: int) -> int | None:
-        """The commit's timestamp, 0 for a rollback; None while the transaction is alive."""
+        """Return the commit timestamp, 0 after a rollback, or None while the transaction is alive."""
         rolls_back, retries = False, Retries()
         while True:
             request = kvrpcpb.CheckTxnStatusRequest(
@@ -202,14 +203,14 @@ class RustSnapshot:
         return {pair.key: pair.value for answer in answers for pair in answer.pairs}
 
     async def scan(self, start: bytes, end: bytes, _: int = 0) -> dict[bytes, bytes]:
-        """Region by region, with one request for each."""
+        """Scan the range with one request per region."""
         client, found = self._client, dict[bytes, bytes]()
         while start < end:
             location = await client.cache.locate(Backoffer(client.process, 60_000), start)
             stop = min(end, decode(location.end)[0]) if location.end else end
             request = kvrpcpb.ScanRequest(start_key=start, end_key=stop, limit=1 << 20, version=self._at)
             (answer,) = await client.send(TIKV.KvScan, [start], lambda _, request=request: request, _itself)
-            if answer.HasField("error"):  # the region has become smaller: the range exceeds it
+            if answer.HasField("error"):  # the region has shrunk and no longer covers the range
                 client.cache.invalidate(location)
                 continue
             found |= {pair.key: pair.value for pair in answer.pairs}
@@ -264,7 +265,7 @@ class RustTxn:
         except (GaveUp, Conflict, Failed, NotLocked):
             client.process.run(quietly(self._release(keys, at)))
             raise
-        # The model reads the values once more, because answers come in any order.
+        # The model reads the values again, because responses arrive in any order.
         self._primary = self._primary or keys[0]
         self._locked |= dict.fromkeys(keys)
         if self._heartbeat is None:
@@ -318,7 +319,7 @@ class RustTxn:
             answers = await self._prewrite(mutations)
             if self._options.one_pc and len(answers) == 1:
                 if not answers[0].one_pc_commit_ts:
-                    raise Failed("one phase was refused")
+                    raise Failed("the store rejected one-phase commit")
                 self.way = "one phase"
                 return int(answers[0].one_pc_commit_ts)
             if self._options.async_commit:
@@ -377,7 +378,7 @@ class RustTxn:
         return await self._client.send(TIKV.KvCommit, keys, make, _itself)
 
 
-# ---- pieces ----
+# ---- helpers ----
 
 
 def _itself(key: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""Transactions hold under every order of events that the seeds bring, and planted bugs are noticed."""
+"""Run the transaction simulation on several seeds, and verify that it detects planted bugs."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_a_seed_repeats_its_run() -> None:
     assert worlds[0].world.events == worlds[1].world.events
 
 
-def test_the_seeds_bring_what_they_are_meant_to() -> None:
+def test_seeds_cover_all_operations() -> None:
     counts: dict[str, int] = {}
     for seed in range(20, 23):
         bank = BankWorld(seed, Scale(accounts=8))
@@ -47,7 +47,7 @@ def test_the_seeds_bring_what_they_are_meant_to() -> None:
 
 
 @pytest.mark.parametrize("bug", PLANTED, ids=lambda bug: bug.name)
-def test_the_simulation_catches(bug: Planted) -> None:
+def test_planted_bug_is_detected(bug: Planted) -> None:
     caught: Violation | None = None
     with pytest.MonkeyPatch.context() as monkeypatch:
         bug.patch(monkeypatch)
@@ -61,7 +61,7 @@ def test_the_simulation_catches(bug: Planted) -> None:
     BankWorld(seed, bug.scale).run()  # without the bug, the seed that caught it passes
 
 
-def test_our_client_knows_which_writes_may_have_been_done(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_raw_client_classifies_ambiguous_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     RawWorld(0, fault_phase_s=3).run()
     monkeypatch.setattr(tikv, "_AMBIGUOUS_ERRORS", ("stale_command",))
     with pytest.raises(Violation, match="not linearizable"):

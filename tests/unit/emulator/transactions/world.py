@@ -1,7 +1,7 @@
-"""One seed: a bank whose accounts lie in several regions, clients that behave as real ones, and faults of all kinds.
+"""A seeded bank simulation with accounts in several regions, realistic clients and random faults.
 
-Each transfer moves money among some accounts, or hundreds, so at every instant the sum is what it was. After the faults
-all faults end; then every account has to be free within a bounded time, and the judge looks at the whole history.
+Each transfer moves money among a few or hundreds of accounts, so the total is constant. After the fault phase, every
+account must become unlocked within a time limit, and the whole history is checked.
 """
 
 from __future__ import annotations
@@ -32,30 +32,30 @@ from transactions.go_client import (
     Options,
     Undetermined,
 )
-from transactions.judge import MAX_TS, Judge, Transfer, Value, WitnessedPairs, unpack
+from transactions.judge import MAX_TS, HistoryChecker, ObservedPairs, Transfer, Value, unpack
 from transactions.locks import Unexpected, Version
 from transactions.routing import GaveUp
 from transactions.rust_client import RustClient
 
-DELICATE = (None, TIKV.KvPrewrite, TIKV.KvCommit, TIKV.KvPessimisticLock)
-REQUESTS_LAST_MS = 3_000  # in a world that collects garbage
+FAILPOINT_METHODS = (None, TIKV.KvPrewrite, TIKV.KvCommit, TIKV.KvPessimisticLock)
+REQUESTS_LAST_MS = 3_000  # the maximum age of a request when garbage collection is on
 OPENING = 100
-STATEMENTS = 4  # attempts at one
+STATEMENTS = 4  # attempts per statement
 
 
 class Scale(Struct, frozen=True):
-    """How large a simulation is; what is None is drawn by the seed."""
+    """The size and fault profile of a simulation. Fields left as None are chosen at random."""
 
     accounts: int | None = None
     clients: int = 6
     fault_phase_s: int = 6
-    borders: int | None = None  # between regions
-    pause_ms: int | None = None  # between two faults, at most
+    borders: int | None = None  # the number of region boundaries
+    pause_ms: int | None = None  # the maximum time between faults
     faults: CallFaults | None = None
-    deaths: int | None = None  # of clients, in permille of the delicate moments
-    habits: dict[str, Any] = {}  # what all clients' options have in common
-    collects: bool | None = None  # garbage
-    rust: int = 250  # of 1000 clients
+    deaths: int | None = None  # client crashes per 1000 failpoints
+    client_options: dict[str, Any] = {}  # option overrides for all clients
+    collects: bool | None = None  # whether garbage collection runs
+    rust: int = 250  # client-rust clients per 1000 clients
 
 
 class BankWorld:
@@ -68,9 +68,10 @@ class BankWorld:
             delay_us=random.pick((100, 1000, 5000)),
             straggling=random.pick((0, 20, 100)),
         )
-        self.judge = Judge(self.world)
-        self.cluster = Cluster(self.world, lambda storage: WitnessedPairs(storage, self.judge))
-        self.cluster.wait_limits = WaitLimits(in_memory=not scale.rust)  # client-rust cannot resolve locks in memory
+        self.judge = HistoryChecker(self.world)
+        self.cluster = Cluster(self.world, lambda storage: ObservedPairs(storage, self.judge))
+        # client-rust cannot resolve in-memory locks
+        self.cluster.wait_limits = WaitLimits(in_memory=not scale.rust)
         self.cluster.regions.round_us = random.pick((200, 2_000, 20_000))
         count = scale.accounts or random.pick((3, 8, 40, 250))
         self.accounts = [b"a%04d" % number for number in range(count)]
@@ -87,8 +88,8 @@ class BankWorld:
             self._run_phases()
         except Exception as failure:
             at_s = self.world.now_us / SECOND_US
-            again = f"PYTHONPATH=tests/unit python -m transactions {self.world.seed} --log"
-            failure.add_note(f"seed {self.world.seed}, at {at_s:.3f} s; again: {again}")
+            again = f"PYTHONPATH=tests/unit/emulator python -m transactions {self.world.seed} --log"
+            failure.add_note(f"seed {self.world.seed}, at {at_s:.3f} s; replay with: {again}")
             raise
         finally:
             close_processes((*self.cluster.stores.values(), *self.clients, *self._tellers))
@@ -142,12 +143,12 @@ class BankWorld:
             for account in self.accounts:
                 transfer.wrote[account] = Value(OPENING, 1, txn.start_ts)
                 txn.put(account, transfer.wrote[account].pack())
-            self.judge.see_told(transfer, "committed", await txn.commit())
+            self.judge.record_outcome(transfer, "committed", await txn.commit())
 
         self._finish(teller, fill(), 10)
 
     def _finish(self, process: Process, work: Any, within_s: int) -> None:
-        """Runs the work to its end."""
+        """Run `work` to completion, or raise a liveness violation after `within_s` seconds."""
         self._tellers.append(process)
         task = process.run(work)
         if not self.world.run(self.world.now_us + within_s * SECOND_US, task.done, 10 * MILLISECOND_US):
@@ -155,7 +156,7 @@ class BankWorld:
             raise Violation("liveness", f"{process} is not done after {within_s} s without faults: {left}")
         task.result()
 
-    # ---- what happens ----
+    # ---- faults ----
 
     def _inject(self) -> None:
         if not self._in_fault_phase:
@@ -182,9 +183,9 @@ class BankWorld:
             self.world.schedule(self.world.random.below(500 * MILLISECOND_US), client.start)
 
     def _on_failpoint(self, caller: Process, method: Method[Any, Any] | None = None) -> None:
-        """Clients die, or stand still for a while, most often where it matters: between two steps of a commit."""
+        """Randomly crash or stall a client between two steps of a transaction, most often during the commit."""
         random = self.world.random
-        if not self._in_fault_phase or method not in DELICATE or not isinstance(caller, BankClient):
+        if not self._in_fault_phase or method not in FAILPOINT_METHODS or not isinstance(caller, BankClient):
             return
         if random.happens(self._deaths * (10 if method is TIKV.KvCommit else 1)):
             self._kill(caller)
@@ -192,7 +193,7 @@ class BankWorld:
             caller.stall(random.below(random.pick((50, 500)) * MILLISECOND_US))
 
     def _heal(self) -> None:
-        """All who are at work may end it; then every account can be locked, by the newest client, and is free."""
+        """Let the clients finish, then check that every account can be locked and that no lock remains."""
         self.world.run(self.world.now_us + 5 * SECOND_US)
         for client in self.clients:
             client.mark_stopped()
@@ -223,7 +224,7 @@ class BankWorld:
 
 
 class Teller(Process):
-    """A program with client-go in it, that does what it is given."""
+    """A simulated process with a client-go client."""
 
     def __init__(self, number: int, bank: BankWorld) -> None:
         super().__init__(f"client{number}", number, bank.world)
@@ -232,16 +233,16 @@ class Teller(Process):
         self.client = GoClient(self, bank.cluster, Options(is_pessimistic=True))
 
     async def visit(self, accounts: list[bytes]) -> None:
-        """Has all of them locked for a moment."""
+        """Lock the accounts and release them again."""
         txn = await self.client.begin()
         try:
             await txn.lock(accounts, 60_000)
-        except Conflict:  # a commit that was still under way
+        except Conflict:  # a commit was still in flight
             await self.visit(accounts)
         await txn.roll_back()
 
-    async def read(self, judge: Judge, at: int) -> dict[bytes, Value | None]:
-        """All accounts as of a timestamp."""
+    async def read(self, judge: HistoryChecker, at: int) -> dict[bytes, Value | None]:
+        """Read all accounts at timestamp `at`."""
         random, accounts = self.world.random, self.bank.accounts
         snapshot = self.client.snapshot(at)
         if random.happens(300):
@@ -254,7 +255,7 @@ class Teller(Process):
 
 
 class Collector(Teller):
-    """Collects garbage, as one program of a cluster does."""
+    """The process that runs garbage collection for the cluster."""
 
     async def work(self) -> None:
         bank, world = self.bank, self.world
@@ -271,7 +272,7 @@ class Collector(Teller):
             except GaveUp:
                 continue
             except Unexpected as error:
-                raise Violation("answers that clients know", f"{self}: {error}") from error
+                raise Violation("responses follow the protocol", f"{self}: {error}") from error
             bank.judge.safe_point = bank.cluster.pd.safe_point = safe_point
             bank.count("collected")
             for store in bank.cluster.stores.values():
@@ -280,9 +281,9 @@ class Collector(Teller):
 
 
 class BankClient(Teller):
-    """Does one thing after the other until it dies, and begins anew."""
+    """A client that runs random operations until it crashes, and restarts with new options."""
 
-    start_ts = 0  # of what it does now
+    start_ts = 0  # the start timestamp of the current operation
 
     def start(self) -> None:
         random = self.world.random
@@ -300,16 +301,16 @@ class BankClient(Teller):
             patience_ms=random.pick((300, 3_000)),
             aggressive=random.happens(500),
         )
-        if self.bank._collects:  # no request may be later than the safe point
+        if self.bank._collects:  # short timeouts keep requests from arriving after the safe point has passed them
             options = replace(options, timeout_s=0.2, patience_ms=300)
-        options = replace(options, **self.bank.scale.habits)
+        options = replace(options, **self.bank.scale.client_options)
         is_rust = random.happens(self.bank.scale.rust)
         self.client = (RustClient if is_rust else GoClient)(self, self.bank.cluster, options)
         self.run(self._work())
 
     async def _work(self) -> None:
         random = self.world.random
-        kinds = (*[self._transfer] * 3, self._look, *[self._look_newest] * 2)
+        kinds = (*[self._transfer] * 3, self._read_snapshot, *[self._read_latest] * 2)
         while self.bank._in_fault_phase:
             kind = random.pick(kinds)
             try:
@@ -317,20 +318,20 @@ class BankClient(Teller):
             except (GaveUp, NotLocked, Conflict, Failed) as error:
                 self.bank.count(f"{kind.__name__} {type(error).__name__}")
             except Unexpected as error:
-                raise Violation("answers that clients know", f"{self}: {error}") from error
+                raise Violation("responses follow the protocol", f"{self}: {error}") from error
 
-    async def _look(self) -> None:
+    async def _read_snapshot(self) -> None:
         bank, random = self.bank, self.world.random
         floor = bank.judge.newest_commit
         at = self.start_ts = await self.client.timestamp()
         bank.judge.see_begin(at, floor)
         if random.happens(300):
-            at -= random.below(200) << 18  # an older one
+            at -= random.below(200) << 18  # read an older snapshot
             at = self.start_ts = max(at, bank.judge.transfers[0].commit_ts, bank.cluster.pd.safe_point + 1)
         bank.check_sum(await self.read(bank.judge, at))
         bank.count("looked")
 
-    async def _look_newest(self) -> None:
+    async def _read_latest(self) -> None:
         judge = self.bank.judge
         for _ in range(self.world.random.between(1, 5)):
             key = self.world.random.pick(self.bank.accounts)
@@ -355,20 +356,20 @@ class BankClient(Teller):
             packed = await txn.snapshot.batch_get(chosen)
             transfer.read = {key: unpack(packed[key]) for key in chosen}
         if random.happens(100):
-            await asyncio.sleep(random.below(200) / 1000)  # the program thinks
+            await asyncio.sleep(random.below(200) / 1000)  # think time
         self._decide(txn, transfer)
         if random.happens(50):
-            bank.judge.see_told(transfer, "failed")
+            bank.judge.record_outcome(transfer, "failed")
             await txn.roll_back()
             return
         try:
             commit_ts = await txn.commit()
         except Undetermined:
-            bank.judge.see_told(transfer, "undetermined")
+            bank.judge.record_outcome(transfer, "undetermined")
         except Failed as failed:
-            bank.judge.see_told(transfer, "failed" if failed.is_certain else "undetermined")
+            bank.judge.record_outcome(transfer, "failed" if failed.is_certain else "undetermined")
         else:
-            bank.judge.see_told(transfer, "committed", commit_ts)
+            bank.judge.record_outcome(transfer, "committed", commit_ts)
         bank.count(f"{transfer.told} {txn.way}".strip())
 
     def _choose(self, count: int) -> list[bytes]:
@@ -380,11 +381,11 @@ class BankClient(Teller):
         return sorted(chosen)
 
     async def _lock(self, txn: GoTxn, chosen: list[bytes]) -> dict[bytes, Value]:
-        """In one statement or several, each tried again when somebody has committed meanwhile."""
+        """Lock the keys in one or more statements, and retry a statement after a write conflict."""
         random = self.world.random
         size = random.pick((1, 2, len(chosen))) if len(chosen) <= 10 else len(chosen)
         statements = [chosen[first : first + size] for first in range(0, len(chosen), size)]
-        if random.happens(500):  # the primary is what is locked first, wherever it sorts
+        if random.happens(500):  # the first key locked becomes the primary, whatever its sort order
             statements = [[random.pick(chosen)], *reversed(statements)]
         read: dict[bytes, Value] = {}
         try:
@@ -404,7 +405,7 @@ class BankClient(Teller):
         return read
 
     def _decide(self, txn: GoTxn, transfer: Transfer) -> None:
-        """Money goes from each account to the next."""
+        """Buffer writes that move a random amount from each account to the next."""
         random = self.world.random
         chosen = list(transfer.read)
         amounts = [random.below(20) for _ in chosen]

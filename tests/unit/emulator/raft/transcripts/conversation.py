@@ -1,21 +1,22 @@
-"""Plays a conversation between Raft nodes that is written as text, and says everything that happens.
+"""Run a scripted scenario between Raft nodes and record every event as text.
 
-A transcript is a text file. Lines that begin with `> ` are commands; what follows a command, indented, is what
-happened then, and is compared word for word. All other lines are prose for the reader. A term and an index are written
-`term/index`.
+In a transcript, lines that start with `> ` are commands. The indented lines after a command are its expected output,
+which must match exactly. All other lines are commentary. A log position is written `term/index`.
 
-    > group 1 2 3 [learners 4] [log 1 1 2] [commit 2]   nodes with equal logs, given as the terms of the entries
-    > group ... [keep-bytes N] [window N]               limits: the size of one append, appends in flight
-    > node 4 [log ...] [commit N] [term N] [vote N]     one more node, or one with another past, outside the membership
+    > group 1 2 3 [learners 4] [log 1 1 2] [commit 2]   create nodes with equal logs, given as entry terms
+    > group ... [keep-bytes N] [window N]               limit the size of an append and the appends in flight
+    > node 4 [log ...] [commit N] [term N] [vote N]     add a node outside the group, or replace a node's state
     > campaign 1          > tick 1 [times]              > propose 1 text ...           > read 1 name
-    > change 1 +4 -2 ~3   membership: + voter, - removed, ~ learner; no change at all leaves a joint configuration
     > transfer 1 2        > compact 1 index             > unreachable 1 2
-    > deliver             until nothing is under way;   > deliver 1            only what is under way to node 1
-    > drop [1]            what is under way (to node 1) > cut 1 [2]            node 1 (and 2) off from the rest;  > mend
-    > hold 1              its disk gets slow: nothing is durable before         > sync 1   or   > free 1   (fast again)
-    > crash 1             keeps only what was durable   > restart 1            > show
+    > change 1 +4 -2 ~3   add a voter (+), remove (-), add a learner (~); an empty change leaves the joint state
+    > deliver [1]         deliver messages until none is in flight (to node 1)
+    > drop [1]            drop the messages in flight (to node 1)
+    > cut 1 [2]           partition node 1 (and 2) from the rest, until `mend`
+    > hold 1              stall the node's disk; `sync 1` completes the pending writes, and `free 1` ends the stall
+    > crash 1             stop the node and keep only its durable state, until `restart 1`
+    > show                print the state of every node
 
-Messages are delivered in the order in which they were sent. What is sent across a cut is lost.
+Messages are delivered in the order in which they were sent. Messages sent across a partition are lost.
 """
 
 from __future__ import annotations
@@ -46,20 +47,20 @@ _SIGNS = {"+": ChangeKind.ADD_VOTER, "-": ChangeKind.REMOVE, "~": ChangeKind.ADD
 
 
 def replay(text: str) -> str:
-    """The transcript as it is today: the same prose and commands, with what happens now."""
+    """Run the transcript's commands, and return the transcript with the actual output."""
     conversation = Conversation()
     lines: list[str] = []
     for line in text.splitlines():
         if line.startswith("> "):
             lines.append(line)
-            lines.extend("  " + said for said in conversation.obey(line[2:]))
+            lines.extend("  " + said for said in conversation.run_command(line[2:]))
         elif not line.startswith("  "):
             lines.append(line)
     return "\n".join(lines) + "\n"
 
 
 class Peer:
-    """A node with its disk: `durable` is what a crash leaves."""
+    """A Raft node and its disk. Only `durable` survives a crash."""
 
     def __init__(self, number: int, durable: RestoredRaftState, options: RaftOptions) -> None:
         self.number = number
@@ -91,23 +92,23 @@ class Peer:
 
 
 class Conversation:
-    """The nodes, what is under way between them, and what has been said since the last command."""
+    """The nodes, the messages in flight and the output of the current command."""
 
     def __init__(self) -> None:
         self._peers: dict[int, Peer] = {}
-        self._under_way: deque[Message] = deque()
-        self._side: set[int] = set()  # cut off from the others
-        self._said: list[str] = []
+        self._in_flight: deque[Message] = deque()
+        self._side: set[int] = set()  # the nodes that are partitioned from the rest
+        self._output: list[str] = []
         self._options = RaftOptions()
 
-    def obey(self, command: str) -> list[str]:
-        self._said = []
+    def run_command(self, command: str) -> list[str]:
+        self._output = []
         name, *words = command.split()
         doing: Callable[[list[str]], None] = getattr(self, f"_do_{name.replace('-', '_')}")
         doing(words)
         for number in sorted(self._peers):
             self._pump(self._peers[number])
-        return self._said
+        return self._output
 
     # ---- commands ----------------------------------------------------------------------------------------------
 
@@ -173,22 +174,22 @@ class Conversation:
         while True:
             for number in sorted(self._peers):
                 self._pump(self._peers[number])
-            message = next((one for one in self._under_way if to in (0, one.to)), None)
+            message = next((one for one in self._in_flight if to in (0, one.to)), None)
             if message is None:
                 return
-            self._under_way.remove(message)
+            self._in_flight.remove(message)
             self._deliver(message)
-            if to and not any(one.to == to for one in self._under_way):
+            if to and not any(one.to == to for one in self._in_flight):
                 return
 
     def _do_drop(self, words: list[str]) -> None:
         to = int(words[0]) if words else 0
-        for message in [one for one in self._under_way if to in (0, one.to)]:
-            self._under_way.remove(message)
+        for message in [one for one in self._in_flight if to in (0, one.to)]:
+            self._in_flight.remove(message)
             self._lose(message)
 
     def _lose(self, message: Message) -> None:
-        self._say(f"lost: {message.kind.name} {message.sender} → {message.to}")
+        self._emit(f"lost: {message.kind.name} {message.sender} → {message.to}")
         sender = self._peers[message.sender].raft
         if message.kind is MessageKind.SNAPSHOT and sender is not None:
             sender.report_snapshot(message.to, False)
@@ -214,46 +215,46 @@ class Conversation:
 
     def _do_restart(self, words: list[str]) -> None:
         self._peers[int(words[0])].start()
-        self._say(f"{words[0]} is back in term {self._raft(words[0]).term}")
+        self._emit(f"{words[0]} is back in term {self._raft(words[0]).term}")
 
     def _do_show(self, words: list[str]) -> None:
         for number, peer in sorted(self._peers.items()):
             raft = peer.raft
             if raft is None:
-                self._say(f"{number} is down")
+                self._emit(f"{number} is down")
                 continue
             terms = [raft.term_at(index) for index in range(raft.first_index, raft.last_index + 1)]
-            self._say(
+            self._emit(
                 f"{number} {raft.role.value} term {raft.term} leader {raft.leader} commit {raft.commit} "
                 f"applied {raft.applied} log {raft.first_index}..{raft.last_index} of terms {terms}"
             )
             for progress in raft.progress().values():
                 if progress.node != number:
                     state = f"match {progress.match} next {progress.next} {progress.state.value}"
-                    self._say(f"  {progress.node}: {state}")
+                    self._emit(f"  {progress.node}: {state}")
 
-    # ---- carrying out ------------------------------------------------------------------------------------------
+    # ---- execution ----
 
     def _raft(self, number: str) -> Raft:
         raft = self._peers[int(number)].raft
         assert raft is not None, f"{number} is down"
         return raft
 
-    def _attempt(self, who: str, wish: Callable[[], object]) -> None:
+    def _attempt(self, who: str, request: Callable[[], object]) -> None:
         try:
-            wish()
+            request()
         except ProposalDropped as refusal:
-            self._say(f"{who} refuses: {refusal}")
+            self._emit(f"{who} refuses: {refusal}")
 
-    def _say(self, text: str) -> None:
-        self._said.append(text)
+    def _emit(self, text: str) -> None:
+        self._output.append(text)
 
     def _deliver(self, message: Message) -> None:
         peer = self._peers.get(message.to)
         if peer is None or peer.raft is None:
             self._lose(message)
             return
-        self._say(f"{message.to} gets {message.kind.name} from {message.sender}")
+        self._emit(f"{message.to} gets {message.kind.name} from {message.sender}")
         peer.raft.step(message)
         self._pump(peer)
         if message.kind is MessageKind.SNAPSHOT:
@@ -270,9 +271,9 @@ class Conversation:
         if told != peer.told:
             peer.told = told
             following = f" of {ready.leader}" if ready.role is RaftRole.FOLLOWER and ready.leader else ""
-            self._say(f"{peer.number} is {ready.role.value}{following} in term {raft.term}")
+            self._emit(f"{peer.number} is {ready.role.value}{following} in term {raft.term}")
         for written in _written(ready):
-            self._say(f"{peer.number} writes {written}")
+            self._emit(f"{peer.number} writes {written}")
         for message in ready.messages:
             self._send(message)
         peer.unsynced.append(ready)
@@ -280,9 +281,9 @@ class Conversation:
             self._sync(peer)
         self._apply(peer, raft, ready)
         for read in ready.reads:
-            self._say(f"{peer.number} may answer read {read.context.decode()} once {read.index} is applied")
+            self._emit(f"{peer.number} may answer read {read.context.decode()} once {read.index} is applied")
         for context in ready.aborted_reads:
-            self._say(f"{peer.number} gives up read {context.decode()}")
+            self._emit(f"{peer.number} gives up read {context.decode()}")
 
     def _sync(self, peer: Peer) -> None:
         waiting, peer.unsynced = peer.unsynced, []
@@ -290,7 +291,7 @@ class Conversation:
             peer.settle(ready)
         if waiting and peer.raft is not None:
             if peer.is_slow:
-                self._say(f"{peer.number} has synced")
+                self._emit(f"{peer.number} has synced")
             peer.raft.persisted(waiting[-1].number)
             for ready in waiting:
                 for message in ready.deferred:
@@ -298,10 +299,10 @@ class Conversation:
 
     def _apply(self, peer: Peer, raft: Raft, ready: Ready) -> None:
         for entry in ready.committed:
-            self._say(f"{peer.number} applies {_entry(entry)}")
+            self._emit(f"{peer.number} applies {_entry(entry)}")
             if entry.change is not None:
                 configuration = raft.apply_change(entry.change)
-                self._say(f"{peer.number} has {_configuration(configuration)}")
+                self._emit(f"{peer.number} has {_configuration(configuration)}")
                 peer.durable = replace(peer.durable, configuration=configuration)
             raft.applied_to(entry.index)
             peer.durable = replace(peer.durable, applied=entry.index)
@@ -311,12 +312,12 @@ class Conversation:
             sender = self._raft(str(message.sender))
             message = replace(message, snapshot=sender.snapshot_meta())
         is_lost = (message.sender in self._side) != (message.to in self._side)
-        self._say(f"{message.sender} → {message.to} {_message(message)}{' (lost)' if is_lost else ''}")
+        self._emit(f"{message.sender} → {message.to} {_message(message)}{' (lost)' if is_lost else ''}")
         if not is_lost:
-            self._under_way.append(message)
+            self._in_flight.append(message)
 
 
-# ---- words -----------------------------------------------------------------------------------------------------
+# ---- parsing and formatting ----
 
 
 def _parts(words: list[str], first: str) -> dict[str, list[int]]:
@@ -332,7 +333,7 @@ def _parts(words: list[str], first: str) -> dict[str, list[int]]:
 
 
 def _entry(entry: LogEntry) -> str:
-    what = entry.data.decode() or "mark of the new leader"
+    what = entry.data.decode() or "no-op"
     if entry.change is not None:
         signs = {kind: sign for sign, kind in _SIGNS.items()}
         what = " ".join(f"{signs[one.kind]}{one.node}" for one in entry.change.changes) or "leave joint"

@@ -1,7 +1,7 @@
-"""Whole conversations between Raft nodes, word for word.
+"""Compare scripted Raft scenarios with their stored transcripts.
 
-`DRILLYARD_WRITE_TRANSCRIPTS=1 pytest tests/unit/emulator/raft/transcripts` writes what happens now into the files;
-read the difference before you keep it.
+`DRILLYARD_WRITE_TRANSCRIPTS=1 pytest tests/unit/emulator/raft/transcripts` regenerates the files. Review the diff
+before you commit it.
 """
 
 from __future__ import annotations
