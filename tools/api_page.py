@@ -1,8 +1,7 @@
-"""docs/reference/python-api.md: the Python API: signatures and docstrings of what `drillyard` offers, and of the
-records it returns.
+"""Generate docs/reference/python-api.md from the public API's signatures, docstrings and field comments.
 
-Rules: docstrings are the truth, and nothing is told here that they do not tell. Every class of ours that a public
-call takes, returns or raises is on the page.
+The names in `SECTIONS` are documented in full, after a hand-written example. Every other name that `drillyard` exports
+gets one table row.
 """
 
 from __future__ import annotations
@@ -11,33 +10,47 @@ import dataclasses
 import enum
 import inspect
 import re
-import typing
-from collections.abc import Iterator
+import textwrap
+from collections.abc import Iterable, Sequence
 from typing import Any
 
-from drillyard import api, errors
-from drillyard.actions.executor import ActionExecutor
-from drillyard.actions.requests import Policy
-from drillyard.conformance.results import ConformanceReport
-from drillyard.drills.replay import Replay
-from drillyard.drills.run import GradedTrial
-from drillyard.faults.fault import InjectedFault
-from drillyard.health.causes.cause import Cause
-from drillyard.health.incidents import IncidentEvent
-from drillyard.load import Line, LoadPlan, LoadResult, RunningLoad
-from drillyard.model.tape import EVENTS, TapeEvent
-from drillyard.model.topology import TopologyError
-from drillyard.operations.measure_outage import OutageReport
-from drillyard.operators.registry import Operate, Operator, OperatorOptions
-from drillyard.operators.session import OperatorSession
-from drillyard.watch.watcher import Health
+import drillyard
+from drillyard import api, compat
+from drillyard.inputs.cluster_options import WANTED
+from drillyard.model.tape import EVENTS
 
 INTRODUCTION = """\
 # Python API
 
-Programs use `drillyard.cluster` and `drillyard.cluster_sync`; both give a handle on one deployment, which is
-made and proven before the block begins and gone with its data after it. Every name on this page can be imported from
-`drillyard`, which loads nothing else until a name is used.
+Use the Python API to start clusters, inject faults and run drills from your own programs. In tests, the
+[pytest fixtures](../getting-started/test-your-application.md) start the cluster for you.
+
+Import everything from `drillyard`. Names that end in `_s` are in seconds, timestamps (`at`) are Unix time, and
+addresses are `host:port`. A `Duration` is a number of seconds or a string such as `"30s"`. A *member* is one PD or
+TiKV server, such as `pd0` or `tikv1`.
+"""
+START = """\
+## Start a cluster
+
+The cluster is healthy when the `with` block begins, and is removed with its data when the block ends:
+
+```python
+import drillyard
+
+with drillyard.cluster_sync(pd=1) as cluster:
+    cluster.put(b"greeting", b"hello")
+    cluster.kill(cluster.leader_of(b"greeting"))
+    cluster.leader_of(b"greeting")  # wait for the election
+    print(cluster.get(b"greeting"))  # prints: b'hello'
+```
+
+To use your own TiKV client, give it `cluster.pd_endpoints`.
+"""
+HEALTH = """\
+## Check health
+
+`verify` returns a report, whether or not the cluster is healthy. In a report, `gates` holds the health checks and
+`trouble` explains a failure. This example uses the asynchronous API:
 
 ```python
 import asyncio
@@ -45,210 +58,272 @@ import asyncio
 import drillyard
 
 
-async def main() -> None:
-    async with drillyard.cluster() as cluster:
+async def main():
+    async with drillyard.cluster(pd=1) as cluster:
         await cluster.kill("tikv0")
         report = await cluster.verify()
-        assert not report.is_ready
-        assert report.trouble is not None and report.trouble.cause is not None
+        print(report.is_ready)  # prints: False
         print(report.trouble.cause.name)  # prints: stopped
 
 
 asyncio.run(main())
 ```
-
-Names end in their unit: `timeout_s`, `open_after_s` are seconds, and a point in time (`at`) is seconds since the epoch.
-All records are frozen dataclasses. Addresses are `host:port`.
-
-Two families of error: misuse and refusals are raised, with the problem and the fix in the message
-(`RuntimeRefusal`, `TopologyError`); what happens to the cluster is in the report, and only `cluster` and
-`cluster_sync`, which promise one that is ready, raise `NotReady` with it.
 """
-ENTRANCE = ("cluster", "cluster_sync")
-HANDLES = ("Cluster", "SyncCluster", "Yard", "ClusterOptions")
-_FOLDERS = (
-    "actions",
-    "drills",
-    "api",
-    "conformance",
-    "faults",
-    "operations",
-    "health",
-    "load",
-    "model.tape",
-    "operators",
-    "watch",
-)
-RECORD_MODULES = tuple(f"drillyard.{name}." for name in _FOLDERS)
-# The API knows these by name until it is asked.
-_LATE = (
-    ConformanceReport,
-    ActionExecutor,
-    GradedTrial,
-    Replay,
-    Health,
-    IncidentEvent,
-    InjectedFault,
-    LoadResult,
-    LoadPlan,
-    OutageReport,
-    Policy,
-    RunningLoad,
-    TapeEvent,
-    Operator,
-    OperatorOptions,
-    OperatorSession,
-)
-LATE = {one.__name__: one for one in _LATE} | {"Line": Line, "Operate": Operate}
-NOT_SHOWN = {"Scope", "UpRequest", "request", "wrong", "mend", "door", "ring", "hands"}  # inner parts, and old names
+FAULTS = """\
+## Inject faults under load
+
+Run a workload, pause a member for a second, and check that no acknowledged write was lost.
+[Faults](faults.md) lists the other kinds of fault.
+
+```python
+import time
+
+import drillyard
+
+plan = drillyard.LoadPlan(workload="a", rate=50, keys=100)
+
+with drillyard.cluster_sync(pd=1) as cluster, cluster.load(plan) as load:
+    load.ready()
+    with cluster.fault("pause", "tikv1"):
+        time.sleep(1)
+    result = load.stop()
+
+print(result.lost, result.wrong)  # prints: 0 0
+```
+"""
+DRILLS = """\
+## Run a drill
+
+A [drill](drills.md) is a scripted incident, and a *trial* is one run of it. The *operator* is the program or person
+that responds and is graded. The *tape* is the trial's JSON Lines log. Here the operator is an async function:
+
+```python
+import asyncio
+
+import drillyard
 
 
-def public() -> dict[str, Any]:
-    """Everything that the page shows, by its name."""
-    listed = {name: getattr(api, name) for name in api.__all__}
-    return listed | {one.__name__: one for one in (*_records(listed), *_errors())}
+async def restart_dead_members(session: drillyard.OperatorSession):
+    await session.pages_after(0)  # wait for the first alert
+    result = await session.act("members")
+    for member in result.value["members"]:
+        if member["state"] != "running":
+            session.diagnose("killed", [member["name"]])
+            await session.act("start", member=member["name"])
+    while session.open_incidents:  # wait for the alert to clear
+        await asyncio.sleep(1)
+    session.finish()
+
+
+trial = asyncio.run(drillyard.Yard().drill("store-lost", restart_dead_members, runtime="virtual", seed=1))
+print(trial.grade.result.value)  # prints: passed
+```
+"""
+ERRORS = """\
+## Handle errors
+
+Invalid input and requests that cannot be carried out raise an error, which states the problem and the fix. An unhealthy
+cluster is described in a report instead. The exceptions are `cluster` and `cluster_sync`, which raise `NotReady` if the
+new cluster does not become healthy.
+
+```python
+import asyncio
+
+import drillyard
+
+try:
+    asyncio.run(drillyard.Yard().cluster("staging").status())
+except drillyard.DrillyardError as error:
+    print(error.problem)  # prints: there is no cluster 'staging'
+```
+"""
+OTHER_TYPES = """\
+## Result types
+
+You rarely need to create these types yourself. For field types and details, run `help(drillyard.NAME)`.
+"""
+OLD_NAMES = """\
+## Old names
+
+These names from earlier releases still work, and so do old module paths such as `drillyard.faces.api`. Names marked
+with † are not exported by `drillyard` itself. They remain importable from their old modules.
+"""
+SECTIONS = {
+    START: ("cluster_sync", "cluster", "ClusterOptions", "Cluster", "SyncCluster"),
+    HEALTH: ("Report", "Problem", "Cause", "MemberRow"),
+    FAULTS: ("InjectedFault", "LoadPlan", "SyncLoad", "LoadResult"),
+    DRILLS: ("Yard", "OperatorOptions", "OperatorSession", "ActionResult", "GradedTrial", "Grade"),
+    ERRORS: ("DrillyardError",),
+}
+MEMBER_ACTIONS = ("kill", "stop", "start", "restart", "pause", "resume")
+HIDDEN = {  # class -> attributes that are internal, or aliases kept for compatibility
+    "ActionExecutor": {"hands"},
+    "ClusterOptions": {"request"},
+    "DrillyardError": {"wrong", "mend"},
+    "OperatorSession": {"on_event", "on_record", "is_claimed", "is_contacted", "serve", "record", "notify"},
+}
+FIELD = re.compile(r"^(?P<above>(?:    #.*\n)*)    (?P<name>\w+): .*?(?:  # (?P<inline>.*))?$", re.MULTILINE)
 
 
 def text() -> str:
-    listed = {name: getattr(api, name) for name in api.__all__}
-    records = [one for one in _records(listed) if one.__name__ not in HANDLES and not issubclass(one, Exception)]
-    parts = [INTRODUCTION, "## Clusters as contexts\n", *(_function(listed[name]) for name in ENTRANCE)]
-    parts += ["## Handles\n", *(_class(listed[name]) for name in HANDLES)]
-    parts += ["## Records\n", *(_class(one) for one in sorted(records, key=lambda one: one.__name__))]
-    parts += ["## Errors\n", *(_class(one) for one in _errors())]
+    old_names = compat.old_names_of(drillyard.__all__)
+    remaining = {name: getattr(drillyard, name) for name in drillyard.__all__ if name not in old_names}
+    parts = [INTRODUCTION]
+    for example, names in SECTIONS.items():
+        parts += [example, *(_render_entry(remaining.pop(name)) for name in names)]
+    classes = {one for one in remaining.values() if inspect.isclass(one)}
+    errors = {one for one in classes if issubclass(one, Exception)}
+    events = set(EVENTS.values())
+    error_rows = [(f"`{one.__name__}`", _code_list(b.__name__ for b in one.__bases__), _summary(one)) for one in errors]
+    parts += ["### Error types\n", _table(("Error", "Base class", "Meaning"), error_rows)]
+    parts += [OTHER_TYPES, _type_table(classes - errors - events)]
+    parts += [
+        "### Tape events\n\nThese subclasses of `TapeEvent` are in `drillyard.model.tape`.\n",
+        _type_table(events),
+    ]
+    parts += [OLD_NAMES, _old_name_table()]
     return "\n".join(parts)
 
 
-def _errors() -> Iterator[type]:
-    yield api.NotReady
-    yield TopologyError
-    for one in vars(errors).values():
-        if inspect.isclass(one) and issubclass(one, errors.DrillyardError):
-            yield one
-
-
-def _records(listed: dict[str, Any]) -> list[type]:
-    """The public classes and every record that they lead to."""
-    found: dict[type, None] = {}
-    waiting = [one for one in listed.values() if inspect.isclass(one)] + [OperatorSession, *EVENTS.values()]
-    while waiting:
-        one = waiting.pop()
-        if one in found or one.__name__ in NOT_SHOWN:
-            continue
-        found[one] = None
-        for hinted in _hints(one):
-            waiting += [inner for inner in _classes_in(hinted) if f"{inner.__module__}.".startswith(RECORD_MODULES)]
-    return [*found, *([Cause] if Cause not in found else [])]
-
-
-def _hints(one: type) -> Iterator[Any]:
-    if dataclasses.is_dataclass(one):
-        yield from _resolved(one).values()
-    for _, member in members(one):
-        called = member.fget if isinstance(member, property) else member
-        if not hasattr(called, "__signature__"):  # a method of an action takes plain values
-            yield from _resolved(called).values()
-
-
-def _resolved(one: Any) -> dict[str, Any]:
-    module = inspect.getmodule(one)
-    return typing.get_type_hints(one, vars(typing) | LATE | (vars(module) if module else {}))
-
-
-def _classes_in(hint: Any) -> Iterator[type]:
-    if inspect.isclass(hint) and not typing.get_args(hint):
-        yield hint
-    for inner in typing.get_args(hint):
-        yield from _classes_in(inner)
-
-
-def members(one: type) -> list[tuple[str, Any]]:
-    """Its public methods and properties, in the order in which they are written; those of actions last."""
-    of_actions = [base for base in one.__bases__ if base.__module__.endswith("action_methods")]
+def members(owner: type) -> list[tuple[str, Any]]:
+    """Return a class's public methods and properties in source order, followed by its generated action methods."""
+    defined = vars(owner) | {name: one for name, one in _action_methods(owner).items() if name not in vars(owner)}
     return [
         (name, member)
-        for owner in (one, *of_actions)
-        for name, member in vars(owner).items()
-        if not name.startswith("_")
-        and name not in NOT_SHOWN
-        and (inspect.isfunction(member) or isinstance(member, property))
+        for name, member in defined.items()
+        if _is_public(owner, name) and (inspect.isfunction(member) or isinstance(member, property))
     ]
 
 
-def _function(function: Any) -> str:
-    return f"### {function.__name__}\n\n```text\n{_signature(function, 100)}\n```\n\n{_doc(function)}\n"
+def field_comments(source: str) -> dict[str, str]:
+    """Map each field in a class's source to the comments that stand above it or at the end of its line."""
+    return {
+        found["name"]: " ".join([*re.findall(r"# (.*)", found["above"]), found["inline"] or ""]).strip()
+        for found in FIELD.finditer(source)
+    }
 
 
-def _class(one: type) -> str:
-    bases = [f"A kind of `{base.__name__}`." for base in one.__bases__ if issubclass(base, Exception)]
-    parts = [f"### {one.__name__}", " ".join([*bases, _doc(one)]).strip()]
-    items: list[str] = []
-    if issubclass(one, enum.Enum):
-        items += [f"- `{member.name}`: `{member.value!r}`" for member in one]
-    elif dataclasses.is_dataclass(one):
-        items += _fields(one)
-    for name, member in members(one):
-        if isinstance(member, property):
+def _action_methods(owner: type) -> dict[str, Any]:
+    bases = [base for base in owner.__bases__ if base.__module__.endswith("action_methods")]
+    return {name: member for base in bases for name, member in vars(base).items()}
+
+
+def _is_public(owner: type, name: str) -> bool:
+    hidden = {*HIDDEN.get(owner.__name__, ()), *compat.ATTRIBUTES.get(owner.__name__, ())}
+    return not name.startswith("_") and name not in hidden
+
+
+def _public_fields(owner: type) -> list[dataclasses.Field[Any]]:
+    fields = dataclasses.fields(owner) if dataclasses.is_dataclass(owner) else ()
+    return [field for field in fields if _is_public(owner, field.name)]
+
+
+def _render_entry(one: Any) -> str:
+    if not inspect.isclass(one):
+        parts = [f"`{_signature(one)}`", _docstring(one)]
+    elif one is api.SyncCluster:
+        missing = _code_list(name for name, _ in members(api.Cluster) if not hasattr(one, name))
+        parts = [_docstring(one), f"It has the same methods, except for {missing}. Its `load` yields a `SyncLoad`."]
+    elif one is api.Yard:
+        parts = [f"`{_signature(one).removesuffix(' -> None')}`", _docstring(one), *_render_methods(one)]
+    else:
+        parts = [_docstring(one), "\n".join(_render_fields(one)), *_render_methods(one)]
+    return "\n\n".join(part for part in (f"### {one.__name__}", *parts) if part) + "\n"
+
+
+def _render_fields(owner: type) -> list[str]:
+    comments = field_comments(inspect.getsource(owner))
+    if owner is api.ClusterOptions:
+        comments |= {option.name: option.about for option in WANTED}
+    items = []
+    for field in _public_fields(owner):
+        default = "" if field.default is dataclasses.MISSING else f" = {_format_default(field.default)}"
+        items.append(_list_item(f"{field.name}: {_format_type(field.type)}{default}", comments.get(field.name, "")))
+    return items
+
+
+def _render_methods(owner: type) -> list[str]:
+    """Return a list item for each method and property. Most actions are only named, as they have their own page."""
+    items, actions = [], []
+    for name, member in members(owner):
+        if name not in vars(owner) and name not in MEMBER_ACTIONS:
+            actions.append(name)
+        elif isinstance(member, property):
             assert member.fget is not None
-            told = f"{name}: {_plain(inspect.signature(member.fget).return_annotation)}"
+            returned = _format_type(inspect.signature(member.fget).return_annotation)
+            items.append(_list_item(f"{name}: {returned}", _docstring(member)))
         else:
-            told = _signature(member)
-        items.append(
-            _item(
-                told, "" if one is api.SyncCluster and hasattr(api.Cluster, name) and name != "load" else _doc(member)
-            )
-        )
-    return "\n\n".join(part for part in (*parts, "\n".join(items)) if part) + "\n"
+            items.append(_list_item(_signature(member), _docstring(member)))
+    if actions:
+        items.append(f"[Actions](actions.md) describes the remaining methods: {_code_list(sorted(actions))}.")
+    return items
 
 
-def _fields(one: type) -> list[str]:
-    """A line for each field: its name, type, default and, from the comment behind it, what it is."""
-    comments = dict(re.findall(r"^    (\w+): [^#\n]*  # (.*)$", inspect.getsource(one), re.MULTILINE))
-    lines = []
-    for field in (field for field in dataclasses.fields(one) if not field.name.startswith("_")):
-        default = "" if field.default is dataclasses.MISSING else f" = {_value(field.default)}"
-        lines.append(_item(f"{field.name}: {_plain(field.type)}{default}", comments.get(field.name, "")))
-    return lines
+def _type_table(classes: Iterable[type]) -> str:
+    rows = [(f"`{one.__name__}`", _summary(one), _code_list(_attribute_names(one))) for one in classes]
+    return _table(("Type", "Description", "Attributes"), rows)
 
 
-def _item(told: str, about: str) -> str:
-    return f"- `{told}`: {about}" if about else f"- `{told}`"
+def _attribute_names(owner: type) -> list[str]:
+    if issubclass(owner, enum.Enum):
+        return list(owner.__members__)
+    fields = getattr(owner, "__struct_fields__", [field.name for field in _public_fields(owner)])
+    return [*fields, *(name if isinstance(member, property) else f"{name}()" for name, member in members(owner))]
 
 
-def _value(default: object) -> str:
+def _old_name_table() -> str:
+    rows = [(f"`{old}`{'' if new in drillyard.__all__ else ' †'}", f"`{new}`") for new, old in compat.RENAMED.items()]
+    for owner, renamed in compat.ATTRIBUTES.items():
+        rows += [(f"`{owner}.{old}`", f"`{owner}.{new}`") for old, new in renamed.items()]
+    return _table(("Old name", "Current name"), rows)
+
+
+def _table(headings: Sequence[str], rows: Iterable[tuple[str, ...]]) -> str:
+    return "".join(f"| {' | '.join(row)} |\n" for row in (headings, ["---"] * len(headings), *sorted(rows)))
+
+
+def _code_list(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def _list_item(code: str, description: str) -> str:
+    return f"- `{code}`: {textwrap.indent(description, '    ').lstrip()}" if description else f"- `{code}`"
+
+
+def _signature(function: Any) -> str:
+    """Return the signature on one line, without `self`."""
+    signature = inspect.signature(function)
+    parameters: list[str] = []
+    for one in signature.parameters.values():
+        if one.name == "self":
+            continue
+        if one.kind is one.KEYWORD_ONLY and "*" not in parameters:
+            parameters.append("*")
+        stars = "**" if one.kind is one.VAR_KEYWORD else ""
+        default = "" if one.default is one.empty else f" = {_format_default(one.default)}"
+        parameters.append(f"{stars}{one.name}: {_format_type(one.annotation)}{default}")
+    prefix = "async " if inspect.iscoroutinefunction(function) else ""
+    return f"{prefix}{function.__name__}({', '.join(parameters)}) -> {_format_type(signature.return_annotation)}"
+
+
+def _format_default(default: object) -> str:
     if inspect.isfunction(default):
         return "..."
     return f"{type(default).__name__}.{default.name}" if isinstance(default, enum.Enum) else repr(default)
 
 
-def _signature(function: Any, width: int | None = None) -> str:
-    """As it is written, without the self; on several lines where one would be wider than that."""
-    signature = inspect.signature(function)
-    words: list[str] = []
-    for one in signature.parameters.values():
-        if one.name == "self":
-            continue
-        if one.kind is one.KEYWORD_ONLY and "*" not in words:
-            words.append("*")
-        stars = "**" if one.kind is one.VAR_KEYWORD else ""
-        default = "" if one.default is one.empty else f" = {_value(one.default)}"
-        words.append(f"{stars}{one.name}: {_plain(one.annotation)}{default}")
-    name = f"{'async ' if inspect.iscoroutinefunction(function) else ''}{function.__name__}"
-    returned = _plain(signature.return_annotation)
-    line = f"{name}({', '.join(words)}) -> {returned}"
-    if width is None or len(line) <= width:
-        return line
-    return f"{name}(\n{''.join(f'    {word},{chr(10)}' for word in words)}) -> {returned}"
-
-
-def _plain(annotation: object) -> str:
-    """An annotation without the quotes that postponed ones have."""
+def _format_type(annotation: object) -> str:
     return str(annotation).replace("'", "").replace("typing.", "")
 
 
-def _doc(one: Any) -> str:
-    """Its own docstring, on one line: dataclasses without one get their signature, others their base's."""
+def _docstring(one: Any) -> str:
+    """Return the object's own docstring, ignoring one that is inherited or generated by `dataclass`."""
     doc = vars(one).get("__doc__") if inspect.isclass(one) else one.__doc__
     if not doc or (inspect.isclass(one) and doc.startswith(f"{one.__name__}(")):
         return ""
-    return " ".join(doc.split())
+    return inspect.cleandoc(doc)
+
+
+def _summary(one: type) -> str:
+    """Return the first paragraph of the docstring, on one line."""
+    return " ".join(_docstring(one).partition("\n\n")[0].split())

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 from pathlib import Path
 
 import pytest
 
+import drillyard
 from drillyard import api
 from drillyard.health.causes.catalogue import VERIFY_CAUSES
 from drillyard.health.causes.exit_rules import EXIT_RULES
@@ -78,9 +80,18 @@ def test_a_pattern_is_shown_as_its_alternatives(pattern: str, expected: list[str
 
 def test_the_api_page_lists_every_public_name() -> None:
     page = (DOCS / "reference/python-api.md").read_text()
-    assert [name for name in api.__all__ if f"### {name}\n" not in page and name != "DEFAULT_NAME"] == []
-    for record in ("Trouble", "Cause", "GateRow", "MemberRow", "DownReport", "NoSuchMember", "EvidenceLost"):
-        assert f"### {record}\n" in page, f"{record} is returned or raised"
+    listed = set(re.findall(r"^(?:### |\| `)(\w+)", page, re.MULTILINE))
+    assert {*api.__all__, *drillyard.__all__} - listed == {"DEFAULT_NAME"}
+
+
+def test_the_api_page_keeps_docstring_paragraphs() -> None:
+    summary, details = inspect.cleandoc(api.ClusterOptions.__doc__ or "").split("\n\n", 1)
+    assert f"{summary}\n\n{details}" in api_page.text()
+
+
+def test_the_api_page_reads_comments_above_and_beside_a_field() -> None:
+    source = "class Row:\n    # two\n    # lines\n    above: int\n    beside: int = 0  # inline\n    bare: int = 0\n"
+    assert api_page.field_comments(source) == {"above": "two lines", "beside": "inline", "bare": ""}
 
 
 @pytest.mark.parametrize("handle", ["Cluster", "Yard"])
