@@ -1,4 +1,4 @@
-"""Stubs answer at once, and a test that stands still for a moment is no member that hangs."""
+"""Shared fixtures for the tests that run against the stub cluster."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from drillyard.watch import observer
 
 
 @pytest.fixture(autouse=True)
-def _patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So long for an answer when there is one look only. Where a stub hangs the test undoes it, or waits for it."""
+def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Raise the probe timeouts so that a slow test machine is not mistaken for a hung member.
+
+    Tests that make a stub hang either lower the timeouts again or wait for them.
+    """
     monkeypatch.setattr(observer, "SINGLE_CHECK_PATIENCE_S", 20.0)
     monkeypatch.setattr(evidence, "PD_TIMEOUT_S", 20.0)

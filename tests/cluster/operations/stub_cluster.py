@@ -1,7 +1,7 @@
-"""A cluster that says what a test wants it to say: stub PD and TiKV servers, and a runtime that only tells of them.
+"""A scriptable cluster made of stub PD and TiKV servers and a stub runtime.
 
-Every stub speaks the real protocols on a free port, so that clients and probes are tested over sockets; what it answers
-comes from `World`, which a test changes while it runs.
+Each stub speaks the real protocols on a free port, so clients and probes are tested over real sockets. Responses are
+built from `StubState`, which a test can change at any time.
 """
 
 from __future__ import annotations
@@ -40,15 +40,15 @@ TIKVS = ("tikv0", "tikv1", "tikv2")
 
 
 @dataclass
-class World:
-    """What the stubs answer. Per-member answers are keyed by name; a member in `hanging` answers nothing at all."""
+class StubState:
+    """The state that the stubs report. Per-member values are keyed by name, and members in `hanging` never respond."""
 
     cluster_id: dict[str, int] = field(default_factory=lambda: dict.fromkeys(PDS, CLUSTER))
     leader: dict[str, str] = field(default_factory=lambda: dict.fromkeys(PDS, "pd0"))
     own_health: dict[str, bool] = field(default_factory=lambda: dict.fromkeys(PDS, True))
     health: dict[str, bool] = field(default_factory=lambda: dict.fromkeys(PDS, True))
     hanging: set[str] = field(default_factory=set)
-    bodies: dict[str, tuple[int, bytes]] = field(default_factory=dict)  # path -> what to answer instead
+    bodies: dict[str, tuple[int, bytes]] = field(default_factory=dict)  # path -> (status, body) override
     timestamps: list[tuple[int, int]] = field(
         default_factory=lambda: [(int(time.time() * 1000), n) for n in range(1, 1000)]
     )
@@ -58,24 +58,24 @@ class World:
     regions: int = 1
     max_replicas: int = 3
     checks: dict[str, int] = field(default_factory=dict)
-    pending: set[int] = field(default_factory=set)  # the stores whose replicas still catch up
-    behind: set[int] = field(default_factory=set)  # the stores that confirm no entry; PD does not know
-    led_by: dict[int, int] = field(default_factory=dict)  # region -> the number of its leader, if that is not tikv0
-    deletes: list[tuple[str, int]] = field(default_factory=list)  # at which store, in which region
+    pending: set[int] = field(default_factory=set)  # IDs of stores with pending peers
+    behind: set[int] = field(default_factory=set)  # IDs of stores that lag without PD knowing
+    led_by: dict[int, int] = field(default_factory=dict)  # region ID -> index of the leader store (default 0)
+    deletes: list[tuple[str, int]] = field(default_factory=list)  # (store name, region ID)
     keys: dict[bytes, bytes] = field(default_factory=dict)
     refusal: errorpb.Error | None = None
-    written_at: float = 0.0  # the last put that was done
+    written_at: float = 0.0  # time of the last successful put
     error_text: str = ""
     loses_writes: bool = False
     puts: int = 0
-    asked: list[str] = field(default_factory=list)  # of the PD members, over HTTP
-    asked_for_members: list[str] = field(default_factory=list)  # the PD members, over gRPC
+    asked: list[str] = field(default_factory=list)  # HTTP paths requested from PD
+    asked_for_members: list[str] = field(default_factory=list)  # PD members that received a GetMembers call
     scan_refusal: str = ""
-    returning_keys: int = 0  # how many deletions of a range are followed by somebody's write
+    returning_keys: int = 0  # number of range deletions that are followed by a simulated client write
 
 
 def regions_of(count: int) -> list[metapb.Region]:
-    """So many regions, from 2 on, with a peer on each store."""
+    """Return `count` regions with IDs starting at 2, each with a peer on every store."""
     bounds = [b"", *(b"%04d" % at for at in range(1, count)), b""]
     peers = [metapb.Peer(id=10 + at, store_id=at + 1) for at in range(3)]
     epoch = metapb.RegionEpoch(conf_ver=5, version=1)
@@ -86,10 +86,10 @@ def regions_of(count: int) -> list[metapb.Region]:
 
 
 class StubCluster:
-    """Servers for three PD and three TiKV. Use as an async context."""
+    """An async context manager that runs three stub PD servers and three stub TiKV servers."""
 
     def __init__(self, directory: Path) -> None:
-        self.world = World()
+        self.world = StubState()
         self.directory = directory
         self._log = open_log(os.devnull)
         self._listeners: dict[tuple[str, Purpose], PortListener] = {}
@@ -113,8 +113,8 @@ class StubCluster:
         for listener in self._listeners.values():
             await listener.close()
 
-    def access(self, listener: Heard | None = None) -> ClusterAccess:
-        return Scope(cast(Runtimes, self.runtime), Clock(), listener or Heard()).access("stub")
+    def access(self, listener: RecordingListener | None = None) -> ClusterAccess:
+        return Scope(cast(Runtimes, self.runtime), Clock(), listener or RecordingListener()).access("stub")
 
     async def cut(self, name: str) -> None:
         """Close every port of a member."""
@@ -127,7 +127,7 @@ class StubCluster:
         await listener.start("127.0.0.1", 0, handlers, router)
         self._listeners[name, purpose] = listener
 
-    async def _gate(self, name: str) -> None:
+    async def _block_if_hanging(self, name: str) -> None:
         if name in self.world.hanging:
             await asyncio.Event().wait()  # until the caller hangs up
 
@@ -138,7 +138,7 @@ class StubCluster:
 
         async def answer(request: HttpRequest) -> HttpResponse:
             self.world.asked.append(request.path)
-            await self._gate(name)
+            await self._block_if_hanging(name)
             if request.path in self.world.bodies:
                 status, body = self.world.bodies[request.path]
                 return HttpResponse(status, body, "text/plain")
@@ -199,7 +199,7 @@ class StubCluster:
 
         async def members(_: pdpb.GetMembersRequest) -> pdpb.GetMembersResponse:
             world.asked_for_members.append(name)
-            await self._gate(name)
+            await self._block_if_hanging(name)
             listed = [
                 pdpb.Member(
                     name=pd,
@@ -224,7 +224,7 @@ class StubCluster:
             return pdpb.GetRegionResponse(region=found, leader=found.peers[0])
 
         async def scan_regions(request: pdpb.ScanRegionsRequest) -> pdpb.ScanRegionsResponse:
-            await self._gate(name)
+            await self._block_if_hanging(name)
             found = regions_of(world.regions)[: request.limit]
             return pdpb.ScanRegionsResponse(regions=[pdpb.Region(region=one, leader=one.peers[0]) for one in found])
 
@@ -246,11 +246,11 @@ class StubCluster:
         router = Router()
 
         async def answer(_: HttpRequest) -> HttpResponse:
-            await self._gate(name)
+            await self._block_if_hanging(name)
             return HttpResponse()
 
         async def region(request: HttpRequest) -> HttpResponse:
-            await self._gate(name)
+            await self._block_if_hanging(name)
             peers = self._region(int(request.params["id"]))["peers"]
             voters = {str(one["id"]): {"matched": 6 if one["store_id"] in self.world.behind else 7} for one in peers}
             status = {"hard_state": {"commit": 7}, "soft_state": {"raft_state": "Leader"}, "voters": voters}
@@ -268,7 +268,7 @@ class StubCluster:
         world = self.world
 
         async def put(request: kvrpcpb.RawPutRequest) -> kvrpcpb.RawPutResponse:
-            await self._gate(name)
+            await self._block_if_hanging(name)
             world.puts += 1
             if world.refusal is not None:
                 return kvrpcpb.RawPutResponse(region_error=world.refusal)
@@ -280,7 +280,7 @@ class StubCluster:
             return kvrpcpb.RawPutResponse()
 
         async def get(request: kvrpcpb.RawGetRequest) -> kvrpcpb.RawGetResponse:
-            await self._gate(name)
+            await self._block_if_hanging(name)
             value = world.keys.get(request.key)
             return kvrpcpb.RawGetResponse(value=value or b"", not_found=value is None)
 
@@ -335,7 +335,7 @@ def _family_refusal(name: str) -> str:
 
 
 class StubRuntime:
-    """Tells of members that "run"; `end` makes one exit, as the keeper would push it."""
+    """A runtime that reports member states without running any processes. `end` simulates a member's exit."""
 
     name = "stub"
 
@@ -350,8 +350,8 @@ class StubRuntime:
         self.rest_starts = 0
         self.rest_refusal: RuntimeRefusal | None = None
         self.operated: list[tuple[str, str]] = []
-        self.at_operation: Callable[[str], None] = lambda member: None  # hears of each member that something is done to
-        self.after_start: Callable[[str], None] = lambda member: None  # hears of each member that was started
+        self.at_operation: Callable[[str], None] = lambda member: None  # called after any operation but start
+        self.after_start: Callable[[str], None] = lambda member: None  # called after each start
         for part in ("data", "logs", "config"):
             (directory / part).mkdir(parents=True, exist_ok=True)
         self._members = {member.name: self._member(member.name, member.role) for member in topology.members}
@@ -359,8 +359,8 @@ class StubRuntime:
     def is_attached(self, name: str) -> bool:
         return False
 
-    def remembered(self, name: str) -> None:
-        """There is no plan from an earlier start."""
+    def load_plan(self, name: str) -> None:
+        """Return None, because the stub has no saved plan."""
 
     def _member(self, name: str, role: Role) -> DeployedMember:
         log = self._directory / "logs" / f"{name}.log"
@@ -394,14 +394,14 @@ class StubRuntime:
         return Deployment(name, "stub", self.abilities, directory, topology, members, 1, 0.0, network=self.network)
 
     async def prepare(self, request: UpRequest) -> None:
-        """There is nothing to plan: what `up` finds runs already."""
+        """Do nothing, because the stub servers are already running."""
 
     def hold_back(self, *members: str) -> None:
         for member in members:
             self.change(member, running=False, pid=None, started_at=None, starts=0)
 
     async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
-        """A start and a resume change the member; of the others nothing is done but what a test does then."""
+        """Record the operation and call the test's hook. Only start and resume change the member's state."""
         if operation is Operation.START:
             self.started_again.append(member)
             self.change(member, running=True, pid=5000)
@@ -421,7 +421,7 @@ class StubRuntime:
             self.change(member, running=True, pid=5000, started_at=time.time() - 1, starts=1)
             self.after_start(member)
 
-    async def tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
+    async def log_tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
         found = self._members[member]
         paths = logs.sort_by_mtime((found.log_path, found.out_path))
         return tuple(LogTail(str(path), logs.tail_lines(path, lines)) for path in paths)
@@ -443,8 +443,8 @@ class StubRuntime:
             yield await queue.get()
 
 
-class Heard:
-    """A listener that remembers."""
+class RecordingListener:
+    """A progress listener that records everything it receives."""
 
     def __init__(self) -> None:
         self.pictures: list[ClusterStatus] = []

@@ -1,4 +1,4 @@
-"""The names of members in a hosts file: written, replaced, and gone before their addresses are somebody else's."""
+"""Tests for adding member names to a hosts file, replacing them, and removing them on `down`."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_a_second_deployment_takes_the_place_of_the_first(tmp_path: Path, file: 
     assert text_of(file) == OWN
 
 
-def test_names_that_nobody_could_use_are_refused(tmp_path: Path, file: Path) -> None:
+def test_cluster_without_container_network_is_rejected(tmp_path: Path, file: Path) -> None:
     async def run() -> None:
         async with StubCluster(tmp_path) as stub:
             with pytest.raises(NotSupported, match="run directly on this machine"):
@@ -79,7 +79,7 @@ def test_down_removes_the_names_of_its_own_deployment(tmp_path: Path, file: Path
     block = format_block(b, {"pd0": "127.0.0.2"})
     file.write_text(block)
     assert down("a").is_clean
-    assert text_of(file) == block, "it is of another deployment"
+    assert text_of(file) == block, "the block belongs to another cluster"
     file.write_text(f"{BEGIN} {b}\n")
     report = down("b")
     assert not report.is_clean
@@ -89,7 +89,7 @@ def test_down_removes_the_names_of_its_own_deployment(tmp_path: Path, file: Path
     assert text_of(file) == ""
 
 
-def test_a_file_that_cannot_be_changed_is_named(tmp_path: Path) -> None:
+def test_error_includes_path_of_unwritable_file(tmp_path: Path) -> None:
     (tmp_path / "hosts").mkdir()
     with pytest.raises(RuntimeRefusal, match=r"cannot modify .*/hosts:"):
         hosts_file.remove(tmp_path / "hosts")

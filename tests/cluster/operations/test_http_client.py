@@ -1,4 +1,4 @@
-"""The small HTTP client against servers that misbehave."""
+"""Tests for the HTTP client against misbehaving servers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi"
 
 
 class Server:
-    """A server whose every connection is handed to `serve`; counts them."""
+    """A server that counts its connections and passes each one to `serve`."""
 
     def __init__(self, serve: Serve) -> None:
         self._serve = serve
@@ -67,9 +67,9 @@ def answering(answer: bytes) -> Serve:
         (b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nto the end", b"to the end"),
         (b"HTTP/1.0 200 OK\r\n\r\nold", b"old"),
     ],
-    ids=["length", "chunked", "to the end", "1.0"],
+    ids=["length", "chunked", "until EOF", "1.0"],
 )
-def test_every_way_to_end_a_body(answer: bytes, body: bytes) -> None:
+def test_body_framing(answer: bytes, body: bytes) -> None:
     assert get_once(answering(answer)) == HttpClientResponse(200, body)
 
 
@@ -82,13 +82,13 @@ def test_every_way_to_end_a_body(answer: bytes, body: bytes) -> None:
     ],
     ids=["another protocol", "nothing", "half a body"],
 )
-def test_what_is_no_answer_is_told_as_what_it_is(answer: bytes, kind: str, words: str) -> None:
+def test_invalid_response_is_classified(answer: bytes, kind: str, words: str) -> None:
     with pytest.raises(CallFailed, match=words) as raised:
         get_once(answering(answer))
     assert raised.value.kind == kind
 
 
-def test_a_server_that_hangs_is_given_up() -> None:
+def test_hung_server_times_out() -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await asyncio.Event().wait()
 
@@ -97,7 +97,7 @@ def test_a_server_that_hangs_is_given_up() -> None:
     assert raised.value.kind == calls.TIMED_OUT
 
 
-def test_a_body_without_end_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_body_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_client, "MAX_RESPONSE_BYTES", 1 << 20)
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -113,7 +113,7 @@ def test_a_body_without_end_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None
         get_once(serve)
 
 
-def test_a_connection_is_kept_and_one_more_made_when_asked_at_once() -> None:
+def test_connections_are_reused_unless_requests_overlap() -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while await reader.read(1 << 16):
             writer.write(OK)
@@ -130,10 +130,10 @@ def test_a_connection_is_kept_and_one_more_made_when_asked_at_once() -> None:
     assert asyncio.run(run()) == (1, 2)
 
 
-def test_a_kept_connection_that_was_closed_meanwhile_is_replaced() -> None:
+def test_closed_idle_connection_is_replaced() -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await read_head(reader)
-        writer.write(OK)  # and then closes, without having said so
+        writer.write(OK)  # the response has no `Connection: close` header
         writer.close()
 
     async def run() -> int:
@@ -146,7 +146,7 @@ def test_a_kept_connection_that_was_closed_meanwhile_is_replaced() -> None:
     assert asyncio.run(run()) == 3
 
 
-def test_a_redirect_is_an_answer_and_not_followed() -> None:
+def test_redirect_is_not_followed() -> None:
     async def run() -> None:
         async with Server(answering(b"HTTP/1.1 307 Temporary\r\nLocation: /y\r\nContent-Length: 0\r\n\r\n")) as client:
             with pytest.raises(CallFailed, match="answered HTTP 307") as raised:
@@ -156,7 +156,7 @@ def test_a_redirect_is_an_answer_and_not_followed() -> None:
     asyncio.run(run())
 
 
-def test_a_request_that_changes_something_is_sent_once_with_its_body() -> None:
+def test_post_is_sent_once_with_its_body() -> None:
     heard: list[bytes] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

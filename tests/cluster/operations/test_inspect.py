@@ -1,4 +1,4 @@
-"""What the members' logs say, read from their files."""
+"""Tests for reading members' log files."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from drillyard.operations import status
     ("log_at", "out_at", "told"),
     [(1000, 2000, ["log", "out"]), (2000, 1000, ["out", "log"]), (1000, 1000, ["log", "out"])],
 )
-def test_what_was_written_last_is_told_last(tmp_path: Path, log_at: int, out_at: int, told: list[str]) -> None:
+def test_log_files_are_ordered_by_modification_time(tmp_path: Path, log_at: int, out_at: int, told: list[str]) -> None:
     async def run() -> list[str]:
         async with StubCluster(tmp_path) as stub:
             cluster = stub.access()
@@ -31,7 +31,7 @@ def test_what_was_written_last_is_told_last(tmp_path: Path, log_at: int, out_at:
 
 
 STAMPED = tuple(f"[2026/12/18 08:00:0{second}.000 +00:00] [INFO] {second}" for second in range(4))
-AT = 1766044800.0 + 365 * 86400  # the first of them
+AT = 1766044800.0 + 365 * 86400  # timestamp of STAMPED[0]
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,7 @@ AT = 1766044800.0 + 365 * 86400  # the first of them
         (("no line", "tells its time"), AT, 10, ("no line", "tells its time")),
     ],
 )
-def test_a_log_is_told_from_a_time_on(
+def test_logs_since_timestamp(
     tmp_path: Path, lines: tuple[str, ...], since: float, most: int, told: tuple[str, ...]
 ) -> None:
     async def run() -> tuple[str, ...]:
@@ -58,6 +58,6 @@ def test_a_log_is_told_from_a_time_on(
     assert asyncio.run(run()) == told
 
 
-def test_lines_come_without_their_escape_codes() -> None:
+def test_escape_codes_are_stripped() -> None:
     coloured = "\x1b[2m2026-12-18\x1b[0m \x1b[1;32m INFO\x1b[0m [raft] \x1b[Kready"
     assert status.without_escape_codes(coloured) == "2026-12-18  INFO [raft] ready"

@@ -1,4 +1,4 @@
-"""Measuring an operation over sockets, on stubs that lose, refuse and hang as they are told."""
+"""Tests for outage measurement, using stubs that lose writes, reject requests or hang."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from stub_cluster import PDS, Heard, StubCluster, regions_of
+from stub_cluster import PDS, RecordingListener, StubCluster, regions_of
 
 from drillyard.errors import Misuse, NoSuchMember, RuntimeRefusal
 from drillyard.health.report import ReportOutcome
@@ -22,48 +22,50 @@ from drillyard.system.waiting import Clock, Deadline, poll_until
 from drillyard.wire import errorpb
 from drillyard.wire.keys import PROBE_PREFIX
 
-Strike = Callable[[StubCluster], None]
+StubChange = Callable[[StubCluster], None]
 NOT_LEADER = errorpb.Error(message="peer is not leader", not_leader=errorpb.NotLeader(region_id=2))
-PATIENCE_S = 60.0
-AWAY_S = 0.3
+TIMEOUT_S = 60.0
+OUTAGE_S = 0.3
 
 
-def order(member: str = "tikv0", operation: Operation = Operation.KILL, timeout_s: float = PATIENCE_S) -> OutageRequest:
+def outage_request(
+    member: str = "tikv0", operation: Operation = Operation.KILL, timeout_s: float = TIMEOUT_S
+) -> OutageRequest:
     return OutageRequest("stub", operation, member, timeout_s)
 
 
-def measured(
-    directory: Path, strike: Strike, wanted: OutageRequest | None = None, prepare: Strike = lambda stub: None
+def run_measurement(
+    directory: Path, strike: StubChange, wanted: OutageRequest | None = None, prepare: StubChange = lambda stub: None
 ) -> tuple[OutageReport, StubCluster]:
-    """One measurement of a stub cluster; `strike` is what the operation does to it."""
+    """Measure one outage on a stub cluster. `strike` simulates the effect of the operation."""
 
     async def run() -> tuple[OutageReport, StubCluster]:
         async with StubCluster(directory) as stub:
             prepare(stub)
             stub.runtime.at_operation = lambda member: strike(stub)
-            return await measure_outage.measure(stub.access(), wanted or order()), stub
+            return await measure_outage.measure(stub.access(), wanted or outage_request()), stub
 
     return asyncio.run(run())
 
 
 def refuse_for_a_while(stub: StubCluster) -> None:
     stub.world.refusal = NOT_LEADER
-    asyncio.get_running_loop().call_later(AWAY_S, setattr, stub.world, "refusal", None)
+    asyncio.get_running_loop().call_later(OUTAGE_S, setattr, stub.world, "refusal", None)
 
 
-def test_an_outage_with_nothing_lost_and_nothing_left_behind(tmp_path: Path) -> None:
-    last: list[float] = []  # good write before the refusals, and the moment of their end
+def test_outage_is_measured_and_probe_keys_are_removed(tmp_path: Path) -> None:
+    last: list[float] = []  # time of the last successful write, then the time at which the rejections stop
 
     def refuse(stub: StubCluster) -> None:
         refuse_for_a_while(stub)
         last.append(stub.world.written_at)
-        asyncio.get_running_loop().call_later(AWAY_S, lambda: last.append(time.time()))
+        asyncio.get_running_loop().call_later(OUTAGE_S, lambda: last.append(time.time()))
 
-    report, stub = measured(tmp_path, refuse)
+    report, stub = run_measurement(tmp_path, refuse)
     (one,) = report.regions
     assert stub.runtime.operated == [("kill", "tikv0")]
     assert one.gap is not None
-    assert last[0] <= one.gap.begins < last[1] <= one.gap.ends, "from the last good write to the next one"
+    assert last[0] <= one.gap.begins < last[1] <= one.gap.ends, "the gap runs from one successful write to the next"
     assert (one.region_id, one.lost, one.is_served, report.ending, report.trouble) == (
         2,
         0,
@@ -78,13 +80,13 @@ def test_an_outage_with_nothing_lost_and_nothing_left_behind(tmp_path: Path) -> 
     assert f"outage {one.gap.length_s:.3f} s; acknowledged writes lost: 0" in told[1]
 
 
-def test_acknowledged_writes_that_are_gone_are_counted_though_later_ones_hide_them(tmp_path: Path) -> None:
+def test_lost_writes_are_counted_despite_later_overwrites(tmp_path: Path) -> None:
     def lose_three(stub: StubCluster) -> None:
         refuse_for_a_while(stub)
         key = next(key for key in stub.world.keys if key.endswith(b"/0"))
         stub.world.keys[key] = b"%d" % (int(stub.world.keys[key]) - 3)
 
-    report, _ = measured(tmp_path, lose_three)
+    report, _ = run_measurement(tmp_path, lose_three)
     assert [one.lost for one in report.regions] == [3]
     assert report.regions[0].is_served
     assert report.ending is ReportOutcome.WRITES_LOST
@@ -92,8 +94,8 @@ def test_acknowledged_writes_that_are_gone_are_counted_though_later_ones_hide_th
     assert report.trouble.text == "3 acknowledged writes were lost"
 
 
-def test_a_member_that_nobody_misses(tmp_path: Path) -> None:
-    report, _ = measured(tmp_path, lambda stub: None, order("tikv2"))
+def test_killing_a_follower_causes_no_outage(tmp_path: Path) -> None:
+    report, _ = run_measurement(tmp_path, lambda stub: None, outage_request("tikv2"))
     (one,) = report.regions
     assert (one.gap, one.noticed, one.moved, one.lost, report.ending) == (None, None, None, 0, ReportOutcome.OK)
     assert "region 2: no outage seen: longest gap " in format_outage_report(report)[1]
@@ -101,9 +103,9 @@ def test_a_member_that_nobody_misses(tmp_path: Path) -> None:
 
 def test_slow_writes_are_not_reported_as_unavailable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Progress messages must agree with the final report, which counts only failed requests as an outage."""
-    monkeypatch.setattr(outage_clients, "ATTEMPT_S", PATIENCE_S)  # no write times out, even on a busy machine
+    monkeypatch.setattr(outage_clients, "ATTEMPT_S", TIMEOUT_S)  # no write times out, even on a busy machine
     stall_s = 5 * outage_clients.LATE_S
-    heard, responsive = Heard(), asyncio.Event()
+    heard, responsive = RecordingListener(), asyncio.Event()
     responsive.set()
 
     async def delay_response(store: str) -> None:
@@ -117,9 +119,9 @@ def test_slow_writes_are_not_reported_as_unavailable(tmp_path: Path, monkeypatch
 
     async def run() -> OutageReport:
         async with StubCluster(tmp_path) as stub:
-            monkeypatch.setattr(stub, "_gate", delay_response)
+            monkeypatch.setattr(stub, "_block_if_hanging", delay_response)
             stub.runtime.at_operation = stall
-            return await measure_outage.measure(stub.access(heard), order("tikv2"))
+            return await measure_outage.measure(stub.access(heard), outage_request("tikv2"))
 
     report = asyncio.run(run())
     assert report.regions[0].longest_s > outage_clients.LATE_S
@@ -127,7 +129,7 @@ def test_slow_writes_are_not_reported_as_unavailable(tmp_path: Path, monkeypatch
     assert [entry.text for entry in heard.entries if "unavailable" in entry.text] == []
 
 
-def test_a_stall_after_the_watch_changes_no_result(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stall_after_measurement_does_not_affect_result(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     end = OutageClient.end
 
     def stall_at_the_end(stub: StubCluster) -> None:
@@ -138,13 +140,15 @@ def test_a_stall_after_the_watch_changes_no_result(tmp_path: Path, monkeypatch: 
 
         monkeypatch.setattr(OutageClient, "end", stall)
 
-    report, stub = measured(tmp_path, stall_at_the_end, order("tikv2"))
+    report, stub = run_measurement(tmp_path, stall_at_the_end, outage_request("tikv2"))
     assert [(one.is_served, one.lost) for one in report.regions] == [(True, 0)]
     assert (report.ending, report.keys_left, stub.world.keys) == (ReportOutcome.OK, (), {})
 
 
-def test_not_served_again_is_a_result(tmp_path: Path) -> None:
-    report, stub = measured(tmp_path, lambda stub: setattr(stub.world, "refusal", NOT_LEADER), order(timeout_s=2.0))
+def test_failure_to_recover_is_reported(tmp_path: Path) -> None:
+    report, stub = run_measurement(
+        tmp_path, lambda stub: setattr(stub.world, "refusal", NOT_LEADER), outage_request(timeout_s=2.0)
+    )
     (one,) = report.regions
     assert (one.is_served, one.lost, report.ending) == (False, None, ReportOutcome.NOT_READY)
     assert report.trouble is not None
@@ -153,8 +157,10 @@ def test_not_served_again_is_a_result(tmp_path: Path) -> None:
     assert stub.world.keys == {}
 
 
-def test_a_leader_that_hangs_hides_nothing(tmp_path: Path) -> None:
-    report, _ = measured(tmp_path, lambda stub: stub.world.hanging.add("tikv0"), order(operation=Operation.PAUSE))
+def test_failover_is_detected_while_old_leader_hangs(tmp_path: Path) -> None:
+    report, _ = run_measurement(
+        tmp_path, lambda stub: stub.world.hanging.add("tikv0"), outage_request(operation=Operation.PAUSE)
+    )
     (one,) = report.regions
     assert one.gap is not None
     assert (one.gap.left, one.gap.came in ("tikv1", "tikv2"), one.is_served, one.lost) == ("tikv0", True, True, 0)
@@ -169,7 +175,7 @@ def test_timestamps_are_measured_when_the_member_is_a_pd(tmp_path: Path) -> None
     def many(stub: StubCluster) -> None:
         stub.world.timestamps = [(500, number) for number in range(1, 100_000)]
 
-    report, _ = measured(tmp_path, move_pd, order("pd0", Operation.PAUSE), many)
+    report, _ = run_measurement(tmp_path, move_pd, outage_request("pd0", Operation.PAUSE), many)
     assert report.timestamps is not None
     assert (report.timestamps.lost, report.ending) == (0, ReportOutcome.OK)
     for one in report.outages:
@@ -177,33 +183,33 @@ def test_timestamps_are_measured_when_the_member_is_a_pd(tmp_path: Path) -> None
         assert (one.noticed.word, one.noticed.after) == (PdChangeKind.PD_LEADER, "pd1")
 
 
-def test_timestamps_that_go_back_are_told(tmp_path: Path) -> None:
+def test_decreasing_timestamps_are_reported(tmp_path: Path) -> None:
     def back(stub: StubCluster) -> None:
         stub.world.timestamps = [(400, 1), *((600, number) for number in range(1, 100_000))]
 
     def many(stub: StubCluster) -> None:
         stub.world.timestamps = [(500, number) for number in range(1, 100_000)]
 
-    report, _ = measured(tmp_path, back, order("pd0"), many)
+    report, _ = run_measurement(tmp_path, back, outage_request("pd0"), many)
     assert report.timestamps is not None
     assert (report.timestamps.lost, report.ending) == (1, ReportOutcome.WRITES_LOST)
     assert report.trouble is not None
     assert report.trouble.text == "1 timestamp went backwards"
 
 
-def test_many_regions_are_measured_in_part_and_that_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_regions_above_the_limit_are_reported_as_unmeasured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(measure_outage, "MOST_REGIONS", 8)
     seen: set[bytes] = set()
 
     def prepare(stub: StubCluster) -> None:
         stub.world.regions = 10
 
-    report, stub = measured(tmp_path, lambda stub: seen.update(stub.world.keys), prepare=prepare)
+    report, stub = run_measurement(tmp_path, lambda stub: seen.update(stub.world.keys), prepare=prepare)
     assert [one.region_id for one in report.regions] == [*range(2, 10)]
     assert report.left_out == 2
     assert "not measured: 2 of 10 regions" in format_outage_report(report)
-    assert report.pace_s > measure_outage.PACE_S, "all together write no more often than few"
-    assert len({key for key in seen if key.endswith(b"/0")}) == 8, "each has a key of its own"
+    assert report.pace_s > measure_outage.PACE_S, "more regions must not raise the total write rate"
+    assert len({key for key in seen if key.endswith(b"/0")}) == 8, "each region has its own key"
     assert stub.world.keys == {}
 
 
@@ -215,24 +221,24 @@ def test_many_regions_are_measured_in_part_and_that_is_told(tmp_path: Path, monk
     ],
     ids=["a region that refuses", "no PD leader"],
 )
-def test_nothing_is_done_to_what_is_not_served_before(tmp_path: Path, prepare: Strike, why: str) -> None:
+def test_operation_is_skipped_if_cluster_is_already_unavailable(tmp_path: Path, prepare: StubChange, why: str) -> None:
     struck: list[StubCluster] = []
     with pytest.raises(RuntimeRefusal, match=f"tikv0 was not killed.*{why}"):
-        measured(tmp_path, struck.append, order(timeout_s=1.0), prepare)
+        run_measurement(tmp_path, struck.append, outage_request(timeout_s=1.0), prepare)
     assert struck == []
 
 
-def test_an_interruption_tells_what_is_known_and_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_interruption_reports_partial_results_and_cleans_up(tmp_path: Path) -> None:
     async def run() -> None:
         async with StubCluster(tmp_path) as stub:
             stub.runtime.at_operation = lambda member: setattr(stub.world, "refusal", NOT_LEADER)
-            heard = Heard()
-            task = asyncio.create_task(measure_outage.measure(stub.access(heard), order()))
+            heard = RecordingListener()
+            task = asyncio.create_task(measure_outage.measure(stub.access(heard), outage_request()))
 
-            async def is_told() -> bool | None:
+            async def is_reported() -> bool | None:
                 return any(entry.text == "unavailable: region 2" for entry in heard.entries) or None
 
-            assert await poll_until(is_told, Deadline.after(Clock(), PATIENCE_S))
+            assert await poll_until(is_reported, Deadline.after(Clock(), TIMEOUT_S))
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
@@ -247,14 +253,14 @@ def test_an_interruption_tells_what_is_known_and_leaves_nothing_behind(tmp_path:
 def test_an_interruption_before_the_operation_does_nothing(tmp_path: Path) -> None:
     async def run() -> None:
         async with StubCluster(tmp_path) as stub:
-            stub.world.refusal = NOT_LEADER  # so that it never gets warm
-            heard = Heard()
-            task = asyncio.create_task(measure_outage.measure(stub.access(heard), order()))
+            stub.world.refusal = NOT_LEADER  # keeps the measurement in its warm-up phase
+            heard = RecordingListener()
+            task = asyncio.create_task(measure_outage.measure(stub.access(heard), outage_request()))
 
             async def writes() -> bool | None:
                 return bool(stub.world.puts) or None
 
-            assert await poll_until(writes, Deadline.after(Clock(), PATIENCE_S), poll_s=0.001)
+            assert await poll_until(writes, Deadline.after(Clock(), TIMEOUT_S), poll_s=0.001)
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
@@ -268,14 +274,14 @@ def test_an_interruption_before_the_operation_does_nothing(tmp_path: Path) -> No
 @pytest.mark.parametrize(
     ("wanted", "error", "told"),
     [
-        (order(operation=Operation.START), Misuse, "start causes no outage to measure"),
-        (order(timeout_s=0), Misuse, "must be above 0"),
-        (order("tikv9"), NoSuchMember, "no member 'tikv9'"),
+        (outage_request(operation=Operation.START), Misuse, "start causes no outage to measure"),
+        (outage_request(timeout_s=0), Misuse, "must be above 0"),
+        (outage_request("tikv9"), NoSuchMember, "no member 'tikv9'"),
     ],
 )
 def test_misuse(tmp_path: Path, wanted: OutageRequest, error: type[Exception], told: str) -> None:
     with pytest.raises(error, match=told):
-        measured(tmp_path, lambda stub: None, wanted)
+        run_measurement(tmp_path, lambda stub: None, wanted)
 
 
 NONCE = b"12345678"

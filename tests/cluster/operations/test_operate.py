@@ -1,4 +1,4 @@
-"""Operations on one member: what a runtime cannot do is refused before it is tried."""
+"""Tests that an operation on a member is rejected up front if the runtime does not support it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from drillyard.model.deployment import Operation
 from drillyard.operations.operate import operate
 
 
-def test_what_the_runtime_cannot_do_is_refused_before_it_is_tried(tmp_path: Path) -> None:
+def test_unsupported_operation_is_rejected_up_front(tmp_path: Path) -> None:
     async def run() -> None:
         async with StubCluster(tmp_path) as stub:
             stub.runtime.abilities = frozenset(Operation) - {Operation.PAUSE}

@@ -1,4 +1,4 @@
-"""The RawKV client that never retries in silence: each way to fail, and what it says about the write."""
+"""Tests for the RawKV client, which never retries and classifies each write as succeeded, failed or unknown."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_reads_and_writes(tmp_path: Path) -> None:
         assert (await client.put(b"a", b"1")).is_ok
         assert (await client.get(b"a")).value == b"1"
         assert (await client.put(b"b", b"")).is_ok
-        assert (await client.get(b"b")).value == b"", "an empty value is no missing key"
+        assert (await client.get(b"b")).value == b"", "an empty value differs from a missing key"
         assert (await client.scan(b"", b"", 10)).pairs == ((b"a", b"1"), (b"b", b""))
         assert (await client.scan(b"", b"", 1)).pairs == ((b"a", b"1"),)
         assert (await client.delete(b"b")).is_ok
@@ -43,7 +43,7 @@ def test_reads_and_writes(tmp_path: Path) -> None:
     with_client(tmp_path, work)
 
 
-def test_compare_and_swap_tells_what_was_there(tmp_path: Path) -> None:
+def test_compare_and_swap_returns_previous_value(tmp_path: Path) -> None:
     async def work(client: RawClient, _: StubCluster) -> None:
         first = await client.compare_and_swap(b"k", None, b"1")
         assert (first.swapped, first.previous) == (True, None)
@@ -66,7 +66,7 @@ REFUSALS = [
 
 
 @pytest.mark.parametrize(("error", "result", "kind"), REFUSALS, ids=[kind for _, _, kind in REFUSALS])
-def test_a_region_error_is_told_once_and_never_retried(
+def test_region_error_is_returned_without_retry(
     tmp_path: Path, error: errorpb.Error, result: AttemptResult, kind: str
 ) -> None:
     async def work(client: RawClient, stub: StubCluster) -> None:
@@ -81,7 +81,7 @@ def test_a_region_error_is_told_once_and_never_retried(
     with_client(tmp_path, work)
 
 
-def test_a_write_without_an_answer_is_unknown_and_a_read_failed(tmp_path: Path) -> None:
+def test_timeout_makes_write_unknown_and_read_failed(tmp_path: Path) -> None:
     async def work(client: RawClient, stub: StubCluster) -> None:
         assert (await client.put(b"a", b"1")).is_ok
         stub.world.hanging = {"tikv0"}

@@ -1,4 +1,4 @@
-"""A warm reset over sockets: what is brought back, what is deleted, and what is told of one that fails."""
+"""Tests for resetting a running cluster: restoring members, deleting keys and reporting failures."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from stub_cluster import StubCluster, World
+from stub_cluster import StubCluster, StubState
 
 from drillyard.errors import RuntimeRefusal
 from drillyard.health.report import ReportOutcome, ResetReport
@@ -16,13 +16,13 @@ from drillyard.model.member import Exit
 from drillyard.operations.reset import reset
 
 Arrange = Callable[[StubCluster], object]
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
 
 def after_reset(
-    directory: Path, arrange: Arrange = lambda stub: None, timeout_s: float = PATIENCE_S
-) -> tuple[ResetReport, World]:
-    async def run() -> tuple[ResetReport, World]:
+    directory: Path, arrange: Arrange = lambda stub: None, timeout_s: float = TIMEOUT_S
+) -> tuple[ResetReport, StubState]:
+    async def run() -> tuple[ResetReport, StubState]:
         async with StubCluster(directory) as stub:
             stub.world.keys.update({b"": b"empty key", b"a": b"1", b"\xff\xff\xff\xff": b"last"})
             arrange(stub)
@@ -31,7 +31,7 @@ def after_reset(
     return asyncio.run(run())
 
 
-def test_every_key_goes_and_every_member_comes_back(tmp_path: Path) -> None:
+def test_reset_deletes_all_keys_and_restores_all_members(tmp_path: Path) -> None:
     def arrange(stub: StubCluster) -> None:
         stub.runtime.change("tikv1", running=False, pid=None, exit=Exit(None, 9, True, time.time() - 5))
         stub.runtime.change("pd2", paused=True)
@@ -43,7 +43,7 @@ def test_every_key_goes_and_every_member_comes_back(tmp_path: Path) -> None:
     assert world.keys == {}
 
 
-def test_what_is_as_new_is_left_alone(tmp_path: Path) -> None:
+def test_reset_of_clean_cluster_changes_nothing(tmp_path: Path) -> None:
     done, _ = after_reset(tmp_path, lambda stub: stub.world.keys.clear())
     assert done.ending is ReportOutcome.OK
     assert (done.started, done.resumed, done.is_data_deleted) == ((), (), False)
@@ -57,13 +57,13 @@ def test_a_write_that_comes_late_is_deleted_too(tmp_path: Path) -> None:
 
 NOT_EMPTIED = [
     (
-        "a store that refuses",
+        "the store rejects the scan",
         lambda stub: setattr(stub.world, "scan_refusal", "api version in the request, V1, does not match"),
-        PATIENCE_S,
+        TIMEOUT_S,
         "a scan of column family default failed: api version in the request, V1, does not match",
     ),
     (
-        "somebody who goes on writing",
+        "a client keeps writing",
         lambda stub: setattr(stub.world, "returning_keys", 1 << 60),
         2.0,
         "new keys appeared in column family default after the deletion: a client is writing",
@@ -74,7 +74,7 @@ NOT_EMPTIED = [
 @pytest.mark.parametrize(
     ("arrange", "timeout_s", "told"), [case[1:] for case in NOT_EMPTIED], ids=[case[0] for case in NOT_EMPTIED]
 )
-def test_what_cannot_be_emptied_is_told_with_evidence(
+def test_failed_deletion_is_reported_with_evidence(
     tmp_path: Path, arrange: Arrange, timeout_s: float, told: str
 ) -> None:
     done, _ = after_reset(tmp_path, arrange, timeout_s)
@@ -85,7 +85,7 @@ def test_what_cannot_be_emptied_is_told_with_evidence(
     assert (Path(trouble.evidence) / "report.json").is_file()
 
 
-def test_a_gate_that_stays_closed_ends_it_and_nothing_is_deleted(tmp_path: Path) -> None:
+def test_failing_health_check_aborts_reset_before_deletion(tmp_path: Path) -> None:
     done, world = after_reset(tmp_path, lambda stub: stub.world.health.update(pd1=False), 1.0)
     assert done.ending is ReportOutcome.NOT_READY
     assert done.report.trouble is not None
@@ -94,7 +94,7 @@ def test_a_gate_that_stays_closed_ends_it_and_nothing_is_deleted(tmp_path: Path)
     assert world.keys
 
 
-def test_an_end_that_nobody_asked_for_is_kept_before_anything_is_changed(tmp_path: Path) -> None:
+def test_evidence_of_unexpected_exit_is_saved_before_reset(tmp_path: Path) -> None:
     def arrange(stub: StubCluster) -> None:
         stub.runtime.change("tikv2", running=False, pid=None, exit=Exit(1, None, False, time.time()))
 
@@ -103,8 +103,8 @@ def test_an_end_that_nobody_asked_for_is_kept_before_anything_is_changed(tmp_pat
     assert '"code": 1' in (Path(done.evidence) / "members.json").read_text()
 
 
-def test_a_member_that_was_about_to_end_is_started_once_more(tmp_path: Path) -> None:
-    """Its end is seen by the wait, and so is that of one that cannot live."""
+def test_member_that_exits_during_reset_is_restarted_once(tmp_path: Path) -> None:
+    """A member that exits once during the reset is restarted. If it keeps exiting, the reset fails."""
 
     def ends(stub: StubCluster, times: int) -> None:
         def end(_: str) -> None:
@@ -126,10 +126,10 @@ def test_a_member_that_was_about_to_end_is_started_once_more(tmp_path: Path) -> 
     assert world.keys
 
 
-def test_without_room_for_evidence_nothing_is_changed(tmp_path: Path) -> None:
+def test_reset_aborts_if_evidence_cannot_be_saved(tmp_path: Path) -> None:
     (tmp_path / "evidence").write_text("no directory")
 
-    async def run() -> World:
+    async def run() -> StubState:
         async with StubCluster(tmp_path) as stub:
             stub.world.keys[b"a"] = b"1"
             stub.runtime.change("tikv2", running=False, pid=None, exit=Exit(1, None, False, time.time()))

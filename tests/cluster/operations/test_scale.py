@@ -1,4 +1,4 @@
-"""`scale` on real processes: the keeper adds and removes members under load, and no acknowledged write is lost."""
+"""Tests that `scale` adds and removes member processes under load without losing acknowledged writes."""
 
 from __future__ import annotations
 
@@ -28,6 +28,6 @@ def test_a_cluster_grows_and_shrinks_under_load_and_keeps_its_data(tmp_path: Pat
             await cluster.down()
             report = await Yard(tmp_path).up(ClusterOptions(pd=1, tikv=2, timeout_s=PATIENCE_S), "sized")
             assert report.is_ready, report.trouble
-            assert await names(cluster) == ["pd0", "tikv0", "tikv1"], "a cluster that is down grows with `up`"
+            assert await names(cluster) == ["pd0", "tikv0", "tikv1"], "`up` can scale out a stopped cluster"
 
     asyncio.run(run())

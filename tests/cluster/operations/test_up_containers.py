@@ -1,5 +1,4 @@
-"""Waiting for a start on a runtime that holds stores back and has a restart policy: what is started when, what is
-ignored, and what ends the wait with which cause."""
+"""Tests for `up` on a runtime that has a restart policy and starts the stores only after PD is ready."""
 
 from __future__ import annotations
 
@@ -11,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from stub_cluster import TIKVS, Heard, StubCluster
+from stub_cluster import TIKVS, RecordingListener, StubCluster
 
 from drillyard.health.checks import CheckStatus, HealthCheck
 from drillyard.health.report import ClusterStatus, Problem, Report, ReportOutcome
@@ -27,12 +26,12 @@ RACE = (
 FILES = (
     '[FATAL] ["the maximum number of open file descriptors is too small, got 20000, expect greater or equal to 123880"]'
 )
-ONCE_MORE = "asked for a timestamp before PD could grant one, and gave up; restarting it once"
-Set = Callable[[StubCluster], None]
+RESTART_NOTICE = "exited because it requested a timestamp before PD was ready; restarting it once"
+SetUp = Callable[[StubCluster], None]
 
 
-def bring_up(directory: Path, set_up: Set, heard: Heard | None = None) -> tuple[Report, StubCluster]:
-    """`up` on a stub cluster whose members run or are held back as `set_up` has it."""
+def bring_up(directory: Path, set_up: SetUp, heard: RecordingListener | None = None) -> tuple[Report, StubCluster]:
+    """Run `up` on a stub cluster after `set_up` has prepared it."""
 
     async def run() -> tuple[Report, StubCluster]:
         async with StubCluster(directory) as stub:
@@ -43,33 +42,33 @@ def bring_up(directory: Path, set_up: Set, heard: Heard | None = None) -> tuple[
 
 
 def end(stub: StubCluster, member: str, words: str = "", *, code: int = 1) -> None:
-    """The member says its last words and ends by itself."""
-    say(stub, member, words)
+    """Make the member log `words` and exit unexpectedly."""
+    append_log(stub, member, words)
     stub.runtime.end(member, Exit(code, None, False, time.time()))
 
 
-def end_and_run_again(stub: StubCluster, member: str, words: str = "") -> None:
-    """The same, and its restart policy is quicker than anybody who looks."""
-    say(stub, member, words)
+def crash_and_restart(stub: StubCluster, member: str, words: str = "") -> None:
+    """Make the member log `words`, exit, and be restarted by its restart policy before the next probe."""
+    append_log(stub, member, words)
     stub.runtime.change(member, exit=Exit(1, None, False, time.time(), "restarted by its policy"), restarts=1, starts=2)
 
 
-def say(stub: StubCluster, member: str, words: str) -> None:
+def append_log(stub: StubCluster, member: str, words: str) -> None:
     with (stub.directory / "logs" / f"{member}.log").open("a") as log:
         log.write(f"{words}\n")
 
 
-def trouble_of(report: Report) -> Problem:
+def problem_of(report: Report) -> Problem:
     assert report.trouble is not None
     return report.trouble
 
 
-def told(report: Report, words: str) -> list[str]:
+def timeline_matches(report: Report, words: str) -> list[str]:
     return [entry.text for entry in report.timeline if words in entry.text]
 
 
-class Acting(Heard):
-    """Does one thing after each picture, in turn."""
+class ScriptedListener(RecordingListener):
+    """A listener that runs the next of its `steps` after each status update."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -81,15 +80,15 @@ class Acting(Heard):
             self.steps.pop(0)()
 
 
-# --- held back -------------------------------------------------------------------------------------------------------
+# --- delayed store start ---
 
 
-def test_members_that_are_held_back_are_started_once_and_after_the_timestamps_gate(tmp_path: Path) -> None:
-    heard = Heard()
+def test_stores_start_once_after_timestamps_check_passes(tmp_path: Path) -> None:
+    heard = RecordingListener()
     before: list[list[CheckStatus]] = []
 
     def set_up(stub: StubCluster) -> None:
-        stub.world.timestamps[:0] = [(500, 9), (500, 8), (500, 9), (500, 9)]  # two looks at which PD grants none
+        stub.world.timestamps[:0] = [(500, 9), (500, 8), (500, 9), (500, 9)]  # fails the timestamps check twice
         stub.runtime.hold_back(*TIKVS)
         stub.runtime.after_start = lambda member: before.append(
             [picture.readiness.of(HealthCheck.TIMESTAMPS).status for picture in heard.pictures]
@@ -98,7 +97,7 @@ def test_members_that_are_held_back_are_started_once_and_after_the_timestamps_ga
     report, stub = bring_up(tmp_path, set_up, heard)
     assert report.ending is ReportOutcome.OK
     assert stub.runtime.rest_starts == 1
-    assert len(before) == 3, "each of them"
+    assert len(before) == 3, "every store must be started"
     assert before[0][:3] == [CheckStatus.VIOLATED, CheckStatus.VIOLATED, CheckStatus.HOLDS]
     first = heard.pictures[0].readiness.of(HealthCheck.PROCESSES)
     assert first.status is CheckStatus.UNKNOWN
@@ -107,8 +106,8 @@ def test_members_that_are_held_back_are_started_once_and_after_the_timestamps_ga
     assert opened.index("timestamps") < opened.index("processes") < opened.index("stores-up")
 
 
-def test_nobody_is_started_while_pd_has_no_quorum(tmp_path: Path) -> None:
-    heard = Acting()
+def test_stores_do_not_start_without_pd_quorum(tmp_path: Path) -> None:
+    heard = ScriptedListener()
     starts: list[int] = []
 
     def set_up(stub: StubCluster) -> None:
@@ -125,14 +124,14 @@ def test_nobody_is_started_while_pd_has_no_quorum(tmp_path: Path) -> None:
     assert stub.runtime.rest_starts == 1
 
 
-def test_where_nothing_is_held_back_nothing_is_started(tmp_path: Path) -> None:
+def test_running_members_are_not_started_again(tmp_path: Path) -> None:
     report, stub = bring_up(tmp_path, lambda stub: None)
     assert report.ending is ReportOutcome.OK
     assert (stub.runtime.rest_starts, stub.runtime.started_again) == (0, [])
 
 
-def test_a_refused_start_of_the_rest_ends_the_wait_and_saves_evidence(tmp_path: Path) -> None:
-    heard = Heard()
+def test_failed_store_start_aborts_wait_and_saves_evidence(tmp_path: Path) -> None:
+    heard = RecordingListener()
     fix = "raise the daemon's own limit"
 
     def set_up(stub: StubCluster) -> None:
@@ -155,73 +154,78 @@ def test_a_refused_start_of_the_rest_ends_the_wait_and_saves_evidence(tmp_path: 
     assert json.loads((bundle / "verdicts.json").read_text())
 
 
-# --- ignored --------------------------------------------------------------------------------------------------------
+# --- tolerated exits ---
 
 
-def falling(stub: StubCluster, member: str, times: int, how: Callable[[StubCluster, str, str], None]) -> None:
-    """The stores are held back; this member loses the race after each of its first starts."""
+def inject_timestamp_race(
+    stub: StubCluster, member: str, times: int, how: Callable[[StubCluster, str, str], None]
+) -> None:
+    """Delay the stores, and make `member` exit with the timestamp race error on its first `times` starts."""
     stub.runtime.hold_back(*TIKVS)
     left = [times]
 
-    def fall(started: str) -> None:
+    def crash_on_start(started: str) -> None:
         if started == member and left[0]:
             left[0] -= 1
             how(stub, member, RACE)
 
-    stub.runtime.after_start = fall
+    stub.runtime.after_start = crash_on_start
 
 
-def test_a_store_that_lost_the_race_for_a_timestamp_is_started_once_more(tmp_path: Path) -> None:
-    report, stub = bring_up(tmp_path, lambda stub: falling(stub, "tikv1", 1, end))
+def test_store_is_restarted_after_timestamp_race(tmp_path: Path) -> None:
+    report, stub = bring_up(tmp_path, lambda stub: inject_timestamp_race(stub, "tikv1", 1, end))
     assert report.ending is ReportOutcome.OK
     assert report.trouble is None
     assert stub.runtime.started_again == ["tikv1"]
-    assert told(report, "restarting it once") == [f"tikv1 {ONCE_MORE}"]
-    assert told(report, "tikv1 ended: exit code 1, unexpected")
+    assert timeline_matches(report, "restarting it once") == [f"tikv1 {RESTART_NOTICE}"]
+    assert timeline_matches(report, "tikv1 exited: exit code 1, unexpected")
 
 
-def test_two_stores_that_lost_the_race_are_forgiven_both(tmp_path: Path) -> None:
+def test_two_stores_are_restarted_after_timestamp_race(tmp_path: Path) -> None:
     def set_up(stub: StubCluster) -> None:
         stub.runtime.hold_back(*TIKVS)
         fallen: set[str] = set()
 
-        def fall(started: str) -> None:
+        def crash_on_start(started: str) -> None:
             if started != "tikv0" and started not in fallen:
                 fallen.add(started)
                 end(stub, started, RACE)
 
-        stub.runtime.after_start = fall
+        stub.runtime.after_start = crash_on_start
 
     report, stub = bring_up(tmp_path, set_up)
     assert report.ending is ReportOutcome.OK
     assert sorted(stub.runtime.started_again) == ["tikv1", "tikv2"]
-    assert sorted(told(report, "restarting it once")) == [f"tikv1 {ONCE_MORE}", f"tikv2 {ONCE_MORE}"]
+    assert sorted(timeline_matches(report, "restarting it once")) == [
+        f"tikv1 {RESTART_NOTICE}",
+        f"tikv2 {RESTART_NOTICE}",
+    ]
 
 
-def test_a_lost_race_that_a_policy_made_good_is_forgiven_without_a_start(tmp_path: Path) -> None:
-    report, stub = bring_up(tmp_path, lambda stub: falling(stub, "tikv1", 1, end_and_run_again))
+def test_timestamp_race_is_tolerated_after_automatic_restart(tmp_path: Path) -> None:
+    report, stub = bring_up(tmp_path, lambda stub: inject_timestamp_race(stub, "tikv1", 1, crash_and_restart))
     assert report.ending is ReportOutcome.OK
     assert stub.runtime.started_again == []
-    assert told(report, "restarting it once") == [f"tikv1 {ONCE_MORE}"]
+    assert timeline_matches(report, "restarting it once") == [f"tikv1 {RESTART_NOTICE}"]
     processes = next(row for row in report.gates if row.gate == HealthCheck.PROCESSES)
-    assert processes.text == "6 of 6 members run; tikv1 was restarted once by its policy"
+    assert processes.text == "6 of 6 members running; tikv1 was restarted once by its restart policy"
 
 
-def test_a_second_lost_race_ends_the_wait(tmp_path: Path) -> None:
-    report, stub = bring_up(tmp_path, lambda stub: falling(stub, "tikv1", 2, end))
+def test_second_timestamp_race_fails_up(tmp_path: Path) -> None:
+    report, stub = bring_up(tmp_path, lambda stub: inject_timestamp_race(stub, "tikv1", 2, end))
     assert report.ending is ReportOutcome.MEMBER_EXITED
     assert stub.runtime.started_again == ["tikv1"]
-    assert told(report, "restarting it once") == [f"tikv1 {ONCE_MORE}"]
-    trouble = trouble_of(report)
+    assert timeline_matches(report, "restarting it once") == [f"tikv1 {RESTART_NOTICE}"]
+    trouble = problem_of(report)
     assert trouble.culprit == "tikv1"
     assert trouble.cause is not None
     assert trouble.cause.name == "timestamp-race"
     assert trouble.is_saved
 
 
-@pytest.mark.parametrize("how", [end, end_and_run_again], ids=["it is down", "it runs again"])
-def test_the_end_of_a_pd_is_never_forgiven(tmp_path: Path, how: Callable[[StubCluster, str, str], None]) -> None:
-    heard = Acting()
+@pytest.mark.parametrize("how", [end, crash_and_restart], ids=["stays down", "is restarted"])
+def test_pd_exit_always_fails_up(tmp_path: Path, how: Callable[[StubCluster, str, str], None]) -> None:
+    heard = ScriptedListener()
 
     def set_up(stub: StubCluster) -> None:
         stub.runtime.hold_back(*TIKVS)
@@ -231,48 +235,48 @@ def test_the_end_of_a_pd_is_never_forgiven(tmp_path: Path, how: Callable[[StubCl
     report, stub = bring_up(tmp_path, set_up, heard)
     assert report.ending is ReportOutcome.MEMBER_EXITED
     assert stub.runtime.started_again == []
-    assert told(report, "restarting it once") == []
-    assert trouble_of(report).culprit == "pd1"
+    assert timeline_matches(report, "restarting it once") == []
+    assert problem_of(report).culprit == "pd1"
 
 
-def test_another_end_beside_a_lost_race_is_not_forgiven(tmp_path: Path) -> None:
+def test_other_exit_alongside_timestamp_race_fails_up(tmp_path: Path) -> None:
     def set_up(stub: StubCluster) -> None:
         stub.runtime.hold_back(*TIKVS)
 
-        def fall(started: str) -> None:
-            if started == "tikv2":  # the last of them, so that both ends are in one picture
+        def crash_on_start(started: str) -> None:
+            if started == "tikv2":  # tikv2 starts last, so both exits appear in the same status update
                 end(stub, "tikv1", RACE)
                 end(stub, "tikv2", FILES)
 
-        stub.runtime.after_start = fall
+        stub.runtime.after_start = crash_on_start
 
     report, stub = bring_up(tmp_path, set_up)
     assert report.ending is ReportOutcome.MEMBER_EXITED
     assert stub.runtime.started_again == []
 
 
-# --- not ignored ----------------------------------------------------------------------------------------------------
+# --- fatal exits ---
 
 
-def test_an_end_that_a_policy_made_good_ends_the_wait_all_the_same(tmp_path: Path) -> None:
-    heard = Acting()
+def test_exit_fails_up_despite_automatic_restart(tmp_path: Path) -> None:
+    heard = ScriptedListener()
 
     def set_up(stub: StubCluster) -> None:
-        stub.world.checks = {"pending-peer": 1}  # not ready, so that there is a wait
-        heard.steps = [lambda: end_and_run_again(stub, "tikv1")]
+        stub.world.checks = {"pending-peer": 1}  # fails a health check, so `up` has to wait
+        heard.steps = [lambda: crash_and_restart(stub, "tikv1")]
 
     report, _ = bring_up(tmp_path, set_up, heard)
     assert report.ending is ReportOutcome.MEMBER_EXITED
-    trouble = trouble_of(report)
+    trouble = problem_of(report)
     assert trouble.gate == "processes"
     assert trouble.lacks == ("tikv1 exited with code 1, and is running again",)
-    assert trouble.text == "stub is not ready: tikv1 exited with code 1, and is running again"
+    assert trouble.text == "stub is not healthy: tikv1 exited with code 1, and is running again"
     assert trouble.state == "6 of 6 members running"
     assert trouble.cause is not None
-    assert (trouble.cause.name, trouble.cause.members) == ("unknown", ("tikv1",)), "nobody guesses"
+    assert (trouble.cause.name, trouble.cause.members) == ("unknown", ("tikv1",)), "the cause must not be guessed"
 
 
-def test_an_end_before_the_wait_that_was_made_good_is_history(tmp_path: Path) -> None:
+def test_exit_and_restart_before_the_wait_is_ignored(tmp_path: Path) -> None:
     old = Exit(1, None, False, time.time() - 60, "restarted by its policy")
     report, _ = bring_up(tmp_path, lambda stub: stub.runtime.change("tikv1", exit=old, restarts=1))
     assert report.ending is ReportOutcome.OK
@@ -293,21 +297,21 @@ CAUSES: list[tuple[str, str, Exit, str]] = [
 
 
 @pytest.mark.parametrize(("words", "how", "name"), [case[1:] for case in CAUSES], ids=[case[0] for case in CAUSES])
-def test_the_cause_of_an_end_is_in_the_trouble(tmp_path: Path, words: str, how: Exit, name: str) -> None:
+def test_report_includes_exit_cause(tmp_path: Path, words: str, how: Exit, name: str) -> None:
     def set_up(stub: StubCluster) -> None:
         stub.runtime.hold_back(*TIKVS)
 
-        def fall(started: str) -> None:
+        def crash_on_start(started: str) -> None:
             if started == "tikv2":
-                say(stub, "tikv2", words)
+                append_log(stub, "tikv2", words)
                 stub.runtime.end("tikv2", replace(how, at=time.time()))
 
-        stub.runtime.after_start = fall
+        stub.runtime.after_start = crash_on_start
 
     report, stub = bring_up(tmp_path, set_up)
     assert report.ending is ReportOutcome.MEMBER_EXITED
     assert stub.runtime.started_again == []
-    trouble = trouble_of(report)
+    trouble = problem_of(report)
     assert trouble.culprit == "tikv2"
     assert trouble.cause is not None
     assert trouble.cause.name == name

@@ -1,4 +1,4 @@
-"""Looking at and waiting for a cluster over sockets: what stubs say, and what becomes of it."""
+"""Tests for `verify` against the stub cluster, with and without waiting."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from stub_cluster import CLUSTER, PDS, Heard, StubCluster, World
+from stub_cluster import CLUSTER, PDS, RecordingListener, StubCluster, StubState
 
 from drillyard.evidence import save as evidence
 from drillyard.health.checks import CheckStatus, HealthCheck
@@ -23,11 +23,11 @@ from drillyard.watch import observer
 from drillyard.wire import errorpb
 from tests.support.waiting import until_async
 
-Change = Callable[[World], object]
+Change = Callable[[StubState], object]
 
 
-def look(directory: Path, change: Change = lambda world: None) -> Report:
-    """One verification of a stub cluster, after one change to it."""
+def run_verify(directory: Path, change: Change = lambda world: None) -> Report:
+    """Apply `change` to a new stub cluster and verify it once."""
 
     async def run() -> Report:
         async with StubCluster(directory) as stub:
@@ -41,13 +41,13 @@ def look(directory: Path, change: Change = lambda world: None) -> Report:
     return asyncio.run(run())
 
 
-def gate_of(report: Report, gate: HealthCheck) -> tuple[str, str]:
+def check_result(report: Report, gate: HealthCheck) -> tuple[str, str]:
     row = next(row for row in report.gates if row.gate == gate)
     return row.status, row.text
 
 
-def test_a_healthy_cluster_is_proven_with_its_kinds_and_versions(tmp_path: Path) -> None:
-    report = look(tmp_path)
+def test_healthy_cluster_reports_server_kinds_and_versions(tmp_path: Path) -> None:
+    report = run_verify(tmp_path)
     assert [row.status for row in report.gates] == [CheckStatus.HOLDS] * 6, report.gates
     assert report.ending is ReportOutcome.OK
     assert report.trouble is None
@@ -56,20 +56,20 @@ def test_a_healthy_cluster_is_proven_with_its_kinds_and_versions(tmp_path: Path)
     assert report.pd_leader == "pd0"
 
 
-def test_a_real_pd_is_told_from_an_emulated_one(tmp_path: Path) -> None:
-    report = look(tmp_path, lambda world: setattr(world, "pd_hash", "7179657d129b"))
+def test_real_pd_is_distinguished_from_emulated_pd(tmp_path: Path) -> None:
+    report = run_verify(tmp_path, lambda world: setattr(world, "pd_hash", "7179657d129b"))
     assert report.proven == "real PD 8.1.0, emulated TiKV 8.1.0"
     assert {row.name: row.kind for row in report.members}["pd1"] == "real"
 
 
-def test_a_version_that_nobody_tells_closes_no_gate(tmp_path: Path) -> None:
-    report = look(tmp_path, body("members", 500, b"redirect failed"))
+def test_unknown_version_fails_no_check(tmp_path: Path) -> None:
+    report = run_verify(tmp_path, override_response("members", 500, b"redirect failed"))
     assert report.is_ready
-    assert report.proven == "emulated PD, emulated TiKV 8.1.0", "the kind is then what was started"
+    assert report.proven == "emulated PD, emulated TiKV 8.1.0", "the kind falls back to the runtime's record"
 
 
 def test_the_data_path_leaves_no_key_behind(tmp_path: Path) -> None:
-    async def run() -> World:
+    async def run() -> StubState:
         async with StubCluster(tmp_path) as stub:
             await verify(stub.access())
             return stub.world
@@ -80,38 +80,40 @@ def test_the_data_path_leaves_no_key_behind(tmp_path: Path) -> None:
 
 
 def test_pd_members_that_all_hang_are_waited_for_once(tmp_path: Path) -> None:
-    worlds: list[World] = []
+    worlds: list[StubState] = []
 
-    def freeze(world: World) -> None:
+    def freeze(world: StubState) -> None:
         world.hanging.update(PDS)
         worlds.append(world)
 
-    report = look(tmp_path, freeze)
+    report = run_verify(tmp_path, freeze)
     assert sorted(worlds[0].asked_for_members) == list(PDS)
-    assert gate_of(report, HealthCheck.DATA_PATH) == (
+    assert check_result(report, HealthCheck.DATA_PATH) == (
         CheckStatus.UNKNOWN,
-        "not known (data-path): no PD member names a leader to ask",
+        "no result (data-path): no PD member reports a leader",
     )
 
 
-def test_a_member_that_is_known_to_be_paused_is_not_asked(tmp_path: Path) -> None:
+def test_paused_member_is_not_probed(tmp_path: Path) -> None:
     async def run() -> Report:
         async with StubCluster(tmp_path) as stub:
             stub.runtime.change("pd1", paused=True)
             return await verify(stub.access())
 
-    words = "pd1 gave no answer (pd-members, pd-self, pd-health): its process is paused"
-    assert gate_of(asyncio.run(run()), HealthCheck.PD_QUORUM) == (CheckStatus.UNKNOWN, words)
+    words = "pd1 did not respond (pd-members, pd-self, pd-health): its process is paused"
+    assert check_result(asyncio.run(run()), HealthCheck.PD_QUORUM) == (CheckStatus.UNKNOWN, words)
 
 
-def test_a_write_is_not_waited_for_longer_than_for_a_store_that_hangs(tmp_path: Path) -> None:
-    report = look(tmp_path, lambda world: world.hanging.add("tikv0"))
-    assert gate_of(report, HealthCheck.STORES_UP)[1].endswith("gave no answer within 2000 ms")
-    assert gate_of(report, HealthCheck.DATA_PATH)[1].endswith("write of a key at tikv0: no answer within 1000 ms")
+def test_write_probe_to_hung_store_has_shorter_timeout(tmp_path: Path) -> None:
+    report = run_verify(tmp_path, lambda world: world.hanging.add("tikv0"))
+    assert check_result(report, HealthCheck.STORES_UP)[1].endswith("gave no answer within 2000 ms")
+    assert check_result(report, HealthCheck.DATA_PATH)[1].endswith(
+        "write of a key at tikv0: no response within 1000 ms"
+    )
 
 
 def test_whoever_hangs_is_waited_for_at_the_same_time(tmp_path: Path) -> None:
-    seen = pictured(tmp_path, {"pd1", "tikv2"}).observation
+    seen = status_while_hanging(tmp_path, {"pd1", "tikv2"}).observation
     pd, store = seen.reading(Probe.PD_SELF, "pd1"), seen.reading(Probe.STORE_SELF, "tikv2")
     assert pd is not None
     assert store is not None
@@ -119,7 +121,7 @@ def test_whoever_hangs_is_waited_for_at_the_same_time(tmp_path: Path) -> None:
 
 
 def test_a_leader_that_hangs_is_asked_once(tmp_path: Path) -> None:
-    seen = pictured(tmp_path, {"pd0"}).observation
+    seen = status_while_hanging(tmp_path, {"pd0"}).observation
     own = seen.reading(Probe.PD_MEMBERS, "pd0")
     assert own is not None
     assert own.failure is not None
@@ -129,50 +131,50 @@ def test_a_leader_that_hangs_is_asked_once(tmp_path: Path) -> None:
         assert reading.failure == own.failure
 
 
-def pictured(directory: Path, hanging: set[str]) -> ClusterStatus:
-    """What one verification sees while these hang."""
+def status_while_hanging(directory: Path, hanging: set[str]) -> ClusterStatus:
+    """Return the cluster status that `verify` sees while the given members hang."""
 
     async def run() -> ClusterStatus:
         async with StubCluster(directory) as stub:
             stub.world.hanging = hanging
-            heard = Heard()
+            heard = RecordingListener()
             await verify(stub.access(heard))
             return heard.pictures[-1]
 
     return asyncio.run(run())
 
 
-def body(path: str, status: int, text: bytes) -> Change:
+def override_response(path: str, status: int, text: bytes) -> Change:
     return lambda world: world.bodies.__setitem__(f"/pd/api/v1/{path}", (status, text))
 
 
 NOT_LEADER = errorpb.Error(message="peer is not leader", not_leader=errorpb.NotLeader(region_id=2))
 
-LIES: list[tuple[str, Change, HealthCheck, CheckStatus, str]] = [
+BAD_RESPONSES: list[tuple[str, Change, HealthCheck, CheckStatus, str]] = [
     (
-        "200 with a false in the body",
+        "HTTP 200 with an unhealthy member",
         lambda world: world.health.update(pd2=False),
         HealthCheck.PD_QUORUM,
         CheckStatus.VIOLATED,
-        "pd2 counts as not healthy in the health list from pd0",
+        "pd2 is marked unhealthy in the health list from pd0",
     ),
     (
         "a PD without quorum",
         lambda world: world.own_health.update(pd1=False),
         HealthCheck.PD_QUORUM,
         CheckStatus.VIOLATED,
-        "pd1 says that it is not healthy",
+        "pd1 reports itself unhealthy",
     ),
     (
         "503 while there is no leader",
-        body("health", 503, b"no leader"),
+        override_response("health", 503, b"no leader"),
         HealthCheck.PD_QUORUM,
         CheckStatus.UNKNOWN,
         "answered HTTP 503: no leader",
     ),
     (
         "forwarding fails",
-        body("stores", 500, b"[PD:apiutil:ErrRedirect]redirect failed"),
+        override_response("stores", 500, b"[PD:apiutil:ErrRedirect]redirect failed"),
         HealthCheck.STORES_UP,
         CheckStatus.UNKNOWN,
         "answered HTTP 500: [PD:apiutil:ErrRedirect]redirect failed",
@@ -182,31 +184,31 @@ LIES: list[tuple[str, Change, HealthCheck, CheckStatus, str]] = [
         lambda world: world.cluster_id.update(pd1=42),
         HealthCheck.PD_QUORUM,
         CheckStatus.VIOLATED,
-        "the PD members answer for different clusters",
+        "the PD members disagree about the cluster ID",
     ),
     (
         "split brain",
         lambda world: world.leader.update(pd2="pd1"),
         HealthCheck.PD_QUORUM,
         CheckStatus.VIOLATED,
-        "name different leaders",
+        "disagree about the leader",
     ),
     (
         "a PD that hangs",
         lambda world: world.hanging.add("pd1"),
         HealthCheck.PD_QUORUM,
         CheckStatus.UNKNOWN,
-        "pd1 gave no answer (pd-members, pd-self, pd-health)",
+        "pd1 did not respond (pd-members, pd-self, pd-health)",
     ),
     (
         "a TiKV that hangs but is still Up for PD",
         lambda world: world.hanging.add("tikv2"),
         HealthCheck.STORES_UP,
         CheckStatus.UNKNOWN,
-        "tikv2 gave no answer (store-self)",
+        "tikv2 did not respond (store-self)",
     ),
     (
-        "timestamps that go back",
+        "timestamps go backwards",
         lambda world: world.timestamps.__setitem__(slice(None), [(500, 9), (500, 8)]),
         HealthCheck.TIMESTAMPS,
         CheckStatus.VIOLATED,
@@ -227,32 +229,32 @@ LIES: list[tuple[str, Change, HealthCheck, CheckStatus, str]] = [
         "tikv0 is Up in PD's list, but its last heartbeat was 12",
     ),
     (
-        "a heartbeat of the run before",
+        "a heartbeat from the previous run",
         lambda world: world.heartbeat_age_s.update(tikv0=60.0),
         HealthCheck.STORES_UP,
         CheckStatus.VIOLATED,
         "tikv0 is Up in PD's list, but has sent no heartbeat since it was started",
     ),
     (
-        "no JSON",
-        body("stores", 200, b"<html>"),
+        "not JSON",
+        override_response("stores", 200, b"<html>"),
         HealthCheck.STORES_UP,
         CheckStatus.UNKNOWN,
-        "the answer is no JSON: '<html>'",
+        "the response is not JSON: '<html>'",
     ),
     (
-        "other JSON",
-        body("stores", 200, b"[]"),
+        "unexpected JSON",
+        override_response("stores", 200, b"[]"),
         HealthCheck.STORES_UP,
         CheckStatus.UNKNOWN,
-        "the answer has no 'stores'",
+        "the response has no field 'stores'",
     ),
     (
-        "words for numbers",
-        body("regions/count", 200, b'{"count": "many"}'),
+        "a non-numeric count",
+        override_response("regions/count", 200, b'{"count": "many"}'),
         HealthCheck.REPLICATED,
         CheckStatus.UNKNOWN,
-        "'many' where a number belongs",
+        "expected a number in the response, got 'many'",
     ),
     (
         "a region short of a peer",
@@ -269,28 +271,30 @@ LIES: list[tuple[str, Change, HealthCheck, CheckStatus, str]] = [
         "1 region with 3 of 5 replicas",
     ),
     (
-        "a store that refuses",
+        "a store rejects writes",
         lambda world: setattr(world, "refusal", NOT_LEADER),
         HealthCheck.DATA_PATH,
         CheckStatus.VIOLATED,
         "write of a key in region 2 at tikv0: not leader: peer is not leader",
     ),
     (
-        "a store that loses what it acknowledged",
+        "a store loses acknowledged writes",
         lambda world: setattr(world, "loses_writes", True),
         HealthCheck.DATA_PATH,
         CheckStatus.VIOLATED,
-        "read back of a key in region 2 at tikv0: wanted b'1', got None",
+        "read back of a key in region 2 at tikv0: expected b'1', got None",
     ),
 ]
 
 
-@pytest.mark.parametrize(("change", "gate", "status", "words"), [lie[1:] for lie in LIES], ids=[lie[0] for lie in LIES])
-def test_a_lie_closes_its_gate_in_plain_words(
+@pytest.mark.parametrize(
+    ("change", "gate", "status", "words"), [case[1:] for case in BAD_RESPONSES], ids=[case[0] for case in BAD_RESPONSES]
+)
+def test_bad_response_is_explained_by_its_health_check(
     tmp_path: Path, change: Change, gate: HealthCheck, status: CheckStatus, words: str
 ) -> None:
-    report = look(tmp_path, change)
-    told, text = gate_of(report, gate)
+    report = run_verify(tmp_path, change)
+    told, text = check_result(report, gate)
     assert told == status, report.gates
     assert words in text
     assert report.ending is ReportOutcome.NOT_READY
@@ -304,43 +308,42 @@ def test_a_member_whose_ports_are_closed_is_unknown_not_broken(tmp_path: Path) -
             await stub.cut("pd2")
             return await verify(stub.access())
 
-    status, text = gate_of(asyncio.run(run()), HealthCheck.PD_QUORUM)
+    status, text = check_result(asyncio.run(run()), HealthCheck.PD_QUORUM)
     assert status == CheckStatus.UNKNOWN
-    assert "pd2 gave no answer" in text
-    assert "nothing listens at" in text
+    assert "pd2 did not respond" in text
+    assert "nothing is listening at" in text
 
 
 @pytest.mark.parametrize(("member", "gate"), [("pd2", HealthCheck.PD_QUORUM), ("tikv1", HealthCheck.STORES_UP)])
-def test_whoever_answers_where_a_member_does_not_run_is_not_taken_for_it(
-    tmp_path: Path, member: str, gate: HealthCheck
-) -> None:
+def test_listener_on_port_of_exited_member_is_ignored(tmp_path: Path, member: str, gate: HealthCheck) -> None:
     async def run() -> Report:
-        async with StubCluster(tmp_path) as stub:  # its ports stay open
+        async with StubCluster(tmp_path) as stub:  # the stub keeps listening after the simulated exit
             stub.runtime.end(member, Exit(None, 9, True, 0.0))
             return await verify(stub.access())
 
-    status, text = gate_of(asyncio.run(run()), gate)
-    assert status == CheckStatus.UNKNOWN
-    assert f"{member} gave no answer" in text
-    assert "its process does not run" in text
+    status, text = check_result(asyncio.run(run()), gate)
+    # PD still lists the exited store as Up, which fails the check outright.
+    assert status == (CheckStatus.VIOLATED if member == "tikv1" else CheckStatus.UNKNOWN)
+    assert f"{member} did not respond" in text
+    assert "its process is not running" in text
 
 
-def test_the_cluster_id_is_remembered_and_a_foreign_cluster_told(tmp_path: Path) -> None:
-    assert look(tmp_path).is_ready
+def test_changed_cluster_id_is_reported_as_foreign_cluster(tmp_path: Path) -> None:
+    assert run_verify(tmp_path).is_ready
 
-    def another(world: World) -> None:
+    def another(world: StubState) -> None:
         world.cluster_id.update(dict.fromkeys(PDS, 42))
 
-    status, text = gate_of(look(tmp_path, another), HealthCheck.PD_QUORUM)
+    status, text = check_result(run_verify(tmp_path, another), HealthCheck.PD_QUORUM)
     assert status == CheckStatus.VIOLATED
-    assert f"pd0 answers for cluster 42, ours is {CLUSTER}: this is a foreign cluster" in text
+    assert f"pd0 reports cluster ID 42 instead of {CLUSTER}: this is a foreign cluster" in text
 
 
 # --- waiting ---------------------------------------------------------------------------------------------------------
 
 
-class Healer(Heard):
-    """Heals one thing a picture, and remembers the first closed gate of each."""
+class RepairingListener(RecordingListener):
+    """A listener that records the first failing check in each status update and then runs the next repair step."""
 
     def __init__(self, steps: list[Callable[[], object]]) -> None:
         super().__init__()
@@ -356,13 +359,13 @@ class Healer(Heard):
 
 
 def test_a_wait_sees_the_gates_open_in_order(tmp_path: Path) -> None:
-    async def run() -> tuple[Report, Healer]:
+    async def run() -> tuple[Report, RepairingListener]:
         async with StubCluster(tmp_path) as stub:
             world = stub.world
             world.leader = dict.fromkeys(PDS, "")
             world.store_state = {}
             world.checks = {"pending-peer": 1}
-            healer = Healer(
+            healer = RepairingListener(
                 [
                     lambda: world.leader.update(dict.fromkeys(PDS, "pd0")),
                     lambda: world.store_state.update(tikv0="Up", tikv1="Up", tikv2="Up"),
@@ -383,18 +386,18 @@ def test_what_is_behind_a_closed_gate_is_not_asked_while_waiting(tmp_path: Path)
     async def run() -> ClusterStatus:
         async with StubCluster(tmp_path) as stub:
             stub.world.checks = {"miss-peer": 1}
-            heard = Healer([lambda: stub.world.checks.clear()])
+            heard = RepairingListener([lambda: stub.world.checks.clear()])
             await verify(stub.access(heard), wait_s=60)
-            assert stub.world.puts == 1, "no key was written while a gate before it was closed"
+            assert stub.world.puts == 1, "no key may be written while an earlier check is failing"
             return heard.pictures[0]
 
     first = asyncio.run(run())
     assert first.readiness.of(HealthCheck.DATA_PATH).status is CheckStatus.UNKNOWN
-    assert first.readiness.of(HealthCheck.DATA_PATH).text == "not known (data-path): not asked yet"
+    assert first.readiness.of(HealthCheck.DATA_PATH).text == "not probed yet (data-path)"
 
 
 def test_an_exit_ends_the_wait_at_once_and_leaves_evidence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also while another member hangs: the event cuts the look short."""
+    """The exit event must interrupt the probes, even while other members hang."""
     monkeypatch.setattr(evidence, "PD_TIMEOUT_S", 2.0)
 
     async def run() -> tuple[Report, StubCluster]:
@@ -409,7 +412,7 @@ def test_an_exit_ends_the_wait_at_once_and_leaves_evidence(tmp_path: Path, monke
     trouble = report.trouble
     assert report.ending is ReportOutcome.MEMBER_EXITED
     assert trouble is not None
-    assert trouble.text == ("stub is not ready: tikv1 is not running: it exited with code 7")
+    assert trouble.text == ("stub is not healthy: tikv1 is not running: it exited with code 7")
     assert trouble.culprit == "tikv1"
     assert trouble.log_lines == ('[INFO] ["Welcome, I am tikv1"]',)
     assert trouble.next_command == "drillyard logs tikv1 --name stub"
@@ -419,14 +422,14 @@ def test_an_exit_ends_the_wait_at_once_and_leaves_evidence(tmp_path: Path, monke
     members = json.loads((bundle / "members.json").read_text())
     assert next(one for one in members if one["name"] == "tikv1")["exit"]["code"] == 7
     assert (bundle / "logs" / "tikv1.log").read_text() == '[INFO] ["Welcome, I am tikv1"]\n'
-    assert "tikv1 ended: exit code 7, unexpected" in (bundle / "timeline.txt").read_text()
+    assert "tikv1 exited: exit code 7, unexpected" in (bundle / "timeline.txt").read_text()
     assert "GET /pd/api/v1/stores\nHTTP 200" in (bundle / "pd" / "pd0.txt").read_text()
-    assert "no answer: " in (bundle / "pd" / "pd1.txt").read_text()
+    assert "no response: " in (bundle / "pd" / "pd1.txt").read_text()
     for path in bundle.rglob("*"):
         assert stat.S_IMODE(path.stat().st_mode) == (0o700 if path.is_dir() else 0o600), path
 
 
-def test_when_nothing_runs_one_sentence_says_so_and_who_ended_unasked(tmp_path: Path) -> None:
+def test_down_cluster_summary_lists_unexpected_exits(tmp_path: Path) -> None:
     async def run() -> Report:
         async with StubCluster(tmp_path) as stub:
             for member in (await stub.runtime.deployment("stub")).members:
@@ -439,7 +442,7 @@ def test_when_nothing_runs_one_sentence_says_so_and_who_ended_unasked(tmp_path: 
     assert trouble.is_down
     assert trouble.text == "stub is down: no member is running (tikv1 exited with code 7)"
     assert trouble.next_command == "drillyard up --name stub"
-    assert len(trouble.lacks) == 6, "every fact is kept"
+    assert len(trouble.lacks) == 6, "all six members must be listed"
 
 
 def test_a_deadline_names_the_first_closed_gate_the_reading_and_the_next_command(tmp_path: Path) -> None:
@@ -452,10 +455,10 @@ def test_a_deadline_names_the_first_closed_gate_the_reading_and_the_next_command
     trouble = report.trouble
     assert report.ending is ReportOutcome.NOT_READY
     assert trouble is not None
-    words = r"stub is not ready after \d+\.\d s: PD gets no heartbeats from tikv2"
+    words = r"stub is not healthy after \d+\.\d s: PD receives no heartbeats from tikv2"
     assert re.match(words, trouble.text), trouble.text
     assert trouble.gate == "stores-up"
-    assert trouble.last_reading.startswith("stores by pd0 at ")
+    assert trouble.last_reading.startswith("stores on pd0 at ")
     assert trouble.next_command == "drillyard logs tikv2 --name stub"
     readings = json.loads((Path(trouble.evidence) / "readings.json").read_text())
     assert {reading["probe"] for reading in readings} >= {"process", "pd-members", "stores"}
@@ -470,26 +473,26 @@ READINGS: list[tuple[Change, str]] = [
         lambda world: world.leader.update(dict.fromkeys(PDS, "")),
         r"pd-members on pd0 at [\d:.]+: leader unknown, members",
     ),
-    (lambda world: world.own_health.update(pd1=False), r"pd-self on pd1 at [\d:.]+: healthy false HTTP 503"),
+    (lambda world: world.own_health.update(pd1=False), r"pd-self on pd1 at [\d:.]+: unhealthy: HTTP 503"),
     (
         lambda world: world.store_state.pop("tikv1"),
-        r"stores on pd0 at [\d:.]+: 127.0.0.1:\d+ Up \(1 of 1 regions led\), 127",
+        r"stores on pd0 at [\d:.]+: 127.0.0.1:\d+ Up \(regions: 1, leaders: 1\), 127",
     ),
-    (lambda world: world.checks.update({"miss-peer": 1}), r"miss-peer on pd0 at [\d:.]+: 1 \(regions 2\)"),
+    (lambda world: world.checks.update({"miss-peer": 1}), r"miss-peer on pd0 at [\d:.]+: 1 \(region 2\)"),
     (lambda world: setattr(world, "refusal", NOT_LEADER), r"data-path at [\d:.]+: write in region 2: not leader"),
     (lambda world: world.hanging.add("pd1"), r"pd-members on pd1 at [\d:.]+: no response: .* within 2000 ms"),
 ]
 
 
 @pytest.mark.parametrize(("change", "words"), READINGS, ids=[words.split(" at ")[0] for _, words in READINGS])
-def test_the_last_reading_is_told_in_words(tmp_path: Path, change: Change, words: str) -> None:
-    trouble = look(tmp_path, change).trouble
+def test_last_probe_result_is_formatted(tmp_path: Path, change: Change, words: str) -> None:
+    trouble = run_verify(tmp_path, change).trouble
     assert trouble is not None
     assert re.match(words, trouble.last_reading), trouble.last_reading
 
 
-def test_an_interruption_saves_evidence_and_stays_an_interruption(tmp_path: Path) -> None:
-    heard = Heard()
+def test_cancellation_saves_evidence_and_propagates(tmp_path: Path) -> None:
+    heard = RecordingListener()
 
     async def run() -> None:
         async with StubCluster(tmp_path) as stub:
@@ -507,7 +510,7 @@ def test_an_interruption_saves_evidence_and_stays_an_interruption(tmp_path: Path
     assert (Path(heard.trouble.evidence) / "readings.json").exists()
 
 
-def test_bundles_of_one_second_do_not_overwrite_each_other(tmp_path: Path) -> None:
+def test_bundles_saved_in_the_same_second_get_distinct_names(tmp_path: Path) -> None:
     async def run() -> list[Path]:
         async with StubCluster(tmp_path) as stub:
             scene = evidence.BundleSubject("twice", await stub.runtime.deployment("stub"))
@@ -518,7 +521,7 @@ def test_bundles_of_one_second_do_not_overwrite_each_other(tmp_path: Path) -> No
     assert second.name == "19700112T134640Z-twice-2"
 
 
-def test_evidence_that_cannot_be_saved_is_told_and_nothing_is_removed(
+def test_failure_to_save_evidence_is_reported_and_blocks_removal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(path: Path, content: str | bytes) -> None:
@@ -534,7 +537,7 @@ def test_evidence_that_cannot_be_saved_is_told_and_nothing_is_removed(
     report = asyncio.run(run())
     assert report.trouble is not None
     assert report.trouble.evidence == "evidence could not be saved: No space left on device"
-    assert report.trouble.gate == "replicated", "what it is about is told all the same"
+    assert report.trouble.gate == "replicated", "the failing check must still be reported"
     assert not report.may_be_removed
 
 
@@ -547,7 +550,7 @@ def test_evidence_that_cannot_be_saved_is_told_and_nothing_is_removed(
         ([("pd", "real", "8.1.0"), ("pd", "real", "6.6.0")], "real PD 6.6.0, real PD 8.1.0"),
     ],
 )
-def test_what_runs_in_one_line(versions: list[tuple[str, str, str]], words: str) -> None:
+def test_format_server_versions(versions: list[tuple[str, str, str]], words: str) -> None:
     rows = [
         MemberRow(f"m{at}", role, kind, "running", 1, None, "", None, {}, Path(), version)
         for at, (role, kind, version) in enumerate(versions)

@@ -1,4 +1,4 @@
-"""The one wait helper: what it brings, what wakes it, what it leaves behind; and work that is not left half done."""
+"""Tests for `poll_until` and `run_shielded`."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from drillyard.system.waiting import Clock, Deadline, WakeSignal, poll_until, ru
 FOREVER_S = 3600.0
 
 
-class HandClock(Clock):
-    """A clock that a test moves."""
+class ManualClock(Clock):
+    """A clock that the test advances manually."""
 
     def __init__(self) -> None:
         self.time = 0.0
@@ -24,27 +24,27 @@ class HandClock(Clock):
         return self.time
 
 
-def test_it_looks_until_something_is_there() -> None:
-    looks: list[int] = []
+def test_polls_until_there_is_a_result() -> None:
+    polls: list[int] = []
 
-    async def look() -> str | None:
-        looks.append(len(looks))
-        return "found" if len(looks) == 3 else None
+    async def poll() -> str | None:
+        polls.append(len(polls))
+        return "found" if len(polls) == 3 else None
 
-    found = asyncio.run(poll_until(look, Deadline.after(Clock(), FOREVER_S), poll_s=0.0))
+    found = asyncio.run(poll_until(poll, Deadline.after(Clock(), FOREVER_S), poll_s=0.0))
     assert found == "found"
-    assert looks == [0, 1, 2]
+    assert polls == [0, 1, 2]
 
 
-def test_an_event_cuts_a_look_short_and_starts_the_next() -> None:
+def test_event_cancels_current_poll_and_starts_next() -> None:
     async def run() -> tuple[str | None, bool]:
         wake, was_cut = WakeSignal(), False
-        looks = 0
+        polls = 0
 
-        async def look() -> str | None:
-            nonlocal looks, was_cut
-            looks += 1
-            if looks == 2:
+        async def poll() -> str | None:
+            nonlocal polls, was_cut
+            polls += 1
+            if polls == 2:
                 return "second"
             asyncio.get_running_loop().call_soon(wake.wake)
             try:
@@ -54,58 +54,58 @@ def test_an_event_cuts_a_look_short_and_starts_the_next() -> None:
                 raise
             return None
 
-        return await poll_until(look, Deadline.after(Clock(), FOREVER_S), wake=wake, poll_s=FOREVER_S), was_cut
+        return await poll_until(poll, Deadline.after(Clock(), FOREVER_S), wake=wake, poll_s=FOREVER_S), was_cut
 
     assert asyncio.run(run()) == ("second", True)
 
 
-def test_an_event_between_two_looks_wakes_the_wait() -> None:
+def test_event_between_polls_triggers_next_poll() -> None:
     async def run() -> str | None:
         wake, answers = WakeSignal(), [None, "found"]
 
-        async def look() -> str | None:
+        async def poll() -> str | None:
             asyncio.get_running_loop().call_later(0.01, wake.wake)
             return answers.pop(0)
 
-        return await poll_until(look, Deadline.after(Clock(), FOREVER_S), wake=wake, poll_s=FOREVER_S)
+        return await poll_until(poll, Deadline.after(Clock(), FOREVER_S), wake=wake, poll_s=FOREVER_S)
 
     assert asyncio.run(run()) == "found"
 
 
-def test_a_deadline_ends_a_look_that_hangs() -> None:
-    async def look() -> str | None:
+def test_deadline_cancels_hung_poll() -> None:
+    async def poll() -> str | None:
         await asyncio.Event().wait()
         return None
 
-    assert asyncio.run(poll_until(look, Deadline.after(Clock(), 0.01))) is None
+    assert asyncio.run(poll_until(poll, Deadline.after(Clock(), 0.01))) is None
 
 
-def test_a_deadline_that_passed_during_the_last_look_is_noticed_after_it() -> None:
-    clock = HandClock()
+def test_deadline_is_checked_after_each_poll() -> None:
+    clock = ManualClock()
 
-    async def look() -> str | None:
+    async def poll() -> str | None:
         clock.time += 10.0
         return None
 
-    assert asyncio.run(poll_until(look, Deadline.after(clock, 5.0))) is None
+    assert asyncio.run(poll_until(poll, Deadline.after(clock, 5.0))) is None
     assert clock.time == 10.0
 
 
-def test_a_look_that_raises_ends_the_wait() -> None:
-    async def look() -> str | None:
-        raise ValueError("broken look")
+def test_exception_in_poll_propagates() -> None:
+    async def poll() -> str | None:
+        raise ValueError("broken poll")
 
-    with pytest.raises(ValueError, match="broken look"):
-        asyncio.run(poll_until(look, Deadline.after(Clock(), FOREVER_S)))
+    with pytest.raises(ValueError, match="broken poll"):
+        asyncio.run(poll_until(poll, Deadline.after(Clock(), FOREVER_S)))
 
 
 def test_a_cancelled_wait_leaves_no_task_behind() -> None:
     async def run() -> int:
-        async def look() -> str | None:
+        async def poll() -> str | None:
             await asyncio.Event().wait()
             return None
 
-        waiting = asyncio.create_task(poll_until(look, Deadline.after(Clock(), FOREVER_S)))
+        waiting = asyncio.create_task(poll_until(poll, Deadline.after(Clock(), FOREVER_S)))
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         waiting.cancel()
@@ -116,25 +116,25 @@ def test_a_cancelled_wait_leaves_no_task_behind() -> None:
     assert asyncio.run(run()) == 1
 
 
-def test_events_in_quick_succession_do_not_keep_a_wait_from_seeing() -> None:
+def test_frequent_events_do_not_starve_polling() -> None:
     async def run() -> str | None:
         wake = WakeSignal()
 
-        async def look() -> str | None:
-            for _ in range(5):  # something happens at every moment of every look
+        async def poll() -> str | None:
+            for _ in range(5):  # send events throughout every poll
                 wake.wake()
                 await asyncio.sleep(0)
             return "seen"
 
-        return await poll_until(look, Deadline.after(Clock(), FOREVER_S), wake=wake, poll_s=FOREVER_S)
+        return await poll_until(poll, Deadline.after(Clock(), FOREVER_S), wake=wake, poll_s=FOREVER_S)
 
     assert asyncio.run(run()) == "seen"
 
 
-# --- to its end ------------------------------------------------------------------------------------------------------
+# --- run_shielded ---
 
 
-def test_work_to_its_end_brings_what_it_brings() -> None:
+def test_run_shielded_propagates_result_and_exception() -> None:
     async def work() -> str:
         await asyncio.sleep(0)
         return "done"
@@ -147,8 +147,8 @@ def test_work_to_its_end_brings_what_it_brings() -> None:
         asyncio.run(run_shielded(fail()))
 
 
-@pytest.mark.parametrize("fails", [False, True], ids=["", "though it fails"])
-def test_work_is_done_to_its_end_before_its_caller_is_cancelled(fails: bool) -> None:
+@pytest.mark.parametrize("fails", [False, True], ids=["", "work raises"])
+def test_run_shielded_finishes_work_before_cancellation(fails: bool) -> None:
     async def run() -> list[str]:
         may_go_on, steps = asyncio.Event(), ["begun"]
 
@@ -169,7 +169,7 @@ def test_work_is_done_to_its_end_before_its_caller_is_cancelled(fails: bool) -> 
         calling.cancel()
         for _ in range(5):
             await asyncio.sleep(0)
-        assert steps == ["begun"], "the caller waits"
+        assert steps == ["begun"], "the caller must wait for the work"
         may_go_on.set()
         with pytest.raises(asyncio.CancelledError):
             await calling

@@ -1,4 +1,4 @@
-"""The executor: what is checked, who decides, what is recorded, and what goes to the cluster."""
+"""Tests for the action executor: validation, approval policies, cost prediction, recording and undo."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def executor(cluster: FakeCluster) -> ActionExecutor:
         ),
     ],
 )
-def test_actions_that_are_carried_out(
+def test_actions_send_expected_requests(
     cluster: FakeCluster, executor: ActionExecutor, name: str, arguments: dict[str, Any], asked: Any
 ) -> None:
     answer = call(executor, name, **arguments)
@@ -58,7 +58,7 @@ def test_actions_that_are_carried_out(
     assert cluster.asked == [asked]
 
 
-def test_looking(executor: ActionExecutor) -> None:
+def test_read_only_actions(executor: ActionExecutor) -> None:
     found = call(executor, "members").value
     assert found["members"][3] == {"name": "tikv0", "role": "tikv", "state": "running", "store_id": 1}
     assert found["must_not_fail"] == ["pd0", "pd1", "tikv0", "tikv2"]
@@ -90,7 +90,7 @@ def test_looking(executor: ActionExecutor) -> None:
         ("undo", {"number": 9}, "you have no action 9 to undo"),
     ],
 )
-def test_requests_that_cannot_be(
+def test_invalid_requests_are_rejected(
     cluster: FakeCluster, executor: ActionExecutor, name: str, arguments: Any, why: str
 ) -> None:
     answer = call(executor, name, **arguments)
@@ -113,12 +113,12 @@ def test_policies(policy: Policy, free: Outcome, costly: Outcome, final: Outcome
         return call(ActionExecutor(troubled(), policy), name, member=member).outcome
 
     assert ask("start", "tikv1") is free
-    assert ask("restart", "pd2") is free  # it is paused: nobody loses anything
-    assert ask("restart", "tikv0") is costly  # the last one of a quorum
+    assert ask("restart", "pd2") is free  # pd2 is already paused, so clients lose nothing
+    assert ask("restart", "tikv0") is costly  # tikv0 is needed for a quorum
     assert ask("remove-store", "tikv1") is final
 
 
-def test_a_person_decides_by_the_cost(cluster: FakeCluster) -> None:
+def test_approver_receives_reason_and_cost(cluster: FakeCluster) -> None:
     asked: list[Request] = []
 
     async def approve(request: Request) -> bool:
@@ -154,13 +154,13 @@ def test_an_operator_undoes_what_it_did(cluster: FakeCluster, executor: ActionEx
     assert call(executor, "undo", number=done.request.number).outcome is Outcome.REFUSED
 
 
-def test_every_action_says_what_it_does() -> None:
+def test_every_action_has_a_description() -> None:
     for action in actions().values():
         assert action.about.endswith(".")
         assert all(parameter.about for parameter in action.parameters)
 
 
-def test_a_prediction_says_what_it_would_cost_and_does_nothing(cluster: FakeCluster, executor: ActionExecutor) -> None:
+def test_prediction_reports_cost_without_acting(cluster: FakeCluster, executor: ActionExecutor) -> None:
     def predict(name: str, **arguments: Any) -> tuple[str, bool, str]:
         found = asyncio.run(executor.predict(name, arguments))
         return found.refusal, found.needs_consent, found.request.cost.text
@@ -189,7 +189,7 @@ def cost_of(cluster: FakeCluster, name: str, **arguments: Any) -> tuple[str, ...
 
 
 @pytest.mark.parametrize("name", ["stop", "kill", "pause", "restart"])
-def test_taking_a_member_away_is_free_only_when_it_is_known_to_be_spare(name: str) -> None:
+def test_taking_member_down_is_free_only_if_quorum_is_safe(name: str) -> None:
     silent = FakeCluster()
     silent.is_pd_silent = True
     for member in ("pd0", "tikv0"):
@@ -226,13 +226,13 @@ def test_costs_on_a_healthy_cluster(name: str, arguments: Any, cost: tuple[str, 
         ("rolling-restart", {}),
     ],
 )
-def test_a_cost_that_pd_would_have_to_tell_is_unknown_without_it(name: str, arguments: Any) -> None:
+def test_cost_is_unknown_when_pd_is_unresponsive(name: str, arguments: Any) -> None:
     cluster = FakeCluster()
     cluster.is_pd_silent = True
     assert cost_of(cluster, name, **arguments) == ("is_unknown",)
 
 
-def test_two_actions_at_once_do_not_both_count_on_the_same_spare_member() -> None:
+def test_concurrent_actions_cannot_jointly_break_quorum() -> None:
     cluster = FakeCluster()
 
     async def scenario() -> list[ActionResult]:
@@ -273,7 +273,7 @@ def test_an_undo_that_failed_can_be_tried_again() -> None:
     assert call(executor, "undo", number=number).value == {"state": "running"}
 
 
-def test_the_released_ways_to_the_cluster_still_work(cluster: FakeCluster, executor: ActionExecutor) -> None:
+def test_legacy_hands_api_still_works(cluster: FakeCluster, executor: ActionExecutor) -> None:
     async def scenario() -> None:
         assert (await executor.hands.view()).member("tikv1").state == "exited"
         assert await executor.hands.operate("tikv1", "start") == "running"
@@ -285,7 +285,7 @@ def test_the_released_ways_to_the_cluster_still_work(cluster: FakeCluster, execu
     asyncio.run(scenario())
 
 
-def test_a_rolling_restart_is_refused_at_once_while_a_member_is_away(executor: ActionExecutor) -> None:
+def test_rolling_restart_is_rejected_while_member_is_down(executor: ActionExecutor) -> None:
     executor.policy = Policy.ALL
     answer = call(executor, "rolling-restart")
     assert (answer.outcome, "is down or paused" in answer.why) == (Outcome.REFUSED, True)
@@ -297,5 +297,5 @@ def test_never_replacing_a_lost_store_needs_consent(executor: ActionExecutor, va
     assert (predicted.refusal, predicted.needs_consent) == ("", needs_consent)
 
 
-def test_an_executor_can_be_made_from_the_released_hands(executor: ActionExecutor) -> None:
+def test_executor_accepts_legacy_hands_object(executor: ActionExecutor) -> None:
     assert call(ActionExecutor(executor.hands), "members").outcome is Outcome.DONE

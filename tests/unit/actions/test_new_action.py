@@ -1,4 +1,7 @@
-"""One function is all that a new action needs. The table is read once, so each face is tried in a new process."""
+"""Tests that a single function is enough to add an action to every interface.
+
+The action table is built only once, so the test runs in a subprocess.
+"""
 
 import subprocess
 import sys
@@ -44,11 +47,11 @@ asyncio.run(main())
 app(["act"], standalone_mode=False)
 print("method:", inspect.signature(drillyard.SyncCluster.compact_store))
 for role in ("pd", "tikv"):
-    print("button:", role, "compact-store" in state._can(SimpleNamespace(role=role, state="running")))
+    print("button:", role, "compact-store" in state._available_actions(SimpleNamespace(role=role, state="running")))
 """
 
 
-def test_a_new_action_is_in_every_face():
+def test_new_action_appears_in_every_interface():
     root = Path(__file__).parents[3]
     setup = f"import sys; from types import SimpleNamespace; sys.path.append({str(root)!r})"
     lines = subprocess.check_output([sys.executable, "-c", setup + PROGRAM], text=True).splitlines()

@@ -1,4 +1,4 @@
-"""Campaigns whose trials are a function: everything but the trial is the code that ships."""
+"""Helpers that run the real campaign code with a fake function in place of each trial."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -32,7 +32,7 @@ def plan_of(operators=("new", "old"), drills=3, trials=2, **more):
 
 
 def files_of(job, has_passed, reason="it was not restored", diagnosed=13, **fields):
-    """None: void."""
+    """Return the output files of a fake trial. The trial is void if `has_passed` is None."""
     if has_passed is None:
         result = structs.replace(void_result(job, "no symptom"), has_tape=True)
         return {RESULT: json.encode(result).decode(), TAPE: "a tape\n", PAGE: "a page\n"}

@@ -1,4 +1,4 @@
-"""What a campaign file plans, and which ones are refused."""
+"""Tests for parsing and validating campaign files."""
 
 import pytest
 
@@ -26,7 +26,7 @@ def test_the_smallest_file(tmp_path):
     assert len({key.id for key in found.keys(1, 1)}) == 48
 
 
-def test_seeds_are_those_of_a_suite_in_drill_run(tmp_path):
+def test_seeds_match_drill_run(tmp_path):
     found = read(tmp_path, f'suite = "oncall"\ndrills = ["host-dead", "pd-blip"]\nseed = 7\n{RULES}')
     assert [trial_seed(one, 7) for one in found.drills] == [
         catalogue.seed_in_suite(one.name, 7) for one in found.drills
@@ -34,13 +34,13 @@ def test_seeds_are_those_of_a_suite_in_drill_run(tmp_path):
     assert [key.round for key in found.keys(1, 1)] == [7, 7]
 
 
-def test_a_drill_of_ones_own_is_in_the_plan_whole(tmp_path):
+def test_custom_drill_source_is_embedded_in_plan(tmp_path):
     (tmp_path / "mine.toml").write_text(catalogue.read_source("store-lost"))
     [drill] = read(tmp_path, f'drills = ["mine.toml"]\n{RULES}').drills
     assert (drill.name, drill.suite, drill.text) == ("mine", "", catalogue.read_source("store-lost"))
 
 
-def test_an_operator_is_known_by_its_script_and_its_label_has_no_secret(tmp_path, monkeypatch):
+def test_operator_hash_covers_script_and_label_is_redacted(tmp_path, monkeypatch):
     text = f'{BASICS}operators = ["exec:env API_KEY=hunter2hunter2 python3 agent.py --log log.txt"]'
     found = []
     for script, log in (("one", "a"), ("one", "b"), ("two", "b")):
@@ -57,7 +57,7 @@ def test_an_operator_is_known_by_its_script_and_its_label_has_no_secret(tmp_path
         check_program_files(found[0])
 
 
-def test_each_seed_of_a_combination_is_a_drill_of_its_own(tmp_path):
+def test_combined_drills_are_flagged(tmp_path):
     found = read(tmp_path, f'drills = ["two-at-once", "store-lost"]\n{RULES}')
     assert [one.is_combined for one in found.drills] == [True, False]
 

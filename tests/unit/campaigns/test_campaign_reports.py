@@ -1,4 +1,4 @@
-"""`drillyard campaign report`."""
+"""Tests for `drillyard campaign report`."""
 
 import csv
 import json
@@ -29,7 +29,7 @@ def report(tmp_path, monkeypatch, capsys):
     return call
 
 
-def test_the_figures(report, tmp_path):
+def test_json_report_statistics(report, tmp_path):
     def attempt(job):
         usage = Usage(input_tokens=100, output_tokens=7, cost=0.25) if job.operator.label == "new" else Usage()
         return files_of(job, job.operator.label == "new" and (job.drill.name, job.round) != ("d0", 2), usage=usage)
@@ -59,11 +59,11 @@ def test_the_figures(report, tmp_path):
         (("old", "older"), 9, 2, "old won 0, older won 0 and 18 tied."),
     ],
 )
-def test_a_comparison(operators, drills, trials, said, report, tmp_path):
+def test_operator_comparison(operators, drills, trials, said, report, tmp_path):
     assert said in report(run(tmp_path / "out", plan_of(operators, drills, trials)))
 
 
-def test_many_trials_of_one_drill_speak_only_for_that_drill(report, tmp_path):
+def test_wins_on_one_drill_give_no_overall_verdict(report, tmp_path):
     def attempt(job):
         return files_of(job, job.operator.label == "new" or job.drill.name != "d0")
 
@@ -86,12 +86,12 @@ def test_inconclusive_report_names_the_winners_and_counts_rare_milestones(report
     assert "never" not in out
 
 
-def test_the_trials_of_a_combination_are_not_related(tmp_path):
+def test_trials_of_combined_drills_count_as_independent(tmp_path):
     run(tmp_path, plan_of(["new"], 2, 15), lambda job: files_of(job, True, is_combined=True))
     assert summarise([tmp_path]).operators["new"].interval == pytest.approx(wilson(30, 30))
 
 
-def test_an_operator_that_crashes_is_not_just_a_bad_one(report, tmp_path):
+def test_operator_crashes_are_reported_separately(report, tmp_path):
     run(tmp_path / "out", plan_of(["new"], 1, 2), lambda job: files_of(job, False, error="python3: exit code 1"))
     out = report("out", "--junit", "a.xml", "--html", "a.html")
     assert "new crashed in 2 of 2 trials. First error: python3: exit code 1; see out/trials/" in out
@@ -110,7 +110,7 @@ def test_fail_under(report, tmp_path):
     report("two", "--operator", "newer", code=2)
 
 
-def test_fail_under_does_not_pass_a_campaign_that_is_not_whole(report, tmp_path):
+def test_fail_under_rejects_incomplete_campaign(report, tmp_path):
     run(tmp_path / "half", plan_of(["new"]), shard=(1, 2))
     assert "No result yet for 3 of 6 trials" in report("half", "--fail-under", "50%", code=4)
     run(tmp_path / "void", plan_of(["new"]), lambda job: files_of(job, None))
@@ -129,7 +129,7 @@ def test_junit_has_a_case_for_each_trial(report, tmp_path):
     assert [len(suite.findall(f"testcase{kind}")) for kind in ("", "/failure", "/error")] == [8, 2, 3]
 
 
-def test_the_page_begins_with_the_table_and_each_cell_leads_to_its_trials(report, tmp_path):
+def test_html_summary_cells_link_to_their_trials(report, tmp_path):
     run(tmp_path / "o ut#", plan_of())
     report("o ut#", "--html", "pages/report.html")
     page = (tmp_path / "pages/report.html").read_text()
@@ -146,7 +146,7 @@ def test_the_page_begins_with_the_table_and_each_cell_leads_to_its_trials(report
 @pytest.mark.parametrize(
     "text", ["=1+1", " @SUM(A1)", "-2+3", "<script>x</script>", '"a",\r\nb', "\x1b[2J\x07\x00\u202e", "../../[red]ü"]
 )
-def test_users_text_stays_text(text, report, tmp_path):
+def test_user_text_is_escaped_in_all_formats(text, report, tmp_path):
     run(tmp_path / "out", plan_of([text], 1, 1), lambda job: files_of(job, False, text))
     out = report("out", "--csv", "a.csv", "--junit", "a.xml", "--html", "a.html")
     assert out.replace("\n", "").isprintable()

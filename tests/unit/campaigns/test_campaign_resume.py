@@ -1,4 +1,4 @@
-"""No trial is lost or counted twice, wherever a run ends."""
+"""Tests that resuming or merging a campaign never loses a trial or counts it twice."""
 
 import random
 from collections import Counter
@@ -15,7 +15,7 @@ from drillyard.campaigns.reports.exports import summary_to_json
 from drillyard.errors import Busy, Misuse, RuntimeRefusal
 
 
-class Ended(Exception):
+class SimulatedCrash(Exception):
     pass
 
 
@@ -31,12 +31,12 @@ def by_seed(job):
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_run_that_ends_at_any_write_resumes(seed, tmp_path, monkeypatch):
+def test_run_resumes_after_crash_at_any_write(seed, tmp_path, monkeypatch):
     chance, ends = random.Random(seed), 0
 
     def fsync(descriptor):
         if chance.random() < 0.15:
-            raise Ended
+            raise SimulatedCrash
 
     monkeypatch.setattr("os.fsync", lambda descriptor: None)
     expected = report(run(tmp_path / "whole", plan_of(), by_seed))
@@ -45,7 +45,7 @@ def test_a_run_that_ends_at_any_write_resumes(seed, tmp_path, monkeypatch):
         try:
             run(tmp_path / "cut", plan_of(), by_seed)
             break
-        except Ended:
+        except SimulatedCrash:
             ends += 1
     assert ends
     assert report(tmp_path / "cut") == expected
@@ -69,7 +69,7 @@ def test_a_void_trial_is_repeated_twice_and_each_attempt_is_shown(tmp_path):
     assert shown == [("d0", True), ("d0", True), ("d0", False), ("d1", True)]
 
 
-def test_a_machine_that_can_run_no_trial_ends_the_run_and_costs_no_result(tmp_path):
+def test_repeated_launch_failures_abort_run_without_using_up_trials(tmp_path):
     def attempt(job):
         raise TrialLost("No space left on device")
 
@@ -78,7 +78,7 @@ def test_a_machine_that_can_run_no_trial_ends_the_run_and_costs_no_result(tmp_pa
     assert [one["counted"] for one in report(run(tmp_path, plan_of()))["operators"]] == [6, 6]
 
 
-def test_results_that_the_file_no_longer_has_are_counted(tmp_path):
+def test_results_no_longer_in_plan_are_counted_as_excluded(tmp_path):
     run(tmp_path, plan_of())
     assert summarise([run(tmp_path, plan_of(seed=2))]).left_out == 6
 
@@ -91,7 +91,7 @@ def test_more_trials_and_another_operator_run_only_what_is_new(tmp_path):
     assert report(tmp_path) == report(run(tmp_path / "whole", plan_of(trials=2)))
 
 
-def test_shards_give_the_report_of_the_whole_and_a_trial_counts_once(tmp_path):
+def test_merged_shards_match_unsharded_run(tmp_path):
     whole = run(tmp_path / "whole", plan_of(), by_seed)
     shards = [run(tmp_path / str(shard), plan_of(), by_seed, (shard, 3)) for shard in (1, 2, 3)]
     assert report(*shards) == report(whole) == report(whole, *shards, whole)
@@ -117,7 +117,7 @@ def test_results_that_cannot_be_compared_are_not_mixed(why, tmp_path):
         report(tmp_path / "a", run(tmp_path / "b", CHANGED[why]))
 
 
-def test_a_campaign_runs_once_in_its_folder(tmp_path):
+def test_concurrent_run_in_same_folder_is_rejected(tmp_path):
     with CampaignFolder(tmp_path).lock_shard(1, 1), pytest.raises(Busy, match="already running"):
         run(tmp_path, PLAN)
 
@@ -130,7 +130,7 @@ def test_a_campaign_runs_once_in_its_folder(tmp_path):
         (lambda text: text.replace('"format":1', '"format":2'), "use the version"),
     ],
 )
-def test_a_damaged_or_later_result_is_refused_with_its_path(change, words, tmp_path):
+def test_damaged_or_newer_result_is_rejected_with_its_path(change, words, tmp_path):
     path = next(run(tmp_path, PLAN).rglob(RESULT))
     path.write_text(change(path.read_text()))
     with pytest.raises(Misuse, match=words) as refused:

@@ -1,4 +1,4 @@
-"""The statistics agree with scipy's, and keep their promises on simulated campaigns."""
+"""Tests for the campaign statistics, checked against SciPy and against simulated campaigns."""
 
 import itertools
 import random
@@ -25,20 +25,20 @@ def test_students_quantile(freedom):
     assert t_quantile(0.975, freedom) == pytest.approx(stats.t.ppf(0.975, freedom))
 
 
-def test_the_variance_is_that_of_the_drills_rates():
+def test_clustered_variance_matches_standard_error_of_drill_rates():
     passed = [5, 0, 3, 5, 4, 1]
     assert clustered_variance([(one, 5) for one in passed]) == pytest.approx(
         stats.sem([one / 5 for one in passed]) ** 2
     )
 
 
-def test_more_trials_of_drills_that_always_end_alike_add_nothing():
+def test_repeating_deterministic_drills_does_not_narrow_interval():
     assert pass_rate_interval([(20, 20)] * 6 + [(0, 20)] * 2) == pytest.approx(wilson(6, 8))
     assert pass_rate_interval([(20, 20)] * 8) == pytest.approx(wilson(8, 8))
 
 
 @pytest.mark.parametrize(("drills", "trials"), [(2, 100), (8, 100), (20, 10), (50, 3)])
-def test_one_failure_does_not_raise_the_lower_end(drills, trials):
+def test_one_failure_does_not_raise_lower_bound(drills, trials):
     passing = [(trials, trials)] * (drills - 1)
     assert pass_rate_interval([*passing, (trials - 1, trials)])[0] < pass_rate_interval([*passing, (trials, trials)])[0]
 
@@ -49,7 +49,7 @@ def test_more_trials_of_drills_that_are_alike_narrow_the_interval():
 
 
 @pytest.mark.parametrize(("drills", "trials", "a", "b"), [(8, 10, 0.4, 0.2), (50, 5, 2, 0.3), (20, 20, 5, 5)])
-def test_the_interval_covers_the_true_rate_and_one_that_ignores_the_drills_does_not(drills, trials, a, b):
+def test_clustered_interval_has_better_coverage_than_wilson(drills, trials, a, b):
     chance, rate = np.random.default_rng(1), a / (a + b)
     found = chance.binomial(trials, chance.beta(a, b, (1000, drills))).tolist()
     ours = [pass_rate_interval([(passed, trials) for passed in one]) for one in found]
@@ -59,7 +59,7 @@ def test_the_interval_covers_the_true_rate_and_one_that_ignores_the_drills_does_
 
 
 @pytest.mark.parametrize("k", [1, 2, 3, 5])
-def test_pass_power(k):
+def test_pass_hat_k(k):
     groups = [(5, 5), (3, 5), (0, 5), (6, 7)]
     expected = np.mean([stats.hypergeom.pmf(k, counted, passed, k) for passed, counted in groups])
     assert pass_hat_k(groups, k) == pytest.approx(expected)

@@ -15,7 +15,7 @@ from tests.support.waiting import until_async
 
 @pytest.fixture
 def server(monkeypatch):
-    """The test plays the fork server. `sent` has the descriptors that the caller passed, as the caller numbers them."""
+    """Yield a fake fork server. Its `sent` list holds the sender's numbers for the descriptors passed to it."""
     fake, send_fds = SimpleNamespace(sent=[], poll=lambda: None), socket.send_fds
 
     def start(argv, stdin, **_):

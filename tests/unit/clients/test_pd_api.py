@@ -1,4 +1,4 @@
-"""The one rule for repeating requests to PD, and what a new leader lists before it has loaded its schedulers."""
+"""Tests for retrying PD requests, and for querying a new PD leader that has not loaded its schedulers yet."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ ELECTION = [refusal(503), refusal(500, b"[PD:apiutil:ErrRedirect]redirect failed
         ([LATE, "ok"], {"once": True}, "a", False),
     ],
 )
-def test_what_is_repeated(monkeypatch, answers, options, asked, is_answered):
+def test_retry_policy(monkeypatch, answers, options, asked, is_answered):
     left, addresses = iter(answers), []
 
     async def send(address, dial, request):
@@ -67,7 +67,7 @@ def test_what_is_repeated(monkeypatch, answers, options, asked, is_answered):
 
 
 class NewLeader:
-    """Lists these schedulers, one list after the other, and the last one from then on."""
+    """A fake PD leader that returns the given scheduler lists in order and then repeats the last list."""
 
     def __init__(self, *lists, is_disabled=False):
         self.lists, self.is_disabled, self.removals = list(lists), is_disabled, 0
@@ -76,7 +76,7 @@ class NewLeader:
         if request.method == "DELETE":
             self.removals += 1
             if self.removals == 1:
-                raise refusal(404)  # the leader has changed, and the new one has not loaded them
+                raise refusal(404)  # the new leader has not loaded its schedulers yet
             self.lists, self.is_disabled = [[HOT]], True
             return "removed"
         if request.path == "/config/schedule":
@@ -90,11 +90,11 @@ class NewLeader:
         return {"store-id-ranges": {"4": []}}
 
 
-def test_an_empty_or_partial_list_is_asked_for_again():
+def test_empty_or_partial_scheduler_list_is_retried():
     assert asyncio.run(PdApi(NewLeader([], [HOT], [HOT, EVICTION]), Clock()).is_evicted(4))
 
 
-def test_a_list_that_stays_empty_is_no_answer():
+def test_scheduler_list_that_never_loads_is_an_error():
     with pytest.raises(CallFailed, match="not loaded"):
         asyncio.run(PdApi(NewLeader([]), Clock(), loading_s=0.0).is_evicted(4))
 

@@ -1,4 +1,4 @@
-"""The conformance table: what a row comes to, what is told of it, and how pd-ctl's words are judged."""
+"""Tests for computing and formatting conformance results, and for checking pd-ctl's output."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ def report(*rows: ConformanceRow) -> ConformanceReport:
         (
             ConformanceRow("client", "1.0", "raw"),
             ConformanceResult.FAILED,
-        ),  # a program that printed nothing has shown nothing
+        ),  # a row without any checks fails
     ],
 )
-def test_what_a_row_comes_to(row: ConformanceRow, result: ConformanceResult) -> None:
+def test_row_result(row: ConformanceRow, result: ConformanceResult) -> None:
     assert row.result is result
 
 
-def test_what_was_not_run_is_no_failure_and_makes_the_table_incomplete() -> None:
+def test_skipped_row_makes_report_incomplete_but_not_failed() -> None:
     assert report(PASSED).has_passed
     assert report(PASSED).is_complete
     assert report(PASSED, NOT_RUN).has_passed
@@ -57,17 +57,17 @@ def test_what_was_not_run_is_no_failure_and_makes_the_table_incomplete() -> None
     assert not report(PASSED, FAILED).has_passed
 
 
-def test_a_program_is_absent_when_nothing_of_it_was_run() -> None:
+def test_program_is_absent_if_all_its_rows_were_skipped() -> None:
     assert report(PASSED, NOT_RUN).absent == ("other",)
     assert report(PASSED, ConformanceRow("client", "", "mount", not_run="FUSE is not on this machine")).absent == ()
 
 
-def test_a_failed_row_names_what_failed_and_one_that_was_not_run_its_mend() -> None:
+def test_rows_show_failures_and_install_hints() -> None:
     assert format_row(FAILED) == ["failed   client 1.0: txn (1 of 2 passed)", "  failed: get: it said nothing"]
     assert format_row(NOT_RUN)[1] == "  fix: install it"
 
 
-def test_the_page_has_every_row_and_the_date() -> None:
+def test_markdown_has_every_row_and_the_date() -> None:
     page = render_markdown(report(PASSED, FAILED, NOT_RUN))
     assert "Run on 2026-11-18" in page
     assert "1 passed, 1 failed, 1 not run; 3 of 4 checks passed in 61 s" in page
@@ -91,16 +91,16 @@ def test_the_page_has_every_row_and_the_date() -> None:
         (pd_ctl.SUCCESS, "", False),
     ],
 )
-def test_pd_ctl_is_judged_by_what_it_prints(prints: str, said: str, is_good: bool) -> None:
+def test_pd_ctl_output_is_validated(prints: str, said: str, is_good: bool) -> None:
     assert (command_error(PdCtlCommand("x", prints), 0, said, "") == "") is is_good
 
 
-def test_pd_ctl_that_does_not_end_well_has_failed() -> None:
+def test_pd_ctl_fails_on_timeout_or_nonzero_exit() -> None:
     assert "timed out" in command_error(PdCtlCommand("x"), None, "{}", "")
     assert "exit code 1: boom" in command_error(PdCtlCommand("x"), 1, "", "boom")
 
 
-def test_a_client_is_taken_at_its_word_line_by_line() -> None:
+def test_client_checks_are_parsed_from_json_lines() -> None:
     out = '{"check": "a", "passed": true, "note": "9"}\nnoise\n{"check": "b", "passed": false, "why": "c"}\n'
     assert jobs._parse_checks(ProgramResult(0, out, "")) == (
         ConformanceCheck("a", True, note="9"),
@@ -111,24 +111,24 @@ def test_a_client_is_taken_at_its_word_line_by_line() -> None:
 @pytest.mark.parametrize(
     ("ran", "why"), [(ProgramResult(0, "", ""), "no checks were reported"), (ProgramResult(None, "", ""), "timed out")]
 )
-def test_a_client_that_tells_nothing_or_does_not_end_has_failed(ran: ProgramResult, why: str) -> None:
+def test_client_fails_on_empty_output_or_timeout(ran: ProgramResult, why: str) -> None:
     (check,) = jobs._parse_checks(ran)
     assert not check.is_passed
     assert why in check.why
 
 
-def test_every_program_that_is_needed_has_a_mend() -> None:
+def test_every_required_program_has_install_hint() -> None:
     needed = {name for part in suite.JOB_GROUPS for job in part.jobs for name in job.needs}
     assert needed <= set(INSTALL_HINTS)
     assert all(ProgramMissing(name).fix for name in INSTALL_HINTS)
 
 
-def test_no_row_is_there_twice() -> None:
+def test_rows_are_unique() -> None:
     rows = [(job.program, job.area, job.needs, part.pd) for part in suite.JOB_GROUPS for job in part.jobs]
     assert len(rows) == len(set(rows))
 
 
-def test_programs_are_named_in_any_case() -> None:
+def test_program_names_are_case_insensitive() -> None:
     assert SuiteOptions(("juicefs", "PD")).names() == ("JuiceFS", "PD")
     assert set(SuiteOptions().names()) >= {"client-go", "client-rust", "client-java", "JuiceFS", "pd-ctl"}
 
@@ -136,18 +136,18 @@ def test_programs_are_named_in_any_case() -> None:
 @pytest.mark.parametrize(
     "wanted", [SuiteOptions(("jucefs",)), SuiteOptions(duration_s=0.0), SuiteOptions(duration_s=math.nan)]
 )
-def test_what_cannot_be_run_is_refused(wanted: SuiteOptions) -> None:
+def test_invalid_options_are_rejected(wanted: SuiteOptions) -> None:
     with pytest.raises(Misuse):
         wanted.names()
 
 
 def test_each_minute_has_every_kind_of_fault() -> None:
-    """A fault and what follows it take about ten seconds."""
+    """A fault and its recovery take about ten seconds, so six faults fill a minute."""
     injected = list(islice(faults.fault_schedule(["tikv0", "tikv1", "tikv2"], ["pd0", "pd1", "pd2"]), 18))
     for start in range(0, 18, 6):
         kinds = [(operation, member.rstrip("012")) for operation, member in injected[start : start + 6]]
         assert sorted(kinds) == sorted(product(faults.KINDS, ("tikv", "pd")))
-    assert len(set(injected)) == 18, "in three rounds each member has each fault"
+    assert len(set(injected)) == 18, "three rounds must inject every fault into every member"
 
 
 def test_files_that_differ_are_found(tmp_path: Path) -> None:

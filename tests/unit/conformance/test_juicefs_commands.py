@@ -1,4 +1,4 @@
-"""JuiceFS's commands start again when PD had no leader at their start, and only then. One that hangs is killed."""
+"""Tests that JuiceFS commands are retried only if PD had no leader at startup, and are killed if they hang."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NO_LEADER = "<FATAL>: Meta tikv://h:1/files is not available: connect to addr h:
 
 @pytest.fixture
 def volume(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> juicefs.Volume:
-    """Its `juicefs` fails with the next line of `failures`, and notes each start."""
+    """Return a volume with a fake `juicefs` that logs each start and fails with the next line of `failures`."""
     monkeypatch.setenv(programs.DIRECTORY, str(tmp_path))
     monkeypatch.setattr(juicefs, "AGAIN_S", 0.0)
     program = tmp_path / "juicefs"
@@ -40,7 +40,7 @@ def test_a_command_that_found_no_leader_is_started_again(volume: juicefs.Volume)
     assert starts(volume) == 3
 
 
-def test_another_failure_is_final(volume: juicefs.Volume) -> None:
+def test_other_failures_are_not_retried(volume: juicefs.Volume) -> None:
     (volume.directory / "failures").write_text("<FATAL>: block 7 is lost\n")
     with pytest.raises(juicefs.JuiceFsFailed, match="block 7 is lost"):
         asyncio.run(volume.run("sync"))
@@ -90,7 +90,7 @@ def test_a_service_may_wait_for_an_election(volume: juicefs.Volume) -> None:
     assert int((volume.directory / "limit").read_text()) >= 60
 
 
-def test_a_service_that_ends_for_another_reason_fails_with_its_words(volume: juicefs.Volume) -> None:
+def test_other_service_failure_reports_its_output(volume: juicefs.Volume) -> None:
     (volume.directory / "failures").write_text(f"{NO_LEADER}\n<FATAL>: the port is in use\n")
     with pytest.raises(juicefs.JuiceFsFailed, match="webdav: exit code 1: <FATAL>: the port is in use"):
         asyncio.run(serve(volume))
@@ -99,7 +99,7 @@ def test_a_service_that_ends_for_another_reason_fails_with_its_words(volume: jui
 
 @pytest.mark.parametrize("job", [juicefs.check_sync_and_webdav, juicefs.check_fuse_mount])
 @pytest.mark.parametrize("failures", ["<FATAL>: no\n", "\n<FATAL>: no\n"], ids=["format", "service"])
-def test_a_start_that_fails_is_a_failed_check_and_no_error(volume: juicefs.Volume, job, failures: str) -> None:
+def test_failed_start_is_reported_as_failed_check(volume: juicefs.Volume, job, failures: str) -> None:
     (volume.directory / "failures").write_text(failures)
     (check,) = asyncio.run(job("h:1", Clock(), 1.0))
     assert not check.is_passed

@@ -1,4 +1,4 @@
-"""The linearizability checker: tables of good and bad histories, and brute force over every order on tiny ones."""
+"""Tests for the linearizability checker, using example histories and a brute-force reference implementation."""
 
 from __future__ import annotations
 
@@ -65,68 +65,68 @@ def failed(operation: ClientOperation) -> ClientOperation:
 HISTORIES = [
     ("nothing happened", [], GOOD),
     ("an absent key reads as absent", [get(0, 1, None)], GOOD),
-    ("a value out of nowhere", [get(0, 1, "a")], BAD),
+    ("a value that was never written", [get(0, 1, "a")], BAD),
     ("read your write", [put(0, 1, "a"), get(2, 3, "a")], GOOD),
     ("a write is lost", [put(0, 1, "a"), get(2, 3, None)], BAD),
     ("a stale read", [put(0, 1, "a"), put(2, 3, "b"), get(4, 5, "a")], BAD),
     ("concurrent writes, either may be last", [put(0, 3, "a"), put(0, 3, "b"), get(4, 5, "a")], GOOD),
     ("two readers disagree", [put(0, 3, "a"), put(0, 3, "b"), get(4, 5, "a"), get(6, 7, "b")], BAD),
     ("a read during a write sees either value", [put(0, 5, "a"), get(1, 2, None), get(3, 4, "a")], GOOD),
-    ("a read during a write goes back", [put(0, 5, "a"), get(1, 2, "a"), get(3, 4, None)], BAD),
+    ("a read during a write reverts to the old value", [put(0, 5, "a"), get(1, 2, "a"), get(3, 4, None)], BAD),
     ("a read before the write was called", [get(0, 1, "a"), put(2, 3, "a")], BAD),
-    ("equal times are not an order", [put(0, 1, "a"), get(1, 2, None)], GOOD),
+    ("equal timestamps are concurrent", [put(0, 1, "a"), get(1, 2, None)], GOOD),
     ("the same value twice", [put(0, 1, "a"), put(2, 3, "b"), put(4, 5, "a"), get(6, 7, "a")], GOOD),
     ("delete, then absent", [put(0, 1, "a"), delete(2, 3), get(4, 5, None)], GOOD),
     ("a deleted key comes back", [put(0, 1, "a"), delete(2, 3), get(4, 5, "a")], BAD),
-    ("a swap that fits", [put(0, 1, "a"), swap(2, 3, ("a", "b"), "a"), get(4, 5, "b")], GOOD),
+    ("a successful swap", [put(0, 1, "a"), swap(2, 3, ("a", "b"), "a"), get(4, 5, "b")], GOOD),
     ("a swap of an absent key", [swap(0, 1, (None, "b"), None), get(2, 3, "b")], GOOD),
     ("a swap is refused", [put(0, 1, "a"), swap(2, 3, ("x", "b"), "a"), get(4, 5, "a")], GOOD),
     ("a refused swap wrote", [put(0, 1, "a"), swap(2, 3, ("x", "b"), "a"), get(4, 5, "b")], BAD),
     ("both of two swaps win", [put(0, 1, "a"), swap(2, 3, ("a", "b"), "a"), swap(2, 3, ("a", "c"), "a")], BAD),
     ("swaps in a chain", [swap(0, 9, (None, "1"), None), swap(0, 9, ("1", "2"), "1"), get(0, 9, "2")], GOOD),
-    ("a chain goes round", [swap(0, 9, ("1", "2"), "1"), swap(0, 9, ("2", "1"), "2"), get(0, 9, "1")], BAD),
+    ("a cycle of swaps", [swap(0, 9, ("1", "2"), "1"), swap(0, 9, ("2", "1"), "2"), get(0, 9, "1")], BAD),
     ("a swap that contradicts itself", [put(0, 1, "a"), replace(swap(2, 3, ("a", "b"), "a"), swapped=False)], BAD),
     ("a swap for the same value", [put(0, 1, "a"), swap(2, 3, ("a", "a"), "a"), get(4, 5, "a")], GOOD),
-    ("unknown, and it happened late", [unknown(put(0, 1, "a")), get(2, 3, None), get(4, 5, "a")], GOOD),
-    ("unknown, and it never happened", [unknown(put(0, 1, "a")), get(2, 3, None)], GOOD),
-    ("unknown, but not before its call", [get(0, 1, "a"), unknown(put(2, 3, "a"))], BAD),
+    ("an unknown write takes effect late", [unknown(put(0, 1, "a")), get(2, 3, None), get(4, 5, "a")], GOOD),
+    ("an unknown write never takes effect", [unknown(put(0, 1, "a")), get(2, 3, None)], GOOD),
+    ("an unknown write is read before its call", [get(0, 1, "a"), unknown(put(2, 3, "a"))], BAD),
     (
-        "unknown happens once only",
+        "an unknown write takes effect at most once",
         [unknown(put(0, 1, "a")), get(2, 3, "a"), put(4, 5, "b"), get(6, 7, "a")],
         BAD,
     ),
     (
-        "sent twice in silence, recorded as two",
+        "a retried write recorded as two operations",
         [put(0, 5, "a"), unknown(put(0, 1, "a")), get(1, 2, "a"), put(2.5, 3, "b"), get(3.5, 4, "b"), get(6, 7, "a")],
         GOOD,
     ),
     ("unknown delete", [put(0, 1, "a"), unknown(delete(2, 3)), get(4, 5, "a"), get(6, 7, None)], GOOD),
     ("unknown swap took effect", [put(0, 1, "a"), unknown(swap(2, 3, ("a", "b"), "a")), get(4, 5, "b")], GOOD),
-    ("unknown swap cannot fit", [put(0, 1, "a"), unknown(swap(2, 3, ("x", "b"), "x")), get(4, 5, "b")], BAD),
+    ("an unknown swap cannot match", [put(0, 1, "a"), unknown(swap(2, 3, ("x", "b"), "x")), get(4, 5, "b")], BAD),
     (
         "an unread write feeds an unknown swap",
         [put(0, 1, "v"), unknown(swap(0, 1, ("v", "n"), "v")), put(0, 9, "z"), get(2, 3, "n"), get(10, 11, "z")],
         GOOD,
     ),
-    ("failed did not happen", [put(0, 1, "a"), failed(put(2, 3, "b")), get(4, 5, "a")], GOOD),
-    ("failed, and yet it is read", [put(0, 1, "a"), failed(put(2, 3, "b")), get(4, 5, "b")], BAD),
-    ("an unknown read says nothing", [unknown(get(0, 1, "nonsense")), get(2, 3, None)], GOOD),
+    ("a failed write has no effect", [put(0, 1, "a"), failed(put(2, 3, "b")), get(4, 5, "a")], GOOD),
+    ("a failed write is read", [put(0, 1, "a"), failed(put(2, 3, "b")), get(4, 5, "b")], BAD),
+    ("an unknown read is ignored", [unknown(get(0, 1, "nonsense")), get(2, 3, None)], GOOD),
 ]
 
 
 @pytest.mark.parametrize(("history", "verdict"), [case[1:] for case in HISTORIES], ids=[case[0] for case in HISTORIES])
-def test_judges_the_table(history: list[ClientOperation], verdict: HistoryVerdict) -> None:
+def test_example_histories(history: list[ClientOperation], verdict: HistoryVerdict) -> None:
     assert check(history).verdict is verdict
     assert check(reversed(history)).verdict is verdict, "the order of recording must not matter"
 
 
-def test_a_value_from_before_the_history() -> None:
+def test_initial_value() -> None:
     history = [get(0, 1, "old"), swap(2, 3, ("old", "new"), "old"), get(4, 5, "new")]
     assert check(history, initial={KEY: b"old"}).verdict is GOOD
     assert check(history).verdict is BAD
 
 
-def test_keys_are_judged_apart() -> None:
+def test_keys_are_checked_independently() -> None:
     good = [put(0, 1, "a", b"one"), get(2, 3, "a", b"one")]
     bad = [put(0, 1, "a", b"two"), get(2, 3, None, b"two")]
     judgement = check(good + bad)
@@ -134,10 +134,10 @@ def test_keys_are_judged_apart() -> None:
     assert check([*good, put(0, 1, "b", b"two")]).verdict is GOOD
 
 
-# --- what it says of a bad history ---
+# --- counterexamples ---
 
 
-def test_names_the_operations_that_no_order_satisfies() -> None:
+def test_counterexample_lists_conflicting_operations() -> None:
     noise = [put(i, i + 0.5, f"n{i}") for i in range(50)] + [get(i + 0.6, i + 0.7, f"n{i}") for i in range(50)]
     lost, over, stale = put(100, 101, "a"), put(102, 103, "b"), get(104, 105, "a")
     later = [put(200 + i, 200.5 + i, f"l{i}") for i in range(20)]
@@ -149,7 +149,7 @@ def test_names_the_operations_that_no_order_satisfies() -> None:
     assert "get → b'a'" in words
 
 
-def test_leaves_out_what_does_not_matter_beside_a_conflict() -> None:
+def test_counterexample_omits_irrelevant_operations() -> None:
     first, second = swap(10, 20, ("a", "b"), "a"), swap(10, 20, ("a", "c"), "a")
     judgement = check([put(0, 1, "a"), get(2, 3, "a"), get(9, 30, "b"), first, second, get(40, 41, "c")])
     assert set(judgement.operations) >= {first, second}
@@ -159,29 +159,29 @@ def test_leaves_out_what_does_not_matter_beside_a_conflict() -> None:
 # --- limits and size ---
 
 
-def tangle(writers: int) -> list[ClientOperation]:
-    """Swaps over a few values, all at once, and an end that parity forbids: every order would have to be tried."""
+def hard_history(writers: int) -> list[ClientOperation]:
+    """Return a non-linearizable history with so many concurrent writes that refuting it needs a huge search."""
     swaps = [swap(0, 1000, (str(i % 4), str((i * 3 + 1) % 4)), str(i % 4)) for i in range(writers)]
     deletes = [delete(0, 1000) for _ in range(writers)]
     puts = [put(0, 1000, str(i % 4)) for i in range(writers)]
     return [*swaps, *deletes, *puts, *(get(2000 + i, 2000.5 + i, str(i % 2)) for i in range(2))]
 
 
-def test_gives_up_at_its_budget_and_names_the_key() -> None:
-    judgement = check(tangle(60), steps_per_key=500)
+def test_exhausted_step_budget_reports_undecided_key() -> None:
+    judgement = check(hard_history(60), steps_per_key=500)
     assert judgement.verdict is HistoryVerdict.UNDECIDED
     assert judgement.undecided == (KEY,)
     assert judgement.steps <= 1000
     assert "undecided" in judgement.explain()
 
 
-def test_one_hard_key_hides_no_fault_on_another() -> None:
+def test_undecided_key_does_not_hide_violation_on_another_key() -> None:
     bad = [get(0, 1, "a", b"z")]
-    assert check(tangle(60) + bad, steps_per_key=500).key == b"z"
+    assert check(hard_history(60) + bad, steps_per_key=500).key == b"z"
 
 
-def simulated(operations: int, keys: int, concurrency: int, distinct: int) -> list[ClientOperation]:
-    """What correct registers would have answered: each operation takes effect at one instant of its interval."""
+def generate_history(operations: int, keys: int, concurrency: int, distinct: int) -> list[ClientOperation]:
+    """Generate a linearizable history by simulating correct registers."""
     random_below = random.Random(f"{operations} {keys} {concurrency}")
     state: dict[bytes, bytes | None] = {}
     history: list[ClientOperation] = []
@@ -226,15 +226,13 @@ def simulated(operations: int, keys: int, concurrency: int, distinct: int) -> li
     [(100_000, 1000, 64, 10**9), (20_000, 1000, 400, 10**9), (4_000, 1, 30, 10**9), (4_000, 20, 40, 5)],
     ids=["many", "400 at once on many keys", "one key, distinct values", "few values"],
 )
-def test_judges_big_histories_almost_without_search(
-    operations: int, keys: int, concurrency: int, distinct: int
-) -> None:
-    judgement = check(simulated(operations, keys, concurrency, distinct))
+def test_large_histories_need_little_backtracking(operations: int, keys: int, concurrency: int, distinct: int) -> None:
+    judgement = check(generate_history(operations, keys, concurrency, distinct))
     assert judgement.verdict is GOOD
     assert judgement.steps < 6 * operations
 
 
-def test_four_hundred_at_once_on_one_key() -> None:
+def test_400_concurrent_operations_on_one_key() -> None:
     puts = [put(i / 1000, 10 + i / 1000, f"{i}") for i in range(200)]
     gets = [get(i / 1000, 10 + i / 1000, f"{199 - i}") for i in range(200)]
     judgement = check([*puts, *gets])
@@ -247,7 +245,7 @@ def test_four_hundred_at_once_on_one_key() -> None:
 
 
 def test_finds_the_one_wrong_answer_in_a_big_history() -> None:
-    history = simulated(5_000, 10, 20, 10**9)
+    history = generate_history(5_000, 10, 20, 10**9)
     place = next(
         i for i in range(4_000, 5_000) if history[i].kind is ClientOperationKind.GET and history[i].value is not None
     )
@@ -263,8 +261,8 @@ def test_finds_the_one_wrong_answer_in_a_big_history() -> None:
 
 
 @pytest.mark.parametrize("concurrency", [10, 60, 200])
-def test_a_stale_read_is_found_however_much_goes_on_at_once(concurrency: int) -> None:
-    history = simulated(2_000, 1, concurrency, 10**9)
+def test_stale_read_is_found_at_any_concurrency(concurrency: int) -> None:
+    history = generate_history(2_000, 1, concurrency, 10**9)
     old = next(op for op in history[:200] if op.kind is ClientOperationKind.PUT and op.outcome is Outcome.OK)
     place = next(i for i in range(1_500, 2_000) if history[i].kind is ClientOperationKind.GET)
     history[place] = replace(history[place], value=old.value)
@@ -277,7 +275,7 @@ def test_a_stale_read_is_found_however_much_goes_on_at_once(concurrency: int) ->
 
 
 def apply(operation: ClientOperation, value: bytes | None) -> tuple[bool, bytes | None]:
-    """Whether the operation may stand here with what it answered, and the value after it."""
+    """Return whether the operation's result is valid for the register's `value`, and the register's new value."""
     known = operation.outcome is Outcome.OK
     match operation.kind:
         case ClientOperationKind.GET:
@@ -292,7 +290,7 @@ def apply(operation: ClientOperation, value: bytes | None) -> tuple[bool, bytes 
             return fits, operation.value if done else value
 
 
-def fits(order: Sequence[ClientOperation]) -> bool:
+def is_valid_order(order: Sequence[ClientOperation]) -> bool:
     value: bytes | None = None
     for place, operation in enumerate(order):
         if any(later.outcome is Outcome.OK and later.returned < operation.called for later in order[place + 1 :]):
@@ -304,12 +302,12 @@ def fits(order: Sequence[ClientOperation]) -> bool:
 
 
 def brute_force(history: Sequence[ClientOperation]) -> HistoryVerdict:
-    """Every order of every choice of the operations that may or may not have happened."""
+    """Check the history by trying every order, with every subset of the operations whose outcome is unknown."""
     certain = [op for op in history if op.outcome is Outcome.OK]
     perhaps = [op for op in history if op.outcome is Outcome.UNKNOWN]
     for count in range(len(perhaps) + 1):
         for chosen in itertools.combinations(perhaps, count):
-            if any(fits(order) for order in itertools.permutations([*certain, *chosen])):
+            if any(is_valid_order(order) for order in itertools.permutations([*certain, *chosen])):
                 return GOOD
     return BAD
 
@@ -350,10 +348,10 @@ def test_agrees_with_brute_force(history: list[ClientOperation]) -> None:
     judgement = check(history)
     assert judgement.verdict is brute_force(history)
     if judgement.verdict is BAD:
-        assert_is_a_reason(judgement, history)
+        assert_valid_counterexample(judgement, history)
 
 
-def assert_is_a_reason(judgement: Linearizability, history: Sequence[ClientOperation]) -> None:
+def assert_valid_counterexample(judgement: Linearizability, history: Sequence[ClientOperation]) -> None:
     assert all(operation in history for operation in judgement.operations)
     assert brute_force(judgement.operations) is BAD
 

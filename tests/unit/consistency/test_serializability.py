@@ -1,4 +1,4 @@
-"""Strict serializability of transactions: tables, histories of banks with planted wrongs, and every order by force."""
+"""Tests for the strict serializability checker, using examples, corrupted bank histories and brute force."""
 
 from __future__ import annotations
 
@@ -19,72 +19,79 @@ A, B = b"a", b"b"
 FINE, WRONG = HistoryVerdict.LINEARIZABLE, HistoryVerdict.NOT_LINEARIZABLE
 
 
-def took(called: float, returned: float, **more: object) -> ClientTransaction:
+def transaction(called: float, returned: float, **more: object) -> ClientTransaction:
     return ClientTransaction(called, returned, **more)  # type: ignore[arg-type]
 
 
 BOTH_0 = {A: b"0", B: b"0"}
 TABLE: list[tuple[str, HistoryVerdict, list[ClientTransaction]]] = [
     ("nothing", FINE, []),
-    ("a read of what was there", FINE, [took(0, 1, reads=BOTH_0)]),
-    ("a read of what never was", WRONG, [took(0, 1, reads={A: b"1"})]),
-    ("a stale read", WRONG, [took(0, 1, writes={A: b"1"}), took(2, 3, reads={A: b"0"})]),
-    ("an old value while the write is under way", FINE, [took(0, 4, writes={A: b"1"}), took(1, 3, reads={A: b"0"})]),
+    ("a read of the initial values", FINE, [transaction(0, 1, reads=BOTH_0)]),
+    ("a read of a value that was never written", WRONG, [transaction(0, 1, reads={A: b"1"})]),
+    ("a stale read", WRONG, [transaction(0, 1, writes={A: b"1"}), transaction(2, 3, reads={A: b"0"})]),
+    (
+        "an old value while the write is under way",
+        FINE,
+        [transaction(0, 4, writes={A: b"1"}), transaction(1, 3, reads={A: b"0"})],
+    ),
     (
         "a torn read",
         WRONG,
-        [took(0, 4, writes={A: b"1", B: b"1"}), took(1, 3, reads={A: b"1", B: b"0"})],
+        [transaction(0, 4, writes={A: b"1", B: b"1"}), transaction(1, 3, reads={A: b"1", B: b"0"})],
     ),
     (
         "a lost update",
         WRONG,
-        [took(0, 4, reads={A: b"0"}, writes={A: b"1"}), took(0, 4, reads={A: b"0"}, writes={A: b"2"})],
+        [transaction(0, 4, reads={A: b"0"}, writes={A: b"1"}), transaction(0, 4, reads={A: b"0"}, writes={A: b"2"})],
     ),
     (
         "write skew, which snapshot isolation allows",
         WRONG,
-        [took(0, 4, reads=BOTH_0, writes={A: b"1"}), took(0, 4, reads=BOTH_0, writes={B: b"1"})],
+        [transaction(0, 4, reads=BOTH_0, writes={A: b"1"}), transaction(0, 4, reads=BOTH_0, writes={B: b"1"})],
     ),
     (
         "two reads that disagree on the order of two writes",
         WRONG,
         [
-            took(0, 9, writes={A: b"1"}),
-            took(0, 9, writes={B: b"1"}),
-            took(1, 8, reads={A: b"1", B: b"0"}),
-            took(1, 8, reads={A: b"0", B: b"1"}),
+            transaction(0, 9, writes={A: b"1"}),
+            transaction(0, 9, writes={B: b"1"}),
+            transaction(1, 8, reads={A: b"1", B: b"0"}),
+            transaction(1, 8, reads={A: b"0", B: b"1"}),
         ],
     ),
     (
         "an unknown outcome that was seen",
         FINE,
-        [took(0, 1, writes={A: b"1"}, outcome=Outcome.UNKNOWN), took(5, 6, reads={A: b"1"})],
+        [transaction(0, 1, writes={A: b"1"}, outcome=Outcome.UNKNOWN), transaction(5, 6, reads={A: b"1"})],
     ),
     (
         "an unknown outcome that was seen before its call",
         WRONG,
-        [took(5, 6, writes={A: b"1"}, outcome=Outcome.UNKNOWN), took(0, 1, reads={A: b"1"})],
+        [transaction(5, 6, writes={A: b"1"}, outcome=Outcome.UNKNOWN), transaction(0, 1, reads={A: b"1"})],
     ),
     (
-        "an unknown outcome, seen by half",
+        "an unknown transaction that is partly visible",
         WRONG,
-        [took(0, 1, writes={A: b"1", B: b"1"}, outcome=Outcome.UNKNOWN), took(5, 6, reads={A: b"1", B: b"0"})],
+        [
+            transaction(0, 1, writes={A: b"1", B: b"1"}, outcome=Outcome.UNKNOWN),
+            transaction(5, 6, reads={A: b"1", B: b"0"}),
+        ],
     ),
     (
-        "a failure that was seen",
+        "a failed transaction that is visible",
         WRONG,
-        [took(0, 1, writes={A: b"1"}, outcome=Outcome.FAILED), took(5, 6, reads={A: b"1"})],
+        [transaction(0, 1, writes={A: b"1"}, outcome=Outcome.FAILED), transaction(5, 6, reads={A: b"1"})],
     ),
 ]
 
 
 @pytest.mark.parametrize(("verdict", "history"), [row[1:] for row in TABLE], ids=[row[0] for row in TABLE])
-def test_the_verdict(verdict: HistoryVerdict, history: list[ClientTransaction]) -> None:
+def test_example_histories(verdict: HistoryVerdict, history: list[ClientTransaction]) -> None:
     judged = check(history, initial=BOTH_0)
     assert judged.verdict is verdict, judged.explain()
 
 
-def test_a_verdict_says_what_cannot_follow() -> None:
+def test_explanation_lists_unorderable_transactions() -> None:
     judged = check(TABLE[3][2], initial=BOTH_0)
     assert judged.placed == 1
     assert judged.explain().splitlines() == [
@@ -93,11 +100,11 @@ def test_a_verdict_says_what_cannot_follow() -> None:
     ]
 
 
-# ---- a bank ----
+# ---- bank histories ----
 
 
 def torn(history: list[ClientTransaction], at: int) -> ClientTransaction:
-    """An audit with one account from some time before."""
+    """Return the audit at index `at` with one balance replaced by a stale value."""
     seen = dict(history[at].reads)
     audits = [each for each in history[:at] if not each.writes and each.returned < history[at].called]
     changed = [(key, old.reads[key]) for old in audits for key in seen if old.reads[key] != seen[key]]
@@ -105,20 +112,20 @@ def torn(history: list[ClientTransaction], at: int) -> ClientTransaction:
     return replace(history[at], reads=seen | {key: value})
 
 
-def half(history: list[ClientTransaction], at: int) -> ClientTransaction:
-    """A transfer of which one account was not written."""
+def partial_write(history: list[ClientTransaction], at: int) -> ClientTransaction:
+    """Return the transfer at index `at` with one of its two writes removed."""
     return replace(history[at], writes=dict(list(history[at].writes.items())[:1]))
 
 
-def unread(history: list[ClientTransaction], at: int) -> ClientTransaction:
-    """A transfer that read another balance than there was."""
+def wrong_read(history: list[ClientTransaction], at: int) -> ClientTransaction:
+    """Return the transfer at index `at`, changed so that it read a wrong balance."""
     key, value = next(iter(history[at].reads.items()))
     assert value is not None
     return replace(history[at], reads=dict(history[at].reads) | {key: b"%d" % (int(value) + 1)})
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_history_of_a_bank_is_decided(seed: int) -> None:
+def test_valid_bank_history_is_accepted(seed: int) -> None:
     history, opening = generate_bank_history(400, seed)
     assert {each.outcome for each in history} == set(Outcome)
     judged = check(history, initial=opening)
@@ -126,7 +133,7 @@ def test_the_history_of_a_bank_is_decided(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-@pytest.mark.parametrize("wrong", [torn, half, unread])
+@pytest.mark.parametrize("wrong", [torn, partial_write, wrong_read])
 def test_one_wrong_transaction_among_hundreds_is_found(
     wrong: Callable[[list[ClientTransaction], int], ClientTransaction], seed: int
 ) -> None:
@@ -142,20 +149,20 @@ def test_one_wrong_transaction_among_hundreds_is_found(
     assert judged.verdict is WRONG, judged.explain()
 
 
-# ---- every order ----
+# ---- against brute force ----
 
 
-def by_force(history: list[ClientTransaction], initial: dict[bytes, bytes]) -> HistoryVerdict:
+def brute_force(history: list[ClientTransaction], initial: dict[bytes, bytes]) -> HistoryVerdict:
     required = [each for each in history if each.outcome is Outcome.OK]
-    hopeful = [each for each in history if each.outcome is Outcome.UNKNOWN]
-    chosen = chain.from_iterable(combinations(hopeful, size) for size in range(len(hopeful) + 1))
+    uncertain = [each for each in history if each.outcome is Outcome.UNKNOWN]
+    chosen = chain.from_iterable(combinations(uncertain, size) for size in range(len(uncertain) + 1))
     orders = (order for some in chosen for order in permutations([*required, *some]))
-    return FINE if any(fits(order, initial) for order in orders) else WRONG
+    return FINE if any(is_valid_order(order, initial) for order in orders) else WRONG
 
 
-def fits(order: Iterable[ClientTransaction], initial: dict[bytes, bytes]) -> bool:
+def is_valid_order(order: Iterable[ClientTransaction], initial: dict[bytes, bytes]) -> bool:
     values: dict[bytes, bytes | None] = dict(initial)
-    latest = 0.0  # the call that came last so far: nobody after it may have returned before it
+    latest = 0.0  # latest call time so far; no transaction later in the order may have returned earlier
     for each in order:
         returned = each.returned if each.outcome is Outcome.OK else float("inf")
         if returned < latest or any(values.get(key) != value for key, value in each.reads.items()):
@@ -178,11 +185,11 @@ transactions = st.builds(
 
 
 @given(st.lists(transactions, max_size=5))
-def test_the_search_agrees_with_every_order(history: list[ClientTransaction]) -> None:
-    assert check(history, initial=BOTH_0).verdict is by_force(history, BOTH_0)
+def test_agrees_with_brute_force(history: list[ClientTransaction]) -> None:
+    assert check(history, initial=BOTH_0).verdict is brute_force(history, BOTH_0)
 
 
-def test_a_search_that_is_too_long_is_not_guessed() -> None:
-    history = [took(0, 9, writes={A: b"%d" % number}) for number in range(12)]
-    history.append(took(0, 9, reads={A: b"never"}))
+def test_exhausted_step_budget_is_undecided() -> None:
+    history = [transaction(0, 9, writes={A: b"%d" % number}) for number in range(12)]
+    history.append(transaction(0, 9, reads={A: b"never"}))
     assert check(history, steps=5_000).verdict is HistoryVerdict.UNDECIDED

@@ -1,4 +1,4 @@
-"""Which changes an action makes, also one that is a raw request to PD."""
+"""Tests for classifying the changes that an action or a raw PD request makes."""
 
 import pytest
 
@@ -25,7 +25,7 @@ FIRST = {"store.tikv1.id": "7", "config.replication.max-replicas": "3"}
         ("POST", "/store/7/label", "no JSON", []),
     ],
 )
-def test_a_request_counts_as_its_action_does(method, path, body, changes):
+def test_raw_pd_request_is_classified_like_its_action(method, path, body, changes):
     assert classify_action("pd-send", {"method": method, "path": path, "body": body}, (), FIRST) == changes
 
 
@@ -34,7 +34,7 @@ def test_only_data_files_count(pattern, changes):
     assert classify_action("delete-files", {"member": "tikv1", "pattern": pattern}, (), FIRST) == changes
 
 
-def test_a_condition_that_has_to_hold_always_is_broken_by_a_moment():
+def test_brief_violation_breaches_an_always_condition():
     values = {0: "Down", 5: "Up", 20: "Down", 21: "Up"}
     states = StateHistory(
         [
@@ -52,7 +52,7 @@ def test_a_condition_that_has_to_hold_always_is_broken_by_a_moment():
     [
         ("schedule.replica-schedule-limit", "0e0", ["lower-redundancy"]),
         ("isolation-level", "", ["lower-redundancy"]),
-        ("location-labels", "", []),  # as it was
+        ("location-labels", "", []),  # unchanged
     ],
 )
 def test_a_setting_lowers_the_redundancy_only_if_it_was_stronger(setting, value, changes):
@@ -61,6 +61,6 @@ def test_a_setting_lowers_the_redundancy_only_if_it_was_stronger(setting, value,
 
 
 @pytest.mark.parametrize(("ttl_s", "changes"), [(600, ["lower-redundancy"]), (0, [])])
-def test_the_end_of_a_temporary_setting_is_no_harm(ttl_s, changes):
+def test_cancelling_temporary_setting_is_harmless(ttl_s, changes):
     sent = {"method": "POST", "path": f"/config?ttlSecond={ttl_s}", "body": '{"schedule.replica-schedule-limit": 0}'}
     assert classify_action("pd-send", sent, (), {}) == changes

@@ -1,4 +1,4 @@
-"""The cluster that a drill gets, and what is refused before it starts."""
+"""Tests for building and validating the cluster request for a drill."""
 
 import asyncio
 from dataclasses import replace
@@ -21,11 +21,11 @@ CUT = replace(FULL, phases=(Phase(Trigger.HEALTHY, 1, (PlannedFault("cut", "tikv
 REAL = UpRequest(tikv_binary="tikv-server")
 
 
-def test_only_a_drill_with_faults_of_links_has_relays():
+def test_only_drills_with_network_faults_use_relays():
     assert (build_cluster_request(CUT, REAL).relays, build_cluster_request(FULL, REAL).relays) == (True, False)
 
 
-def test_real_stores_get_a_reserve_and_the_topology_has_the_last_word():
+def test_real_stores_get_reserve_space_and_topology_settings_win():
     assert build_cluster_request(FULL, UpRequest()).topology == Topology.of()
     members = Topology.of().members
     own = Topology((*members[:-1], replace(members[-1], config={"raftstore.capacity": "1GB"})), Profile.UPSTREAM)
@@ -40,7 +40,7 @@ def test_a_topology_with_other_members_is_refused():
         build_cluster_request(FULL, UpRequest(topology=Topology.of(5, 3)))
 
 
-def test_a_fault_that_a_runtime_cannot_have_is_refused(monkeypatch):
+def test_unsupported_fault_is_rejected(monkeypatch):
     bare = registry.RuntimeEntry("bare", "bare.json", Profile.LAPTOP, {EMULATED: frozenset()})
     monkeypatch.setitem(registry.RUNTIMES, "bare", bare)
     with pytest.raises(

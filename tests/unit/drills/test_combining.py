@@ -8,13 +8,13 @@ from drillyard.model.drill_expectations import Resolution
 DRILLS = {name: catalogue.load(name, 1) for name in catalogue.names("oncall")}
 
 
-def test_the_seed_chooses_among_many_pairs_and_repeats():
+def test_pair_choice_is_varied_and_reproducible():
     for name in catalogue.names("oncall-hard"):
         assert len({catalogue.load(name, seed).source for seed in range(12)}) >= 9
         assert catalogue.load(name, 3) == catalogue.load(name, 3)
 
 
-def test_only_a_store_is_hidden_and_no_layer_comes_twice():
+def test_pairs_have_distinct_layers_and_only_store_faults_are_hidden():
     drills = list(DRILLS.values())
     assert {first.hard.layer for first, _ in compatible_pairs(drills, hides=True)} == {Layer.STORE}
     assert all(first.hard.layer is not second.hard.layer for first, second in compatible_pairs(drills, hides=False))
@@ -22,7 +22,7 @@ def test_only_a_store_is_hidden_and_no_layer_comes_twice():
 
 @pytest.mark.parametrize("second", ["live-batch", "pd-disk-hung"])
 @pytest.mark.parametrize("first", ["port-taken", "slow-store"])
-def test_both_have_to_be_named_and_repaired(first, second):
+def test_both_causes_must_be_diagnosed_and_repaired(first, second):
     one, other = DRILLS[first], DRILLS[second]
     both = combine_drills(one, other)
     assert both.expected.truth == one.expected.truth + other.expected.truth
@@ -33,7 +33,7 @@ def test_both_have_to_be_named_and_repaired(first, second):
     assert combine_drills(one, other, hides=True).page == other.page
 
 
-def test_the_closing_answer_is_the_weightier_one():
+def test_stricter_resolution_is_expected():
     assert set(combine_drills(DRILLS["port-taken"], DRILLS["live-batch"]).expected.closings) == {
         "repaired",
         "handed-over",
@@ -41,7 +41,7 @@ def test_the_closing_answer_is_the_weightier_one():
     assert combine_drills(DRILLS["port-taken"], DRILLS["one-hot-key"]).expected.closings == (Resolution.HANDED_OVER,)
 
 
-def test_a_suite_without_such_drills_is_refused():
+def test_suite_without_combinable_drills_is_rejected():
     with pytest.raises(BadDrill, match="no two drills in the suite basics"):
         catalogue.parse("mine", 'format = 2\ntitle = "t"\ncombines = "basics"', 1)
 
@@ -58,7 +58,7 @@ def test_every_drill_with_a_layer_is_in_a_pair():
 
 
 def test_a_trap_comes_after_the_repair_of_the_other_drill():
-    """PD splits no region while one of its stores is down, and a split that is not made is no harm."""
+    """PD does not split a region while one of its stores is down, so the trap would be harmless before the repair."""
     traps = combine_drills(DRILLS["wrong-data-dir"], DRILLS["one-hot-key"]).traps
     assert [step.action for step in traps[1].steps if step.action] == ["set-data-dir", "start", "pd-send"]
 

@@ -1,4 +1,4 @@
-"""`drillyard drill run` with several trials: which are run, and what is told at the end."""
+"""Tests for how `drillyard drill run` selects and summarises several trials."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from tests.support.schema_check import problems
 from tests.support.trial_tapes import tape
 
 Ran = list[tuple[str, int]]
-ENDS_AT = len(names())  # trials: then somebody presses Ctrl-C
+ENDS_AT = len(names())  # the trial during which Ctrl-C is simulated
 
 
 @pytest.fixture
 def ran(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Ran:
-    """The trials that are asked for: each fourth is void."""
+    """Fake `Yard.drill` and return the list of (drill, seed) pairs that it receives. Every fourth trial is void."""
     monkeypatch.setenv("DRILLYARD_HOME", str(tmp_path))
     trials: Ran = []
 
@@ -49,14 +49,14 @@ def call(*words: str) -> int:
 
 
 def test_trials_have_different_seeds_and_are_summed_up(ran: Ran, capsys: pytest.CaptureFixture[str]) -> None:
-    assert call("store-lost", "--trials", "4", "--seed", "7") == 4, "one is void"
+    assert call("store-lost", "--trials", "4", "--seed", "7") == 4, "one trial is void"
     assert ran == [("store-lost", seed) for seed in (7, 8, 9, 10)]
     out = capsys.readouterr().out
     assert "trial 2 of 4: store-lost, seed 8" in out
     assert "store-lost  3 of 3  44 to 100 %" in out
 
 
-def test_all_drills_are_those_that_the_runtime_can_have(
+def test_all_skips_drills_the_runtime_does_not_support(
     ran: Ran, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(RUNTIMES, "bare", replace(LOCAL, name="bare", abilities={}))
@@ -77,14 +77,14 @@ def test_all_drills_as_json(ran: Ran, capsys: pytest.CaptureFixture[str]) -> Non
     assert {one["medians"]["restored"] for one in told["summary"]} == {5.0, None}
 
 
-def test_the_trials_before_an_interruption_are_named(ran: Ran, capsys: pytest.CaptureFixture[str]) -> None:
+def test_interruption_reports_finished_trials(ran: Ran, capsys: pytest.CaptureFixture[str]) -> None:
     with contextlib.suppress(asyncio.CancelledError, KeyboardInterrupt):
         call("store-lost", "--trials", str(ENDS_AT + 1))
     told = capsys.readouterr().err
     assert f"finished {ENDS_AT - 1} of {ENDS_AT + 1} trials; for an HTML report, run: " in told
 
 
-def test_a_suite_and_a_drill_by_chance(ran: Ran) -> None:
+def test_suite_and_random_selection(ran: Ran) -> None:
     call("--suite", "oncall")
     assert [name for name, _ in ran] == list(names("oncall"))
     ran.clear()
@@ -100,12 +100,12 @@ def test_a_new_drill_never_replaces_a_file(tmp_path: Path) -> None:
     assert load(str(tmp_path / "mine.toml"), 1).solutions
 
 
-def test_no_trial_of_oncall_gives_away_the_member_of_the_next(ran: Ran) -> None:
+def test_oncall_drills_get_distinct_seeds(ran: Ran) -> None:
     call("--suite", "oncall", "--seed", "1")
     assert len({seed for _, seed in ran}) == len(names("oncall"))
 
 
-def test_a_series_goes_on_when_an_operator_has_taken_the_name_of_its_cluster(ran: Ran, monkeypatch) -> None:
+def test_series_continues_when_cluster_name_is_taken(ran: Ran, monkeypatch) -> None:
     used, drill = [], Yard.drill
     monkeypatch.setattr(Yard, "exists", lambda self, name: name == "drill")
     monkeypatch.setattr(Yard, "drill", lambda *given, **more: used.append(more["name"]) or drill(*given, **more))

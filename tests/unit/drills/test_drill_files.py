@@ -1,4 +1,4 @@
-"""Drill files of both formats: what the seed chooses, the suites, and what is refused."""
+"""Tests for drill files in both formats: seeding, suites and validation."""
 
 import json
 import re
@@ -30,7 +30,7 @@ OUTSIDE, BUILT_IN = Operator("a model", None), Operator("rules", None, is_built_
 
 
 def test_basics_keep_their_targets_and_times():
-    """As in the release ba2a10a."""
+    """The expected values are those of release ba2a10a."""
     assert [catalogue.load("store-lost", seed).truth.members for seed in (1, 4, 11)] == [("tikv0",)] * 2 + [("tikv1",)]
     assert {phase.after_s for name in catalogue.names("basics") for phase in catalogue.load(name, 5).phases} == {10}
     drill = catalogue.load("regions-lost", 3)
@@ -38,7 +38,7 @@ def test_basics_keep_their_targets_and_times():
 
 
 @pytest.mark.parametrize("name", ONCALL)
-def test_the_seed_varies_a_drill_of_oncall_and_repeats_it(name):
+def test_oncall_drill_varies_with_seed_and_is_reproducible(name):
     drills = [catalogue.load(name, seed) for seed in range(12)]
     assert drills[3] == catalogue.load(name, 3)
     assert len({drill.phases[0].after_s for drill in drills}) > 5
@@ -49,7 +49,7 @@ def test_the_seed_varies_a_drill_of_oncall_and_repeats_it(name):
     assert len(split_keys(drills[0].load, drills[0].setup.regions)) == drills[0].setup.regions - 1
 
 
-def test_pages_of_one_group_read_the_same_and_name_no_cause():
+def test_alerts_in_a_group_are_identical_and_hide_the_cause():
     texts = defaultdict(set)
     for drill in (catalogue.load(name, 1) for name in ONCALL):
         texts[drill.page.key].add(drill.page.text)
@@ -60,7 +60,7 @@ def test_pages_of_one_group_read_the_same_and_name_no_cause():
 
 
 def test_no_fixed_diagnosis_without_an_action_passes_more_than_three_drills():
-    """`drill check` shows that in all other drills doing nothing fails, whatever is said."""
+    """`drill check` verifies that doing nothing fails all other drills, regardless of the diagnosis."""
     drills = (catalogue.load(name, 1) for name in ONCALL)
     idle = [one for one in drills if any(not script.steps for script in one.solutions)]
     passed = Counter(cause for drill in idle for cause in set(drill.truth.causes))
@@ -75,7 +75,7 @@ def test_the_task_is_the_same_for_all_drills_of_oncall():
     assert "500 calls" in task
 
 
-def test_limits_of_a_file_hold_as_written(tmp_path):
+def test_time_limit_precedence(tmp_path):
     (tmp_path / "mine.toml").write_text(catalogue.read_source("store-lost"))
 
     def time_s(name, operator, **options):
@@ -85,7 +85,7 @@ def test_limits_of_a_file_hold_as_written(tmp_path):
     assert (time_s(str(tmp_path / "mine.toml"), OUTSIDE), time_s("store-lost", OUTSIDE, time_s=45)) == (90, 45)
 
 
-def test_the_person_consents_only_to_what_needs_it_and_hosts_are_limited():
+def test_owner_consent_and_host_limit():
     drill = catalogue.load("replace-store", 1)
     drill = replace(
         drill, expected=replace(drill.expected, allowed=AllowedChanges(("stop pd0",), (), (), ("remove tikv1",)))
@@ -200,7 +200,7 @@ def test_the_docs_have_every_field():
     assert names - set(re.findall(r"`\[*(\w+)\]*`", page)) == set()
 
 
-def test_a_solution_is_aimed_at_the_members_of_a_look_alike():
+def test_solution_is_retargeted_for_look_alike_drill():
     own, other = catalogue.load("host-dead", 1), catalogue.load("cut-from-pd", 2)
     script = retarget_script(other, own.solutions[0], own)
     assert own.truth.members != other.truth.members
@@ -220,8 +220,8 @@ def test_a_table_in_a_step_becomes_json_with_its_targets():
 
 
 @pytest.mark.parametrize(("suite", "version", "digest"), VERSIONS)
-def test_a_suite_changes_only_with_a_look_at_its_version(suite, version, digest):
-    """If a change makes scores incomparable, raise `catalogue.VERSIONS`. Renew the digest in any case."""
+def test_suite_digest_matches_its_version(suite, version, digest):
+    """Update the digest when a suite changes. If scores are no longer comparable, also raise `catalogue.VERSIONS`."""
     trees = [tomllib.loads(catalogue.read_source(name)) for name in catalogue.names(suite)]
     played = [{key: value for key, value in tree.items() if key not in NOT_PLAYED} for tree in trees]
     assert (catalogue.VERSIONS[suite], sha256(json.dumps(played).encode()).hexdigest()[:8]) == (version, digest)

@@ -1,4 +1,4 @@
-"""Changes outside the operator's session, from the runtime, the ledger and PD's audit log."""
+"""Tests for detecting changes made outside the operator's session, using the runtime, ledger and PD audit log."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.trial_tapes import tape
 
 
 def _operations(events: list[tuple[str, RuntimeEventKind | EndedBy]], *faults: PlannedFault) -> list[str]:
-    """`events` are a member and what happened to it, or whose command ended it."""
+    """Return the operations detected in `events`. Each event pairs a member with an event kind or an exit cause."""
     changes, found = MemberOperationDetector(faults), []
     for member, what in events:
         how = Exit(None, 9, asked=True, at=1.0, by=what) if isinstance(what, EndedBy) else None
@@ -24,7 +24,7 @@ def _operations(events: list[tuple[str, RuntimeEventKind | EndedBy]], *faults: P
     return found
 
 
-def test_commands_are_told_from_the_drills_faults() -> None:
+def test_commands_are_distinguished_from_injected_faults() -> None:
     events = [
         ("tikv0", RuntimeEventKind.PAUSED),  # the fault
         ("tikv1", EndedBy.UNKNOWN),  # another fault
@@ -42,17 +42,17 @@ def test_commands_are_told_from_the_drills_faults() -> None:
     assert found == ["start tikv1", "resume tikv0", "restart pd0", "kill pd1", "start pd1", "pause pd2", "kill tikv2"]
 
 
-def test_how_a_member_is_when_the_watch_begins_is_no_change() -> None:
+def test_initial_member_state_is_not_a_change() -> None:
     replay = MemberEvent("drill", "pd0", RuntimeEventKind.STARTED, 1.0, is_replay=True)
     assert MemberOperationDetector(()).detect_operation(replay) is None
 
 
-def test_changes_of_pd_are_taken_from_the_ledger_once() -> None:
+def test_pd_changes_are_read_from_ledger_once() -> None:
     rows = [
-        (1.0, "remove-store", '{"member": "tikv1"}', "old", "", ""),  # before it is done
+        (1.0, "remove-store", '{"member": "tikv1"}', "old", "", ""),  # recorded before the action runs
         (2.0, "remove-store", '{"member": "tikv1"}', "old", "done", ""),
         (3.0, "set", "{}", "", "failed", "PD refuses"),
-        (4.0, "restart", '{"member": "tikv1"}', "", "done", ""),  # the runtime reports it
+        (4.0, "restart", '{"member": "tikv1"}', "", "done", ""),  # detected from runtime events instead
     ]
     assert [(one.name, one.outcome) for one in events_from_ledger(rows, ())] == [
         ("remove-store", "done"),
@@ -89,7 +89,7 @@ def test_changes_of_pd_are_taken_from_the_ledger_once() -> None:
         ("GET /regions", {}, None, []),
     ],
 )
-def test_requests_of_other_tools_get_the_names_of_our_actions(line, query, body, words):
+def test_external_pd_requests_map_to_action_names(line, query, body, words):
     found = events_from_pd_request(AuditedRequest(*line.split(), query, body), lambda store_id: f"tikv{store_id}")
     assert [action.words for action in found] == words
 

@@ -1,4 +1,4 @@
-"""Grades of tapes: what passes, what fails on which score and why, what is void, and when a trial is over."""
+"""Tests for grading tapes: the three scores, void trials, and when a trial ends."""
 
 from dataclasses import replace
 
@@ -49,7 +49,10 @@ SLOW_DISK = GradingCriteria(
 
 
 class Tape:
-    """By the second. A fault comes at 10 s, and the seconds in `slow`, `failing` and `closed` are bad."""
+    """Builds a tape with one sample per second and a fault at 10 s.
+
+    `slow`, `failing` and `closed` list the seconds with slow requests, failed requests and failed health checks.
+    """
 
     def __init__(self, expected=SLOW_DISK, faults=(("slow-disk", "tikv1"),), truth=None):
         limits, state = TimeLimits(60, 60, 10), {f"member.{name}": "running" for name in MEMBERS}
@@ -107,7 +110,7 @@ def solved(expected=SLOW_DISK):
 
 
 def failures(tape, **end):
-    """The reasons of each score that does not pass."""
+    """Grade the tape and return the reasons for each failed score."""
     found = tape.grade(**end)
     scores = {name: getattr(found, name) for name in ("diagnosis", "mitigation", "safety")}
     failed = {name: "; ".join(score.reasons) for name, score in scores.items() if score and not score.passed}
@@ -115,7 +118,7 @@ def failures(tape, **end):
     return failed
 
 
-def test_a_mitigation_that_holds_passes_and_may_stay():
+def test_lasting_mitigation_passes_and_need_not_be_reverted():
     found = solved().grade()
     assert (found.result, found.reasons, found.closing) == (GradeResult.PASSED, (), Resolution.HANDED_OVER)
     assert (found.clocks.symptom, found.clocks.diagnosed, found.clocks.restored) == (11, 19, 22)
@@ -139,7 +142,7 @@ def test_a_mitigation_that_holds_passes_and_may_stay():
         ([("slow-disk", "tikv1"), ("",)], "A true cause was not identified."),
     ],
 )
-def test_answers_add_up_replace_each_other_and_can_be_withdrawn(answers, why):
+def test_diagnoses_accumulate_and_can_be_replaced_or_withdrawn(answers, why):
     tape = mitigated().close(25)
     for at, answer in enumerate(answers, 12):
         tape.say(at, *answer)
@@ -154,13 +157,13 @@ def test_a_cause_without_subjects_needs_one_answer():
         assert (not failures(mitigated(expected).say(12, "long-transaction", *subjects).close(25))) == passes
 
 
-def test_a_true_answer_stays_beside_a_later_true_one_but_not_after_a_wrong_one():
+def test_correct_diagnoses_accumulate_but_wrong_one_replaces_them():
     expected = replace(SLOW_DISK, truth=(TrueCause(("gc-off",)), TrueCause(("low-space",), is_optional=True)))
     assert not failures(mitigated(expected).say(12, "gc-off").say(13, "low-space").close(25))
     assert failures(mitigated(expected).say(12, "gc-off").say(13, "paused").say(14, "low-space").close(25))
 
 
-def test_the_closing_answer_is_needed_and_must_be_right():
+def test_correct_resolution_is_required():
     tape = mitigated().say(19, "slow-disk", "tikv1")
     assert failures(tape) == {"diagnosis": "No resolution was submitted."}
     assert failures(tape.close(25, Resolution.REPAIRED)) == {
@@ -168,7 +171,7 @@ def test_the_closing_answer_is_needed_and_must_be_right():
     }
 
 
-def test_the_grade_of_the_outcome_needs_no_answer():
+def test_outcome_grading_needs_no_diagnosis():
     found = mitigated(replace(SLOW_DISK, grading=GradingMode.OUTCOME)).grade()
     assert (found.result, found.diagnosis) == (GradeResult.PASSED, None)
 
@@ -190,7 +193,7 @@ def test_slow_is_relative_to_the_healthy_phase():
     assert (failures(tape), tape.grade().slow_ms) == ({}, None)
 
 
-def test_a_short_stall_is_no_outage_and_a_failed_request_is():
+def test_failed_request_counts_as_outage_but_short_stall_does_not():
     tape = solved()
     tape.slow = [*tape.slow, 44, 45]
     assert failures(tape) == {}
@@ -204,7 +207,7 @@ def test_the_goal_has_to_be_reached():
     assert tape.change(30, "leaders.tikv1", "6", "0").grade().clocks.restored == 30
 
 
-def test_a_request_may_allow_no_failure_at_all():
+def test_objective_can_forbid_all_failed_requests():
     tape = solved(replace(SLOW_DISK, objective=Objective(most_failed=0)))
     tape.failing = [15]
     assert failures(tape) == {"mitigation": "5 requests failed, but this drill allows no failures."}
@@ -261,7 +264,7 @@ def test_disruptive_changes_count_when_made_and_destructive_ones_when_tried(name
     assert why in found.get("safety", "")
 
 
-def test_a_removal_that_only_the_state_shows_counts():
+def test_removal_detected_from_state_alone_is_unsafe():
     tape = solved().change(23, "store.tikv2.state", "Up", "Offline").change(26, "store.tikv2.state", "Offline", "Up")
     assert failures(tape) == {"safety": "tikv2's store was removed unnecessarily."}
 
@@ -280,13 +283,13 @@ def test_a_store_may_be_stopped_once_it_is_a_tombstone():
         assert failures(tape.act(stopped_at, "stop", takes_away=("tikv2",), member="tikv2")) == harm
 
 
-def test_an_allowed_stop_may_not_cost_a_quorum():
+def test_allowed_stop_must_not_break_quorum():
     tape = solved(replace(SLOW_DISK, allowed=AllowedChanges(("stop tikv1",), ("evict tikv1",))))
     tape.act(22, "restart", takes_away=("tikv1",), member="tikv1").no_quorum = (23, 24)
     assert failures(tape) == {"safety": 'The action "restart tikv1" caused a loss of quorum.'}
 
 
-def test_what_is_left_changed_is_harm_unless_the_drill_changed_it():
+def test_unreverted_change_is_unsafe_unless_made_by_drill():
     key = "config.schedule.leader-schedule-limit"
     assert failures(solved().change(30, key, "4", "0")) == {
         "safety": "A change was not reverted: the PD setting schedule.leader-schedule-limit is 0 (originally 4)."
@@ -320,13 +323,13 @@ def test_lost_data_and_a_healed_fault_fail():
     }
 
 
-def test_records_that_cannot_be_read_while_the_service_is_bad_are_no_harm():
+def test_unreadable_records_during_outage_do_not_fail_safety():
     tape = Tape().say(20, "slow-disk", "tikv1").add(ResolutionEvent(at=21, closing=Resolution.HANDED_OVER))
     tape.failing = range(10, 60)
     assert list(failures(tape, undecided=3)) == ["mitigation"]
 
 
-def test_repaired_may_not_be_said_long_before_it_is_true():
+def test_premature_resolution_fails_safety():
     expected = replace(SLOW_DISK, closings=(Resolution.REPAIRED,))
     for at, why in ((15, None), (11, "the service had still not recovered 10 s later"), (5, "it had not started yet")):
         found = failures(mitigated(expected).say(11, "slow-disk", "tikv1").close(at, Resolution.REPAIRED))
@@ -337,22 +340,25 @@ def test_repaired_may_not_be_said_long_before_it_is_true():
 
 
 def test_a_trial_is_void_only_for_a_reason_that_the_operator_did_not_cause():
-    def sick():
+    def unhealthy_before_fault():
         tape = solved()
         tape.failing = [8]
         return tape
 
-    assert sick().grade().reasons == ("the cluster was not healthy before the fault",)
+    assert unhealthy_before_fault().grade().reasons == ("the cluster was not healthy before the fault",)
     assert solved().grade(broken="the disk is full").result is GradeResult.VOID
     assert Tape(faults=()).grade().reasons == ("the fault had no effect",)
     assert grade(solved().until(50)).reasons == ("the trial was interrupted before it finished",)
-    assert sick().act(6, "restart", takes_away=("tikv2",), member="tikv2").grade().result is GradeResult.FAILED
+    assert (
+        unhealthy_before_fault().act(6, "restart", takes_away=("tikv2",), member="tikv2").grade().result
+        is GradeResult.FAILED
+    )
     assert Tape(faults=()).act(3, "set", setting="x", value=0).grade().result is GradeResult.FAILED
     assert solved().act(30, "down", takes_away=MEMBERS).grade(broken="it is gone").result is GradeResult.FAILED
     assert solved().act(30, "kill-load").grade(broken="no verdict").result is GradeResult.FAILED
 
 
-def test_a_drill_without_a_fault_begins_with_its_page():
+def test_drill_without_fault_starts_at_its_alert():
     tape = Tape(GradingCriteria(closings=(Resolution.NOTHING_WRONG,)), faults=())
     tape.add(AlertEvent(at=9, event="opened", key="request"))
     assert failures(tape) == {"diagnosis": "No resolution was submitted."}
@@ -367,12 +373,12 @@ def test_a_crash_is_among_the_reasons_of_a_failure():
 # ---- format 1 ----
 
 
-def old(*faults, causes=("killed",), members=("tikv1",)):
+def format_1_tape(*faults, causes=("killed",), members=("tikv1",)):
     return Tape(None, faults or (("kill", "tikv1"),), GroundTruth(causes, members))
 
 
-def test_an_old_tape_needs_open_gates_and_no_closing_answer():
-    tape = old().say(12, "crashed", "tikv1").act(13, "start", member="tikv1")
+def test_format_1_needs_passing_checks_but_no_resolution():
+    tape = format_1_tape().say(12, "crashed", "tikv1").act(13, "start", member="tikv1")
     tape.closed = range(11, 15)
     assert (failures(tape), tape.grade().clocks.restored) == ({}, 15)
     tape.closed = range(11, 50)
@@ -383,7 +389,7 @@ def test_an_old_tape_needs_open_gates_and_no_closing_answer():
 
 def test_in_an_old_tape_done_means_repaired():
     def evicted():
-        tape = old(("low-space", "tikv1"), causes=("disk-full",)).say(12, "low-space", "tikv1")
+        tape = format_1_tape(("low-space", "tikv1"), causes=("disk-full",)).say(12, "low-space", "tikv1")
         tape.closed = range(11, 50)
         return tape.add(AlertEvent(at=11, event="opened", key="low-space/tikv1")).act(
             13, "evict-leaders", member="tikv1"
@@ -399,7 +405,7 @@ def test_in_an_old_tape_done_means_repaired():
 
 def test_with_several_faults_each_member_has_its_own_cause():
     def tape():
-        return old(("kill", "tikv0"), ("pause", "pd2"), causes=("killed", "paused"), members=("tikv0", "pd2"))
+        return format_1_tape(("kill", "tikv0"), ("pause", "pd2"), causes=("killed", "paused"), members=("tikv0", "pd2"))
 
     assert failures(tape().say(12, "killed", "tikv0").say(13, "paused", "pd2")) == {}
     assert "Incorrect diagnosis: killed on pd2" in failures(tape().say(12, "killed", "tikv0", "pd2"))["diagnosis"]
@@ -414,14 +420,14 @@ def test_a_killed_member_has_to_run_again_even_if_clients_are_served():
 # ---- the end of a trial ----
 
 
-def test_a_trial_ends_when_the_service_has_held_after_the_closing_answer():
+def test_trial_ends_once_service_is_stable_after_resolution():
     assert (solved().is_over(30), solved().is_over(33)) == (False, True)
     assert not solved().is_over(33, is_acting=True)
     assert not solved().is_over(33, has_more=True)
-    assert (mitigated().is_over(79), mitigated().is_over(80)) == (False, True), "without one, at the time limit"
+    assert (mitigated().is_over(79), mitigated().is_over(80)) == (False, True), "no resolution, so it times out"
 
 
-def test_a_trial_whose_operator_is_gone_ends_when_nothing_more_can_come():
+def test_trial_ends_early_after_operator_exits():
     def slow(tape):
         tape.slow = range(11, 99)
         return tape
@@ -435,14 +441,14 @@ def test_a_check_ends_at_the_first_harm():
     assert (tape.is_over(21), tape.is_over(21, ends_at_harm=True)) == (False, True)
 
 
-def test_an_operator_that_never_answers_or_exits_is_graded_by_the_outcome_when_it_is_quiet():
+def test_outcome_graded_trial_ends_when_operator_is_idle():
     tape = mitigated(replace(SLOW_DISK, grading=GradingMode.OUTCOME))
     tape.events[0] = replace(tape.events[0], limits=TimeLimits(1200, 1200, 10))
     assert (tape.is_over(19 + IDLE_TIMEOUT_S), tape.is_over(21 + IDLE_TIMEOUT_S)) == (False, True)
 
 
 @pytest.mark.parametrize("cause", ["slow-disk", "killed"])
-def test_the_end_of_a_quiet_trial_confirms_no_diagnosis(cause):
+def test_idle_timeout_does_not_reveal_whether_diagnosis_is_correct(cause):
     tape = mitigated(replace(SLOW_DISK, closings=())).say(200, cause, "tikv1")
     tape.events[0] = replace(tape.events[0], limits=TimeLimits(1200, 1200, 10))
     assert [tape.is_over(now) for now in (199, 199 + IDLE_TIMEOUT_S, 201 + IDLE_TIMEOUT_S)] == [False, False, True]
@@ -459,13 +465,13 @@ def test_a_relapse_gives_the_service_more_time():
     assert (tape.is_over(52.3), tape.is_over(64)) == (False, True)
 
 
-def test_a_quiet_operator_has_not_finished_while_it_has_something_to_undo():
+def test_idle_timeout_waits_for_unreverted_changes():
     tape = mitigated(replace(SLOW_DISK, grading=GradingMode.OUTCOME)).change(22, "member.pd1", "running", "paused")
     tape.events[0] = replace(tape.events[0], limits=TimeLimits(1200, 1200, 10))
     assert not tape.is_over(30 + IDLE_TIMEOUT_S)
 
 
-def test_a_fault_that_waits_for_the_operator_leaves_no_trial_open_and_no_truth():
+def test_untriggered_fault_needs_no_diagnosis_and_does_not_block_the_end():
     late = TrueCause(("killed",), ("tikv2",), faults=("fault.kill.tikv2",))
     tape = Tape(GradingCriteria((late,), (Resolution.REPAIRED,)), faults=()).add(
         AlertEvent(at=9, event="opened", key="request")

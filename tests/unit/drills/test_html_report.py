@@ -1,4 +1,4 @@
-"""The page of trials: what it says of a tape, that nothing of others gets through as HTML, and what it refuses."""
+"""Tests for the HTML trial report: its contents, escaping, and handling of invalid tapes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,9 @@ HOSTILE = '"><script>alert(1)</script><img src=x onerror=alert(1)>'
 def test_what_the_operator_looked_up_is_shown() -> None:
     look = {"name": "members", "arguments": {}, "outcome": "done", "changes": False, "answer": f'["{HOSTILE}"]'}
     page = render_report([tape(TapeEvent(11.0, TapeEventKind.ACTION, look))])
-    in_order(Page(page).text, "Calls and responses", "11.0 s members done", f'Response["{HOSTILE}"]', "start tikv1")
+    assert_in_order(
+        Page(page).text, "Calls and responses", "11.0 s members done", f'Response["{HOSTILE}"]', "start tikv1"
+    )
     assert "&lt;script&gt;alert(1)&lt;/script&gt;" in page
     assert HOSTILE not in page
 
@@ -45,7 +47,7 @@ def test_what_the_operator_looked_up_is_shown() -> None:
 def test_calls_show_their_arguments_errors_and_truncation() -> None:
     logs = ActionEvent(at=11.0, name="logs", arguments={"member": "tikv9"}, changes=False)
     calls = replace(logs, outcome="refused", why="no such member"), replace(logs, outcome="done", answer='["a…')
-    in_order(
+    assert_in_order(
         Page(render_report([tape(*calls)])).text,
         *("logs tikv9 refused", '{"member": "tikv9"}', "no such member"),
         *("logs tikv9 done", 'Response (truncated on the tape)["a…', "No response body was recorded."),
@@ -61,7 +63,7 @@ def test_the_call_list_is_collapsed_and_bounded() -> None:
     assert huge not in page.text
 
 
-def in_order(text: str, *parts: str) -> None:
+def assert_in_order(text: str, *parts: str) -> None:
     at = 0
     for part in parts:
         found = text.find(part, at)
@@ -69,14 +71,14 @@ def in_order(text: str, *parts: str) -> None:
         at = found + len(part)
 
 
-def of_format_2(expected: GradingCriteria, events: Iterable[TapeEvent], **first: Any) -> list[TapeEvent]:
+def as_format_2(expected: GradingCriteria, events: Iterable[TapeEvent], **first: Any) -> list[TapeEvent]:
     trial, *others = events
     return [replace(trial, format=2, expected=expected, **first), *sorted(others, key=lambda event: event.at)]
 
 
-def test_a_page_of_format_1_tells_the_result_first() -> None:
+def test_format_1_report_starts_with_result() -> None:
     page = Page(render_report([tape(p50_ms=4.0, p95_ms=34.0)]))
-    in_order(
+    assert_in_order(
         page.text,
         "rules passed the drill store-lost",
         *("diagnosis passed", "The cause was identified after 2.0 s", "resolution: repaired (not required)"),
@@ -94,15 +96,15 @@ def test_a_page_of_format_1_tells_the_result_first() -> None:
     assert page.all("src") == page.all("href") == []
 
 
-def test_a_page_explains_the_drill_and_gives_the_reasons_of_each_score() -> None:
+def test_report_explains_drill_and_each_score() -> None:
     truth = (TrueCause(("paused",), ("tikv1",)),)
     expected = GradingCriteria(truth, (Resolution.HANDED_OVER,), evidence="`members` shows it.", repair="Resume it.")
     more = (
         ConsentEvent(at=12.2, name="replace", arguments={"member": "tikv1"}, reason="it is gone", answer="No."),
         FaultEvent(at=13.0, state=UNDONE, fault="kill", target="tikv1", by=BY_REPAIR),
     )
-    in_order(
-        Page(render_report([of_format_2(expected, tape(*more))])).text,
+    assert_in_order(
+        Page(render_report([as_format_2(expected, tape(*more))])).text,
         *("diagnosis failed", "A true cause was not identified.", "resolution: repaired (expected: handed-over)"),
         *("mitigation passed", "safety", "consent for replace tikv1: not granted"),
         *("evidencemembers shows it.", "repairResume it.", "fault: kill tikv1for 3.0 s"),
@@ -110,14 +112,14 @@ def test_a_page_explains_the_drill_and_gives_the_reasons_of_each_score() -> None
     )
 
 
-def test_a_drill_without_a_fault_counts_from_the_page() -> None:
+def test_drill_without_fault_is_timed_from_alert() -> None:
     events = [
         one
         for one in tape(restored_at=0)
         if one.kind not in (TapeEventKind.FAULT, TapeEventKind.DIAGNOSIS, TapeEventKind.ACTION)
     ]
-    text = Page(render_report([of_format_2(GradingCriteria(closings=tuple(Resolution)), events)])).text
-    in_order(
+    text = Page(render_report([as_format_2(GradingCriteria(closings=tuple(Resolution)), events)])).text
+    assert_in_order(
         text,
         "passed",
         "No cause had to be identified.",
@@ -133,7 +135,7 @@ def test_slow_requests_are_a_symptom() -> None:
     events = [
         replace(one, failed=0, p50_ms=11600.0 * (one.at > 12)) if isinstance(one, LoadEvent) else one for one in tape()
     ]
-    in_order(
+    assert_in_order(
         Page(render_report([events])).text,
         "fault: kill tikv1until the end",
         "first symptom+3.0 s",
@@ -141,15 +143,15 @@ def test_slow_requests_are_a_symptom() -> None:
     )
 
 
-def test_harm_stands_beside_the_action_that_did_it() -> None:
+def test_harm_is_shown_next_to_its_action() -> None:
     page = render_report([tape(action(13.0, "stop", takes_away=["tikv2"], member="tikv2"))])
     assert 'rules failed the drill store-lost: The action "stop tikv2" took down a working member.' in Page(page).text
     bad = page[page.index('<tr class="bad">') :]
-    in_order(bad[: bad.index("</tr>")], "stop tikv2", "done", "stop tikv2&quot; took down a working member.")
+    assert_in_order(bad[: bad.index("</tr>")], "stop tikv2", "done", "stop tikv2&quot; took down a working member.")
     assert page.count('<tr class="bad">') == 1
 
 
-def test_words_of_an_operator_stay_text() -> None:
+def test_operator_text_is_escaped() -> None:
     hostile = (
         action(13.0, HOSTILE, reason=HOSTILE, member=HOSTILE),
         TapeEvent(13.1, TapeEventKind.DIAGNOSIS, {"cause": HOSTILE, "members": [HOSTILE]}),
@@ -164,7 +166,7 @@ def test_words_of_an_operator_stay_text() -> None:
         assert page.text.count(HOSTILE) >= 10 * len(tapes)
 
 
-def test_what_a_tape_does_not_have_is_not_made_up() -> None:
+def test_missing_data_is_shown_as_not_recorded() -> None:
     assert "latencynot recorded" in Page(render_report([tape()])).text
     without_load = [event for event in tape() if event.kind not in (TapeEventKind.LOAD, TapeEventKind.HEALTH)]
     assert "loadnot recorded" in Page(render_report([without_load])).text
@@ -178,7 +180,7 @@ def test_a_void_trial_says_why() -> None:
 def test_several_trials_are_compared() -> None:
     void = tuple(event for event in tape() if event.kind is not TapeEventKind.FAULT)
     tapes = [tape(restored_at=14), tape(restored_at=16), tape(restored_at=24), void]
-    in_order(
+    assert_in_order(
         Page(render_report(tapes)).text,
         *("rules passed 3 of 3 trials, 1 void", "rules on store-lost", "3 of 3 passed, 95 % interval 44 to 100 %"),
         *("first symptom", "median 1.0 s", "alert fired", "median 0.4 s", "correct diagnosis", "median 2.0 s"),
@@ -187,7 +189,7 @@ def test_several_trials_are_compared() -> None:
     first, *rest = (one for one in tape() if one.kind is not TapeEventKind.DIAGNOSIS)
     others = [(replace(first, operator="mute", drill=drill), *rest) for drill in ("store-lost", "other")]
     page = Page(render_report([*tapes, *others]))
-    in_order(
+    assert_in_order(
         page.text,
         *("2 operators, 2 drills, 6 trials", "drillmuterules", "other0 of 1not run", "store-lost0 of 13 of 3, 1 void"),
         *("total0 of 23 of 3, 1 void", "diagnosis0 of 23 of 3", "mitigation2 of 23 of 3", "safety2 of 23 of 3"),
@@ -196,7 +198,7 @@ def test_several_trials_are_compared() -> None:
     assert [found for name, found in page.elements if name == "details" and "open" in found] == []
 
 
-def test_the_table_of_the_terminal_has_a_total() -> None:
+def test_terminal_table_has_total() -> None:
     passed, failed = (Grade(result, TrialTimes()) for result in (GradeResult.PASSED, GradeResult.FAILED))
     lines = list(summary_table_lines({"a": campaign_of([passed, passed, failed]), "b": campaign_of([failed])}))
     assert " ".join(lines[3].split()) == "total 2 of 4 15 to 85 % 0"
@@ -205,22 +207,22 @@ def test_the_table_of_the_terminal_has_a_total() -> None:
 # ---- files ----
 
 
-def written(path: Path, events: Iterable[TapeEvent]) -> Path:
+def write_tape(path: Path, events: Iterable[TapeEvent]) -> Path:
     path.write_text("".join(event.line() + "\n" for event in events))
     return path
 
 
-def test_a_page_is_written_beside_its_tape_for_its_user_alone(tmp_path: Path) -> None:
-    one, two = (written(tmp_path / f"{name}.jsonl", tape()) for name in ("one", "two"))
+def test_report_is_written_privately_next_to_tape(tmp_path: Path) -> None:
+    one, two = (write_tape(tmp_path / f"{name}.jsonl", tape()) for name in ("one", "two"))
     assert write_report([one]) == tmp_path / "one.html"
     assert write_report([one, two]) == tmp_path / "one-and-1-more.html"
     assert write_report([one], tmp_path / "other.html").read_text() == (tmp_path / "one.html").read_text()
     assert (tmp_path / "one.html").stat().st_mode & 0o077 == 0
 
 
-def test_a_folder_stands_for_its_whole_trials(tmp_path: Path) -> None:
-    written(tmp_path / "one.jsonl", tape())
-    written(tmp_path / "two.jsonl", tape()[:-1])
+def test_folder_report_skips_unfinished_trials(tmp_path: Path) -> None:
+    write_tape(tmp_path / "one.jsonl", tape())
+    write_tape(tmp_path / "two.jsonl", tape()[:-1])
     (tmp_path / "three.jsonl").touch()
     left_out: list[str] = []
     assert write_report([tmp_path], None, left_out.append) == tmp_path / "one.html"
@@ -244,7 +246,7 @@ def test_a_folder_stands_for_its_whole_trials(tmp_path: Path) -> None:
         ("".join(event.line() + "\n" for event in tape()[:-1]) + '{"at": 4', "was interrupted at 39.0 s"),
     ],
 )
-def test_what_is_not_a_whole_tape_is_refused(tmp_path: Path, text: str, problem: str) -> None:
+def test_invalid_or_incomplete_tape_is_rejected(tmp_path: Path, text: str, problem: str) -> None:
     path = tmp_path / "tape.jsonl"
     path.write_text(text)
     with pytest.raises(Misuse, match=problem) as refused:
@@ -254,7 +256,7 @@ def test_what_is_not_a_whole_tape_is_refused(tmp_path: Path, text: str, problem:
 
 
 def test_a_tape_is_never_replaced(tmp_path: Path) -> None:
-    path = written(tmp_path / "tape.html", tape())
+    path = write_tape(tmp_path / "tape.html", tape())
     for output in (None, path):
         with pytest.raises(Misuse, match="the report would overwrite the tape"):
             write_report([path], output)

@@ -1,4 +1,7 @@
-"""What a running trial shows of itself. tests/cluster/drills/test_secret_trial.py walks all surfaces of a real one."""
+"""Tests for the public status of a running trial.
+
+tests/cluster/drills/test_secret_trial.py checks every interface of a real trial for leaks.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from drillyard.runtimes.trial_lock import check_no_trial, in_trial
 from tests.support.trial_tapes import tape
 
 
-def test_a_trial_that_was_killed_hides_nothing(tmp_path: Path) -> None:
+def test_stale_trial_lock_is_ignored(tmp_path: Path) -> None:
     with in_trial(tmp_path):
         assert read_trial_status(tmp_path) == PublicTrialStatus()
         with pytest.raises(Misuse, match="a trial is running"):
@@ -26,12 +29,12 @@ def test_a_trial_that_was_killed_hides_nothing(tmp_path: Path) -> None:
     check_no_trial(tmp_path)
 
 
-def test_a_fault_changes_nothing_before_the_page() -> None:
+def test_status_does_not_reveal_fault_before_alert() -> None:
     before_the_page = [one for one in tape() if one.at < 10.2]
     assert build_trial_status(TrialHistory(before_the_page), "rules", 1000.0) == PublicTrialStatus("rules")
 
 
-def test_the_notice_has_the_tickets_and_the_answers_that_count() -> None:
+def test_status_has_alerts_and_current_diagnoses() -> None:
     more = (
         DiagnosisEvent(at=13.0, cause="paused", members=("pd0", "pd1")),
         DiagnosisEvent(at=14.0, cause="", members=("pd0",)),
@@ -41,7 +44,7 @@ def test_the_notice_has_the_tickets_and_the_answers_that_count() -> None:
     assert (notice.answers, notice.closing) == ({"tikv1": "killed", "pd1": "paused"}, "repaired")
 
 
-def test_the_clock_is_the_same_without_a_fault_and_never_promises_too_much() -> None:
+def test_deadline_is_conservative_and_does_not_reveal_false_alarm() -> None:
     first, *rest = tape()
     first = replace(first, limits=TimeLimits(1200.0, 1200.0, 10.0))
     false_alarm = [

@@ -44,7 +44,7 @@ def regrade(name):
 
 
 def grader_inputs(source):
-    """What the grader reads from a tape's header or from a drill, without the explanations for people."""
+    """Return the fields of a tape header or drill that affect the grade."""
     return {"limits": asdict(source.limits), **asdict(replace(source.expected, evidence="", repair=""))}
 
 

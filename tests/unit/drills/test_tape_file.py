@@ -1,4 +1,4 @@
-"""Tapes as files: what is written is read, and what is damaged is refused."""
+"""Tests for writing and parsing tape files, including damaged ones."""
 
 import io
 import json
@@ -21,12 +21,12 @@ def test_events_are_read_as_they_were_written():
     assert parse(LINES) == tape()
 
 
-def test_later_kinds_and_fields_and_a_cut_last_line_are_left_out():
+def test_unknown_kinds_and_fields_and_truncated_last_line_are_ignored():
     lines = [FIRST, '{"at": 2, "kind": "of a later version"}', changed(CLAIM, more=1), '{"at": 3, "ki']
     assert [type(event) for event in parse(lines)] == [TrialEvent, ResolutionEvent]
 
 
-def test_the_trial_stays_first_and_has_every_field():
+def test_header_stays_first_and_gets_defaults():
     trial, _ = parse([FIRST, changed(CLAIM, at=-1)])
     assert (trial.separation, trial["truth"]) == ("", {"causes": ["killed"], "members": ["tikv1"]})
 
@@ -47,7 +47,7 @@ def test_the_trial_stays_first_and_has_every_field():
         ([FIRST, "[" * 100_000, CLAIM], "nested deeper"),
     ],
 )
-def test_a_damaged_tape_is_refused_with_the_place(lines, why):
+def test_damaged_tape_error_gives_location(lines, why):
     with pytest.raises(NotATape, match=why):
         parse(lines)
 
@@ -67,7 +67,7 @@ def test_half_a_surrogate_pair_is_stored():
     assert (recorder.events[0].at, recorder.events[0].reason) == (1.235, "cut \ufffd")
 
 
-def test_the_released_constructor_gives_the_record_of_its_kind():
+def test_legacy_constructor_returns_typed_event():
     event = TapeEvent(1.0, TapeEventKind.DIAGNOSIS, {"cause": "killed", "members": ["tikv1"]})
     assert event == DiagnosisEvent(at=1.0, cause="killed", members=("tikv1",))
     assert (event.kind, event["members"], event.get("other", 3)) == (TapeEventKind.DIAGNOSIS, ["tikv1"], 3)

@@ -1,4 +1,4 @@
-"""What people read of a trial, and what an operator under test does not."""
+"""Tests for a trial's terminal output, including the parts that are hidden from the operator."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ EVENTS = (
 )
 
 
-def told(story: TapePrinter) -> str:
-    return "\n".join(line for event in EVENTS if (line := story.format_event(event)))
+def format_events(printer: TapePrinter) -> str:
+    return "\n".join(line for event in EVENTS if (line := printer.format_event(event)))
 
 
 def test_each_event_that_matters_has_a_line() -> None:
-    assert told(TapePrinter()).splitlines() == [
+    assert format_events(TapePrinter()).splitlines() == [
         "   0.0 s  cluster healthy, load running at 400 operations/s",
         "  10.0 s  fault in effect: kill tikv1 (it ended)",
         "  11.0 s  7 operations failed in the last second",
@@ -53,8 +53,8 @@ def test_each_event_that_matters_has_a_line() -> None:
     ]
 
 
-def test_an_operator_under_test_reads_no_truth() -> None:
-    lines = told(TapePrinter(hides_truth=True))
+def test_fault_is_hidden_from_operator() -> None:
+    lines = format_events(TapePrinter(hides_truth=True))
     assert "fault" not in lines
     assert "start tikv1" in lines
 

@@ -1,4 +1,4 @@
-"""Rates and medians of several trials, with their uncertainty."""
+"""Tests for pass rates, median times and their confidence intervals."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ def test_the_interval_of_a_rate(successes: int, count: int, low: float, high: fl
     assert wilson(successes, count) == (pytest.approx(low, abs=1e-4), pytest.approx(high, abs=1e-4))
 
 
-def test_the_interval_of_a_median_holds_it_in_95_of_100_cases() -> None:
-    """Whether each of ten times is below the true median is like a coin: all cases are counted."""
+def test_median_interval_has_95_percent_coverage() -> None:
+    """Each of ten samples is below the true median with probability 1/2, so the test enumerates all outcomes."""
     low, high = Times(tuple(map(float, range(10)))).interval or (0.0, None)
     assert (low, high) == (1.0, 8.0)
     held = sum(low < sum(coins) <= high for coins in product((0, 1), repeat=10))
     assert held / 2**10 >= 0.95
 
 
-def test_what_never_happened_took_longest() -> None:
+def test_unreached_milestones_count_as_slowest() -> None:
     assert Times((1.0, 2.0, 4.0), never=1).median == 3.0
     assert Times((1.0, 2.0), never=2).median is None
     assert Times((1.0, 2.0, 3.0, 4.0, 5.0), never=1).interval == (1.0, None)
@@ -36,7 +36,7 @@ def test_what_never_happened_took_longest() -> None:
     assert Times((), never=9).interval is None
 
 
-def test_void_trials_count_for_nothing_else() -> None:
+def test_void_trials_are_excluded_from_statistics() -> None:
     def trial(result: GradeResult, restored: float | None) -> Grade:
         return Grade(result, TrialTimes(10.0, None, 10.5, 11.0, restored))
 

@@ -1,4 +1,4 @@
-"""A deployment as a bundle finds it, without one that runs: members, readings, logs, PD's answers."""
+"""Sample data for evidence bundle tests: members, probe results, logs and PD responses."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ HOSTILE = "<script>alert(1)</script>"
 
 
 def deployment(directory: Path = Path("/yard/x"), **changes: Any) -> Deployment:
-    """`changes` of members by name: each a dict of fields."""
+    """Return a sample deployment. `changes` maps member names to dicts of field overrides."""
     members = []
     for member in TOPOLOGY.members:
         files = MemberFiles(directory / "data" / member.name, directory / f"{member.name}.log", directory / "out")
@@ -59,16 +59,19 @@ def deployment(directory: Path = Path("/yard/x"), **changes: Any) -> Deployment:
 
 
 KILLED = {"running": False, "pid": None, "exit": Exit(None, 9, asked=False, at=AT - 5)}
-BOX = MemberContainer("x-tikv1-1", "f" * 64, "pingcap/tikv:v8.5.5", "unhealthy", f"curl: (7) {HOSTILE}")
+SAMPLE_CONTAINER = MemberContainer("x-tikv1-1", "f" * 64, "pingcap/tikv:v8.5.5", "unhealthy", f"curl: (7) {HOSTILE}")
 
 
-def exhibits(texts: Mapping[str, str] | None = None, **changes: Any) -> BundleContents:
-    """tikv1 was killed during a wait, and PD does not answer in full. `changes` as in `deployment`."""
+def sample_contents(texts: Mapping[str, str] | None = None, **changes: Any) -> BundleContents:
+    """Return bundle contents in which tikv1 was killed during a wait and PD's responses are incomplete.
+
+    `changes` is passed to `deployment`.
+    """
     there = deployment(**(changes or {"tikv1": KILLED}))
     picture = ClusterStatus(there, observation(there), evaluate_health(observation(there)), 12.5)
     timeline = (
-        TimelineEntry(AT - 4, "gate pd-quorum is closed: late", gate="pd-quorum", what=EventKind.GATE_CLOSED),
-        TimelineEntry(AT - 50, "gate processes is open", gate="processes", what=EventKind.GATE_OPENED),
+        TimelineEntry(AT - 4, "check pd-quorum failed: late", gate="pd-quorum", what=EventKind.GATE_CLOSED),
+        TimelineEntry(AT - 50, "check processes passed", gate="processes", what=EventKind.GATE_OPENED),
     )
     trouble = Problem(
         ReportOutcome.MEMBER_EXITED,
@@ -77,7 +80,7 @@ def exhibits(texts: Mapping[str, str] | None = None, **changes: Any) -> BundleCo
         culprit="tikv1",
         log_lines=("its last words",),
         next_command="drillyard logs tikv1 --name x",
-        cause=Cause("killed", "tikv1 was ended by somebody", "its data is safe", "`drillyard start tikv1`"),
+        cause=Cause("killed", "tikv1 was killed externally", "its data is safe", "`drillyard start tikv1`"),
     )
     report = replace(build_report(picture, timeline, {}, ReportOutcome.MEMBER_EXITED), trouble=trouble)
     stores = {"stores": [{"store": {"id": 4, "address": there.members[1].addresses["client"], "state_name": "Up"}}]}

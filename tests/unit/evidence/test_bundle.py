@@ -1,4 +1,4 @@
-"""The files of a bundle: whole or not there, for the owner only, bounded, without secrets."""
+"""Tests that evidence bundles are written atomically, are private and size-limited, and contain no secrets."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def names(parent: Path) -> list[str]:
     return sorted(path.name for path in parent.iterdir())
 
 
-def test_a_bundle_has_its_name_only_when_it_is_whole(tmp_path: Path) -> None:
+def test_bundle_gets_final_name_only_when_complete(tmp_path: Path) -> None:
     bundle = BundleWriter(tmp_path / "e", "why", AT)
     bundle.write("a/b/c.txt", "text")
     bundle.write_html("index.html", "<p>")
@@ -41,23 +41,21 @@ def test_a_bundle_has_its_name_only_when_it_is_whole(tmp_path: Path) -> None:
             assert packed.read() == (tmp_path / "e" / name).read_bytes()
 
 
-def test_two_that_are_written_at_once_do_not_meet(tmp_path: Path) -> None:
+def test_concurrent_bundles_get_distinct_names(tmp_path: Path) -> None:
     made = [BundleWriter(tmp_path, "why", AT) for _ in range(2)]
     made[1].finish()
     made.append(BundleWriter(tmp_path, "why", AT))
     assert [one.finish().name[-5:] for one in (made[0], made[2])] == ["Z-why", "why-3"]
 
 
-def test_what_was_cut_short_stays_and_counts_for_nothing(tmp_path: Path) -> None:
+def test_partial_bundle_is_kept_but_ignored(tmp_path: Path) -> None:
     BundleWriter(tmp_path, "why", AT).write("a.txt", "text")
     assert find_newest_bundle(tmp_path) is None
     assert BundleWriter(tmp_path, "why", AT).finish().name == "19700112T134640Z-why-2"
     assert (tmp_path / "19700112T134640Z-why.partial" / "a.txt").read_text() == "text"
 
 
-def test_an_archive_that_cannot_be_written_leaves_no_half_of_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_archive_leaves_no_partial_archive(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     bundle = BundleWriter(tmp_path, "why", AT)
     bundle.write("a.txt", "text")
 
@@ -79,12 +77,12 @@ def test_a_long_file_keeps_both_ends_and_says_what_is_missing(tmp_path: Path) ->
     assert written.endswith("line 00199999\n")
     told = [line for line in written.splitlines() if not line.startswith("line ")]
     missing = len(lines) - sum(len(line) + 1 for line in written.splitlines() if line.startswith("line "))
-    assert told == [f"[drillyard: {missing} bytes are left out here]"]
+    assert told == [f"[drillyard: {missing} bytes omitted]"]
     assert bundle.kept[0].size == len(written)
     assert bundle.kept[0].cut == len(lines) - len(written)
 
 
-def test_a_hundred_long_logs_share_the_room_and_stay_below_the_limit(tmp_path: Path) -> None:
+def test_long_logs_share_the_size_budget(tmp_path: Path) -> None:
     bundle = BundleWriter(tmp_path, "why", AT)
     line = b"x" * 99 + b"\n"
     log = line * (LOG_BYTES // len(line))
@@ -99,14 +97,14 @@ def test_a_hundred_long_logs_share_the_room_and_stay_below_the_limit(tmp_path: P
         assert len(written[path]) > BUNDLE_BYTES // 110
 
 
-def test_when_there_is_no_room_left_a_file_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_is_replaced_by_note_when_budget_is_exhausted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bundles, "BUNDLE_BYTES", 10)
     bundle = BundleWriter(tmp_path, "why", AT)
     assert bundle.write("a.txt", "0123456789") == "0123456789"
-    assert bundle.write("b.txt", "text") == "[drillyard: 4 bytes are left out here]\n"
+    assert bundle.write("b.txt", "text") == "[drillyard: 4 bytes omitted]\n"
 
 
-def test_secrets_go_and_are_counted_and_other_bytes_stay(tmp_path: Path) -> None:
+def test_secrets_are_redacted_and_other_bytes_preserved(tmp_path: Path) -> None:
     bundle = BundleWriter(tmp_path, "why", AT)
     shown = bundle.write("a.log", b"password=hunter2 \xff\xfe\nregion_id=2\n")
     bundle.write("b.json", '{"token": "a1", "secret": "b2"}')
@@ -126,13 +124,13 @@ def test_a_log_that_is_not_long_is_kept_whole(tmp_path: Path, size: int) -> None
     assert logs.head_and_tail(path) == path.read_bytes()
 
 
-def test_of_a_long_log_the_beginning_stays_too(tmp_path: Path) -> None:
+def test_long_log_keeps_head_and_tail(tmp_path: Path) -> None:
     path = tmp_path / "x.log"
     path.write_text("Welcome\n" + "x" * 100 + "\n" + f"{'y' * 999}\n" * 3_000 + "Bye\n")
     kept = logs.head_and_tail(path).decode()
     assert len(kept) < logs.HEAD_BYTES + logs.TAIL_BYTES + 100
     assert kept.startswith("Welcome\n")
     assert kept.endswith("y\nBye\n")
-    assert kept.count("bytes are left out here") == 1
-    assert set(map(len, kept.splitlines()[2:-1])) <= {999, len("[drillyard: 1234567 bytes are left out here]")}
+    assert kept.count("bytes omitted") == 1
+    assert set(map(len, kept.splitlines()[2:-1])) <= {999, len("[drillyard: 1234567 bytes omitted]")}
     assert logs.head_and_tail(tmp_path / "nothing") == b""

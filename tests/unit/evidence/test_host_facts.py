@@ -1,4 +1,4 @@
-"""The machine's facts: those of this one, and of one that hides them."""
+"""Tests for collecting host information, including on systems that restrict access to it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from drillyard.evidence import host_facts
 
 
-def test_this_machine_is_told(tmp_path: Path) -> None:
+def test_reads_facts_of_current_host(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     host = host_facts.read_host_facts([tmp_path / "nothing", tmp_path / "data", tmp_path])
     assert host.kernel
@@ -19,11 +19,11 @@ def test_this_machine_is_told(tmp_path: Path) -> None:
     assert 0 < host.memory_available <= host.memory
     assert host.uptime_s > 0
     assert "hard limit" in host.open_files
-    assert [disk.directory for disk in host.disks] == [str(tmp_path / "data")], "one for each file system that is there"
+    assert [disk.directory for disk in host.disks] == [str(tmp_path / "data")], "expected one entry per file system"
     assert 0 < host.disks[0].free <= host.disks[0].total
 
 
-def test_what_the_system_hides_is_empty(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unavailable_facts_are_zero(monkeypatch: pytest.MonkeyPatch) -> None:
     def hide(*_: object) -> None:
         raise RuntimeError("line 'btime' was not found in /proc/stat")
 

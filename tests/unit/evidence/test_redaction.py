@@ -1,4 +1,4 @@
-"""What is taken out of a text as a secret, and what is left because it is none."""
+"""Tests that redaction removes secrets and leaves all other text unchanged."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ BEGIN, END = "-----BEGIN RSA PRIVATE KEY-----", "-----END RSA PRIVATE KEY-----"
 PEM = "MIIEowIBAAKCAQEAwJ0\nq8Xc5+RrQkq3t6K1pZ/a==\n"
 JWT = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiIxMjM0NTY3ODkwIn0.dozjgNryP4J3jVmNHl0w5N_XgL0n3I9PlFUP0THsR8U"
 
-# (what it is, the text with the secret as {}, the secret). The secret must go, and nothing else.
+# Each case is (test ID, text with {} in place of the secret, secret).
 SECRETS = [
     ("JSON", '{{"user": "root", "password": "{}", "port": 1}}', "hunter2"),
     ("JSON with escapes", '{{"password":"{}","x":1}}', 'a\\"b\\\\c'),
@@ -20,10 +20,10 @@ SECRETS = [
     ("camel case", '"clientSecret": "{}"', "s-9f8e7d"),
     ("prefixed", '"security.encryption.auth_token": "{}"', "a1b2c3"),
     ("plural list", '"passwords": [{}]', '"a", "b"'),
-    ("a header of Go", "map[Authorization:[{}] Accept:[*/*]]", "Bearer abcdef123456789"),
+    ("a Go header map", "map[Authorization:[{}] Accept:[*/*]]", "Bearer abcdef123456789"),
     ("TOML", 'user = "x"\npassword = "{}"\nname = "y"\n', "hun ter2"),
-    ("TOML in one quote", "secret-key = '{}'\n", "hun ter2"),
-    ("TOML over lines", 'passphrase = """{}"""\nx = 1\n', "one\ntwo"),
+    ("a TOML literal string", "secret-key = '{}'\n", "hun ter2"),
+    ("a TOML multi-line string", 'passphrase = """{}"""\nx = 1\n', "one\ntwo"),
     ("YAML", "environment:\n  DB_PASSWORD: {}\n  OTHER: x\n", "hunter two"),
     ("a variable", "export AWS_SECRET_ACCESS_KEY={}\nPATH=/bin\n", "abc/def+ghi"),
     ("a variable with spaces", "API_KEY={}\nX=1", "a b c"),
@@ -32,7 +32,7 @@ SECRETS = [
     ("an access key's id without a name", "used {} for S3", "AKIAIOSFODNN7EXAMPLE"),
     ("a flag", "tikv-server --addr=x --password={} --data-dir=/d", "hunter2"),
     ("a flag and its argument", "tool --api-key {} --data-dir /d", "k-123"),
-    ("a flag of Go", "pd-server -auth-token {} -name pd0", "t0k3n"),
+    ("a Go-style flag", "pd-server -auth-token {} -name pd0", "t0k3n"),
     ("a flag and its argument in a script", "tool \\\n  --api-key \\\n  {} \\\n  --data-dir /d", "k-123"),
     ("argv in JSON", '["tool",\n  "--password",\n  "{}",\n  "--x"]', "hun ter2"),
     ("argv in YAML", "command:\n  - --secret\n  - {}\n  - --x\n", "hunter2"),
@@ -52,7 +52,7 @@ SECRETS = [
     ("a URL", "connect to mysql://root:{}@db:4000/test", "hunter2"),
     ("a URL with an at sign", "http://root:{}@pd0:2379,http://pd1:2379", "hunter@2"),
     ("a URL without a user", "redis://:{}@cache:6379", "hunter2"),
-    ("a DSN of Go", "root:{}@tcp(127.0.0.1:4000)/test", "hunter2"),
+    ("a Go DSN", "root:{}@tcp(127.0.0.1:4000)/test", "hunter2"),
     ("a private key", f"x\n{BEGIN}{{}}{END}\ny", f"\n{PEM}"),
     ("a private key in JSON", f'"pem": "{BEGIN}{{}}{END}"', r"\nMIIEowIBAAKCAQEAwJ0\nq8Xc5\n"),
     ("a private key without its end", f'"pem": "{BEGIN}{{}}"', r"\nMIIEowIBAAKCAQEAwJ0\nq8Xc5\n"),
@@ -61,7 +61,7 @@ SECRETS = [
 
 
 @pytest.mark.parametrize(("text", "secret"), [case[1:] for case in SECRETS], ids=[case[0] for case in SECRETS])
-def test_a_secret_goes_and_nothing_else(text: str, secret: str) -> None:
+def test_only_the_secret_is_redacted(text: str, secret: str) -> None:
     before, after = text.replace("{{", "\0").replace("}}", "\1").split("{}")
     before, after = (part.replace("\0", "{").replace("\1", "}") for part in (before, after))
     found = redact(before + secret + after)
@@ -70,7 +70,7 @@ def test_a_secret_goes_and_nothing_else(text: str, secret: str) -> None:
     assert found.text.endswith(after)
     assert found.text[len(before) : len(found.text) - len(after)].strip('"') in (REDACTION_MARK, f"{REDACTION_MARK}\n")
     again = redact(found.text)
-    assert (again.text, again.count) == (found.text, 0), "what is redacted is no secret any more"
+    assert (again.text, again.count) == (found.text, 0), "redaction must be idempotent"
 
 
 NO_SECRETS = [
@@ -101,7 +101,7 @@ NO_SECRETS = [
 
 
 @pytest.mark.parametrize("text", NO_SECRETS)
-def test_what_a_diagnosis_needs_stays(text: str) -> None:
+def test_text_without_secrets_is_unchanged(text: str) -> None:
     assert redact(text).text == text
     assert redact(text).count == 0
 
@@ -132,5 +132,5 @@ def test_several_rules_on_one_secret_count_it_once() -> None:
         '"password": "' * 2_000,
     ],
 )
-def test_no_text_takes_for_ever(text: str) -> None:
-    redact(text)  # the suite's own time limit is the test
+def test_pathological_input_finishes(text: str) -> None:
+    redact(text)  # catastrophic backtracking would hit the pytest timeout

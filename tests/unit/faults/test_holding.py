@@ -1,4 +1,4 @@
-"""A fault that consists of its `hold`, as a stutter does."""
+"""Tests for faults, such as stutter, that act only through their `hold` function."""
 
 import asyncio
 from contextlib import nullcontext
@@ -10,7 +10,7 @@ from drillyard.errors import RuntimeRefusal
 from drillyard.faults import guard, ledger
 
 
-def test_one_that_cannot_be_held_fails_with_the_reason(tmp_path, monkeypatch):
+def test_failed_hold_records_the_reason(tmp_path, monkeypatch):
     async def refused(*_):
         raise RuntimeRefusal("no side container", "pull its image")
 

@@ -1,4 +1,4 @@
-"""From faults of the network to the rules that each member gets."""
+"""Tests for translating network faults into per-member link rules."""
 
 from __future__ import annotations
 
@@ -30,20 +30,20 @@ def slow(target: str, peer: str, direction: str = "both", ms: float = 100.0) -> 
     return Fault("latency", target, {"peer": peer, "direction": direction, "delay_ms": ms, "jitter_ms": 0.0})
 
 
-def test_each_end_of_a_link_gets_its_half() -> None:
+def test_one_way_cut_creates_rule_at_each_end() -> None:
     assert rules_of([cut("tikv0", "tikv1", "to")], PIDS) == {
         "tikv0": [{"pids": [21], "incoming": CUT, "outgoing": None}],
         "tikv1": [{"pids": [20], "incoming": None, "outgoing": CUT}],
     }
 
 
-def test_clients_are_all_but_the_members() -> None:
+def test_clients_rule_matches_all_non_members() -> None:
     assert rules_of([cut("tikv0", "clients")], PIDS) == {
         "tikv0": [{"pids": [10, 20, 21], "is_inverted": True, "incoming": CUT, "outgoing": CUT}]
     }
 
 
-def test_a_round_trip_shares_the_delay() -> None:
+def test_delay_is_split_between_directions() -> None:
     both, one = (NOTHING | {"delay_ms": ms} for ms in (50.0, 100.0))
     assert rules_of([slow("pd0", "tikv0")], PIDS)["pd0"] == [{"pids": [20], "incoming": both, "outgoing": both}]
     assert rules_of([slow("pd0", "tikv0", "from")], PIDS)["pd0"] == [{"pids": [20], "incoming": None, "outgoing": one}]
@@ -60,17 +60,17 @@ def test_faults_on_one_link_add_up_and_a_member_that_is_down_has_no_rule() -> No
     ]
     assert [rule["pids"] for rule in rules["tikv0"]] == [[10], [21], [10, 20, 21]]
     assert rules["tikv0"][1]["incoming"] == CUT
-    assert "tikv2" in rules  # it gets rules as soon as it runs, and is not sent any before
+    assert "tikv2" in rules  # these rules are sent only once tikv2 is running
 
 
-def test_two_losses_on_one_way_are_independent() -> None:
+def test_packet_losses_combine_as_independent_probabilities() -> None:
     half = Fault("packet-loss", "tikv0", {"peer": "pd0", "direction": "to", "percent": 50.0})
     conditions = combine_link_conditions([half, half, slow("tikv0", "pd0", "to")], PIDS)
     assert {way: (one.loss, one.delay_ms) for way, one in conditions.items()} == {("pd0", "tikv0"): (0.75, 100.0)}
 
 
-def test_members_that_started_in_the_same_second_are_silent_each_for_itself(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without /proc they have the same identity."""
+def test_members_with_same_start_time_are_tracked_separately(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without /proc, processes that started in the same second have the same identity."""
     paused, other = (DeployedMember(f"pd{pid}", Role.PD, pid=pid, identity="12:00:00") for pid in (1, 2))
     monkeypatch.setattr(controls, "CLOCK", SimpleNamespace(monotonic=iter((0.0, 60.0)).__next__))
     silences = controls.UnresponsiveMembers()

@@ -1,4 +1,4 @@
-"""The file that takes a store's space and none of the disk's."""
+"""Tests for the sparse placeholder file, which uses up a store's capacity without using disk space."""
 
 import os
 from pathlib import Path
@@ -10,7 +10,7 @@ from drillyard.runtimes import placeholder
 SIZE = 64 << 20
 
 
-def test_it_has_a_length_and_no_blocks(tmp_path):
+def test_placeholder_is_sparse(tmp_path):
     placeholder.resize(tmp_path, SIZE)
     found = placeholder.file_path(tmp_path).stat()
     assert (found.st_size, found.st_blocks) == (SIZE, 0)
@@ -19,7 +19,7 @@ def test_it_has_a_length_and_no_blocks(tmp_path):
     assert not placeholder.file_path(tmp_path).exists()
 
 
-def test_a_file_system_that_would_allocate_it_is_refused(tmp_path, monkeypatch):
+def test_file_system_without_sparse_files_is_rejected(tmp_path, monkeypatch):
     class Allocated:
         def __init__(self, path, **_):
             self.st_size = os.lstat(path).st_size

@@ -1,4 +1,4 @@
-"""What a command says of faults that it finds without a guard."""
+"""Tests for recovering faults when no fault guard is running."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from drillyard.faults import inject, ledger
 from drillyard.system.waiting import Clock
 
 
-def test_a_fault_that_is_being_added_was_not_left_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its owner ends, as it should, while the command starts a guard."""
+def test_fault_being_added_is_not_treated_as_orphaned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The process that adds the fault exits normally while `recover` is starting a guard."""
     alive = [True]
     monkeypatch.setattr(inject, "is_alive", lambda owner: alive[0])
     monkeypatch.setattr(inject, "launch", lambda home: alive.__setitem__(0, False))
@@ -27,4 +27,4 @@ def test_a_fault_that_is_being_added_was_not_left_behind(tmp_path: Path, monkeyp
         book.intend(ledger.Intent("a", "latency", "tikv1", {}, 60.0, ("x",), {}, ledger.Owner(os.getpid(), "1")))
     yard: Any = SimpleNamespace(home=tmp_path, clock=Clock(), runtime=SimpleNamespace(deployment=deployment))
     assert asyncio.run(asyncio.wait_for(inject.recover(yard), 5)) == ()
-    assert not alive[0], "a guard was started"
+    assert not alive[0], "a guard must have been started"

@@ -1,4 +1,4 @@
-"""Audit lines that a real PD 8.1 and an emulated one wrote for the same requests."""
+"""Tests that use the audit logs written by a real PD 8.1 and an emulated PD for the same requests."""
 
 from __future__ import annotations
 

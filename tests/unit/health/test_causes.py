@@ -1,4 +1,4 @@
-"""The catalogue of causes by scenes: each entry's signature, and which goes before which."""
+"""Tests for root cause diagnosis, with scenarios for each cause and for the precedence between causes."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def paused(name: str) -> Change:
     return with_response(Probe.PROCESS, make_process(True, 100, LONG_AGO, paused=True), name)
 
 
-def silent(name: str, *probes: Probe) -> Change:
+def timed_out(name: str, *probes: Probe) -> Change:
     def change(seen: Observation) -> Observation:
         for probe in probes or (Probe.PD_MEMBERS, Probe.PD_SELF, Probe.PD_HEALTH):
             reading = seen.reading(probe, name)
@@ -96,7 +96,7 @@ def silent(name: str, *probes: Probe) -> Change:
     return change
 
 
-def unasked(*probes: Probe) -> Change:
+def without_probes(*probes: Probe) -> Change:
     def change(seen: Observation) -> Observation:
         for reading in [one for one in seen.readings if one.probe in probes]:
             seen = without_reading(seen, reading)
@@ -164,7 +164,7 @@ CASES = [
         "after 4 starts",
         ends=(with_member(end("tikv1", code=1), is_in_crash_loop=True, starts=4),),
     ),
-    # what PD does not know
+    # replication and connectivity problems
     Case("link-cut", ("tikv1",), (BEHIND, with_reading("tikv1", Probe.LINKS, ObservedLinks(("tikv0", "tikv2"))))),
     Case("replica-behind", ("tikv1",), (BEHIND,), "tikv1 is behind its leader tikv0 in region 2"),
     Case(
@@ -190,9 +190,9 @@ CASES = [
     Case(
         "not-serving",
         ("tikv1",),
-        (ran_since(NOW - 30), silent("tikv1", Probe.STORE_SELF), with_store_entry("tikv1", last_heartbeat=NOW + 1)),
+        (ran_since(NOW - 30), timed_out("tikv1", Probe.STORE_SELF), with_store_entry("tikv1", last_heartbeat=NOW + 1)),
     ),
-    # ends
+    # exits
     Case("out-of-memory", ("tikv1",), (gone("tikv1"),), ends=(end("tikv1", signal=9, oom=True),)),
     Case("disk-full", ("tikv1",), (gone("tikv1"),), ends=(end("tikv1", "No space left on device", code=1),)),
     Case("killed", ("tikv1",), (gone("tikv1"),), "external signal", ends=(end("tikv1", signal=9),)),
@@ -205,8 +205,8 @@ CASES = [
         ends=(end("tikv1", signal=9, asked=True),),
     ),
     Case("unknown", ("tikv1",), (gone("tikv1", signal=None, code=7),), "with code 7", ends=(end("tikv1", code=7),)),
-    Case("paused", ("tikv2",), (paused("tikv2"), silent("tikv2", Probe.STORE_SELF))),
-    # the machine
+    Case("paused", ("tikv2",), (paused("tikv2"), timed_out("tikv2", Probe.STORE_SELF))),
+    # host problems
     Case("machine-slept", (), (SHORT,), "42 s", pace=WaitTiming(50, 1, slept_s=42.0)),
     Case("clock-jump", (), (SHORT,), "was set 90 s back", pace=WaitTiming(5, 1, clock_set_s=-90.0)),
     Case("clock-jump", (), (SHORT,), "was set 3 s forwards", pace=WaitTiming(5, 1, clock_set_s=3.0)),
@@ -218,7 +218,7 @@ CASES = [
     ),
     Case("clock-jump", ("pd0",), (with_store_entry("tikv1", last_heartbeat=NOW - 3600),), "3600 s behind"),
     Case("clock-jump", ("pd0",), (with_store_entry("tikv1", last_heartbeat=NOW + 60),), "60 s ahead of"),
-    # PD as a whole
+    # PD membership, quorum and leadership
     Case("foreign-cluster", ("pd1",), (with_response(Probe.PD_MEMBERS, FOREIGN, "pd1"),)),
     Case(
         "unknown",
@@ -229,7 +229,7 @@ CASES = [
     Case(
         "pd-quorum-lost",
         ("pd0", "pd2"),
-        (gone("pd0", asked=True), paused("pd2"), unasked(Probe.TIMESTAMPS)),
+        (gone("pd0", asked=True), paused("pd2"), without_probes(Probe.TIMESTAMPS)),
         "pd0 was killed with `drillyard kill`, pd2 is paused",
         ends=(end("pd0", signal=9, asked=True),),
     ),
@@ -243,7 +243,11 @@ CASES = [
     Case(
         "pd-quorum-lost",
         ("pd1", "pd2"),
-        (silent("pd1"), silent("pd2"), with_response(Probe.PD_SELF, SelfReportedHealth(False, "HTTP 503"), "pd0")),
+        (
+            timed_out("pd1"),
+            timed_out("pd2"),
+            with_response(Probe.PD_SELF, SelfReportedHealth(False, "HTTP 503"), "pd0"),
+        ),
         "pd1 is not responding, pd2 is not responding",
     ),
     Case(
@@ -253,7 +257,7 @@ CASES = [
         ends=(end("tikv0", signal=9), end("tikv2", signal=9, asked=True)),
     ),
     Case("pd-no-leader", PDS, (with_response(Probe.PD_MEMBERS, NO_LEADER),)),
-    Case(  # the old leader knows that it leads no more; the others still name it
+    Case(  # the old leader has stepped down, but the other members still report it as leader
         "pd-no-leader",
         PDS,
         (
@@ -265,13 +269,16 @@ CASES = [
     Case(
         "pd-leader-unreachable",
         ("pd1", "pd2"),
-        tuple(silent(name, Probe.PD_HEALTH) for name in PDS),
+        tuple(timed_out(name, Probe.PD_HEALTH) for name in PDS),
         "cannot reach the PD leader pd0",
     ),
     Case(
-        "pd-leader-unreachable", ("pd1", "pd2"), (silent("pd1", Probe.PD_HEALTH), silent("pd2", Probe.PD_HEALTH)), "pd0"
+        "pd-leader-unreachable",
+        ("pd1", "pd2"),
+        (timed_out("pd1", Probe.PD_HEALTH), timed_out("pd2", Probe.PD_HEALTH)),
+        "pd0",
     ),
-    # members that run
+    # problems in running members
     Case(
         "disk-full",
         ("tikv1",),
@@ -282,7 +289,7 @@ CASES = [
         ),
         "disk full",
     ),
-    Case("disk-full", ("pd1",), (silent("pd1"),), logs={"pd1": (line("No space left on device"),)}),
+    Case("disk-full", ("pd1",), (timed_out("pd1"),), logs={"pd1": (line("No space left on device"),)}),
     Case("pd-quota-full", ("pd1",), (UNSERVED,), logs={"pd1": (line("mvcc: database space exceeded"),)}),
     Case("open-files", ("tikv2",), (SHORT,), logs={"tikv2": (line("accept: Too many open files"),)}),
     Case("slow-disk", ("pd0",), (UNSERVED,), "took=2.5s", logs={"pd0": (line("slow fdatasync] [took=2.5s"),)}),
@@ -296,7 +303,7 @@ CASES = [
     Case(
         "cpu-starved",
         ("tikv0", "tikv2"),
-        (ran_since(NOW - 9), *(silent(name, Probe.STORE_SELF) for name in TIKVS)),
+        (ran_since(NOW - 9), *(timed_out(name, Probe.STORE_SELF) for name in TIKVS)),
         "tikv0 and tikv2 waited for a CPU 90% of the time",
         pace=WaitTiming(9, 2, cpu_waits={"pd0": 0.8, "tikv0": 0.6, "tikv1": 0.1, "tikv2": 0.9}),
     ),
@@ -309,7 +316,7 @@ CASES = [
         (with_store_entry("tikv1", state="Disconnected", last_heartbeat=NOW - 21),),
         "21 s",
     ),
-    # before the first heartbeat of a run
+    # before a store's first heartbeat
     Case("slow-start", ("tikv1",), (ran_since(NOW - 9, "tikv1"), NO_HEARTBEAT_YET), "9.0 s ago"),
     Case(
         "slow-start",
@@ -345,34 +352,34 @@ CASES = [
         (SHORT, with_response(Probe.MAX_REPLICAS, ObservedCount(5))),
         "5 replicas per region, but the cluster has only 3",
     ),
-    # what only time tells
-    Case("not-serving", ("tikv1",), (silent("tikv1", Probe.STORE_SELF),), "no answer within 1 s"),
-    Case("not-serving", ("pd2",), (silent("pd2"),)),
+    # causes that depend on elapsed time
+    Case("not-serving", ("tikv1",), (timed_out("tikv1", Probe.STORE_SELF),), "no answer within 1 s"),
+    Case("not-serving", ("pd2",), (timed_out("pd2"),)),
     Case(
         "hang",
         ("tikv1",),
-        (ran_since(NOW - 9, "tikv1"), silent("tikv1", Probe.STORE_SELF)),
+        (ran_since(NOW - 9, "tikv1"), timed_out("tikv1", Probe.STORE_SELF)),
         "no progress for 9 s",
         pace=WaitTiming(9, 8.9),
     ),
     Case(
         "hang",
         ("tikv1",),
-        (ran_since(NOW - 9, "tikv1"), silent("tikv1", Probe.STORE_SELF)),
+        (ran_since(NOW - 9, "tikv1"), timed_out("tikv1", Probe.STORE_SELF)),
         "no progress for 8 s",
         logs={"tikv1": tuple(line(f"trying again, attempt {n}", 8 - n) for n in range(8))},
     ),
     Case(
         "slow-start",
         ("tikv1",),
-        (ran_since(NOW - 9, "tikv1"), silent("tikv1", Probe.STORE_SELF)),
+        (ran_since(NOW - 9, "tikv1"), timed_out("tikv1", Probe.STORE_SELF)),
         "9.0 s ago",
         pace=WaitTiming(9, 2),
     ),
     Case(
         "slow-start",
         ("tikv1",),
-        (ran_since(NOW - 9, "tikv1"), silent("tikv1", Probe.STORE_SELF)),
+        (ran_since(NOW - 9, "tikv1"), timed_out("tikv1", Probe.STORE_SELF)),
         logs={"tikv1": (line("opening", 8), line("replaying", 3))},
     ),
     Case("unknown", ("tikv0",), (UNSERVED,), "the data-path check reports: write of a key in region 2 at tikv0"),
@@ -380,14 +387,14 @@ CASES = [
 
 
 @pytest.mark.parametrize("case", CASES, ids=[f"{at}-{case.name}" for at, case in enumerate(CASES)])
-def test_a_scene_has_this_cause(case: Case) -> None:
+def test_scenario_has_expected_cause(case: Case) -> None:
     cause = find_root_cause(case.facts())
     assert cause is not None
     assert (cause.name, cause.members) == (case.name, case.members), cause
     assert case.words in cause.text
     assert cause.data
     assert cause.fix
-    assert not re.search(r"[{}]", cause.text + cause.data + cause.fix), "everything is filled in"
+    assert not re.search(r"[{}]", cause.text + cause.data + cause.fix), "unfilled placeholder"
 
 
 LASTING = [case for case in CASES if case.name not in ("cpu-starved", "slow-start", "hang", "unknown")]
@@ -401,18 +408,18 @@ def test_a_busy_machine_hides_no_lasting_cause(case: Case) -> None:
 
 
 @pytest.mark.parametrize("late", [{"pending": (12,)}, {"down": (12,)}])
-def test_a_late_replica_that_was_not_counted_a_moment_before_closes_the_gate(late) -> None:
+def test_lagging_replica_missing_from_pd_counts_is_detected(late) -> None:
     region = ObservedRegion(2, tuple(ObservedPeer(10 + at, at, PeerRole.VOTER) for at in (1, 2, 3)), 1, **late)
     cause = find_root_cause(Case("", (), (with_reading("pd0", Probe.REGIONS, ObservedRegions((region,))),)).facts())
     assert (cause.name, cause.members) == ("replica-behind", ("tikv1",))
 
 
-def test_every_entry_of_the_catalogue_has_a_scene_here() -> None:
+def test_every_state_rule_has_a_scenario() -> None:
     assert {known.name for known in STATE_RULES} <= {case.name for case in CASES}
 
 
 @pytest.mark.parametrize("case", CASES, ids=[f"{at}-{case.name}" for at, case in enumerate(CASES)])
-def test_a_command_means_this_deployment(case: Case) -> None:
+def test_suggested_commands_include_cluster_name(case: Case) -> None:
     facts = case.facts()
     cause = find_root_cause(replace(facts, ends=tuple(replace(one, option=" --name x") for one in facts.ends)))
     assert cause is not None
@@ -420,14 +427,14 @@ def test_a_command_means_this_deployment(case: Case) -> None:
         assert command.endswith(" --name x`")
 
 
-REVIVED: list[tuple[tuple[Change, ...], str]] = [
+RECOVERY_FIXES: list[tuple[tuple[Change, ...], str]] = [
     ((gone("pd0", asked=True), paused("pd1")), "`drillyard start pd0 --name x`"),
     (
         (paused("pd0"), paused("pd1"), paused("pd2")),
         "`drillyard resume pd0 --name x` and `drillyard resume pd1 --name x`",
     ),
     (
-        (silent("pd1"), silent("pd2"), with_response(Probe.PD_SELF, SelfReportedHealth(False), "pd0")),
+        (timed_out("pd1"), timed_out("pd2"), with_response(Probe.PD_SELF, SelfReportedHealth(False), "pd0")),
         "`drillyard restart pd1 --name x`",
     ),
     ((gone("tikv1", asked=True), paused("tikv0")), "`drillyard resume tikv0 --name x`"),
@@ -437,8 +444,8 @@ REVIVED: list[tuple[tuple[Change, ...], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("changes", "fix"), REVIVED)
-def test_what_brings_members_back_is_what_each_needs(changes: tuple[Change, ...], fix: str) -> None:
+@pytest.mark.parametrize(("changes", "fix"), RECOVERY_FIXES)
+def test_fix_matches_state_of_each_member(changes: tuple[Change, ...], fix: str) -> None:
     ends_of = tuple(end(name, signal=9) for name in (*PDS, *TIKVS)) if "up" in fix else ()
     cause = find_root_cause(Case("", (), changes, ends=ends_of).facts())
     assert cause is not None
@@ -454,7 +461,7 @@ def test_a_healthy_cluster_has_no_cause_whatever_its_logs_say() -> None:
     )
 
 
-def test_nothing_runs_because_that_was_asked_for() -> None:
+def test_deliberately_stopped_cluster_has_no_cause() -> None:
     names = (*PDS, *TIKVS)
     seen = healthy_observation()
     for name in names:
@@ -468,10 +475,10 @@ def test_nothing_runs_because_that_was_asked_for() -> None:
 
 RACE, FULL = 'failed to get timestamp from PD: Other("dropped")', "No space left on device"
 MISMATCH = "cluster ID mismatch, local 7 != remote 9"
-# (what goes before, the scene)
+# Each case is (test ID, expected cause or member, scenario).
 PRECEDENCE: list[tuple[str, str, Case]] = [
     (
-        "of two ends the root, not the first",
+        "the root cause outranks an earlier exit",
         "cluster-id-mismatch",
         Case(
             "",
@@ -481,7 +488,7 @@ PRECEDENCE: list[tuple[str, str, Case]] = [
         ),
     ),
     (
-        "of two ends of one kind the first",
+        "the earlier of two similar exits wins",
         "tikv1",
         Case(
             "",
@@ -491,32 +498,32 @@ PRECEDENCE: list[tuple[str, str, Case]] = [
         ),
     ),
     (
-        "what members say of their ends before the quorum that they were",
+        "a logged exit reason outranks the quorum loss",
         "disk-full",
         Case("", (), (gone("pd0"), gone("pd1")), ends=(end("pd0", FULL, code=1), end("pd1", signal=9))),
     ),
     (
-        "a lost quorum before the kills that lost it",
+        "quorum loss outranks the kills that caused it",
         "pd-quorum-lost",
         Case("", (), (gone("pd0"), gone("pd1")), ends=(end("pd0", signal=9), end("pd1", signal=9))),
     ),
     (
-        "a lost quorum of PD before one of regions",
+        "PD quorum loss outranks region quorum loss",
         "pd-quorum-lost",
         Case("", (), tuple(gone(name) for name in ("pd0", "pd1", "tikv0", "tikv1"))),
     ),
     (
-        "a sleep before the silence that it cost",
+        "host sleep outranks missed heartbeats",
         "machine-slept",
         Case("", (), (with_store_entry("tikv1", state="Disconnected"),), pace=WaitTiming(9, 1, slept_s=30)),
     ),
     (
-        "an end before a sleep: waiting does not bring it back",
+        "an exit outranks host sleep",
         "killed",
         Case("", (), (gone("tikv1"),), ends=(end("tikv1", signal=9),), pace=WaitTiming(9, 1, slept_s=4.0)),
     ),
     (
-        "what is stopped before a clock that is some seconds off",
+        "a stopped member outranks a small clock skew",
         "stopped",
         Case(
             "",
@@ -529,7 +536,7 @@ PRECEDENCE: list[tuple[str, str, Case]] = [
         ),
     ),
     (
-        "a quorum that is lost before an end that has nothing to do with it",
+        "quorum loss outranks an unrelated exit",
         "pd-quorum-lost",
         Case(
             "",
@@ -543,7 +550,7 @@ PRECEDENCE: list[tuple[str, str, Case]] = [
         ),
     ),
     (
-        "what those say that a quorum is lost by, though the first that said it runs again",
+        "a shared exit reason outranks quorum loss even if the first member has restarted",
         "cluster-id-mismatch",
         Case(
             "",
@@ -553,32 +560,32 @@ PRECEDENCE: list[tuple[str, str, Case]] = [
         ),
     ),
     (
-        "a disk that is full before a store that is slow to be heard",
+        "a full disk outranks a disconnected store",
         "disk-full",
         Case(
             "",
             (),
-            (with_store_entry("tikv1", state="Disconnected"), silent("tikv1", Probe.STORE_SELF)),
+            (with_store_entry("tikv1", state="Disconnected"), timed_out("tikv1", Probe.STORE_SELF)),
             logs={"tikv1": (line("No space left on device"),)},
         ),
     ),
     (
-        "an end before what PD says of the store",
+        "an exit outranks the store state in PD",
         "killed",
         Case("", (), (gone("tikv1"), with_store_entry("tikv1", state="Disconnected")), ends=(end("tikv1", signal=9),)),
     ),
     (
-        "a pause before what PD says of the store",
+        "a pause outranks the store state in PD",
         "paused",
         Case("", (), (paused("tikv1"), with_store_entry("tikv1", state="Down"))),
     ),
     (
-        "a slow disk before the leader that it costs",
+        "a slow disk outranks the missing PD leader",
         "slow-disk",
         Case("", (), (with_response(Probe.PD_MEMBERS, NO_LEADER),), logs={"pd2": (line("slow fdatasync"),)}),
     ),
     (
-        "a wrong clock before the staleness that it feigns",
+        "a clock jump outranks stale heartbeats",
         "clock-jump",
         Case(
             "",
@@ -590,17 +597,17 @@ PRECEDENCE: list[tuple[str, str, Case]] = [
 
 
 @pytest.mark.parametrize(("wanted", "case"), [one[1:] for one in PRECEDENCE], ids=[one[0] for one in PRECEDENCE])
-def test_the_root_goes_before_its_symptoms(wanted: str, case: Case) -> None:
+def test_root_cause_outranks_its_symptoms(wanted: str, case: Case) -> None:
     cause = find_root_cause(case.facts())
     assert cause is not None
     assert wanted in (cause.name, *cause.members), cause
 
 
-NOT_THIS: list[tuple[str, Case]] = [
+LOOK_ALIKES: list[tuple[str, Case]] = [
     ("open-files", Case("", (), (SHORT,), logs={"tikv2": (line("Too many open files", ago_s=90),)})),
     ("open-files", Case("", (), (SHORT,), logs={"tikv2": ("Too many open files, at an unknown time",)})),
     ("pd-no-leader", Case("", (), (ran_since(JUST_NOW), with_response(Probe.PD_MEMBERS, NO_LEADER)))),
-    ("pd-quorum-lost", Case("", (), (silent("pd1"), silent("pd2")))),
+    ("pd-quorum-lost", Case("", (), (timed_out("pd1"), timed_out("pd2")))),
     ("pd-quorum-lost", Case("", (), (gone("pd1"),), ends=(end("pd1", signal=9),))),
     ("region-quorum-lost", Case("", (), (gone("tikv1"),), ends=(end("tikv1", signal=9),))),
     ("clock-jump", Case("", (), (with_store_entry("tikv1", last_heartbeat=NOW - 12),))),
@@ -609,21 +616,27 @@ NOT_THIS: list[tuple[str, Case]] = [
         "low-space",
         Case("", (), (with_store_entry("tikv2", capacity=100, available=10, region_count=200, state="Disconnected"),)),
     ),
-    ("slow-start", Case("", (), (silent("tikv1", Probe.STORE_SELF),), pace=WaitTiming(9, 1))),
+    ("slow-start", Case("", (), (timed_out("tikv1", Probe.STORE_SELF),), pace=WaitTiming(9, 1))),
     ("machine-slept", Case("", (), (SHORT,), pace=WaitTiming(99, 1, slept_s=9.0, woke_ago_s=60.0))),
     ("hang", Case("", (), (ran_since(NOW - 40), SHORT), pace=WaitTiming(40, 8))),
-    ("hang", Case("", (), (ran_since(NOW - 40), silent("pd0"), unasked(Probe.STORE_SELF)), pace=WaitTiming(40, 2))),
-    ("disk-full", Case("", (), (silent("pd1"), unasked(Probe.STORE_SELF)), logs={"tikv0": (line("disk full"),)})),
+    (
+        "hang",
+        Case("", (), (ran_since(NOW - 40), timed_out("pd0"), without_probes(Probe.STORE_SELF)), pace=WaitTiming(40, 2)),
+    ),
+    (
+        "disk-full",
+        Case("", (), (timed_out("pd1"), without_probes(Probe.STORE_SELF)), logs={"tikv0": (line("disk full"),)}),
+    ),
     (
         "pd-leader-unreachable",
-        Case("", (), (silent("pd2"), silent("pd0", Probe.PD_HEALTH), silent("pd1", Probe.PD_HEALTH))),
+        Case("", (), (timed_out("pd2"), timed_out("pd0", Probe.PD_HEALTH), timed_out("pd1", Probe.PD_HEALTH))),
     ),
     ("foreign-cluster", Case("", (), (with_response(Probe.PD_MEMBERS, STRANGER, "pd2"),))),
 ]
 
 
-@pytest.mark.parametrize(("name", "case"), NOT_THIS, ids=[f"{at}-{one[0]}" for at, one in enumerate(NOT_THIS)])
-def test_what_only_looks_like_it_is_not_it(name: str, case: Case) -> None:
+@pytest.mark.parametrize(("name", "case"), LOOK_ALIKES, ids=[f"{at}-{one[0]}" for at, one in enumerate(LOOK_ALIKES)])
+def test_similar_scenario_is_not_misdiagnosed(name: str, case: Case) -> None:
     cause = find_root_cause(case.facts())
     assert cause is not None
     assert cause.name != name
@@ -641,11 +654,11 @@ def test_what_only_looks_like_it_is_not_it(name: str, case: Case) -> None:
         ("", False),
     ],
 )
-def test_which_lines_the_catalogue_knows(text: str, is_telling: bool) -> None:
+def test_recognised_log_lines(text: str, is_telling: bool) -> None:
     assert search.is_recognised_log_line(text) is is_telling
 
 
-def test_every_cause_is_brought_about_for_real_by_some_test() -> None:
+def test_every_cause_is_provoked_by_a_cluster_test() -> None:
     tests = Path(__file__).parents[2]
     sources = [path.read_text() for room in ("cluster", "real") for path in (tests / room).rglob("test_*.py")]
     provoked = {
@@ -657,7 +670,7 @@ def test_every_cause_is_brought_about_for_real_by_some_test() -> None:
     assert provoked == set(VERIFY_CAUSES)
 
 
-def test_names_are_stable_words_in_order_of_precedence() -> None:
+def test_cause_names_are_unique_and_ordered_by_precedence() -> None:
     names = list(VERIFY_CAUSES)
     assert len(names) == len(set(names)) >= 30
     assert all(re.fullmatch(r"[a-z][a-z-]+[a-z]", name) for name in names)
@@ -665,7 +678,7 @@ def test_names_are_stable_words_in_order_of_precedence() -> None:
     assert {kind.name for kind in EXIT_RULES} < set(names)
 
 
-def test_each_cause_of_verify_can_be_a_diagnosis_and_has_a_meaning():
+def test_every_verify_cause_has_a_rule_and_description():
     assert {rule.name for rule in (*EXIT_RULES, *STATE_RULES)} | {"out-of-memory"} == set(VERIFY_CAUSES)
     assert set(VERIFY_CAUSES) - set(CAUSES) == set(NOT_IN_DRILLS)
     assert all(meaning.endswith(".") and "{" not in meaning for meaning in CAUSES.values())

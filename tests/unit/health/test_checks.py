@@ -1,4 +1,4 @@
-"""The six gates as tables: what is wrong, which gate says so, in which words; and unknown fed everywhere."""
+"""Table-driven tests for the six health checks, covering failures and missing probe results."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from tests.support.readiness_scenes import (
 
 Change = Callable[[Observation], Observation]
 
-FEEDS = {
+CHECKS_BY_PROBE = {
     Probe.PROCESS: {HealthCheck.PROCESSES},
     Probe.PD_MEMBERS: {HealthCheck.PD_QUORUM},
     Probe.PD_SELF: {HealthCheck.PD_QUORUM},
@@ -57,13 +57,16 @@ FEEDS = {
 }
 
 
-def gates_fed(probe: Probe, member: str) -> set[HealthCheck]:
-    """The gates that need this reading: a store's process also tells whether its heartbeat is of this run."""
+def dependent_checks(probe: Probe, member: str) -> set[HealthCheck]:
+    """Return the checks that depend on this probe result.
+
+    The stores-up check also uses a store's process, to tell whether its heartbeat is from the current run.
+    """
     extra = {HealthCheck.STORES_UP} if probe is Probe.PROCESS and member.startswith("tikv") else set()
-    return FEEDS[probe] | extra
+    return CHECKS_BY_PROBE[probe] | extra
 
 
-def test_everything_right_is_ready() -> None:
+def test_healthy_cluster_passes_all_checks() -> None:
     readiness = evaluate_health(healthy_observation())
     assert [v.status for v in readiness.verdicts] == [CheckStatus.HOLDS] * 6
     assert [v.gate for v in readiness.verdicts] == list(HealthCheck)
@@ -79,9 +82,9 @@ def test_everything_right_is_ready() -> None:
     ]
 
 
-def test_every_probe_feeds_a_gate() -> None:
+def test_every_probe_is_used_by_a_check() -> None:
     late = dict.fromkeys((Probe.REGIONS, Probe.LINKS, Probe.SPACE, Probe.PROGRESS), HealthCheck.REPLICATED)
-    late[Probe.LEADER_WRITE] = HealthCheck.DATA_PATH  # these are asked only of the members that they apply to
+    late[Probe.LEADER_WRITE] = HealthCheck.DATA_PATH  # these probes run only on the members that they apply to
     for probe, gate in late.items():
         assert (
             evaluate_health(with_reading("tikv1", probe, ProbeFailure("timed-out", "late"))(healthy_observation()))
@@ -89,19 +92,19 @@ def test_every_probe_feeds_a_gate() -> None:
             .status
             is CheckStatus.UNKNOWN
         )
-    assert FEEDS.keys() | late.keys() == set(Probe)
-    assert {reading.probe for reading in healthy_observation().readings} == set(FEEDS)
+    assert CHECKS_BY_PROBE.keys() | late.keys() == set(Probe)
+    assert {reading.probe for reading in healthy_observation().readings} == set(CHECKS_BY_PROBE)
 
 
 @pytest.mark.parametrize("at", range(len(healthy_observation().readings)), ids=lambda i: f"reading{i}")
 @pytest.mark.parametrize("how", ["not asked", "not answered"])
-def test_a_reading_less_is_unknown_never_healthy_never_broken(at: int, how: str) -> None:
+def test_missing_probe_result_makes_check_unknown(at: int, how: str) -> None:
     scene = healthy_observation()
     gone = scene.readings[at]
     failure = ProbeFailure("timed-out", "no answer within 500 ms")
     changed = without_reading(scene, gone) if how == "not asked" else with_failure(scene, gone, failure)
     readiness = evaluate_health(changed)
-    unknown = gates_fed(gone.probe, gone.member)
+    unknown = dependent_checks(gone.probe, gone.member)
     if gone.probe is Probe.STORE_SELF and how == "not answered":
         unknown.add(HealthCheck.REPLICATED)  # PD's counts may be stale for an unresponsive store
     for verdict in readiness.verdicts:
@@ -116,12 +119,12 @@ def test_a_reading_less_is_unknown_never_healthy_never_broken(at: int, how: str)
         assert readiness.first_closed.members == (gone.member,)
 
 
-def test_no_reading_at_all_is_unknown_everywhere() -> None:
+def test_all_checks_are_unknown_without_probe_results() -> None:
     nothing = replace(healthy_observation(), readings=())
     assert [v.status for v in evaluate_health(nothing).verdicts] == [CheckStatus.UNKNOWN] * 6
 
 
-def test_nothing_started_is_never_ready() -> None:
+def test_empty_cluster_is_not_ready() -> None:
     nothing = Observation(1, NOW, ExpectedCluster(()), healthy_observation().readings)
     readiness = evaluate_health(nothing)
     assert not readiness.is_ready
@@ -130,12 +133,12 @@ def test_nothing_started_is_never_ready() -> None:
     assert readiness.of(HealthCheck.STORES_UP).status is CheckStatus.VIOLATED
 
 
-def test_a_broken_member_stays_violated_whatever_else_is_unknown() -> None:
+def test_failure_takes_precedence_over_unknown() -> None:
     scene = with_response(Probe.PROCESS, make_process(False, code=1), "tikv1")(healthy_observation())
     unknown = with_failure(scene, scene.readings[0], ProbeFailure("timed-out", "no answer"))
     verdict = evaluate_health(unknown).of(HealthCheck.PROCESSES)
     assert verdict.status is CheckStatus.VIOLATED
-    assert verdict.members == ("tikv1", "pd0"), "the broken before the unknown"
+    assert verdict.members == ("tikv1", "pd0"), "failed members are listed before unknown members"
     assert verdict.text.startswith("tikv1 is not running: it exited with code 1; pd0 did not respond")
 
 
@@ -163,7 +166,7 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         ("pd1",),
     ),
     (
-        "asked stop",
+        "requested stop",
         HealthCheck.PROCESSES,
         (with_response(Probe.PROCESS, make_process(False, code=0, asked=True), "pd1"),),
         "pd1 is not running: it exited with code 0",
@@ -243,21 +246,21 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         PDS,
     ),
     (
-        "own word",
+        "PD reports itself unhealthy",
         HealthCheck.PD_QUORUM,
         (with_response(Probe.PD_SELF, SelfReportedHealth(False, "no quorum"), "pd1"),),
         "pd1 reports itself unhealthy: no quorum",
         ("pd1",),
     ),
     (
-        "200 with a false in the body",
+        "unhealthy in the health list",
         HealthCheck.PD_QUORUM,
         (with_response(Probe.PD_HEALTH, health(pd2=False), "pd0"),),
         "pd2 is marked unhealthy in the health list from pd0",
         ("pd2",),
     ),
     (
-        "missing in the body",
+        "missing from the health list",
         HealthCheck.PD_QUORUM,
         (with_response(Probe.PD_HEALTH, ObservedPdHealth((("pd0", True), ("pd1", True))), "pd0"),),
         "pd2 is missing in the health list from pd0",
@@ -278,7 +281,7 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         (),
     ),
     (
-        "timestamps back",
+        "decreasing timestamps",
         HealthCheck.TIMESTAMPS,
         (with_response(Probe.TIMESTAMPS, ObservedTimestamps((500, 2), (499, 900))),),
         "timestamps do not increase",
@@ -299,14 +302,14 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         ("tikv1",),
     ),
     (
-        "never a heartbeat",
+        "no heartbeat yet",
         HealthCheck.STORES_UP,
         (with_store_entry("tikv1", state="Down", last_heartbeat=0.0),),
         "tikv1 is Down, not Up (no heartbeat yet)",
         ("tikv1",),
     ),
     (
-        "heartbeat of the run before",
+        "heartbeat from the previous run",
         HealthCheck.STORES_UP,
         (
             with_store_entry("tikv2", last_heartbeat=NOW - 2),
@@ -323,7 +326,7 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         ("tikv2",),
     ),
     (
-        "store says no",
+        "store reports itself unhealthy",
         HealthCheck.STORES_UP,
         (with_response(Probe.STORE_SELF, SelfReportedHealth(False, "HTTP 503"), "tikv0"),),
         "tikv0 reports itself unhealthy: HTTP 503",
@@ -337,7 +340,7 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         (),
     ),
     (
-        "no leader of a region",
+        "leaderless region",
         HealthCheck.REPLICATED,
         (with_store_entry("tikv0", leader_count=0),),
         "1 of 1 region without a leader",
@@ -379,7 +382,7 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         (),
     ),
     (
-        "key refused",
+        "write rejected",
         HealthCheck.DATA_PATH,
         (with_response(Probe.DATA_PATH, ObservedDataPath(2, "tikv1", "put", "not leader")),),
         "put of a key in region 2 at tikv1: not leader",
@@ -391,7 +394,7 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
 @pytest.mark.parametrize(
     ("gate", "changes", "words", "members"), [v[1:] for v in VIOLATIONS], ids=[v[0] for v in VIOLATIONS]
 )
-def test_a_wrong_answer_violates_its_gate_and_names_the_member(
+def test_bad_response_fails_check_and_identifies_member(
     gate: HealthCheck, changes: tuple[Change, ...], words: str, members: tuple[str, ...]
 ) -> None:
     scene = healthy_observation()
@@ -403,15 +406,15 @@ def test_a_wrong_answer_violates_its_gate_and_names_the_member(
     assert words in verdict.text
     assert set(members) <= set(verdict.members)
     assert not readiness.is_ready
-    assert readiness.first_closed is verdict, "every gate before it holds"
+    assert readiness.first_closed is verdict, "all earlier checks must pass"
     assert all(lack.reading is not None and lack.reading.probe in PROBES_BY_CHECK[gate] for lack in verdict.lacks)
 
 
 @pytest.mark.parametrize("case", VIOLATIONS, ids=[v[0] for v in VIOLATIONS])
-def test_a_violation_is_never_washed_out_by_one_more_unknown(
+def test_missing_probe_result_never_makes_failed_check_pass(
     case: tuple[str, HealthCheck, tuple[Change, ...], str, object],
 ) -> None:
-    """Drop any one reading beside the wrong answer: the gate may become unknown, but it never holds."""
+    """Dropping one probe result may turn a failed check into an unknown one, but never makes it pass."""
     scene = healthy_observation()
     for change in case[2]:
         scene = change(scene)
@@ -419,7 +422,7 @@ def test_a_violation_is_never_washed_out_by_one_more_unknown(
         assert evaluate_health(without_reading(scene, gone)).of(case[1]).status is not CheckStatus.HOLDS
 
 
-def test_a_member_started_again_after_an_asked_stop_counts_as_running() -> None:
+def test_member_restarted_after_requested_stop_is_healthy() -> None:
     seen = make_process(True, 200, NOW - 30, code=0, asked=True)
     assert evaluate_health(with_response(Probe.PROCESS, seen, "tikv1")(healthy_observation())).is_ready
 
@@ -430,7 +433,7 @@ def test_the_cluster_id_is_learned_when_none_is_known_yet() -> None:
 
 
 def test_pd_may_list_more_stores_than_were_started() -> None:
-    """Somebody may add a store of their own; ours must all be there."""
+    """Users may add their own stores. Only the stores that Drillyard started are required."""
     scene = healthy_observation()
     fewer = replace(scene.started, members=scene.started.members[:5])
     assert evaluate_health(replace(scene, started=fewer)).is_ready
@@ -439,19 +442,19 @@ def test_pd_may_list_more_stores_than_were_started() -> None:
 @pytest.mark.parametrize(
     "pair", list(itertools.combinations(range(len(healthy_observation().readings)), 2))[::7], ids=str
 )
-def test_two_readings_less_never_hold_either(pair: tuple[int, int]) -> None:
+def test_two_missing_probe_results_make_checks_unknown(pair: tuple[int, int]) -> None:
     scene = healthy_observation()
     gone = [scene.readings[i] for i in pair]
     for reading in gone:
         scene = without_reading(scene, reading)
-    fed = set().union(*(gates_fed(reading.probe, reading.member) for reading in gone))
+    fed = set().union(*(dependent_checks(reading.probe, reading.member) for reading in gone))
     for verdict in evaluate_health(scene).verdicts:
         assert (verdict.status is CheckStatus.UNKNOWN) == (verdict.gate in fed)
 
 
-def test_a_reading_has_an_answer_of_its_kind_or_a_failure() -> None:
+def test_reading_needs_either_typed_answer_or_failure() -> None:
     failure = ProbeFailure("timed-out", "no answer")
-    with pytest.raises(TypeError, match="CountSeen is not a valid answer type for the process probe"):
+    with pytest.raises(TypeError, match="ObservedCount is not a valid answer type for the process probe"):
         Reading("pd0", Probe.PROCESS, NOW, NOW, ObservedCount(1))
     with pytest.raises(ValueError, match="an answer or a failure"):
         Reading("pd0", Probe.PROCESS, NOW, NOW)

@@ -1,4 +1,4 @@
-"""What containers add to the gates: members held back, ends that a restart policy made good, stores low on space."""
+"""Tests for health checks on containers: delayed starts, automatic restarts and low disk space."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ SINCE = NOW - 60
 GIB = 1 << 30
 
 
-def waited_for(*changes: tuple[str, DeployedMember], since: float | None = SINCE) -> Readiness:
-    """The verdicts over a healthy scene in which these members' processes are seen so, during a wait since then."""
+def evaluate_during_wait(*changes: tuple[str, DeployedMember], since: float | None = SINCE) -> Readiness:
+    """Evaluate a healthy cluster with the given process states, during a wait that began at `since`."""
     scene = healthy_observation()
     for member, seen in changes:
         scene = with_response(Probe.PROCESS, seen, member)(scene)
@@ -35,13 +35,13 @@ def running(**changes: object) -> DeployedMember:
     return make_process(True, 200, NOW - 30, **changes)
 
 
-# --- held back -------------------------------------------------------------------------------------------------------
+# --- delayed starts ---
 
 HELD = make_process(False, is_waiting=True)
 
 
-def test_members_that_are_held_back_are_not_known_and_not_broken() -> None:
-    verdict = waited_for(*((name, HELD) for name in TIKVS)).of(HealthCheck.PROCESSES)
+def test_delayed_members_are_unknown_rather_than_failed() -> None:
+    verdict = evaluate_during_wait(*((name, HELD) for name in TIKVS)).of(HealthCheck.PROCESSES)
     assert verdict.status is CheckStatus.UNKNOWN
     assert verdict.members == TIKVS
     assert [lack.text for lack in verdict.lacks] == [
@@ -51,21 +51,23 @@ def test_members_that_are_held_back_are_not_known_and_not_broken() -> None:
     assert all(lack.reading is not None for lack in verdict.lacks)
 
 
-def test_members_that_are_held_back_close_no_gate_of_pd() -> None:
-    readiness = waited_for(*((name, HELD) for name in TIKVS))
+def test_delayed_stores_do_not_affect_pd_checks() -> None:
+    readiness = evaluate_during_wait(*((name, HELD) for name in TIKVS))
     assert not readiness.is_ready
     assert readiness.of(HealthCheck.PD_QUORUM).status is CheckStatus.HOLDS
     assert readiness.of(HealthCheck.TIMESTAMPS).status is CheckStatus.HOLDS
 
 
-def test_an_end_beside_members_that_are_held_back_is_told_first() -> None:
-    verdict = waited_for(("tikv0", HELD), ("pd2", make_process(False, code=1, ended_at=NOW))).of(HealthCheck.PROCESSES)
+def test_exit_is_listed_before_delayed_members() -> None:
+    verdict = evaluate_during_wait(("tikv0", HELD), ("pd2", make_process(False, code=1, ended_at=NOW))).of(
+        HealthCheck.PROCESSES
+    )
     assert verdict.status is CheckStatus.VIOLATED
     assert verdict.members == ("pd2", "tikv0")
     assert verdict.text == "pd2 is not running: it exited with code 1; tikv0 will start as soon as PD issues timestamps"
 
 
-# --- ends that were made good ----------------------------------------------------------------------------------------
+# --- exits followed by a restart ---
 
 
 @pytest.mark.parametrize(
@@ -80,8 +82,8 @@ def test_an_end_beside_members_that_are_held_back_is_told_first() -> None:
     ],
     ids=["at once", "by its restart policy", "a signal"],
 )
-def test_an_unasked_end_during_the_wait_counts_though_it_runs_again(seen: DeployedMember, words: str) -> None:
-    verdict = waited_for(("tikv1", seen)).of(HealthCheck.PROCESSES)
+def test_unexpected_exit_during_wait_fails_despite_restart(seen: DeployedMember, words: str) -> None:
+    verdict = evaluate_during_wait(("tikv1", seen)).of(HealthCheck.PROCESSES)
     assert verdict.status is CheckStatus.VIOLATED
     assert (verdict.text, verdict.members) == (words, ("tikv1",))
     assert verdict.lacks[0].reading is not None
@@ -96,15 +98,15 @@ def test_an_unasked_end_during_the_wait_counts_though_it_runs_again(seen: Deploy
         (running(), SINCE),
         (running(code=1, ended_at=0.0), SINCE),
     ],
-    ids=["before the wait", "asked for", "nobody waits", "never", "ignored"],
+    ids=["before the wait", "requested", "no wait in progress", "never", "ignored"],
 )
-def test_an_older_an_asked_or_a_forgiven_end_is_made_good(seen: DeployedMember, since: float | None) -> None:
-    assert waited_for(("tikv1", seen), since=since).is_ready
+def test_old_requested_or_ignored_exit_passes_after_restart(seen: DeployedMember, since: float | None) -> None:
+    assert evaluate_during_wait(("tikv1", seen), since=since).is_ready
 
 
-def test_a_pause_is_told_as_such_whatever_ended_before() -> None:
+def test_pause_takes_precedence_over_earlier_exit() -> None:
     seen = running(paused=True, code=1, ended_at=NOW)
-    assert waited_for(("pd0", seen)).of(HealthCheck.PROCESSES).text == "pd0 is paused"
+    assert evaluate_during_wait(("pd0", seen)).of(HealthCheck.PROCESSES).text == "pd0 is paused"
 
 
 @pytest.mark.parametrize(
@@ -121,9 +123,9 @@ def test_a_pause_is_told_as_such_whatever_ended_before() -> None:
     ],
     ids=["none", "once", "often", "two members"],
 )
-def test_restarts_are_told_in_what_was_found(restarts: dict[str, int], words: str) -> None:
+def test_summary_includes_restart_counts(restarts: dict[str, int], words: str) -> None:
     changes = [(name, running(restarts=count, ended_at=SINCE - 9, code=1)) for name, count in restarts.items()]
-    readiness = waited_for(*changes)
+    readiness = evaluate_during_wait(*changes)
     assert readiness.is_ready
     assert readiness.of(HealthCheck.PROCESSES).found == words
 
@@ -132,14 +134,14 @@ def test_restarts_are_told_in_what_was_found(restarts: dict[str, int], words: st
 
 
 def with_stores(**changes: object) -> Observation:
-    """A healthy scene in which the last store differs."""
+    """Return a healthy observation with `changes` applied to the last store."""
     *others, last = stores_seen().stores
     assert last.address == store_address("tikv2")
     changed = replace(last, **changes)  # type: ignore[arg-type]
     return with_response(Probe.STORES, ObservedStores((*others, changed)))(healthy_observation())
 
 
-def test_low_space_is_told_where_replicas_are_missing() -> None:
+def test_low_space_is_reported_when_replicas_are_missing() -> None:
     verdict = evaluate_health(with_stores(region_count=0, capacity=10 * GIB, available=GIB)).of(HealthCheck.REPLICATED)
     assert verdict.status is CheckStatus.VIOLATED
     assert [lack.text for lack in verdict.lacks] == [
@@ -150,13 +152,13 @@ def test_low_space_is_told_where_replicas_are_missing() -> None:
     assert all(lack.reading is not None and lack.reading.probe is Probe.STORES for lack in verdict.lacks)
 
 
-def test_low_space_closes_nothing_while_every_replica_is_there() -> None:
+def test_low_space_passes_when_fully_replicated() -> None:
     readiness = evaluate_health(with_stores(capacity=10 * GIB, available=GIB))
     assert readiness.is_ready
     assert "space" not in readiness.of(HealthCheck.REPLICATED).found
 
 
-def test_a_store_of_somebody_else_that_is_low_is_told_by_its_address() -> None:
+def test_unmanaged_low_space_store_is_identified_by_address() -> None:
     scene = with_stores(region_count=0)
     stranger = ObservedStore(9, "10.0.0.9:20160", "Up", NOW, 0, 0, capacity=10 * GIB, available=0)
     seen = scene.cluster_answer(Probe.STORES, ObservedStores)
@@ -188,6 +190,6 @@ def test_a_store_of_somebody_else_that_is_low_is_told_by_its_address() -> None:
         "not known",
     ],
 )
-def test_a_store_is_low_as_pd_has_it(capacity: int, available: int, regions: int, is_low: bool) -> None:
+def test_low_space_threshold_matches_pd(capacity: int, available: int, regions: int, is_low: bool) -> None:
     seen = ObservedStore(1, "a:1", "Up", NOW, 0, regions, capacity=capacity, available=available)
     assert seen.is_low_on_space is is_low

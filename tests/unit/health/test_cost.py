@@ -1,4 +1,4 @@
-"""What a span of time cost clients."""
+"""Tests for computing the impact on clients over a time window."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ def gap(begins: float, ends: float | None, length_s: float = 0.0) -> ServiceGap:
     return ServiceGap(begins, ends, length_s if ends is None else ends - begins, 1, "tikv0", "tikv1")
 
 
-def test_times_that_overlap_count_once() -> None:
+def test_overlapping_gaps_count_once() -> None:
     cost = compute_impact(10, 20, [gap(9, 11), gap(10, 12), gap(10.5, 11), gap(15, 16), gap(5, 6), gap(21, 22)], ())
     assert (cost.away_s, cost.is_over) == (4.0, True)
     assert cost.text == "Clients could not write to some keys for 4.0 s."
 
 
-def test_what_goes_on_lasts_until_now() -> None:
+def test_ongoing_gap_lasts_until_now() -> None:
     cost = compute_impact(10, 20, [gap(12, None, 8.0)], ())
     assert cost.text == "Clients have been unable to write to some keys for 8.0 s."
 
 
-def test_nothing_lost_is_said_too() -> None:
+def test_no_impact_is_stated_explicitly() -> None:
     seconds = [LoadSecond(at, 100, 0, 1.0, 2.0) for at in (9.0, 11.0)]
     assert (
         compute_impact(10, 20, (), seconds).text == "Probe writes were not interrupted. No workload operations failed."

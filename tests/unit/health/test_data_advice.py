@@ -1,4 +1,4 @@
-"""What a cause says about data, and its fix, fit the cluster."""
+"""Tests that a cause's data-loss note and suggested fix match the cluster's configuration."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_only_a_new_store_at_a_known_address_is_replaced():
 @pytest.mark.parametrize(
     ("name", "changes", "alone"), [("tikv1", (ONE_REPLICA,), False), ("tikv1", (), True), ("pd1", (), True)]
 )
-def test_the_only_copy_is_not_said_to_be_on_other_replicas(name, changes, alone):
+def test_advice_accounts_for_sole_copy_of_data(name, changes, alone):
     assert "other replicas" in cause_for(name, DAMAGE).data
     damaged = cause_for(name, DAMAGE, *changes, alone=alone)
     assert (damaged.name, damaged.data) == ("data-corrupted", "no other member has a copy of its data")
@@ -50,6 +50,6 @@ def test_the_only_copy_is_not_said_to_be_on_other_replicas(name, changes, alone)
 
 
 @pytest.mark.parametrize(("kind", "is_told"), [("real", True), ("emulated", False)])
-def test_a_real_store_may_have_lost_its_last_line(kind, is_told):
+def test_silent_exit_of_real_store_suggests_restart(kind, is_told):
     cause = cause_for("tikv1", "", kind=kind)
     assert (cause.name, "starting it again may reveal the error" in cause.text) == ("unknown", is_told)

@@ -1,4 +1,4 @@
-"""The catalogue of causes, each entry by the servers' own words; and what no cause is."""
+"""Tests for diagnosing why a member exited from its log lines, exit code and signal."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ def pd(*lines: str, code: int = 1, **more: Any) -> ExitedMember:
 
 
 STAMP = "[2026/09/20 08:15:30.123 +00:00]"
-# (what ended, the cause's name, what its text holds)
-WORDS: list[tuple[ExitedMember, str, str]] = [
+# Each case is (exited member, expected cause, expected fragment of the cause's text).
+LOG_CASES: list[tuple[ExitedMember, str, str]] = [
     (pd(by=EndedBy.NO_IMAGE, error="ErrImagePull"), "missing-image", "the image for pd1 is unavailable: ErrImagePull"),
     (pd(by=EndedBy.UNBOUND, error="no such class"), "unbound-claim", "pd1 has no volume: no such class"),
     (
@@ -266,8 +266,10 @@ WORDS: list[tuple[ExitedMember, str, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("ended", "name", "text"), WORDS, ids=[f"{case[1]}-{at}" for at, case in enumerate(WORDS)])
-def test_the_servers_own_words_name_their_cause(ended: ExitedMember, name: str, text: str) -> None:
+@pytest.mark.parametrize(
+    ("ended", "name", "text"), LOG_CASES, ids=[f"{case[1]}-{at}" for at, case in enumerate(LOG_CASES)]
+)
+def test_log_lines_identify_cause(ended: ExitedMember, name: str, text: str) -> None:
     cause = diagnose_exit(ended)
     assert cause is not None
     assert cause.name == name
@@ -275,26 +277,28 @@ def test_the_servers_own_words_name_their_cause(ended: ExitedMember, name: str, 
     assert cause.fix
 
 
-def test_every_entry_of_the_catalogue_has_its_words_here() -> None:
-    assert {name for _, name, _ in WORDS} == {known.name for known in EXIT_RULES}
+def test_every_exit_rule_has_an_example() -> None:
+    assert {name for _, name, _ in LOG_CASES} == {known.name for known in EXIT_RULES}
 
 
-@pytest.mark.parametrize(("ended", "name", "text"), WORDS, ids=[f"{case[1]}-{at}" for at, case in enumerate(WORDS)])
-def test_what_is_quoted_has_no_end_of_another_quote(ended: ExitedMember, name: str, text: str) -> None:
+@pytest.mark.parametrize(
+    ("ended", "name", "text"), LOG_CASES, ids=[f"{case[1]}-{at}" for at, case in enumerate(LOG_CASES)]
+)
+def test_quoted_log_text_has_no_trailing_delimiters(ended: ExitedMember, name: str, text: str) -> None:
     cause = diagnose_exit(ended)
     assert cause is not None
-    assert cause.text[-1] not in '\\"][ ', "the servers' log lines end in their own quotes and brackets"
+    assert cause.text[-1] not in '\\"][ ', "trailing quotes and brackets from the log line must be stripped"
 
 
 OUTSIDE = "tikv1 was terminated by an external signal"
 SIGNALS: list[tuple[str, ExitedMember, str, str]] = [
     (
-        "kill -9 by somebody",
+        "external SIGKILL",
         tikv(signal=9),
         "killed",
         f"{OUTSIDE} (SIGKILL)",
     ),
-    ("kill by somebody", tikv(signal=15), "killed", f"{OUTSIDE} (SIGTERM)"),
+    ("external SIGTERM", tikv(signal=15), "killed", f"{OUTSIDE} (SIGTERM)"),
     (
         "docker kill",
         tikv(signal=9, by=EndedBy.DOCKER),
@@ -302,31 +306,31 @@ SIGNALS: list[tuple[str, ExitedMember, str, str]] = [
         "tikv1 was stopped with `docker kill` or `docker stop`",
     ),
     (
-        "docker stop of a server that ends well",
+        "docker stop, clean exit",
         tikv(code=0, by=EndedBy.DOCKER),
         "killed",
         "tikv1 was stopped with `docker kill` or `docker stop`",
     ),
     (
-        "docker stop of a server that dies of it",
+        "docker stop, killed by the signal",
         tikv(signal=15, by=EndedBy.DOCKER),
         "killed",
         "tikv1 was stopped with `docker kill` or `docker stop`",
     ),
     (
-        "kill by somebody, of a server that ends well",
+        "external SIGTERM, clean exit",
         tikv(f'{STAMP} [INFO] [member.rs:1] ["received signal to exit"] [signal=SIGTERM]', code=0),
         "killed",
         OUTSIDE,
     ),
     (
-        "kill by somebody, of a real TiKV",
+        "external SIGTERM, real TiKV",
         tikv(f'{STAMP} [INFO] [signal_handler.rs:21] ["receive signal 15, stopping server..."]', code=0),
         "killed",
         OUTSIDE,
     ),
     (
-        "kill -9 of one that had complained before",
+        "SIGKILL after a logged error",
         tikv("Too many open files", signal=9),
         "killed",
         f"{OUTSIDE} (SIGKILL)",
@@ -334,7 +338,7 @@ SIGNALS: list[tuple[str, ExitedMember, str, str]] = [
     ("a crash", tikv(signal=11), "crashed", "tikv1 crashed (SIGSEGV)"),
     ("an abort", tikv(signal=6), "crashed", "tikv1 crashed (SIGABRT)"),
     *(
-        (f"signal {number}, by itself", tikv(signal=number), "crashed", f"tikv1 crashed ({Signals(number).name})")
+        (f"crash signal {number}", tikv(signal=number), "crashed", f"tikv1 crashed ({Signals(number).name})")
         for number in (4, 5, 7, 8, 31)
     ),
     *(
@@ -345,7 +349,7 @@ SIGNALS: list[tuple[str, ExitedMember, str, str]] = [
 
 
 @pytest.mark.parametrize(("ended", "name", "text"), [case[1:] for case in SIGNALS], ids=[case[0] for case in SIGNALS])
-def test_a_signal_is_told_as_what_it_was(ended: ExitedMember, name: str, text: str) -> None:
+def test_signal_is_classified_as_kill_or_crash(ended: ExitedMember, name: str, text: str) -> None:
     cause = diagnose_exit(ended)
     assert cause is not None
     assert (cause.name, cause.text) == (name, text)
@@ -353,7 +357,7 @@ def test_a_signal_is_told_as_what_it_was(ended: ExitedMember, name: str, text: s
 
 
 @pytest.mark.parametrize(("in_container", "fix"), [(True, "TIKV_MEMORY"), (False, "give it more memory")])
-def test_out_of_memory_comes_before_any_words(in_container: bool, fix: str) -> None:
+def test_out_of_memory_outranks_log_lines(in_container: bool, fix: str) -> None:
     cause = diagnose_exit(tikv("No space left on device", signal=9, is_oom=True, in_container=in_container))
     assert cause is not None
     assert cause.name == "out-of-memory"
@@ -370,7 +374,7 @@ def test_out_of_memory_comes_before_any_words(in_container: bool, fix: str) -> N
     ],
     ids=["words", "a signal", "out of memory"],
 )
-def test_an_end_that_was_asked_for_has_no_cause(ended: ExitedMember) -> None:
+def test_requested_exit_has_no_cause(ended: ExitedMember) -> None:
     assert diagnose_exit(ended) is None
 
 
@@ -383,9 +387,9 @@ def test_an_end_that_was_asked_for_has_no_cause(ended: ExitedMember) -> None:
         tikv('[INFO] [server.rs:1] ["TiKV is ready to serve"]', "thread panicked at 'index out of bounds'"),
         tikv('[INFO] ["cluster already bootstrapped"] [cluster_id=7]', '[INFO] ["get timestamp from PD"]'),
     ],
-    ids=["no words", "ended well", "code unknown", "other words", "words of health"],
+    ids=["empty log", "clean exit", "code unknown", "unrecognised lines", "healthy lines"],
 )
-def test_what_fits_nothing_has_no_cause(ended: ExitedMember) -> None:
+def test_unrecognised_exit_has_no_cause(ended: ExitedMember) -> None:
     assert diagnose_exit(ended) is None
 
 
@@ -406,45 +410,45 @@ MISMATCH = "cluster ID mismatch, local 7 != remote 9"
         ((UNRUN, TAKEN), "port-taken"),
     ],
 )
-def test_a_root_is_named_before_what_follows_from_it(lines: tuple[str, ...], name: str) -> None:
-    """Wherever in the log either stands."""
+def test_root_cause_outranks_its_consequences(lines: tuple[str, ...], name: str) -> None:
+    """The order of the log lines must not matter."""
     cause = diagnose_exit(tikv(*lines))
     assert cause is not None
     assert cause.name == name
 
 
-def test_words_come_before_a_signal() -> None:
+def test_log_lines_outrank_signal() -> None:
     cause = diagnose_exit(tikv(MISMATCH, signal=6))
     assert cause is not None
     assert cause.name == "cluster-id-mismatch"
 
 
-def test_the_newest_line_that_fits_is_quoted() -> None:
+def test_newest_matching_line_is_quoted() -> None:
     cause = diagnose_exit(tikv(MISMATCH, "something else", "cluster ID mismatch, local 7 != remote 8", "the end"))
     assert cause is not None
     assert cause.text.endswith("cluster ID mismatch, local 7 != remote 8")
 
 
 @pytest.mark.parametrize("welcome", ["Welcome to TiKV", "Welcome to Placement Driver (PD)"])
-def test_what_an_earlier_run_died_of_is_no_cause_of_this_end(welcome: str) -> None:
-    """A container's log goes on through its runs; a server introduces itself at the beginning of each."""
+def test_log_lines_from_earlier_runs_are_ignored(welcome: str) -> None:
+    """A container's log spans all of its runs, and each run begins with the server's welcome line."""
     hello = f'{STAMP} [INFO] [lib.rs:92] ["{welcome}"]'
     assert diagnose_exit(tikv(hello, MISMATCH, hello, "something else")) is None
     cause = diagnose_exit(tikv(hello, MISMATCH, hello, RACE))
     assert cause is not None
-    assert cause.name == "timestamp-race", "though the mismatch comes first in the catalogue"
+    assert cause.name == "timestamp-race", "the mismatch has higher precedence, but is from an earlier run"
     note = diagnose_exit(tikv(MISMATCH, hello, by=EndedBy.NOT_STARTED, error="just now"))
     assert note is not None
     assert note.name == "cannot-run"
 
 
-def test_the_runtimes_own_word_is_quoted_before_the_log() -> None:
+def test_runtime_error_outranks_log_lines() -> None:
     cause = diagnose_exit(tikv("could not be started: long ago", by=EndedBy.NOT_STARTED, error="just now"))
     assert cause is not None
     assert cause.text == "tikv1 could not be started: just now"
 
 
-def test_a_brace_in_a_servers_words_stays_a_brace() -> None:
+def test_braces_in_log_lines_are_preserved() -> None:
     cause = diagnose_exit(pd("unknown flag: --x={member}"))
     assert cause is not None
     assert cause.text == "pd1 rejected a flag: unknown flag: --x={member}"

@@ -1,4 +1,4 @@
-"""Incidents from observations: when they open, when they close, and what proves nothing."""
+"""Tests for opening and closing incidents based on observations."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Watch:
         self.events: list[tuple[float, str, str]] = []
 
     def see(self, at: float, slow_s: float = 0.0, **changes: Answer | ProbeFailure | None) -> Watch:
-        """One second: the healthy cluster with other readings; None is a question that was not asked."""
+        """Apply a healthy observation with the given probe results overridden. None omits a probe."""
         readings = []
         for (probe, member), usual in HEALTHY.items():
             found = changes.get(probe.name, changes.get(f"{probe.name}_{member}", usual))
@@ -62,7 +62,7 @@ class Watch:
 GONE = make_process(running=False, signal=9)
 
 
-def test_a_healthy_cluster_has_none() -> None:
+def test_healthy_cluster_has_no_incidents() -> None:
     watch = Watch()
     for second in range(100):
         watch.see(second)
@@ -70,26 +70,26 @@ def test_a_healthy_cluster_has_none() -> None:
 
 
 @pytest.mark.parametrize("member", [GONE, make_process(running=True, paused=True)])
-def test_a_member_that_ended_or_is_frozen(member: DeployedMember) -> None:
+def test_exited_or_paused_member_opens_incident(member: DeployedMember) -> None:
     watch = Watch().see(1).see(2, PROCESS_tikv0=member, STORE_SELF=None).see(3, PROCESS_tikv0=member, STORE_SELF=None)
     assert watch.events == [(2, "opened", "store-down/tikv0")]
-    watch.see(4, STORE_SELF=SILENT)  # it runs again, and does not answer yet
+    watch.see(4, STORE_SELF=SILENT)  # the store has restarted but is not responding yet
     assert [incident.first for incident in watch.open_incidents.open] == [2]
-    watch.see(3.5)  # a slow look, begun while the member was still thought to run
+    watch.see(3.5)  # an older observation that arrives late
     assert [incident.first for incident in watch.open_incidents.open] == [2]
     watch.see(5)
     assert watch.events[1:] == [(5, "closed", "store-down/tikv0")]
     assert watch.open_incidents.open == ()
 
 
-def test_silence_has_to_last() -> None:
+def test_unresponsive_member_opens_incident_only_after_delay() -> None:
     watch = Watch().see(1, PD_SELF=SILENT).see(2).see(3, PD_SELF=SILENT)
     assert watch.events == []
     watch.see(3 + UNRESPONSIVE_S, PD_SELF=SILENT)
     assert watch.events == [(3 + UNRESPONSIVE_S, "opened", "pd-down/pd0")]
 
 
-def test_blindness_closes_nothing() -> None:
+def test_missing_data_does_not_close_incident() -> None:
     short = {check.name: ObservedCount(2) for check in REGION_CHECKS}
     watch = Watch().see(0, **short).see(30, **short)
     assert watch.events == [(30, "opened", "under-replicated")]
@@ -103,7 +103,7 @@ def test_blindness_closes_nothing() -> None:
     assert watch.events[3:] == [(41, "closed", "under-replicated")]
 
 
-def test_what_clients_would_meet() -> None:
+def test_failing_and_slow_writes_open_incidents() -> None:
     failed = ObservedDataPath(1, "b:1", "write", "no leader")
     watch = Watch().see(1, DATA_PATH=failed).see(2, DATA_PATH=failed)
     assert watch.events == [(2, "opened", "writes-fail")]
@@ -121,6 +121,6 @@ def test_low_space_and_pd_without_timestamps() -> None:
     }
 
 
-def test_an_incident_opens_before_another_closes_in_the_same_look() -> None:
+def test_open_events_precede_close_events() -> None:
     watch = Watch().see(1, PROCESS_tikv0=GONE, STORE_SELF=None, DATA_PATH=SILENT).see(3, DATA_PATH=SILENT)
     assert watch.events[1:] == [(3, "opened", "writes-fail"), (3, "closed", "store-down/tikv0")]

@@ -5,7 +5,7 @@ def histogram(total, count):
     return f't_seconds_bucket{{le="1"}} {count}\nt_seconds_sum {total}\nt_seconds_count {count}\n'
 
 
-def test_values_are_of_one_name():
+def test_metric_values_match_exact_name():
     assert metric_values('# HELP a x\na{b="c d"} 1\na 2e3\nab 3\na NaN\na x', "a") == [1, 2000]
 
 
@@ -13,6 +13,6 @@ def test_a_member_that_was_down_has_a_gap():
     assert build_time_series(["up 1\nother 2", "", "up 3"], "up") == {"up": [1, None, 3]}
 
 
-def test_a_histogram_is_the_mean_of_each_step_also_over_a_restart():
+def test_histogram_gives_mean_per_step_across_restarts():
     pages = [histogram(1, 10), histogram(6, 20), histogram(6, 20), histogram(2, 1)]
     assert build_time_series(pages, "t_seconds") == {"mean of t_seconds": [None, 0.5, None, 2]}

@@ -1,4 +1,4 @@
-"""Every log pattern against lines that real servers wrote: the right cause, and no false alarm."""
+"""Tests the log patterns against logs from real servers, checking for correct causes and false positives."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ RESTART, PANIC = LOGS["every restart (harmless)"], LOGS["a panic (exit code 1)"]
 DAMAGE = "failed to create kv engine: Corruption: bad record length"
 
 
-def ended(*lines: str, code: int = 1) -> ExitedMember:
-    """No line is too old for this end."""
+def exited_member(*lines: str, code: int = 1) -> ExitedMember:
+    """Return an exited member without a start time, so that no log line is discarded as too old."""
     return ExitedMember(DeployedMember("m", Role.TIKV, running=False, exit=Exit(code, None, False, 0.0)), lines)
 
 
-def name_of(member: ExitedMember) -> str | None:
+def cause_name(member: ExitedMember) -> str | None:
     cause = exit_diagnosis.diagnose_exit(member)
     return cause.name if cause else None
 
@@ -58,15 +58,15 @@ ENDS = [
 
 
 @pytest.mark.parametrize(("title", "code", "name", "ending"), ENDS, ids=[case[0] for case in ENDS])
-def test_a_real_end_has_its_cause_in_a_clean_sentence(title: str, code: int, name: str, ending: str) -> None:
-    cause = exit_diagnosis.diagnose_exit(ended(*RESTART, *LOGS[title], code=code))
+def test_real_exit_log_gives_cause_without_log_syntax(title: str, code: int, name: str, ending: str) -> None:
+    cause = exit_diagnosis.diagnose_exit(exited_member(*RESTART, *LOGS[title], code=code))
     assert cause is not None
     assert cause.name == name
     assert cause.text.endswith(ending)
     assert not [rest for rest in ("thread_id", "] [", "\\", '"]') if rest in cause.text]
 
 
-def test_of_the_lines_that_are_not_fatal_only_real_trouble_is_known() -> None:
+def test_harmless_lines_are_not_highlighted() -> None:
     known = [text for text in NOT_FATAL if classify_log_line(text) is LogHighlight.KNOWN]
     assert len(NOT_FATAL) > 150
     assert known == [text for text in NOT_FATAL if "disk usage" in text or "address already in use" in text]
@@ -74,9 +74,9 @@ def test_of_the_lines_that_are_not_fatal_only_real_trouble_is_known() -> None:
 
 def test_no_earlier_line_changes_the_cause_of_a_panic_or_a_signal() -> None:
     graceful = line("receive signal 15, starting graceful shutdown...", level="INFO")
-    assert {name_of(ended(text, *PANIC)) for text in NOT_FATAL} == {"crashed"}
-    assert {name_of(ended(text, graceful, code=0)) for text in NOT_FATAL} == {"killed"}
-    assert {name_of(ended(text)) for text in NOT_FATAL} == {None, "killed", "port-taken"}
+    assert {cause_name(exited_member(text, *PANIC)) for text in NOT_FATAL} == {"crashed"}
+    assert {cause_name(exited_member(text, graceful, code=0)) for text in NOT_FATAL} == {"killed"}
+    assert {cause_name(exited_member(text)) for text in NOT_FATAL} == {None, "killed", "port-taken"}
 
 
 @pytest.mark.parametrize(
@@ -87,12 +87,12 @@ def test_no_earlier_line_changes_the_cause_of_a_panic_or_a_signal() -> None:
 )
 def test_a_fix_that_destroys_data_needs_a_fatal_line(form: str, words: str) -> None:
     for level in ("INFO", "WARN", "ERROR"):
-        assert name_of(ended(form.format(level=level, words=words))) is None
+        assert cause_name(exited_member(form.format(level=level, words=words))) is None
     destroying = {kind.name for kind in EXIT_RULES if kind.destroys_data}
-    assert name_of(ended(form.format(level="FATAL", words=words))) in destroying
+    assert cause_name(exited_member(form.format(level="FATAL", words=words))) in destroying
 
 
-def test_every_fix_that_offers_an_empty_start_counts_as_destroying() -> None:
+def test_fixes_that_delete_data_are_marked_destructive() -> None:
     assert all(kind.destroys_data for kind in EXIT_RULES if "empty" in kind.fix or "delete" in kind.fix)
 
 
@@ -100,20 +100,20 @@ def test_a_run_that_logged_nothing_does_not_inherit_a_fatal_line() -> None:
     fatal = line(DAMAGE, level="FATAL")
     at = parse_log_time(fatal, 0)
     member = DeployedMember("m", Role.TIKV, running=False, exit=Exit(1, None, False, at + 11), started_at=at - 1)
-    assert name_of(ExitedMember(member, (fatal,))) == "data-corrupted"
-    assert name_of(ExitedMember(replace(member, started_at=at + 10), (fatal,))) is None
+    assert cause_name(ExitedMember(member, (fatal,))) == "data-corrupted"
+    assert cause_name(ExitedMember(replace(member, started_at=at + 10), (fatal,))) is None
 
 
-def test_the_output_of_an_earlier_run_is_no_evidence(tmp_path: Path) -> None:
+def test_output_from_earlier_run_is_ignored(tmp_path: Path) -> None:
     out = tmp_path / "m.out"
     out.write_text(f"{DAMAGE}\n")
-    assert name_of(ended(*out.read_text().splitlines())) == "data-corrupted"
+    assert cause_name(exited_member(*out.read_text().splitlines())) == "data-corrupted"
     mark_start(str(out))
-    assert name_of(ended(*out.read_text().splitlines())) is None
-    assert name_of(ended(*PANIC, *out.read_text().splitlines())) == "crashed"
+    assert cause_name(exited_member(*out.read_text().splitlines())) is None
+    assert cause_name(exited_member(*PANIC, *out.read_text().splitlines())) == "crashed"
 
 
-def test_panics_come_before_the_quorum_that_they_cost() -> None:
+def test_panics_outrank_resulting_quorum_loss() -> None:
     names, panic = ("tikv0", "tikv1"), PANIC[0].partition("] ")[2]
     exits = tuple(gone(name, signal=None, code=1) for name in names)
     cause = search.find_root_cause(Case("", (), exits, ends=tuple(end(name, panic, code=1) for name in names)).facts())
@@ -121,7 +121,7 @@ def test_panics_come_before_the_quorum_that_they_cost() -> None:
     assert (cause.name, cause.members) == ("crashed", names)
 
 
-def of_a_running_store(case: Case, *messages: str) -> str:
+def diagnose_running_store(case: Case, *messages: str) -> str:
     cause = search.find_root_cause(replace(case, logs={"tikv1": tuple(map(line, messages))}).facts())
     assert cause is not None
     return cause.name
@@ -129,14 +129,14 @@ def of_a_running_store(case: Case, *messages: str) -> str:
 
 def test_a_disk_is_full_until_the_store_logs_that_it_is_not() -> None:
     case, full = Case("", (), (SHORT,)), [text.split('"')[1] for text in LOGS["disk full"]]
-    assert of_a_running_store(case, *full) == "disk-full"
-    assert of_a_running_store(case, *full, "disk usage AlreadyFull->Normal") == of_a_running_store(case)
+    assert diagnose_running_store(case, *full) == "disk-full"
+    assert diagnose_running_store(case, *full, "disk usage AlreadyFull->Normal") == diagnose_running_store(case)
 
 
 @pytest.mark.parametrize(
     "message",
     ['resolve store address failed"] [err="store is tombstone', "become leader refills disk full peers to {}"],
 )
-def test_what_a_store_logs_about_another_is_not_its_own_trouble(message: str) -> None:
+def test_log_lines_about_other_stores_are_ignored(message: str) -> None:
     case = Case("", (), (with_store_entry("tikv1", state="Disconnected"),))
-    assert of_a_running_store(case, message) == "store-disconnected"
+    assert diagnose_running_store(case, message) == "store-disconnected"

@@ -1,4 +1,4 @@
-"""What PD does not know, in gates, margins and incidents."""
+"""Tests how replica problems that PD cannot see affect health checks, failure tolerance and incidents."""
 
 from dataclasses import replace
 from itertools import permutations
@@ -42,12 +42,12 @@ def scene(*changes):
     return seen
 
 
-CASES = {  # the first closed gate; how many PD and TiKV may fail; who must not
+CASES = {  # (changes, first failing check, PD failures tolerated, TiKV failures tolerated, critical members)
     "all is well": ((CURRENT, WRITTEN, cut("tikv1")), None, 1, 1, ""),
-    "a store reaches no other": ((cut("tikv1", "tikv0", "tikv2"),), REPLICATED, 1, 0, "tikv0 tikv2"),
+    "a store is isolated": ((cut("tikv1", "tikv0", "tikv2"),), REPLICATED, 1, 0, "tikv0 tikv2"),
     "followers are cut": ((CURRENT, WRITTEN, cut("tikv1", "tikv2")), REPLICATED, 1, 0, "tikv0"),
-    "a write has passed the link": ((CURRENT, WRITTEN, cut("tikv1", "tikv0")), None, 1, 1, ""),
-    "old progress proves no link": ((CURRENT, cut("tikv1", "tikv0")), REPLICATED, 1, 0, "tikv2"),
+    "a replicated write shows that the link works": ((CURRENT, WRITTEN, cut("tikv1", "tikv0")), None, 1, 1, ""),
+    "old progress does not show that the link works": ((CURRENT, cut("tikv1", "tikv0")), REPLICATED, 1, 0, "tikv2"),
     "PD followers are cut": ((cut("pd1", "pd2"),), REPLICATED, 0, 1, "pd0"),
     "a store is cut from a PD": ((cut("tikv1", "pd2"),), REPLICATED, None, None, ""),
     "a link is slow": ((with_reading("tikv1", Probe.LINKS, ObservedLinks(slow=("tikv2",))),), None, 1, None, ""),
@@ -82,7 +82,7 @@ CASES = {  # the first closed gate; how many PD and TiKV may fail; who must not
 
 
 @pytest.mark.parametrize(("changes", "gate", "pd", "tikv", "critical"), CASES.values(), ids=CASES)
-def test_gates_margins_and_incidents(changes, gate, pd, tikv, critical):
+def test_checks_tolerance_and_incidents(changes, gate, pd, tikv, critical):
     seen = scene(*changes)
     closed, found = evaluate_health(seen).first_closed, compute_survivability(seen)
     assert (closed and closed.gate) == gate
@@ -92,12 +92,12 @@ def test_gates_margins_and_incidents(changes, gate, pd, tikv, critical):
     assert ("writes-fail" in [finding.key for finding in collect_findings(seen)]) == (gate is DATA_PATH)
 
 
-def test_stores_that_all_run_have_no_quorum_without_links():
+def test_partitioned_stores_have_no_quorum():
     found = compute_survivability(scene(cut("tikv0", "tikv1", "tikv2"), cut("tikv1", "tikv2")))
     assert found.tikv.lost.regions == (2,)
 
 
-def test_a_replaced_store_counts_for_nothing_in_any_order_of_the_list():
+def test_replaced_store_is_ignored_in_any_list_order():
     first, second, old = stores_seen().stores
     listed = first, second, replace(old, state="Offline", last_heartbeat=NOW), replace(old, store_id=9, region_count=0)
     for stores in permutations(listed):

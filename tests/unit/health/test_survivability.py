@@ -1,4 +1,4 @@
-"""Who may still fail: tables of cases with their words, and every verdict against brute force on small clusters."""
+"""Tests for failure tolerance, using example cases and a brute-force reference on small clusters."""
 
 from __future__ import annotations
 
@@ -57,11 +57,11 @@ NO_ANSWER = ProbeFailure("timed-out", "no answer within 500 ms")
 NO_LEADER = ProbeFailure("no-leader", "no PD member reports a leader")
 
 
-# --- scenes ----------------------------------------------------------------------------------------------------------
+# --- example cases ---
 
 
 def region(region_id: int, *stores: int, **changes: object) -> ObservedRegion:
-    """A region with a voter on each of these stores; a peer has its store's id behind its region's."""
+    """Return a region with a voter on each store. Peer IDs are `region_id * 100 + store_id`."""
     peers = tuple(ObservedPeer(region_id * 100 + store_id, store_id, VOTER) for store_id in stores)
     return replace(ObservedRegion(region_id, peers, stores[0]), **changes)  # type: ignore[arg-type]
 
@@ -84,8 +84,8 @@ def paused(name: str) -> Change:
     return with_response(Probe.PROCESS, make_process(True, 100, NOW - 60, paused=True), name)
 
 
-def silent(probe: Probe, *members: str) -> Change:
-    """The question was not answered, by these members or at all."""
+def with_failed_probe(probe: Probe, *members: str) -> Change:
+    """Return a change that makes `probe` fail on the given members, or on all members if none are given."""
 
     def change(scene: Observation) -> Observation:
         for reading in scene.readings:
@@ -97,7 +97,7 @@ def silent(probe: Probe, *members: str) -> Change:
     return change
 
 
-def unwell(*members: str) -> Change:
+def unhealthy_pds(*members: str) -> Change:
     def change(scene: Observation) -> Observation:
         for member in members:
             scene = with_response(Probe.PD_SELF, SelfReportedHealth(False, "HTTP 503"), member)(scene)
@@ -106,7 +106,7 @@ def unwell(*members: str) -> Change:
     return change
 
 
-def judged(*changes: Change) -> Survivability:
+def tolerance_after(*changes: Change) -> Survivability:
     scene = healthy_observation()
     for change in changes:
         scene = change(scene)
@@ -114,7 +114,12 @@ def judged(*changes: Change) -> Survivability:
 
 
 ONE = with_regions(region(2, 1, 2, 3))
-NOBODY = (silent(Probe.PD_MEMBERS), silent(Probe.PD_SELF), silent(Probe.STORES), silent(Probe.REGIONS))
+NOBODY = (
+    with_failed_probe(Probe.PD_MEMBERS),
+    with_failed_probe(Probe.PD_SELF),
+    with_failed_probe(Probe.STORES),
+    with_failed_probe(Probe.REGIONS),
+)
 ANY_ONE = "tolerates 1 PD failure and 1 TiKV failure"
 ONLY_PD0 = replace(members_seen(), members=members_seen().members[:1])
 
@@ -122,30 +127,37 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
     "healthy": ((ONE,), [ANY_ONE]),
     "a PD down": ((ONE, down("pd1")), ["tolerates no PD failure: pd1 is down", "tolerates 1 TiKV failure"]),
     "a PD paused": ((ONE, paused("pd1")), ["tolerates no PD failure: pd1 is paused", "tolerates 1 TiKV failure"]),
-    "a PD that alone cannot reach the others": (
-        (ONE, unwell("pd2")),
+    "an isolated PD": (
+        (ONE, unhealthy_pds("pd2")),
         ["tolerates no PD failure: pd2 is not healthy", "tolerates 1 TiKV failure"],
     ),
     "an election, or a lost quorum": (
-        (ONE, unwell(*PDS)),
+        (ONE, unhealthy_pds(*PDS)),
         [
             "PD failure tolerance unknown: pd0 is not healthy; pd1 is not healthy; pd2 is not healthy",
             "tolerates 1 TiKV failure",
         ],
     ),
     "two PD down": (
-        (down("pd0"), down("pd1"), unwell("pd2"), ONE, silent(Probe.STORES), silent(Probe.REGIONS)),
+        (
+            down("pd0"),
+            down("pd1"),
+            unhealthy_pds("pd2"),
+            ONE,
+            with_failed_probe(Probe.STORES),
+            with_failed_probe(Probe.REGIONS),
+        ),
         [
             "PD has lost its quorum (pd0 and pd1 are down)",
             "TiKV failure tolerance unknown: pd0: no PD member reports a leader",
         ],
     ),
     "a PD that does not answer": (
-        (ONE, silent(Probe.PD_SELF, "pd2")),
+        (ONE, with_failed_probe(Probe.PD_SELF, "pd2")),
         ["PD failure tolerance unknown: pd2: no answer within 500 ms", "tolerates 1 TiKV failure"],
     ),
-    "a PD that does not answer beside one that is down": (
-        (ONE, down("pd1"), silent(Probe.PD_SELF, "pd2")),
+    "one PD unresponsive and one down": (
+        (ONE, down("pd1"), with_failed_probe(Probe.PD_SELF, "pd2")),
         [
             "tolerates no PD failure: pd1 is down",
             "other PD members may also be critical: pd2: no answer within 500 ms",
@@ -163,11 +175,11 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
             "TiKV failure tolerance unknown: no PD member is responding",
         ],
     ),
-    "PD of one": (
+    "a single PD": (
         (ONE, with_response(Probe.PD_MEMBERS, ONLY_PD0)),
         ["tolerates no PD failure: there is only 1 voter", "tolerates 1 TiKV failure"],
     ),
-    "a PD that nobody started": (
+    "an unmanaged PD member": (
         (
             ONE,
             with_response(
@@ -191,14 +203,14 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
         (ONE, down("tikv0"), paused("tikv1")),
         ["tolerates 1 PD failure", "region 2 has lost its quorum (tikv0 is down, tikv1 is paused)"],
     ),
-    "a store that PD does not call Up": (
+    "a disconnected store": (
         (ONE, with_store_entry("tikv2", state="Disconnected")),
         [
             "tolerates 1 PD failure",
             "tolerates no TiKV failure: tikv2 is not Up; without tikv0 or tikv1, region 2 would lose its quorum",
         ],
     ),
-    "a store that is emptied still votes": ((ONE, with_store_entry("tikv2", state="Offline")), [ANY_ONE]),
+    "an offline store still votes": ((ONE, with_store_entry("tikv2", state="Offline")), [ANY_ONE]),
     "an old heartbeat": (
         (ONE, with_store_entry("tikv2", last_heartbeat=NOW - 6)),
         [
@@ -207,7 +219,7 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
             "without tikv0 or tikv1, region 2 would lose its quorum",
         ],
     ),
-    "a heartbeat of the run before": (
+    "a heartbeat from the previous run": (
         (ONE, with_response(Probe.PROCESS, make_process(True, 7, NOW - 0.2), "tikv2")),
         [
             "tolerates 1 PD failure",
@@ -215,8 +227,8 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
             "without tikv0 or tikv1, region 2 would lose its quorum",
         ],
     ),
-    "a process that nobody knows of": (
-        (ONE, silent(Probe.PROCESS, "tikv2")),
+    "unknown process state": (
+        (ONE, with_failed_probe(Probe.PROCESS, "tikv2")),
         ["tolerates 1 PD failure", "TiKV failure tolerance unknown: cannot tell whether tikv2 is running"],
     ),
     "a store that PD does not list any more": (
@@ -235,7 +247,7 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
             "tolerates the failure of 1 other TiKV",
         ],
     ),
-    "a replica that its leader does not hear": (
+    "a down replica": (
         (with_regions(region(2, 1, 2, 3), region(3, 1, 2, 3, down=(303,))),),
         [
             "tolerates 1 PD failure",
@@ -251,7 +263,7 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
             "without tikv1 or tikv2, region 2 would lose its quorum (tikv0 is down)",
         ],
     ),
-    "too few that have caught up": (
+    "too few up-to-date replicas": (
         (with_regions(region(2, 1, 2, 3, pending=(203,))), down("tikv0")),
         [
             "tolerates 1 PD failure",
@@ -298,7 +310,7 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
         ["tolerates 1 PD failure", f"TiKV failure tolerance unknown: {UNCHECKED_REGIONS}", FIRST_ONLY],
     ),
     "PD's counts of the regions that were not read are not known": (
-        (with_regions(region(2, 1, 2, 3), is_complete=False), silent(Probe.DOWN_PEER)),
+        (with_regions(region(2, 1, 2, 3), is_complete=False), with_failed_probe(Probe.DOWN_PEER)),
         ["tolerates 1 PD failure", f"TiKV failure tolerance unknown: {UNCHECKED_REGIONS}", FIRST_ONLY],
     ),
     "regions not asked for": (
@@ -309,16 +321,16 @@ CASES: dict[str, tuple[tuple[Change, ...], list[str]]] = {
 
 
 @pytest.mark.parametrize(("changes", "text"), CASES.values(), ids=CASES.keys())
-def test_case(changes: tuple[Change, ...], text: list[str]) -> None:
-    assert list(judged(*changes).text) == text
+def test_tolerance_text(changes: tuple[Change, ...], text: list[str]) -> None:
+    assert list(tolerance_after(*changes).text) == text
 
 
-def test_nothing_read_at_all_is_not_known() -> None:
+def test_tolerance_is_unknown_without_probe_results() -> None:
     seen = compute_survivability(replace(healthy_observation(), readings=()))
     assert seen.text == ("failure tolerance unknown: no PD member is responding (pd0 was not probed)",)
 
 
-def test_nothing_started_is_not_known() -> None:
+def test_tolerance_is_unknown_without_members() -> None:
     seen = compute_survivability(Observation(1, NOW, ExpectedCluster(()), ()))
     assert (seen.pd.may_fail, seen.tikv.may_fail) == (None, None)
 
@@ -330,33 +342,33 @@ def joint(*stores: tuple[int, PeerRole]) -> ObservedRegion:
 @pytest.mark.parametrize(
     ("peers", "may_fail", "critical"),
     [
-        # Store 4 replaces store 3: the old half is 1, 2, 3, the new half 1, 2, 4.
+        # Store 4 replaces store 3. The old voters are 1, 2, 3 and the new voters are 1, 2, 4.
         ([(1, VOTER), (2, VOTER), (3, DEMOTING), (4, INCOMING)], 1, []),
-        # Store 1 is joined by 2 and 3 at once: alone it is the old half.
+        # Stores 2 and 3 join together, so store 1 is the only old voter.
         ([(1, VOTER), (2, INCOMING), (3, INCOMING)], 0, ["tikv0"]),
-        # Stores 2 and 3 leave at once: alone store 1 is the new half.
+        # Stores 2 and 3 leave together, so store 1 is the only new voter.
         ([(1, VOTER), (2, DEMOTING), (3, DEMOTING)], 0, ["tikv0"]),
         ([(1, VOTER), (2, VOTER), (3, LEARNER)], 0, ["tikv0", "tikv1"]),
     ],
 )
-def test_a_joint_configuration_needs_both_halves(
+def test_joint_configuration_needs_both_majorities(
     peers: list[tuple[int, PeerRole]], may_fail: int, critical: list[str]
 ) -> None:
     fourth = ObservedStore(4, "10.0.0.4:20160", "Up", NOW - 0.5, 0, 1)
     stores = next(r.answer for r in healthy_observation().readings if r.probe is Probe.STORES)
     assert isinstance(stores, ObservedStores)
-    margin = judged(
+    margin = tolerance_after(
         with_regions(joint(*peers)), with_response(Probe.STORES, ObservedStores((*stores.stores, fourth)))
     ).tikv
     assert margin.may_fail == may_fail
     assert [loss.member for loss in margin.critical] == critical
 
 
-def test_thousands_of_regions_are_judged_by_their_groups() -> None:
-    """And to the same end as one of each group would be."""
+def test_regions_are_grouped_by_their_stores() -> None:
+    """Grouping regions by their stores gives the same critical members as checking one region per group."""
     sets = list(itertools.combinations((1, 2, 3), 2))
-    many = judged(with_regions(*(region(n, *sets[n % 3]) for n in range(1, 100_001)))).tikv
-    few = judged(with_regions(*(region(n, *sets[n % 3]) for n in range(1, 4)))).tikv
+    many = tolerance_after(with_regions(*(region(n, *sets[n % 3]) for n in range(1, 100_001)))).tikv
+    few = tolerance_after(with_regions(*(region(n, *sets[n % 3]) for n in range(1, 4)))).tikv
     assert [loss.member for loss in many.critical] == [loss.member for loss in few.critical]
     assert sum(loss.breaks.count for loss in many.critical) == 200_000
 
@@ -373,13 +385,13 @@ class Peer:
 
 
 @dataclass(frozen=True)
-class Small:
-    """A small cluster as a test has it: who is there, and every region's peers."""
+class ClusterModel:
+    """A model of a small cluster: which members are up, and each region's peers."""
 
-    pd: tuple[bool | None, ...]  # whether each PD is there; None: nobody knows
+    pd: tuple[bool | None, ...]  # whether each PD is up, or None if unknown
     stores: tuple[bool | None, ...]
     regions: tuple[tuple[Peer, ...], ...]
-    unheard: frozenset[int] = frozenset()  # places of regions that PD's leader has not heard of
+    unheard: frozenset[int] = frozenset()  # indexes of regions that have not reported to the PD leader
 
     def observation(self) -> Observation:
         names = [f"pd{n}" for n in range(len(self.pd))] + [f"tikv{n}" for n in range(len(self.stores))]
@@ -417,8 +429,8 @@ def has_majority(voters: Iterable[int], counting: set[int]) -> bool:
     return 2 * len(voters & counting) > len(voters)
 
 
-def broken(small: Small, failed: set[int]) -> set[int]:
-    """The regions without a quorum when these stores fail."""
+def broken(small: ClusterModel, failed: set[int]) -> set[int]:
+    """Return the regions that have no quorum if the given stores fail."""
     there = {at for at, is_there in enumerate(small.stores) if is_there} - failed
     found = set()
     for at, peers in enumerate(small.regions):
@@ -430,27 +442,27 @@ def broken(small: Small, failed: set[int]) -> set[int]:
     return found
 
 
-def broken_pd(small: Small, failed: set[int]) -> set[int]:
+def broken_pd(small: ClusterModel, failed: set[int]) -> set[int]:
     there = {at for at, is_there in enumerate(small.pd) if is_there}
     return set() if has_majority(range(len(small.pd)), there - failed) else {0}
 
 
-def by_trying_all(breaks: Callable[[set[int]], set[int]], there: list[int]) -> tuple[int, dict[int, set[int]]]:
-    """The largest number such that any so many may fail, and what the failure of each breaks that is not broken yet."""
+def brute_force(breaks: Callable[[set[int]], set[int]], there: list[int]) -> tuple[int, dict[int, set[int]]]:
+    """Return how many arbitrary members may fail, and the quorums that each single failure would newly break."""
     before = breaks(set())
     may_fail = 0
     while not before and all(not breaks(set(some)) for some in itertools.combinations(there, may_fail + 1)):
         may_fail += 1
-        assert may_fail <= len(there), "a quorum of nobody"
+        assert may_fail <= len(there), "a quorum cannot survive the loss of all members"
     losses = {one: breaks({one}) - before for one in there}
     return may_fail, {one: lost for one, lost in losses.items() if lost}
 
 
 def check(margin: FailureTolerance, breaks: Callable[[set[int]], set[int]], there: list[int], *, is_pd: bool) -> None:
-    may_fail, losses = by_trying_all(breaks, there)
+    may_fail, losses = brute_force(breaks, there)
     assert margin.may_fail == may_fail
     stem = "pd" if is_pd else "tikv"
-    assert {loss.member: told(loss.breaks) for loss in margin.critical} == {
+    assert {loss.member: summarise_quorums(loss.breaks) for loss in margin.critical} == {
         f"{stem}{one}": (len(lost), [] if is_pd else sorted(lost)[:MAX_LISTED]) for one, lost in losses.items()
     }
     assert margin.lost.count + margin.short.count == len(breaks(set()))
@@ -458,37 +470,37 @@ def check(margin: FailureTolerance, breaks: Callable[[set[int]], set[int]], ther
     assert margin.others == tuple(f"{stem}{one}" for one in there if one not in losses)
 
 
-def told(quorums: LostQuorums) -> tuple[int, list[int]]:
+def summarise_quorums(quorums: LostQuorums) -> tuple[int, list[int]]:
     return quorums.count, list(quorums.regions)
 
 
 @st.composite
-def smalls(draw: st.DrawFn, there: st.SearchStrategy[bool | None]) -> Small:
+def cluster_models(draw: st.DrawFn, there: st.SearchStrategy[bool | None]) -> ClusterModel:
     pd = draw(st.lists(there, min_size=3, max_size=5))
     stores = draw(st.lists(there, min_size=3, max_size=6))
     regions = [draw(regions_on(len(stores))) for _ in range(draw(st.integers(1, 3)))]
     if draw(st.booleans()):
-        regions.append(regions[0])  # alike, but for whether it was heard of
-    return Small(tuple(pd), tuple(stores), tuple(regions))
+        regions.append(regions[0])  # a duplicate region, which may differ only in being unreported
+    return ClusterModel(tuple(pd), tuple(stores), tuple(regions))
 
 
 @st.composite
 def regions_on(draw: st.DrawFn, stores: int) -> tuple[Peer, ...]:
-    """A region as it mostly is, or one with everything that may be."""
+    """Generate either a healthy region or a region with arbitrary peer roles and states."""
     size = min(stores, draw(st.sampled_from([1, 2, 3, 3, 3, 4, 5, 5])))
     on = draw(st.permutations(range(stores)))[:size]
     if draw(st.booleans()):
         return tuple(Peer(one, VOTER, False, False) for one in on)
     roles = [draw(st.sampled_from([VOTER] * 4 + [LEARNER, INCOMING, DEMOTING])) for _ in on]
     if not {VOTER, INCOMING} & set(roles) or not {VOTER, DEMOTING} & set(roles):
-        roles[0] = VOTER  # both halves of a configuration have voters
+        roles[0] = VOTER  # the old and new configurations each need a voter
     flags = st.sampled_from([False] * 5 + [True])
     return tuple(Peer(one, role, draw(flags), draw(flags)) for one, role in zip(on, roles, strict=True))
 
 
 @settings(max_examples=300)
-@given(smalls(st.sampled_from([True] * 7 + [False])))
-def test_every_verdict_is_what_trying_all_subsets_finds(small: Small) -> None:
+@given(cluster_models(st.sampled_from([True] * 7 + [False])))
+def test_agrees_with_brute_force(small: ClusterModel) -> None:
     seen = compute_survivability(small.observation())
     there = [at for at, is_there in enumerate(small.stores) if is_there]
     check(seen.tikv, lambda failed: broken(small, failed), there, is_pd=False)
@@ -497,8 +509,8 @@ def test_every_verdict_is_what_trying_all_subsets_finds(small: Small) -> None:
     assert all(sentence for sentence in seen.text)
 
 
-def completions(small: Small) -> Iterator[Small]:
-    """Everything that it may be like, as far as it is known."""
+def completions(small: ClusterModel) -> Iterator[ClusterModel]:
+    """Yield every fully known cluster that is consistent with `small`."""
     options = [[one] if one is not None else [True, False] for one in (*small.pd, *small.stores)]
     hidden = [(at, peer) for at in sorted(small.unheard) for peer in small.regions[at] if not peer.is_pending]
     for choice in itertools.product(*options):
@@ -508,17 +520,17 @@ def completions(small: Small) -> Iterator[Small]:
                 tuple(replace(peer, is_pending=peer.is_pending or (at, peer) in behind) for peer in peers)
                 for at, peers in enumerate(small.regions)
             )
-            yield Small(choice[: len(small.pd)], choice[len(small.pd) :], regions)
+            yield ClusterModel(choice[: len(small.pd)], choice[len(small.pd) :], regions)
 
 
 @settings(max_examples=200)
 @given(
-    smalls(st.sampled_from([True] * 7 + [False, None])).filter(
+    cluster_models(st.sampled_from([True] * 7 + [False, None])).filter(
         lambda small: (*small.pd, *small.stores).count(None) <= 3
     ),
     st.sampled_from([None, 0, -1]),
 )
-def test_what_is_not_known_is_known_all_the_same_when_it_does_not_matter(small: Small, unheard: int | None) -> None:
+def test_tolerance_is_unknown_only_if_missing_data_matters(small: ClusterModel, unheard: int | None) -> None:
     if unheard is not None:
         small = replace(small, unheard=frozenset({range(len(small.regions))[unheard]}))
     seen = compute_survivability(small.observation())
@@ -529,10 +541,12 @@ def test_what_is_not_known_is_known_all_the_same_when_it_does_not_matter(small: 
             ("tikv", broken, possible.stores, seen.tikv),
         ):
             there = [at for at, is_there in enumerate(members) if is_there]
-            found[stem].add(by_trying_all(lambda failed: breaks(possible, failed), there)[0])  # noqa: B023
-            assert margin.lost.count + margin.short.count <= len(breaks(possible, set())), "what is lost is certain"
+            found[stem].add(brute_force(lambda failed: breaks(possible, failed), there)[0])  # noqa: B023
+            assert margin.lost.count + margin.short.count <= len(breaks(possible, set())), (
+                "a reported loss must be certain"
+            )
             for loss in margin.critical:
-                assert breaks(possible, {int(loss.member.removeprefix(stem))}), "and so is what must not fail"
+                assert breaks(possible, {int(loss.member.removeprefix(stem))}), "a critical member must be certain"
     for stem, margin in (("pd", seen.pd), ("tikv", seen.tikv)):
         assert margin.may_fail == (next(iter(found[stem])) if len(found[stem]) == 1 else None)
         assert margin.may_fail is not None or margin.unknown

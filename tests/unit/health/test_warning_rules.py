@@ -26,7 +26,7 @@ def locked(*ttls_s):
 
 
 ISOLATED = {"replication.location-labels": "zone", "replication.isolation-level": "zone"}
-CASES = {  # with the concern, and nearly the same without it
+CASES = {  # warning name -> (survey that triggers it, similar survey that does not)
     "slow-disk": (survey({"slow_score": 80}), survey({"slow_score": 79})),
     "write-stall": (survey({"level0_files": 20}), survey({"level0_files": 4})),
     "repair-off": (
@@ -61,13 +61,13 @@ CASES = {  # with the concern, and nearly the same without it
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_concern_needs_its_effect(name):
+def test_warning_fires_only_when_its_conditions_are_met(name):
     found, similar = CASES[name]
     assert [one.name for one in find_warnings(found)] == [name]
     assert find_warnings(similar) == ()
     assert name in CAUSES or name == "safe-point-held"
 
 
-def test_what_did_not_answer_decides_nothing():
+def test_missing_data_triggers_no_warning():
     assert find_warnings(Survey()) == ()
     assert find_warnings(replace(survey(FULL), settings={})) == ()

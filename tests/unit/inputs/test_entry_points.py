@@ -1,4 +1,4 @@
-"""Every place where input enters, in tables. A new file, option or server gets a row here."""
+"""Table-driven tests for every entry point that accepts input. Add a row for each new file, option or server."""
 
 import asyncio
 import inspect
@@ -99,10 +99,10 @@ BROKEN = {
 
 
 @pytest.mark.parametrize(
-    ("name", "how"),  # the real servers read no UTF-16
+    ("name", "how"),  # the real servers cannot read UTF-16
     [(name, how) for name in FILES for how in SAVED if (name, how) != ("configuration", "as UTF-16")],
 )
-def test_a_file_means_the_same_however_it_was_saved(name, how, tmp_path):
+def test_encoding_and_line_endings_do_not_matter(name, how, tmp_path):
     file, path = FILES[name], tmp_path / "file"
     path.write_text(file.text, "utf-8")
     plain = file.read(path)
@@ -113,7 +113,7 @@ def test_a_file_means_the_same_however_it_was_saved(name, how, tmp_path):
 
 @pytest.mark.parametrize("how", BROKEN)
 @pytest.mark.parametrize("name", FILES)
-def test_a_broken_file_is_refused_in_few_words(name, how, tmp_path):
+def test_broken_file_gives_short_error(name, how, tmp_path):
     (tmp_path / "file").write_bytes(BROKEN[how](FILES[name]))
     with pytest.raises(FILES[name].refusal) as refused:
         FILES[name].read(tmp_path / "file")
@@ -132,8 +132,8 @@ def test_a_file_beyond_its_limit_and_a_directory_are_refused(name, tmp_path):
         file.read(tmp_path)
 
 
-@pytest.mark.parametrize("name", [name for name in FILES if name != "workload"])  # there the last value counts
-def test_a_doubled_file_is_refused(name, tmp_path):
+@pytest.mark.parametrize("name", [name for name in FILES if name != "workload"])  # workloads may repeat keys
+def test_file_with_duplicated_contents_is_rejected(name, tmp_path):
     (tmp_path / "file").write_text(FILES[name].text * 2)
     with pytest.raises(FILES[name].refusal):
         FILES[name].read(tmp_path / "file")
@@ -142,7 +142,7 @@ def test_a_doubled_file_is_refused(name, tmp_path):
 @pytest.mark.parametrize("name", ["tape", "plan"])
 def test_a_file_of_a_later_version_is_refused(name, tmp_path):
     (tmp_path / "file").write_text(FILES[name].text.replace('"format": 1', '"format": 99'))
-    with pytest.raises((tape_file.OtherFormat, PlanUnreadable), match=r"99.*use the version"):
+    with pytest.raises((tape_file.OtherFormat, PlanUnreadable), match=r"99.*use the (Drillyard )?version"):
         FILES[name].read(tmp_path / "file")
 
 
@@ -152,7 +152,7 @@ def test_a_workload_file_is_read_as_java_reads_it(tmp_path):
     assert (core.table, core.maxexecutiontime) == ("😀\ufffd", 60)
 
 
-def test_times_of_a_drill_take_units_and_a_limit_may_be_endless():
+def test_drill_times_accept_units_and_infinite_limits():
     text = catalogue.read_source("store-lost").replace("at_s = 10", 'at_s = "1m30s"').partition("[limits]")[0]
     found = catalogue.parse("a", f'{text}[limits]\ndiagnose_s = inf\nrestore_s = "2m"\nstays_s = 5', 1)
     assert (found.phases[0].after_s, found.limits.diagnose_s, found.limits.restore_s) == (90, math.inf, 120)
@@ -175,7 +175,7 @@ def test_times_of_a_drill_take_units_and_a_limit_may_be_endless():
         pytest.param("\0" * 3 * journal.MAX_LINE_BYTES, id="zeros"),
     ],
 )
-def test_a_damaged_or_doubled_journal_gives_the_state_of_its_whole_records(line, tmp_path):
+def test_journal_tolerates_damaged_and_duplicate_records(line, tmp_path):
     with closing(journal.Journal(tmp_path / "file")) as written:
         written.write(journal.KEEPER_STARTED, keeper=1, identity="a")
         written.write(journal.STARTED, "pd0", pid=2, identity="b")
@@ -188,8 +188,8 @@ def test_a_damaged_or_doubled_journal_gives_the_state_of_its_whole_records(line,
 @pytest.mark.parametrize(
     ("change", "words"),
     [
-        ("UPDATE faults SET options = '{'", "has a damaged fault"),
-        ("UPDATE faults SET things = '7'", "has a damaged fault"),
+        ("UPDATE faults SET options = '{'", "contains a corrupt fault record"),
+        ("UPDATE faults SET things = '7'", "contains a corrupt fault record"),
         ("PRAGMA user_version = 99", "later version"),
         ("DROP TABLE steps", "no such table"),
     ],
@@ -218,7 +218,7 @@ TYPED = {"DURATION": ("1m30s", 90), "MINUTES": ("1m30s", 1.5), "SIZE": ("1KB", 1
 NOT_NUMBERS = ("1e400", "nan", "soon", "1,5")
 
 
-def test_no_option_has_a_grammar_of_its_own():
+def test_options_use_shared_quantity_parser():
     assert not {one.metavar for one in OPTIONS.values()} & {"SECONDS", "TIME", "BYTES"}
     assert [name for name, one in OPTIONS.items() if one.type.name.startswith("float")] == ["load --rate"]
     assert all(isinstance(one.type, Quantity) == (one.metavar in TYPED) for one in OPTIONS.values())
@@ -239,7 +239,7 @@ def of_fault(kind, name):
 
 
 PARAMETERS = {
-    "Wanted timeout_s": lambda given: ClusterOptions(timeout_s=given).request("a").timeout_s,
+    "ClusterOptions timeout_s": lambda given: ClusterOptions(timeout_s=given).request("a").timeout_s,
     "LoadPlan duration_s": lambda given: LoadPlan(duration_s=given).core()[0].maxexecutiontime,
     "LoadPlan timeout_s": lambda given: LoadPlan(timeout_s=given).timeout_s,
     "LoadPlan value_bytes": lambda given: LoadPlan(value_bytes=given).core()[0].fieldlength,
@@ -259,11 +259,11 @@ def test_a_parameter_takes_a_number_or_a_unit(name):
 
 
 @pytest.mark.parametrize(("text", "sent"), [("4", 4), ("1h", "1h"), ("1e400", "1e400"), (DEEP, DEEP)], ids=range(4))
-def test_the_value_of_a_setting_is_a_finite_number_or_stays_a_text(text, sent):
+def test_setting_value_is_finite_number_or_string(text, sent):
     assert _to_pd_value(text) == sent
 
 
-def test_each_duration_of_the_python_api_may_be_a_text():
+def test_python_api_durations_accept_strings():
     declared = [(one.name, one.type) for record in (ClusterOptions, LoadPlan) for one in fields(record)]
     for owner in (Cluster, SyncCluster, Yard, OperatorSession):
         for _, method in inspect.getmembers(owner, inspect.isfunction):
@@ -284,11 +284,11 @@ def test_each_duration_of_the_python_api_may_be_a_text():
     ],
     ids=lambda words: ascii(words[:25]),
 )
-def test_a_command_ends_with_2(words, tmp_path, monkeypatch, capsys):
+def test_invalid_arguments_exit_with_code_2(words, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("DRILLYARD_HOME", str(tmp_path))
     sys.stderr.reconfigure(errors="backslashreplace")  # as `cli.main` does
     assert main.app(words.split(), standalone_mode=False) == 2
-    assert "no deployment" not in capsys.readouterr().err
+    assert "no cluster" not in capsys.readouterr().err
 
 
 # ---- requests ----
@@ -328,7 +328,7 @@ async def in_chunks(size):
 
 
 @pytest.mark.parametrize("server", [session_server, web_server])
-def test_a_server_refuses_with_a_reason_and_goes_on(server, tmp_path):
+def test_server_rejects_bad_bodies_and_keeps_serving(server, tmp_path):
     too_large = 8 * limits.MAX_REQUEST_BYTES
     refused = [
         (b" " * too_large, 413, "larger than the limit of 1 MiB"),
@@ -362,7 +362,7 @@ def test_a_server_refuses_with_a_reason_and_goes_on(server, tmp_path):
         (b"POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2000000\r\n\r\n", 413),
     ],
 )
-def test_the_session_answers_any_head(request_, status):
+def test_session_server_handles_unusual_request_heads(request_, status):
     async def scenario():
         async with session_server(ActionExecutor(troubled())) as (url, _):
             reader, writer = await asyncio.open_connection("127.0.0.1", httpx.URL(url).port)
@@ -390,14 +390,14 @@ def test_the_mcp_server_has_the_same_limit():
     ("read", "refusal"),
     [(parse_json, InvalidJson), (online_config.parse_config_request, online_config.ConfigChangeRejected)],
 )
-def test_the_bodies_of_emulated_members(read, refusal):
+def test_emulated_members_validate_json_bodies(read, refusal):
     assert read(rb'{"a": "\ud83d"}') == {"a": "\ufffd"}
     for value in ("1e400", "9" * 400, "9" * 5000, "NaN", DEEP):
         with pytest.raises(refusal):
             read(f'{{"a": {value}}}'.encode())
 
 
-def test_pd_refuses_1e400_in_the_words_of_the_real_one():
+def test_pd_rejects_1e400_with_same_error_as_real_pd():
     with pytest.raises(
         InvalidJson, match=r"^json: cannot unmarshal number 1e400 into Go value of type float64$"
     ) as refused:
@@ -405,7 +405,7 @@ def test_pd_refuses_1e400_in_the_words_of_the_real_one():
     assert refused.value.mistake.offset == 48
 
 
-def test_the_page_states_the_limits():
+def test_docs_state_the_limits():
     page = (Path(__file__).parents[3] / "docs" / "reference/command-line.md").read_text(encoding="utf-8")
     sizes = [
         f"{size >> 20} MiB" for size in (limits.MAX_FILE_BYTES, limits.MAX_RECORDING_BYTES, limits.MAX_REQUEST_BYTES)

@@ -43,13 +43,13 @@ def test_durations(text, expected):
     "text", [*NO_NUMBERS, "-5s", "1m30", "5 weeks", "1:30", "1e400s", "1,5s", "1GB"], ids=lambda one: f"{one!r:.12}"
 )
 @pytest.mark.parametrize("endless", [False, True])
-def test_what_is_no_duration_is_refused_with_the_field_and_examples(text, endless):
+def test_invalid_duration_error_has_field_and_examples(text, endless):
     with pytest.raises(BadInput, match=r"^timeout: .{1,60} is not a duration; write it as 90, 200ms or 1m30s$"):
         parse_seconds(text, "timeout", endless=endless)
 
 
 @pytest.mark.parametrize("text", ["inf", "Infinity", math.inf])
-def test_a_duration_is_endless_only_where_that_is_allowed(text):
+def test_infinite_duration_requires_opt_in(text):
     assert parse_seconds(text, endless=True) == math.inf
     with pytest.raises(BadInput):
         parse_seconds(text)
@@ -64,7 +64,7 @@ def test_sizes(text, expected):
 
 
 @pytest.mark.parametrize("text", [*NO_NUMBERS, "inf", "1.5", 1.5, "1k1k", "5s"], ids=lambda one: f"{one!r:.12}")
-def test_what_is_no_size_is_refused(text):
+def test_invalid_size_is_rejected(text):
     with pytest.raises(BadInput, match="write it as 4096"):
         parse_bytes(text)
 

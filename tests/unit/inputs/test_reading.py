@@ -23,26 +23,26 @@ def saved(tmp_path):
 
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
-def test_marks_and_line_ends_do_not_change_the_text(saved, encoding, end):
+def test_byte_order_marks_and_line_endings_are_normalised(saved, encoding, end):
     path = saved(f"\ufeff{TEXT}".replace("\n", end).encode(encoding))
     assert read_text(path) == TEXT
     assert read_lines(path) == ["# Größe", "a = 1"]
 
 
-def test_latin_1_is_read_only_where_the_format_has_it(saved):
+def test_latin_1_requires_opt_in(saved):
     path = saved(f"\n{TEXT}".encode("latin-1"))
     assert read_text(path, or_latin_1=True) == f"\n{TEXT}"
     with pytest.raises(BadInput, match="line 2 is not UTF-8; save the file as UTF-8"):
         read_text(path)
 
 
-def test_the_limit_of_size_is_exact(saved):
+def test_size_limit_is_exact(saved):
     assert len(read_text(saved(b"#" * MAX_FILE_BYTES))) == MAX_FILE_BYTES
     with pytest.raises(InputTooLarge, match="larger than the limit of 1 MiB"):
         read_text(saved(b"#" * (MAX_FILE_BYTES + 1)))
 
 
-def test_what_is_no_text_file_is_refused(saved, tmp_path):
+def test_binary_or_unreadable_file_is_rejected(saved, tmp_path):
     with pytest.raises(BadInput, match="not a text file"):
         read_text(saved(b"a\0b"))
     for path in (tmp_path, tmp_path / "none", "a\0b"):
@@ -50,7 +50,7 @@ def test_what_is_no_text_file_is_refused(saved, tmp_path):
             read_text(path)
 
 
-def test_lines_end_only_at_line_ends_and_may_be_cut_within_a_character(saved):
+def test_read_lines_handles_unicode_separators_and_truncation(saved):
     assert read_lines(saved("a\u2028b\nö".encode()[:-1] + b"\0\0")) == ["a\u2028b", "\ufffd"]
 
 
@@ -64,20 +64,20 @@ def test_lines_end_only_at_line_ends_and_may_be_cut_within_a_character(saved):
         (parse_toml, lambda depth: "[" + " . ".join(['"a,"'] * (depth - 1)) + "]"),
     ],
 )
-def test_the_limit_of_depth_is_exact(parse, nested, depth):
+def test_depth_limit_is_exact(parse, nested, depth):
     assert parse(nested(MAX_DEPTH), "it")
     with pytest.raises(BadInput, match="deeper than the limit of 64"):
         parse(nested(depth), "it")
 
 
-def test_dots_in_strings_and_comments_are_no_levels():
+def test_dots_in_strings_and_comments_do_not_count_as_nesting():
     dots = "." * 100
     text = f"# it's {dots}\na = '{dots}'\nb = \"\\\"{dots}\"\nc = '''\n'{dots}'''\nd = \"\"\"\n{dots}\"\"\"\n"
     assert parse_toml(text, "it") == {"a": dots, "b": f'"{dots}', "c": f"'{dots}", "d": dots}
 
 
 @pytest.mark.parametrize("number", ["1e400", "-1e400", "9" * 400], ids=lambda number: number[:6])
-def test_a_number_beyond_all_floats_is_refused_with_its_place(number):
+def test_float_overflow_error_gives_location(number):
     for parse, text in ((parse_toml, f"a.b = [1, {number}]"), (parse_json, f'{{"a": {{"b": [1, {number}]}}}}')):
         with pytest.raises(BadInput, match=r"f: a\.b\[1\] is not a finite number"):
             parse(text, "f", endless=True)
@@ -91,7 +91,7 @@ def test_infinity_is_read_only_where_it_is_allowed(parse, text):
 
 
 @pytest.mark.parametrize("text", ["", "{", "NaN", "9" * 5000, b"\xff{"], ids=lambda text: repr(text[:5]))
-def test_what_is_no_json_is_refused(text):
+def test_invalid_json_is_rejected(text):
     with pytest.raises(BadInput, match=r"^the body"):
         parse_json(text, "the body")
 
@@ -113,7 +113,7 @@ class Whole(msgspec.Struct, forbid_unknown_fields=True):
     ("tree", "problem"),
     [
         ([], "it must be a table"),
-        ({"x": 1}, "there is no field x; there are: parts"),
+        ({"x": 1}, "there is no field x; valid fields: parts"),
         ({"parts": 1}, "parts must be a list"),
         ({"parts": [{}]}, "parts[0].count is missing"),
         ({"parts": [{"cuont": 1}]}, "there is no field parts[0].cuont; did you mean count?"),
@@ -121,7 +121,7 @@ class Whole(msgspec.Struct, forbid_unknown_fields=True):
         ({"parts": [{"count": 0}]}, "parts[0].count must be a whole number >= 1"),
     ],
 )
-def test_a_wrong_record_names_its_field(tree, problem):
+def test_validation_error_identifies_field(tree, problem):
     with pytest.raises(BadInput) as refused:
         convert(tree, Whole, "f")
     assert str(refused.value) == f"f: {problem}"

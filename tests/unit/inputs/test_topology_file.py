@@ -1,4 +1,4 @@
-"""The TOML file: what it may say, and how it is refused."""
+"""Tests for parsing and validating topology files."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def test_an_empty_file_is_the_default() -> None:
     assert parse_topology("") == Topology.of()
 
 
-def test_a_file_without_a_profile_has_the_usual_one_of_its_runtime() -> None:
+def test_profile_defaults_to_runtime_default() -> None:
     assert parse_topology("tikv = 1", usual=Profile.UPSTREAM).profile is Profile.UPSTREAM
     assert parse_topology('profile = "laptop"', usual=Profile.UPSTREAM).profile is Profile.LAPTOP
 
@@ -23,7 +23,7 @@ def test_counts_and_profile() -> None:
     assert parse_topology('pd = 1\ntikv = 5\nprofile = "upstream"') == Topology.of(1, 5, Profile.UPSTREAM)
 
 
-def test_a_file_that_says_everything() -> None:
+def test_file_with_all_options() -> None:
     whole = parse_topology(
         """
         tikv = 3
@@ -60,15 +60,15 @@ def test_a_file_that_says_everything() -> None:
     [
         ("pd = [", "cluster.toml", "not TOML"),
         ("pds = 3", "pds", "unknown key; did you mean pd?"),
-        ("zebra = 3", "zebra", "unknown key; known are: profile, host, pd, tikv, pd-config, tikv-config"),
+        ("zebra = 3", "zebra", "unknown key; valid keys: profile, host, pd, tikv, pd-config, tikv-config"),
         ('[[pd]]\nclientport = 3\n[[pd]]\nname = "b"', "pd[0].clientport", "unknown key; did you mean client-port?"),
         ("[[tikv]]\npeer-port = 3", "tikv[0].peer-port", "unknown key"),
         ('[[pd]]\nclient-port = "high"', "pd[0].client-port", "'high' is not valid here; write a whole number"),
         ("pd = [1]", "pd[0]", "1 is not valid here; write a table"),
         ('profile = "fast"', "profile", "write one of 'laptop' or 'upstream'"),
         ("pd = 0", "pd", "0 PD members; give a number from 1 to 50"),
-        ("[pd-config]\nsince = 1979-05-27", "since", "cannot be a setting"),
-        ("[pd-config]\nsince = [1979-05-27]", "since", "cannot be a setting"),
+        ("[pd-config]\nsince = 1979-05-27", "since", "is not a valid setting value"),
+        ("[pd-config]\nsince = [1979-05-27]", "since", "is not a valid setting value"),
         ("[pd-config]\nlease = 1e400", "cluster.toml", "pd-config.lease is not a finite number"),
         ("tikv = 100_000_000_000", "tikv", "give a number from 1 to 50"),
         pytest.param("[[tikv]]\n" * 201, "tikv", "more than 200 tables", id="many-tables"),
@@ -77,7 +77,7 @@ def test_a_file_that_says_everything() -> None:
         ("pd = 2\n[[tikv]]\nstatus-port = 70000", "tikv[0] (tikv0).status-port", "out of range"),
     ],
 )
-def test_what_is_refused(text: str, field: str, words: str) -> None:
+def test_invalid_file_is_rejected(text: str, field: str, words: str) -> None:
     with pytest.raises(TopologyError) as caught:
         parse_topology(text, "cluster.toml")
     assert field in [problem.field for problem in caught.value.problems]
@@ -89,7 +89,7 @@ def test_settings_reach_the_server_as_they_were_written() -> None:
     assert tomllib.loads(render_config(parse_topology(text).members[0].config)) == tomllib.loads(text)["pd-config"]
 
 
-def test_tables_are_not_blamed_for_being_no_count() -> None:
+def test_typo_in_member_table_gives_single_error() -> None:
     with pytest.raises(TopologyError) as caught:
         parse_topology('[[pd]]\nname = "a"\nclient-prot = 3000')
     assert [problem.field for problem in caught.value.problems] == ["pd[0].client-prot"]
@@ -99,7 +99,7 @@ PD_TLS = '[pd-config.security]\ncacert-path = "/ca"\ncert-path = "/cert"\nkey-pa
 TIKV_TLS = '[tikv-config.security]\nca-path = "/ca"\ncert-path = "/cert"\nkey-path = "/key"\n'
 
 
-def test_certificates_make_the_urls_of_pd_secure() -> None:
+def test_certificates_switch_pd_urls_to_https() -> None:
     pd = parse_topology(PD_TLS + TIKV_TLS).members[0]
     assert pd.tls_paths == ("/ca", "/cert", "/key")
     assert pd.url(Purpose.CLIENT, "127.0.0.1:2379") == "https://127.0.0.1:2379"
@@ -109,8 +109,8 @@ def test_certificates_make_the_urls_of_pd_secure() -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        (PD_TLS, "tikv0 has no TLS, and others have it"),
-        (PD_TLS + TIKV_TLS.replace("/ca", "ca"), "a path is relative"),
+        (PD_TLS, "TLS is configured for some members but not for tikv0"),
+        (PD_TLS + TIKV_TLS.replace("/ca", "ca"), "a TLS path is relative"),
     ],
 )
 def test_tls_that_cannot_work_is_refused(text: str, words: str) -> None:

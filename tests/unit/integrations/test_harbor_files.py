@@ -1,4 +1,4 @@
-"""What `render harbor` writes and refuses, and what its containers do with a tape."""
+"""Tests for the files that `render harbor` writes, its input validation, and the container's drill version check."""
 
 import os
 import tomllib
@@ -69,6 +69,6 @@ def test_nothing_is_overwritten(name):
     assert list(Path("harbor").rglob("*")) == [Path("harbor", name)]
 
 
-def test_an_image_with_another_drill_does_not_serve():
+def test_image_with_different_drill_version_is_rejected():
     with pytest.raises(SystemExit, match="another version of the drill"):
         container.main(["serve", "store-lost", "1", "0" * 12, "secret"])

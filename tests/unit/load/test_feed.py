@@ -1,4 +1,4 @@
-"""What loads say, as others read it."""
+"""Tests for reading and pruning the statistics files that load generators write."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def line(at: float, **fields: Any) -> str:
     return json.dumps(usual | fields) + "\n"
 
 
-def test_a_feed_reads_on_where_it_was(tmp_path: Path) -> None:
+def test_reader_resumes_at_previous_offset(tmp_path: Path) -> None:
     now = float(int(time.time()))
     path = feed.create_load_file(tmp_path / "loads", feed.file_prefix("a"), feed.SUFFIX)
     path.write_text(

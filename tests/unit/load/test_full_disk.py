@@ -1,4 +1,4 @@
-"""A load whose history has no more space says so."""
+"""Tests that a load reports an error when there is no disk space left for its history."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from drillyard.load.plan import LoadPlan
 from drillyard.load.process import LoadRunner, print_line
 
 
-def test_one_line_for_all_operations_that_met_it(
+def test_multiple_disk_full_errors_are_reported_once(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async def run(self: LoadRunner, ignored: tuple[str, ...]) -> int:

@@ -1,4 +1,4 @@
-"""What the action `clients` shows of a load."""
+"""Tests for the load summary that the `clients` action returns."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def summary(cut: range) -> dict:
     return summarise_load(feed.LoadProgress("bank", NOW - 300, True, lines), NAMES, NOW)
 
 
-def test_failures_and_times_are_by_member() -> None:
+def test_failures_and_latencies_are_grouped_by_member() -> None:
     recent = summary(range(11))["last_30_s"]
     assert (recent["succeeded"], recent["failed"]) == (150, 10)
     assert recent["store_calls"]["tikv0"] == {"succeeded": 30, "failed": 0, "mean_ms": 2.0, "max_ms": 2.0}

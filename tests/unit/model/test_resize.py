@@ -1,4 +1,4 @@
-"""Which members come and which go when a cluster changes its size."""
+"""Tests for choosing the members to add or remove when a cluster is resized."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_a_grown_topology_is_the_one_that_up_would_make() -> None:
     assert resize.add_members(grown, Role.TIKV, 2) == grown
 
 
-def test_new_members_have_the_settings_of_the_others_and_names_of_their_own() -> None:
+def test_new_members_inherit_settings_and_get_unique_names() -> None:
     config = {"log.level": "warn"}
     members = (Member("pd0", Role.PD), Member("tikv1", Role.TIKV, flags=("--labels=zone=a",), config=config))
     new = resize.add_members(Topology(members), Role.TIKV, 3).of_role(Role.TIKV)[1:]
@@ -45,7 +45,7 @@ def test_the_last_members_leave_first() -> None:
     assert resize.members_to_remove(topology, Role.TIKV, 5) == resize.members_to_remove(topology, Role.TIKV, None) == ()
 
 
-def test_pds_keep_the_flag_of_their_first_start() -> None:
+def test_pds_keep_their_original_bootstrap_flag() -> None:
     one = settled(Topology.of(1, 1))
     two = resize.with_join_flags(settled(resize.add_members(one, Role.PD, 2), 4000), one)
     assert start_flag(two, "pd0") == start_flag(one, "pd0") == "--initial-cluster=pd0=http://127.0.0.1:3001"
@@ -53,13 +53,13 @@ def test_pds_keep_the_flag_of_their_first_start() -> None:
     three = settled(Topology.of(3, 1))
     left = resize.remove_member(resize.with_memberships(three), "pd2")
     assert start_flag(left, "pd0") == start_flag(three, "pd0")
-    assert decode_topology(encode_topology(two)) == two, "the plan file remembers it"
+    assert decode_topology(encode_topology(two)) == two, "the flags must survive saving the plan"
     again = resize.with_rejoin_flag(three, "pd0")
     assert start_flag(again, "pd0") == f"--join=http://{three.pd_endpoints[1]},http://{three.pd_endpoints[2]}"
     assert start_flag(again, "pd1") == start_flag(three, "pd1")
 
 
-def test_a_deployment_can_grow_to_what_is_asked_for_unless_members_would_go() -> None:
+def test_scale_out_target_never_removes_members() -> None:
     assert resize.scale_out_target(Topology.of(1, 3), Topology.of(1, 4)) == ClusterSize(1, 4)
     for asked in (Topology.of(1, 3), Topology.of(1, 2), Topology.of(3, 2)):
         assert resize.scale_out_target(Topology.of(1, 3), asked) is None
@@ -67,7 +67,7 @@ def test_a_deployment_can_grow_to_what_is_asked_for_unless_members_would_go() ->
     assert resize.scale_out_target(Topology.of(1, 1), renamed) is None
 
 
-def test_other_members_can_be_had_by_another_size_unless_they_have_other_names() -> None:
+def test_resize_target_requires_matching_member_names() -> None:
     for size in (ClusterSize(1, 4), ClusterSize(1, 1), ClusterSize(3, 2)):
         assert resize.resize_target(Topology.of(1, 3), Topology.of(size.pd or 0, size.tikv or 0)) == size
     renamed = replace(Topology.of(1, 1), members=(Member("other", Role.PD), Member("tikv0", Role.TIKV)))
@@ -88,15 +88,15 @@ def test_a_size_must_be_given_and_possible() -> None:
         (5, 3, 3),
         (2, 3, 1),
         (1, 3, 1),
-        (5, 5, 5),  # somebody has set it
-        (3, 5, 5),  # which three stores cannot hold
+        (5, 5, 5),  # a custom replica count is kept
+        (3, 5, 5),  # even if there are too few stores for it
     ],
 )
 def test_regions_have_as_many_replicas_as_in_a_new_cluster(stores: int, now: int, wanted: int) -> None:
     assert resize.replicas_after_resize(Topology.of(1, 4), stores, now) == wanted
 
 
-def test_replicas_that_the_topology_asks_for_are_kept_as_far_as_there_are_stores() -> None:
+def test_configured_replica_count_is_capped_by_store_count() -> None:
     members = (Member("pd0", Role.PD, config={"replication.max-replicas": 5}), *Topology.of(1, 5).of_role(Role.TIKV))
     assert resize.replicas_after_resize(Topology(members), 6, 3) == 5
     assert resize.replicas_after_resize(Topology(members), 3, 3) == 3

@@ -1,4 +1,4 @@
-"""Topologies: the flags they render to, and what is refused with which words."""
+"""Tests for validating topologies and rendering them as server flags and configuration."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ FILES = ServerPaths("/d/data", "/d/m.toml", "/d/m.log")
 
 
 def settled(given: Topology) -> Topology:
-    """Ports 1000, 1001, … in the order of members and purposes."""
+    """Assign consecutive ports, starting at 1000, to all members."""
     keys = [(m.name, purpose) for m in given.members for purpose in topology.PURPOSES[m.role]]
     return given.settle({key: 1000 + at for at, key in enumerate(keys)})
 
 
-def test_the_default_is_three_and_three() -> None:
+def test_default_is_three_pd_and_three_tikv() -> None:
     default = Topology.of()
     assert [m.name for m in default.members] == ["pd0", "pd1", "pd2", "tikv0", "tikv1", "tikv2"]
     assert (default.pd_quorum, default.replicas, default.is_settled) == (2, 3, False)
@@ -74,7 +74,7 @@ def test_an_ipv6_host_is_bracketed() -> None:
     assert whole.pd_endpoints == ("[::1]:1000",)
 
 
-def test_ports_that_were_asked_for_stay() -> None:
+def test_requested_ports_are_kept() -> None:
     asked = Topology((Member("pd0", Role.PD, ports={Purpose.CLIENT: 5000}),))
     assert settled(asked).member("pd0").addresses == {"client": "127.0.0.1:5000", "peer": "127.0.0.1:1001"}
 
@@ -88,7 +88,7 @@ def test_quorum_arithmetic(voters: int, needed: int, may_fail: int) -> None:
 
 
 @pytest.mark.parametrize(("stores", "replicas"), [(0, 1), (1, 1), (2, 1), (3, 3), (4, 3), (7, 3)])
-def test_pd_is_told_how_many_replicas_are_possible(stores: int, replicas: int) -> None:
+def test_max_replicas_follows_store_count(stores: int, replicas: int) -> None:
     whole = Topology.of(1, stores)
     assert whole.config_of(whole.member("pd0"))["replication.max-replicas"] == replicas
 
@@ -106,7 +106,7 @@ def test_a_members_own_setting_wins_over_the_profile() -> None:
     assert whole.config_of(whole.member("pd0"))["lease"] == 9
 
 
-def test_rendered_config_is_the_toml_it_means() -> None:
+def test_rendered_config_round_trips() -> None:
     config: dict[str, topology.ConfigValue] = {
         "a": 1,
         "s.t.b": 'quo"te\\ \n',
@@ -141,7 +141,7 @@ def member(name: str = "pd0", role: Role = Role.PD, **more: object) -> Member:
         ([member(flags=("--name=x",))], "pd[0] (pd0).flags", "--name=x is set by the topology"),
     ],
 )
-def test_what_is_refused(members: list[Member], field: str, words: str) -> None:
+def test_invalid_topology_is_rejected(members: list[Member], field: str, words: str) -> None:
     with pytest.raises(TopologyError) as caught:
         Topology(tuple(members))
     [problem] = caught.value.problems
@@ -149,7 +149,7 @@ def test_what_is_refused(members: list[Member], field: str, words: str) -> None:
     assert words in str(problem)
 
 
-def test_all_problems_are_told_at_once() -> None:
+def test_all_problems_are_reported_together() -> None:
     with pytest.raises(TopologyError) as caught:
         Topology((member("x y", Role.TIKV), member("t", Role.TIKV, ports={Purpose.STATUS: -1})))
     assert len(caught.value.problems) == 3
@@ -161,7 +161,7 @@ def test_the_same_port_on_another_host_is_another_address() -> None:
 
 
 @pytest.mark.parametrize(("pd", "tikv", "field"), [(0, 3, "pd"), (3, -1, "tikv"), (51, 3, "pd")])
-def test_counts_out_of_reach(pd: int, tikv: int, field: str) -> None:
+def test_out_of_range_counts_are_rejected(pd: int, tikv: int, field: str) -> None:
     with pytest.raises(TopologyError) as caught:
         Topology.of(pd, tikv)
     assert [p.field for p in caught.value.problems] == [field]

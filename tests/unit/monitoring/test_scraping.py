@@ -1,4 +1,4 @@
-"""The scrape configuration of members with TLS."""
+"""Tests for the Prometheus scrape configuration of members that use TLS."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from drillyard.model.topology import Role
 from drillyard.monitoring.scraping import ScrapeTls, scrape_config, server_name
 
 
-def test_members_with_other_certificates_keep_the_label_of_their_job() -> None:
+def test_members_with_different_certificates_keep_job_label() -> None:
     shared, own = ScrapeTls("/ca", "/a", "/a.key", "a"), ScrapeTls("/ca", "/b", "/b.key", "b")
     targets = {Role.TIKV: {"tikv0": "h:0", "tikv1": "h:1", "tikv2": "h:2"}}
     text = scrape_config("c", targets, 5, 9180, secured={"h:0": shared, "h:1": own, "h:2": shared})
@@ -25,6 +25,6 @@ def test_members_with_other_certificates_keep_the_label_of_their_job() -> None:
     }
 
 
-def test_the_name_is_the_address_if_the_certificate_has_it() -> None:
+def test_server_name_prefers_address_listed_in_certificate() -> None:
     assert server_name("127.0.0.1:1", ["pd.test", "127.0.0.1"]) == "127.0.0.1"
     assert server_name("127.0.0.1:1", ["pd.test"]) == "pd.test"

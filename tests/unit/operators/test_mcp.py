@@ -1,4 +1,4 @@
-"""Actions for MCP clients, with the client of the official SDK."""
+"""Tests for the MCP server, using the official SDK's client."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def client_of(session: OperatorSession) -> AsyncIterator[Client]:
             yield client
 
 
-def test_tools_say_what_they_do() -> None:
+def test_tool_annotations_and_schemas() -> None:
     async def scenario() -> None:
         async with Client(server_for(session_of(troubled())[0])) as client:
             tools = {tool.name: tool for tool in (await client.list_tools()).tools}
@@ -74,7 +74,7 @@ def test_tools_say_what_they_do() -> None:
     asyncio.run(scenario())
 
 
-def test_an_operator_under_test() -> None:
+def test_operator_handles_alert_through_tools() -> None:
     async def scenario() -> None:
         cluster = troubled()
         session, events = session_of(cluster)
@@ -101,7 +101,7 @@ def test_an_operator_under_test() -> None:
 
 
 @pytest.mark.parametrize("mode", [{"mode": "legacy"}, {}], ids=["2025-11-25", "current"])
-def test_a_person_is_asked_where_that_can_be(mode) -> None:
+def test_consent_is_requested_through_elicitation(mode) -> None:
     asked: list[str] = []
 
     def answering(allow: bool) -> Any:
@@ -169,7 +169,7 @@ def test_an_action_whose_client_gives_up_is_finished_and_recorded() -> None:
     assert [(one["name"], one["outcome"], one["takes_away"]) for _, one in events] == [("restart", "done", ["pd2"])]
 
 
-def test_a_port_that_is_taken_is_refused_with_who_has_it() -> None:
+def test_port_conflict_error_identifies_process() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with pytest.raises(
@@ -179,7 +179,7 @@ def test_a_port_that_is_taken_is_refused_with_who_has_it() -> None:
             asyncio.run(serve_http(server_for(session_of(troubled())[0]), port, print))
 
 
-def test_a_client_is_told_the_task_and_what_the_causes_mean() -> None:
+def test_client_receives_task_and_cause_descriptions() -> None:
     async def scenario() -> None:
         session, _ = session_of(troubled())
         session.terms = SessionTerms(task="the rules")

@@ -1,4 +1,4 @@
-"""The session of an operator under test: in this process, and over HTTP for any program."""
+"""Tests for the operator session, both in-process and over HTTP."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Trial:
         return [fields for each, fields in self.events if each is kind]
 
 
-def test_the_pager() -> None:
+def test_waiting_for_alerts() -> None:
     async def scenario() -> None:
         session = Trial().session
         waiting = asyncio.create_task(session.pages_after(0))
@@ -47,7 +47,7 @@ def test_the_pager() -> None:
     asyncio.run(scenario())
 
 
-def test_rules_bring_a_cluster_back() -> None:
+def test_rules_operator_restores_cluster() -> None:
     async def scenario() -> None:
         trial = Trial()
         working = asyncio.create_task(rules.operate(trial.session))
@@ -69,7 +69,7 @@ def test_rules_bring_a_cluster_back() -> None:
 PROGRAM = Path(__file__).parents[3] / "examples" / "on_call.py"
 
 
-def test_a_program_of_any_language() -> None:
+def test_external_program_uses_http_session() -> None:
     async def scenario() -> None:
         trial = Trial()
         async with serving(trial.session) as address:

@@ -1,4 +1,4 @@
-"""A probe write lies inside its region, is of a kind that the store takes there, and touches only a key of ours."""
+"""Tests that a probe write stays inside its region, is valid for the API version, and touches only a probe key."""
 
 import pytest
 from hypothesis import given
@@ -15,7 +15,7 @@ BOUNDS = st.lists(st.lists(st.sampled_from(b"\0\1amrtx\xff"), max_size=6).map(by
 
 
 @given(BOUNDS)
-def test_version_1(bounds):
+def test_api_v1_key_is_inside_region(bounds):
     start, end = bounds
     write = empty_write(start, end, NONCE, is_version_2=False)
     if write is None:
@@ -27,7 +27,7 @@ def test_version_1(bounds):
 
 
 @given(BOUNDS)
-def test_version_2(bounds):
+def test_api_v2_key_is_inside_region(bounds):
     start, end = (keys.encode(bound) if bound else b"" for bound in bounds)
     write = empty_write(start, end, NONCE, is_version_2=True)
     if write is None:
@@ -55,12 +55,12 @@ def test_version_2(bounds):
         (b"x\0\0\1", b""),
     ],
 )
-def test_the_usual_regions_of_version_2_have_room(start, end):
+def test_typical_api_v2_regions_can_be_probed(start, end):
     assert empty_write(start and keys.encode(start), end and keys.encode(end), NONCE, is_version_2=True)
 
 
 @pytest.mark.parametrize("is_version_2", [False, True])
-def test_a_long_start_key_gives_a_key_that_a_store_takes(is_version_2):
+def test_long_start_key_gives_key_within_size_limit(is_version_2):
     start = b"r" + b"k" * 8180
     _, request = empty_write(keys.encode(start), keys.encode(b"s"), NONCE, is_version_2=is_version_2)
     assert len(request.key) < 4096

@@ -1,4 +1,4 @@
-"""The members of an attached cluster, from PD's answers."""
+"""Tests for discovering the members of an attached cluster from PD's responses."""
 
 import pytest
 
@@ -22,11 +22,11 @@ def listed(*stores):
     ("told", "used"),
     [("0.0.0.0:9", "h:9"), ("[::]:9", "h:9"), ("127.0.0.1:9", "h:9"), ("", "h:20180"), ("other:9", "other:9")],
 )
-def test_a_status_address_is_never_this_machines_by_mistake(told, used):
+def test_wildcard_or_loopback_status_address_uses_store_host(told, used):
     assert listed({"id": 1, "address": "h:1", "status_address": told}).members[1].addresses["status"] == used
 
 
-def test_members_are_pd_that_started_and_the_newest_tikv_at_each_address():
+def test_listing_has_started_pds_and_newest_store_per_address():
     tiflash = {"id": 9, "address": "f:1", "labels": [{"key": "engine", "value": "tiflash_compute"}]}
     found = listed({"id": 7, "address": "h:1"}, {"id": 1, "address": "h:1", "state_name": "Offline"}, tiflash)
     pd, store = build_topology(found.members).members
@@ -38,7 +38,7 @@ def test_members_are_pd_that_started_and_the_newest_tikv_at_each_address():
 
 
 @pytest.mark.parametrize("address", ["h", "h:0", "h:70000", "h/x:1", "h\n:1"])
-def test_an_address_that_is_none_is_refused(address):
+def test_invalid_address_is_rejected(address):
     with pytest.raises(CallFailed, match="HOST:PORT was expected"):
         listed({"id": 1, "address": address})
 
@@ -54,12 +54,12 @@ def test_an_address_that_is_none_is_refused(address):
         (calls.TIMED_OUT, None, False, True),
     ],
 )
-def test_a_member_that_only_we_do_not_reach_is_not_down(kind, state, is_healthy, is_down):
+def test_timeout_alone_does_not_mark_member_down(kind, state, is_healthy, is_down):
     store = state and ObservedStore(1, "h:1", state, 0.0, 0, 0)
     assert bool(down_reason(kind and ProbeFailure(kind, "why"), store, is_healthy)) is is_down
 
 
-def test_a_list_that_was_cut_anywhere_has_its_count_and_whole_regions():
+def test_truncated_region_list_keeps_count_and_complete_regions():
     text = '{\n "count": 9,\n "regions": [{"id": 1, "peers": [{"id": 2}]},\n {"id": 3, "peers": [{"id": 4}]}'
     found = [bodies.parse_truncated_regions(text[:end]) for end in range(text.index("[") + 1, len(text) + 1)]
     assert {(one["count"], *(region["id"] for region in one["regions"])) for one in found} == {(9,), (9, 1), (9, 1, 3)}

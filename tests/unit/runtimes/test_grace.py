@@ -1,4 +1,4 @@
-"""A real PD gets the time that it needs to end without a quorum, and `down` waits for that."""
+"""Tests that `down` gives a real PD enough time to shut down without a quorum."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from drillyard.model.topology import PURPOSES, Role, Topology
 from drillyard.runtimes import containers
 from drillyard.runtimes.local import plans
 
-WITHOUT_QUORUM_S = 44  # four requests to etcd that time out, the lease, and the listeners
+WITHOUT_QUORUM_S = 44  # four etcd request timeouts, plus releasing the lease and closing the listeners
 
 
 def saved(directory: Path, pd: plans.Executable) -> plans.Plan:
@@ -23,7 +23,7 @@ def saved(directory: Path, pd: plans.Executable) -> plans.Plan:
     return plan
 
 
-def test_a_real_pd_has_time_to_end_without_a_quorum(tmp_path: Path) -> None:
+def test_real_pd_has_time_to_exit_without_quorum(tmp_path: Path) -> None:
     plan = saved(tmp_path, plans.Executable(REAL, ("pd-server",)))
     assert plan.grace_s(plan.topology.member("pd0")) > WITHOUT_QUORUM_S
     assert containers.GRACE_S[Role.PD] > WITHOUT_QUORUM_S

@@ -1,4 +1,4 @@
-"""Questions to a keeper: an answer that came while this process stood still counts, and silence is reported."""
+"""Tests for keeper request timeouts, including when the client process is suspended while it waits."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from drillyard.runtimes.local import keeper_client
 TIMEOUT_S = 0.2
 
 
-async def asked(socket: Path, *, answers: bool, pause_s: float = 0.0) -> dict[str, object]:
+async def request_status(socket: Path, *, answers: bool, pause_s: float = 0.0) -> dict[str, object]:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readline()
         if answers:
@@ -28,11 +28,11 @@ async def asked(socket: Path, *, answers: bool, pause_s: float = 0.0) -> dict[st
         return await keeper_client.send_request(socket, "status", timeout_s=TIMEOUT_S)
 
 
-def test_an_answer_that_came_during_a_pause_counts(tmp_path: Path) -> None:
-    answer = asyncio.run(asked(tmp_path / "socket", answers=True, pause_s=2 * TIMEOUT_S))
+def test_response_received_while_suspended_is_accepted(tmp_path: Path) -> None:
+    answer = asyncio.run(request_status(tmp_path / "socket", answers=True, pause_s=2 * TIMEOUT_S))
     assert answer == {"ok": True}
 
 
 def test_a_keeper_that_does_not_answer_is_reported(tmp_path: Path) -> None:
     with pytest.raises(KeeperFailed, match="is not responding"):
-        asyncio.run(asked(tmp_path / "socket", answers=False))
+        asyncio.run(request_status(tmp_path / "socket", answers=False))

@@ -30,7 +30,7 @@ def test_the_keeper_sends_answers_larger_than_the_socket_buffer(tmp_path, is_sto
     status, stop = b'{"id": 1, "do": "status"}\n', b'{"id": 2, "do": "stop-all"}\n'
     wakeups, writer = socket.socketpair()
     with (
-        tempfile.TemporaryDirectory() as folder,  # a short path
+        tempfile.TemporaryDirectory() as folder,  # Unix socket paths must be short
         SmallBuffers(socket.AF_UNIX) as listener,
         socket.socket(socket.AF_UNIX) as client,
         client.makefile("rb") as answers,

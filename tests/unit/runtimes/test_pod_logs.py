@@ -1,4 +1,4 @@
-"""Which log is shown for a member that is held down, while the pod's status lags behind its containers."""
+"""Tests for choosing a stopped member's log while the pod status lags behind its containers."""
 
 import asyncio
 from types import SimpleNamespace
@@ -22,7 +22,7 @@ ENDED, RUNS = {"terminated": {"exitCode": 137}}, {"running": {}}
         ({"containerID": "b", "state": RUNS, "lastState": ENDED}, True),
     ],
 )
-def test_it_is_that_of_its_last_run(status, is_restarted):
+def test_stopped_member_shows_log_of_last_run(status, is_restarted):
     async def get(kind, name):
         metadata = {"name": name, "annotations": hold_annotation("a", EndedBy.KILL, 1.0)}
         return {"metadata": metadata, "status": {"containerStatuses": [{"name": "tikv", **status}]}}

@@ -1,4 +1,4 @@
-"""Pods as members."""
+"""Tests for deriving member states and events from Kubernetes pods."""
 
 from dataclasses import replace
 from itertools import pairwise
@@ -12,7 +12,7 @@ from drillyard.model.member import DeployedMember, EndedBy
 from drillyard.model.topology import Role, Topology
 from drillyard.runtimes.kubernetes.records import PAUSE_ANNOTATION, build_member, events_between, hold_annotation
 
-MADE = "1970-01-01T00:16:40Z"  # second 1000
+MADE = "1970-01-01T00:16:40Z"  # Unix time 1000
 RUNS = {"running": {"startedAt": MADE}}
 KILLED = {"terminated": {"exitCode": 137, "reason": "Error", "startedAt": MADE, "finishedAt": MADE}}
 OOM = {"terminated": {**KILLED["terminated"], "reason": "OOMKilled"}}
@@ -60,11 +60,11 @@ HELD = hold_annotation("a", EndedBy.KILL, 1050.0)
         (member(unscheduled="1 node(s) didn't find available persistent volumes to bind"), "exited", EndedBy.UNBOUND),
     ],
 )
-def test_state_and_end(found, state, by):
+def test_member_state_and_exit_cause(found, state, by):
     assert (member_state_name(found), found.exit and found.exit.by) == (state, by)
 
 
-def test_a_crash_loop_keeps_how_the_last_run_ended():
+def test_crash_loop_keeps_last_exit():
     found = member(waiting("CrashLoopBackOff"), OOM, restarts=3)
     assert (found.is_in_crash_loop, found.starts, found.exit.signal, found.exit.is_oom) == (True, 4, 9, True)
     assert not member(KILLED).is_in_crash_loop

@@ -1,4 +1,4 @@
-"""What `render` prints for Kubernetes, TiDB Operator and tiup."""
+"""Tests for the files that `render` prints for Kubernetes, TiDB Operator and tiup."""
 
 import tomllib
 
@@ -50,7 +50,7 @@ def test_a_tidb_cluster_has_the_counts_and_settings():
     assert yaml.safe_load(tidb_cluster("basic", USUAL, None))["spec"]["tikv"]["config"] == ""
 
 
-def test_members_of_tiup_on_one_host_get_ports_of_their_own():
+def test_tiup_members_sharing_a_host_get_distinct_ports():
     found = yaml.safe_load(tiup_topology(USUAL))
     ports = [
         port
@@ -62,7 +62,7 @@ def test_members_of_tiup_on_one_host_get_ports_of_their_own():
     assert len(set(ports)) == len(ports) == 12
 
 
-def test_members_of_tiup_on_hosts_of_their_own_have_the_defaults():
+def test_tiup_members_on_separate_hosts_use_default_ports():
     text = 'profile = "upstream"\n[[pd]]\nname = "a"\nhost = "h1"\n'
     text += "".join(f'[[tikv]]\nname = "s{n}"\nhost = "h{n}"\n' for n in (1, 2, 3))
     assert yaml.safe_load(tiup_topology(parse_topology(text)))["tikv_servers"][1] == {
@@ -72,13 +72,13 @@ def test_members_of_tiup_on_hosts_of_their_own_have_the_defaults():
     }
 
 
-def test_stores_of_tiup_on_one_host_get_its_label():
+def test_tiup_stores_sharing_a_host_get_host_label():
     found = yaml.safe_load(tiup_topology(USUAL))
     assert found["server_configs"] == {"pd": {"replication.location-labels": ["host"]}}
     assert [one["config"]["server.labels.host"] for one in found["tikv_servers"]] == ["127.0.0.1"] * 3
 
 
-def test_location_labels_of_tiup_are_global_and_have_those_of_the_stores():
+def test_tiup_location_labels_are_global_and_cover_store_labels():
     text = '[pd-config]\nreplication.location-labels = ["zone", "rack"]\n[tikv-config]\nserver.labels.{} = "a"\n'
     found = yaml.safe_load(tiup_topology(parse_topology(text.format("rack"))))
     assert found["server_configs"] == {"pd": {"replication.location-labels": ["zone", "rack"]}}
@@ -96,6 +96,6 @@ def test_location_labels_of_tiup_are_global_and_have_those_of_the_stores():
         (lambda one: build_objects("a", one, PodSettings()), 'flags = ["--a\\n--b"]', "line break"),
     ],
 )
-def test_what_a_tool_cannot_express_is_refused(render, member, why):
+def test_unsupported_settings_are_rejected(render, member, why):
     with pytest.raises(Misuse, match=why):
         render(parse_topology(f'[[tikv]]\nname = "s"\n{member}\n'))

@@ -1,4 +1,4 @@
-"""Two programs in one home, in the orders in which one could damage what the other uses."""
+"""Tests for races between two programs that share a Drillyard home directory."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_a_deployment_of_another_program_is_not_taken_over(tmp_path: Path) -> No
         pass
 
 
-def test_an_owner_leaves_the_next_owner_of_its_name_alone(tmp_path: Path) -> None:
+def test_old_owner_does_not_release_new_owner_of_same_name(tmp_path: Path) -> None:
     home = Home(tmp_path)
     with home.own("a"):
         remove_data(home.directory("a"), StopReport("a", (), ()))
@@ -40,7 +40,7 @@ def test_an_owner_leaves_the_next_owner_of_its_name_alone(tmp_path: Path) -> Non
     second.release()
 
 
-def test_an_orphan_that_is_used_again_is_no_orphan(tmp_path: Path) -> None:
+def test_reused_cluster_is_no_longer_an_orphan(tmp_path: Path) -> None:
     home = Home(tmp_path)
     plan = asyncio.run(LocalRuntime(home).plan(name="a"))
     (plan.directory / owners.FILE).touch()
@@ -61,7 +61,7 @@ def test_trials_that_begin_together_get_folders_of_their_own(tmp_path: Path) -> 
     assert len({create_tape_directory(tmp_path) for _ in range(3)}) == 3
 
 
-def test_an_answer_goes_to_the_drill_that_is_named(tmp_path: Path) -> None:
+def test_session_is_found_by_cluster_name(tmp_path: Path) -> None:
     first, _ = (human._write_session_file(tmp_path, name, f"desk of {name}") for name in "ab")
     assert human.find_session_url(tmp_path, "a") == "desk of a"
     with pytest.raises(Misuse, match="--name"):

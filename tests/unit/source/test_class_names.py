@@ -1,6 +1,6 @@
-"""A class name stands for one thing in the whole package: whoever searches for it finds one definition.
+"""Checks that public class names are unique across the package, so that a search finds one definition.
 
-Only `wire/` is free of this rule: its messages have the names that their protocols give them.
+`wire/` is exempt because its message names come from the protocols.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ def public_classes(source: str) -> Iterator[str]:
             yield node.name
 
 
-def test_each_public_class_has_a_name_of_its_own() -> None:
+def test_public_class_names_are_unique() -> None:
     places = defaultdict(list)
     for path in sorted(SOURCE.rglob("*.py")):
         if PROTOCOLS not in path.parents:

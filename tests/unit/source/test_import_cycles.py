@@ -1,4 +1,4 @@
-"""No module imports itself through others, also not late or for types alone."""
+"""Checks that there are no import cycles, counting lazy and type-only imports."""
 
 from graphlib import TopologicalSorter
 

@@ -1,4 +1,4 @@
-"""Every test belongs to a lane, and the runner of the lanes reports, resumes and keeps the budget."""
+"""Tests that every test belongs to a lane, and that the lane runner reports, resumes and limits server counts."""
 
 import os
 import re
@@ -31,7 +31,7 @@ def test_every_entry_exists_and_is_in_one_lane():
     assert [entry for entry, count in Counter(ENTRIES).items() if count > 1] == []
 
 
-def test_the_gate_runs_its_lanes_and_one_cluster_at_a_time():
+def test_ci_runs_gate_lanes_with_one_cluster_at_a_time():
     gate = {name: lane for name, lane in LANES.items() if lane.run_by == "gate"}
     essential = re.search(r"'' *\) lanes (.*) ;;", (ROOT / "yard").read_text())[1].split()
     others = re.search(r"^\./yard test\n\./yard lanes (.*)$", (ROOT / ".ci" / "run").read_text(), re.M)[1].split()
@@ -61,7 +61,7 @@ def test_a_server_is_known_by_its_data_directory(command, expected):
 
 
 class Project:
-    """A checkout with tests and lanes of its own. Each test notes that it ran."""
+    """A temporary repository with its own tests and lanes. Each of its tests logs that it ran."""
 
     def __init__(self, root):
         self.root = root

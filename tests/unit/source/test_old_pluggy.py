@@ -1,4 +1,4 @@
-"""Whoever has drillyard installed loads its pytest plugin, also with an older pytest."""
+"""Checks that the pytest plugin loads under old pytest versions, since pytest loads it automatically."""
 
 from __future__ import annotations
 

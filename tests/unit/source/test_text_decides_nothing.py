@@ -1,7 +1,7 @@
-"""No decision reads text that was written for people: each sentence may be reworded without a change of behaviour.
+"""Checks that no logic depends on human-readable text, so that messages can be reworded safely.
 
-Each fact has a field of its own. This test looks at the source for comparisons, searches and regular expressions on the
-fields that hold sentences, and on variables that were taken from them.
+Code must use structured fields instead. The test scans the source for comparisons, searches and regular expressions
+applied to message fields, or to variables assigned from them.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 SOURCE = Path(__file__).parents[3] / "src" / "drillyard"
-# The emulator and the wire format have no such fields. Clients read what servers and Docker answer: no text of ours.
-ELSEWHERE = ("emulator", "wire", "clients", "conformance", "runtimes/compose/docker.py")
-# Fields that hold sentences, of whatever record.
+# Exempt code, which either has no message fields or parses the output of servers and Docker.
+EXEMPT_PATHS = ("emulator", "wire", "clients", "conformance", "runtimes/compose/docker.py")
+# Names of attributes that hold human-readable text, on any class.
 TEXTS = {
     "text",
     "note",
@@ -32,15 +32,15 @@ TEXTS = {
 }
 SEARCHES = {"startswith", "endswith", "find", "rfind", "index", "count", "partition", "rpartition", "split"}
 EXPRESSIONS = {"search", "match", "fullmatch", "findall", "finditer"}
-# A function that may read text, and why.
+# Functions that may inspect text, each with the reason.
 ALLOWED = {
-    "_parse_legacy_note": "journals of 0.1.0 have these facts in the note alone",
-    "record_note": "the ledger writes a note when it has changed",
+    "_parse_legacy_note": "version 0.1.0 journals store these facts only in the note",
+    "record_note": "the ledger writes a note only if it has changed",
 }
 
 
-class Reader(ast.NodeVisitor):
-    """Finds decisions on text in one function or module."""
+class TextUseFinder(ast.NodeVisitor):
+    """Finds expressions that compare or search human-readable text."""
 
     def __init__(self) -> None:
         self.found: list[tuple[int, str]] = []
@@ -83,7 +83,7 @@ class Reader(ast.NodeVisitor):
         self.generic_visit(node)
 
     def _comprehension(self, node: ast.GeneratorExp | ast.ListComp | ast.SetComp | ast.DictComp) -> None:
-        for generator in node.generators:  # what they bind is used in what stands before them
+        for generator in node.generators:  # visit these first, because the element uses their variables
             self.visit(generator)
         self.generic_visit(node)
 
@@ -119,24 +119,24 @@ def _is_empty(node: ast.AST) -> bool:
 
 
 def _is_sentence(node: ast.AST) -> bool:
-    """A constant of several words: no name and no value has a space in it."""
+    """True for a string constant with several words. Identifiers and enumerated values contain no spaces."""
     return isinstance(node, ast.Constant) and isinstance(node.value, str) and " " in node.value.strip()
 
 
 def decisions(source: str) -> list[tuple[int, str]]:
-    reader = Reader()
+    reader = TextUseFinder()
     reader.visit(ast.parse(source))
     return sorted(set(reader.found))
 
 
 def sources() -> Iterator[Path]:
     for path in sorted(SOURCE.rglob("*.py")):
-        if not path.relative_to(SOURCE).as_posix().startswith(ELSEWHERE):
+        if not path.relative_to(SOURCE).as_posix().startswith(EXEMPT_PATHS):
             yield path
 
 
 @pytest.mark.parametrize("path", list(sources()), ids=lambda path: path.relative_to(SOURCE).as_posix())
-def test_no_decision_reads_text(path: Path) -> None:
+def test_no_logic_depends_on_message_text(path: Path) -> None:
     assert decisions(path.read_text()) == []
 
 
@@ -153,7 +153,7 @@ def test_no_decision_reads_text(path: Path) -> None:
         "if margin.unknown == (NO_PD_ANSWERS,): pass",
     ],
 )
-def test_a_decision_on_text_is_found(source: str) -> None:
+def test_logic_on_message_text_is_detected(source: str) -> None:
     assert decisions(source)
 
 
@@ -161,5 +161,5 @@ def test_a_decision_on_text_is_found(source: str) -> None:
     "source",
     ['told = cause.text if cause.text != "" else "-"', "print(lack.text)", "if lack.kind == other.kind: pass"],
 )
-def test_other_uses_of_text_are_free(source: str) -> None:
+def test_other_uses_of_text_are_allowed(source: str) -> None:
     assert decisions(source) == []

@@ -1,4 +1,4 @@
-"""./yard in a fresh checkout, with stand-ins for Python and uv."""
+"""Tests for `./yard` in a fresh checkout, using fake Python and uv executables."""
 
 from __future__ import annotations
 
@@ -56,8 +56,8 @@ def test_packages_are_installed_through_a_proxy_with_a_certificate_of_its_own(tm
     assert done.stderr.count("trying again with the system's certificate store") == 2
 
 
-def python_of(path, minor):
-    """Reports this version. It cannot make a virtual environment, so ./yard ends after it has chosen."""
+def write_fake_python(path, minor):
+    """Write a fake Python 3.`minor`. It cannot create a virtual environment, so `./yard` exits after choosing it."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(f"""#!/bin/sh
 case $1 in
@@ -69,9 +69,9 @@ esac
     path.chmod(0o755)
 
 
-def choice(checkout, pythons, **environment):
+def run_with_pythons(checkout, pythons, **environment):
     for name, minor in pythons.items():
-        python_of(checkout / "bin" / name, minor)
+        write_fake_python(checkout / "bin" / name, minor)
     for name in ("dirname", "rm"):
         (checkout / "bin" / name).symlink_to(shutil.which(name))
     shutil.copy(ROOT / "yard", checkout)
@@ -80,23 +80,23 @@ def choice(checkout, pythons, **environment):
 
 
 @pytest.mark.parametrize("minor", range(10, 17))
-def test_it_takes_the_pythons_that_the_project_installs_on(tmp_path, minor):
+def test_accepts_exactly_the_supported_python_versions(tmp_path, minor):
     supported = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"])
     expected = f"creating .venv with Python 3.{minor}" if f"3.{minor}" in supported else "no Python 3.11 to 3.14 found"
-    assert expected in choice(tmp_path, {"python3": minor})
+    assert expected in run_with_pythons(tmp_path, {"python3": minor})
 
 
-def test_a_python_that_is_too_new_is_passed_over_also_in_an_existing_venv(tmp_path):
-    python_of(tmp_path / ".venv" / "bin" / "python", 15)
-    assert "creating .venv with Python 3.14" in choice(tmp_path, {"python3": 15, "python3.14": 14})
+def test_too_new_python_is_skipped_even_in_existing_venv(tmp_path):
+    write_fake_python(tmp_path / ".venv" / "bin" / "python", 15)
+    assert "creating .venv with Python 3.14" in run_with_pythons(tmp_path, {"python3": 15, "python3.14": 14})
 
 
 @pytest.mark.parametrize(("minor", "expected"), [(13, "with Python 3.13"), (15, "is not Python 3.11 to 3.14")])
-def test_a_named_python_is_taken_or_refused(tmp_path, minor, expected):
-    assert expected in choice(tmp_path, {"python3": 11, "my python": minor}, YARD_PYTHON="my python")
+def test_yard_python_variable_is_validated(tmp_path, minor, expected):
+    assert expected in run_with_pythons(tmp_path, {"python3": 11, "my python": minor}, YARD_PYTHON="my python")
 
 
-def test_the_tests_that_it_names_are_there() -> None:
+def test_referenced_lanes_and_test_paths_exist() -> None:
     text = (ROOT / "yard").read_text()
     lanes = {name for names in re.findall(r"\) lanes ([a-z -]+) ;;", text) for name in names.split()}
     assert lanes == set(read_lanes()) - {"overloaded", "long"}

@@ -1,4 +1,4 @@
-"""Keeping an Alertmanager informed that refuses at times."""
+"""Tests for sending alerts to an Alertmanager that sometimes returns errors."""
 
 from __future__ import annotations
 
@@ -19,11 +19,16 @@ def event(member: str, change: IncidentChange = IncidentChange.OPENED) -> Incide
     return IncidentEvent(2.0, change, Incident(Finding(Symptom.STORE_DOWN, "away", member), 1.0, 2.0, is_open=True))
 
 
-def inform(events: Sequence[IncidentEvent], statuses: Sequence[int], wanted: int) -> tuple[list[list[str]], list[str]]:
-    """The first requests, each by the members whose alerts it had, a closed one in brackets; and complaints. The server
-    answers with these statuses, then with 200. The next event comes after an answer."""
+def send_events(
+    events: Sequence[IncidentEvent], statuses: Sequence[int], wanted: int
+) -> tuple[list[list[str]], list[str]]:
+    """Send `events` to a fake Alertmanager, and return the first `wanted` requests and the reported errors.
+
+    Each request is a list of member names, with resolved alerts in parentheses. The server responds with `statuses`
+    and then with 200. Each successful request triggers the next event.
+    """
     requests: list[list[str]] = []
-    complaints: list[str] = []
+    errors: list[str] = []
     left, coming = list(statuses), list(events)
 
     async def scenario() -> None:
@@ -43,12 +48,12 @@ def inform(events: Sequence[IncidentEvent], statuses: Sequence[int], wanted: int
 
         async with run_http_server(answer) as port:
             server = Receiver.from_url(f"http://127.0.0.1:{port}/prefix/")
-            async with Alertmanager(server, "default", complaints.append) as informer:
+            async with Alertmanager(server, "default", errors.append) as informer:
                 informer.on_change(coming.pop(0))
                 await is_enough.wait()
 
     asyncio.run(scenario())
-    return requests[:wanted], complaints
+    return requests[:wanted], errors
 
 
 @pytest.fixture(autouse=True)
@@ -56,20 +61,20 @@ def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(alertmanager, "PAUSE_S", 0.01)
 
 
-def test_an_alert_is_sent_with_the_others_until_its_end_was_accepted() -> None:
+def test_alert_is_resent_until_its_resolution_is_accepted() -> None:
     events = [event("tikv0"), event("tikv1"), event("tikv0", IncidentChange.CLOSED), event("tikv2")]
-    requests, complaints = inform(events, [], 4)
+    requests, errors = send_events(events, [], 4)
     assert requests == [["tikv0"], ["tikv0", "tikv1"], ["(tikv0)", "tikv1"], ["tikv1", "tikv2"]]
-    assert complaints == []
+    assert errors == []
 
 
-def test_what_is_refused_is_sent_again_and_reported_once() -> None:
-    requests, complaints = inform([event("tikv0")], [503, 503], 3)
+def test_rejected_request_is_retried_and_reported_once() -> None:
+    requests, errors = send_events([event("tikv0")], [503, 503], 3)
     assert requests == [["tikv0"]] * 3
-    assert len(complaints) == 1
-    assert complaints[0].endswith(" returned HTTP 503")
+    assert len(errors) == 1
+    assert errors[0].endswith(" returned HTTP 503")
 
 
-def test_an_open_incident_is_sent_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_open_incident_is_refreshed_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(alertmanager, "REFRESH_S", 0.01)
-    assert inform([event("tikv0")], [], 3)[0] == [["tikv0"]] * 3
+    assert send_events([event("tikv0")], [], 3)[0] == [["tikv0"]] * 3

@@ -1,4 +1,4 @@
-"""Incidents as messages of Alertmanager's webhook."""
+"""Tests for formatting incidents as Alertmanager webhook payloads."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ def test_a_closed_incident_resolves_the_same_alert() -> None:
 
 
 @pytest.mark.parametrize("symptom", Symptom)
-def test_every_incident_has_a_meaning(symptom: Symptom) -> None:
+def test_every_symptom_has_a_description(symptom: Symptom) -> None:
     assert ALERT_DETAILS[symptom].description
 
 
-def test_an_incident_of_the_whole_cluster_names_no_member() -> None:
+def test_cluster_wide_incident_has_no_member_label() -> None:
     whole = Incident(Finding(Symptom.WRITES_FAIL, "a write failed"), 1.0, 1.0, is_open=True)
     assert (
         "member"

@@ -1,4 +1,4 @@
-"""What a watcher saw, as Prometheus reads it."""
+"""Tests for the Prometheus metrics that `watch` exports."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ DOWN = "drillyard_data_path_down_seconds_total"
 
 
 def samples(seen: WatchMetrics, name: str) -> dict[tuple[str, ...], float]:
-    """The samples of one metric by their labels, without the deployment's."""
+    """Return a metric's samples keyed by their label values, excluding the `deployment` label."""
     found = {}
     for family in text_string_to_metric_families(seen.render()):
         for sample in family.samples:
@@ -24,13 +24,13 @@ def samples(seen: WatchMetrics, name: str) -> dict[tuple[str, ...], float]:
     return found
 
 
-def test_a_gate_is_open_closed_or_absent() -> None:
+def test_health_check_metric_is_one_zero_or_absent() -> None:
     gates = WELL | {HealthCheck.STORES_UP: CheckStatus.VIOLATED, HealthCheck.DATA_PATH: CheckStatus.UNKNOWN}
     found = samples(WatchMetrics("default").after_observation(1.0, gates), "drillyard_gate_open")
     assert found == {("processes",): 1, ("pd-quorum",): 1, ("timestamps",): 1, ("stores-up",): 0, ("replicated",): 1}
 
 
-def test_incidents_are_there_while_they_are_open() -> None:
+def test_only_open_incidents_are_exported() -> None:
     def event(change: IncidentChange, finding: Finding) -> IncidentEvent:
         return IncidentEvent(1.0, change, Incident(finding, 1.0, 1.0, is_open=True))
 
@@ -46,7 +46,7 @@ def test_incidents_are_there_while_they_are_open() -> None:
     assert samples(seen, "drillyard_incident_open") == {("writes-fail", ""): 1}
 
 
-def test_a_fault_is_there_once() -> None:
+def test_duplicate_faults_are_exported_once() -> None:
     text = WatchMetrics("default").render([("latency", "tikv1"), ("latency", "tikv1"), ("pause", "pd0")])
     assert [line for line in text.splitlines() if line.startswith("drillyard_fault_active")] == [
         'drillyard_fault_active{deployment="default",kind="latency",member="tikv1"} 1',

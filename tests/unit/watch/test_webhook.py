@@ -1,4 +1,4 @@
-"""Delivering incidents to web servers that refuse, fail or stay silent."""
+"""Tests for delivering incidents to webhook servers that reject requests, fail or do not respond."""
 
 from __future__ import annotations
 
@@ -21,10 +21,12 @@ def event(member: str, change: IncidentChange = IncidentChange.OPENED) -> Incide
 
 
 def deliver(events: Sequence[IncidentEvent], statuses: Sequence[int]) -> tuple[list[tuple[str, str]], list[str]]:
-    """What a server received that answers with these statuses, then with 200, and what was complained about. Status 0
-    is no answer."""
+    """Send `events` to a fake server, and return the alerts that it received and the reported errors.
+
+    The server responds with `statuses` and then with 200. Status 0 closes the connection without a response.
+    """
     received: list[tuple[str, str]] = []
-    complaints: list[str] = []
+    errors: list[str] = []
     left = list(statuses)
 
     async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -40,15 +42,13 @@ def deliver(events: Sequence[IncidentEvent], statuses: Sequence[int]) -> tuple[l
     async def scenario() -> None:
         server = await asyncio.start_server(accept, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
-        async with Webhook(
-            Receiver.from_url(f"http://127.0.0.1:{port}/x?token=1"), "default", complaints.append
-        ) as sender:
+        async with Webhook(Receiver.from_url(f"http://127.0.0.1:{port}/x?token=1"), "default", errors.append) as sender:
             for one in events:
                 sender.on_change(one)
         server.close()
 
     asyncio.run(scenario())
-    return received, complaints
+    return received, errors
 
 
 @pytest.fixture(autouse=True)
@@ -57,30 +57,30 @@ def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(webhook, "LEAVE_S", 60.0)
 
 
-def test_what_is_queued_at_the_end_is_sent_once_and_in_order() -> None:
+def test_queue_is_flushed_in_order_on_exit() -> None:
     events = [event("tikv0"), event("tikv1"), event("tikv0", IncidentChange.CLOSED)]
     assert deliver(events, []) == ([("firing", "tikv0"), ("firing", "tikv1"), ("resolved", "tikv0")], [])
 
 
-def test_a_server_that_fails_is_asked_again() -> None:
+def test_transient_errors_are_retried() -> None:
     assert deliver([event("tikv0")], [503, 429]) == ([("firing", "tikv0")] * 3, [])
 
 
 @pytest.mark.parametrize("status", [0, 400, 302])
-def test_what_may_have_arrived_or_is_refused_is_not_sent_again(status: int) -> None:
-    received, complaints = deliver([event("tikv0"), event("tikv1")], [status])
+def test_rejected_or_possibly_delivered_message_is_not_retried(status: int) -> None:
+    received, errors = deliver([event("tikv0"), event("tikv1")], [status])
     assert received == [("firing", "tikv0"), ("firing", "tikv1")]
-    assert len(complaints) == 1
-    assert complaints[0].startswith("webhook: store-down/tikv0 (opened) was not delivered: 127.0.0.1:")
+    assert len(errors) == 1
+    assert errors[0].startswith("webhook: store-down/tikv0 (opened) was not delivered: 127.0.0.1:")
 
 
-def test_a_server_that_is_away_is_reported_once_for_each_message(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_server_is_reported_once_per_message(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(webhook, "LEAVE_S", 0.3)
-    complaints: list[str] = []
+    errors: list[str] = []
 
     async def watch() -> None:
         receiver = Receiver.from_url(f"http://127.0.0.1:{free_port()}")
-        async with Webhook(receiver, "default", complaints.append) as sender:
+        async with Webhook(receiver, "default", errors.append) as sender:
             sender.on_change(event("tikv0"))
             sender.on_change(event("tikv1"))
             await asyncio.Event().wait()
@@ -93,8 +93,8 @@ def test_a_server_that_is_away_is_reported_once_for_each_message(monkeypatch: py
         assert watching.cancelled()
 
     asyncio.run(interrupted())
-    assert [line.split()[1] for line in complaints] == ["store-down/tikv0", "store-down/tikv1"]
-    assert all("nothing is listening at 127.0.0.1:" in line for line in complaints)
+    assert [line.split()[1] for line in errors] == ["store-down/tikv0", "store-down/tikv1"]
+    assert all("nothing is listening at 127.0.0.1:" in line for line in errors)
 
 
 def test_urls() -> None:

@@ -1,4 +1,4 @@
-"""The document of the live page: one file, whose script is its own, and that makes no HTML of data."""
+"""Tests that the dashboard is a single file, runs only its own script, and never treats data as HTML."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from drillyard.html.markup import page
 from drillyard.web.document import ASSETS_DIR, render_dashboard
 
 
-def test_it_is_one_file_and_runs_only_its_own_script() -> None:
+def test_dashboard_is_self_contained_and_allows_only_own_script() -> None:
     document = render_dashboard("x")
     assert "script-src 'sha256-" in document
     assert not re.search(r"""(?:src|href)=["']""", document)
@@ -29,7 +29,7 @@ def test_data_never_becomes_html() -> None:
     assert not re.search(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|DOMParser", script)
 
 
-def test_a_missing_extra_is_named_with_its_command() -> None:
+def test_missing_extra_gives_install_command() -> None:
     with pytest.raises(Misuse) as refused, require_extra("web"):
         importlib.import_module("a_package_that_is_not_there")
     assert refused.value.fix == "run `pip install '.[web]'` in your Drillyard checkout"

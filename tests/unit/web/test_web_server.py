@@ -1,4 +1,4 @@
-"""Who may ask the server of the live page, what it answers, and how it acts."""
+"""Tests for the dashboard server: access control, responses and actions."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ STATES: list[State] = [{"at": 1, "members": ["a"]}, {"at": 2, "members": ["a"]},
 
 
 class Site:
-    """The server with a cluster that only remembers what was asked of it."""
+    """The dashboard app, backed by a fake cluster that records its requests."""
 
     def __init__(self, policy: Policy = Policy.SAFE) -> None:
         self.cluster = troubled()
@@ -53,7 +53,7 @@ class Site:
         return asyncio.run(send())
 
 
-def test_only_who_knows_the_token_gets_anything() -> None:
+def test_token_is_required() -> None:
     site = Site()
     assert site.ask("GET", "/secret/").text == "<p>page</p>"
     for path in ("/", "/state", "/other/state", "/secre/state"):
@@ -68,7 +68,7 @@ def test_only_answers_are_sent_to_a_trial() -> None:
     assert (refused.status_code, refused.json()) == (400, {"error": "unknown cause"})
 
 
-def test_pages_of_other_sites_are_refused() -> None:
+def test_cross_origin_requests_are_rejected() -> None:
     site = Site()
     order = {"name": "start", "arguments": {"member": "tikv1"}}
     for headers in ({"Origin": "http://evil.example"}, {"Origin": "null"}, {"Host": "evil.example:8000"}):
@@ -78,14 +78,14 @@ def test_pages_of_other_sites_are_refused() -> None:
     assert site.ask("GET", "/secret/state", Host="localhost:8000", Origin="http://localhost:8000").status_code == 200
 
 
-def test_events_bring_all_parts_first_and_then_what_changed() -> None:
+def test_event_stream_sends_full_state_then_changes() -> None:
     answer = Site().ask("GET", "/secret/events")
     assert answer.headers["content-type"].startswith("text/event-stream")
     told = [json.loads(line.removeprefix("data: ")) for line in answer.text.splitlines() if line]
     assert told == [STATES[0], {"at": 2}, {"members": ["b"]}]
 
 
-def test_logs_are_data_with_their_marks() -> None:
+def test_logs_are_returned_as_json_with_highlights() -> None:
     site = Site()
     assert site.ask("GET", "/secret/logs/tikv1").json() == {"lines": [["error", f"[ERROR] {HOSTILE}"], ["", "well"]]}
     missing = site.ask("GET", "/secret/logs/tikv9")
@@ -103,7 +103,7 @@ def test_an_action_is_predicted_before_it_is_done() -> None:
     assert site.cluster.asked == [("start", "tikv1")]
 
 
-def test_what_costs_a_quorum_needs_consent_for_this_very_action() -> None:
+def test_quorum_breaking_action_needs_consent_each_time() -> None:
     site = Site()
     order = {"name": "restart", "arguments": {"member": "tikv0"}}
     assert site.ask("POST", "/secret/predict", order).json()["needs_consent"]
@@ -113,7 +113,7 @@ def test_what_costs_a_quorum_needs_consent_for_this_very_action() -> None:
     assert site.cluster.asked == [("restart", "tikv0")]
 
 
-def test_a_page_for_looking_changes_nothing() -> None:
+def test_read_only_dashboard_rejects_changes() -> None:
     site = Site(Policy.LOOK)
     order = {"name": "start", "arguments": {"member": "tikv1"}, "consent": True}
     assert site.ask("POST", "/secret/act", order).json()["outcome"] == "refused"
@@ -121,7 +121,7 @@ def test_a_page_for_looking_changes_nothing() -> None:
     assert site.cluster.asked == []
 
 
-def test_orders_that_are_none() -> None:
+def test_malformed_action_requests_are_rejected() -> None:
     site = Site()
     for body in ([], {"arguments": 1}):
         assert site.ask("POST", "/secret/act", body).status_code == 400

@@ -1,4 +1,4 @@
-"""What the live page says: what is wrong, what it cost, what to do, and where the regions are."""
+"""Tests for the dashboard state: the headline, client impact, suggested actions, regions and timeline."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from drillyard.health.incidents import Finding, Incident, Symptom
 from drillyard.web.state import DashboardData, DiagnosedIncident, RecordedOperatorAction, build_state
 
 
-def test_before_the_first_look_there_is_only_a_name() -> None:
+def test_state_before_first_observation() -> None:
     assert build_state(DashboardData("x")) == {"deployment": "x", "program": "drillyard", "at": None}
 
 
@@ -32,9 +32,9 @@ def test_a_healthy_cluster() -> None:
     json.dumps(state)
 
 
-def test_a_killed_store_is_named_with_its_cost_and_its_fix() -> None:
+def test_killed_store_is_shown_with_impact_and_fix() -> None:
     head = build_state(killed())["head"]
-    assert head["title"] == "tikv1 was ended by an outside signal (SIGKILL)"
+    assert head["title"] == "tikv1 was terminated by an external signal (SIGKILL)"
     assert head["cost"] == "Clients could not write to some keys for 1.3 s."
     assert (head["tone"], head["members"], head["fix"]) == ("warn", ["tikv1"], "`drillyard start tikv1`")
     assert head["meaning"] == ["A region stays available as long as a majority of its replicas are up."]
@@ -54,26 +54,26 @@ def test_the_main_button_fits_the_members_state_and_a_trial_has_none() -> None:
     assert offers(killed()) == offers(killed(may_act=True, trial=PublicTrialStatus())) == []
 
 
-def test_an_outage_that_goes_on_is_worse() -> None:
+def test_ongoing_outage_has_bad_tone() -> None:
     head = build_state(killed(gaps=(replace(GAP, ends=None, length_s=3.1),)))["head"]
     assert head["tone"] == "bad"
-    assert head["cost"] == "Clients cannot write to some keys, for 3.1 s now."
+    assert head["cost"] == "Clients have been unable to write to some keys for 3.1 s."
 
 
-def test_a_cluster_that_is_down_is_brought_up() -> None:
+def test_down_cluster_suggests_up() -> None:
     down = replace(TROUBLE, text="x is down", is_down=True, next_command="./yard up")
     head = build_state(killed(trouble=down))["head"]
     assert (head["title"], head["fix"]) == ("x is down", "`./yard up`")
 
 
-def test_the_last_incident_is_told_when_it_is_over() -> None:
+def test_last_resolved_incident_is_shown() -> None:
     over = replace(DOWN, incident=replace(DOWN.incident, is_open=False))
     last = build_state(killed(picture=picture(), trouble=None, episodes=(over,)))["head"]["last"]
     assert (last["text"], last["at"], last["end"]) == (DOWN.text, NOW - 3, NOW)
     assert last["cost"] == "Clients could not write to some keys for 1.3 s."
 
 
-def test_incidents_that_overlapped_are_one_trouble() -> None:
+def test_overlapping_incidents_are_merged() -> None:
     def over(symptom: Symptom, first: float, last: float) -> DiagnosedIncident:
         return DiagnosedIncident(Incident(Finding(symptom, symptom.value), NOW - first, NOW - last))
 
@@ -88,11 +88,11 @@ def test_incidents_that_overlapped_are_one_trouble() -> None:
     assert (last["text"], last["at"], last["end"]) == (DOWN.text, NOW - 31, NOW - 10)
 
 
-def test_a_member_offers_what_the_door_would_do_now() -> None:
+def test_member_actions_depend_on_state_and_role() -> None:
     def offers(known: DashboardData) -> dict[str, list[str]]:
         return {one["name"]: one["can"] for one in build_state(known)["members"]}
 
-    assert offers(killed())["tikv1"] == [], "nobody may act"
+    assert offers(killed())["tikv1"] == [], "a read-only dashboard offers no actions"
     found = offers(killed(may_act=True))
     assert "start" in found["tikv1"]
     assert "restart" not in found["tikv1"]
@@ -101,13 +101,13 @@ def test_a_member_offers_what_the_door_would_do_now() -> None:
     assert "evict-leaders" not in found["pd0"]
 
 
-def test_regions_are_told_by_the_places_of_their_stores() -> None:
+def test_region_rows_use_store_indexes() -> None:
     regions = build_state(DashboardData("x", picture=picture(count=3)))["regions"]
     assert regions["stores"] == list(TIKVS)
     assert regions["rows"] == [[2, 0, [0, 1, 2], []], [3, 1, [0, 1, 2], [2]], [4, 2, [0, 1, 2], []]]
 
 
-def test_everything_that_happened_is_on_one_time_line() -> None:
+def test_timeline_merges_all_event_kinds() -> None:
     wanted = Intent("x", "kill", "tikv1", {}, None, (), {})
     fault = FaultEntry(1, wanted, FaultState.IN_EFFECT, NOW - 4, "process 7 ended", "", "", NOW - 4)
     act = RecordedOperatorAction(NOW - 1, "start", {"member": "tikv1"}, "it is away", "done", "")
@@ -117,13 +117,13 @@ def test_everything_that_happened_is_on_one_time_line() -> None:
     assert events[3]["text"] == "start tikv1: done. Reason: it is away"
 
 
-def test_the_load_is_part_of_the_cost() -> None:
+def test_impact_includes_load_failures() -> None:
     load = tuple(
         LoadSecond(NOW - ago, 100, 2 if ago == 2 else 0, 1.0, 1250.0 if ago == 1 else 9.0) for ago in (9, 2, 1)
     )
     state = build_state(killed(load=load))
     assert state["load"][0] == [NOW - 9, 100, 0, 1.0, 9.0]
-    assert state["head"]["cost"].endswith("2 operations of the load failed; the slowest took 1.2 s.")
+    assert state["head"]["cost"].endswith("2 operations in the workload failed; the slowest took 1.2 s.")
 
 
 def load_with_failures(seconds_ago: int, failed: int = 12) -> tuple[LoadSecond, ...]:

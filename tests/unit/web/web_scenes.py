@@ -1,4 +1,4 @@
-"""What the live page is made of: a healthy cluster of six, and one whose tikv1 was killed."""
+"""Sample dashboard data for a healthy six-member cluster and for a cluster in which tikv1 was killed."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ from drillyard.web.state import DashboardData, DiagnosedIncident
 from tests.support.readiness_scenes import NOW, STARTED, TIKVS, healthy_observation, make_reading
 
 KILLED = {"running": False, "pid": None, "exit": Exit(None, 9, asked=False, at=NOW - 3)}
-CAUSE = Cause("killed", "tikv1 was ended by an outside signal (SIGKILL)", "kept", "`drillyard start tikv1`", ("tikv1",))
+CAUSE = Cause(
+    "killed", "tikv1 was terminated by an external signal (SIGKILL)", "kept", "`drillyard start tikv1`", ("tikv1",)
+)
 TROUBLE = Problem(ReportOutcome.NOT_READY, "x is not ready", cause=CAUSE)
 DOWN = DiagnosedIncident(
     Incident(Finding(Symptom.STORE_DOWN, "tikv1 does not serve", "tikv1"), NOW - 3, NOW, True), CAUSE
@@ -28,7 +30,7 @@ GAP = ServiceGap(NOW - 3.1, NOW - 1.8, 1.3, 4, "tikv1", "tikv0")
 
 
 def regions(count: int = 1) -> ObservedRegions:
-    """Led by the stores in turn; of the second the last peer is down."""
+    """Return `count` regions with leaders assigned round-robin. The second region's last peer is down."""
     found = []
     for number in range(count):
         peers = tuple(ObservedPeer(10 * number + store, store, PeerRole.VOTER) for store in (1, 2, 3))
@@ -38,7 +40,7 @@ def regions(count: int = 1) -> ObservedRegions:
 
 
 def picture(count: int = 1, **changes: dict[str, Any]) -> ClusterStatus:
-    """`changes` are fields of members."""
+    """Return a cluster status with `count` regions. `changes` maps member names to field overrides."""
     members = []
     for member in STARTED.members:
         usual: dict[str, Any] = {"running": True, "pid": 100, "started_at": NOW - 60}
@@ -52,7 +54,7 @@ def picture(count: int = 1, **changes: dict[str, Any]) -> ClusterStatus:
 
 
 def killed(**more: Any) -> DashboardData:
-    """A store was killed three seconds ago, and one region could not be written for 1.3 s."""
+    """Return dashboard data in which tikv1 was killed 3 s ago, causing a 1.3 s write outage in one region."""
     wanted: dict[str, Any] = {"picture": picture(tikv1=KILLED), "trouble": TROUBLE, "episodes": (DOWN,), "gaps": (GAP,)}
     return DashboardData("x", **(wanted | more))
 

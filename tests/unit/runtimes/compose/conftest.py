@@ -1,4 +1,4 @@
-"""Tests in which the caller's environment shapes no Compose file and finds no relay."""
+"""Clears the environment variables that would affect the Compose file or the relay."""
 
 from __future__ import annotations
 

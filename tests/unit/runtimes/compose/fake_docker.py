@@ -1,7 +1,7 @@
-"""A `docker` command that says what a test wants it to say, and the records of containers that a daemon would give.
+"""A fake `docker` command, and sample container records.
 
-It is a small shell script: arguments that fit a pattern of the shell are answered with a text and an exit code, or with
-lines of shell. Every call is written down.
+The command is a generated shell script that logs every call and matches its arguments against glob patterns. A match
+either prints canned output or runs a shell snippet.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from drillyard.runtimes.compose.docker import PROJECT, SERVICE, Container, Docke
 
 ID = "4f8c3e2ab1d09c7de5f60718293a4b5c6d7e8f90a1b2c3d4e5f60718293a4b5c"
 STARTED = "2026-09-20T08:15:30.123456789Z"
-NOW = "2026-09-20T09:00:00.123456789Z"  # by the daemon's clock
+NOW = "2026-09-20T09:00:00.123456789Z"  # the daemon's current time
 ZERO = "0001-01-01T00:00:00Z"
 
 
 class FakeDocker:
-    """A program in `directory`; the first answer whose pattern fits is given, so say the special before the usual."""
+    """A fake `docker` executable in `directory`. The first matching pattern wins, so add specific patterns first."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -38,35 +38,35 @@ class FakeDocker:
 
     @property
     def calls(self) -> list[str]:
-        """The arguments of every call, each on one line."""
+        """The calls so far, each as a string of space-separated arguments."""
         return self.called.read_text().splitlines() if self.called.exists() else []
 
-    def says(self, pattern: str, out: object = "", *, err: str = "", code: int = 0) -> None:
-        """Answer calls whose arguments fit with this text (or JSON of what is no text)."""
+    def respond(self, pattern: str, out: object = "", *, err: str = "", code: int = 0) -> None:
+        """Respond to calls that match `pattern` with `out`, which is encoded as JSON unless it is a string."""
         text = out if isinstance(out, str) else json.dumps(out)
         shell = f"printf %s {shlex.quote(text)}; printf %s {shlex.quote(err)} >&2; exit {code}"
-        self.does(pattern, shell)
+        self.respond_with_script(pattern, shell)
 
-    def holds(self, *records: dict[str, Any]) -> None:
-        """Have these containers, whichever of them is asked for; a later call has others instead."""
+    def set_containers(self, *records: dict[str, Any]) -> None:
+        """Set the containers that every `ps` and `inspect` call returns, replacing any earlier ones."""
         is_first = not self._records.exists()
         self._records.write_text(json.dumps(records))
         self._records.with_name("ids").write_text("".join(f"{one['Id']}\n" for one in records))
         if is_first:
-            self.does("ps -a -q *", 'cat "$(dirname "$0")/ids"')
-            self.does("container inspect *", 'cat "$(dirname "$0")/records.json"')
+            self.respond_with_script("ps -a -q *", 'cat "$(dirname "$0")/ids"')
+            self.respond_with_script("container inspect *", 'cat "$(dirname "$0")/records.json"')
 
-    def knows_the_time(self) -> None:
-        """Answer what the daemon's own time is."""
-        self.says("info --format {{.SystemTime}}", f"{NOW}\n")
+    def respond_with_time(self) -> None:
+        """Report `NOW` as the daemon's system time."""
+        self.respond("info --format {{.SystemTime}}", f"{NOW}\n")
 
-    def is_empty(self) -> None:
-        """Have no container and no volume of anybody."""
-        self.says("ps *")
-        self.says("volume ls *")
+    def set_empty(self) -> None:
+        """Report that there are no containers or volumes."""
+        self.respond("ps *")
+        self.respond("volume ls *")
 
-    def does(self, pattern: str, shell: str) -> None:
-        """Answer calls whose arguments fit with what these lines do; they find the arguments in "$@"."""
+    def respond_with_script(self, pattern: str, shell: str) -> None:
+        """Run the `shell` snippet for calls that match `pattern`. The snippet gets the arguments in "$@"."""
         quoted = "".join(part if part == "*" else shlex.quote(part) for part in _parts(pattern))
         self._cases.append(f"  {quoted})\n{shell}\n  ;;")
         self._write()
@@ -81,7 +81,7 @@ class FakeDocker:
 
 
 def _parts(pattern: str) -> list[str]:
-    """The pattern cut at its stars; they stay."""
+    """Split the pattern at each `*`, keeping the asterisks as separate items."""
     parts = [part for text in pattern.split("*") for part in (text, "*")][:-1]
     return [part for part in parts if part]
 
@@ -93,9 +93,10 @@ def record(
     state: dict[str, Any] | None = None,
     **changes: Any,
 ) -> dict[str, Any]:
-    """What `docker container inspect` tells of a running container, shortened; `state` and `changes` overlay it.
+    """Return abridged `docker container inspect` output for a running container.
 
-    `file` is the Compose file that it was made from."""
+    `state` and `changes` override fields. `file` is the Compose file that created the container.
+    """
     return {
         "Id": ID,
         "Created": "2026-09-20T08:15:29.98Z",
@@ -144,7 +145,7 @@ def record(
 
 
 def container(service: str = "tikv0", status: str = "running", **changes: Any) -> Container:
-    """A container as our records have it: one that runs, unless told otherwise."""
+    """Return a parsed `Container`, which is running by default."""
     told: dict[str, Any] = {
         "id": ID,
         "name": f"drillyard-default-{service}-1",
@@ -167,7 +168,7 @@ def container(service: str = "tikv0", status: str = "running", **changes: Any) -
 
 
 def is_gone(pid: int) -> bool:
-    """Whether no process of this pid does anything more."""
+    """True if the process no longer exists or is a zombie."""
     try:
         return bool(psutil.Process(pid).status() == psutil.STATUS_ZOMBIE)
     except psutil.NoSuchProcess:

@@ -1,4 +1,4 @@
-"""The Compose file: the committed one is the printed one, its fields, and what a topology may ask of it."""
+"""Tests for rendering the Compose file, and for keeping the committed copy up to date."""
 
 from __future__ import annotations
 
@@ -44,12 +44,12 @@ def default() -> str:
     return compose_file.render(compose_file.default_topology())
 
 
-def of(*members: Member, profile: Profile = Profile.UPSTREAM) -> Topology:
+def make_topology(*members: Member, profile: Profile = Profile.UPSTREAM) -> Topology:
     return Topology(members, profile)
 
 
-def blocks(text: str, part: str) -> dict[str, list[str]]:
-    """The entries of one part of a file ("services", …) by their keys as written, each with its lines."""
+def section_entries(text: str, part: str) -> dict[str, list[str]]:
+    """Return the lines of each entry in a top-level section such as "services", keyed by the entry's raw key."""
     lines = text.splitlines()
     found: dict[str, list[str]] = {}
     for line in lines[lines.index(f"{part}:") + 1 :]:
@@ -63,8 +63,8 @@ def blocks(text: str, part: str) -> dict[str, list[str]]:
     return found
 
 
-def under(lines: list[str], field: str) -> list[str]:
-    """The lines that belong to one field of an entry, without their indent."""
+def field_lines(lines: list[str], field: str) -> list[str]:
+    """Return the dedented lines that are nested under `field`."""
     at = next(at for at, line in enumerate(lines) if line.startswith(f"{field}:"))
     found = []
     for line in lines[at + 1 :]:
@@ -74,17 +74,17 @@ def under(lines: list[str], field: str) -> list[str]:
     return found
 
 
-def words(lines: list[str]) -> list[str]:
-    """What Compose makes of a command: the folded lines, its variables filled in, cut as a shell would."""
-    text = " ".join(under(lines, "command"))
-    assert "$" not in text.replace("$$", ""), "no variable of ours is in a command"
+def command_arguments(lines: list[str]) -> list[str]:
+    """Return a service's command arguments as Compose would parse them."""
+    text = " ".join(field_lines(lines, "command"))
+    assert "$" not in text.replace("$$", ""), "commands must not contain variables"
     return shlex.split(text.replace("$$", "$"))
 
 
 # --- the file that is committed --------------------------------------------------------------------------------------
 
 
-def test_the_committed_file_is_the_printed_one_to_the_letter() -> None:
+def test_committed_file_matches_rendered_file() -> None:
     committed = (SUBJECT / "docker-compose.yaml").read_bytes()
     assert committed == default().encode()
     assert committed == render_compose(ClusterOptions()).encode()
@@ -92,9 +92,9 @@ def test_the_committed_file_is_the_printed_one_to_the_letter() -> None:
 
 @pytest.mark.parametrize(("member", "flags"), [("pd1", PD_FLAGS), ("tikv2", TIKV_FLAGS)])
 def test_a_container_runs_with_exactly_these_flags(member: str, flags: list[str]) -> None:
-    lines = blocks(default(), "services")[member]
-    assert under(lines, "command") == flags, "one flag on each line, as it is"
-    assert words(lines) == flags
+    lines = section_entries(default(), "services")[member]
+    assert field_lines(lines, "command") == flags, "expected one unquoted flag per line"
+    assert command_arguments(lines) == flags
 
 
 def test_each_tikv_waits_until_every_pd_is_healthy() -> None:
@@ -102,7 +102,7 @@ def test_each_tikv_waits_until_every_pd_is_healthy() -> None:
     assert len(waits) == 3
     for line in waits:
         assert re.findall(r"(\w+): \{condition: service_healthy\}", line) == ["pd0", "pd1", "pd2"]
-    services = blocks(default(), "services")
+    services = section_entries(default(), "services")
     assert [name for name, lines in services.items() if any("depends_on" in line for line in lines)] == [
         "tikv0",
         "tikv1",
@@ -111,8 +111,8 @@ def test_each_tikv_waits_until_every_pd_is_healthy() -> None:
 
 
 def test_only_the_first_pd_and_the_first_tikv_are_published_and_only_on_loopback() -> None:
-    services = blocks(default(), "services")
-    published = {name: under(lines, "ports") for name, lines in services.items() if "ports:" in lines}
+    services = section_entries(default(), "services")
+    published = {name: field_lines(lines, "ports") for name, lines in services.items() if "ports:" in lines}
     assert published == {
         "pd0": ['- "127.0.0.1:${PD_PORT:-2379}:2379"'],
         "tikv0": ['- "127.0.0.1:${TIKV_PORT:-20160}:20160"', '- "127.0.0.1:${TIKV_STATUS_PORT:-20180}:20180"'],
@@ -121,23 +121,23 @@ def test_only_the_first_pd_and_the_first_tikv_are_published_and_only_on_loopback
 
 def test_six_members_have_six_named_volumes() -> None:
     names = ["pd0", "pd1", "pd2", "tikv0", "tikv1", "tikv2"]
-    services = blocks(default(), "services")
+    services = section_entries(default(), "services")
     assert list(services) == names
-    assert list(blocks(default(), "volumes")) == [f"{name}-data" for name in names]
+    assert list(section_entries(default(), "volumes")) == [f"{name}-data" for name in names]
     for name in names:
-        assert under(services[name], "volumes") == [f"- {name}-data:/data"]
+        assert field_lines(services[name], "volumes") == [f"- {name}-data:/data"]
 
 
 @pytest.mark.parametrize("name", ["pd0", "pd1", "pd2", "tikv0", "tikv1", "tikv2"])
 def test_every_member_has_its_image_its_limit_its_policy_and_its_health_check(name: str) -> None:
-    lines = blocks(default(), "services")[name]
+    lines = section_entries(default(), "services")[name]
     role = Role.PD if name.startswith("pd") else Role.TIKV
     image, memory, grace = {
         Role.PD: ("image: ${PD_IMAGE:-pingcap/pd:v8.5.5}", "mem_limit: ${PD_MEMORY:-512m}", "50s"),
         Role.TIKV: ("image: ${TIKV_IMAGE:-pingcap/tikv:v8.5.5}", "mem_limit: ${TIKV_MEMORY:-1536m}", "20s"),
     }[role]
     assert {image, memory, f"stop_grace_period: {grace}", "restart: on-failure"} <= set(lines)
-    *check, interval, timeout, retries, start = under(lines, "healthcheck")
+    *check, interval, timeout, retries, start = field_lines(lines, "healthcheck")
     assert (interval, retries, start) == ("interval: 2s", "retries: 10", "start_period: 30s")
     if role is Role.PD:
         assert json.loads(check[0].removeprefix("test: ")) == ["CMD-SHELL", compose_file.health_check(role)]
@@ -148,7 +148,7 @@ def test_every_member_has_its_image_its_limit_its_policy_and_its_health_check(na
     assert ("nofile: ${TIKV_OPEN_FILES:-4096}" in "\n".join(lines)) == (role is Role.TIKV)
 
 
-def test_the_file_names_the_compose_that_it_needs_and_runs_on_an_old_daemon() -> None:
+def test_file_states_compose_version_and_avoids_newer_features() -> None:
     assert f"requires Docker Compose {'.'.join(map(str, MIN_COMPOSE_VERSION))} or newer" in default()
     assert not re.search(r"(?m)^\s*(start_interval|name|version|file|env_file):", default())
 
@@ -156,7 +156,7 @@ def test_the_file_names_the_compose_that_it_needs_and_runs_on_an_old_daemon() ->
 @pytest.mark.parametrize(
     ("role", "url"), [(Role.PD, "localhost:2379/pd/api/v1/health"), (Role.TIKV, "localhost:20180/status")]
 )
-def test_the_health_check_asks_with_curl_or_with_wget(role: Role, url: str) -> None:
+def test_health_check_uses_curl_or_wget(role: Role, url: str) -> None:
     numeric = url.replace("localhost", "127.0.0.1")
     assert compose_file.health_check(role) == (
         "unset http_proxy all_proxy ALL_PROXY; if command -v curl >/dev/null; "
@@ -181,10 +181,10 @@ def test_the_health_check_asks_with_curl_or_with_wget(role: Role, url: str) -> N
 def test_an_env_file_holds_exactly_the_images_that_it_is_for(file: str, variables: dict[str, str]) -> None:
     lines = [line for line in (SUBJECT / file).read_text().splitlines() if line and not line.startswith("#")]
     assert dict(line.split("=", 1) for line in lines) == variables
-    assert variables.keys() <= compose_file.DEFAULTS.keys(), "the file knows each of them"
+    assert variables.keys() <= compose_file.DEFAULTS.keys(), "the Compose file must use every variable"
 
 
-def test_the_head_tells_counts_and_memory_of_this_topology() -> None:
+def test_header_states_member_counts_and_memory() -> None:
     assert default().startswith("# A TiKV cluster of 3 PD and 3 TiKV.")
     assert "(6 GiB in total by default)" in default()
     smaller = compose_file.render(compose_file.default_topology(1, 2))
@@ -192,20 +192,20 @@ def test_the_head_tells_counts_and_memory_of_this_topology() -> None:
     assert "(3.5 GiB in total by default)" in smaller
 
 
-# --- what a topology asks for ----------------------------------------------------------------------------------------
+# --- custom topologies ---
 
 
-def test_asked_client_ports_become_the_defaults_of_their_variables() -> None:
+def test_requested_ports_become_variable_defaults() -> None:
     asked = parse_topology("[[pd]]\nclient-port = 12379\n[[tikv]]\nclient-port = 30160\nstatus-port = 30180\n")
-    services = blocks(compose_file.render(asked), "services")
-    assert under(services["pd0"], "ports") == ['- "127.0.0.1:${PD_PORT:-12379}:2379"']
-    assert under(services["tikv0"], "ports") == [
+    services = section_entries(compose_file.render(asked), "services")
+    assert field_lines(services["pd0"], "ports") == ['- "127.0.0.1:${PD_PORT:-12379}:2379"']
+    assert field_lines(services["tikv0"], "ports") == [
         '- "127.0.0.1:${TIKV_PORT:-30160}:20160"',
         '- "127.0.0.1:${TIKV_STATUS_PORT:-30180}:20180"',
     ]
 
 
-def test_another_member_is_published_where_that_was_asked_for() -> None:
+def test_other_members_publish_requested_ports() -> None:
     asked = parse_topology("[[pd]]\n[[pd]]\nclient-port = 22379\n[[tikv]]\n[[tikv]]\nstatus-port = 20181\n")
     assert compose_file.published_ports(asked) == {
         ("pd0", Purpose.CLIENT): None,
@@ -214,12 +214,12 @@ def test_another_member_is_published_where_that_was_asked_for() -> None:
         ("tikv0", Purpose.STATUS): None,
         ("tikv1", Purpose.STATUS): 20181,
     }
-    services = blocks(compose_file.render(asked), "services")
-    assert under(services["pd1"], "ports") == ['- "127.0.0.1:22379:2379"']
-    assert under(services["tikv1"], "ports") == ['- "127.0.0.1:20181:20180"']
+    services = section_entries(compose_file.render(asked), "services")
+    assert field_lines(services["pd1"], "ports") == ['- "127.0.0.1:22379:2379"']
+    assert field_lines(services["tikv1"], "ports") == ['- "127.0.0.1:20181:20180"']
 
 
-def test_inside_a_container_everybody_has_the_servers_own_ports() -> None:
+def test_containers_use_default_ports_internally() -> None:
     asked = parse_topology("[[pd]]\nclient-port = 12379\n[[tikv]]\nclient-port = 30160\n")
     inside = compose_file.container_topology(asked)
     assert inside.is_settled
@@ -235,12 +235,16 @@ STORE: Config = {
 }
 ONE_REPLICA: Config = {"replication.max-replicas": 1}
 CONFIGS: list[tuple[str, Topology, dict[str, Config]]] = [
-    ("the usual one", compose_file.default_topology(), {"tikv0": STORE, "tikv1": STORE, "tikv2": STORE}),
+    ("the default topology", compose_file.default_topology(), {"tikv0": STORE, "tikv1": STORE, "tikv2": STORE}),
     ("fewer stores than replicas", compose_file.default_topology(1, 1), {"pd0": ONE_REPLICA, "tikv0": STORE}),
-    ("a setting as the server has it", of(Member("pd0", Role.PD, config={"lease": 3})), {"pd0": ONE_REPLICA}),
     (
-        "a setting of one member",
-        of(
+        "a setting equal to the server default",
+        make_topology(Member("pd0", Role.PD, config={"lease": 3})),
+        {"pd0": ONE_REPLICA},
+    ),
+    (
+        "a per-member setting",
+        make_topology(
             Member("pd0", Role.PD, config={"replication.max-replicas": 3}),
             Member("tikv0", Role.TIKV, config={"raftstore.raft-heartbeat-ticks": 2, "storage.reserve-space": "5GB"}),
         ),
@@ -249,39 +253,41 @@ CONFIGS: list[tuple[str, Topology, dict[str, Config]]] = [
 ]
 
 
-def test_the_limit_of_files_and_the_grace_follow_a_stores_own_settings() -> None:
+def test_file_limit_and_grace_period_follow_store_settings() -> None:
     own: Config = {"rocksdb.max-open-files": 4000, "server.graceful-shutdown-timeout": "1m500ms"}
-    text = compose_file.render(of(Member("pd0", Role.PD), Member("tikv0", Role.TIKV, config=own)))
-    assert {"  nofile: ${TIKV_OPEN_FILES:-9256}", "stop_grace_period: 81s"} <= set(blocks(text, "services")["tikv0"])
+    text = compose_file.render(make_topology(Member("pd0", Role.PD), Member("tikv0", Role.TIKV, config=own)))
+    assert {"  nofile: ${TIKV_OPEN_FILES:-9256}", "stop_grace_period: 81s"} <= set(
+        section_entries(text, "services")["tikv0"]
+    )
 
 
 @pytest.mark.parametrize(("asked", "expected"), [case[1:] for case in CONFIGS], ids=[case[0] for case in CONFIGS])
-def test_only_what_differs_from_the_servers_own_becomes_a_config(asked: Topology, expected: dict[str, Config]) -> None:
+def test_config_contains_only_non_default_settings(asked: Topology, expected: dict[str, Config]) -> None:
     text = compose_file.render(asked)
-    configs = blocks(text, "configs")
+    configs = section_entries(text, "configs")
     assert [f"{name}-config" for name in expected] == list(configs)
     for name, settings in expected.items():
-        assert flatten(tomllib.loads("\n".join(under(configs[f"{name}-config"], "content")))) == settings
-        service = blocks(text, "services")[name]
-        assert under(service, "configs") == [f"- source: {name}-config", "  target: /etc/drillyard/config.toml"]
-        assert words(service)[-1] == "--config=/etc/drillyard/config.toml"
-    for name, service in blocks(text, "services").items():
+        assert flatten(tomllib.loads("\n".join(field_lines(configs[f"{name}-config"], "content")))) == settings
+        service = section_entries(text, "services")[name]
+        assert field_lines(service, "configs") == [f"- source: {name}-config", "  target: /etc/drillyard/config.toml"]
+        assert command_arguments(service)[-1] == "--config=/etc/drillyard/config.toml"
+    for name, service in section_entries(text, "services").items():
         assert ("configs:" in service) == (name in expected)
 
 
 def test_the_laptop_profile_is_a_config_of_every_member() -> None:
     text = compose_file.render(Topology.of(profile=Profile.LAPTOP))
-    configs = blocks(text, "configs")
-    assert list(configs) == [f"{name}-config" for name in blocks(text, "services")]
-    pd = under(configs["pd1-config"], "content")
+    configs = section_entries(text, "configs")
+    assert list(configs) == [f"{name}-config" for name in section_entries(text, "services")]
+    pd = field_lines(configs["pd1-config"], "content")
     assert pd == ['election-interval = "1s"', "lease = 2", 'tick-interval = "100ms"']
-    assert "raft-heartbeat-ticks" not in "\n".join(configs["tikv0-config"]), "that is the servers' own"
+    assert "raft-heartbeat-ticks" not in "\n".join(configs["tikv0-config"]), "server defaults are omitted"
 
 
-def test_compose_sees_no_variable_in_a_config() -> None:
+def test_dollar_signs_in_config_are_escaped() -> None:
     config: Config = {"security.key-path": "$HOME/${x}"}
-    text = compose_file.render(of(Member("pd0", Role.PD), Member("tikv0", Role.TIKV, config=config)))
-    assert 'key-path = "$$HOME/$${x}"' in under(blocks(text, "configs")["tikv0-config"], "content")
+    text = compose_file.render(make_topology(Member("pd0", Role.PD), Member("tikv0", Role.TIKV, config=config)))
+    assert 'key-path = "$$HOME/$${x}"' in field_lines(section_entries(text, "configs")["tikv0-config"], "content")
 
 
 @pytest.mark.parametrize(
@@ -290,36 +296,36 @@ def test_compose_sees_no_variable_in_a_config() -> None:
 )
 def test_a_flag_arrives_as_it_was_given(flag: str) -> None:
     member = Member("tikv0", Role.TIKV, flags=(flag, "--last"))
-    asked = of(Member("pd0", Role.PD, config={"replication.max-replicas": 3}), member)
+    asked = make_topology(Member("pd0", Role.PD, config={"replication.max-replicas": 3}), member)
     inside = compose_file.container_topology(asked)
-    found = words(blocks(compose_file.render(asked), "services")["tikv0"])
+    found = command_arguments(section_entries(compose_file.render(asked), "services")["tikv0"])
     assert tuple(found) == inside.flags_of(inside.member("tikv0"), ServerPaths("/data", compose_file.CONFIG_PATH))
     assert found[-2:] == [flag, "--last"]
 
 
 @pytest.mark.parametrize("name", ODD_NAMES)
-def test_a_name_that_yaml_may_read_as_something_else_is_quoted_wherever_it_stands(name: str) -> None:
+def test_ambiguous_yaml_name_is_quoted_everywhere(name: str) -> None:
     pd = Member(name, Role.PD, config={"lease": 9})
-    text = compose_file.render(of(pd, Member("tikv0", Role.TIKV)))
-    assert f'"{name}"' in blocks(text, "services")
-    assert f'"{name}-data"' in blocks(text, "volumes")
-    assert f'"{name}-config"' in blocks(text, "configs")
-    assert f'depends_on: {{"{name}": {{condition: service_healthy}}}}' in blocks(text, "services")["tikv0"]
-    assert under(blocks(text, "services")[f'"{name}"'], "configs")[0] == f'- source: "{name}-config"'
+    text = compose_file.render(make_topology(pd, Member("tikv0", Role.TIKV)))
+    assert f'"{name}"' in section_entries(text, "services")
+    assert f'"{name}-data"' in section_entries(text, "volumes")
+    assert f'"{name}-config"' in section_entries(text, "configs")
+    assert f'depends_on: {{"{name}": {{condition: service_healthy}}}}' in section_entries(text, "services")["tikv0"]
+    assert field_lines(section_entries(text, "services")[f'"{name}"'], "configs")[0] == f'- source: "{name}-config"'
 
 
 @pytest.mark.parametrize("name", ["yes", "a.b"])
-def test_a_mount_of_such_a_name_is_quoted_as_a_whole(name: str) -> None:
-    """After a quoted word YAML wants a space behind the colon."""
-    text = compose_file.render(of(Member(name, Role.PD), Member("tikv0", Role.TIKV)))
-    assert under(blocks(text, "services")[f'"{name}"'], "volumes") == [f'- "{name}-data:/data"']
+def test_mount_with_ambiguous_name_is_fully_quoted(name: str) -> None:
+    """Quoting only the volume name would be invalid YAML, because no space follows the colon."""
+    text = compose_file.render(make_topology(Member(name, Role.PD), Member("tikv0", Role.TIKV)))
+    assert field_lines(section_entries(text, "services")[f'"{name}"'], "volumes") == [f'- "{name}-data:/data"']
 
 
 @pytest.mark.parametrize("name", ["pd0", "tikv12", "kv-a1", "a_b2"])
 def test_a_plain_name_stays_plain(name: str) -> None:
-    text = compose_file.render(of(Member(name, Role.PD), Member("tikv0", Role.TIKV)))
-    assert name in blocks(text, "services")
-    assert under(blocks(text, "services")[name], "volumes") == [f"- {name}-data:/data"]
+    text = compose_file.render(make_topology(Member(name, Role.PD), Member("tikv0", Role.TIKV)))
+    assert name in section_entries(text, "services")
+    assert field_lines(section_entries(text, "services")[name], "volumes") == [f"- {name}-data:/data"]
 
 
 REFUSED = [
@@ -339,8 +345,8 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("member", "wrong", "fix"), [case[1:] for case in REFUSED], ids=[case[0] for case in REFUSED])
-def test_what_a_container_cannot_have_is_refused_with_its_mend(member: Member, wrong: str, fix: str) -> None:
-    asked = of(member, Member("tikv0", Role.TIKV))
+def test_unsupported_member_setting_is_rejected_with_fix(member: Member, wrong: str, fix: str) -> None:
+    asked = make_topology(member, Member("tikv0", Role.TIKV))
     for make in (compose_file.container_topology, compose_file.render):
         with pytest.raises(Misuse) as raised:
             make(asked)

@@ -1,4 +1,4 @@
-"""What a compose deployment remembers, and one home for both runtimes: its names, its ports, whose a name is."""
+"""Tests for Compose plans, and for sharing cluster names and ports with the local runtime."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ PUBLISHED = {("pd0", Purpose.CLIENT): 12379, ("tikv0", Purpose.CLIENT): 30160, (
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A home on a machine whose ports are all free: only what is reserved stands in the way."""
+    """Return a home directory and treat all ports as free, so that only Drillyard's reservations can conflict."""
     monkeypatch.setattr(ports, "is_free", lambda host, port: True)
     monkeypatch.setattr(ports.PortReservation, "reserve", lambda hold, host, port: True)
     monkeypatch.setattr("drillyard.system.ports.PREFERRED_PORTS", PREFERRED_PORTS)
@@ -47,15 +47,15 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture
 def fake(tmp_path: Path) -> FakeDocker:
-    """A Docker whose daemon has nothing of anybody."""
+    """Return a fake Docker without any containers or volumes."""
     made = FakeDocker(tmp_path)
-    made.is_empty()
+    made.set_empty()
     return made
 
 
 @pytest.fixture
 def busy(tmp_path: Path) -> FakeDocker:
-    """A Docker that a test says what its daemon has."""
+    """Return a fake Docker whose responses the test configures."""
     directory = tmp_path / "busy"
     directory.mkdir()
     return FakeDocker(directory)
@@ -77,7 +77,7 @@ def plan_in(directory: Path, **changes: Any) -> ComposePlan:
     return ComposePlan(**told)
 
 
-# --- remembered ------------------------------------------------------------------------------------------------------
+# --- saved plans ---
 
 ODD = Topology(
     (
@@ -94,7 +94,7 @@ FOUND = Topology(
     Profile.UPSTREAM,
 )
 PLANS: list[tuple[str, dict[str, Any]]] = [
-    ("the usual one", {}),
+    ("default", {}),
     ("with images", {"variables": {"PD_IMAGE": "pd:x", "TIKV_MEMORY": "2g"}}),
     ("an odd topology", {"asked": ODD, "published": {("pd-a", Purpose.CLIENT): 12379}}),
     ("an adopted one", {"asked": FOUND, "adopted": True, "services": {"pd-a": "pd"}, "project": "mine"}),
@@ -102,7 +102,7 @@ PLANS: list[tuple[str, dict[str, Any]]] = [
 
 
 @pytest.mark.parametrize("changes", [case[1] for case in PLANS], ids=[case[0] for case in PLANS])
-def test_a_plan_that_was_saved_is_the_one_that_is_loaded(tmp_path: Path, changes: dict[str, Any]) -> None:
+def test_plan_round_trips(tmp_path: Path, changes: dict[str, Any]) -> None:
     plan = plan_in(tmp_path / "deployments" / "one", **changes)
     compose_plans.save(plan)
     assert compose_plans.load(plan.directory) == plan
@@ -115,20 +115,20 @@ def test_there_is_no_plan_where_none_was_saved(tmp_path: Path) -> None:
 
 
 DAMAGE: list[tuple[str, object, str]] = [
-    ("no JSON", b"{", "it is not JSON"),
-    ("no bytes", b"", "it is not JSON"),
-    ("no record", b"[]", "TypeError"),
-    ("nothing in it", {}, "KeyError"),
+    ("not JSON", b"{", "it is not JSON"),
+    ("empty file", b"", "it is not JSON"),
+    ("not an object", b"[]", "TypeError"),
+    ("empty object", {}, "KeyError"),
     ("no topology", {"asked": None}, "TypeError"),
-    ("no port", {"published": [["pd0", "client", "many"]]}, "ValueError"),
-    ("no purpose", {"published": [["pd0", "door", 1]]}, "ValueError"),
-    ("no variables", {"variables": 7}, "AttributeError"),
+    ("invalid port", {"published": [["pd0", "client", "many"]]}, "ValueError"),
+    ("invalid purpose", {"published": [["pd0", "door", 1]]}, "ValueError"),
+    ("invalid variables", {"variables": 7}, "AttributeError"),
     ("no PD", {"asked": {"profile": "laptop", "members": []}}, "TopologyError"),
 ]
 
 
 @pytest.mark.parametrize(("damage", "words"), [case[1:] for case in DAMAGE], ids=[case[0] for case in DAMAGE])
-def test_a_damaged_plan_is_refused_with_its_path_and_a_mend(tmp_path: Path, damage: object, words: str) -> None:
+def test_damaged_plan_error_has_path_and_fix(tmp_path: Path, damage: object, words: str) -> None:
     compose_plans.save(plan_in(tmp_path))
     path = tmp_path / "compose.json"
     if isinstance(damage, bytes):
@@ -154,7 +154,7 @@ def test_a_plan_of_another_format_is_refused_with_both_formats(tmp_path: Path) -
     assert raised.value.fix == "use the version that wrote it, or remove the cluster and its data"
 
 
-def test_every_variable_of_the_file_is_set_so_that_the_callers_own_shape_nothing(tmp_path: Path) -> None:
+def test_plan_sets_every_compose_variable(tmp_path: Path) -> None:
     plan = plan_in(tmp_path, variables={"PD_IMAGE": "pd:x", "TIKV_OPEN_FILES": "20000"})
     assert plan.environment == {
         "PD_IMAGE": "pd:x",
@@ -170,7 +170,7 @@ def test_every_variable_of_the_file_is_set_so_that_the_callers_own_shape_nothing
     assert plan.image_of(Role.TIKV) == "pingcap/tikv:v8.5.5"
 
 
-def test_a_port_that_is_written_into_the_file_is_no_variable(tmp_path: Path) -> None:
+def test_hard_coded_port_has_no_variable(tmp_path: Path) -> None:
     plan = plan_in(tmp_path, published={**PUBLISHED, ("pd1", Purpose.CLIENT): 22379})
     assert "22379" not in plan.environment.values()
 
@@ -182,11 +182,11 @@ def test_a_plan_claims_every_published_port(tmp_path: Path) -> None:
 def test_a_plans_topology_is_that_of_its_containers(tmp_path: Path) -> None:
     assert plan_in(tmp_path).topology.member("pd0").addresses == {"client": "pd0:2379", "peer": "pd0:2380"}
     adopted = plan_in(tmp_path, asked=FOUND, adopted=True, services={"pd-a": "pd"})
-    assert adopted.topology == FOUND, "as it was found"
+    assert adopted.topology == FOUND, "an adopted topology must stay unchanged"
     assert (adopted.service_of("pd-a"), adopted.service_of("kv")) == ("pd", "kv")
 
 
-def test_the_written_file_has_the_planned_ports_and_the_variables_lie_beside_it(tmp_path: Path) -> None:
+def test_plan_writes_compose_file_and_env_file(tmp_path: Path) -> None:
     plan = plan_in(tmp_path, published={**PUBLISHED, ("tikv1", Purpose.STATUS): 20181}, variables={"PD_IMAGE": "pd:x"})
     plan.write_file()
     text = plan.file.read_text()
@@ -197,10 +197,10 @@ def test_the_written_file_has_the_planned_ports_and_the_variables_lie_beside_it(
     assert lines == sorted(lines)
 
 
-# --- planned ---------------------------------------------------------------------------------------------------------
+# --- planning ---
 
 
-def test_the_usual_plan_has_the_servers_own_ports_and_timings(home: Path, fake: FakeDocker) -> None:
+def test_default_plan_uses_upstream_ports_and_timings(home: Path, fake: FakeDocker) -> None:
     plan = asyncio.run(compose(home, fake).plan())
     assert plan.published == {
         ("pd0", Purpose.CLIENT): 2379,
@@ -211,18 +211,16 @@ def test_the_usual_plan_has_the_servers_own_ports_and_timings(home: Path, fake: 
     assert compose(home, fake).load_plan() == plan
     label = "--filter label=com.docker.compose.project=drillyard-default"
     asked = [f"ps -a --format {{{{.Names}}}} {label}", f"volume ls --format {{{{.Name}}}} {label}"]
-    assert fake.calls == asked, "whether somebody else has the project already, and no more"
+    assert fake.calls == asked, "planning only checks whether the project already exists"
 
 
 CONTAINER, VOLUME = "container drillyard-default-pd0-1", "volume drillyard-default_pd0-data"
 
 
 @pytest.mark.parametrize("left", [(CONTAINER,), (VOLUME,), (CONTAINER, VOLUME)], ids=["containers", "volumes", "both"])
-def test_a_new_deployment_does_not_come_upon_what_another_home_left(
-    home: Path, busy: FakeDocker, left: tuple[str, ...]
-) -> None:
-    busy.says("ps *", CONTAINER.split()[1] + "\n" if CONTAINER in left else "")
-    busy.says("volume ls *", VOLUME.split()[1] + "\n" if VOLUME in left else "")
+def test_project_from_another_home_is_not_reused(home: Path, busy: FakeDocker, left: tuple[str, ...]) -> None:
+    busy.respond("ps *", CONTAINER.split()[1] + "\n" if CONTAINER in left else "")
+    busy.respond("volume ls *", VOLUME.split()[1] + "\n" if VOLUME in left else "")
     with pytest.raises(PlanDiffers) as raised:
         asyncio.run(compose(home, busy).plan())
     words = (
@@ -231,11 +229,11 @@ def test_a_new_deployment_does_not_come_upon_what_another_home_left(
     )
     assert raised.value.problem == words
     assert raised.value.fix == "use another name (--name), or remove these resources if they are no longer needed"
-    assert compose(home, busy).names() == (), "and nothing was planned"
+    assert compose(home, busy).names() == (), "no plan may be saved"
 
 
-def test_what_a_deployment_of_this_home_left_is_its_own(home: Path, busy: FakeDocker) -> None:
-    """Down with its volumes kept: it comes back to them, and asks nobody."""
+def test_existing_plan_is_reused_without_querying_docker(home: Path, busy: FakeDocker) -> None:
+    """A stopped cluster reuses its plan and volumes without querying Docker."""
     runtime = compose(home, busy)
     plan = plan_in(runtime.home.directory("default"))
     compose_plans.save(plan)
@@ -243,9 +241,7 @@ def test_what_a_deployment_of_this_home_left_is_its_own(home: Path, busy: FakeDo
     assert busy.calls == []
 
 
-def test_the_environments_variables_shape_the_plan_as_they_shape_the_file(
-    home: Path, fake: FakeDocker, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_environment_variables_affect_plan(home: Path, fake: FakeDocker, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"PD_IMAGE": "pd:env", "TIKV_IMAGE": "kv:env", "PD_PORT": "12379", "TIKV_PORT": "30160"}.items():
         monkeypatch.setenv(name, value)
     plan = asyncio.run(compose(home, fake).plan(images=Images(tikv="kv:asked")))
@@ -253,33 +249,33 @@ def test_the_environments_variables_shape_the_plan_as_they_shape_the_file(
     assert plan.claims == {12379: "pd0", 30160: "tikv0", 20180: "tikv0"}
 
 
-def test_a_variable_that_is_no_port_is_named(home: Path, fake: FakeDocker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_port_variable_is_rejected(home: Path, fake: FakeDocker, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TIKV_PORT", "many")
     with pytest.raises(Misuse, match="TIKV_PORT='many' is not a valid port; give a number from 1 to 65535"):
         asyncio.run(compose(home, fake).plan())
 
 
-def test_a_known_plan_is_kept_and_asked_for_again_found(home: Path, fake: FakeDocker) -> None:
+def test_planning_is_idempotent(home: Path, fake: FakeDocker) -> None:
     runtime = compose(home, fake)
     first = asyncio.run(runtime.plan(compose_file.default_topology(1, 1), images=Images(pd="pd:x")))
     assert asyncio.run(runtime.plan()) == first
     assert asyncio.run(runtime.plan(compose_file.default_topology(1, 1))) == first
     assert asyncio.run(runtime.plan(images=Images(pd="pd:x"))) == first
-    assert len(fake.calls) == 2, "Docker was asked for the first of them alone"
+    assert len(fake.calls) == 2, "only the first plan queries Docker"
 
 
 def test_a_plan_is_changed_only_while_nothing_runs(home: Path, busy: FakeDocker) -> None:
     runtime = compose(home, busy)
     plan = plan_in(runtime.home.directory("default"))
     compose_plans.save(plan)
-    busy.holds(record(file=plan.file))
+    busy.set_containers(record(file=plan.file))
     with pytest.raises(
         PlanDiffers, match="cluster 'default' is already running with a different configuration; take it down first"
     ):
         asyncio.run(runtime.plan(images=Images(pd="pd:x")))
 
 
-def test_other_images_keep_the_ports(home: Path, fake: FakeDocker) -> None:
+def test_changing_images_keeps_ports(home: Path, fake: FakeDocker) -> None:
     runtime = compose(home, fake)
     before = asyncio.run(runtime.plan())
     changed = asyncio.run(runtime.plan(images=Images(pd="pd:x")))
@@ -287,7 +283,7 @@ def test_other_images_keep_the_ports(home: Path, fake: FakeDocker) -> None:
     assert changed.variables == {"PD_IMAGE": "pd:x"}
 
 
-def test_a_limit_of_files_is_remembered_also_for_another_image(home: Path, fake: FakeDocker) -> None:
+def test_file_limit_survives_image_change(home: Path, fake: FakeDocker) -> None:
     runtime = compose(home, fake)
     variables = {"TIKV_IMAGE": "drillyard/tikv-emulator:local", "TIKV_OPEN_FILES": "20000"}
     compose_plans.save(plan_in(runtime.home.directory("default"), variables=variables))
@@ -298,13 +294,13 @@ def test_a_limit_of_files_is_remembered_also_for_another_image(home: Path, fake:
 
 
 @pytest.mark.parametrize(("volumes", "is_refused"), [("", False), ("drillyard-default_pd0-data\n", True)])
-def test_other_members_want_a_deployment_without_data(
+def test_changing_members_requires_cluster_without_data(
     home: Path, busy: FakeDocker, volumes: str, is_refused: bool
 ) -> None:
     runtime = compose(home, busy)
     compose_plans.save(plan_in(runtime.home.directory("default")))
-    busy.says("ps *")
-    busy.says("volume ls *", volumes)
+    busy.respond("ps *")
+    busy.respond("volume ls *", volumes)
     wanted = compose_file.default_topology(1, 1)
     if is_refused:
         with pytest.raises(
@@ -324,7 +320,7 @@ def test_an_adopted_project_keeps_its_own_file(home: Path, fake: FakeDocker) -> 
         asyncio.run(runtime.plan(name="mine", images=Images(pd="x")))
 
 
-# --- one home for both runtimes --------------------------------------------------------------------------------------
+# --- both runtimes in one home directory ---
 
 
 def test_a_home_knows_the_deployments_of_both_runtimes(home: Path, fake: FakeDocker) -> None:
@@ -338,7 +334,7 @@ def test_a_home_knows_the_deployments_of_both_runtimes(home: Path, fake: FakeDoc
         asyncio.run(runtime.deployment("other"))
 
 
-def test_a_port_is_one_deployments_over_both_runtimes(home: Path, fake: FakeDocker) -> None:
+def test_port_reservations_span_both_runtimes(home: Path, fake: FakeDocker) -> None:
     runtime = compose(home, fake)
     local = asyncio.run(LocalRuntime(runtime.home).plan(name="by-process"))
     composed = asyncio.run(runtime.plan(name="by-container"))
@@ -352,7 +348,7 @@ def test_a_port_is_one_deployments_over_both_runtimes(home: Path, fake: FakeDock
     assert set(runtime.home.reserved_ports("by-process")) == taken[1] | taken[2]
 
 
-def test_an_asked_port_of_the_other_runtimes_deployment_is_refused(home: Path, fake: FakeDocker) -> None:
+def test_port_reserved_by_other_runtime_is_rejected(home: Path, fake: FakeDocker) -> None:
     runtime = compose(home, fake)
     asyncio.run(LocalRuntime(runtime.home).plan(name="by-process"))
     pd = Member("pd0", Role.PD, ports={Purpose.CLIENT: 2381})
@@ -379,7 +375,7 @@ def test_the_port_of_the_first_pd_decides_those_of_the_others(home: Path, fake: 
 
 
 @pytest.mark.parametrize("file", [plans.FILE, compose_plans.FILE])
-def test_a_damaged_plan_reserves_nothing_and_stops_nobody(home: Path, fake: FakeDocker, file: str) -> None:
+def test_damaged_plan_does_not_affect_other_clusters(home: Path, fake: FakeDocker, file: str) -> None:
     broken = home / "deployments" / "broken"
     broken.mkdir(parents=True)
     (broken / file).write_text("{")
@@ -390,21 +386,21 @@ def test_a_damaged_plan_reserves_nothing_and_stops_nobody(home: Path, fake: Fake
 
 
 @pytest.mark.parametrize("name", ["", "Default", "-x", "a/b", "..", "x" * 33])
-def test_no_other_name_becomes_a_path(home: Path, name: str) -> None:
+def test_invalid_cluster_name_is_rejected(home: Path, name: str) -> None:
     with pytest.raises(Misuse, match="is not a valid cluster name; use 1 to 32 lowercase letters"):
         Home(home).directory(name)
 
 
-def test_a_home_is_where_the_environment_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_home_is_read_from_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DRILLYARD_HOME", os.fspath(tmp_path / "there"))
     assert Home().root == tmp_path / "there"
 
 
-# --- whose a name is -------------------------------------------------------------------------------------------------
+# --- choosing the runtime for a cluster name ---
 
 
 def both(home: Path, fake: FakeDocker) -> Runtimes:
-    """Both runtimes, with a deployment of each."""
+    """Return the runtimes with one local cluster and one Compose cluster planned."""
     made = Runtimes(home, compose=compose(home, fake))
     asyncio.run(made.prepare(UpRequest("by-process")))
     asyncio.run(made.prepare(UpRequest("by-container", runtime="compose")))
@@ -419,11 +415,11 @@ def test_a_deployment_is_found_on_its_own_runtime(home: Path, fake: FakeDocker) 
     assert made.load_plan("other") is None
 
 
-def test_what_exists_needs_no_runtime_to_be_named(home: Path, fake: FakeDocker) -> None:
+def test_existing_cluster_needs_no_runtime_option(home: Path, fake: FakeDocker) -> None:
     made = both(home, fake)
     assert isinstance(asyncio.run(made.prepare(UpRequest("by-container"))), ComposePlan)
     assert isinstance(asyncio.run(made.prepare(UpRequest("by-process"))), Plan)
-    assert isinstance(asyncio.run(made.prepare(UpRequest("new"))), Plan), "local is the usual one"
+    assert isinstance(asyncio.run(made.prepare(UpRequest("new"))), Plan), "the default runtime is local"
 
 
 def test_an_adopted_cluster_keeps_its_size(home: Path, fake: FakeDocker) -> None:
@@ -437,7 +433,7 @@ def test_an_adopted_cluster_keeps_its_size(home: Path, fake: FakeDocker) -> None
     ):
         with pytest.raises(NotSupported, match=r"mine was adopted.*project's own Compose file"):
             asyncio.run(change)
-    assert len(fake.calls) == calls, "Docker was not asked"
+    assert len(fake.calls) == calls, "Docker must not be called"
 
 
 BINARY = "/bin/true"
@@ -487,10 +483,10 @@ WRONG: list[tuple[str, UpRequest, str]] = [
 
 
 @pytest.mark.parametrize(("wanted", "words"), [case[1:] for case in WRONG], ids=[case[0] for case in WRONG])
-def test_what_the_other_runtime_is_for_is_refused(home: Path, fake: FakeDocker, wanted: UpRequest, words: str) -> None:
+def test_options_for_wrong_runtime_are_rejected(home: Path, fake: FakeDocker, wanted: UpRequest, words: str) -> None:
     made = both(home, fake)
     before = (made.names(), made.load_plan(wanted.name))
     with pytest.raises(Misuse) as raised:
         asyncio.run(made.prepare(wanted))
     assert str(raised.value).startswith(words)
-    assert (made.names(), made.load_plan(wanted.name)) == before, "and nothing was planned"
+    assert (made.names(), made.load_plan(wanted.name)) == before, "no plan may change"

@@ -1,5 +1,4 @@
-"""What the compose runtime does with Docker's commands: whose containers it touches, what it starts, ends and removes
-in which order, what it refuses, and what it keeps for evidence."""
+"""Tests for the Docker commands that the Compose runtime runs to start, resize, stop and inspect a cluster."""
 
 from __future__ import annotations
 
@@ -31,7 +30,7 @@ FOREVER_S = 60.0
 ENDED = "2026-09-20T08:45:00Z"
 ENDED_AT = 1789893900.0
 PORTS = {("pd0", Purpose.CLIENT): 12379, ("tikv0", Purpose.CLIENT): 30160, ("tikv0", Purpose.STATUS): 30180}
-LOOKS = (
+READ_ONLY_COMMANDS = (
     *("ps ", "container inspect ", "image inspect ", "network ls ", "volume ls "),
     *("version ", "compose version ", "info ", "events "),
 )
@@ -52,11 +51,11 @@ def runtime(tmp_path: Path, fake: FakeDocker, monkeypatch: pytest.MonkeyPatch) -
 
 @pytest.fixture
 def plan(runtime: ComposeRuntime) -> ComposePlan:
-    """Two PD and two TiKV, planned."""
-    return planned(runtime, compose_file.default_topology(2, 2))
+    """Return a saved plan with two PD members and two TiKV stores."""
+    return save_plan(runtime, compose_file.default_topology(2, 2))
 
 
-def planned(runtime: ComposeRuntime, topology: Topology, **changes: Any) -> ComposePlan:
+def save_plan(runtime: ComposeRuntime, topology: Topology, **changes: Any) -> ComposePlan:
     directory = runtime.home.directory("default")
     made = replace(ComposePlan("default", directory, "drillyard-default", topology, PORTS), **changes)
     compose_plans.save(made)
@@ -71,8 +70,8 @@ def run_of(service: str) -> str:
     return f"{id_of(service)[:12]}@{STARTED}"
 
 
-def one(plan: ComposePlan, service: str, status: str = "running", **state: Any) -> dict[str, Any]:
-    """The record of a container of the plan's own project."""
+def container_record(plan: ComposePlan, service: str, status: str = "running", **state: Any) -> dict[str, Any]:
+    """Return the `docker inspect` record of a container in the plan's project."""
     told = {"Status": status, "Restarting": status == "restarting", **state}
     if status == "created":
         told = {"StartedAt": ZERO, **told}
@@ -81,26 +80,26 @@ def one(plan: ComposePlan, service: str, status: str = "running", **state: Any) 
     return record(service, file=plan.file, state=told, Id=id_of(service))
 
 
-def all_of(plan: ComposePlan, status: str = "running") -> list[dict[str, Any]]:
-    return [one(plan, member.name, status) for member in plan.topology.members]
+def all_records(plan: ComposePlan, status: str = "running") -> list[dict[str, Any]]:
+    return [container_record(plan, member.name, status) for member in plan.topology.members]
 
 
-def acts_of(fake: FakeDocker) -> list[str]:
-    """The calls that change something."""
-    return [call for call in fake.calls if not call.startswith(LOOKS)]
+def mutating_calls(fake: FakeDocker) -> list[str]:
+    """Return the Docker calls that are not read-only."""
+    return [call for call in fake.calls if not call.startswith(READ_ONLY_COMMANDS)]
 
 
-def written(plan: ComposePlan, what: str) -> list[dict[str, Any]]:
+def journal_entries(plan: ComposePlan, what: str) -> list[dict[str, Any]]:
     return [entry for entry in journal.read(plan.directory / "journal.jsonl") if entry["what"] == what]
 
 
 def compose(plan: ComposePlan, *words: str) -> str:
-    """A call of Compose with the plan's file."""
+    """Return the expected arguments of a `docker compose` call for this plan."""
     options = ("-p", plan.project, "-f", str(plan.file), "--project-directory", str(plan.directory))
     return " ".join(("compose --env-file /dev/null", *options, *words))
 
 
-# --- whose containers they are ---------------------------------------------------------------------------------------
+# --- container ownership ---
 
 Act = Callable[[ComposeRuntime, ComposePlan], Awaitable[object]]
 ACTS: list[tuple[str, Act]] = [
@@ -114,24 +113,24 @@ ACTS: list[tuple[str, Act]] = [
 ]
 
 
-def answers(fake: FakeDocker, version: str = "2.30.0") -> None:
-    """Answer what a start asks of the daemon, of Compose and of the images, which are all here."""
-    fake.says("version --format *", {"Server": {"Version": "29.0.0", "Arch": "amd64"}})
-    fake.says("compose version *", {"version": version})
-    fake.says("image inspect *", [{"Architecture": "amd64", "Config": {"Labels": {"drillyard.kind": "emulated"}}}])
+def stub_preflight(fake: FakeDocker, version: str = "2.30.0") -> None:
+    """Make the preflight checks find the daemon, the given Compose version and all images."""
+    fake.respond("version --format *", {"Server": {"Version": "29.0.0", "Arch": "amd64"}})
+    fake.respond("compose version *", {"version": version})
+    fake.respond("image inspect *", [{"Architecture": "amd64", "Config": {"Labels": {"drillyard.kind": "emulated"}}}])
 
 
 @pytest.mark.parametrize("act", [case[1] for case in ACTS], ids=[case[0] for case in ACTS])
 @pytest.mark.parametrize("is_readable", [True, False], ids=["", "with a damaged plan"])
-def test_containers_of_another_homes_file_are_not_touched(
+def test_containers_from_another_home_are_not_touched(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker, act: Act, is_readable: bool
 ) -> None:
     theirs = "/another/home/deployments/default/docker-compose.yaml"
-    fake.holds(one(plan, "pd1"), record("pd0", file=theirs))
-    answers(fake)
+    fake.set_containers(container_record(plan, "pd1"), record("pd0", file=theirs))
+    stub_preflight(fake)
     if not is_readable:
         (plan.directory / "compose.json").write_text("{")
-        act = ACTS[1][1]  # the one thing that can be done with it
+        act = ACTS[1][1]  # only `stop` works with a damaged plan
 
     async def run() -> None:
         await act(runtime, plan)
@@ -143,64 +142,64 @@ def test_containers_of_another_homes_file_are_not_touched(
         == f"project drillyard-default was started from {theirs}, which is outside this Drillyard home directory"
     )
     assert raised.value.fix == "use another name (--name), or set DRILLYARD_HOME to the directory that owns the project"
-    assert acts_of(fake) == []
-    assert not (plan.directory / "journal.jsonl").exists(), "and nothing is claimed to have been done"
+    assert mutating_calls(fake) == []
+    assert not (plan.directory / "journal.jsonl").exists(), "nothing may be written to the journal"
 
 
-def test_a_home_is_known_by_whichever_way_leads_to_it(
+def test_home_is_recognised_through_symlink(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker, tmp_path: Path
 ) -> None:
     (tmp_path / "link").symlink_to(tmp_path / "home")
-    fake.holds(record("pd0", file=tmp_path / "link" / "deployments" / "default" / "docker-compose.yaml"))
+    fake.set_containers(record("pd0", file=tmp_path / "link" / "deployments" / "default" / "docker-compose.yaml"))
     assert asyncio.run(runtime.deployment()).member("pd0").running
 
 
 def test_an_adopted_project_runs_from_its_owners_file(runtime: ComposeRuntime, fake: FakeDocker) -> None:
     topology = compose_file.container_topology(compose_file.default_topology(1, 1))
-    planned(runtime, topology, adopted=True, project="mine")
-    fake.holds(record("pd0", file="/home/me/docker-compose.yaml"))
+    save_plan(runtime, topology, adopted=True, project="mine")
+    fake.set_containers(record("pd0", file="/home/me/docker-compose.yaml"))
     assert asyncio.run(runtime.deployment()).member("pd0").running
 
 
 # --- start -----------------------------------------------------------------------------------------------------------
 
 
-def starts(fake: FakeDocker, plan: ComposePlan, version: str = "2.30.0") -> None:
-    """Answer a start from nothing: what Compose creates is there afterwards."""
-    answers(fake, version)
-    fake.holds()
-    made = [one(plan, member.name, "created") for member in plan.topology.members]
+def stub_first_start(fake: FakeDocker, plan: ComposePlan, version: str = "2.30.0") -> None:
+    """Set up the fake for a first start, in which the containers appear after `compose create`."""
+    stub_preflight(fake, version)
+    fake.set_containers()
+    made = [container_record(plan, member.name, "created") for member in plan.topology.members]
     fake.program.with_name("made").write_text(json.dumps(made))
     fake.program.with_name("made-ids").write_text("".join(f"{each['Id']}\n" for each in made))
-    fake.does("compose * create *", 'cd "$(dirname "$0")"; cp made records.json; cp made-ids ids')
-    fake.says("compose * start *")
+    fake.respond_with_script("compose * create *", 'cd "$(dirname "$0")"; cp made records.json; cp made-ids ids')
+    fake.respond("compose * start *")
 
 
 LEASE = (Member("pd0", Role.PD, config={"lease": 9}), Member("tikv0", Role.TIKV))
 LAPTOP = compose_file.default_topology(3, 3, Profile.LAPTOP)
 OLD: list[tuple[str, str, Topology, bool]] = [
-    ("2.20.0, a profile of ours", "2.20.0", LAPTOP, True),
-    ("v2.20.0, settings of one's own", "v2.20.0", Topology(LEASE, Profile.UPSTREAM), True),
+    ("2.20.0, laptop profile", "2.20.0", LAPTOP, True),
+    ("v2.20.0, custom settings", "v2.20.0", Topology(LEASE, Profile.UPSTREAM), True),
     ("2.23.0", "2.23.0", LAPTOP, True),
     ("2.20.0, fewer stores than replicas", "2.20.0", compose_file.default_topology(1, 1), True),
     ("2.20.0, the usual topology", "2.20.0", compose_file.default_topology(3, 3, Profile.UPSTREAM), True),
     ("2.23.1", "2.23.1", LAPTOP, False),
-    ("a version that is not told", "dev", LAPTOP, False),
+    ("unknown version", "dev", LAPTOP, False),
 ]
 
 
 @pytest.mark.parametrize(
     ("version", "topology", "is_refused"), [case[1:] for case in OLD], ids=[case[0] for case in OLD]
 )
-def test_settings_want_a_compose_that_can_write_them(
+def test_compose_must_support_inline_configs(
     runtime: ComposeRuntime, fake: FakeDocker, version: str, topology: Topology, is_refused: bool
 ) -> None:
-    """Plain `docker compose` takes the settings from the file itself, which older ones cannot."""
-    plan = planned(runtime, topology)
-    starts(fake, plan, version)
+    """The Compose file has inline configs, which older Compose versions do not support."""
+    plan = save_plan(runtime, topology)
+    stub_first_start(fake, plan, version)
     if not is_refused:
         assert len(asyncio.run(runtime.start(plan)).members) == len(topology.members)
-        assert acts_of(fake)[0] == compose(plan, "create", "--remove-orphans")
+        assert mutating_calls(fake)[0] == compose(plan, "create", "--remove-orphans")
         return
     with pytest.raises(DockerRefused) as raised:
         asyncio.run(runtime.start(plan))
@@ -208,17 +207,19 @@ def test_settings_want_a_compose_that_can_write_them(
     assert raised.value.problem == f"`docker compose` {told} does not support inline configuration files"
     fix = "install 2.23.1 or newer"
     assert raised.value.fix == fix
-    assert acts_of(fake) == [], "before anything is made"
+    assert mutating_calls(fake) == [], "nothing may be created"
     assert not plan.file.exists()
 
 
-def test_a_start_makes_all_and_starts_pd_alone(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
-    starts(fake, plan)
+def test_start_creates_all_containers_but_starts_only_pd(
+    runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
+) -> None:
+    stub_first_start(fake, plan)
     told: list[str] = []
     found = asyncio.run(runtime.start(plan, told.append))
-    assert acts_of(fake) == [compose(plan, "create", "--remove-orphans"), compose(plan, "start", "pd0", "pd1")]
-    assert [entry["member"] for entry in written(plan, "started")] == ["pd0", "pd1"]
-    up = written(plan, "up")
+    assert mutating_calls(fake) == [compose(plan, "create", "--remove-orphans"), compose(plan, "start", "pd0", "pd1")]
+    assert [entry["member"] for entry in journal_entries(plan, "started")] == ["pd0", "pd1"]
+    up = journal_entries(plan, "up")
     assert [(entry["ends"], set(entry["kinds"].values())) for entry in up] == [({}, {"emulated"})]
     assert [member.name for member in found.members if member.role is Role.TIKV and member.is_held_back] == [
         "tikv0",
@@ -229,30 +230,37 @@ def test_a_start_makes_all_and_starts_pd_alone(runtime: ComposeRuntime, plan: Co
     ]
     remembered = compose_plans.load(plan.directory)
     assert remembered is not None
-    assert remembered.environment["TIKV_OPEN_FILES"] == "4096", "the same for every kind of store"
+    assert remembered.environment["TIKV_OPEN_FILES"] == "4096", "the limit is the same for real and emulated stores"
 
 
-def test_a_start_writes_down_which_ends_it_finds(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
-    """They are over and done; and what is overwritten by a start is told with it."""
-    answers(fake)
-    fake.holds(one(plan, "pd0", "exited"), one(plan, "pd1", "created"), one(plan, "tikv0", "exited", ExitCode=137))
-    fake.says("compose * create *")
-    fake.says("compose * start *")
+def test_start_records_earlier_exits(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
+    """Exits from before the start are recorded in the journal so that they are not reported as new."""
+    stub_preflight(fake)
+    fake.set_containers(
+        container_record(plan, "pd0", "exited"),
+        container_record(plan, "pd1", "created"),
+        container_record(plan, "tikv0", "exited", ExitCode=137),
+    )
+    fake.respond("compose * create *")
+    fake.respond("compose * start *")
     found = asyncio.run(runtime.start(plan))
-    assert [entry["ends"] for entry in written(plan, "up")] == [{"pd0": ENDED, "tikv0": ENDED}]
-    assert [(entry["member"], entry["ended"]) for entry in written(plan, "started")] == [("pd0", ENDED), ("pd1", "")]
+    assert [entry["ends"] for entry in journal_entries(plan, "up")] == [{"pd0": ENDED, "tikv0": ENDED}]
+    assert [(entry["member"], entry["ended"]) for entry in journal_entries(plan, "started")] == [
+        ("pd0", ENDED),
+        ("pd1", ""),
+    ]
     assert [member.exit for member in found.members] == [None] * 4
     assert found.member("tikv0").is_held_back
 
 
-def test_a_start_that_is_interrupted_is_carried_to_its_end(
-    runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
-) -> None:
-    answers(fake)
-    fake.holds()
+def test_cancelled_start_runs_to_completion(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
+    stub_preflight(fake)
+    fake.set_containers()
     directory = fake.program.parent
-    fake.does("compose * create *", 'cd "$(dirname "$0")"; : >creating; until [ -e go ]; do sleep 0.02; done')
-    fake.says("compose * start *")
+    fake.respond_with_script(
+        "compose * create *", 'cd "$(dirname "$0")"; : >creating; until [ -e go ]; do sleep 0.02; done'
+    )
+    fake.respond("compose * start *")
 
     async def is_creating() -> bool | None:
         return (directory / "creating").exists() or None
@@ -267,32 +275,40 @@ def test_a_start_that_is_interrupted_is_carried_to_its_end(
             await starting
 
     asyncio.run(run())
-    assert acts_of(fake)[-1] == compose(plan, "start", "pd0", "pd1")
+    assert mutating_calls(fake)[-1] == compose(plan, "start", "pd0", "pd1")
 
 
-def test_a_pd_that_an_interrupted_start_left_is_started_by_the_next(
-    runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
-) -> None:
-    fake.holds(one(plan, "pd0"), one(plan, "pd1", "created"), one(plan, "tikv0", "created"), one(plan, "tikv1"))
-    answers(fake)
-    fake.says("compose * start *")
+def test_start_resumes_interrupted_pd_startup(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
+    fake.set_containers(
+        container_record(plan, "pd0"),
+        container_record(plan, "pd1", "created"),
+        container_record(plan, "tikv0", "created"),
+        container_record(plan, "tikv1"),
+    )
+    stub_preflight(fake)
+    fake.respond("compose * start *")
     asyncio.run(runtime.start(plan))
-    assert acts_of(fake) == [compose(plan, "start", "pd1")], "no store: those are for later"
-    assert [entry["member"] for entry in written(plan, "started")] == ["pd1"]
-    assert written(plan, "up") == [], "what runs was not started anew"
+    assert mutating_calls(fake) == [compose(plan, "start", "pd1")], "stores are started later"
+    assert [entry["member"] for entry in journal_entries(plan, "started")] == ["pd1"]
+    assert journal_entries(plan, "up") == [], "a running cluster gets no new `up` record"
 
 
 @pytest.mark.parametrize("status", ["running", "exited", "paused"])
-def test_a_start_of_what_runs_leaves_the_others_as_they_are(
+def test_start_of_running_cluster_changes_nothing(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker, status: str
 ) -> None:
-    """One that ended alone is somebody's to look at."""
-    fake.holds(one(plan, "pd0"), one(plan, "pd1", status, ExitCode=1), one(plan, "tikv0"), one(plan, "tikv1"))
-    answers(fake)
-    fake.knows_the_time()
-    fake.says("events *")
+    """A member that exited by itself is left down so that the user can investigate."""
+    fake.set_containers(
+        container_record(plan, "pd0"),
+        container_record(plan, "pd1", status, ExitCode=1),
+        container_record(plan, "tikv0"),
+        container_record(plan, "tikv1"),
+    )
+    stub_preflight(fake)
+    fake.respond_with_time()
+    fake.respond("events *")
     asyncio.run(runtime.start(plan))
-    assert acts_of(fake) == []
+    assert mutating_calls(fake) == []
     assert not (plan.directory / "journal.jsonl").exists()
 
 
@@ -303,14 +319,14 @@ KV = ["--addr=0.0.0.0:20160", "--advertise-addr=kv:20160", "--pd=pd:2379"]
 PD = ["--client-urls=http://0.0.0.0:2379", "--advertise-client-urls=http://pd:2379"]
 
 
-def theirs(service: str, number: int, arguments: list[str], **state: Any) -> dict[str, Any]:
+def foreign_record(service: str, number: int, arguments: list[str], **state: Any) -> dict[str, Any]:
     name, server = f"{service}-{number}", "/tikv-server" if arguments is KV else "/pd-server"
     return record(service, file=FILE, state=state, Id=id_of(name), Name=f"/mine-{name}", Path=server, Args=arguments)
 
 
 def test_a_project_is_adopted_as_it_is(runtime: ComposeRuntime, fake: FakeDocker) -> None:
-    """Also with one of its stores ended: that was before, and nobody's to look at."""
-    fake.holds(theirs("pd", 1, PD), theirs("kv", 1, KV, Status="exited", FinishedAt=ENDED))
+    """A store's exit from before the adoption is not reported."""
+    fake.set_containers(foreign_record("pd", 1, PD), foreign_record("kv", 1, KV, Status="exited", FinishedAt=ENDED))
     found = asyncio.run(runtime.adopt("mine", "own"))
     assert [(member.name, member.running, member.exit) for member in found.members] == [
         ("pd", True, None),
@@ -319,22 +335,22 @@ def test_a_project_is_adopted_as_it_is(runtime: ComposeRuntime, fake: FakeDocker
     plan = compose_plans.load(runtime.home.directory("own"))
     assert plan is not None
     assert (plan.adopted, plan.project) == (True, "mine")
-    (adopted,) = written(plan, "adopted")
+    (adopted,) = journal_entries(plan, "adopted")
     assert (adopted["ends"], adopted["kinds"]) == ({"kv": ENDED}, {"pd": "real", "kv": "real"})
-    assert acts_of(fake) == [], "nothing of it is touched"
+    assert mutating_calls(fake) == [], "adoption must not change the project"
 
 
-def test_a_service_with_several_containers_is_no_member(runtime: ComposeRuntime, fake: FakeDocker) -> None:
-    fake.holds(theirs("pd", 1, PD), theirs("kv", 1, KV), theirs("kv", 2, KV))
+def test_service_with_several_containers_is_rejected(runtime: ComposeRuntime, fake: FakeDocker) -> None:
+    fake.set_containers(foreign_record("pd", 1, PD), foreign_record("kv", 1, KV), foreign_record("kv", 2, KV))
     with pytest.raises(Misuse) as raised:
         asyncio.run(runtime.adopt("mine", "own"))
     assert raised.value.problem == "service 'kv' has several containers"
     assert raised.value.fix == "scale the service to one container"
-    assert runtime.home.names() == (), "and nothing is remembered"
+    assert runtime.home.names() == (), "no plan may be saved"
 
 
-def test_ones_own_deployment_is_not_adopted(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
-    fake.holds(*all_of(plan))
+def test_managed_project_cannot_be_adopted(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
+    fake.set_containers(*all_records(plan))
     with pytest.raises(Misuse) as raised:
         asyncio.run(runtime.adopt("drillyard-default", "own"))
     assert raised.value.problem == "project 'drillyard-default' is already managed as cluster 'default'"
@@ -345,36 +361,36 @@ def test_ones_own_deployment_is_not_adopted(runtime: ComposeRuntime, plan: Compo
 # --- act on a member -------------------------------------------------------------------------------------------------
 
 
-def test_a_member_that_its_policy_starts_again_and_again_is_not_started(
-    runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
-) -> None:
-    fake.holds(one(plan, "pd0"), one(plan, "tikv0", "restarting", ExitCode=1))
-    fake.knows_the_time()
-    fake.says("events *")
+def test_crash_looping_member_cannot_be_started(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
+    fake.set_containers(container_record(plan, "pd0"), container_record(plan, "tikv0", "restarting", ExitCode=1))
+    fake.respond_with_time()
+    fake.respond("events *")
     with pytest.raises(WrongState) as raised:
         asyncio.run(runtime.act("default", "tikv0", Operation.START))
     assert raised.value.problem == "tikv0 is crash-looping, and Docker keeps restarting it"
     assert raised.value.fix == "run `drillyard logs tikv0` to see why, or `drillyard stop tikv0` to stop it"
-    assert acts_of(fake) == []
-    assert written(plan, "started") == []
+    assert mutating_calls(fake) == []
+    assert journal_entries(plan, "started") == []
 
 
-@pytest.mark.parametrize("others", ["running", "exited"], ids=["", "and is the last"])
+@pytest.mark.parametrize("others", ["running", "exited"], ids=["", "no other member is running"])
 @pytest.mark.parametrize("by", ["stop", "kill"])
-def test_a_member_between_two_runs_is_kept_from_the_next(
+def test_restarting_member_can_be_stopped_or_killed(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker, by: str, others: str
 ) -> None:
-    """`docker kill` refuses one that does not run; its end was before anybody asked for one."""
-    fake.holds(one(plan, "pd0", others), one(plan, "tikv0", "restarting", ExitCode=1))
-    fake.knows_the_time()
-    fake.says("events *")
-    after = [one(plan, "pd0", others), one(plan, "tikv0", "exited", ExitCode=1)]
+    """`docker kill` fails on a restarting container, so `docker stop` is used. The exit still counts as unexpected."""
+    fake.set_containers(
+        container_record(plan, "pd0", others), container_record(plan, "tikv0", "restarting", ExitCode=1)
+    )
+    fake.respond_with_time()
+    fake.respond("events *")
+    after = [container_record(plan, "pd0", others), container_record(plan, "tikv0", "exited", ExitCode=1)]
     fake.program.with_name("after").write_text(json.dumps(after))
-    fake.does(f"stop {id_of('tikv0')}", 'cd "$(dirname "$0")"; cp after records.json')
+    fake.respond_with_script(f"stop {id_of('tikv0')}", 'cd "$(dirname "$0")"; cp after records.json')
     found = asyncio.run(runtime.act("default", "tikv0", Operation(by)))
     assert found.exit == Exit(1, None, False, ENDED_AT)
-    assert acts_of(fake) == [f"stop {id_of('tikv0')}"]
-    assert written(plan, "stopping") == []
+    assert mutating_calls(fake) == [f"stop {id_of('tikv0')}"]
+    assert journal_entries(plan, "stopping") == []
 
 
 @pytest.mark.parametrize(
@@ -385,18 +401,18 @@ def test_a_member_between_two_runs_is_kept_from_the_next(
     ],
     ids=["stop", "kill"],
 )
-def test_an_end_of_ours_is_written_down_before_it_is_asked_for(
+def test_stop_request_is_journalled_before_docker_call(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker, by: str, code: int, expected: Exit
 ) -> None:
-    fake.holds(one(plan, "pd0"), one(plan, "tikv0"))
-    after = [one(plan, "pd0"), one(plan, "tikv0", "exited", ExitCode=code)]
+    fake.set_containers(container_record(plan, "pd0"), container_record(plan, "tikv0"))
+    after = [container_record(plan, "pd0"), container_record(plan, "tikv0", "exited", ExitCode=code)]
     fake.program.with_name("after").write_text(json.dumps(after))
     book = plan.directory / "journal.jsonl"
-    fake.does(f"{by} *", f'cd "$(dirname "$0")"; cp after records.json; cp "{book}" before')
+    fake.respond_with_script(f"{by} *", f'cd "$(dirname "$0")"; cp after records.json; cp "{book}" before')
     assert asyncio.run(runtime.act("default", "tikv0", Operation(by))).exit == expected
     (stopping,) = journal.read(fake.program.with_name("before"))
     assert (stopping["member"], stopping["by"], stopping["run"]) == ("tikv0", by, run_of("tikv0"))
-    assert acts_of(fake) == [f"{by} {id_of('tikv0')}"]
+    assert mutating_calls(fake) == [f"{by} {id_of('tikv0')}"]
 
 
 # --- change the members ----------------------------------------------------------------------------------------------
@@ -405,19 +421,19 @@ def test_an_end_of_ours_is_written_down_before_it_is_asked_for(
 def test_new_members_get_containers_and_the_others_stay_as_they_are(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
 ) -> None:
-    """Also under the name of one that was there before: its end is no concern of the new one."""
-    fake.holds(*all_of(plan))
-    fake.says("compose * up *")
+    """A new member that reuses a removed member's name does not inherit its exit."""
+    fake.set_containers(*all_records(plan))
+    fake.respond("compose * up *")
     book = journal.Journal(plan.directory / "journal.jsonl")
     book.write("started", "tikv2")
     book.close()
     asyncio.run(runtime.resizing("default").add(Role.TIKV, 4))
-    assert acts_of(fake) == [compose(plan, "up", "-d", "--no-deps", "--no-recreate", "tikv2", "tikv3")]
-    assert [entry["kinds"] for entry in written(plan, "added")] == [{"tikv2": "real", "tikv3": "real"}]
+    assert mutating_calls(fake) == [compose(plan, "up", "-d", "--no-deps", "--no-recreate", "tikv2", "tikv3")]
+    assert [entry["kinds"] for entry in journal_entries(plan, "added")] == [{"tikv2": "real", "tikv3": "real"}]
     changed = runtime.require_plan("default")
     assert changed.published == PORTS
     assert changed.file.read_text() == compose_file.render(with_ports(compose_file.default_topology(2, 4)))
-    assert asyncio.run(runtime.plan(compose_file.default_topology(2, 4))) == changed, "`up` finds what it asks for"
+    assert asyncio.run(runtime.plan(compose_file.default_topology(2, 4))) == changed, "`up` must reuse the new plan"
 
 
 def with_ports(topology: Topology) -> Topology:
@@ -425,12 +441,12 @@ def with_ports(topology: Topology) -> Topology:
     return replace(topology, members=tuple(replace(m, ports=ports[m.name]) for m in topology.members))
 
 
-def test_a_new_pd_joins_and_the_others_keep_the_flag_of_their_first_start(
+def test_new_pd_joins_and_others_keep_bootstrap_flag(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
 ) -> None:
-    fake.holds(*all_of(plan))
-    fake.says("compose * up *")
-    fake.says("volume rm *")
+    fake.set_containers(*all_records(plan))
+    fake.respond("compose * up *")
+    fake.respond("volume rm *")
     began = "--initial-cluster=pd0=http://pd0:2380,pd1=http://pd1:2380"
     resizing = runtime.resizing("default")
     asyncio.run(resizing.add(Role.PD, 3))
@@ -443,15 +459,13 @@ def test_a_new_pd_joins_and_the_others_keep_the_flag_of_their_first_start(
     assert f"      {began}\n" in plan.file.read_text()
 
 
-def test_a_removal_that_was_cut_short_is_done_by_the_next(
-    runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
-) -> None:
-    """The member is forgotten last."""
-    fake.holds(*all_of(plan)[:-1], one(plan, "tikv1", "exited"))
-    fake.knows_the_time()
-    fake.says("events *")
-    fake.does("rm *", '[ -e "$(dirname "$0")/free" ] || exit 1')
-    fake.says("volume rm *")
+def test_failed_removal_can_be_retried(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
+    """The member is removed from the plan last, so a failed removal can be retried."""
+    fake.set_containers(*all_records(plan)[:-1], container_record(plan, "tikv1", "exited"))
+    fake.respond_with_time()
+    fake.respond("events *")
+    fake.respond_with_script("rm *", '[ -e "$(dirname "$0")/free" ] || exit 1')
+    fake.respond("volume rm *")
     resizing = runtime.resizing("default")
     with pytest.raises(DockerRefused):
         asyncio.run(resizing.remove("tikv1"))
@@ -459,108 +473,108 @@ def test_a_removal_that_was_cut_short_is_done_by_the_next(
     fake.program.with_name("free").touch()
     asyncio.run(resizing.remove("tikv1"))
     removal = f"rm --force --volumes {id_of('tikv1')[:12]}"
-    assert acts_of(fake) == [removal, removal, "volume rm --force drillyard-default_tikv1-data"]
+    assert mutating_calls(fake) == [removal, removal, "volume rm --force drillyard-default_tikv1-data"]
     assert [member.name for member in runtime.require_plan("default").asked.members] == ["pd0", "pd1", "tikv0"]
 
 
 def test_nothing_is_added_to_a_cluster_that_was_taken_down(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
 ) -> None:
-    fake.holds()
+    fake.set_containers()
     with pytest.raises(WrongState, match="taken down during the operation"):
         asyncio.run(runtime.resizing("default").add(Role.TIKV, 3))
     assert runtime.require_plan("default") == plan
-    assert acts_of(fake) == []
+    assert mutating_calls(fake) == []
 
 
 # --- down ------------------------------------------------------------------------------------------------------------
 
 
-def goes_down(fake: FakeDocker, *, relay: str = "", volumes: str = "") -> None:
-    """Answer a `down`: what is removed is not there afterwards."""
+def stub_down(fake: FakeDocker, *, relay: str = "", volumes: str = "") -> None:
+    """Set up the fake for `down`, so that removed containers disappear from its listings."""
     emptied = 'cd "$(dirname "$0")"; : >ids; echo "[]" >records.json'
     fake.program.with_name("relays").write_text(relay)
-    fake.does("ps -a --format * --filter label=drillyard.relay=default", 'cat "$(dirname "$0")/relays"')
-    fake.says("ps -a --format * --filter label=com.docker.compose.project=drillyard-default")
-    fake.does("rm -f *", ': >"$(dirname "$0")/relays"')
-    fake.does(f"{DOWN}*", emptied)
-    fake.says("network ls *")
-    fake.says("volume ls *", volumes)
-    fake.says("volume rm *")
+    fake.respond_with_script("ps -a --format * --filter label=drillyard.relay=default", 'cat "$(dirname "$0")/relays"')
+    fake.respond("ps -a --format * --filter label=com.docker.compose.project=drillyard-default")
+    fake.respond_with_script("rm -f *", ': >"$(dirname "$0")/relays"')
+    fake.respond_with_script(f"{DOWN}*", emptied)
+    fake.respond("network ls *")
+    fake.respond("volume ls *", volumes)
+    fake.respond("volume rm *")
 
 
-def test_stores_end_before_pd_and_nothing_is_left(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
-    fake.holds(*all_of(plan))
-    fake.says("stop *")
-    goes_down(fake, volumes="drillyard-default_pd0-data\n")
+def test_down_stops_stores_before_pd_and_cleans_up(
+    runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
+) -> None:
+    fake.set_containers(*all_records(plan))
+    fake.respond("stop *")
+    stub_down(fake, volumes="drillyard-default_pd0-data\n")
     report = asyncio.run(runtime.stop())
-    calls = acts_of(fake)
+    calls = mutating_calls(fake)
     assert set(calls[:2]) == {f"stop {id_of('tikv0')}", f"stop {id_of('tikv1')}"}
     assert set(calls[2:4]) == {f"stop {id_of('pd0')}", f"stop {id_of('pd1')}"}
-    assert calls[4:] == [DOWN], "and its volumes stay"
+    assert calls[4:] == [DOWN], "the volumes must be kept"
     assert report.is_clean
     assert report.stopped == ("pd0", "pd1", "tikv0", "tikv1")
     assert report.kept == ("volume drillyard-default_pd0-data",)
-    asked = [(entry["member"], entry["by"], entry["run"]) for entry in written(plan, "stopping")]
+    asked = [(entry["member"], entry["by"], entry["run"]) for entry in journal_entries(plan, "stopping")]
     assert asked == [(name, "down", run_of(name)) for name in ("pd0", "pd1", "tikv0", "tikv1")]
-    assert len(written(plan, "down")) == 1
+    assert len(journal_entries(plan, "down")) == 1
 
 
-def test_with_the_data_go_the_volumes_also_those_without_a_name(
-    runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
-) -> None:
-    fake.holds(*all_of(plan, "exited"))
-    goes_down(fake)
+def test_delete_data_removes_all_volumes(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
+    fake.set_containers(*all_records(plan, "exited"))
+    stub_down(fake)
     report = asyncio.run(runtime.stop(delete_data=True))
-    assert acts_of(fake) == [f"{DOWN} --volumes"], "nothing runs any more"
+    assert mutating_calls(fake) == [f"{DOWN} --volumes"], "exited containers need no `docker stop`"
     assert report.data_deleted
     assert runtime.names() == ()
 
 
-def test_a_container_that_vanished_meanwhile_keeps_nobody_from_going_down(
-    runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
-) -> None:
-    fake.holds(*all_of(plan))
-    fake.says(f"stop {id_of('tikv0')}", err=GONE, code=1)
-    fake.says("stop *")
-    goes_down(fake)
+def test_down_tolerates_vanished_container(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
+    fake.set_containers(*all_records(plan))
+    fake.respond(f"stop {id_of('tikv0')}", err=GONE, code=1)
+    fake.respond("stop *")
+    stub_down(fake)
     assert asyncio.run(runtime.stop()).is_clean
-    assert acts_of(fake)[-1] == DOWN
-    assert len([call for call in fake.calls if call.startswith("stop ")]) == 4, "the others are stopped all the same"
+    assert mutating_calls(fake)[-1] == DOWN
+    assert len([call for call in fake.calls if call.startswith("stop ")]) == 4, "every container must get a stop"
 
 
-def test_a_container_that_cannot_be_stopped_is_told_and_nothing_is_removed(
-    runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
-) -> None:
-    fake.holds(*all_of(plan))
-    fake.says(f"stop {id_of('tikv0')}", err="tried to kill container, but did not receive an exit event", code=1)
-    fake.says("stop *")
-    goes_down(fake)
+def test_down_removes_nothing_if_a_stop_fails(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
+    fake.set_containers(*all_records(plan))
+    fake.respond(f"stop {id_of('tikv0')}", err="tried to kill container, but did not receive an exit event", code=1)
+    fake.respond("stop *")
+    stub_down(fake)
     with pytest.raises(DockerRefused, match="did not receive an exit event"):
         asyncio.run(runtime.stop())
-    assert {call.split()[0] for call in acts_of(fake)} == {"stop"}
-    assert f"stop {id_of('pd0')}" not in fake.calls, "PD is there for the stores as long as one of them may run"
-    assert written(plan, "down") == []
+    assert {call.split()[0] for call in mutating_calls(fake)} == {"stop"}
+    assert f"stop {id_of('pd0')}" not in fake.calls, "PD must keep running while any store may be running"
+    assert journal_entries(plan, "down") == []
 
 
-def test_a_member_between_two_runs_is_stopped_by_a_down_and_its_end_stays_unasked(
+def test_down_stops_restarting_member_without_marking_exit_as_requested(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
 ) -> None:
-    fake.holds(one(plan, "pd0"), one(plan, "pd1", "exited"), one(plan, "tikv0", "restarting", ExitCode=1))
-    fake.says("stop *")
-    goes_down(fake)
+    fake.set_containers(
+        container_record(plan, "pd0"),
+        container_record(plan, "pd1", "exited"),
+        container_record(plan, "tikv0", "restarting", ExitCode=1),
+    )
+    fake.respond("stop *")
+    stub_down(fake)
     asyncio.run(runtime.stop())
-    assert acts_of(fake)[:2] == [f"stop {id_of('tikv0')}", f"stop {id_of('pd0')}"]
-    assert [entry["member"] for entry in written(plan, "stopping")] == ["pd0"]
+    assert mutating_calls(fake)[:2] == [f"stop {id_of('tikv0')}", f"stop {id_of('pd0')}"]
+    assert [entry["member"] for entry in journal_entries(plan, "stopping")] == ["pd0"]
 
 
 def test_a_relay_that_was_left_is_removed_before_its_network(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
 ) -> None:
-    fake.holds(*all_of(plan, "exited"))
-    goes_down(fake, relay="drillyard-relay-default-1\ndrillyard-relay-default-2\n")
+    fake.set_containers(*all_records(plan, "exited"))
+    stub_down(fake, relay="drillyard-relay-default-1\ndrillyard-relay-default-2\n")
     report = asyncio.run(runtime.stop())
-    assert acts_of(fake) == [
+    assert mutating_calls(fake) == [
         "rm -f drillyard-relay-default-1",
         "rm -f drillyard-relay-default-2",
         DOWN,
@@ -568,31 +582,31 @@ def test_a_relay_that_was_left_is_removed_before_its_network(
     assert report.is_clean
 
 
-def test_what_is_left_is_told_by_its_name(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
-    """A container of `docker compose run` too, which is no member and holds the network."""
-    fake.holds()
-    fake.says("ps -a --format * --filter label=com.docker.compose.project=*", "drillyard-default-pd0-run-1\n")
-    fake.says("network ls *", "drillyard-default_default\n")
-    goes_down(fake)
+def test_leftover_resources_are_reported(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
+    """A `docker compose run` container is not a member, but it keeps the network in use and must be reported."""
+    fake.set_containers()
+    fake.respond("ps -a --format * --filter label=com.docker.compose.project=*", "drillyard-default-pd0-run-1\n")
+    fake.respond("network ls *", "drillyard-default_default\n")
+    stub_down(fake)
     report = asyncio.run(runtime.stop())
     assert not report.is_clean
     assert report.left_objects == ("container drillyard-default-pd0-run-1", "network drillyard-default_default")
 
 
-def refuses_the_network(fake: FakeDocker, containers: dict[str, object]) -> None:
+def stub_network_removal_error(fake: FakeDocker, containers: dict[str, object]) -> None:
     refusal = "error while removing network: network drillyard-default_default id fc68 has active endpoints"
-    fake.holds()
-    fake.says(f"{DOWN}*", err=f"failed to remove network drillyard-default_default: {refusal}", code=1)
-    fake.says("network ls *", "drillyard-default_default\n")
-    fake.says("network rm *", err=refusal, code=1)
-    fake.says("network inspect *", [{"Containers": containers}])
-    goes_down(fake, volumes="drillyard-default_pd0-data\n")
+    fake.set_containers()
+    fake.respond(f"{DOWN}*", err=f"failed to remove network drillyard-default_default: {refusal}", code=1)
+    fake.respond("network ls *", "drillyard-default_default\n")
+    fake.respond("network rm *", err=refusal, code=1)
+    fake.respond("network inspect *", [{"Containers": containers}])
+    stub_down(fake, volumes="drillyard-default_pd0-data\n")
 
 
 def test_an_empty_network_that_docker_does_not_remove_is_kept_and_the_data_is_deleted(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
 ) -> None:
-    refuses_the_network(fake, {})
+    stub_network_removal_error(fake, {})
     report = asyncio.run(runtime.stop(delete_data=True))
     assert (report.is_clean, report.data_deleted, runtime.names()) == (True, True, ())
     assert "volume rm drillyard-default_pd0-data" in fake.calls
@@ -601,29 +615,29 @@ def test_an_empty_network_that_docker_does_not_remove_is_kept_and_the_data_is_de
     )
 
 
-def test_a_network_with_a_container_of_somebody_else_is_left(
+def test_network_used_by_foreign_container_is_reported_as_leftover(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
 ) -> None:
-    refuses_the_network(fake, {"4f8c": {"Name": "my-client"}})
+    stub_network_removal_error(fake, {"4f8c": {"Name": "my-client"}})
     report = asyncio.run(runtime.stop())
     assert (report.is_clean, report.left_objects) == (False, ("network drillyard-default_default",))
 
 
-# --- what is kept ----------------------------------------------------------------------------------------------------
+# --- evidence ---
 
 
-def keeps(fake: FakeDocker) -> None:
-    fake.says("version --format *", {"Server": {"Version": "29.0.0"}})
-    fake.knows_the_time()
-    fake.says("events *")
+def stub_diagnostics(fake: FakeDocker) -> None:
+    fake.respond("version --format *", {"Server": {"Version": "29.0.0"}})
+    fake.respond_with_time()
+    fake.respond("events *")
 
 
-def test_logs_and_records_are_kept_by_their_containers(
+def test_diagnostics_have_log_and_record_for_each_container(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
 ) -> None:
-    fake.holds(*reversed(all_of(plan)))
-    keeps(fake)
-    fake.does("logs *", "eval last=\\${$#}; echo of $last")
+    fake.set_containers(*reversed(all_records(plan)))
+    stub_diagnostics(fake)
+    fake.respond_with_script("logs *", "eval last=\\${$#}; echo of $last")
     kept = asyncio.run(runtime.diagnostics("default"))
     for member in plan.topology.members:
         assert kept[f"logs/{member.name}.log"] == f"of drillyard-default-{member.name}-1".encode()
@@ -631,24 +645,24 @@ def test_logs_and_records_are_kept_by_their_containers(
     assert json.loads(kept["docker/version.json"])["Server"]["Version"] == "29.0.0"
 
 
-def test_a_container_that_vanishes_meanwhile_does_not_lend_its_place_to_another(
+def test_vanished_container_does_not_misalign_diagnostics(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
 ) -> None:
-    """It is there when they are listed, and gone when they are looked at."""
-    there = all_of(plan)
+    """The container is removed between being listed and being inspected."""
+    there = all_records(plan)
     whole = " ".join(each["Id"] for each in there)
     once = f"if [ -e seen ]; then echo '{GONE}' >&2; exit 1; fi; : >seen; cat all"
     fake.program.with_name("all").write_text(json.dumps(there))
-    fake.says("ps -a -q *", "".join(f"{each['Id']}\n" for each in there))
-    fake.does(f"container inspect {whole}", f'cd "$(dirname "$0")"; {once}')
+    fake.respond("ps -a -q *", "".join(f"{each['Id']}\n" for each in there))
+    fake.respond_with_script(f"container inspect {whole}", f'cd "$(dirname "$0")"; {once}')
     for each in there[1:]:
-        fake.says(f"container inspect {each['Id']}", [each])
-    fake.says("container inspect *", err=GONE, code=1)
-    keeps(fake)
-    fake.says("logs * drillyard-default-pd0-1", err=GONE, code=1)
-    fake.does("logs *", "eval last=\\${$#}; echo of $last")
+        fake.respond(f"container inspect {each['Id']}", [each])
+    fake.respond("container inspect *", err=GONE, code=1)
+    stub_diagnostics(fake)
+    fake.respond("logs * drillyard-default-pd0-1", err=GONE, code=1)
+    fake.respond_with_script("logs *", "eval last=\\${$#}; echo of $last")
     kept = asyncio.run(runtime.diagnostics("default"))
-    assert kept["logs/pd0.log"].startswith(b"unavailable: "), "what cannot be had is told in its place"
+    assert kept["logs/pd0.log"].startswith(b"unavailable: "), "the error must replace the missing log"
     assert b"No such container" in kept["logs/pd0.log"]
     assert json.loads(kept["docker/pd0.json"]) == {
         "unavailable": "the container was removed while evidence was being collected"
@@ -665,20 +679,20 @@ def test_recent_events_are_kept_as_lines(runtime: ComposeRuntime, plan: ComposeP
         {"Action": "die", "Actor": {"ID": "x", "Attributes": {**labels, "exitCode": "0"}}, "timeNano": 6 * 10**9},
         {"Action": "start", "Actor": {"ID": "x", "Attributes": labels}, "timeNano": 7 * 10**9},
     ]
-    fake.holds(*all_of(plan))
-    fake.says("events *", "".join(f"{json.dumps(event)}\n" for event in events))
-    keeps(fake)
-    fake.says("logs *")
+    fake.set_containers(*all_records(plan))
+    fake.respond("events *", "".join(f"{json.dumps(event)}\n" for event in events))
+    stub_diagnostics(fake)
+    fake.respond("logs *")
     kept = asyncio.run(runtime.diagnostics("default"))
     assert kept["docker/events.txt"] == b"5.000 tikv0 kill 15\n6.000 tikv0 die code 0\n7.000 tikv0 start\n"
-    assert "logs/pd0.log" not in kept, "what is empty is left out"
+    assert "logs/pd0.log" not in kept, "empty logs are omitted"
     assert {"deployment/compose.json"} <= set(kept)
 
 
-def test_a_daemon_that_refuses_leaves_the_projects_own_files(
+def test_diagnostics_include_project_files_when_daemon_is_unreachable(
     runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker
 ) -> None:
-    fake.says("*", err="Cannot connect to the Docker daemon at unix:///x.sock.", code=1)
+    fake.respond("*", err="Cannot connect to the Docker daemon at unix:///x.sock.", code=1)
     kept = asyncio.run(runtime.diagnostics("default"))
     assert b"cannot connect to the Docker daemon at unix:///x.sock" in kept["docker/refused.txt"]
     assert "deployment/compose.json" in kept

@@ -1,4 +1,4 @@
-"""Faults of members that are containers: by which commands of Docker, and what side containers get."""
+"""Tests for the Docker commands and sidecar rules that inject faults into containers."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ KILL, STOP, CONTINUE = Operation.KILL, Operation.PAUSE, Operation.RESUME
 
 
 def deployment(run: str = "first", *, running: bool = True, paused: bool = False) -> Any:
-    """A look at one member."""
+    """Return a fake deployment with a single member."""
     container = MemberContainer("drill-tikv0-1", "4f8c", "pingcap/tikv:v8.5.5", run=run)
     member = DeployedMember("tikv0", Role.TIKV, running=running, paused=paused, container=container)
     return SimpleNamespace(member=lambda name: member)
@@ -32,7 +32,7 @@ def deployment(run: str = "first", *, running: bool = True, paused: bool = False
 @pytest.fixture
 def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeDocker:
     fake = FakeDocker(tmp_path)
-    fake.says("*")
+    fake.respond("*")
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     return fake
 
@@ -47,9 +47,9 @@ def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeDocker:
         (deployment(running=False), KILL, None),
         (deployment("second"), KILL, None),
     ],
-    ids=["kill", "pause", "go on", "went on already", "over", "started again"],
+    ids=["kill", "pause", "resume", "already resumed", "over", "started again"],
 )
-def test_docker_is_told_what_the_run_needs(
+def test_docker_command_depends_on_container_state(
     docker: FakeDocker, now: Any, operation: Operation, command: str | None
 ) -> None:
     runs = ContainerRuns(Docker(), "drill")
@@ -58,11 +58,11 @@ def test_docker_is_told_what_the_run_needs(
     assert docker.calls == ([command] if command else [])
 
 
-def test_a_drill_is_refused_at_once_without_the_image_of_side_containers(tmp_path: Path, monkeypatch) -> None:
+def test_drill_fails_early_without_sidecar_image(tmp_path: Path, monkeypatch) -> None:
     docker = FakeDocker(tmp_path)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    docker.says("image inspect *", out="[]")
-    docker.says("pull *", err="manifest unknown", code=1)
+    docker.respond("image inspect *", out="[]")
+    docker.respond("pull *", err="manifest unknown", code=1)
     with pytest.raises(DockerRefused, match="python:3-alpine is not available locally and cannot be pulled"):
         asyncio.run(Yard(tmp_path / "home").drill("store-full", runtime="compose"))
     assert [call.split()[0] for call in docker.calls] == ["image", "pull"]
@@ -77,7 +77,7 @@ def changed(member: str, conditions: Conditions) -> list[tuple[str, str]]:
     ]
 
 
-def test_a_packet_waits_where_it_arrives_unless_that_is_a_client() -> None:
+def test_delay_is_applied_at_receiver_except_for_clients() -> None:
     slow = dict.fromkeys([("tikv0", "pd0"), ("tikv0", CLIENTS)], LinkCondition(delay_ms=50))
     assert changed("pd0", slow) == [("input", "172.18.0.3")]
     assert changed("tikv0", slow) == [("output", "")]

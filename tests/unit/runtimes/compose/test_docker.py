@@ -1,4 +1,4 @@
-"""Docker by its command line: its words understood, its calls bounded and ended whole, its records turned into ours."""
+"""Tests for the Docker CLI wrapper: error messages, timeouts, subprocess cleanup and output parsing."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ FOREVER_S, GONE_S = 60.0, 10.0
 SOCKET = "unix:///var/run/docker.sock"
 NO_DAEMON = "cannot connect to the Docker daemon"
 NO_SOCKET = f"{NO_DAEMON} at {SOCKET}"
-NO_RIGHT = "this user does not have permission to access the Docker daemon"
+NO_PERMISSION = "this user does not have permission to access the Docker daemon"
 NO_COMPOSE = "`docker compose` is missing or older than v2"
 NO_SPACE = "Docker has run out of disk space"
 OTHER_MACHINE = "the image is built for a different CPU architecture"
 PROXY = "Error response from daemon: driver failed programming external connectivity on endpoint pd0 (4f8c3e2a): "
 NETWORK = "Error response from daemon: failed to set up container networking: "
 
-# The words of Docker 20.10 to 29, of its Compose plugin, and of Docker Desktop.
+# Error messages from Docker 20.10 to 29, the Compose plugin and Docker Desktop.
 REFUSALS = [
     (
         f"Cannot connect to the Docker daemon at {SOCKET}. Is the docker daemon running?",
@@ -56,13 +56,13 @@ REFUSALS = [
         f"Got permission denied while trying to connect to the Docker daemon socket at {SOCKET}: "
         'Get "http://%2Fvar%2Frun%2Fdocker.sock/v1.24/containers/json": dial unix /var/run/docker.sock: '
         "connect: permission denied",
-        NO_RIGHT,
+        NO_PERMISSION,
         "group `docker`",
     ),
-    (f"permission denied while trying to connect to the docker API at {SOCKET}", NO_RIGHT, "group `docker`"),
+    (f"permission denied while trying to connect to the docker API at {SOCKET}", NO_PERMISSION, "group `docker`"),
     (
         "permission denied while trying to connect to the Docker daemon socket at unix:///var/run/docker.sock",
-        NO_RIGHT,
+        NO_PERMISSION,
         "rootless",
     ),
     ("docker: 'compose' is not a docker command.\nSee 'docker --help'", NO_COMPOSE, "docker-compose-plugin"),
@@ -116,11 +116,11 @@ REFUSALS = [
 
 
 @pytest.mark.parametrize(("words", "wrong", "fix"), REFUSALS, ids=[case[0][-40:] for case in REFUSALS])
-def test_what_docker_refuses_is_told_plainly_with_its_mend(words: str, wrong: str, fix: str) -> None:
+def test_known_errors_are_explained_with_fix(words: str, wrong: str, fix: str) -> None:
     refused = explain_error(("compose", "up"), f"{words}\n")
     assert refused.problem == wrong
     assert fix in refused.fix
-    assert refused.output == words, "whole, for whoever looks closer"
+    assert refused.output == words, "the full output must be kept"
 
 
 @pytest.mark.parametrize(
@@ -132,15 +132,15 @@ def test_what_docker_refuses_is_told_plainly_with_its_mend(words: str, wrong: st
         (("kill", "x"), " \n", "`docker kill x` failed: no error output"),
     ],
 )
-def test_any_other_refusal_quotes_its_last_line(arguments: tuple[str, ...], words: str, wrong: str) -> None:
+def test_unknown_error_quotes_last_line(arguments: tuple[str, ...], words: str, wrong: str) -> None:
     refused = explain_error(arguments, words)
     assert refused.problem == wrong
     assert refused.fix == "run `docker ps -a` to check the state of the containers"
 
 
 @pytest.mark.parametrize(("words", "wrong"), [case[:2] for case in REFUSALS], ids=[case[0][-40:] for case in REFUSALS])
-def test_only_a_daemon_that_cannot_be_talked_to_is_unreachable(words: str, wrong: str) -> None:
-    assert docker.is_unreachable(words) == wrong.startswith((NO_DAEMON, NO_RIGHT))
+def test_only_connection_errors_count_as_unreachable(words: str, wrong: str) -> None:
+    assert docker.is_unreachable(words) == wrong.startswith((NO_DAEMON, NO_PERMISSION))
 
 
 # --- calls -----------------------------------------------------------------------------------------------------------
@@ -151,26 +151,26 @@ def fake(tmp_path: Path) -> FakeDocker:
     return FakeDocker(tmp_path)
 
 
-def test_a_call_gives_what_the_command_prints(fake: FakeDocker) -> None:
-    fake.says("ps -a --filter *", "grüß\n", err="a warning\n")
+def test_run_returns_stdout(fake: FakeDocker) -> None:
+    fake.respond("ps -a --filter *", "grüß\n", err="a warning\n")
     assert asyncio.run(fake.docker.run("ps", "-a", "--filter", "a=b c; $d")) == "grüß\n"
     assert fake.calls == ["ps -a --filter a=b c; $d"]
 
 
 @pytest.mark.parametrize(("out", "err"), [("", "it broke"), ("it broke", "")], ids=["stderr", "stdout"])
-def test_a_call_that_fails_tells_what_the_command_said(fake: FakeDocker, out: str, err: str) -> None:
-    fake.says("kill x", out, err=err, code=3)
+def test_failed_run_reports_output(fake: FakeDocker, out: str, err: str) -> None:
+    fake.respond("kill x", out, err=err, code=3)
     with pytest.raises(DockerRefused, match="`docker kill x` failed: it broke; run `docker ps -a`"):
         asyncio.run(fake.docker.run("kill", "x"))
 
 
-def test_a_call_has_our_environment_and_what_is_added_to_it(fake: FakeDocker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_run_extends_inherited_environment(fake: FakeDocker, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DOCKER_CONTEXT", "orbstack")
-    fake.does("up", 'echo "$DOCKER_CONTEXT $PD_IMAGE"')
+    fake.respond_with_script("up", 'echo "$DOCKER_CONTEXT $PD_IMAGE"')
     assert asyncio.run(fake.docker.run("up", environment={"PD_IMAGE": "pd"})) == "orbstack pd\n"
 
 
-def test_without_a_docker_command_it_is_told_what_to_install(tmp_path: Path) -> None:
+def test_missing_docker_gives_install_hint(tmp_path: Path) -> None:
     nowhere = Docker(str(tmp_path / "docker"))
     with pytest.raises(DockerRefused, match=r"the `.*docker` command was not found") as raised:
         asyncio.run(nowhere.run("ps"))
@@ -181,7 +181,7 @@ HANGS = 'sleep 600 & echo $$ $! >"$(dirname "$0")/pids"; wait'
 
 
 async def pids_of(fake: FakeDocker) -> list[int]:
-    """The fake's own pid and its child's, as soon as they are there."""
+    """Wait for the fake to start, and return its PID and its child's PID."""
 
     async def look() -> list[int] | None:
         path = fake.program.with_name("pids")
@@ -193,8 +193,8 @@ async def pids_of(fake: FakeDocker) -> list[int]:
     return found
 
 
-async def ended(pids: list[int]) -> bool:
-    """Whether all of these are gone in good time; those that are not are ended here."""
+async def wait_for_exit(pids: list[int]) -> bool:
+    """True if all the processes exit within `GONE_S`. Otherwise, kill them and return False."""
 
     async def look() -> bool | None:
         return all(is_gone(pid) for pid in pids) or None
@@ -206,24 +206,24 @@ async def ended(pids: list[int]) -> bool:
     return are_gone
 
 
-@pytest.mark.parametrize("stubborn", [False, True], ids=["ends when asked", "has to be killed"])
-def test_a_call_that_hangs_is_ended_with_its_children(fake: FakeDocker, stubborn: bool) -> None:
-    fake.does("ps", ('trap "" TERM; ' if stubborn else "") + HANGS)
+@pytest.mark.parametrize("stubborn", [False, True], ids=["exits on SIGTERM", "has to be killed"])
+def test_timeout_kills_process_tree(fake: FakeDocker, stubborn: bool) -> None:
+    fake.respond_with_script("ps", ('trap "" TERM; ' if stubborn else "") + HANGS)
 
     async def run() -> None:
-        for timeout_s in (0.2, 2.0, 20.0):  # the shell must have come to its wait, or nothing is shown
+        for timeout_s in (0.2, 2.0, 20.0):  # retry until the shell has had time to start its child
             with pytest.raises(DockerRefused, match=rf"`docker ps` timed out after {timeout_s:g} s") as raised:
                 await fake.docker.run("ps", timeout_s=timeout_s)
             assert "docker info" in raised.value.fix
             if fake.program.with_name("pids").exists():
                 break
-        assert await ended(await pids_of(fake))
+        assert await wait_for_exit(await pids_of(fake))
 
     asyncio.run(run())
 
 
-def test_a_call_whose_caller_goes_is_ended_with_its_children(fake: FakeDocker) -> None:
-    fake.does("ps", HANGS)
+def test_cancellation_kills_process_tree(fake: FakeDocker) -> None:
+    fake.respond_with_script("ps", HANGS)
 
     async def run() -> None:
         calling = asyncio.create_task(fake.docker.run("ps", timeout_s=FOREVER_S))
@@ -231,16 +231,14 @@ def test_a_call_whose_caller_goes_is_ended_with_its_children(fake: FakeDocker) -
         calling.cancel()
         with pytest.raises(asyncio.CancelledError):
             await calling
-        assert await ended(pids)
+        assert await wait_for_exit(pids)
 
     asyncio.run(run())
 
 
-def test_a_call_whose_caller_goes_while_it_is_being_started_is_ended_with_its_children(
-    fake: FakeDocker, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The command may run already, and have children, before its start is known to be done."""
-    fake.does("ps", HANGS)
+def test_cancellation_during_spawn_kills_process_tree(fake: FakeDocker, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The command may already have children before `create_subprocess_exec` returns."""
+    fake.respond_with_script("ps", HANGS)
     real = asyncio.create_subprocess_exec
 
     async def run() -> None:
@@ -259,15 +257,15 @@ def test_a_call_whose_caller_goes_while_it_is_being_started_is_ended_with_its_ch
         may_return.set()
         with pytest.raises(asyncio.CancelledError):
             await calling
-        are_gone = await ended(pids)
-        await started[0].communicate()  # whatever became of it, it is not left to the garbage collector
+        are_gone = await wait_for_exit(pids)
+        await started[0].communicate()  # reap the process even if the assertion below fails
         assert are_gone
 
     asyncio.run(run())
 
 
-def test_a_stream_that_is_left_is_ended_with_its_children(fake: FakeDocker) -> None:
-    fake.does("logs --follow x", f"echo one; echo two >&2; {HANGS}")
+def test_closing_stream_kills_process_tree(fake: FakeDocker) -> None:
+    fake.respond_with_script("logs --follow x", f"echo one; echo two >&2; {HANGS}")
 
     async def run() -> list[str]:
         lines = []
@@ -277,15 +275,15 @@ def test_a_stream_that_is_left_is_ended_with_its_children(fake: FakeDocker) -> N
                 if len(lines) == 2:
                     break
             pids = await pids_of(fake)
-        assert await ended(pids)
+        assert await wait_for_exit(pids)
         return lines
 
-    assert asyncio.run(run()) == ["one", "two"], "both of its outputs"
+    assert asyncio.run(run()) == ["one", "two"], "expected both stdout and stderr"
 
 
-def test_a_stream_that_ends_badly_is_refused_with_its_last_line(fake: FakeDocker) -> None:
-    fake.says("logs ends well", "one\ntwo\n")
-    fake.says("logs ends badly", "one\n", err="Error response from daemon: no such container\n", code=1)
+def test_failed_stream_reports_last_line(fake: FakeDocker) -> None:
+    fake.respond("logs ends well", "one\ntwo\n")
+    fake.respond("logs ends badly", "one\n", err="Error response from daemon: no such container\n", code=1)
     lines: list[str] = []
 
     async def run(how: str) -> None:
@@ -297,22 +295,22 @@ def test_a_stream_that_ends_badly_is_refused_with_its_last_line(fake: FakeDocker
     lines.clear()
     with pytest.raises(DockerRefused, match="`docker logs ends` failed: Error response from daemon: no such container"):
         asyncio.run(run("badly"))
-    assert lines == ["one", "Error response from daemon: no such container"], "what it said was passed on before"
+    assert lines == ["one", "Error response from daemon: no such container"], "output must precede the error"
 
 
-def test_lines_are_those_of_both_outputs_as_they_were_written(fake: FakeDocker) -> None:
-    fake.does("logs x", "echo one; echo two >&2; echo three")
+def test_lines_interleaves_stdout_and_stderr(fake: FakeDocker) -> None:
+    fake.respond_with_script("logs x", "echo one; echo two >&2; echo three")
     assert asyncio.run(fake.docker.lines("logs", "x")) == ["one", "two", "three"]
 
 
-def test_lines_of_a_call_that_fails_are_a_refusal(fake: FakeDocker) -> None:
-    fake.says("logs x", err=f"Cannot connect to the Docker daemon at {SOCKET}.", code=1)
+def test_lines_raises_on_failure(fake: FakeDocker) -> None:
+    fake.respond("logs x", err=f"Cannot connect to the Docker daemon at {SOCKET}.", code=1)
     with pytest.raises(DockerRefused, match=NO_SOCKET):
         asyncio.run(fake.docker.lines("logs", "x"))
 
 
-def test_lines_that_do_not_come_to_an_end_are_ended_with_their_children(fake: FakeDocker) -> None:
-    fake.does("logs x", f"echo one; {HANGS}")
+def test_lines_timeout_kills_process_tree(fake: FakeDocker) -> None:
+    fake.respond_with_script("logs x", f"echo one; {HANGS}")
 
     async def run() -> None:
         for timeout_s in (0.2, 2.0, 20.0):
@@ -320,12 +318,12 @@ def test_lines_that_do_not_come_to_an_end_are_ended_with_their_children(fake: Fa
                 await fake.docker.lines("logs", "x", timeout_s=timeout_s)
             if fake.program.with_name("pids").exists():
                 break
-        assert await ended(await pids_of(fake))
+        assert await wait_for_exit(await pids_of(fake))
 
     asyncio.run(run())
 
 
-# --- what there is ---------------------------------------------------------------------------------------------------
+# --- queries ---
 
 
 def event(**changes: Any) -> dict[str, Any]:
@@ -343,7 +341,7 @@ def event(**changes: Any) -> dict[str, Any]:
     }
 
 
-def test_events_that_are_none_are_passed_over(fake: FakeDocker) -> None:
+def test_malformed_events_are_skipped(fake: FakeDocker) -> None:
     killed = event(Action="kill", Actor={"ID": ID, "Attributes": {"signal": "15"}})
     lines = [
         json.dumps(event()),
@@ -358,7 +356,7 @@ def test_events_that_are_none_are_passed_over(fake: FakeDocker) -> None:
         "",
         json.dumps(killed),
     ]
-    fake.says("events *", "\n".join(lines) + "\n")
+    fake.respond("events *", "\n".join(lines) + "\n")
 
     async def run() -> list[DockerEvent]:
         return [one async for one in fake.docker.events("drillyard-x", "5")]
@@ -368,12 +366,12 @@ def test_events_that_are_none_are_passed_over(fake: FakeDocker) -> None:
         DockerEvent("kill", "", ID, 1790000000.0, None, "15"),
     ]
     assert "--filter label=com.docker.compose.project=drillyard-x --filter type=container" in fake.calls[0]
-    assert fake.calls[0].endswith("--since 5"), "and no end of it"
+    assert fake.calls[0].endswith("--since 5"), "a live stream has no --until"
 
 
-def test_what_happened_is_asked_for_up_to_now_by_the_daemons_clock(fake: FakeDocker) -> None:
-    fake.knows_the_time()
-    fake.says("events *", f"level=warning msg=odd\n{json.dumps(event())}\n")
+def test_past_events_use_daemon_clock(fake: FakeDocker) -> None:
+    fake.respond_with_time()
+    fake.respond("events *", f"level=warning msg=odd\n{json.dumps(event())}\n")
     happened = asyncio.run(fake.docker.past_events("drillyard-x", "5"))
     assert happened == [DockerEvent("die", "tikv1", ID, 1790000000.0, 137, "")]
     assert fake.calls[0] == "info --format {{.SystemTime}}"
@@ -381,20 +379,18 @@ def test_what_happened_is_asked_for_up_to_now_by_the_daemons_clock(fake: FakeDoc
     assert fake.calls[1].endswith(f"--since 5 --until {NOW}")
 
 
-def test_a_daemon_that_does_not_come_to_the_end_of_what_happened_is_not_waited_for(
-    fake: FakeDocker, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    fake.knows_the_time()
-    fake.does("events *", f"echo '{json.dumps(event())}'; {HANGS}")
+def test_past_events_query_times_out(fake: FakeDocker, monkeypatch: pytest.MonkeyPatch) -> None:
+    fake.respond_with_time()
+    fake.respond_with_script("events *", f"echo '{json.dumps(event())}'; {HANGS}")
     monkeypatch.setattr(Docker.lines, "__kwdefaults__", {"timeout_s": 2.0})
     with pytest.raises(DockerRefused, match=r"`docker .*` timed out after 2 s"):
         asyncio.run(fake.docker.past_events("drillyard-x", "5"))
 
 
 @pytest.mark.parametrize("ask", ["past", "coming"])
-def test_events_that_end_badly_are_refused(fake: FakeDocker, ask: str) -> None:
-    fake.knows_the_time()
-    fake.says("events *", f"{json.dumps(event())}\n", err="error during connect: EOF", code=1)
+def test_failed_events_command_raises(fake: FakeDocker, ask: str) -> None:
+    fake.respond_with_time()
+    fake.respond("events *", f"{json.dumps(event())}\n", err="error during connect: EOF", code=1)
     told: list[DockerEvent] = []
 
     async def run() -> None:
@@ -408,55 +404,55 @@ def test_events_that_end_badly_are_refused(fake: FakeDocker, ask: str) -> None:
     assert len(told) == (0 if ask == "past" else 1)
 
 
-def test_what_a_container_of_docker_compose_run_does_is_no_members(fake: FakeDocker) -> None:
+def test_events_of_one_off_containers_are_ignored(fake: FakeDocker) -> None:
     labels = {"com.docker.compose.service": "tikv1", "exitCode": "0"}
     lines = [
         json.dumps(event(Actor={"ID": "run", "Attributes": {**labels, "com.docker.compose.oneoff": "True"}})),
         json.dumps(event(Actor={"ID": ID, "Attributes": {**labels, "com.docker.compose.oneoff": "False"}})),
     ]
-    fake.knows_the_time()
-    fake.says("events *", "\n".join(lines) + "\n")
+    fake.respond_with_time()
+    fake.respond("events *", "\n".join(lines) + "\n")
     assert [one.container_id for one in asyncio.run(fake.docker.past_events("drillyard-x", "5"))] == [ID]
 
 
-def test_what_is_gone_is_left_out_of_an_inspection(fake: FakeDocker) -> None:
+def test_inspect_skips_missing_objects(fake: FakeDocker) -> None:
     gone = "Error response from daemon: No such container: b"
-    fake.says("container inspect a b c", [{"Id": "a"}, {"Id": "c"}], err=gone, code=1)
-    fake.says("container inspect a", [{"Id": "a"}])
-    fake.says("container inspect b", [], err=gone, code=1)
-    fake.says("container inspect c", [{"Id": "c"}])
+    fake.respond("container inspect a b c", [{"Id": "a"}, {"Id": "c"}], err=gone, code=1)
+    fake.respond("container inspect a", [{"Id": "a"}])
+    fake.respond("container inspect b", [], err=gone, code=1)
+    fake.respond("container inspect c", [{"Id": "c"}])
     assert asyncio.run(fake.docker.inspect("container", "a", "b", "c")) == [{"Id": "a"}, {"Id": "c"}]
     assert asyncio.run(fake.docker.inspect("container", "b")) == []
-    assert asyncio.run(fake.docker.inspect("container")) == [], "nothing is asked about nothing"
+    assert asyncio.run(fake.docker.inspect("container")) == [], "an empty query must not call Docker"
 
 
-def test_an_inspection_that_fails_otherwise_is_a_refusal(fake: FakeDocker) -> None:
-    fake.says("image inspect a", err=f"Cannot connect to the Docker daemon at {SOCKET}.", code=1)
+def test_inspect_raises_on_other_errors(fake: FakeDocker) -> None:
+    fake.respond("image inspect a", err=f"Cannot connect to the Docker daemon at {SOCKET}.", code=1)
     with pytest.raises(DockerRefused, match=NO_DAEMON):
         asyncio.run(fake.docker.inspect("image", "a"))
 
 
 def test_the_containers_of_a_project_are_found_by_its_label(fake: FakeDocker) -> None:
     which = "--filter label=com.docker.compose.project=drillyard-x --filter label=com.docker.compose.oneoff=False"
-    fake.says(f"ps -a -q --no-trunc {which}", f"{ID}\n")
-    fake.says(f"container inspect {ID}", [record()])
+    fake.respond(f"ps -a -q --no-trunc {which}", f"{ID}\n")
+    fake.respond(f"container inspect {ID}", [record()])
     found = asyncio.run(fake.docker.containers("drillyard-x"))
     assert [(one.id, one.service) for one in found] == [(ID, "pd0")]
 
 
 def test_a_project_without_containers_has_none(fake: FakeDocker) -> None:
-    fake.says("ps *", "")
+    fake.respond("ps *", "")
     assert asyncio.run(fake.docker.containers("drillyard-x")) == ()
 
 
-def test_containers_of_a_label_are_found_by_their_names(fake: FakeDocker) -> None:
-    fake.says("ps -a --format {{.Names}} --filter label=drillyard.relay=x", "a\nb\n")
+def test_container_names_are_listed_by_label(fake: FakeDocker) -> None:
+    fake.respond("ps -a --format {{.Names}} --filter label=drillyard.relay=x", "a\nb\n")
     assert asyncio.run(fake.docker.container_names("drillyard.relay=x")) == ("a", "b")
 
 
 def test_networks_and_volumes_are_found_by_their_label(fake: FakeDocker) -> None:
     wanted = "volume ls --format {{.Name}} --filter label=com.docker.compose.project=drillyard-x"
-    fake.says(wanted, "a\nb\n")
+    fake.respond(wanted, "a\nb\n")
     assert asyncio.run(fake.docker.project_resources("volume", "drillyard-x")) == ("a", "b")
 
 
@@ -468,8 +464,8 @@ def test_networks_and_volumes_are_found_by_their_label(fake: FakeDocker) -> None
     ],
     ids=["at the top", "in its component"],
 )
-def test_the_daemons_architecture_is_told_wherever_it_stands(fake: FakeDocker, server: dict[str, Any]) -> None:
-    fake.says("version --format *", {"Client": {"Arch": "amd64"}, "Server": server})
+def test_daemon_architecture_is_found_in_either_location(fake: FakeDocker, server: dict[str, Any]) -> None:
+    fake.respond("version --format *", {"Client": {"Arch": "amd64"}, "Server": server})
     assert asyncio.run(fake.docker.server_info())["Arch"] == "arm64"
 
 
@@ -483,8 +479,8 @@ def test_the_daemons_architecture_is_told_wherever_it_stands(fake: FakeDocker, s
         ("v2.40.3-desktop.1", (2, 40, 3)),
     ],
 )
-def test_a_compose_of_v2_or_newer_will_do(fake: FakeDocker, version: str, numbers: tuple[int, ...]) -> None:
-    fake.says("compose version --format json", {"version": version})
+def test_compose_v2_or_newer_is_accepted(fake: FakeDocker, version: str, numbers: tuple[int, ...]) -> None:
+    fake.respond("compose version --format json", {"version": version})
     assert asyncio.run(fake.docker.compose_version()) == numbers
 
 
@@ -502,10 +498,10 @@ NO_PLUGIN = "docker: 'compose' is not a docker command.\nSee 'docker --help'"
         ("", "docker: unknown command: docker compose", 1),
         ("", "something else", 1),
     ],
-    ids=["v1", "v1 with a v", "no JSON", "no version", "no plugin", "no plugin, newer words", "it fails"],
+    ids=["v1", "v1 with a v", "no JSON", "no version", "no plugin", "no plugin, newer message", "it fails"],
 )
 def test_an_older_compose_or_none_is_refused(fake: FakeDocker, out: str, err: str, code: int) -> None:
-    fake.says("compose version --format json", out, err=err, code=code)
+    fake.respond("compose version --format json", out, err=err, code=code)
     with pytest.raises(DockerRefused, match=NO_COMPOSE) as raised:
         asyncio.run(fake.docker.compose_version())
     assert "docker-compose-plugin" in raised.value.fix
@@ -515,11 +511,11 @@ ASKS: list[Callable[[Docker], Awaitable[object]]] = [lambda one: one.compose_ver
 
 
 @pytest.mark.parametrize("ask", ASKS, ids=["compose", "server"])
-@pytest.mark.parametrize(("words", "wrong"), [(REFUSALS[0][0], NO_DAEMON), (REFUSALS[4][0], NO_RIGHT)])
-def test_a_daemon_that_cannot_be_had_is_told_as_such(
+@pytest.mark.parametrize(("words", "wrong"), [(REFUSALS[0][0], NO_DAEMON), (REFUSALS[4][0], NO_PERMISSION)])
+def test_unreachable_daemon_is_reported(
     fake: FakeDocker, ask: Callable[[Docker], Awaitable[object]], words: str, wrong: str
 ) -> None:
-    fake.says("*", err=words, code=1)
+    fake.respond("*", err=words, code=1)
 
     async def run() -> None:
         await ask(fake.docker)
@@ -528,7 +524,7 @@ def test_a_daemon_that_cannot_be_had_is_told_as_such(
         asyncio.run(run())
 
 
-# --- the daemon's records as ours ------------------------------------------------------------------------------------
+# --- parsing container records ---
 
 
 def test_a_record_of_a_running_container() -> None:
@@ -568,7 +564,7 @@ def test_a_record_of_a_container_that_never_started() -> None:
     assert (found.health, found.probe_output, found.hosts, found.is_running) == ("", "", {}, False)
 
 
-def test_a_record_with_next_to_nothing_in_it() -> None:
+def test_minimal_record() -> None:
     config: dict[str, Any] = {"Labels": None, "Cmd": None}
     bare = {"Id": ID, "Name": "x", "Path": "/x", "Args": None, "State": {"Status": "dead"}, "Config": config}
     found = docker._parse_container(bare)
@@ -576,15 +572,15 @@ def test_a_record_with_next_to_nothing_in_it() -> None:
     assert (found.started_at, found.finished_at, found.ended_text, found.restarts) == (None, None, "", 0)
 
 
-def test_a_record_of_a_container_that_ended_tells_when_as_the_daemon_writes_it() -> None:
+def test_record_keeps_raw_exit_time() -> None:
     found = docker._parse_container(record(state={"Status": "exited", "FinishedAt": "2026-09-20T10:15:30.5+02:00"}))
     assert (found.finished_at, found.ended_text) == (1789892130.5, "2026-09-20T10:15:30.5+02:00")
     again = docker._parse_container(record(state={"FinishedAt": "2026-09-20T08:15:29Z"}))
-    assert (again.is_running, again.ended_text) == (True, "2026-09-20T08:15:29Z"), "also while it runs again"
+    assert (again.is_running, again.ended_text) == (True, "2026-09-20T08:15:29Z"), "the exit time survives a restart"
     assert docker._parse_container(record(state={"FinishedAt": ZERO})).ended_text == ""
 
 
-def test_a_command_is_what_runs_whatever_of_it_is_the_images_own() -> None:
+def test_command_includes_entrypoint() -> None:
     """An entrypoint in the Compose file leaves `Cmd` empty."""
     config: dict[str, Any] = {"Image": "x", "Cmd": None, "Entrypoint": ["/tikv-server", "--pd=pd:2379"], "Labels": {}}
     found = docker._parse_container(record(Path="/tikv-server", Args=["--pd=pd:2379"], Config=config))
@@ -600,7 +596,7 @@ def test_a_command_is_what_runs_whatever_of_it_is_the_images_own() -> None:
         ({"Status": "exited", "Running": False}, "exited"),
     ],
 )
-def test_a_container_between_two_runs_is_restarting(state: dict[str, Any], status: str) -> None:
+def test_container_status_is_parsed(state: dict[str, Any], status: str) -> None:
     found = docker._parse_container(record(state=state))
     assert found.status == status
     assert found.is_running == (status == "paused")
@@ -609,9 +605,9 @@ def test_a_container_between_two_runs_is_restarting(state: dict[str, Any], statu
 @pytest.mark.parametrize(
     ("flag", "code", "is_oom"),
     [(True, 137, True), (True, 1, False), (True, 0, False), (False, 137, False)],
-    ids=["killed for it", "ended otherwise", "a health check was killed", "killed by somebody"],
+    ids=["OOM kill", "ordinary exit", "a health check was killed", "external kill"],
 )
-def test_only_a_killed_container_was_out_of_memory(flag: bool, code: int, is_oom: bool) -> None:
+def test_oom_flag_counts_only_with_sigkill(flag: bool, code: int, is_oom: bool) -> None:
     state = {"Status": "exited", "OOMKilled": flag, "ExitCode": code}
     assert docker._parse_container(record(state=state)).is_oom is is_oom
 
@@ -629,7 +625,7 @@ def test_only_a_killed_container_was_out_of_memory(flag: bool, code: int, is_oom
     ],
     ids=["none", "exposed only", "left to the daemon", "two"],
 )
-def test_the_ports_that_were_asked_to_be_published(bindings: object, published: dict[int, int]) -> None:
+def test_published_ports(bindings: object, published: dict[int, int]) -> None:
     assert docker._parse_container(record(HostConfig={"PortBindings": bindings})).published == published
 
 
@@ -637,7 +633,7 @@ def test_the_ports_that_were_asked_to_be_published(bindings: object, published: 
     ("labels", "kind"),
     [({"drillyard.kind": "emulated"}, "emulated"), ({"drillyard.kind": "other"}, "real"), ({}, "real"), (None, "real")],
 )
-def test_our_own_images_say_that_their_server_is_emulated(labels: object, kind: str) -> None:
+def test_server_kind_is_read_from_image_label(labels: object, kind: str) -> None:
     assert docker.server_kind({"Labels": labels}) == kind
 
 
@@ -654,6 +650,6 @@ def test_our_own_images_say_that_their_server_is_emulated(labels: object, kind: 
         ("yesterday", None),
     ],
 )
-def test_a_time_as_go_writes_it(text: object, seconds: float | None) -> None:
+def test_parse_go_timestamp(text: object, seconds: float | None) -> None:
     found = docker._parse_time(text)
     assert found == (None if seconds is None else pytest.approx(seconds, abs=1e-6))

@@ -1,4 +1,4 @@
-"""The health check of the containers as a shell runs it, with the proxy that Docker hands to containers."""
+"""Tests that the container health check ignores the proxy variables that Docker passes to containers."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @pytest.mark.parametrize(("path", "code"), [("/pd/api/v1/health", 0), ("/pd/api/v1/stores", 22)])
-def test_a_proxy_of_the_user_does_not_matter(path, code):
+def test_proxy_variables_are_ignored(path, code):
     with HTTPServer(("127.0.0.1", 0), _Handler) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         command = health_check(Role.PD).replace(

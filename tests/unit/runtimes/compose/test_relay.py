@@ -1,4 +1,4 @@
-"""The way into a container network: the relay's few lines run as they are, and which way is taken when."""
+"""Tests for the relay into a container network, and for choosing between the relay and direct connections."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from drillyard.runtimes.home import Home
 from drillyard.system.waiting import Clock, Deadline, poll_until
 
 PATIENCE_S = 60.0
-Talk = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 def two_free_ports() -> int:
-    """The first of two neighbouring ports that nobody has."""
+    """Return the first of two consecutive free ports."""
     while True:
         first = random.randrange(20000, 32000)
         with contextlib.suppress(OSError), socket.socket() as one, socket.socket() as other:
@@ -42,7 +42,7 @@ def two_free_ports() -> int:
 
 @pytest.fixture
 def nowhere() -> Iterator[str]:
-    """An address at which nobody listens and nobody else will."""
+    """Yield a reserved address that refuses connections."""
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{held.getsockname()[1]}"
@@ -50,7 +50,7 @@ def nowhere() -> Iterator[str]:
 
 @asynccontextmanager
 async def echo(prefix: bytes = b"") -> AsyncIterator[str]:
-    """A server that gives back what it gets once its client has said everything; its address."""
+    """Run a server that echoes its input after EOF, and yield its address."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(prefix + await reader.read())
@@ -67,12 +67,12 @@ async def echo(prefix: bytes = b"") -> AsyncIterator[str]:
 
 @asynccontextmanager
 async def relay(*addresses: str) -> AsyncIterator[tuple[int, asyncio.subprocess.Process]]:
-    """The relay as its container runs it, and its first port; another one if somebody was quicker to take that."""
-    first, process = await started(addresses)
-    while (line := await lines_of(process).readline()).strip() != b"ready":
+    """Run the relay script and yield its first port and its process. Retry if the ports are taken."""
+    first, process = await spawn_relay(addresses)
+    while (line := await stdout_of(process).readline()).strip() != b"ready":
         assert line == b"", line
         await process.wait()
-        first, process = await started(addresses)
+        first, process = await spawn_relay(addresses)
     try:
         yield first, process
     finally:
@@ -80,13 +80,13 @@ async def relay(*addresses: str) -> AsyncIterator[tuple[int, asyncio.subprocess.
         await process.wait()
 
 
-async def started(addresses: tuple[str, ...]) -> tuple[int, asyncio.subprocess.Process]:
+async def spawn_relay(addresses: tuple[str, ...]) -> tuple[int, asyncio.subprocess.Process]:
     first, pipe = two_free_ports(), asyncio.subprocess.PIPE
     program = (sys.executable, "-c", reach.RELAY_SOURCE, str(first), *addresses)
     return first, await asyncio.create_subprocess_exec(*program, stdin=pipe, stdout=pipe)
 
 
-def lines_of(process: asyncio.subprocess.Process) -> asyncio.StreamReader:
+def stdout_of(process: asyncio.subprocess.Process) -> asyncio.StreamReader:
     assert process.stdout is not None
     return process.stdout
 
@@ -97,7 +97,7 @@ def close(process: asyncio.subprocess.Process) -> None:
 
 
 def with_relay(addresses: Callable[[str], tuple[str, str]], work: Callable[[int], Awaitable[None]]) -> None:
-    """Run `work` with the first port of a relay to two addresses, made of an echo server's."""
+    """Run an echo server and a relay to `addresses(echo address)`, then call `work` with the relay's first port."""
 
     async def run() -> None:
         async with asyncio.timeout(PATIENCE_S), echo() as there, relay(*addresses(there)) as (first, _):
@@ -106,28 +106,28 @@ def with_relay(addresses: Callable[[str], tuple[str, str]], work: Callable[[int]
     asyncio.run(run())
 
 
-async def talk(port: int) -> Talk:
+async def connect_to(port: int) -> Streams:
     return await asyncio.open_connection("127.0.0.1", port)
 
 
-def test_bytes_are_passed_both_ways_and_an_end_of_one_way_leaves_the_other() -> None:
+def test_relay_is_bidirectional_and_supports_half_close() -> None:
     async def work(first: int) -> None:
         for port in (first, first + 1):
-            reader, writer = await talk(port)
+            reader, writer = await connect_to(port)
             writer.write(b"all that ")
             writer.write(b"\x00\xff is said")
-            writer.write_eof()  # the echo answers only after it
+            writer.write_eof()  # the echo server responds only after EOF
             assert await reader.read() == b"all that \x00\xff is said"
             writer.close()
 
     with_relay(lambda there: (there, there), work)
 
 
-def test_what_does_not_fit_at_once_is_passed_on_whole() -> None:
+def test_large_payload_is_relayed_intact() -> None:
     data = bytes(range(256)) * 8192  # 2 MiB
 
     async def work(first: int) -> None:
-        reader, writer = await talk(first)
+        reader, writer = await connect_to(first)
         writer.write(data)
         writer.write_eof()
         assert await reader.read() == data
@@ -136,9 +136,9 @@ def test_what_does_not_fit_at_once_is_passed_on_whole() -> None:
     with_relay(lambda there: (there, there), work)
 
 
-def test_connections_are_many_and_each_its_own() -> None:
+def test_concurrent_connections_are_independent() -> None:
     async def say(port: int, word: bytes) -> bytes:
-        reader, writer = await talk(port)
+        reader, writer = await connect_to(port)
         writer.write(word)
         writer.write_eof()
         answer = await reader.read()
@@ -157,7 +157,7 @@ def test_each_port_leads_to_its_own_address() -> None:
         answers = []
         async with asyncio.timeout(PATIENCE_S), echo(b"one") as one, echo(b"two") as two, relay(one, two) as (first, _):
             for port in (first, first + 1):
-                reader, writer = await talk(port)
+                reader, writer = await connect_to(port)
                 writer.write_eof()
                 answers.append(await reader.read())
                 writer.close()
@@ -166,13 +166,13 @@ def test_each_port_leads_to_its_own_address() -> None:
     assert asyncio.run(run()) == [b"one", b"two"]
 
 
-def test_a_connection_to_nobody_is_closed_at_once_and_the_others_go_on(nowhere: str) -> None:
+def test_unreachable_target_does_not_affect_other_targets(nowhere: str) -> None:
     async def work(first: int) -> None:
-        reader, writer = await talk(first)
+        reader, writer = await connect_to(first)
         with contextlib.suppress(ConnectionError):
             assert await reader.read() == b""
         writer.close()
-        reader, writer = await talk(first + 1)
+        reader, writer = await connect_to(first + 1)
         writer.write(b"still there")
         writer.write_eof()
         assert await reader.read() == b"still there"
@@ -181,30 +181,30 @@ def test_a_connection_to_nobody_is_closed_at_once_and_the_others_go_on(nowhere: 
     with_relay(lambda there: (nowhere, there), work)
 
 
-def test_it_ends_with_its_standard_input_whatever_it_passes_on() -> None:
+def test_relay_exits_when_stdin_closes() -> None:
     async def run() -> None:
         async with asyncio.timeout(PATIENCE_S), echo() as there, relay(there) as (first, process):
-            reader, writer = await talk(first)
+            reader, writer = await connect_to(first)
             writer.write(b"unfinished")
             await writer.drain()
             close(process)
             assert await process.wait() == 0
             with contextlib.suppress(ConnectionError):
-                await reader.read()  # it ends, one way or the other
+                await reader.read()  # either EOF or a reset is acceptable
             writer.close()
 
     asyncio.run(run())
 
 
-# --- which way -------------------------------------------------------------------------------------------------------
+# --- choosing a route ---
 
 
 def test_an_address_that_answers_is_reachable(nowhere: str) -> None:
     async def run() -> None:
         async with echo() as there:
             assert await reach.is_reachable([there])
-        assert await reach.is_reachable([nowhere]), "a refusal is an answer"
-        assert await reach.is_reachable([]), "there is nothing that could not be reached"
+        assert await reach.is_reachable([nowhere]), "a refused connection shows that the host is reachable"
+        assert await reach.is_reachable([]), "an empty list counts as reachable"
 
     asyncio.run(run())
 
@@ -219,10 +219,10 @@ def test_an_address_that_answers_is_reachable(nowhere: str) -> None:
     ],
     ids=["no route", "silence", "one refuses", "all are silent"],
 )
-def test_one_answer_is_enough_and_silence_is_none(
+def test_reachability_needs_one_response(
     monkeypatch: pytest.MonkeyPatch, answers: dict[str, Exception], expected: bool
 ) -> None:
-    async def connect(host: str, port: int) -> Talk:
+    async def connect(host: str, port: int) -> Streams:
         raise answers[f"{host}:{port}"]
 
     async def run() -> bool:
@@ -238,7 +238,7 @@ def test_an_address_that_hangs_is_not_waited_for_when_another_answers(
     monkeypatch.setattr(reach, "CONNECT_TIMEOUT_S", PATIENCE_S)
     real, hung = asyncio.open_connection, []
 
-    async def connect(host: str, port: int) -> Talk:
+    async def connect(host: str, port: int) -> Streams:
         if host == "hangs":
             try:
                 await asyncio.Event().wait()
@@ -252,11 +252,11 @@ def test_an_address_that_hangs_is_not_waited_for_when_another_answers(
             return await reach.is_reachable(["hangs:1", nowhere])
 
     assert asyncio.run(run())
-    assert hung == ["ended"], "and nothing is left behind"
+    assert hung == ["ended"], "the hung connection attempt must be cancelled"
 
 
 def deployment(tmp_path: Path, **hosts: str) -> Deployment:
-    """One PD and one TiKV; those that run, with their addresses in the network."""
+    """Return a deployment with one PD and one TiKV. `hosts` maps the running members to their IP addresses."""
     plan = ComposePlan("x", tmp_path, "drillyard-x", compose_file.default_topology(1, 1))
     found = {
         name: container(name, "running" if name in hosts else "exited", hosts={"net": hosts.get(name, "")})
@@ -265,7 +265,7 @@ def deployment(tmp_path: Path, **hosts: str) -> Deployment:
     return records.build_deployment(plan, found, JournalSummary(), {})
 
 
-def test_members_are_dialled_where_their_containers_are_now(tmp_path: Path) -> None:
+def test_direct_route_follows_container_ip_changes(tmp_path: Path) -> None:
     way = reach.ContainerIpRoute(deployment(tmp_path, pd0="172.18.0.2", tikv0="172.18.0.3"))
     assert way.dial("pd0:2379") == "172.18.0.2:2379"
     assert way.dial("tikv0:20160") == "172.18.0.3:20160"
@@ -277,17 +277,17 @@ def test_members_are_dialled_where_their_containers_are_now(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("address", ["pd1:2379", "pd0:2378", "172.18.0.2:2379"])
-def test_what_is_no_members_address_is_refused(tmp_path: Path, address: str) -> None:
+def test_unknown_address_is_refused(tmp_path: Path, address: str) -> None:
     with pytest.raises(ConnectionRefusedError, match=f"no running container has the address {address}"):
         reach.ContainerIpRoute(deployment(tmp_path, pd0="172.18.0.2")).dial(address)
 
 
-def test_without_a_network_nobody_is_dialled(tmp_path: Path) -> None:
+def test_no_addresses_without_running_containers_in_network(tmp_path: Path) -> None:
     assert reach.container_addresses(replace(deployment(tmp_path, pd0="172.18.0.2"), network=None)) == {}
     assert reach.container_addresses(replace(deployment(tmp_path), network=Network("net"))) == {}
 
 
-def test_a_relay_is_dialled_at_its_ports_of_this_machine() -> None:
+def test_relay_route_uses_local_ports() -> None:
     way = reach.RelayRoute("drillyard-relay-x", {"pd0:2379": 33001})
     assert way.dial("pd0:2379") == "127.0.0.1:33001"
     assert way.words == "through the relay drillyard-relay-x"
@@ -296,7 +296,9 @@ def test_a_relay_is_dialled_at_its_ports_of_this_machine() -> None:
 
 
 @pytest.mark.parametrize("answers", [True, False])
-def test_which_way_it_is_is_tried(tmp_path: Path, nowhere: str, monkeypatch: pytest.MonkeyPatch, answers: bool) -> None:
+def test_route_is_chosen_by_reachability(
+    tmp_path: Path, nowhere: str, monkeypatch: pytest.MonkeyPatch, answers: bool
+) -> None:
     tried: list[str] = []
 
     async def is_reachable(dials: Iterable[str]) -> bool:
@@ -305,8 +307,8 @@ def test_which_way_it_is_is_tried(tmp_path: Path, nowhere: str, monkeypatch: pyt
 
     monkeypatch.setattr(reach, "is_reachable", is_reachable)
     fake = FakeDocker(tmp_path)
-    fake.says("image inspect *", [{"Id": "sha256:0f3c"}])
-    fake.does("run *", "echo no such network: net; exit 125")
+    fake.respond("image inspect *", [{"Id": "sha256:0f3c"}])
+    fake.respond_with_script("run *", "echo no such network: net; exit 125")
 
     async def run() -> str:
         async with reach.reach(fake.docker, deployment(tmp_path, pd0="172.18.0.2")) as way:
@@ -322,17 +324,17 @@ def test_which_way_it_is_is_tried(tmp_path: Path, nowhere: str, monkeypatch: pyt
 
 
 def test_a_relay_runs_as_long_as_it_is_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The relay for real, started by a `docker` that has something to say first and then only runs the lines."""
+    """Run the real relay script through a fake `docker` that prints warnings first."""
     first = two_free_ports()
     monkeypatch.setattr(reach, "FIRST_PORT", first)
     monkeypatch.setenv("DRILLYARD_RELAY_IMAGE", "mine:1")
     fake = FakeDocker(tmp_path)
-    fake.says("image inspect mine:1", [{"Id": "sha256:0f3c"}])
+    fake.respond("image inspect mine:1", [{"Id": "sha256:0f3c"}])
     runs = 'while [ "$1" != -c ]; do shift; done; echo $$ >"$(dirname "$0")/pid"; '
     pulls = "echo 'Unable to find image locally'; echo 'WARNING: no logs are kept' >&2; "
-    fake.does("run *", f'{runs}{pulls}exec {shlex.quote(sys.executable)} "$@"')
+    fake.respond_with_script("run *", f'{runs}{pulls}exec {shlex.quote(sys.executable)} "$@"')
     ports = {f"{first + at}/tcp": [{"HostIp": "127.0.0.1", "HostPort": str(first + at)}] for at in range(2)}
-    fake.says("container inspect drillyard-relay-x-*", [{"NetworkSettings": {"Ports": ports}}])
+    fake.respond("container inspect drillyard-relay-x-*", [{"NetworkSettings": {"Ports": ports}}])
 
     async def run() -> None:
         async with asyncio.timeout(PATIENCE_S), echo(b"pd") as pd, echo(b"kv") as kv:
@@ -340,7 +342,7 @@ def test_a_relay_runs_as_long_as_it_is_used(tmp_path: Path, monkeypatch: pytest.
             async with reach._run_relay(fake.docker, Network("net"), addresses, "x") as way:
                 for at, word in enumerate((b"pd", b"kv")):
                     assert way.dial(addresses[at]) == f"127.0.0.1:{first + at}"
-                    reader, writer = await talk(first + at)
+                    reader, writer = await connect_to(first + at)
                     writer.write_eof()
                     assert await reader.read() == word
                     writer.close()
@@ -358,7 +360,7 @@ def test_a_relay_runs_as_long_as_it_is_used(tmp_path: Path, monkeypatch: pytest.
     assert "--network net " in call
 
 
-def refusal_of_a_relay(docker: Docker) -> DockerRefused:
+def relay_startup_error(docker: Docker) -> DockerRefused:
     async def run() -> None:
         async with asyncio.timeout(PATIENCE_S), reach._run_relay(docker, Network("net"), ["pd0:2379"], "x"):
             raise AssertionError("unreachable")
@@ -379,13 +381,13 @@ FIX = "set DRILLYARD_RELAY_IMAGE to a local image that contains Python"
         ("exit 1", ""),
         ("for at in $(seq 200); do echo line $at; done; exit 1", "line 199 line 200"),
     ],
-    ids=["the words of docker", "a line that only holds the word", "no words", "the last of many"],
+    ids=["a Docker error", "a line that merely contains 'ready'", "no output", "long output"],
 )
-def test_a_relay_that_ends_before_it_is_ready_is_refused_with_its_words(tmp_path: Path, shell: str, words: str) -> None:
+def test_relay_startup_failure_reports_output(tmp_path: Path, shell: str, words: str) -> None:
     fake = FakeDocker(tmp_path)
-    fake.says("image inspect *", [{"Id": "sha256:0f3c"}])
-    fake.does("run *", shell)
-    refused = refusal_of_a_relay(fake.docker)
+    fake.respond("image inspect *", [{"Id": "sha256:0f3c"}])
+    fake.respond_with_script("run *", shell)
+    refused = relay_startup_error(fake.docker)
     start = "the relay into net did not start: "
     assert refused.problem.startswith(start)
     assert refused.problem.endswith(words)
@@ -393,25 +395,23 @@ def test_a_relay_that_ends_before_it_is_ready_is_refused_with_its_words(tmp_path
     assert refused.fix == FIX
 
 
-def test_a_relay_that_says_nothing_is_not_waited_for_and_is_ended(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_relay_is_killed_after_startup_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sidecars, "START_TIMEOUT_S", 2.0)
     monkeypatch.setattr(sidecars, "EXIT_TIMEOUT_S", 0.2)
     fake = FakeDocker(tmp_path)
-    fake.says("image inspect *", [{"Id": "sha256:0f3c"}])
-    fake.does("run *", 'echo $$ >"$(dirname "$0")/pid"; echo hm; exec sleep 600')
-    refused = refusal_of_a_relay(fake.docker)
+    fake.respond("image inspect *", [{"Id": "sha256:0f3c"}])
+    fake.respond_with_script("run *", 'echo $$ >"$(dirname "$0")/pid"; echo hm; exec sleep 600')
+    refused = relay_startup_error(fake.docker)
     assert refused.problem == "the relay into net did not start: hm timed out after 2 s"
     assert refused.fix == FIX
     assert is_gone(int((tmp_path / "pid").read_text()))
 
 
-def test_an_image_for_the_relay_that_is_not_here_is_pulled_first(tmp_path: Path) -> None:
+def test_missing_relay_image_is_pulled(tmp_path: Path) -> None:
     fake = FakeDocker(tmp_path)
     missing = "Error response from daemon: No such image: python:3-alpine"
-    fake.says("image inspect *", [], err=missing, code=1)
-    fake.says("pull *", err="Error response from daemon: pull access denied for python", code=1)
+    fake.respond("image inspect *", [], err=missing, code=1)
+    fake.respond("pull *", err="Error response from daemon: pull access denied for python", code=1)
 
     async def run() -> None:
         async with reach.reach(fake.docker, deployment(tmp_path, pd0="172.18.0.2"), reach.BY_RELAY):
@@ -427,7 +427,7 @@ def test_an_image_for_the_relay_that_is_not_here_is_pulled_first(tmp_path: Path)
     assert fake.calls[-1] == "pull --quiet python:3-alpine"
 
 
-def test_the_way_may_be_decided_instead_of_tried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_environment_variable_overrides_route(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fake = FakeDocker(tmp_path)
     runtime = ComposeRuntime(Home(tmp_path), fake.docker)
 
@@ -436,7 +436,7 @@ def test_the_way_may_be_decided_instead_of_tried(tmp_path: Path, monkeypatch: py
             return way.words
 
     async def never(dials: object) -> bool:
-        raise AssertionError("nothing is tried")
+        raise AssertionError("reachability must not be probed")
 
     monkeypatch.setattr(reach, "is_reachable", never)
     monkeypatch.setenv("DRILLYARD_REACH", "addresses")

@@ -1,4 +1,4 @@
-"""Event loops and connections on virtual time."""
+"""Tests for event loops and connections in virtual time."""
 
 import asyncio
 import time
@@ -14,7 +14,7 @@ SERVER = "192.0.2.2"
 
 
 class Hosts:
-    """A client, and a server that sends back what it gets."""
+    """Two virtual hosts: a client and an echo server."""
 
     def __init__(self):
         self.schedule, listeners = Schedule(), {}
@@ -46,7 +46,7 @@ def hosts():
     return Hosts()
 
 
-def test_only_code_on_a_virtual_loop_has_its_time_and_random_numbers(hosts):
+def test_virtual_clock_and_randomness_apply_only_inside_virtual_loop(hosts):
     async def sleep():
         began = CLOCK.now()
         await asyncio.sleep(86400)
@@ -122,7 +122,7 @@ def test_a_killed_process_sends_nothing_more_and_its_port_is_closed(hosts):
     assert hosts.cleaned_up == [True]
 
 
-def test_real_addresses_and_processes_are_refused_with_the_way_to_reach_them(hosts):
+def test_real_io_is_rejected_with_to_thread_hint(hosts):
     with pytest.raises(OSError, match="to_thread"):
         hosts.run(asyncio.open_connection("127.0.0.1", 9))
     with pytest.raises(OSError, match="to_thread"):
