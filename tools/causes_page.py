@@ -27,8 +27,8 @@ INTRODUCTION = """\
 # Causes
 
 When a health check fails or a member exits, Drillyard tries to identify the root cause. It appears on the `cause:` line
-in the terminal and as `error.cause` in the [JSON output](command-line.md). Cause names are stable, so scripts can rely on them.
-If you do not have a cause name yet, [look it up by symptom](#by-symptom).
+in the terminal and as `error.cause` in the [JSON output](command-line.md#json-output). Cause names are stable, so
+scripts can rely on them. If you do not have a cause name yet, [look it up by symptom](#by-symptom).
 
 One problem usually fails several checks. For example, killing two stores also leads to missing heartbeats, leaderless
 regions and hanging writes. To report the root cause rather than a symptom, Drillyard tries its rules in this order and
@@ -60,8 +60,8 @@ suggested fix, and `Cluster.concerns()` returns them in Python. The possible war
 
 - Warnings do not affect the exit code, and are not sent to webhooks, Alertmanager or `--metrics`.
 - Warnings are not available if the containers can only be reached through a relay.
-- Drillyard scans at most {collect_warnings.MAX_LOCK_SCAN_REGIONS} regions for locks, and only while all members are running. It never
-  scans an attached cluster.
+- Drillyard scans at most {collect_warnings.MAX_LOCK_SCAN_REGIONS} regions for locks, and only while all members are
+  running. It never scans an attached cluster.
 - `safe-point-held` means either `safe-point-dead` or `safe-point-live`. A single check cannot tell them apart.
 - There are no warnings for a slow PD disk or for the other causes in the next section. Detecting those requires
   information from clients, hosts or people.
@@ -222,7 +222,7 @@ EXAMPLE_MEMBERS = {
 def text() -> str:
     names = VERIFY_CAUSES
     order = ",\n".join(f"[`{name}`](#{name})" for name in names)
-    rows = [f"| {told} | {', '.join(f'[`{name}`](#{name})' for name in led)} |" for told, led in SYMPTOMS]
+    rows = [f"| {symptom} | {', '.join(f'[`{name}`](#{name})' for name in causes)} |" for symptom, causes in SYMPTOMS]
     symptoms = "\n".join(["## By symptom", "", "| Symptom | Possible causes |", "| --- | --- |", *rows, ""])
     sections = map(_format_section, names)
     others = [
@@ -245,7 +245,7 @@ def _format_cause_list(meanings: dict[str, str]) -> str:
 
 def _format_section(name: str) -> str:
     lines = [f"## `{name}`", ""]
-    told = _example_from_code(name)
+    example = _example_from_code(name)
     if name == "out-of-memory":
         lines += ["The kernel killed a member because it used too much memory."]
     for kind in EXIT_RULES:
@@ -261,11 +261,11 @@ def _format_section(name: str) -> str:
             ]
             lines += [
                 "",
-                *_format_example(told or _example_from_template(name, known.text, known.data, _format_fix(known))),
+                *_format_example(example or _example_from_template(name, known.text, known.data, _format_fix(known))),
             ]
-            told = None
-    if told is not None:
-        lines += ["", *_format_example(told)]
+            example = None
+    if example is not None:
+        lines += ["", *_format_example(example)]
     return "\n".join(lines)
 
 

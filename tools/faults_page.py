@@ -1,4 +1,4 @@
-"""docs/reference/faults.md: the kinds of faults with their options, from the table itself."""
+"""Generates docs/reference/faults.md, the fault reference, from the fault definitions."""
 
 from __future__ import annotations
 
@@ -9,111 +9,94 @@ from drillyard.runtimes.registry import RUNTIMES, RuntimeEntry
 INTRODUCTION = """\
 # Faults
 
-Break a cluster on purpose, and have it back as it was. A fault is added to a member of a running deployment; it is
-undone when its time is over, when you heal it, and when the program that added it ends, however that ends.
+This page lists the faults that you can inject with `drillyard fault add KIND TARGET`, or with `cluster.fault()` in
+Python. The target is usually a member: one PD or TiKV server. See [Inject faults](../guides/inject-faults.md) for a
+worked example. Durations and sizes accept [units](command-line.md#durations), as in `--delay-ms 0.2s` or
+`--left-mb 1GB`.
 
-```sh
-./yard up
-./yard fault add latency tikv1 --delay-ms 200 --for 60   # says: answers clients after
-./yard fault list                                        # says: latency tikv1: in effect
-./yard fault heal --all                                  # says: undone
-./yard down --delete-data
-```
-
-```python
-import drillyard
-
-with drillyard.cluster_sync() as cluster:
-    with cluster.fault("pause", "tikv1") as fault:
-        print(fault.effect)
-    print(cluster.verify(wait_s=30).is_ready)  # prints: True
-```
-
-The asynchronous API and the clusters of the [pytest fixtures](../getting-started/test-your-application.md) have the same `fault`. From the command line a
-fault belongs to nobody: it stays until its time is over (`--for`) or it is healed.
-
-- **Proof.** Each fault measures its own effect and says what it was. `in effect` without a measure means that nothing
-  changed, for instance because the member led no region: then a test of yours shows nothing either.
-- **Refusals.** A fault that would cost a quorum needs `--force`. Refused are a second fault on the same thing, members
-  that do not run, and clusters that somebody else started. The table says which kind works on which runtime and server.
-  A fault on the same thing that ends within two seconds is waited for.
-- **Units.** Durations and sizes may have [a unit](command-line.md): `--for 1m30s`, `--delay-ms 0.2s`, `--left-mb 1GB`.
-- **Nothing is left behind.** Each fault is written to a ledger with its undo before anything is touched, and one small
-  process, the guard, undoes it. If the guard is killed too, the next command starts another, and says what was undone.
-  `drillyard down` heals the faults of its deployment first.
+The table shows which faults are supported on each runtime, with emulated and with real servers.
 """
 
 MECHANISMS = """\
-## How they are made
+## How faults are implemented
 
-No fault needs root, or changes the firewall or a setting of your machine.
+No fault needs root or changes your machine's firewall or settings.
 
-| | local, emulated | local, real | containers |
+| Fault | Local emulated servers | Local real servers | Containers |
 | --- | --- | --- | --- |
-| `cut`, `latency`, `packet-loss` | the member holds bytes back | a relay holds bytes back | packets are delayed or \
+| `cut`, `latency`, `packet-loss` | The member buffers traffic | A relay buffers traffic | Packets are delayed or \
 dropped |
-| `stutter` | signals | signals | ptrace |
-| `low-space`, `old-logs` | a limit in the store | a sparse file | a sparse file |
-| `slow-disk` | the member waits before each sync | | |
-| `take-port` | a small process listens there | the same | |
+| `stutter` | Signals | Signals | ptrace |
+| `low-space` | A limit inside the store | A sparse file | A sparse file |
+| `old-logs` | A limit inside the store | A sparse file | Not supported |
+| `slow-disk` | The member waits before each fsync | Not supported | Not supported |
+| `take-port` | A helper process binds the port | A helper process binds the port | Not supported |
 
-- **Relays.** `drillyard up --tikv-binary FILE --relays` puts a small process at the ports of each real server, which
-  then listens on another loopback address. All traffic passes it, so leave it out for benchmarks. A drill that needs
-  relays starts them by itself.
-- **Bytes or packets.** Local members lose no byte: after a cut they go on at once, and a lost packet is a wait of
-  200 ms or more. Containers lose packets, so after a long cut TCP needs a while to try again. A new connection to a
-  container takes a latency twice.
-- **Side containers.** A member's image needs no tools. A side container shares its network (with `NET_ADMIN`), its
-  processes (with `SYS_PTRACE`) or its volume. It runs `python:3-alpine`, or the image in `DRILLYARD_RELAY_IMAGE`.
-  Faults of links need Linux 5.12 with nf_tables and nfnetlink_queue under Docker.
-- **A member that starts again** has its faults back within a few seconds.
-- **If the guard is killed,** faults of links and the stutter of a container end by themselves. The next command starts
-  another guard, which continues each fault or undoes it.
-- **The sparse file** is `snap/del_range_placeholder` in the store's data. TiKV counts its length as used, and it takes
-  no space on the disk.
-- **A full store refuses writes** only within its `storage.reserve-space`. That is 64 MiB for a local emulated store,
-  and 0 for all others. Set it in a [topology](../guides/topology.md), with a small `raftstore.capacity`: a real store
-  reserves at least 5 % of its capacity. A drill with `low-space` sets both by itself.
+- **Relays.** `drillyard up --tikv-binary FILE --relays` puts a TCP proxy on each real server's ports and moves the
+  server to another loopback address. All traffic goes through the proxy, so do not use relays for benchmarks. Drills
+  start relays automatically when they need them.
+- **Packet loss.** Traffic between local members is only ever delayed. It resumes as soon as a partition heals, and a
+  lost packet is simulated as a delay of at least 200 ms. Containers really lose packets, so TCP takes a while to
+  retransmit after a long partition. A new connection to a container incurs the added latency twice.
+- **Sidecar containers.** A member's image needs no extra tools, because faults run in a sidecar that shares the
+  member's network (with `NET_ADMIN`), processes (with `SYS_PTRACE`) or volume. The sidecar uses `python:3-alpine`, or
+  the image in `DRILLYARD_RELAY_IMAGE`. Under Docker, network faults need Linux 5.12 with nf_tables and nfnetlink_queue.
+- **Restarts.** Faults that survive a member's restart are reapplied within a few seconds.
+- **The fault guard.** This background process injects and undoes faults. If it is killed, network faults end, as does
+  `stutter` on a container. The next command starts a new guard, which resumes or undoes each fault.
+- **The sparse file.** TiKV counts the length of `snap/del_range_placeholder` in its data directory as used space,
+  although the file occupies none. Real TiKV 8.5.5 measures its disk only once a minute, so the effect is delayed.
+- **Rejected writes.** A store rejects writes only when its free space is below `storage.reserve-space`, which is
+  64 MiB for local emulated stores and 0 for all others. To change it, use a [topology file](../guides/topology.md). Set
+  a small `raftstore.capacity` too, because a real store reserves at least 5 % of its capacity. Drills that use
+  `low-space` set both automatically.
 
-All of this was run on Linux, with PD 8.1 and TiKV 8.1. It was not run on macOS, under Docker Desktop or OrbStack, with
-the vendor's images, or with `python:3-alpine`.
+These mechanisms were tested on Linux with PD 8.1 and TiKV 8.1. They have not been tested on macOS, Docker Desktop or
+OrbStack, or with PingCAP's images or `python:3-alpine`. A drill can fail on real servers even if its faults are
+supported there; see [Results](../internals/results.md).
 """
 
 
 def text() -> str:
     places = {f"{name}, {server}": (entry, server) for name, entry in RUNTIMES.items() for server in entry.abilities}
     rows = [
-        [f"[`{kind.name}`](#{kind.name})", kind.about, *(_works(kind, *place) for place in places.values())]
+        [f"[`{kind.name}`](#{kind.name})", kind.about, *(_format_support(kind, *place) for place in places.values())]
         for kind in KINDS.values()
     ]
-    lines = [["kind", "what it does", *places], ["---"] * (2 + len(places)), *rows]
+    lines = [["Kind", "Description", *places], ["---"] * (2 + len(places)), *rows]
     table = "".join(f"| {' | '.join(line)} |\n" for line in lines)
-    return "\n".join([INTRODUCTION, "## Kinds", "", table, *map(_section, KINDS.values()), MECHANISMS])
+    return "\n".join([INTRODUCTION, "## Kinds", "", table, *map(_format_section, KINDS.values()), MECHANISMS])
 
 
-def _works(kind: FaultKind, entry: RuntimeEntry, server: str) -> str:
+def _format_support(kind: FaultKind, entry: RuntimeEntry, server: str) -> str:
     if kind.needs <= entry.abilities_of(server, has_relays=False):
         return "yes"
     return "with `--relays`" if kind.needs <= entry.abilities_of(server, has_relays=True) else "no"
 
 
-def _section(kind: FaultKind) -> str:
+def _format_section(kind: FaultKind) -> str:
     lines = [
         f"### {kind.name}",
         "",
         kind.about,
         "",
         f"- Target: {kind.target}.",
-        f"- What operators see: {kind.seen}",
+        f"- Symptoms: {kind.seen}",
         f"- Undo: {kind.undone_by}",
         "",
     ]
     if kind.options:
-        lines += ["| option | | default |", "| --- | --- | --- |", *map(_row, kind.options), ""]
+        lines += [
+            "| Option | Description | Default |",
+            "| --- | --- | --- |",
+            *map(_format_option_row, kind.options),
+            "",
+        ]
     return "\n".join(lines)
 
 
-def _row(option: FaultOption) -> str:
+def _format_option_row(option: FaultOption) -> str:
     default = f"{option.default:g}" if isinstance(option.default, float) else str(option.default)
+    default_cell = f"`{default}`" if default else ""
     choices = f" One of {', '.join(f'`{choice}`' for choice in option.choices)}." if option.choices else ""
-    return f"| `--{option.name.replace('_', '-')}` | {option.about}{choices} | `{default}` |"
+    return f"| `--{option.name.replace('_', '-')}` | {option.about}{choices} | {default_cell} |"
