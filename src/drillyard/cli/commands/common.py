@@ -46,12 +46,12 @@ class Quantity(click.ParamType):  # type: ignore[type-arg]
         return number if self._bounds is None else self._bounds.convert(number, param, ctx)
 
 
-DURATION = Quantity("seconds")
-POSITIVE_DURATION = Quantity("seconds", click.FloatRange(0, min_open=True))
-TIMEOUT = Quantity("timeout")
-MINUTES = Quantity("timeout", unit="m")
-INTERVAL = Quantity("whole_seconds", click.IntRange(1, 3600))
-SIZE = Quantity("byte_count", click.IntRange(1))
+DURATION = Quantity("parse_seconds")
+POSITIVE_DURATION = Quantity("parse_seconds", click.FloatRange(0, min_open=True))
+TIMEOUT = Quantity("parse_timeout")
+MINUTES = Quantity("parse_timeout", unit="m")
+INTERVAL = Quantity("parse_whole_seconds", click.IntRange(1, 3600))
+SIZE = Quantity("parse_bytes", click.IntRange(1))
 
 
 def option(*names: str, help: str, metavar: str | None = None, **more: Any) -> Callable[[F], F]:

@@ -14,12 +14,12 @@ if TYPE_CHECKING:
 SETTINGS = (  # the settings in real PD's pd_config_status metric that the emulator implements
     *("leader_schedule_limit", "region_schedule_limit", "merge_schedule_limit", "replica_schedule_limit"),
     *("hot_region_schedule_limit", "hot_region_cache_hits_threshold", "max_replicas", "max_snapshot_count"),
-    *("max_pending_peer_count", "max_merge_region_size", "most_merged_keys"),
+    *("max_pending_peer_count", "max_merge_region_size", "merge_key_limit"),
     *("low_space_ratio", "tolerant_size_ratio"),
     *("enable_make_up_replica", "enable_remove_down_replica"),
     *("enable_remove_extra_replica", "enable_replace_offline_replica"),
 )
-LABEL_OVERRIDES = {"enable_make_up_replica": "enable-makeup-replica", "most_merged_keys": "max-merge-region-keys"}
+LABEL_OVERRIDES = {"enable_make_up_replica": "enable-makeup-replica", "merge_key_limit": "max-merge-region-keys"}
 
 
 class SettingsMetrics:

@@ -1,4 +1,4 @@
-"""Build `BenchCluster` and `DeployedMember` records from the state of a project's containers."""
+"""Build `Deployment` and `DeployedMember` records from the state of a project's containers."""
 
 from __future__ import annotations
 

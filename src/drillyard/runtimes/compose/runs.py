@@ -1,6 +1,6 @@
 """Implementation of `contract.ProcessControl` for containers.
 
-States come from the `BenchCluster` passed in, not from Docker.
+States come from the `Deployment` passed in, not from Docker.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Build `BenchCluster` records and member events from a plan and the keeper's journal."""
+"""Build `Deployment` records and member events from a plan and the keeper's journal."""
 
 from __future__ import annotations
 
