@@ -456,7 +456,7 @@ def test_diagnose_prints_the_problem_and_the_report_path(small: Shell) -> None:
     error = "default is not healthy: regions have lost their quorum: tikv0 was killed with `drillyard kill`"
     assert f"error: {error}" in ran.err
     assert f"  evidence: {page.parent}" in ran.err
-    assert error in page.read_text()
+    assert error.replace("`drillyard kill`", "<code>drillyard kill</code>") in page.read_text()
     output = small("diagnose", "--json").document
     assert output["error"]["text"] == small("verify", "--json").document["error"]["text"] == error
     assert output["evidence"] == output["error"]["evidence"] == str(evidence_path(output["error"]))
