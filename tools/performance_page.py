@@ -74,7 +74,8 @@ HEADLINES = {  # figure key -> label in the README
     "up": "Start a six-member cluster and check its health",
     "reset": "Reset the cluster between two tests",
     "store-lost": "Recover after a region's leader is killed",
-    "puts-batch": "Puts with client-go (one region, 64 in flight)",
+    "peer-put": "Write throughput on one region, relative to a three-node etcd",
+    "peer-put-spread": "Write throughput on 16 regions, relative to etcd",
     "pss-idle": "Proportional memory (PSS) of the largest idle member",
 }
 

@@ -60,7 +60,7 @@ def test_fault_tolerance_is_reported_with_a_real_pd(era: str, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("era", ["81", "66"])
-def test_six_gates_open_and_nothing_is_left(era: str, tmp_path: Path) -> None:
+def test_all_checks_pass_and_down_leaves_nothing(era: str, tmp_path: Path) -> None:
     wanted = ClusterOptions(pd_binary=str(executable(f"pd-server-{era}")))
     proof = asyncio.run(Yard(tmp_path / "home").prove(wanted))
     assert proof.report.is_ready, proof.report.trouble

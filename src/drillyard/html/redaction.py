@@ -23,7 +23,7 @@ _KEYS = r"(?:api|access|secret|private|account|shared|signing|encryption)[_.\- ]
 _HEADERS = r"authorization|cookie"
 _NAMES = rf"password|passwd|passphrase|[_.-]pwd|secret|token|credential|{_KEYS}|{_HEADERS}"
 # Matches a sensitive word at the end of a name. Matching only the end is faster, and a suffix such as `-count`,
-# `_control_file` or `.ttl` means that the value is not the secret itself.
+# `_file` or `.ttl` means that the value is not the secret itself.
 _SENSITIVE_NAME = re.compile(rf"(?P<word>{_NAMES})(?P<many>s?)\d*(?![.-]*\w)", re.IGNORECASE)
 _PREFILTER_WORDS = ("passw", "passphrase", "pwd", "secret", "token", "credential", "key", "authorization", "cookie")
 

@@ -112,7 +112,7 @@ def test_write_probe_to_hung_store_has_shorter_timeout(tmp_path: Path) -> None:
     )
 
 
-def test_whoever_hangs_is_waited_for_at_the_same_time(tmp_path: Path) -> None:
+def test_hung_members_are_probed_concurrently(tmp_path: Path) -> None:
     seen = status_while_hanging(tmp_path, {"pd1", "tikv2"}).observation
     pd, store = seen.reading(Probe.PD_SELF, "pd1"), seen.reading(Probe.STORE_SELF, "tikv2")
     assert pd is not None
@@ -358,7 +358,7 @@ class RepairingListener(RecordingListener):
             self._steps.pop(0)()
 
 
-def test_a_wait_sees_the_gates_open_in_order(tmp_path: Path) -> None:
+def test_checks_pass_in_order_during_a_wait(tmp_path: Path) -> None:
     async def run() -> tuple[Report, RepairingListener]:
         async with StubCluster(tmp_path) as stub:
             world = stub.world
@@ -382,7 +382,7 @@ def test_a_wait_sees_the_gates_open_in_order(tmp_path: Path) -> None:
     assert opened == [gate.value for gate in HealthCheck]
 
 
-def test_what_is_behind_a_closed_gate_is_not_asked_while_waiting(tmp_path: Path) -> None:
+def test_checks_after_a_failed_one_are_skipped_during_a_wait(tmp_path: Path) -> None:
     async def run() -> ClusterStatus:
         async with StubCluster(tmp_path) as stub:
             stub.world.checks = {"miss-peer": 1}
@@ -445,7 +445,7 @@ def test_down_cluster_summary_lists_unexpected_exits(tmp_path: Path) -> None:
     assert len(trouble.lacks) == 6, "all six members must be listed"
 
 
-def test_a_deadline_names_the_first_closed_gate_the_reading_and_the_next_command(tmp_path: Path) -> None:
+def test_timeout_reports_the_first_failed_check_and_the_next_command(tmp_path: Path) -> None:
     async def run() -> Report:
         async with StubCluster(tmp_path) as stub:
             stub.world.store_state["tikv2"] = "Disconnected"

@@ -157,7 +157,7 @@ class Storage:
         self._delay: tuple[float, threading.Event] | None = None
         self._sync_requests: SimpleQueue[FsyncRequest | None] = SimpleQueue()
         self._synced = 0  # RocksDB sequence number that the last sync made durable
-        self._saved_sequence = 0  # the value of `_build_sync_response` last saved to the data directory
+        self._saved_sequence = 0  # the value of `_synced` last saved to the data directory
         self._saved_at = 0.0  # when `_saved_sequence` was saved
         self._available = (0, 0.0)  # cached (free bytes, time of measurement)
         self._limit_bytes: int | None = None

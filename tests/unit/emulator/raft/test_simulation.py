@@ -41,7 +41,7 @@ SCALES = {
 
 
 @pytest.mark.parametrize("chunk", range(CHUNKS))
-def test_any_weather(chunk: int) -> None:
+def test_random_faults(chunk: int) -> None:
     for seed in range(FIRST + chunk, FIRST + SEEDS, CHUNKS):
         run(seed)
 

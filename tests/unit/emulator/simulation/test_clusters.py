@@ -24,7 +24,7 @@ CHUNKS = 40  # many small chunks keep each test short on a busy machine
 
 
 @pytest.mark.parametrize("chunk", range(CHUNKS))
-def test_any_weather(chunk: int) -> None:
+def test_random_faults(chunk: int) -> None:
     for seed in range(FIRST + chunk, FIRST + SEEDS, CHUNKS):
         run(seed)
 
