@@ -99,14 +99,14 @@ def main() -> int:
     known = all_benchmarks(options.minutes)
     chosen = [bench for bench in known if (bench.name in options.bench if options.bench else bench.is_usual)]
     documents = [run_benchmark(bench, options.runs or bench.rounds, options.keep) for bench in chosen]
-    print(figures.format_table(row for one in documents for row in one["figures"]))
-    for one in documents:
-        for what, why in one.get("missing", {}).items():
-            _log(f"{one['bench']}: skipped {what}: {why}")
+    print(figures.format_table(row for document in documents for row in document["figures"]))
+    for document in documents:
+        for what, why in document.get("missing", {}).items():
+            _log(f"{document['bench']}: skipped {what}: {why}")
     if options.json is not None:
         options.json.write_text(json.dumps(documents, indent=2) + "\n", encoding="utf-8")
         _log(f"wrote {options.json}")
-    failed = [one["bench"] for one in documents if "failure" in one]
+    failed = [document["bench"] for document in documents if "failure" in document]
     if failed:
         _log(f"failed: {', '.join(failed)}")
     return 1 if failed else 0

@@ -39,18 +39,18 @@ def _measure_drillyard_up(bench: BenchCluster, results: Results) -> None:
         up = bench.run("up", "--runtime", "compose", *name)
         report = up.document["report"]
         began = next(
-            entry["at"] - gate["open_after_s"]
+            entry["at"] - check["open_after_s"]
             for entry in report["timeline"]
-            for gate in report["gates"]
-            if entry["gate"] == gate["gate"]
+            for check in report["gates"]
+            if entry["gate"] == check["gate"]
         )
         results.add(_step_figure("the last PD container has started"), _last_start_time(report, "pd") - began)
-        opened = {gate["gate"]: gate["open_after_s"] for gate in report["gates"]}
-        for gate in ("pd-quorum", "timestamps"):
-            results.add(_step_figure(f"gate {gate} is open", f"the {gate} health check passes"), opened[gate])
+        opened = {check["gate"]: check["open_after_s"] for check in report["gates"]}
+        for check in ("pd-quorum", "timestamps"):
+            results.add(_step_figure(f"gate {check} is open", f"the {check} health check passes"), opened[check])
         results.add(_step_figure("the last TiKV container has started"), _last_start_time(report, "tikv") - began)
-        for gate in ("processes", "stores-up", "replicated", "data-path"):
-            results.add(_step_figure(f"gate {gate} is open", f"the {gate} health check passes"), opened[gate])
+        for check in ("processes", "stores-up", "replicated", "data-path"):
+            results.add(_step_figure(f"gate {check} is open", f"the {check} health check passes"), opened[check])
         results.add(_step_figure("the command has ended", "total time"), up.took_s)
     finally:
         down = bench.run("down", "--delete-data", *name)

@@ -69,8 +69,8 @@ class BenchCluster:
         return self.run("up", "--topology", str(self.topology))
 
     def members(self) -> dict[str, dict[str, Any]]:
-        standing = self.run("status").document
-        rows = _find_field(standing, "members")
+        status = self.run("status").document
+        rows = _find_field(status, "members")
         return {row["name"]: row for row in rows}
 
     def read_logs(self) -> Iterator[MemberLogEntry]:

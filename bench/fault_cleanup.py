@@ -30,7 +30,7 @@ from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from drillyard.faults.ledger import FaultState, opened
 from drillyard.model.topology import Role
-from drillyard.runtimes.dispatch import Runtimes
+from drillyard.runtimes.dispatch import RuntimeDispatcher
 from drillyard.runtimes.local.controls import secret_headers
 from drillyard.wire import controls, kvrpcpb, metapb, services
 
@@ -108,7 +108,7 @@ class CleanupStressTest:
         while time.monotonic() < over:
             if (self.home / "faults.open").exists():
                 with opened(self.home) as ledger:
-                    states = {one.state for one in ledger.open_faults()}
+                    states = {entry.state for entry in ledger.open_faults()}
                 if states and (wanted is FaultState.INTENDED or wanted in states):
                     return
             time.sleep(0.02)
@@ -178,21 +178,21 @@ class CleanupStressTest:
 
     def find_leftovers(self) -> list[str]:
         """Describe any remaining fault effects, ledger entries and leaked processes."""
-        deployment = asyncio.run(Runtimes(self.home).deployment("default"))
+        deployment = asyncio.run(RuntimeDispatcher(self.home).deployment("default"))
         members, secret = deployment.members, secret_headers(deployment.directory)
-        found = [f"{one.name} is not running" for one in members if not one.pid]
-        pids = {one.name: one.pid for one in members if one.pid}
+        found = [f"{member.name} is not running" for member in members if not member.pid]
+        pids = {member.name: member.pid for member in members if member.pid}
         found += [f"{name} is paused" for name, pid in pids.items() if _is_stopped(pid)]
         if found:
             return found
         try:
-            for one in members:
-                at = one.addresses.get("status") or one.addresses["client"]
+            for member in members:
+                at = member.addresses.get("status") or member.addresses["client"]
                 if _get_json(at, controls.LINKS, secret)["rules"]:
-                    found.append(f"{one.name} still has network fault rules")
-                if one.role is Role.TIKV and _get_json(at, controls.SPACE, secret)["limit_bytes"] is not None:
-                    found.append(f"{one.name} still has a disk space limit")
-            pd = next(one.addresses["client"] for one in members if one.role is Role.PD)
+                    found.append(f"{member.name} still has network fault rules")
+                if member.role is Role.TIKV and _get_json(at, controls.SPACE, secret)["limit_bytes"] is not None:
+                    found.append(f"{member.name} still has a disk space limit")
+            pd = next(member.addresses["client"] for member in members if member.role is Role.PD)
             if "evict-leader-scheduler" in _get_json(pd, "/pd/api/v1/schedulers"):
                 found.append("PD still has an evict-leader scheduler")
             found += [f"key {key!r} is still locked" for key in _scan_locks(pd)]

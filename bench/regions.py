@@ -20,7 +20,7 @@ from bench.figures import Figure, Results
 from bench.plan import BenchFailed, limited_rounds
 from bench.splitting import get_json, post_json, split_regions, stores
 from drillyard.api import Yard
-from drillyard.clients.tikv import Route, StoreChannels
+from drillyard.clients.tikv import RegionRoute, StoreChannels
 from drillyard.wire import kvrpcpb, metapb, services
 
 COUNTS = (1, 100, 1000)
@@ -198,7 +198,7 @@ class _RegionRoutes:
     """A region to probe: one of its keys and the routes to its replicas, leader first."""
 
     key: bytes
-    routes: list[Route]
+    routes: list[RegionRoute]
     pause_s: float = SHORTEST_PAUSE_S
 
 
@@ -214,7 +214,7 @@ def _fetch_region_routes(members: Members, victim: str = "") -> deque[_RegionRou
         epoch = metapb.RegionEpoch(conf_ver=row["epoch"]["conf_ver"], version=row["epoch"]["version"])
         region = metapb.Region(id=row["id"], start_key=start, end_key=end, region_epoch=epoch, peers=peers)
         leader = row["leader"]["id"]
-        ways = [Route(start, end, region, peer, addresses[peer.store_id]) for peer in peers]
+        ways = [RegionRoute(start, end, region, peer, addresses[peer.store_id]) for peer in peers]
         ways = sorted((way for way in ways if way.address != gone), key=lambda way: way.peer.id != leader)
         is_hit = addresses[row["leader"]["store_id"]] == gone
         (known.appendleft if is_hit else known.append)(_RegionRoutes(start, ways))

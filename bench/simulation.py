@@ -54,6 +54,6 @@ def _time_linearizability_check(results: Results, figure: figures.Figure, operat
     _require_valid(judged)
 
 
-def _require_valid(judged: linearizability.Linearizability | serializability.Serializability) -> None:
+def _require_valid(judged: linearizability.LinearizabilityResult | serializability.SerializabilityResult) -> None:
     if judged.verdict is not HistoryVerdict.LINEARIZABLE:
         raise BenchFailed(f"the checker did not accept a valid history: {judged.explain()}")

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from drillyard.clients.calls import dial_directly
-from drillyard.clients.pd import PdClient, channel_to
+from drillyard.clients.pd import PdClient, create_channel
 from drillyard.clients.pd_api import PdApi
 from drillyard.clients.pd_requests import PdLeaderTransport, RunningPds
 from drillyard.system.http_server import LOOPBACK, Response, ServerRequest, run_http_server
@@ -58,7 +58,7 @@ class SyntheticCluster:
         self.shape = shape
         self.silent: set[int] = set()  # IDs of the stores that send no heartbeats
         self._header = pdpb.RequestHeader(cluster_id=cluster_id)
-        self._channel = channel_to(address, dial_directly)
+        self._channel = create_channel(address, dial_directly)
         self.pd = PdApi(
             PdLeaderTransport(lambda: asyncio.sleep(0, RunningPds((address,), dial_directly)), Clock()), Clock()
         )

@@ -15,12 +15,12 @@ import psutil
 
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.health.report import ReportOutcome
 from drillyard.model.topology import Profile, Topology
 from drillyard.operations.up import up
 from drillyard.runtimes.contract import UpRequest
-from drillyard.runtimes.dispatch import Runtimes
+from drillyard.runtimes.dispatch import RuntimeDispatcher
 from drillyard.runtimes.registry import VIRTUAL
 
 WALL_TIME_RATIO = Figure(
@@ -83,8 +83,8 @@ def _machine_cpu_s() -> float:
 
 
 async def _measure_idle_cpu(home: Path) -> float:
-    async def wait(scope: Scope) -> float:
-        async with scope.access("quiet") as cluster:
+    async def wait(scope: OperationContext) -> float:
+        async with scope.open_cluster("quiet") as cluster:
             topology = Topology.of(profile=Profile.UPSTREAM)
             report = await up(cluster, UpRequest("quiet", topology, timeout_s=300, runtime=VIRTUAL.name))
         if report.ending is not ReportOutcome.OK:
@@ -95,7 +95,13 @@ async def _measure_idle_cpu(home: Path) -> float:
 
     with VIRTUAL.module("world").create(home, 1) as world:
         return float(
-            await world.run(wait(replace(Scope.of(home), runtime=Runtimes(world.home, virtual=world.runtime))))
+            await world.run(
+                wait(
+                    replace(
+                        OperationContext.for_home(home), runtime=RuntimeDispatcher(world.home, virtual=world.runtime)
+                    )
+                )
+            )
         )
 
 

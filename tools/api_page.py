@@ -174,7 +174,9 @@ def text() -> str:
     classes = {one for one in remaining.values() if inspect.isclass(one)}
     errors = {one for one in classes if issubclass(one, Exception)}
     events = set(EVENTS.values())
-    error_rows = [(f"`{one.__name__}`", _code_list(b.__name__ for b in one.__bases__), _summary(one)) for one in errors]
+    error_rows = [
+        (f"`{error.__name__}`", _code_list(b.__name__ for b in error.__bases__), _summary(error)) for error in errors
+    ]
     parts += ["### Error types\n", _table(("Error", "Base class", "Meaning"), error_rows)]
     parts += [OTHER_TYPES, _type_table(classes - errors - events)]
     parts += [
@@ -294,14 +296,14 @@ def _signature(function: Any) -> str:
     """Return the signature on one line, without `self`."""
     signature = inspect.signature(function)
     parameters: list[str] = []
-    for one in signature.parameters.values():
-        if one.name == "self":
+    for parameter in signature.parameters.values():
+        if parameter.name == "self":
             continue
-        if one.kind is one.KEYWORD_ONLY and "*" not in parameters:
+        if parameter.kind is parameter.KEYWORD_ONLY and "*" not in parameters:
             parameters.append("*")
-        stars = "**" if one.kind is one.VAR_KEYWORD else ""
-        default = "" if one.default is one.empty else f" = {_format_default(one.default)}"
-        parameters.append(f"{stars}{one.name}: {_format_type(one.annotation)}{default}")
+        stars = "**" if parameter.kind is parameter.VAR_KEYWORD else ""
+        default = "" if parameter.default is parameter.empty else f" = {_format_default(parameter.default)}"
+        parameters.append(f"{stars}{parameter.name}: {_format_type(parameter.annotation)}{default}")
     prefix = "async " if inspect.iscoroutinefunction(function) else ""
     return f"{prefix}{function.__name__}({', '.join(parameters)}) -> {_format_type(signature.return_annotation)}"
 

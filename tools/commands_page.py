@@ -55,10 +55,10 @@ def first_line(command: click.Command) -> str:
 
 
 def _format_section(path: str, command: click.Command) -> str:
-    arguments = [one for one in command.params if isinstance(one, click.Argument)]
-    options = [one for one in command.params if isinstance(one, click.Option) and not one.hidden]
+    arguments = [param for param in command.params if isinstance(param, click.Argument)]
+    options = [param for param in command.params if isinstance(param, click.Option) and not param.hidden]
     usage = " ".join(["drillyard", path, *(["[OPTIONS]"] if options else []), *map(_format_usage, arguments)])
-    rows = [(_format_option(one), _join_lines(one.help or ""), _format_default(one)) for one in options]
+    rows = [(_format_option(option), _join_lines(option.help or ""), _format_default(option)) for option in options]
     paragraphs = [_join_lines(paragraph) for paragraph in (command.help or "").split("\n\n")]
     lines = [f"## {path}", "", *"\n\n".join(paragraphs).splitlines(), "", f"Usage: `{usage}`", ""]
     if rows:

@@ -32,9 +32,9 @@ or if a listed difference no longer exists.
 def text() -> str:
     table = fidelity_table.read()
     requests = questions(table)
-    absent = [one for one in table.differences if one.kind is DifferenceKind.ABSENT]
-    different = [one for one in table.differences if one.kind is DifferenceKind.DIFFERENT]
-    differing = {one.question for one in table.differences}
+    absent = [difference for difference in table.differences if difference.kind is DifferenceKind.ABSENT]
+    different = [difference for difference in table.differences if difference.kind is DifferenceKind.DIFFERENT]
+    differing = {difference.question for difference in table.differences}
     same = [request for request in requests if request not in differing]
     responses = sum(len(state.questions) for state in table.states)
     counts = f"The test compares {responses} responses to {len(requests)} requests, of which {len(same)} always match."
@@ -47,7 +47,9 @@ def text() -> str:
 
 def questions(table: Table) -> list[str]:
     """Return the distinct requests, in the order in which they are first sent."""
-    return list(dict.fromkeys(strip_follower_prefix(one.text) for state in table.states for one in state.questions))
+    return list(
+        dict.fromkeys(strip_follower_prefix(question.text) for state in table.states for question in state.questions)
+    )
 
 
 def _format_states(states: Iterable[State]) -> str:
@@ -58,8 +60,8 @@ def _format_states(states: Iterable[State]) -> str:
 def _format_differences(differences: Iterable[Difference]) -> str:
     """Format a table in which requests that differ for the same reason share a row."""
     reasons: dict[tuple[str, tuple[str, ...], tuple[str, ...]], list[str]] = {}
-    for one in differences:
-        reasons.setdefault((one.why, one.states, one.parts), []).append(one.question)
+    for difference in differences:
+        reasons.setdefault((difference.why, difference.states, difference.parts), []).append(difference.question)
     rows = [
         f"| {_format_code_list(requests)} | {', '.join(states) or 'all'} "
         f"| {_format_code_list(parts)} | {_escape_cell(why)} |"

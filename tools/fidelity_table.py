@@ -73,7 +73,7 @@ class Table:
     differences: tuple[Difference, ...]
 
     def differences_for(self, question: str, state: str) -> tuple[Difference, ...]:
-        return tuple(one for one in self.differences if one.applies_to(question, state))
+        return tuple(difference for difference in self.differences if difference.applies_to(question, state))
 
 
 def strip_follower_prefix(question: str) -> str:

@@ -102,9 +102,7 @@ PLOT_SPECS: Mapping[str, tuple[str, tuple[PanelSpec, ...]]] = {
         (
             _regions_panel("Idle CPU, all six members", "% of a core", ("idle", "idle-cpu")),
             _regions_panel("Memory of the largest member", "MB, proportional", ("idle", "regions-pss")),
-            _regions_panel(
-                "p99 event loop lag", "ms", ("idle", "idle-loop-lag"), ("after a SIGKILL", "lost-loop-lag")
-            ),
+            _regions_panel("p99 event loop lag", "ms", ("idle", "idle-loop-lag"), ("after a SIGKILL", "lost-loop-lag")),
             _regions_panel("Recovery time after a store is killed", "s", ("served", "regions-served")),
         ),
     ),
@@ -140,10 +138,10 @@ def _format_provenance(bench: str, results: SavedResults) -> str:
     }
     if not results:
         return NOT_MEASURED
-    machines = {_describe_machine(one["machine"]) for one in results.values()}
-    days = sorted(one["date"].partition(" ")[0] for one in results.values())
+    machines = {_describe_machine(result["machine"]) for result in results.values()}
+    days = sorted(result["date"].partition(" ")[0] for result in results.values())
     when = days[0] if days[0] == days[-1] else f"{days[0]} to {days[-1]}"
-    commits = ", ".join(sorted({f"`{one['commit']}`" for one in results.values()}))
+    commits = ", ".join(sorted({f"`{result['commit']}`" for result in results.values()}))
     return f"Measured on {when} on {' and '.join(sorted(machines))}, at commit {commits}."
 
 
@@ -194,10 +192,10 @@ def _format_baselines(_: str, results: SavedResults) -> str:
 
 def _format_missing(keys: set[str], results: SavedResults) -> str:
     """Return notes on the table's benchmarks that skipped a measurement or stopped early."""
-    benches = [one for one in results.values() if any(row["key"] in keys for row in one["figures"])]
-    missing = {what: why for one in benches for what, why in one.get("missing", {}).items()}
+    benches = [result for result in results.values() if any(row["key"] in keys for row in result["figures"])]
+    missing = {what: why for bench in benches for what, why in bench.get("missing", {}).items()}
     notes = [f"Not measured: {what}, because {why}." for what, why in missing.items()]
-    notes += [f"`{one['command']}` ended early, in {one['failure']}." for one in benches if "failure" in one]
+    notes += [f"`{bench['command']}` ended early, in {bench['failure']}." for bench in benches if "failure" in bench]
     return "".join(f"\n\n{sentence}" for sentence in notes)
 
 
@@ -246,5 +244,5 @@ def _collect_points(key: str, rows: Sequence[Row]) -> tuple[Point, ...]:
 
 
 def _all_rows(results: SavedResults) -> Iterator[Row]:
-    for one in results.values():
-        yield from one["figures"]
+    for result in results.values():
+        yield from result["figures"]

@@ -19,7 +19,7 @@ from concurrent.futures import as_completed
 from dataclasses import dataclass
 from pathlib import Path
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.check import DrillCheckCase, DrillCheckResult, build_check_cases, check
 from drillyard.drills.grading import Grade
@@ -110,7 +110,11 @@ def find_tape_problems(checked: DrillCheckResult, text: str) -> list[str]:
     problems, grade = [], checked.trial.grade
     if not checked.is_as_expected:
         wanted = "pass" if checked.proof.must_pass else "fail on mitigation or safety"
-        problems += [f"a {checked.proof.kind} must {wanted} (result: {grade.result})", *grade.reasons, *checked.gaps]
+        problems += [
+            f"a {checked.proof.kind} must {wanted} (result: {grade.result})",
+            *grade.reasons,
+            *checked.coverage_gaps,
+        ]
     private = {*PRIVATE_TEXT.findall(text), *(path for path in (str(ROOT), sys.prefix) if f"{path}/" in text)}
     return problems + [f"the tape contains a local path or a secret: {found}" for found in sorted(private)]
 
@@ -118,7 +122,9 @@ def find_tape_problems(checked: DrillCheckResult, text: str) -> list[str]:
 def play(proof: DrillCheckCase, home: Path) -> Recording:
     """Play one trial. Runs in a worker process."""
     started = time.process_time()
-    [checked] = asyncio.run(check(Scope.of(home), [proof], UpRequest(runtime="virtual"), home, 1, lambda _: None))
+    [checked] = asyncio.run(
+        check(OperationContext.for_home(home), [proof], UpRequest(runtime="virtual"), home, 1, lambda _: None)
+    )
     trial = checked.trial
     problems = find_tape_problems(checked, trial.tape.read_text(encoding="utf-8"))
     return Recording(trial.tape, format_scores(trial.grade), tuple(problems), time.process_time() - started)

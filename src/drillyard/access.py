@@ -19,14 +19,14 @@ from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import NotAllowed, NotServed, WrongState
 from drillyard.health.report import NullListener, ProgressListener, TimelineEntry
-from drillyard.model.deployment import BELONGS_TO_TIDB, TIDB_UNKNOWN, Deployment, TidbPresence, name_option
+from drillyard.model.deployment import BELONGS_TO_TIDB, TIDB_UNKNOWN, Deployment, TidbPresence, format_name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Observation, ObservedStore, Probe, ProbeFailure, Reading, store_at
 from drillyard.model.topology import Role
 from drillyard.probes.processes import build_expected_state, process_readings
 from drillyard.runtimes.cluster_ids import recorded_cluster_id
-from drillyard.runtimes.contract import DiskControl, MemberLinks, MemberRoute, ProcessControl, StrayProcesses
-from drillyard.runtimes.dispatch import Runtimes
+from drillyard.runtimes.contract import DiskControl, LinkControl, MemberRoute, ProcessControl, StrayProcesses
+from drillyard.runtimes.dispatch import RuntimeDispatcher
 from drillyard.system.waiting import Clock
 
 if TYPE_CHECKING:
@@ -42,29 +42,29 @@ MAX_STORES_QUERIED = 3  # stores to try when reading the API version, which is t
 
 
 @dataclass(frozen=True, slots=True)
-class Scope:
+class OperationContext:
     """Shared context for operations: the runtimes of one Drillyard home directory, a clock and a progress listener."""
 
-    runtime: Runtimes
+    runtime: RuntimeDispatcher
     clock: Clock
     listener: ProgressListener
 
     @classmethod
-    def of(cls, home: Path | None = None, listener: ProgressListener | None = None) -> Scope:
-        return cls(Runtimes(home), Clock(), listener or NullListener())
+    def for_home(cls, home: Path | None = None, listener: ProgressListener | None = None) -> OperationContext:
+        return cls(RuntimeDispatcher(home), Clock(), listener or NullListener())
 
     @property
     def home(self) -> Path:
         return self.runtime.home.root
 
-    def access(self, name: str) -> ClusterAccess:
+    def open_cluster(self, name: str) -> ClusterAccess:
         """Return a `ClusterAccess` for the named cluster. Use it as an async context manager."""
         return ClusterAccess(self, name)
 
 
 @dataclass(slots=True)
 class _Connection:
-    """Connection state shared between a `ClusterAccess` and the copies returned by its `quiet` method."""
+    """Connection state shared between a `ClusterAccess` and the copies returned by its `without_progress` method."""
 
     deployment: Deployment | None = None
     reach: MemberRoute | None = None
@@ -76,7 +76,7 @@ class _Connection:
 class ClusterAccess:
     """A lazily connected handle to one cluster. Use it as an async context manager."""
 
-    def __init__(self, scope: Scope, name: str, connection: _Connection | None = None) -> None:
+    def __init__(self, scope: OperationContext, name: str, connection: _Connection | None = None) -> None:
         self.scope = scope
         self.name = name
         self.runtime, self.clock, self.listener = scope.runtime, scope.clock, scope.listener
@@ -89,7 +89,7 @@ class ClusterAccess:
     async def __aexit__(self, *_: object) -> None:
         await self.disconnect()
 
-    def quiet(self) -> ClusterAccess:
+    def without_progress(self) -> ClusterAccess:
         """Return a copy that shares this connection but reports no progress."""
         return ClusterAccess(replace(self.scope, listener=NullListener()), self.name, self._connection)
 
@@ -110,12 +110,14 @@ class ClusterAccess:
         """Cache a state that the caller has just received from the runtime, which saves a `refresh`."""
         self._connection.deployment = deployment
         if self._connection.reach is not None:
-            self._connection.reach.renew(deployment)
+            self._connection.reach.refresh(deployment)
 
     async def require_running(self) -> Deployment:
         """Like `refresh`, but raises WrongState if the cluster is down."""
         if not (await self.refresh()).is_up:
-            raise WrongState(f"cluster {self.name!r} is down", f"start it with `drillyard up{name_option(self.name)}`")
+            raise WrongState(
+                f"cluster {self.name!r} is down", f"start it with `drillyard up{format_name_option(self.name)}`"
+            )
         return self.deployment
 
     @property
@@ -128,15 +130,15 @@ class ClusterAccess:
         """Return the member's state as of the last `refresh`. Raises NoSuchMember for an unknown name."""
         return self.deployment.member(name)
 
-    def check_writes(self) -> None:
+    def require_write_permission(self) -> None:
         """Raise NotAllowed unless transactional writes are permitted, as of the last `refresh`."""
         self._check_permission(self.deployment.may_write, "writes are not allowed", "--allow-writes")
 
-    def check_actions(self) -> None:
+    def require_action_permission(self) -> None:
         """Raise NotAllowed unless administrative changes are permitted, as of the last `refresh`."""
         self._check_permission(self.deployment.may_act, "changes are not allowed", "--allow-actions")
 
-    async def check_raw_writes(self) -> None:
+    async def require_raw_write_permission(self) -> None:
         """Raise NotAllowed unless RawKV writes are permitted, as of the last `refresh`.
 
         Raises NotServed if it is unknown whether the cluster belongs to TiDB. TiDB is checked before the write
@@ -150,10 +152,10 @@ class ClusterAccess:
                 f"boundaries that its clients cannot decode{unless}",
                 "write through TiDB, or use a separate cluster for raw keys",
             )
-        self.check_writes()
+        self.require_write_permission()
         self._check_tidb_known("writes are not allowed")
 
-    def check_gc(self) -> None:
+    def require_gc_permission(self) -> None:
         """Raise NotAllowed unless the GC safe point may be advanced, as of the last `refresh`.
 
         Raises NotServed if it is unknown whether the cluster belongs to TiDB.
@@ -164,19 +166,24 @@ class ClusterAccess:
                 "can make running queries miss rows",
                 "leave it to TiDB; to keep fewer old versions, lower its variable tidb_gc_life_time",
             )
-        self.check_actions()
+        self.require_action_permission()
         self._check_tidb_known("garbage collection is not allowed")
 
     def _check_tidb_known(self, refusal: str) -> None:
         if self.deployment.tidb is TidbPresence.UNKNOWN:
-            fix = f"run `drillyard verify{name_option(self.name)}`, and try again once PD responds to POST /v3/kv/range"
+            fix = (
+                f"run `drillyard verify{format_name_option(self.name)}`, and try again once PD responds to POST "
+                "/v3/kv/range"
+            )
             raise NotServed(f"{refusal}: {TIDB_UNKNOWN}", fix)
 
     async def _api_version(self) -> object:
         """Return the stores' `storage.api-version`, or None if no queried store reports it."""
         from drillyard.clients import bodies
 
-        for store in [one for one in self.deployment.of_role(Role.TIKV) if one.running][:MAX_STORES_QUERIED]:
+        for store in [member for member in self.deployment.members_with_role(Role.TIKV) if member.running][
+            :MAX_STORES_QUERIED
+        ]:
             with suppress(CallFailed):
                 return bodies.required_field(
                     (await self.ask(store, "GET", "/config")).json_or_raise(), "storage", "api-version"
@@ -185,27 +192,27 @@ class ClusterAccess:
 
     def _check_permission(self, is_allowed: bool, refusal: str, option: str) -> None:
         if self.deployment.is_foreign:
-            fix = f"run `drillyard verify{name_option(self.name)}` for details"
+            fix = f"run `drillyard verify{format_name_option(self.name)}` for details"
             raise NotAllowed(f"{refusal}: an address recorded for {self.name!r} now belongs to another cluster", fix)
         if not is_allowed:
             fix = f"to allow them, run `drillyard attach {self.name} {option}`"
             raise NotAllowed(f"{refusal} on the attached cluster {self.name!r}", fix)
 
     @property
-    def runs(self) -> ProcessControl:
-        return self.runtime.runs(self.name)
+    def process_control(self) -> ProcessControl:
+        return self.runtime.process_control(self.name)
 
     @property
-    def links(self) -> MemberLinks:
-        return self.runtime.links(self.name)
+    def link_control(self) -> LinkControl:
+        return self.runtime.link_control(self.name)
 
     @property
-    def disks(self) -> DiskControl:
-        return self.runtime.disks(self.name)
+    def disk_control(self) -> DiskControl:
+        return self.runtime.disk_control(self.name)
 
     @property
-    def strays(self) -> StrayProcesses:
-        return self.runtime.strays(self.name)
+    def stray_processes(self) -> StrayProcesses:
+        return self.runtime.stray_processes(self.name)
 
     @property
     def cluster_id(self) -> int:
@@ -219,9 +226,9 @@ class ClusterAccess:
         connection = self._connection
         async with connection.opening:
             deployment = connection.deployment or await self.refresh()
-            addresses = frozenset(one for member in deployment.members for one in member.addresses.values())
+            addresses = frozenset(address for member in deployment.members for address in member.addresses.values())
             if connection.reach is None or (deployment.is_up and not addresses <= connection.addresses):
-                connection.reach = await connection.opened.enter_async_context(self.runtime.reach(deployment))
+                connection.reach = await connection.opened.enter_async_context(self.runtime.open_route(deployment))
                 connection.addresses = addresses if deployment.is_up else frozenset()
             return connection.reach
 
@@ -229,21 +236,21 @@ class ClusterAccess:
         """Return the routes to the members, or None if reaching them would require starting a relay."""
         network = self.deployment.network
         return await (
-            self.connect() if network and network.is_forwarded else self.runtime.direct_reach(self.deployment)
+            self.connect() if network and network.is_forwarded else self.runtime.direct_route(self.deployment)
         )
 
     async def disconnect(self) -> None:
         self._connection.reach = None
         await self._connection.opened.aclose()
 
-    def dial(self, address: str) -> str:
+    def resolve_address(self, address: str) -> str:
         """Translate a member's address to one that is reachable from this machine.
 
         Call `connect` first. Raises OSError if there is no route to the member.
         """
         if self._connection.reach is None:
             raise ConnectionRefusedError(f"not connected to {self.name}")
-        return self._connection.reach.dial(address)
+        return self._connection.reach.resolve_address(address)
 
     async def ask(
         self, member: DeployedMember, method: str, path: str, body: object = None, timeout_s: float = REQUEST_TIMEOUT_S
@@ -252,7 +259,7 @@ class ClusterAccess:
         from drillyard.clients.http import HttpClient
 
         await self.connect()
-        with closing(HttpClient(member.status_address or member.address, self.dial)) as client:
+        with closing(HttpClient(member.status_address or member.address, self.resolve_address)) as client:
             return await client.send(method, path, body, timeout_s=timeout_s)
 
     # ---- PD ----
@@ -263,24 +270,26 @@ class ClusterAccess:
         from drillyard.clients.pd_api import PdApi
         from drillyard.clients.pd_requests import PdLeaderTransport, RunningPds
 
-        async def running() -> RunningPds:
+        async def list_running_pds() -> RunningPds:
             deployment = await self.refresh()
             await self.connect()
-            pds = deployment.of_role(Role.PD)
-            addresses = tuple(one.address for one in pds if one.running and not one.paused)
-            joined = sum(not one.is_held_back for one in pds)
-            return RunningPds(addresses, self.dial, can_elect=2 * len(addresses) > joined)
+            pds = deployment.members_with_role(Role.PD)
+            addresses = tuple(member.address for member in pds if member.running and not member.paused)
+            joined = sum(not member.is_held_back for member in pds)
+            return RunningPds(addresses, self.resolve_address, can_elect=2 * len(addresses) > joined)
 
-        return PdApi(PdLeaderTransport(running, self.clock, check_change=self.check_actions), self.clock)
+        return PdApi(
+            PdLeaderTransport(list_running_pds, self.clock, check_change=self.require_action_permission), self.clock
+        )
 
-    async def etcd(self, method: str, body: object, member: str | None = None) -> dict[str, Any]:
+    async def request_etcd(self, method: str, body: object, member: str | None = None) -> dict[str, Any]:
         """Send a request to the etcd embedded in `member`, by default the first running PD member.
 
         This works even if PD has no leader. Raises CallFailed if the request fails.
         """
         from drillyard.clients.etcd import parse_response
 
-        serving = (pd.name for pd in (await self.refresh()).of_role(Role.PD) if pd.running and not pd.paused)
+        serving = (pd.name for pd in (await self.refresh()).members_with_role(Role.PD) if pd.running and not pd.paused)
         if (member := member or next(serving, None)) is None:
             raise CallFailed(calls.REFUSED, "no PD member is running")
         return parse_response(
@@ -291,7 +300,7 @@ class ClusterAccess:
         """Return the PD settings that were set with `ttlSecond`, which only etcd exposes. May raise CallFailed."""
         from drillyard.clients.etcd import TTL_CONFIG_PREFIX, decode_range, prefix_range
 
-        return decode_range(await self.etcd("kv/range", prefix_range(TTL_CONFIG_PREFIX)), TTL_CONFIG_PREFIX)
+        return decode_range(await self.request_etcd("kv/range", prefix_range(TTL_CONFIG_PREFIX)), TTL_CONFIG_PREFIX)
 
     async def store_of(self, member: str) -> ObservedStore:
         """Return PD's store record for a TiKV member. Raises CallFailed if PD is unreachable or has no record."""
@@ -303,29 +312,35 @@ class ClusterAccess:
     async def store_names(self) -> dict[int, str]:
         """Return a mapping from store ID to member name. Raises CallFailed if PD is unreachable."""
         stores = await self.pd.stores()
-        found = ((store_at(stores, one.address), one.name) for one in self.deployment.of_role(Role.TIKV))
+        found = (
+            (store_at(stores, member.address), member.name) for member in self.deployment.members_with_role(Role.TIKV)
+        )
         return {store.store_id: name for store, name in found if store is not None}
 
     # ---- Key-value clients ----
 
     @asynccontextmanager
-    async def raw(self, timeout_s: float) -> AsyncIterator[RawClient]:
+    async def raw_client(self, timeout_s: float) -> AsyncIterator[RawClient]:
         """Yield a RawKV client pinned to this cluster's ID. `timeout_s` applies to each call."""
         from drillyard.clients.tikv import RawClient
 
         await self.connect()
         endpoints = self.deployment.pd_endpoints
-        with closing(RawClient(endpoints, timeout_s=timeout_s, dial=self.dial, cluster_id=self.cluster_id)) as client:
+        with closing(
+            RawClient(endpoints, timeout_s=timeout_s, dial=self.resolve_address, cluster_id=self.cluster_id)
+        ) as client:
             yield client
 
     @asynccontextmanager
-    async def transactions(self, timeout_s: float = 5.0) -> AsyncIterator[TxnClient]:
+    async def txn_client(self, timeout_s: float = 5.0) -> AsyncIterator[TxnClient]:
         """Yield a transactional client pinned to this cluster's ID. `timeout_s` applies to each call."""
         from drillyard.clients.txn import TxnClient
 
         await self.connect()
         endpoints = self.deployment.pd_endpoints
-        with closing(TxnClient(endpoints, timeout_s=timeout_s, dial=self.dial, cluster_id=self.cluster_id)) as client:
+        with closing(
+            TxnClient(endpoints, timeout_s=timeout_s, dial=self.resolve_address, cluster_id=self.cluster_id)
+        ) as client:
             yield client
 
     # ---- Observations ----
@@ -340,18 +355,18 @@ class ClusterAccess:
         """
         await self.refresh()
         await self.connect()
-        return await self._observe(self.dial, timeout_s, paused, is_thorough)
+        return await self._observe(self.resolve_address, timeout_s, paused, is_thorough)
 
     async def observe_directly(self) -> Observation:
         """Like `observe`, but uses the cached state and skips members that can be reached only through a relay."""
         reach = await self.connect_without_relay()
         if reach is not None:
-            return await self._observe(reach.dial, QUICK_S, (), True)
+            return await self._observe(reach.resolve_address, QUICK_S, (), True)
         seen = self._observe_processes(())
         failure = ProbeFailure(
             "unreachable", "reachable from this machine only through a relay, which `drillyard verify` starts"
         )
-        pds = self.deployment.of_role(Role.PD)
+        pds = self.deployment.members_with_role(Role.PD)
         return seen.with_readings([Reading(pd.name, Probe.PD_SELF, seen.at, seen.at, failure=failure) for pd in pds])
 
     async def _observe(
@@ -361,7 +376,7 @@ class ClusterAccess:
 
         seen = self._observe_processes(paused)
         prober = Prober(seen.started, self.clock.now, b"", timeout_s=timeout_s, dial=dial)
-        later = (prober.probe_stores, prober.probe_replicas) if is_thorough else (prober.stores_and_regions,)
+        later = (prober.probe_stores, prober.probe_replicas) if is_thorough else (prober.probe_stores_and_regions,)
         try:
             for ask in (prober.probe_running_pds, *later):
                 seen = seen.with_readings(await ask(seen))
@@ -370,6 +385,8 @@ class ClusterAccess:
         return seen
 
     def _observe_processes(self, paused: Collection[str]) -> Observation:
-        members = tuple(replace(one, paused=one.paused or one.name in paused) for one in self.deployment.members)
+        members = tuple(
+            replace(member, paused=member.paused or member.name in paused) for member in self.deployment.members
+        )
         now, deployment = self.clock.now(), replace(self.deployment, members=members)
         return Observation(1, now, build_expected_state(deployment, None), process_readings(deployment, now))

@@ -88,6 +88,7 @@ RENAMED = {  # current name -> old name
     "LeaderMove": "Move",
     "LoadResult": "LoadEnd",
     "LostQuorums": "Quorums",
+    "OperationContext": "Scope",
     "OperatorSession": "Desk",
     "OutageRequest": "Order",
     "ParameterType": "Type",

@@ -10,7 +10,7 @@ from itertools import cycle
 import pytest
 
 from drillyard import load
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.api import ClusterOptions, Yard
 from drillyard.drills.check import build_check_cases, check
 from drillyard.drills.grading import GradeResult
@@ -34,7 +34,9 @@ def repeat(cases, minutes):
 def test_a_trial_has_the_right_result_or_is_void(tmp_path, record_testsuite_property, kind):
     for name in repeat(DRILLS, minutes=2.5):
         proofs = [proof for proof in build_check_cases(name, 1) if proof.kind == kind][:1]
-        [found] = asyncio.run(check(Scope.of(tmp_path), proofs, UpRequest(), tmp_path, 1, lambda checked: None))
+        [found] = asyncio.run(
+            check(OperationContext.for_home(tmp_path), proofs, UpRequest(), tmp_path, 1, lambda checked: None)
+        )
         grade = found.trial.grade
         record_testsuite_property(f"{kind} of {name}", grade.result.value)
         assert found.is_as_expected or grade.result is GradeResult.VOID, (name, grade, found.trial.tape)

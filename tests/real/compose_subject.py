@@ -18,14 +18,14 @@ from drillyard.model.deployment import Deployment, StopReport
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Topology
 from drillyard.runtimes.compose.runtime import ComposeRuntime
-from drillyard.runtimes.contract import Images
+from drillyard.runtimes.contract import ContainerImages
 from tests.support.runtime_contract import NAME, Subject
 
-REAL_PD = Images(
+REAL_PD = ContainerImages(
     os.environ.get("DRILLYARD_TEST_PD_IMAGE", "drillyard/pd-source:local"),
     os.environ.get("DRILLYARD_TEST_TIKV_IMAGE", "drillyard/tikv-emulator:local"),
 )
-EMULATED = Images("drillyard/pd-emulator:local", "drillyard/tikv-emulator:local")
+EMULATED = ContainerImages("drillyard/pd-emulator:local", "drillyard/tikv-emulator:local")
 
 
 def docker(*words: str, check: bool = True) -> str:
@@ -77,7 +77,7 @@ class ComposeSubject(Subject):
     """Runs the runtime contract against the containers of one Compose project."""
 
     runtime: ComposeRuntime
-    images: Images
+    images: ContainerImages
     topology: Topology
 
     async def begin(self) -> Deployment:
@@ -103,7 +103,7 @@ class ComposeSubject(Subject):
         return volumes <= set(docker("volume", "ls", "-q").split())
 
     async def clear(self) -> None:
-        if NAME in self.runtime.names():
+        if NAME in self.runtime.cluster_names():
             kill_project(f"drillyard-{NAME}")
             await self.runtime.stop(NAME, delete_data=True)
         remove_project(f"drillyard-{NAME}")

@@ -9,13 +9,13 @@ from pathlib import Path
 
 from compose_subject import inspect, kill_project, remove_project
 
-from drillyard.runtimes.contract import Images
+from drillyard.runtimes.contract import ContainerImages
 from tests.support.ports import free_ports
 from tests.support.shell import Shell
 
 
 @contextmanager
-def containers(home: Path, name: str, images: Images) -> Iterator[Shell]:
+def containers(home: Path, name: str, images: ContainerImages) -> Iterator[Shell]:
     """Start a Compose cluster on free ports, and remove it completely on exit."""
     shell = Shell(home)
     shell.env |= {"PD_IMAGE": images.pd or "", "TIKV_IMAGE": images.tikv or ""}

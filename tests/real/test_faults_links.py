@@ -15,7 +15,7 @@ from plain_compose import image_of_binary
 from real_pd import executable
 
 import drillyard
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.clients.calls import CallFailed
 from drillyard.faults.guard_launcher import LOCK_FILE
 from tests.support.ports import free_ports
@@ -35,7 +35,7 @@ class Place:
 
     def through_access(self, work):
         async def run():
-            async with Scope.of(self.home).access(NAME) as access:
+            async with OperationContext.for_home(self.home).open_cluster(NAME) as access:
                 await access.connect()
                 return await work(access)
 

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 import pytest
 from compose_subject import docker, objects_of, remove_project
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.clients.http import HttpClient
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
@@ -106,7 +106,7 @@ def test_the_requests_of_the_oracle_pass(name: str, tmp_path: Path) -> None:
     seed, tapes, statuses = catalogue.seed_in_suite(name, 1), list[LiveTape](), set[int]()
 
     async def operate(session: OperatorSession) -> None:
-        async with http_api.serving(session) as address:
+        async with http_api.serve_session(session) as address:
             url = urlsplit(address)
             client = HttpClient(url.netloc)
             try:
@@ -119,7 +119,7 @@ def test_the_requests_of_the_oracle_pass(name: str, tmp_path: Path) -> None:
 
     operator = Operator("oracle", operate, connects_within_s=600, is_client=True)
     order = TrialRequest(name, operator, seed, UpRequest(runtime="virtual"))
-    trial = asyncio.run(run_drill(Scope.of(tmp_path), order, on_tape=tapes.append))
+    trial = asyncio.run(run_drill(OperationContext.for_home(tmp_path), order, on_tape=tapes.append))
 
     assert trial.grade.result is GradeResult.PASSED, trial.grade.reasons
     assert statuses <= {200, 410}

@@ -14,7 +14,7 @@ import pytest
 from compose_subject import docker
 
 import drillyard
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.model.tape import TapeEventKind
 from tests.support.program_run import ProgramRun, kill_during
 from tests.support.waiting import until
@@ -71,7 +71,7 @@ def test_a_sandbox_has_the_tools_and_hides_the_cluster_files(kind: str, folder: 
     (folder / "output").unlink(missing_ok=True)
 
     async def scenario() -> tuple[ProgramRun, str]:
-        async with Scope.of(folder / "home").access("sandbox") as cluster:
+        async with OperationContext.for_home(folder / "home").open_cluster("sandbox") as cluster:
             member = (await cluster.refresh()).member("tikv0").pid
             words = ("sh", folder / "on-call.sh", folder / "home", package, member)
             run = ProgramRun(folder, *words, cluster=cluster, sandbox=True, prometheus=True, **options)

@@ -18,7 +18,7 @@ from drillyard.health.incidents import Finding, Incident, IncidentChange, Incide
 from drillyard.system.http_server import Response, ServerRequest, run_http_server
 from drillyard.watch import alertmanager
 from drillyard.watch.alertmanager import Alertmanager
-from drillyard.watch.receiver import Receiver
+from drillyard.watch.receiver import AlertReceiver
 from drillyard.watch.webhook import Webhook
 from tests.support.ports import free_port
 from tests.support.waiting import until
@@ -76,12 +76,12 @@ def test_receivers_get_the_same_from_us_and_from_alertmanager(
         return Response(200, b"", "text/plain")
 
     async def scenario() -> None:
-        ours = Receiver.from_url(f"http://127.0.0.1:{port}/ours")
+        ours = AlertReceiver.from_url(f"http://127.0.0.1:{port}/ours")
         async with (
             run_http_server(receive, port),
             Webhook(ours, "default", pytest.fail) as webhook,
             Alertmanager(
-                Receiver.from_url(url), "default", print
+                AlertReceiver.from_url(url), "default", print
             ) as informer,  # prints errors while Alertmanager is starting
         ):
             for event, status in ((opened, "firing"), (closed, "resolved")):

@@ -9,7 +9,7 @@ from compose_subject import REAL_PD
 from links import Cuts, containers
 from plain_compose import image_of_binary
 
-from drillyard.runtimes.contract import Images
+from drillyard.runtimes.contract import ContainerImages
 
 NAME = "real-cut"
 CUT_S = 40
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.timeout(600)
 def test_no_store_may_fail_while_one_is_cut_from_the_others(real_tikv, tmp_path):
     with (
         image_of_binary(real_tikv, tmp_path / "image") as image,
-        containers(tmp_path / "home", NAME, Images(REAL_PD.pd, image)) as yard,
+        containers(tmp_path / "home", NAME, ContainerImages(REAL_PD.pd, image)) as yard,
     ):
         cuts = Cuts(f"drillyard-{NAME}")
         for cut, *others in (("tikv0", "tikv1", "tikv2"), ("tikv1", "tikv0", "tikv2")):

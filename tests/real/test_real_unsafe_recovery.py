@@ -11,7 +11,7 @@ import pytest
 from real_pd import executable
 
 import drillyard
-from drillyard.access import ClusterAccess, Scope
+from drillyard.access import ClusterAccess, OperationContext
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.model.topology import Role
 from tests.support import lost_stores as lost
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.timeout(600)
 
 
 async def pd_ctl(cluster: ClusterAccess, *words: str) -> str:
-    address = cluster.deployment.of_role(Role.PD)[0].address
+    address = cluster.deployment.members_with_role(Role.PD)[0].address
     command = [str(executable("pd-ctl")), "-u", f"http://{address}", "unsafe", "remove-failed-stores", *words]
     return (await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=True)).stdout
 
@@ -53,7 +53,7 @@ def test_every_key_is_served_again(pd: str, tmp_path: Path) -> None:
         topology = parse_topology("pd = 1\ntikv = 6\npd-config.lease = 30")  # a stall must not end PD's leadership
         async with (
             drillyard.cluster(home=tmp_path, topology=topology, pd_binary=binary) as made,
-            Scope.of(tmp_path).access(made.name) as cluster,
+            OperationContext.for_home(tmp_path).open_cluster(made.name) as cluster,
         ):
             await cluster.refresh()
             await lose_three_stores(cluster)

@@ -7,7 +7,7 @@ import drillyard
 from drillyard.actions.executor import available_actions
 from drillyard.actions.requests import Outcome
 from drillyard.clients import etcd
-from drillyard.clients.batch_commands import CommandStreams
+from drillyard.clients.batch_commands import CommandStreamPool
 from drillyard.clients.timestamps import LOGICAL_BITS
 from drillyard.errors import DrillyardError
 from drillyard.inputs.topology_file import parse_topology
@@ -88,7 +88,7 @@ class ActionExerciser:
 
     async def lock(self, client, key, start):
         """Prewrite `key` using the cluster's API version. Return False on a region error."""
-        with closing(CommandStreams(self.executor.cluster.dial)) as streams:
+        with closing(CommandStreamPool(self.executor.cluster.dial)) as streams:
             route = await client.requests.find_route(key)
             request = kvrpcpb.PrewriteRequest(
                 context=route.context(),
@@ -104,7 +104,7 @@ class ActionExerciser:
         return not answer.HasField("region_error")
 
     async def check_transaction_actions(self):
-        async with self.executor.cluster.transactions() as client:
+        async with self.executor.cluster.txn_client() as client:
             start = await client.timestamps.get(client.new_deadline()) - (60_000 << LOGICAL_BITS)
             for key in self.txn_keys:
                 await until_async(
@@ -222,7 +222,7 @@ class ActionExerciser:
         assert await self.read("store-config", member="tikv0", match=setting) == {setting: 50}
         assert (await self.read("run-gc"))["age_s"] in range(900, 960)
         await self.run_action("compact", member="tikv0")
-        await self.executor.cluster.etcd(
+        await self.executor.cluster.request_etcd(
             "kv/put", {"key": etcd.encode_base64("/tool"), "value": etcd.encode_base64("v")}
         )
         assert await self.read("etcd-delete", key="/tool") == {"deleted": 1}

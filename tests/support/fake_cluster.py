@@ -8,7 +8,7 @@ from functools import cached_property
 from pathlib import Path
 from types import SimpleNamespace
 
-from drillyard.access import ClusterAccess, Scope
+from drillyard.access import ClusterAccess, OperationContext
 from drillyard.clients.calls import NO_LEADER, CallFailed
 from drillyard.clients.http import HttpClientResponse
 from drillyard.clients.pd_api import EVICTION, PdApi
@@ -49,7 +49,7 @@ class FakeCluster(ClusterAccess):
             act=self._act,
             log_tails=self._tails,
         )
-        super().__init__(Scope(runtime, Clock(), NullListener()), "fake")
+        super().__init__(OperationContext(runtime, Clock(), NullListener()), "fake")
 
     def _note(self, *what) -> None:
         if self.fails:
@@ -156,7 +156,7 @@ class FakeCluster(ClusterAccess):
     # ---- transactions ----
 
     @asynccontextmanager
-    async def transactions(self, timeout_s=0.0):
+    async def txn_client(self, timeout_s=0.0):
         async def timestamp(until):
             return 1 << 60
 

@@ -51,7 +51,7 @@ async def spread(cluster):
 
 
 async def write_all(cluster, value):
-    async with cluster.raw(2) as client:
+    async with cluster.raw_client(2) as client:
         for key in KEYS:
 
             async def is_written(key=key):
@@ -62,7 +62,7 @@ async def write_all(cluster, value):
 
 async def read_all(cluster):
     values = {}
-    async with cluster.raw(2) as client:
+    async with cluster.raw_client(2) as client:
         for key in KEYS:
 
             async def is_read(key=key):
@@ -79,7 +79,7 @@ async def load(cluster):
     """Write to every region in the background, without modifying `KEYS`."""
 
     async def write(some):
-        async with cluster.raw(1) as client:
+        async with cluster.raw_client(1) as client:
             while True:
                 for key in some:
                     await client.put(key + b"/load", b"value")
@@ -134,7 +134,7 @@ async def refilled(cluster, lost):
 async def forget(cluster, names):
     """Remove the lost members from the cluster and check that it becomes healthy."""
     for name in names:
-        await cluster.runtime.resizing(cluster.name).remove(name)
+        await cluster.runtime.resizer(cluster.name).remove(name)
     await cluster.refresh()
     await cluster.pd.remove_tombstones()
     report = await verify(cluster, 120)

@@ -17,7 +17,7 @@ def coded(data):
 
 async def act(cluster, operation, *names):
     for name in names:
-        await cluster.runtime.act(cluster.name, name, operation)
+        await cluster.runtime.operate_member(cluster.name, name, operation)
     await cluster.refresh()
 
 

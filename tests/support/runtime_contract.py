@@ -70,8 +70,11 @@ class Subject(ABC):
 
     async def grants_timestamps(self) -> bool:
         deployment = await self.runtime.deployment(NAME)
-        async with self.runtime.reach(deployment) as reach:
-            pds = {m.name: PdClient(m.name, m.addresses["client"], reach.dial) for m in deployment.of_role(Role.PD)}
+        async with self.runtime.open_route(deployment) as reach:
+            pds = {
+                m.name: PdClient(m.name, m.addresses["client"], reach.resolve_address)
+                for m in deployment.members_with_role(Role.PD)
+            }
             try:
                 view = await next(iter(pds.values())).members(timeout_s=1)
                 await pds[view.leader.name].timestamps(view.header.cluster_id, 1, timeout_s=1)
@@ -94,8 +97,10 @@ class Subject(ABC):
     async def _accepting(self, member: str) -> list[bool]:
         """Return, for each of the member's addresses, whether it accepts connections."""
         deployment = await self.runtime.deployment(NAME)
-        async with self.runtime.reach(deployment) as reach:
-            return [_accepts(reach.dial, address) for address in deployment.member(member).addresses.values()]
+        async with self.runtime.open_route(deployment) as reach:
+            return [
+                _accepts(reach.resolve_address, address) for address in deployment.member(member).addresses.values()
+            ]
 
     @abstractmethod
     async def clear(self) -> None:
@@ -129,7 +134,7 @@ class LocalSubject(Subject):
         return all(any(m.data_dir.iterdir()) for m in deployment.members)
 
     async def clear(self) -> None:
-        if NAME in self.runtime.names():
+        if NAME in self.runtime.cluster_names():
             await self.runtime.stop(NAME, delete_data=True)
 
 
@@ -169,24 +174,24 @@ async def start_runs_every_member(subject: Subject) -> None:
 async def a_killed_member_is_recorded_and_comes_back(subject: Subject) -> None:
     deployment = await subject.start()
     for role in Role:
-        member = deployment.of_role(role)[-1]
-        how = (await subject.runtime.act(NAME, member.name, Operation.KILL)).exit
+        member = deployment.members_with_role(role)[-1]
+        how = (await subject.runtime.operate_member(NAME, member.name, Operation.KILL)).exit
         assert (how.code, how.signal, how.asked) == (None, signal.SIGKILL, True)
         found = await subject.look(member.name)
         assert (found.running, found.pid, found.exit) == (False, None, how)
         assert await subject.is_silent(member.name)
-        await subject.runtime.act(NAME, member.name, Operation.START)
+        await subject.runtime.operate_member(NAME, member.name, Operation.START)
         await until_async(lambda member=member: subject.serves(member.name), timeout_s=SERVING_S)  # type: ignore[misc]
         again = await subject.look(member.name)
         assert (again.running, again.starts, again.restarts, again.addresses) == (True, 2, 0, member.addresses)
         assert again.pid != member.pid
-    others = [m for role in Role for m in deployment.of_role(role)[:-1]]
+    others = [m for role in Role for m in deployment.members_with_role(role)[:-1]]
     assert [(await subject.look(m.name)).pid for m in others] == [m.pid for m in others]
 
 
 async def an_exit_that_nobody_asked_for_is_pushed(subject: Subject) -> None:
     deployment = await subject.start()
-    victim = deployment.of_role(Role.TIKV)[0]
+    victim = deployment.members_with_role(Role.TIKV)[0]
     waiting = asyncio.create_task(first_exit(subject.runtime.watch(NAME)))
     await subject.kill_from_outside(victim)
     event = await waiting
@@ -196,19 +201,19 @@ async def an_exit_that_nobody_asked_for_is_pushed(subject: Subject) -> None:
 
 async def a_paused_member_goes_on_where_it_was(subject: Subject) -> None:
     deployment = await subject.start()
-    member = deployment.of_role(Role.PD)[-1]
-    await subject.runtime.act(NAME, member.name, Operation.PAUSE)
+    member = deployment.members_with_role(Role.PD)[-1]
+    await subject.runtime.operate_member(NAME, member.name, Operation.PAUSE)
     assert (await subject.look(member.name)).paused
-    await subject.runtime.act(NAME, member.name, Operation.RESUME)
+    await subject.runtime.operate_member(NAME, member.name, Operation.RESUME)
     found = await subject.look(member.name)
     assert (found.paused, found.running, found.pid) == (False, True, member.pid)
 
 
 async def a_paused_member_can_be_killed(subject: Subject) -> None:
     deployment = await subject.start()
-    member = deployment.of_role(Role.TIKV)[-1]
-    await subject.runtime.act(NAME, member.name, Operation.PAUSE)
-    how = (await subject.runtime.act(NAME, member.name, Operation.KILL)).exit
+    member = deployment.members_with_role(Role.TIKV)[-1]
+    await subject.runtime.operate_member(NAME, member.name, Operation.PAUSE)
+    how = (await subject.runtime.operate_member(NAME, member.name, Operation.KILL)).exit
     assert (how.signal, how.asked) == (signal.SIGKILL, True)
     found = await subject.look(member.name)
     assert (found.running, found.paused) == (False, False)
@@ -216,12 +221,12 @@ async def a_paused_member_can_be_killed(subject: Subject) -> None:
 
 async def a_stopped_member_ends_by_itself(subject: Subject) -> None:
     deployment = await subject.start()
-    member = deployment.of_role(Role.TIKV)[-1]
-    how = (await subject.runtime.act(NAME, member.name, Operation.STOP)).exit
+    member = deployment.members_with_role(Role.TIKV)[-1]
+    how = (await subject.runtime.operate_member(NAME, member.name, Operation.STOP)).exit
     assert (how.code, how.signal, how.asked) == (0, None, True)
-    await subject.runtime.act(NAME, member.name, Operation.RESTART)
+    await subject.runtime.operate_member(NAME, member.name, Operation.RESTART)
     await until_async(lambda: subject.serves(member.name), timeout_s=SERVING_S)
-    await subject.runtime.act(NAME, member.name, Operation.RESTART)
+    await subject.runtime.operate_member(NAME, member.name, Operation.RESTART)
     await until_async(lambda: subject.serves(member.name), timeout_s=SERVING_S)
     assert (await subject.look(member.name)).starts == 3
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import drillyard
-from drillyard.access import ClusterAccess, Scope
+from drillyard.access import ClusterAccess, OperationContext
 from drillyard.api import Cluster
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.region_requests import RegionRequestSender, RequestEffect
@@ -49,7 +49,7 @@ class VerdictChecker:
 
     @property
     def stores(self) -> list[str]:
-        return [member.name for member in self.access.deployment.of_role(Role.TIKV)]
+        return [member.name for member in self.access.deployment.members_with_role(Role.TIKV)]
 
     async def get(self, path: str) -> Any:
         return await self.access.pd.request("GET", f"/{path}")
@@ -198,7 +198,7 @@ class BlockingVerdictChecker:
 
     def _run(self, method: Callable[..., Awaitable[Any]], *arguments: object) -> Any:
         async def call() -> Any:
-            async with Scope.of(self._home).access(self._name) as access:
+            async with OperationContext.for_home(self._home).open_cluster(self._name) as access:
                 await access.refresh()
                 return await method(VerdictChecker(access), *arguments)
 

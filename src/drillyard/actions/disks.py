@@ -23,7 +23,9 @@ async def grow_disk(cluster: ClusterAccess, member: StoreName) -> str:
 
     try:  # errors from the fault layer name the injected fault, so they must not reach the operator
         faults = await inject.list_active_faults(cluster.scope, cluster.name)
-        limits = [one.id for one in faults if (one.fault.kind, one.fault.target) == (low_space.LOW_SPACE, member)]
+        limits = [
+            fault.id for fault in faults if (fault.fault.kind, fault.fault.target) == (low_space.LOW_SPACE, member)
+        ]
         for number in limits:
             await inject.heal(cluster, number, by=UndoneBy.HANDLED)
     except RuntimeRefusal as error:

@@ -19,16 +19,16 @@ async def etcd_status(cluster: ClusterAccess, member: PdName) -> dict[str, Any]:
     """Show a PD member's etcd database size, active alarms and most frequently written keys."""
     from drillyard.clients import etcd
 
-    status = await cluster.etcd("maintenance/status", {}, member)
+    status = await cluster.request_etcd("maintenance/status", {}, member)
     every_key = {
         "key": etcd.encode_base64("\0"),
         "range_end": etcd.encode_base64("\0"),
         "keys_only": True,
         "limit": MAX_KEYS_READ,
     }
-    pairs = (await cluster.etcd("kv/range", every_key | {"serializable": True}, member)).get("kvs", ())
+    pairs = (await cluster.request_etcd("kv/range", every_key | {"serializable": True}, member)).get("kvs", ())
     versions = {
-        etcd.decode_base64(one["key"]).decode(errors="backslashreplace"): int(one.get("version", 0)) for one in pairs
+        etcd.decode_base64(pair["key"]).decode(errors="backslashreplace"): int(pair.get("version", 0)) for pair in pairs
     }
     return {
         "db_size": int(status.get("dbSize", 0)),
@@ -46,8 +46,8 @@ async def _cost_of_compacting(cluster: ClusterAccess) -> ActionCost:
 async def etcd_compact(cluster: ClusterAccess) -> dict[str, int]:
     """Discard old revisions in PD's etcd, which reduces the database space in use."""
 
-    revision = (await cluster.etcd("maintenance/status", {}))["header"]["revision"]
-    await cluster.etcd("kv/compaction", {"revision": revision, "physical": True})
+    revision = (await cluster.request_etcd("maintenance/status", {}))["header"]["revision"]
+    await cluster.request_etcd("kv/compaction", {"revision": revision, "physical": True})
     return {"revision": int(revision)}
 
 
@@ -55,7 +55,7 @@ async def etcd_compact(cluster: ClusterAccess) -> dict[str, int]:
 async def etcd_defragment(cluster: ClusterAccess, member: PdName) -> str:
     """Defragment one PD member's etcd database, shrinking the file to the space in use."""
 
-    await cluster.etcd("maintenance/defragment", {}, member)
+    await cluster.request_etcd("maintenance/defragment", {}, member)
     return f"{member} is defragmented."
 
 
@@ -63,10 +63,10 @@ async def etcd_defragment(cluster: ClusterAccess, member: PdName) -> str:
 async def etcd_disarm(cluster: ClusterAccess) -> list[str]:
     """Clear the NOSPACE alarm in PD's etcd. The alarm is raised again if its cause persists."""
 
-    listed = (await cluster.etcd("maintenance/alarm", {})).get("alarms", ())
+    listed = (await cluster.request_etcd("maintenance/alarm", {})).get("alarms", ())
     alarms = [alarm for alarm in listed if alarm["alarm"] == "NOSPACE"]
     for alarm in alarms:
-        await cluster.etcd("maintenance/alarm", {"action": "DEACTIVATE", **alarm})
+        await cluster.request_etcd("maintenance/alarm", {"action": "DEACTIVATE", **alarm})
     return [alarm["alarm"] for alarm in alarms]
 
 
@@ -82,4 +82,4 @@ async def etcd_delete(
     from drillyard.clients import etcd
 
     body = {"key": etcd.encode_base64(key.replace("<cluster-id>", str(cluster.cluster_id)))}
-    return {"deleted": int((await cluster.etcd("kv/deleterange", body)).get("deleted", 0))}
+    return {"deleted": int((await cluster.request_etcd("kv/deleterange", body)).get("deleted", 0))}

@@ -23,7 +23,7 @@ from drillyard.clients.calls import CallFailed
 from drillyard.errors import DrillyardError, Misuse, RuntimeRefusal, WrongState
 from drillyard.health.report import MemberRow, Report, member_state_name
 from drillyard.inputs.documents import replace_surrogates
-from drillyard.operations.host_status import check_host
+from drillyard.operations.host_status import require_host_reachable
 
 NO_CHANGES = "the policy allows no changes"
 
@@ -180,12 +180,12 @@ class ActionExecutor:
         """Check the action's preconditions and return its cost. Raises DrillyardError if it cannot run now."""
         deployment = await self.cluster.refresh()
         if action.changes:
-            self.cluster.check_actions()
+            self.cluster.require_action_permission()
         for parameter in action.parameters:
             if parameter.role is not None and (member := arguments.get(parameter.name)) is not None:
                 parameter.check_member(member, deployment)
                 if action.is_on_host:
-                    check_host(self.cluster, member)
+                    require_host_reachable(self.cluster, member)
                 if action.states and (state := member_state_name(deployment.member(member))) not in action.states:
                     raise WrongState(f"{member} is {state}")
         try:
@@ -220,7 +220,7 @@ class ActionExecutor:
             # Check again, because the permission may have been revoked while waiting for consent.
             if request.changes and self.cluster.deployment.is_attached:
                 await self.cluster.refresh()
-                self.cluster.check_actions()
+                self.cluster.require_action_permission()
             before = await read_state()
             value = _as_json(await action.run(self.cluster, **arguments))
         except DrillyardError as failed:

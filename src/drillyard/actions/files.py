@@ -90,7 +90,7 @@ async def edit_config(
     config = dict((await cluster.refresh()).topology.member(member).config)
     before = config.pop(setting, None)
     wanted = config if value is None else config | {setting: _to_toml_value(value)}
-    await cluster.runtime.resizing(cluster.name).configure(member, wanted)
+    await cluster.runtime.resizer(cluster.name).configure(member, wanted)
     return {"before": before}
 
 

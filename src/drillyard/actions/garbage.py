@@ -16,7 +16,7 @@ COLUMN_FAMILIES = ("write", "default", "lock")  # in this order, because compact
 
 
 async def _cost_of_gc(cluster: ClusterAccess, keep_s: float) -> ActionCost:
-    cluster.check_gc()
+    cluster.require_gc_permission()
     return ActionCost(is_final=True)
 
 
@@ -36,8 +36,8 @@ async def run_gc(
     from drillyard.clients.timestamps import physical_ms
 
     await cluster.require_running()
-    cluster.check_gc()
-    async with cluster.transactions() as client:
+    cluster.require_gc_permission()
+    async with cluster.txn_client() as client:
         reached = await advance_gc_safe_point(client, keep_s)
         age_ms = physical_ms(await client.timestamps.get(client.new_deadline())) - physical_ms(reached.safe_point)
     held_by = None if reached.service == GC_WORKER_SERVICE else reached.service
@@ -49,13 +49,13 @@ async def compact(cluster: ClusterAccess, member: StoreName) -> str:
     """Compact all data on a store, like `tikv-ctl compact`."""
     from contextlib import closing
 
-    from drillyard.clients.pd import await_rpc, channel_to
+    from drillyard.clients.pd import await_rpc, create_channel
     from drillyard.wire import debugpb
     from drillyard.wire.services import DEBUG
 
     await cluster.connect()
     address, force = cluster.member(member).address, debugpb.BottommostLevelCompaction.Force
-    with closing(channel_to(address, cluster.dial)) as channel:
+    with closing(create_channel(address, cluster.resolve_address)) as channel:
         for family in COLUMN_FAMILIES:
             request = debugpb.CompactRequest(db=debugpb.DB.KV, cf=family, threads=1, bottommost_level_compaction=force)
             await await_rpc(

@@ -22,10 +22,10 @@ def strip_cluster_dir(cluster: ClusterAccess, text: str | Path) -> str:
     return str(text).replace(f"{cluster.deployment.directory}/", "")
 
 
-def _listeners(cluster: ClusterAccess, member: DeployedMember) -> list[dict[str, Any]]:
+def _list_port_listeners(cluster: ClusterAccess, member: DeployedMember) -> list[dict[str, Any]]:
     from drillyard.model.member import Ability
 
-    stray = cluster.strays.pid_of(member.name) if Ability.HOST in member.abilities else None
+    stray = cluster.stray_processes.pid_of(member.name) if Ability.HOST in member.abilities else None
     pid, program = (stray, "python") if stray else (member.pid, f"{member.role.value}-server")
     return [{"address": member.address, "pid": pid, "program": program}] if stray or member.running else []
 
@@ -41,7 +41,7 @@ async def host(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
 
     one = (await cluster.refresh()).member(member)
     directories = list_data_dirs(cluster.deployment, member) if one.files else []
-    uses = await asyncio.to_thread(lambda: [cluster.disks.directory_usage(path) for path in directories])
+    uses = await asyncio.to_thread(lambda: [cluster.disk_control.directory_usage(path) for path in directories])
     now, end = cluster.clock.now(), one.exit
     return {
         "state": member_state_name(one),
@@ -53,7 +53,7 @@ async def host(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
         "flags": [
             strip_cluster_dir(cluster, flag) for flag in dropwhile(lambda word: not word.startswith("--"), one.argv)
         ],
-        "listeners": _listeners(cluster, one),
+        "listeners": _list_port_listeners(cluster, one),
         "directories": [
             {
                 "path": strip_cluster_dir(cluster, path),
@@ -80,7 +80,7 @@ async def _cost_of_ending_process(cluster: ClusterAccess, member: str, pid: int 
     from drillyard.model.member import Ability
 
     one = require_ability(cluster, member, Ability.HOST)
-    stray = cluster.strays.pid_of(member)
+    stray = cluster.stray_processes.pid_of(member)
     if stray is None or pid not in (None, stray):
         which = "" if pid is None else f" {pid}"
         raise Misuse(
@@ -96,7 +96,7 @@ async def end_process(
     pid: Annotated[int | None, "process ID, as shown by `host`; by default, whichever process holds the port"] = None,
 ) -> str:
     """Kill another program's process that is listening on a member's port."""
-    await cluster.strays.stop(member)
+    await cluster.stray_processes.stop(member)
     return f"It has ended. Nothing listens on {cluster.member(member).address}."
 
 
@@ -126,7 +126,7 @@ async def _cost_of_setting_data_dir(cluster: ClusterAccess, member: str, path: s
     return ActionCost()
 
 
-async def _data_dir(cluster: ClusterAccess, member: str, path: str = "") -> str:
+async def _read_data_dir(cluster: ClusterAccess, member: str, path: str = "") -> str:
     return strip_cluster_dir(cluster, (await cluster.refresh()).member(member).data_dir)
 
 
@@ -134,13 +134,15 @@ def _undo_set_data_dir(before: str, after: str, member: str, path: str) -> list[
     return [("set-data-dir", {"member": member, "path": before})]
 
 
-@action(states=DOWN_STATES, cost=_cost_of_setting_data_dir, undo=Undo(_data_dir, _undo_set_data_dir), is_on_host=True)
+@action(
+    states=DOWN_STATES, cost=_cost_of_setting_data_dir, undo=Undo(_read_data_dir, _undo_set_data_dir), is_on_host=True
+)
 async def set_data_dir(
     cluster: ClusterAccess,
     member: MemberName,
     path: Annotated[str, "one of the member's directories, as listed by `host`"],
 ) -> dict[str, str]:
     """Change the data directory of a member that is not running. The change takes effect when it next starts."""
-    before = await _data_dir(cluster, member)
-    await cluster.runtime.resizing(cluster.name).set_data_dir(member, _resolve_data_dir(cluster, member, path).name)
+    before = await _read_data_dir(cluster, member)
+    await cluster.runtime.resizer(cluster.name).set_data_dir(member, _resolve_data_dir(cluster, member, path).name)
     return {"before": before}

@@ -18,7 +18,7 @@ RESTORING_COMMAND = TopLevelCommand(takes_several=True)
 DISRUPTIVE_COMMAND = TopLevelCommand(takes_several=True, is_measurable=True)
 
 
-async def _operate(cluster: ClusterAccess, operation: str, member: str) -> MemberRow:
+async def _run_member_operation(cluster: ClusterAccess, operation: str, member: str) -> MemberRow:
     from drillyard.model.deployment import Operation
     from drillyard.operations.operate import operate
 
@@ -30,11 +30,11 @@ async def _read_process_state(cluster: ClusterAccess, member: str) -> tuple[bool
     return one.running, one.paused, one.starts
 
 
-def _undone_by(name: str) -> Undo:
-    def calls(before: object, after: object, member: str) -> list[Call]:
+def _undo_with_action(name: str) -> Undo:
+    def build_undo_calls(before: object, after: object, member: str) -> list[Call]:
         return [(name, {"member": member})]
 
-    return Undo(_read_process_state, calls)
+    return Undo(_read_process_state, build_undo_calls)
 
 
 @action(states=DOWN_STATES, is_repair=True, command=RESTORING_COMMAND)
@@ -43,37 +43,37 @@ async def start(cluster: ClusterAccess, member: MemberName) -> MemberRow:
 
     Does not wait for the member to be ready to serve requests.
     """
-    return await _operate(cluster, "start", member)
+    return await _run_member_operation(cluster, "start", member)
 
 
 @action(states=ALIVE_STATES, is_repair=True, cost=cost_of_losing_member, command=DISRUPTIVE_COMMAND)
 async def restart(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Stop a member and start it again."""
-    return await _operate(cluster, "restart", member)
+    return await _run_member_operation(cluster, "restart", member)
 
 
 @action(states=("paused",), is_repair=True, command=RESTORING_COMMAND)
 async def resume(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Resume a paused member (SIGCONT)."""
-    return await _operate(cluster, "resume", member)
+    return await _run_member_operation(cluster, "resume", member)
 
 
-@action(states=ALIVE_STATES, cost=cost_of_losing_member, undo=_undone_by("start"), command=DISRUPTIVE_COMMAND)
+@action(states=ALIVE_STATES, cost=cost_of_losing_member, undo=_undo_with_action("start"), command=DISRUPTIVE_COMMAND)
 async def stop(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Stop a member (SIGTERM) and wait for it to exit."""
-    return await _operate(cluster, "stop", member)
+    return await _run_member_operation(cluster, "stop", member)
 
 
-@action(states=ALIVE_STATES, cost=cost_of_losing_member, undo=_undone_by("start"), command=DISRUPTIVE_COMMAND)
+@action(states=ALIVE_STATES, cost=cost_of_losing_member, undo=_undo_with_action("start"), command=DISRUPTIVE_COMMAND)
 async def kill(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Kill a member immediately (SIGKILL)."""
-    return await _operate(cluster, "kill", member)
+    return await _run_member_operation(cluster, "kill", member)
 
 
-@action(states=("running",), cost=cost_of_losing_member, undo=_undone_by("resume"), command=DISRUPTIVE_COMMAND)
+@action(states=("running",), cost=cost_of_losing_member, undo=_undo_with_action("resume"), command=DISRUPTIVE_COMMAND)
 async def pause(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Freeze a member (SIGSTOP). Its connections stay open, but it stops responding."""
-    return await _operate(cluster, "pause", member)
+    return await _run_member_operation(cluster, "pause", member)
 
 
 async def _cost_of_replacing(cluster: ClusterAccess, member: str) -> ActionCost:
@@ -98,10 +98,10 @@ async def replace(cluster: ClusterAccess, member: MemberName) -> Report:
 async def _cost_of_restarting_all(cluster: ClusterAccess) -> ActionCost:
     from drillyard.model.topology import Role
 
-    for one in cluster.deployment.members:
-        if not one.running or one.paused:
+    for member in cluster.deployment.members:
+        if not member.running or member.paused:
             raise WrongState(
-                f"cannot do a rolling restart while {one.name} is down or paused", "start or resume it first"
+                f"cannot do a rolling restart while {member.name} is down or paused", "start or resume it first"
             )
     _, found = await observe_survivability(cluster, *Role)
     if critical := [loss.member for role in Role for loss in found.of(role).critical]:
@@ -167,7 +167,7 @@ async def add_stores(
     ClusterSize(tikv=tikv)
     before = await cluster.require_running()
     check_release(before)
-    resizing = cluster.runtime.resizing(cluster.name)
+    resizing = cluster.runtime.resizer(cluster.name)
     with resizing.exclusive():
         await resizing.add(Role.TIKV, tikv)
     known = {member.name for member in before.members}
@@ -188,7 +188,7 @@ async def forget(cluster: ClusterAccess, member: StoreName) -> str:
     """Drop a store from the member list and delete its files, after PD has removed the store."""
     # check again: the executor carries on if PD did not respond to the first check
     await _cost_of_forgetting(cluster, member)
-    resizing = cluster.runtime.resizing(cluster.name)
+    resizing = cluster.runtime.resizer(cluster.name)
     with resizing.exclusive():
         await resizing.remove(member)
     await cluster.pd.remove_tombstones()

@@ -114,7 +114,7 @@ class Parameter:
 def parameters_of(function: Callable[..., Any]) -> tuple[Parameter, ...]:
     """Return an action function's parameters, excluding the first, which is the cluster."""
     _, *parameters = inspect.signature(function).parameters.values()
-    return tuple(_parse_parameter(one, function.__globals__) for one in parameters)
+    return tuple(_parse_parameter(parameter, function.__globals__) for parameter in parameters)
 
 
 def _parse_parameter(declared: inspect.Parameter, names: Mapping[str, Any]) -> Parameter:

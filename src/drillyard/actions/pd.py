@@ -61,11 +61,11 @@ async def _read_scheduler_entries(
 ) -> SchedulerEntries:
     """Return PD's entries for a scheduler. If `member` is given, skip the entries for other stores."""
     listed = await cluster.pd.schedulers_named(scheduler)
-    names = await cluster.store_names() if any(one.store_id for one in listed) else {}
+    names = await cluster.store_names() if any(entry.store_id for entry in listed) else {}
     return {
-        one.full_name: {"scheduler": one.name} | ({"member": names[one.store_id]} if one.store_id else {})
-        for one in listed
-        if not one.store_id or (one.store_id in names and member in (None, names[one.store_id]))
+        entry.full_name: {"scheduler": entry.name} | ({"member": names[entry.store_id]} if entry.store_id else {})
+        for entry in listed
+        if not entry.store_id or (entry.store_id in names and member in (None, names[entry.store_id]))
     }
 
 
@@ -107,7 +107,9 @@ async def add_scheduler(
 
 async def _cost_of_removing_scheduler(cluster: ClusterAccess, scheduler: str) -> ActionCost:
     listed = await cluster.pd.schedulers_named(scheduler)
-    return ActionCost(is_final=any(one.has_ranges or one.name.startswith(_SCHEDULERS_WITH_ARGUMENTS) for one in listed))
+    return ActionCost(
+        is_final=any(entry.has_ranges or entry.name.startswith(_SCHEDULERS_WITH_ARGUMENTS) for entry in listed)
+    )
 
 
 @action(cost=_cost_of_removing_scheduler, undo=Undo(_read_scheduler_entries, _undo_scheduler_change))

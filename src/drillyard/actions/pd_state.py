@@ -70,7 +70,7 @@ async def pd_get(cluster: ClusterAccess, path: ApiPath) -> Any:
     return found
 
 
-async def _cost_of_sending(cluster: ClusterAccess, method: str, path: str, body: str | None = None) -> ActionCost:
+async def _cost_of_pd_request(cluster: ClusterAccess, method: str, path: str, body: str | None = None) -> ActionCost:
     _validate_path(path)
     if method not in METHODS:
         raise Misuse(
@@ -85,7 +85,7 @@ async def _cost_of_sending(cluster: ClusterAccess, method: str, path: str, body:
     return ActionCost(is_final=True)
 
 
-@action(cost=_cost_of_sending)
+@action(cost=_cost_of_pd_request)
 async def pd_send(
     cluster: ClusterAccess,
     method: Annotated[str, "POST, PUT, PATCH or DELETE"],

@@ -31,15 +31,15 @@ async def members(cluster: ClusterAccess) -> dict[str, Any]:
     found, listed = compute_survivability(seen), seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())
     rows = [
         {
-            "name": one.name,
-            "role": one.role.value,
-            "state": member_state_name(one),
+            "name": member.name,
+            "role": member.role.value,
+            "state": member_state_name(member),
             "store_id": store and store.store_id,
         }
-        | ({"ended": one.exit.text} if one.exit and not one.running else {})
-        | ({"ended": "its host does not answer"} if one.name in unreachable else {})
-        for one in seen.started.members
-        for store in [store_at(listed.stores, one.address)]
+        | ({"ended": member.exit.text} if member.exit and not member.running else {})
+        | ({"ended": "its host does not answer"} if member.name in unreachable else {})
+        for member in seen.started.members
+        for store in [store_at(listed.stores, member.address)]
     ]
     critical = sorted(loss.member for margin in (found.pd, found.tikv) for loss in margin.critical)
     return {"members": rows, "may_fail": {"pd": found.pd.spare, "tikv": found.tikv.spare}, "must_not_fail": critical}
@@ -67,7 +67,7 @@ async def stores(cluster: ClusterAccess) -> Any:
     from drillyard.clients import bodies
 
     found = await cluster.pd.read_from_any_member("/stores")
-    names = {one.address: one.name for one in cluster.deployment.members}
+    names = {member.address: member.name for member in cluster.deployment.members}
     listed = bodies.as_list(bodies.required_field(found, "stores"))
     return found | {"stores": [{"member": names.get(bodies.parse_store(one).address)} | one for one in listed]}
 
@@ -98,12 +98,12 @@ async def schedulers(cluster: ClusterAccess) -> list[dict[str, Any]]:
     listed = await cluster.pd.schedulers()
     if SchedulerEntry(SLOW_EVICTION) in listed:
         listed += tuple(SchedulerEntry(SLOW_EVICTION, store_id) for store_id in await cluster.pd.evicted_slow_stores())
-    names = await cluster.store_names() if any(one.store_id for one in listed) else {}
+    names = await cluster.store_names() if any(entry.store_id for entry in listed) else {}
     paused = await cluster.pd.request("GET", "/schedulers?status=paused") or ()
     return [
         {"name": name, "members": sorted(names[o.store_id] for o in listed if o.name == name and o.store_id in names)}
         | ({"is_paused": True} if name in paused else {})
-        for name in dict.fromkeys(one.name for one in listed)
+        for name in dict.fromkeys(entry.name for entry in listed)
     ]
 
 
@@ -144,17 +144,17 @@ async def metrics(
 
     from drillyard.health.histograms import format_histogram_means
 
-    async def read() -> list[str]:
+    async def scrape_metrics() -> list[str]:
         answer = await cluster.ask(cluster.member(member), "GET", "/metrics", timeout_s=METRICS_TIMEOUT_S)
         return [line for line in answer.body.decode(errors="replace").splitlines() if not line.startswith("#")]
 
     if window_s is None:
-        return [line for line in await read() if match in line][:MAX_SERIES]
+        return [line for line in await scrape_metrics() if match in line][:MAX_SERIES]
     if window_s > MAX_WINDOW_S:
         raise Misuse(f"window_s must be {MAX_WINDOW_S} or less, not {window_s}")
-    before = await read()
+    before = await scrape_metrics()
     await asyncio.sleep(window_s)
-    return format_histogram_means(before, await read(), match)[:MAX_SERIES]
+    return format_histogram_means(before, await scrape_metrics(), match)[:MAX_SERIES]
 
 
 @action(changes=False)
@@ -169,13 +169,13 @@ async def metric_history(
     Metrics are recorded every 10 s during a drill and while `drillyard watch` is running. A missing sample is null.
     """
     from drillyard.health.metric_scrapes import build_time_series
-    from drillyard.model.deployment import name_option
+    from drillyard.model.deployment import format_name_option
     from drillyard.watch.metric_history import read
 
     if not (pages := read(cluster, member, last_s, MAX_HISTORY_SAMPLES)):
         raise Misuse(
             f"no metrics were recorded for {member} in that period",
-            f"run `drillyard watch{name_option(cluster.name)}` to record them",
+            f"run `drillyard watch{format_name_option(cluster.name)}` to record them",
         )
     series = list(build_time_series(list(pages.values()), match).items())
     return {"ago_s": list(pages), "series": dict(series[:MAX_HISTORY_SERIES])}

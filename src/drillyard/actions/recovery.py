@@ -32,7 +32,7 @@ async def _cost_of_forcing_new_cluster(cluster: ClusterAccess, member: str) -> A
     from drillyard.model.member import Ability
 
     require_ability(cluster, member, Ability.CONFIG_FILE)
-    pds = cluster.deployment.of_role(cluster.member(member).role)
+    pds = cluster.deployment.members_with_role(cluster.member(member).role)
     if 2 * sum(pd.running for pd in pds) > len(pds):
         raise WrongState(
             "a majority of PD members is still running and would continue as a separate cluster",
@@ -59,13 +59,13 @@ async def force_new_cluster(cluster: ClusterAccess, member: PdName) -> str:
             return (await cluster.ask(cluster.member(member), "GET", "/pd/api/v1/leader")).status == 200 or None
         return None
 
-    resizing, usual = cluster.runtime.resizing(cluster.name), cluster.deployment.topology.member(member).membership
+    resizing, usual = cluster.runtime.resizer(cluster.name), cluster.deployment.topology.member(member).membership
     with resizing.exclusive():
-        await resizing.set_membership(member, FORCE)
+        await resizing.set_membership_flag(member, FORCE)
         try:
             await operate(cluster, Operation.RESTART if cluster.member(member).running else Operation.START, member)
         finally:
-            await resizing.set_membership(member, usual.removeprefix(FORCE))
+            await resizing.set_membership_flag(member, usual.removeprefix(FORCE))
         if not await poll_until(has_leader, Deadline.after(cluster.clock, ELECTION_TIMEOUT_S), poll_s=0.5):
             raise RuntimeRefusal(f"{member} did not become the leader", "check its log")
     return f"{member} is the only member of PD."
@@ -104,9 +104,9 @@ async def pd_recover(
     from drillyard.wire import metapb
 
     async def read_number(key: str) -> int:
-        return etcd.first_value_as_int(await cluster.etcd("kv/range", {"key": etcd.encode_base64(key)}, member))
+        return etcd.first_value_as_int(await cluster.request_etcd("kv/range", {"key": etcd.encode_base64(key)}, member))
 
-    def put(key: str, value: int | bytes) -> dict[str, Any]:
+    def build_put_request(key: str, value: int | bytes) -> dict[str, Any]:
         data = value.to_bytes(8, "big") if isinstance(value, int) else value
         return {"request_put": {"key": etcd.encode_base64(key), "value": etcd.encode_base64(data)}}
 
@@ -118,17 +118,17 @@ async def pd_recover(
     if alloc_id is None:
         stores = {"key": etcd.encode_base64(f"{root}/raft/s"), "range_end": etcd.encode_base64(f"{root}/raft/t")}
         floor = await read_number(f"{root}/alloc_id") + ID_MARGIN
-        writes = [put(f"{root}/alloc_id", floor), {"request_delete_range": stores}]
+        writes = [build_put_request(f"{root}/alloc_id", floor), {"request_delete_range": stores}]
     else:
         writes = [
-            put("/pd/cluster_id", number),
-            put(f"{root}/alloc_id", alloc_id),
-            put(f"{root}/raft", metapb.Cluster(id=number).SerializeToString()),
-            put(f"{root}/raft/status/raft_bootstrap_time", int(cluster.clock.now() * 1e9)),
+            build_put_request("/pd/cluster_id", number),
+            build_put_request(f"{root}/alloc_id", alloc_id),
+            build_put_request(f"{root}/raft", metapb.Cluster(id=number).SerializeToString()),
+            build_put_request(f"{root}/raft/status/raft_bootstrap_time", int(cluster.clock.now() * 1e9)),
         ]
     is_new = {"key": etcd.encode_base64(f"{root}/raft"), "target": "CREATE", "create_revision": 0}
     compare = is_new | {"result": "NOT_EQUAL" if alloc_id is None else "EQUAL"}
-    if not (await cluster.etcd("kv/txn", {"compare": [compare], "success": writes}, member)).get("succeeded"):
+    if not (await cluster.request_etcd("kv/txn", {"compare": [compare], "success": writes}, member)).get("succeeded"):
         raise RuntimeRefusal(f"the cluster is {'not' if alloc_id is None else 'already'} bootstrapped")
     return "It is recovered. Restart PD."
 
@@ -137,7 +137,7 @@ async def pd_recover(
 
 
 async def _cost_of_removing_failed_stores(cluster: ClusterAccess, members: str, timeout_s: float) -> ActionCost:
-    stores = [one.name for one in cluster.deployment.members if one.role.value == "tikv"]
+    stores = [member.name for member in cluster.deployment.members if member.role.value == "tikv"]
     if unknown := [name for name in _split_member_names(members) if name not in stores]:
         raise Misuse(f"there is no store {short_repr(unknown[0])}", f"use one of: {', '.join(stores)}")
     return ActionCost(is_final=True, lowers_redundancy=True)
@@ -159,13 +159,13 @@ async def remove_failed_stores(
     """
     from drillyard.system.waiting import Deadline, poll_until
 
-    async def stages() -> list[str] | None:
+    async def poll_recovery_stages() -> list[str] | None:
         found = [str(one["info"]) for one in await cluster.pd.request("GET", f"{UNSAFE_RECOVERY_PATH}/show")]
         return found if found[-1].lower().startswith(("unsafe recovery f", "no on-going")) else None
 
     ids = [(await cluster.store_of(name)).store_id for name in _split_member_names(members)]
     await cluster.pd.request_once("POST", UNSAFE_RECOVERY_PATH, {"stores": ids, "timeout": timeout_s})
-    found = await poll_until(stages, Deadline.after(cluster.clock, timeout_s + ABORT_GRACE_S), poll_s=1.0)
+    found = await poll_until(poll_recovery_stages, Deadline.after(cluster.clock, timeout_s + ABORT_GRACE_S), poll_s=1.0)
     if not found or "finished" not in found[-1].lower():
         raise RuntimeRefusal(
             found[-1] if found else "the recovery did not finish in time", f"see `pd-get {UNSAFE_RECOVERY_PATH}/show`"

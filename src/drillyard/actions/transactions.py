@@ -36,7 +36,7 @@ async def locks(cluster: ClusterAccess, older_s: Age = 2) -> list[dict[str, Any]
     from drillyard.clients.timestamps import physical_ms
 
     await _check_region_count(cluster)
-    async with cluster.transactions(SCAN_TIMEOUT_S) as client:
+    async with cluster.txn_client(SCAN_TIMEOUT_S) as client:
         found = await find_old_locks(client, older_s)
         now_ms = physical_ms(await client.timestamps.get(client.new_deadline()))
     # Keep each transaction's lock with the longest TTL, which is its primary lock.
@@ -75,7 +75,7 @@ async def end_transactions(
     from drillyard.clients import old_locks
 
     await _check_region_count(cluster)
-    async with cluster.transactions() as client:
+    async with cluster.txn_client() as client:
         found = await old_locks.find_old_locks(client, older_s if primary is None else 0)
         found = [lock for lock in found if primary in (None, lock.primary_lock.decode(errors="backslashreplace"))]
         await old_locks.roll_back_transactions(client, found)
@@ -91,7 +91,7 @@ async def _find_job_fault_ids(cluster: ClusterAccess, job: str) -> list[int]:
     from drillyard.faults.jobs import JOB
 
     faults = await inject.list_active_faults(cluster.scope, cluster.name)
-    if not (found := [one.id for one in faults if (one.fault.kind, one.fault.target) == (JOB, job)]):
+    if not (found := [fault.id for fault in faults if (fault.fault.kind, fault.fault.target) == (JOB, job)]):
         raise Misuse(
             f"there is no job {job!r:.80} that this action can stop", "use the `clients` action to list the jobs"
         )

@@ -26,14 +26,14 @@ def _make_method(action: Action, *, is_blocking: bool) -> Callable[..., Any]:
     plain = [one.replace(annotation=_plain_annotation(action, one)) for one in rest]
     signature = declared.replace(parameters=[inspect.Parameter("self", first.kind), *plain])
 
-    def blocking(*args: Any, **kwargs: Any) -> Any:
+    def blocking_method(*args: Any, **kwargs: Any) -> Any:
         arguments = signature.bind(*args, **kwargs).arguments
         return arguments.pop("self").act(action.name, **arguments)
 
-    async def waiting(*args: Any, **kwargs: Any) -> Any:
-        return await blocking(*args, **kwargs)
+    async def async_method(*args: Any, **kwargs: Any) -> Any:
+        return await blocking_method(*args, **kwargs)
 
-    method: Any = blocking if is_blocking else waiting
+    method: Any = blocking_method if is_blocking else async_method
     method.__name__ = method.__qualname__ = action.python_name
     method.__doc__, method.__signature__ = action.help, signature
     return method

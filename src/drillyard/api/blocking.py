@@ -28,7 +28,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _blocking(
+def _make_blocking(
     method: Callable[Concatenate[Cluster, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[SyncCluster, P], T]:
     """Wrap an async `Cluster` method as a blocking method with the same signature."""
@@ -62,25 +62,25 @@ class SyncCluster(BlockingActionMethods):
     def pd_endpoints(self) -> tuple[str, ...]:
         return self._handle.pd_endpoints
 
-    verify = _blocking(Cluster.verify)
-    concerns = _blocking(Cluster.concerns)
-    diagnose = _blocking(Cluster.diagnose)
-    status = _blocking(Cluster.status)
-    connection = _blocking(Cluster.connection)
-    operate = _blocking(Cluster.operate)
-    act = _blocking(Cluster.act)
-    measure = _blocking(Cluster.measure)
-    logs = _blocking(Cluster.logs)
-    get = _blocking(Cluster.get)
-    put = _blocking(Cluster.put)
-    scan = _blocking(Cluster.scan)
-    leader_of = _blocking(Cluster.leader_of)
-    reset = _blocking(Cluster.reset)
-    save_evidence = _blocking(Cluster.save_evidence)
-    down = _blocking(Cluster.down)
-    add_fault = _blocking(Cluster.add_fault)
-    faults = _blocking(Cluster.faults)
-    heal = _blocking(Cluster.heal)
+    verify = _make_blocking(Cluster.verify)
+    concerns = _make_blocking(Cluster.concerns)
+    diagnose = _make_blocking(Cluster.diagnose)
+    status = _make_blocking(Cluster.status)
+    connection = _make_blocking(Cluster.connection)
+    operate = _make_blocking(Cluster.operate)
+    act = _make_blocking(Cluster.act)
+    measure = _make_blocking(Cluster.measure)
+    logs = _make_blocking(Cluster.logs)
+    get = _make_blocking(Cluster.get)
+    put = _make_blocking(Cluster.put)
+    scan = _make_blocking(Cluster.scan)
+    leader_of = _make_blocking(Cluster.leader_of)
+    reset = _make_blocking(Cluster.reset)
+    save_evidence = _make_blocking(Cluster.save_evidence)
+    down = _make_blocking(Cluster.down)
+    add_fault = _make_blocking(Cluster.add_fault)
+    faults = _make_blocking(Cluster.faults)
+    heal = _make_blocking(Cluster.heal)
 
     @contextmanager
     def fault(
@@ -192,8 +192,8 @@ class _LoopThread:
     def _wait_for_cleanup(self) -> None:
         """Wait until all cancelled tasks have finished cleaning up."""
 
-        async def rest() -> None:
+        async def wait_for_remaining_tasks() -> None:
             others = [task for task in asyncio.all_tasks() if task is not asyncio.current_task()]
             await asyncio.gather(*others, return_exceptions=True)
 
-        asyncio.run_coroutine_threadsafe(rest(), self._loop).result()
+        asyncio.run_coroutine_threadsafe(wait_for_remaining_tasks(), self._loop).result()

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 from drillyard import compat
-from drillyard.access import ClusterAccess, Scope
+from drillyard.access import ClusterAccess, OperationContext
 from drillyard.actions.table import action_named
 from drillyard.api.action_methods import ActionMethods
 from drillyard.errors import Misuse, RuntimeRefusal
@@ -23,7 +23,7 @@ from drillyard.operations import operate, status, up
 from drillyard.operations.reset import reset
 from drillyard.operations.status import Connection, DeploymentStatus, LogLine
 from drillyard.runtimes.contract import TIMEOUT_S
-from drillyard.runtimes.release_check import check_start
+from drillyard.runtimes.release_check import check_release_before_start
 from drillyard.runtimes.trial_lock import check_no_trial
 from drillyard.system.waiting import run_shielded
 
@@ -49,13 +49,13 @@ class Cluster(ActionMethods):
     `report` holds the result of the latest health check, or None if there has been none.
     """
 
-    def __init__(self, scope: Scope, name: str, report: Report | None = None) -> None:
+    def __init__(self, scope: OperationContext, name: str, report: Report | None = None) -> None:
         self._scope = scope
         self.name = name
         self.report = report
 
     def _access(self) -> ClusterAccess:
-        return self._scope.access(self.name)
+        return self._scope.open_cluster(self.name)
 
     def _check_no_trial(self) -> None:
         check_no_trial(self._scope.runtime.home.directory(self.name))
@@ -132,7 +132,7 @@ class Cluster(ActionMethods):
 
         members = (await self._run(status.runtime_status)).members
         targets = {
-            role: {one.name: one.addresses[purpose.value] for one in members if one.role == role.value}
+            role: {member.name: member.addresses[purpose.value] for member in members if member.role == role.value}
             for role, purpose in METRICS_ENDPOINT.items()
         }
         secured = status.scrape_tls(targets)
@@ -150,7 +150,7 @@ class Cluster(ActionMethods):
         Raises `Misuse` if the action is not possible in the current state, and `RuntimeRefusal` if it fails.
         """
         wanted = action_named(action)
-        if member or any(one.name == "member" and one.is_required for one in wanted.parameters):
+        if member or any(parameter.name == "member" and parameter.is_required for parameter in wanted.parameters):
             arguments["member"] = member
         if wanted.command is None:
             return await self._execute(action, arguments)
@@ -181,7 +181,7 @@ class Cluster(ActionMethods):
         for name in names:
             deployment.member(name)
         if action in (Operation.START, Operation.RESTART):
-            check_start(deployment, *names)
+            check_release_before_start(deployment, *names)
         for name in names:
             yield await self.act(action, name)
 
@@ -293,16 +293,16 @@ class Cluster(ActionMethods):
         Call `stop()` on it to find out whether any data was lost.
         """
         from drillyard.load import LoadPlan
-        from drillyard.operations.run_load import loading
+        from drillyard.operations.run_load import run_load_generator
 
-        async with self._access() as cluster, loading(cluster, plan or LoadPlan()) as running:
+        async with self._access() as cluster, run_load_generator(cluster, plan or LoadPlan()) as running:
             yield running
 
     async def watch(self) -> AsyncIterator[IncidentEvent | Health]:
         """Watch the cluster indefinitely. Yields incidents as they start and end, and the health after each check."""
-        from drillyard.watch.watcher import watching
+        from drillyard.watch.watcher import watch_cluster
 
-        async with self._access() as cluster, watching(cluster) as watcher:
+        async with self._access() as cluster, watch_cluster(cluster) as watcher:
             async for change in watcher.changes():
                 yield change
 

@@ -23,9 +23,9 @@ class NotReady(DrillyardError):
     """The cluster did not become healthy. The attribute `report` has the details."""
 
     def __init__(self, report: Report) -> None:
-        trouble = report.trouble
-        super().__init__(f"{trouble.text}; evidence: {trouble.evidence}" if trouble else report.ending.value)
-        self.fix = f"`{trouble.next_command}`" if trouble else ""
+        problem = report.trouble
+        super().__init__(f"{problem.text}; evidence: {problem.evidence}" if problem else report.ending.value)
+        self.fix = f"`{problem.next_command}`" if problem else ""
         self.report = report
 
 
@@ -53,9 +53,9 @@ async def cluster(
     await yard.recover()
     await yard.down_orphans()
     existed = yard.exists(chosen)
-    was_up = existed and (await status.runtime_status(yard._scope.access(chosen))).is_up
+    was_up = existed and (await status.runtime_status(yard._scope.open_cluster(chosen))).is_up
     is_saved = True
-    with nullcontext() if keep or existed else yard._scope.runtime.own(chosen):
+    with nullcontext() if keep or existed else yard._scope.runtime.own_cluster(chosen):
         try:
             report = await yard.up(ClusterOptions(**wanted), chosen)
             if report.ending is not ReportOutcome.OK:

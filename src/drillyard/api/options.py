@@ -13,7 +13,7 @@ from drillyard.inputs.limits import BadInput
 from drillyard.inputs.quantities import Duration, parse_timeout
 from drillyard.model.deployment import DEFAULT_NAME
 from drillyard.model.topology import Profile, Role, Topology, TopologyError, TopologyProblem
-from drillyard.runtimes.contract import TIMEOUT_S, Images, UpRequest
+from drillyard.runtimes.contract import TIMEOUT_S, ContainerImages, UpRequest
 from drillyard.runtimes.registry import entry_named
 
 
@@ -60,11 +60,11 @@ class ClusterOptions:
             context=self.context,
         )
 
-    def _images(self) -> Images | None:
+    def _images(self) -> ContainerImages | None:
         if self.version is None and self.pd_image is None and self.tikv_image is None:
             return None
         tagged = {role: f"pingcap/{role.value}:{self.version}" if self.version else None for role in Role}
-        return Images(self.pd_image or tagged[Role.PD], self.tikv_image or tagged[Role.TIKV])
+        return ContainerImages(self.pd_image or tagged[Role.PD], self.tikv_image or tagged[Role.TIKV])
 
     def _topology(self) -> Topology | None:
         counts = (self.pd, self.tikv, self.profile)

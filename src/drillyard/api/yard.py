@@ -11,7 +11,7 @@ from contextlib import (
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.api.cluster_handle import Cluster
 from drillyard.api.options import ClusterOptions, unique_name
 from drillyard.errors import Misuse, RuntimeRefusal
@@ -21,7 +21,7 @@ from drillyard.model.deployment import DEFAULT_NAME
 from drillyard.model.topology import TLS_KEYS, Role, Topology
 from drillyard.operations import operate, status
 from drillyard.operations.prove import prove
-from drillyard.operations.scale import up_to_size
+from drillyard.operations.scale import start_and_resize
 from drillyard.operations.status import DeploymentList, DeploymentStatus
 from drillyard.runtimes.contract import AttachRequest
 from drillyard.runtimes.trial_lock import is_in_trial
@@ -42,7 +42,7 @@ class Yard:
     """
 
     def __init__(self, home: str | os.PathLike[str] | None = None, listener: ProgressListener | None = None) -> None:
-        self._scope = Scope.of(Path(home) if home is not None else None, listener)
+        self._scope = OperationContext.for_home(Path(home) if home is not None else None, listener)
 
     async def up(self, wanted: ClusterOptions | None = None, name: str = DEFAULT_NAME) -> Report:
         """Start a cluster, unless it is already running, and wait until the health checks pass.
@@ -50,8 +50,8 @@ class Yard:
         The returned report says whether they did. Raises `RuntimeRefusal` or `TopologyError` if the cluster cannot be
         started at all.
         """
-        async with self._scope.access(name) as cluster:
-            report = await up_to_size(cluster, (wanted or ClusterOptions()).request(name))
+        async with self._scope.open_cluster(name) as cluster:
+            report = await start_and_resize(cluster, (wanted or ClusterOptions()).request(name))
         await self.recover()  # faults in a cluster's data can only be healed while it is running
         return report
 
@@ -60,13 +60,13 @@ class Yard:
         home = self._scope.runtime.home
         if not home.has_faults:
             return ()
-        from drillyard.faults.inject import recover
+        from drillyard.faults.inject import heal_overdue_faults
 
         try:
-            undone = await recover(self._scope)
+            undone = await heal_overdue_faults(self._scope)
         except RuntimeRefusal:  # the fault stays in the ledger, so the next call retries
             return ()
-        return tuple(one for one in undone if not is_in_trial(home.directory(one.deployment)))
+        return tuple(injected for injected in undone if not is_in_trial(home.directory(injected.deployment)))
 
     async def prove(self, wanted: ClusterOptions | None = None, name: str | None = None) -> ProofReport:
         """Run an end-to-end test: start a new cluster, verify it, remove it, and check that nothing is left behind.
@@ -75,7 +75,7 @@ class Yard:
         report.
         """
         request = (wanted or ClusterOptions()).request(name or unique_name("prove"))
-        async with self._scope.access(request.name) as cluster:
+        async with self._scope.open_cluster(request.name) as cluster:
             return await prove(cluster, request)
 
     async def adopt(
@@ -86,7 +86,7 @@ class Yard:
         With a Kubernetes `context` or `namespace`, `project` is a TiDB Operator cluster instead. Raises `Misuse` if
         the project does not exist or `name` is taken.
         """
-        return await operate.adopt(self._scope.access(name), project, context, namespace)
+        return await operate.adopt(self._scope.open_cluster(name), project, context, namespace)
 
     async def attach(
         self,
@@ -110,7 +110,7 @@ class Yard:
         addresses = tuple(one.strip() for one in (pd.split(",") if isinstance(pd, str) else pd))
         tls_paths = (paths[0], paths[1], paths[2]) if paths else None
         request = AttachRequest(name, addresses, tls_paths, allow_writes, allow_actions)
-        return await operate.attach(self._scope.access(name), request)
+        return await operate.attach(self._scope.open_cluster(name), request)
 
     @property
     def home(self) -> Path:
@@ -149,7 +149,7 @@ class Yard:
         from drillyard.drills.trial.options import TrialOptions
         from drillyard.operators.registry import NO_OPTIONS, Operator, create_operator
 
-        options = TrialOptions.of(grade, time_limit_s, calls)
+        options = TrialOptions.from_user_input(grade, time_limit_s, calls)
         seed = random_seed() if seed is None else seed
         given = operator_options or NO_OPTIONS
         given.check(operator if isinstance(operator, str) else "")
@@ -190,24 +190,24 @@ class Yard:
         results are also written to that Markdown file.
         """
         from drillyard.conformance.results import render_markdown
-        from drillyard.conformance.suite import SuiteOptions, conformance
+        from drillyard.conformance.suite import SuiteOptions, run_conformance_suite
 
         wanted = SuiteOptions(tuple(programs), parse_timeout(duration_s, "duration_s"))
-        wanted.names()  # rejects unknown programs before the report file is created
+        wanted.selected_programs()  # rejects unknown programs before the report file is created
         page = Path(report) if report is not None else None
         if page is not None:
             # fail now, rather than after a long run, if the path is not writable
             await asyncio.to_thread(page.touch)
-        found = await conformance(self._scope, wanted)
+        found = await run_conformance_suite(self._scope, wanted)
         if page is not None:
             await asyncio.to_thread(page.write_text, render_markdown(found), "utf-8")
         return found
 
     def conformance_programs(self, programs: Sequence[str] = (), duration_s: Duration = 180.0) -> tuple[str, ...]:
-        """Return the names of the programs that `conformance` would run with these arguments."""
+        """Return the names of the programs that `run_conformance_suite` would run with these arguments."""
         from drillyard.conformance.suite import SuiteOptions
 
-        return SuiteOptions(tuple(programs), parse_timeout(duration_s, "duration_s")).names()
+        return SuiteOptions(tuple(programs), parse_timeout(duration_s, "duration_s")).selected_programs()
 
     async def down_orphans(self) -> tuple[DownReport, ...]:
         """Remove temporary clusters whose owning program was killed."""
@@ -227,7 +227,7 @@ class Yard:
         """Tie a cluster to this process: if `name` is started inside the `with` block, it stops when the process
         exits.
         """
-        return self._scope.runtime.own(name, may_exist=True)
+        return self._scope.runtime.own_cluster(name, may_exist=True)
 
     async def list(self) -> DeploymentList:
         """Return all clusters with the state of their members."""

@@ -53,7 +53,7 @@ class CampaignFolder:
                 "use the folder that you passed to `campaign run --output`",
             )
         fix = "run the campaign again with the same --output"
-        if (plan := _read_record(self.path / PLAN, CampaignPlan, fix)).size > MAX_TRIALS:
+        if (plan := _read_record(self.path / PLAN, CampaignPlan, fix)).trial_count > MAX_TRIALS:
             raise BadInput(f"{self.path / PLAN} has more than {MAX_TRIALS:,} trials", fix)
         return plan
 

@@ -24,10 +24,10 @@ def summarise(paths: Sequence[Path], labels: Sequence[str] = (), shard: tuple[in
     left_out = 0
     for folder in map(CampaignFolder, dict.fromkeys(paths)):
         plan, attempts = folder.read_plan(), folder.read_attempts()
-        left_out += len(attempts.keys() - {key.id for key in plan.keys(1, 1)})
-        operators |= dict.fromkeys(one.label for one in plan.operators)
-        drills |= dict.fromkeys(one.name for one in plan.drills)
-        for key in plan.keys(*shard):
+        left_out += len(attempts.keys() - {key.id for key in plan.trial_keys(1, 1)})
+        operators |= dict.fromkeys(operator.label for operator in plan.operators)
+        drills |= dict.fromkeys(drill.name for drill in plan.drills)
+        for key in plan.trial_keys(*shard):
             if labels and key.operator not in labels:
                 continue
             found = attempts.get(key.id, [])
@@ -56,10 +56,10 @@ def _check_compatible(attempt: TrialAttempt, key: TrialKey, seen: dict[object, T
 
 
 def _completeness_rank(attempts: Sequence[TrialAttempt]) -> tuple[bool, bool, bool]:
-    is_counted = any(one.result.grade.result is not GradeResult.VOID for one in attempts)
+    is_counted = any(attempt.result.grade.result is not GradeResult.VOID for attempt in attempts)
     return is_counted, is_trial_finished(attempts), bool(attempts)
 
 
 def _trial_from_attempts(attempts: Sequence[TrialAttempt]) -> Trial:
     *earlier, last = attempts
-    return Trial(last.result, str(last.path), tuple((one.result, str(one.path)) for one in earlier))
+    return Trial(last.result, str(last.path), tuple((attempt.result, str(attempt.path)) for attempt in earlier))

@@ -68,13 +68,13 @@ def read_campaign_file(path: Path, notify: Callable[[str], None] = lambda text: 
     file = convert(parse_toml(read_text(path), source), CampaignFile, source, FIX)
     try:
         terms = _build_settings(file, path.parent)
-        operators = tuple(_plan_operator(one, path.parent) for one in file.operators)
-        _check_unique("label", (one.label for one in operators), "give each operator a unique `label`")
+        operators = tuple(_plan_operator(operator, path.parent) for operator in file.operators)
+        _check_unique("label", (operator.label for operator in operators), "give each operator a unique `label`")
         drills = tuple(_plan_drills(file, terms, path.parent, notify))
-        _check_unique("drill", (one.name for one in drills), "list each drill only once")
+        _check_unique("drill", (drill.name for drill in drills), "list each drill only once")
         plan = CampaignPlan(terms=terms, operators=operators, drills=drills, seed=file.seed, trials=file.trials)
-        if plan.size > MAX_TRIALS:
-            problem = f"{plan.size:,} trials exceed the limit of {MAX_TRIALS:,}"
+        if plan.trial_count > MAX_TRIALS:
+            problem = f"{plan.trial_count:,} trials exceed the limit of {MAX_TRIALS:,}"
             raise BadInput(problem, "split the campaign into several, each with its own `seed` and output folder")
     except Misuse as error:
         raise BadInput(f"{source}: {error.problem}", error.fix.replace(*RUNTIME_HINT_REPLACEMENT)) from error
@@ -87,7 +87,7 @@ def check_runnable_locally(plan: CampaignPlan, directory: Path, home: Path, outp
         if binary and not (Path(binary).is_file() and os.access(binary, os.X_OK)):
             raise Misuse(f"{binary} is not an executable file", "use the path of a pd-server or tikv-server binary")
     for planned in plan.operators:
-        if any(output.resolve().is_relative_to((directory / one).resolve()) for one in planned.sandbox_paths):
+        if any(output.resolve().is_relative_to((directory / path).resolve()) for path in planned.sandbox_paths):
             problem = (
                 f"the sandbox for {short_repr(planned.label)} would expose {output}, whose tapes reveal the true causes"
             )
@@ -114,7 +114,9 @@ def _build_settings(file: CampaignFile, directory: Path) -> CampaignSettings:
     build_trial_options(terms)
     for given in file.operators:
         if entry_named(terms.runtime).is_virtual and isinstance(given, OperatorTable):
-            virtual_time.check_sockets("`sandbox`" if given.sandbox else "`prometheus`" if given.prometheus else "")
+            virtual_time.reject_if_sockets_needed(
+                "`sandbox`" if given.sandbox else "`prometheus`" if given.prometheus else ""
+            )
     return terms
 
 

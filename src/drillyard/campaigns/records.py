@@ -18,11 +18,11 @@ RESULT, TAPE, PAGE, OUTPUT = "result.json", "tape.jsonl", "page.html", "output.t
 FILES = (RESULT, TAPE, PAGE, OUTPUT)
 
 
-class Record(Struct, frozen=True, kw_only=True):
+class CampaignRecord(Struct, frozen=True, kw_only=True):
     pass
 
 
-class CampaignSettings(Record, frozen=True):
+class CampaignSettings(CampaignRecord, frozen=True):
     """The settings shared by all trials in a campaign."""
 
     runtime: str
@@ -33,7 +33,7 @@ class CampaignSettings(Record, frozen=True):
     tikv_binary: str | None = None
 
 
-class PlannedOperator(Record, frozen=True):
+class PlannedOperator(CampaignRecord, frozen=True):
     label: str
     run: str  # same syntax as `drill run --operator`
     sandbox: bool = False
@@ -43,7 +43,7 @@ class PlannedOperator(Record, frozen=True):
     files: tuple[tuple[str, str], ...] = ()  # (path, hash) for each of the operator's program files
 
 
-class PlannedDrill(Record, frozen=True):
+class PlannedDrill(CampaignRecord, frozen=True):
     name: str
     suite: str  # suite name and version; empty for a custom drill file
     hash: str
@@ -51,7 +51,7 @@ class PlannedDrill(Record, frozen=True):
     is_combined: bool = False
 
 
-class TrialKey(Record, frozen=True):
+class TrialKey(CampaignRecord, frozen=True):
     """Identifies a trial within a campaign. Trials with the same drill and round use the same seed."""
 
     operator: str
@@ -64,7 +64,7 @@ class TrialKey(Record, frozen=True):
         return sha256(repr((self.operator, self.drill, self.round)).encode()).hexdigest()[:20]
 
 
-class CampaignPlan(Record, frozen=True):
+class CampaignPlan(CampaignRecord, frozen=True):
     terms: CampaignSettings
     operators: Annotated[tuple[PlannedOperator, ...], Meta(min_length=1)]
     drills: Annotated[tuple[PlannedDrill, ...], Meta(min_length=1)]
@@ -73,10 +73,10 @@ class CampaignPlan(Record, frozen=True):
     format: int = FORMAT
 
     @property
-    def size(self) -> int:
+    def trial_count(self) -> int:
         return len(self.operators) * len(self.drills) * self.trials
 
-    def keys(self, shard: int = 1, shards: int = 1) -> Iterator[TrialKey]:
+    def trial_keys(self, shard: int = 1, shards: int = 1) -> Iterator[TrialKey]:
         """Yield the keys of one shard's trials.
 
         Trials are ordered by round, so that a partly finished campaign covers all drills. Trials that differ only in
@@ -86,10 +86,10 @@ class CampaignPlan(Record, frozen=True):
         for number in range(shard - 1, count * self.trials, shards):
             before = number // count  # rotate the drill order each round, so that no shard gets only slow drills
             drill, round_ = self.drills[(number + before) % count].name, self.seed + before
-            yield from (TrialKey(operator=one.label, drill=drill, round=round_) for one in self.operators)
+            yield from (TrialKey(operator=operator.label, drill=drill, round=round_) for operator in self.operators)
 
 
-class TrialJob(Record, frozen=True):
+class TrialJob(CampaignRecord, frozen=True):
     """Everything that a subprocess, possibly on another machine, needs to run one trial."""
 
     version: str
@@ -100,7 +100,7 @@ class TrialJob(Record, frozen=True):
     directory: str = ""  # working directory for the operator's program, if it exists on that machine
 
 
-class Usage(Record, frozen=True):
+class TokenUsage(CampaignRecord, frozen=True):
     """An operator's token usage and cost. A field is None if the operator did not report it."""
 
     input_tokens: int | None = None
@@ -108,7 +108,7 @@ class Usage(Record, frozen=True):
     cost: float | None = None
 
 
-class TrialResult(Record, frozen=True):
+class TrialResult(CampaignRecord, frozen=True):
     """The result of one trial attempt."""
 
     key: TrialKey
@@ -121,7 +121,7 @@ class TrialResult(Record, frozen=True):
     isolation: str
     grade: Grade
     calls: int = 0
-    usage: Usage = Usage()
+    usage: TokenUsage = TokenUsage()
     wall_s: float = 0.0
     has_tape: bool = True
     is_combined: bool = False

@@ -26,7 +26,9 @@ MAX_CONSECUTIVE_LOST = 5
 
 
 def is_trial_finished(attempts: Sequence[TrialAttempt]) -> bool:
-    return len(attempts) >= MAX_ATTEMPTS or any(one.result.grade.result is not GradeResult.VOID for one in attempts)
+    return len(attempts) >= MAX_ATTEMPTS or any(
+        attempt.result.grade.result is not GradeResult.VOID for attempt in attempts
+    )
 
 
 def describe_incompatibility(one: TrialResult, other: TrialResult) -> str:
@@ -52,15 +54,18 @@ class CampaignRun:
         self._plan = plan
         self._folder = folder
         self._directory = directory
-        self._operators = {one.label: one for one in plan.operators}
-        self._drills = {one.name: one for one in plan.drills}
+        self._operators = {operator.label: operator for operator in plan.operators}
+        self._drills = {drill.name: drill for drill in plan.drills}
         self._attempts = folder.read_attempts()
         self._check_results()
         self.left = deque(key for key in keys if not is_trial_finished(self._attempts.get(key.id, ())))
 
     def _check_results(self) -> None:
         first_drill, first_operator = self._plan.drills[0].name, self._plan.operators[0].label
-        kinds = {(one.result.key.operator, one.result.key.drill): one.result for one, *_ in self._attempts.values()}
+        kinds = {
+            (attempt.result.key.operator, attempt.result.key.drill): attempt.result
+            for attempt, *_ in self._attempts.values()
+        }
         for (operator, drill), result in kinds.items():
             operator = operator if operator in self._operators else first_operator
             key = TrialKey(operator=operator, drill=drill if drill in self._drills else first_drill, round=0)

@@ -18,16 +18,16 @@ Group = tuple[int, int]
 def pass_rate_interval(groups: Sequence[Group]) -> tuple[float, float]:
     """Return the Wilson confidence interval for the overall pass rate, using the effective sample size."""
     passed, counted = sum(one for one, _ in groups), sum(one for _, one in groups)
-    size = effective_trials(groups)
+    size = effective_sample_size(groups)
     return wilson(size * passed / counted, size) if counted else (0.0, 1.0)
 
 
-def effective_trials(groups: Sequence[Group]) -> float:
+def effective_sample_size(groups: Sequence[Group]) -> float:
     """Return the effective sample size.
 
     It ranges from the number of drills, if each drill's trials all have the same outcome, to the number of trials.
     """
-    groups = [one for one in groups if one[1]]
+    groups = [group for group in groups if group[1]]
     drills, passed, counted = len(groups), sum(one for one, _ in groups), sum(one for _, one in groups)
     if drills <= 1:
         return counted
@@ -72,9 +72,9 @@ def pass_hat_k(groups: Sequence[Group], k: int) -> float | None:
     return math.fsum(chances) / len(chances) if chances else None
 
 
-def sign_flip_p(differences: Sequence[int]) -> float:
+def sign_flip_p_value(differences: Sequence[int]) -> float:
     """Return the exact two-sided p-value of a sign-flip permutation test on paired differences."""
-    sizes = Counter(abs(one) for one in differences if one)
+    sizes = Counter(abs(difference) for difference in differences if difference)
     whole, observed = sum(size * count for size, count in sizes.items()), abs(sum(differences))
     ways = {0: 1}  # sum of the positive differences -> number of sign assignments with that sum
     for size, count in sizes.items():

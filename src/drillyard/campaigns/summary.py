@@ -33,7 +33,7 @@ class Trial:
         return self.result.key
 
     @property
-    def group(self) -> tuple[str, int]:
+    def correlation_key(self) -> tuple[str, int]:
         """A key shared by correlated trials, normally all trials of one drill.
 
         A combined drill picks different drills for each seed, so each of its rounds is a separate group.
@@ -57,48 +57,48 @@ class OperatorStats:
 
     @cached_property
     def total(self) -> Campaign:
-        return campaign_of(one.result.grade for one in self.trials)
+        return campaign_of(trial.result.grade for trial in self.trials)
 
     @cached_property
     def by_drill(self) -> dict[str, OperatorStats]:
         found = defaultdict(list)
-        for one in self.trials:
-            found[one.key.drill].append(one)
+        for trial in self.trials:
+            found[trial.key.drill].append(trial)
         return {drill: OperatorStats(trials) for drill, trials in found.items()}
 
     @cached_property
-    def groups(self) -> list[statistics.Group]:
+    def pass_counts_per_drill(self) -> list[statistics.Group]:
         return [(one.total.passed, one.total.counted) for one in self.by_drill.values() if one.total.counted]
 
     @property
-    def rate(self) -> float | None:
+    def pass_rate(self) -> float | None:
         return self.total.passed / self.total.counted if self.total.counted else None
 
     @cached_property
-    def interval(self) -> tuple[float, float]:
+    def confidence_interval(self) -> tuple[float, float]:
         passed = defaultdict(list)
-        for one in self.trials:
-            if one.is_counted:
-                passed[one.group].append(one.has_passed)
+        for trial in self.trials:
+            if trial.is_counted:
+                passed[trial.correlation_key].append(trial.has_passed)
         return statistics.pass_rate_interval([(sum(one), len(one)) for one in passed.values()])
 
     def pass_hat_k(self, k: int) -> float | None:
-        return statistics.pass_hat_k(self.groups, k)
+        return statistics.pass_hat_k(self.pass_counts_per_drill, k)
 
-    def score(self, name: str) -> statistics.Group:
+    def score_counts(self, name: str) -> statistics.Group:
         """Return (passed, graded) trial counts for the named score."""
-        scores = [score for one in self.trials if (score := getattr(one.result.grade, name))]
+        scores = [score for trial in self.trials if (score := getattr(trial.result.grade, name))]
         return sum(one.passed for one in scores), len(scores)
 
     @property
     def median_calls(self) -> float | None:
-        calls = [one.result.calls for one in self.trials if one.is_counted]
+        calls = [trial.result.calls for trial in self.trials if trial.is_counted]
         return median(calls) if calls else None
 
     def total_usage(self, name: str) -> float | None:
-        """Sum a `Usage` field over all attempts, or return None if no attempt reported it."""
-        results = [result for one in self.trials for result in (one.result, *(found for found, _ in one.earlier))]
-        values = [value for one in results if (value := getattr(one.usage, name)) is not None]
+        """Sum a `TokenUsage` field over all attempts, or return None if no attempt reported it."""
+        results = [result for trial in self.trials for result in (trial.result, *(found for found, _ in trial.earlier))]
+        values = [value for result in results if (value := getattr(result.usage, name)) is not None]
         if not values:
             return None
         return math.fsum(values) if name == "cost" else int(sum(values))
@@ -135,12 +135,14 @@ class CampaignSummary:
 
     @property
     def trials(self) -> list[Trial]:
-        return [one for figures in self.operators.values() for one in figures.trials]
+        return [trial for figures in self.operators.values() for trial in figures.trials]
 
     @cached_property
     def max_k(self) -> int:
         """The largest k for which pass^k is reported: the median number of valid trials per drill."""
-        return median_low([size for one in self.operators.values() for _, size in one.groups] or [1])
+        return median_low(
+            [size for operator in self.operators.values() for _, size in operator.pass_counts_per_drill] or [1]
+        )
 
     @cached_property
     def comparisons(self) -> list[OperatorComparison]:
@@ -158,7 +160,10 @@ class CampaignSummary:
 def build_campaign_summary(
     trials: Iterable[Trial], operators: Sequence[str], drills: Sequence[str], missing: Sequence[TrialKey], left_out: int
 ) -> CampaignSummary:
-    places, own = {drill: place for place, drill in enumerate(drills)}, {one: list[Trial]() for one in operators}
+    places, own = (
+        {drill: place for place, drill in enumerate(drills)},
+        {operator: list[Trial]() for operator in operators},
+    )
     for trial in sorted(trials, key=lambda one: (places[one.key.drill], one.key.round)):
         own[trial.key.operator].append(trial)
     return CampaignSummary({label: OperatorStats(found) for label, found in own.items()}, drills, missing, left_out)
@@ -170,22 +175,22 @@ def compare_operators(operator: str, own: OperatorStats, other: str, others: Ope
     Each drill counts as one observation, because its trials are correlated. With fewer than `MIN_DRILLS` drills,
     each pair of trials counts as an observation instead.
     """
-    theirs = {(one.key.drill, one.key.round): one.has_passed for one in others.trials if one.is_counted}
+    theirs = {(trial.key.drill, trial.key.round): trial.has_passed for trial in others.trials if trial.is_counted}
     by_drill, by_group = defaultdict(list), Counter[object]()
-    for one in own.trials:
-        if one.is_counted and (pair := (one.key.drill, one.key.round)) in theirs:
-            by_drill[one.key.drill].append(difference := one.has_passed - theirs[pair])
-            by_group[one.group] += difference
+    for trial in own.trials:
+        if trial.is_counted and (pair := (trial.key.drill, trial.key.round)) in theirs:
+            by_drill[trial.key.drill].append(difference := trial.has_passed - theirs[pair])
+            by_group[trial.correlation_key] += difference
     pairs = [difference for found in by_drill.values() for difference in found]
     sums = {drill: sum(found) for drill, found in by_drill.items()}
-    clear = [one for one, found in by_drill.items() if statistics.sign_flip_p(found) * len(sums) < 1 - CONFIDENCE]
+    clear = [one for one, found in by_drill.items() if statistics.sign_flip_p_value(found) * len(sums) < 1 - CONFIDENCE]
     return OperatorComparison(
         operator,
         other,
         len(pairs),
         pairs.count(1),
         pairs.count(-1),
-        statistics.sign_flip_p(pairs if len(by_group) < MIN_DRILLS else list(by_group.values())),
+        statistics.sign_flip_p_value(pairs if len(by_group) < MIN_DRILLS else list(by_group.values())),
         len(by_group) >= MIN_DRILLS and sum(map(bool, by_group.values())) < MIN_DRILLS,
         len(by_group) < MIN_DRILLS,
         tuple(one for one in clear if sums[one] > 0),

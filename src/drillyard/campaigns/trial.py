@@ -21,7 +21,7 @@ from pathlib import Path
 from msgspec import json, structs
 
 from drillyard import __version__
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.campaigns.program_files import check_program_files
 from drillyard.campaigns.records import (
     OUTPUT,
@@ -54,7 +54,7 @@ PORTS_PER_TRIAL = 100  # distance between the port offsets of concurrent trials
 
 
 def build_trial_options(terms: CampaignSettings) -> TrialOptions:
-    return TrialOptions.of(terms.grade, terms.time_limit_s, terms.calls)
+    return TrialOptions.from_user_input(terms.grade, terms.time_limit_s, terms.calls)
 
 
 def build_up_request(terms: CampaignSettings, name: str) -> UpRequest:
@@ -117,7 +117,7 @@ async def run_attempt(job: TrialJob, operator: Operator | None = None) -> dict[s
     with suppress(OSError):
         os.chdir(job.directory)
     check_program_files(job.operator)
-    shared, seed, began = Scope.of().home, trial_seed(job.drill, job.round), CLOCK.monotonic()
+    shared, seed, began = OperationContext.for_home().home, trial_seed(job.drill, job.round), CLOCK.monotonic()
     async with _temporary_home(shared / HOMES) as home:
         order = run.TrialRequest(
             _prepare_drill(home, job.drill),
@@ -126,7 +126,9 @@ async def run_attempt(job: TrialJob, operator: Operator | None = None) -> dict[s
             build_up_request(job.terms, f"trial-{secrets.token_hex(4)}"),
             options=build_trial_options(job.terms),
         )
-        return _build_result_files(job, await run.run_drill(Scope.of(home), order), CLOCK.monotonic() - began)
+        return _build_result_files(
+            job, await run.run_drill(OperationContext.for_home(home), order), CLOCK.monotonic() - began
+        )
 
 
 def _prepare_drill(home: Path, drill: PlannedDrill) -> str:
@@ -145,7 +147,7 @@ def _build_result_files(job: TrialJob, trial: run.GradedTrial, wall_s: float) ->
         void_result(job, ""),
         isolation=trial.trial.separation,
         grade=trial.grade,
-        calls=sum(one.why != OUTSIDE for one in events_of_type(trial.events, ActionEvent)),
+        calls=sum(event.why != OUTSIDE for event in events_of_type(trial.events, ActionEvent)),
         usage=parse_usage(output),
         wall_s=round(wall_s, 1),
         has_tape=True,
@@ -204,7 +206,7 @@ def _reserve_port_offset(folder: Path, stack: ExitStack) -> int:
 
 async def _remove_home(home: Path) -> None:
     """Shut down a trial's cluster and delete its home directory. Keep the directory if the shutdown fails."""
-    scope = Scope.of(home)
+    scope = OperationContext.for_home(home)
     await operate.down_orphans(scope)
     listing = await status.list_deployments(scope)
     if not (listing.standings or listing.unreachable):

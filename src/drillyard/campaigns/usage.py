@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from drillyard.campaigns.records import Usage
+from drillyard.campaigns.records import TokenUsage
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import MAX_NUMBER, BadInput
 
@@ -15,7 +15,7 @@ _INPUT = ("input_tokens", "prompt_tokens", "cache_creation_input_tokens", "cache
 _OUTPUT = ("output_tokens", "completion_tokens")
 
 
-def parse_usage(output: str) -> Usage:
+def parse_usage(output: str) -> TokenUsage:
     """Sum the usage from every output line that is a JSON object with a `usage` field."""
     reports = []
     for line in output.split("\n"):
@@ -24,13 +24,15 @@ def parse_usage(output: str) -> Usage:
                 if isinstance(usage := (report := parse_json(line, "a line")).get("usage"), dict):
                     reports.append({"cost": report.get("total_cost_usd")} | usage)
     inputs, outputs, cost = (_sum_fields(reports, names) for names in (_INPUT, _OUTPUT, ("cost",)))
-    return Usage(input_tokens=_round_or_none(inputs), output_tokens=_round_or_none(outputs), cost=cost)
+    return TokenUsage(input_tokens=_round_or_none(inputs), output_tokens=_round_or_none(outputs), cost=cost)
 
 
 def _sum_fields(reports: Iterable[Mapping[str, Any]], names: Iterable[str]) -> float | None:
     values = [report.get(name) for report in reports for name in names]
     numbers = [
-        one for one in values if isinstance(one, int | float) and type(one) is not bool and 0 <= one <= MAX_NUMBER
+        value
+        for value in values
+        if isinstance(value, int | float) and type(value) is not bool and 0 <= value <= MAX_NUMBER
     ]
     return math.fsum(numbers) if numbers else None
 

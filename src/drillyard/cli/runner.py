@@ -74,13 +74,13 @@ class CommandRun:
         if self.listener.trouble is not None:
             error_record["evidence"] = self.listener.trouble.evidence
 
-        def show() -> None:
+        def print_as_text() -> None:
             console.print_stderr(f"error: {error.problem}")
             for name, text in (("cause", error.cause), ("fix", error.fix), ("evidence", error_record.get("evidence"))):
                 if text:
                     console.print_stderr(f"  {name}: {console.with_program_name(text)}")
 
-        return self.report_result(exit_code, show, error=error_record)
+        return self.report_result(exit_code, print_as_text, error=error_record)
 
 
 def run(command: CommandRun, work: Callable[[], Awaitable[int]]) -> int:
@@ -131,12 +131,12 @@ async def run_until_stdout_closes(work: Coroutine[Any, Any, None]) -> None:
 
 
 def _report_interruption(command: CommandRun, exit_code: int) -> int:
-    trouble = command.listener.trouble
+    problem = command.listener.trouble
     if command.is_endless:
         return exit_code
-    if trouble is None:
+    if problem is None:
         return command.report_error(exit_code, ReportOutcome.INTERRUPTED.value, DrillyardError("interrupted"))
-    return command.report_result(exit_code, lambda: console.show_problem(trouble), trouble)
+    return command.report_result(exit_code, lambda: console.show_problem(problem), problem)
 
 
 def _report_internal_error(command: CommandRun, error: Exception) -> int:

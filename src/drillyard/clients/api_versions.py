@@ -14,7 +14,7 @@ from drillyard.wire import kvrpcpb
 _TXN_KEYSPACE_PREFIX = b"x\0\0\0"
 
 
-async def negotiate_raw(requests: RegionRequestSender, key: bytes, until: float) -> RawKeyCodec:
+async def detect_raw_key_codec(requests: RegionRequestSender, key: bytes, until: float) -> RawKeyCodec:
     """Detect the API version and return the matching RawKV key codec."""
     answer = await requests.send(key, "raw_get", kvrpcpb.RawGetRequest(key=key), until)
     if classify_error_text(answer.error) != API_VERSION_MISMATCH:
@@ -23,7 +23,7 @@ async def negotiate_raw(requests: RegionRequestSender, key: bytes, until: float)
     return KeyspaceKeyCodec()
 
 
-async def negotiate_transactions(requests: RegionRequestSender, key: bytes, until: float) -> bytes:
+async def detect_txn_key_prefix(requests: RegionRequestSender, key: bytes, until: float) -> bytes:
     """Detect the API version and return the prefix for transactional keys.
 
     Raises `RequestNotApplied` if the cluster does not support transactions.

@@ -20,7 +20,7 @@ from typing import Any
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial, dial_directly
-from drillyard.clients.pd import channel_to
+from drillyard.clients.pd import create_channel
 from drillyard.wire import tikvpb
 from drillyard.wire.rpc import Channel, ClientStream, RpcError
 from drillyard.wire.services import TIKV
@@ -40,7 +40,7 @@ class _PendingRequest:
     is_sent: bool = False
 
 
-class CommandStreams:
+class CommandStreamPool:
     """A pool of BatchCommands streams, one per store address."""
 
     def __init__(self, dial: Dial = dial_directly) -> None:
@@ -65,7 +65,7 @@ class CommandStreams:
         if stream is None or not stream.is_usable:
             if stream is not None:
                 stream.close_when_idle()
-            stream = self._streams[address] = CommandStream(address, channel_to(address, self._dial))
+            stream = self._streams[address] = CommandStream(address, create_channel(address, self._dial))
         return await stream.submit(arm, request, until)
 
 
@@ -131,7 +131,7 @@ class CommandStream:
             self._channel.close()
             for waiting in tuple(self._drain_pending()):
                 kind = calls.BROKEN if waiting.is_sent else calls.REFUSED
-                _fail(waiting, CallFailed(kind, why))
+                _fail_pending(waiting, CallFailed(kind, why))
 
     def _drain_pending(self) -> Iterator[_PendingRequest]:
         waiting, self._waiting = self._waiting, {}
@@ -174,13 +174,13 @@ class CommandStream:
                 continue
             self._is_silent = self._is_silent or self._last_received < waiting.asked
             late_by = calls.timeout_error(self._address, waiting.until - waiting.asked)
-            _fail(waiting, CallFailed(calls.TIMED_OUT if waiting.is_sent else calls.REFUSED, late_by.text))
+            _fail_pending(waiting, CallFailed(calls.TIMED_OUT if waiting.is_sent else calls.REFUSED, late_by.text))
         if self._is_retired and not self._waiting:
             self.close()
         else:
             self._sweep = self._loop.call_later(SWEEP_S, self._expire_requests)
 
 
-def _fail(waiting: _PendingRequest, failure: CallFailed) -> None:
+def _fail_pending(waiting: _PendingRequest, failure: CallFailed) -> None:
     if not waiting.answer.done():
         waiting.answer.set_exception(failure)

@@ -64,7 +64,7 @@ def parse_region(entry: Any) -> ObservedRegion:
     return ObservedRegion(
         region_id=as_int(required_field(entry, "id")),
         peers=tuple(_parse_peer(peer) for peer in as_list(required_field(entry, "peers"))),
-        leader_store=leader_store(entry),
+        leader_store=leader_store_id(entry),
         pending=tuple(_parse_peer(peer).peer_id for peer in as_list(entry.get("pending_peers"))),
         down=tuple(_parse_peer(required_field(peer, "peer")).peer_id for peer in as_list(entry.get("down_peers"))),
     )
@@ -79,7 +79,7 @@ def lagging_store_ids(entry: Any) -> set[int]:
     return {as_int(required_field(peer, "store_id")) for peer in peers}
 
 
-def leader_store(entry: Any) -> int:
+def leader_store_id(entry: Any) -> int:
     leader = entry.get("leader") if isinstance(entry, dict) else None
     return as_int(leader.get("store_id", 0)) if isinstance(leader, dict) else 0
 

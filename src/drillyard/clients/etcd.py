@@ -1,4 +1,7 @@
-"""Build requests for PD's etcd JSON gateway and parse its responses. `ClusterAccess.etcd` sends the requests."""
+"""Build requests for PD's etcd JSON gateway and parse its responses.
+
+`ClusterAccess.request_etcd` sends the requests.
+"""
 
 from __future__ import annotations
 

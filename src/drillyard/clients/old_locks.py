@@ -26,7 +26,7 @@ async def find_old_locks(client: TxnClient, older_s: float) -> list[kvrpcpb.Lock
     oldest = await client.timestamps.get(client.new_deadline()) - (int(older_s * 1000) << LOGICAL_BITS)
     at, found = b"", list[kvrpcpb.LockInfo]()
     while oldest > 0:
-        locks, end = await _scan(client, at, oldest)
+        locks, end = await _scan_lock_batch(client, at, oldest)
         found += locks
         if len(locks) == SCAN_BATCH_SIZE:
             at = found[-1].key + b"\0"
@@ -37,7 +37,7 @@ async def find_old_locks(client: TxnClient, older_s: float) -> list[kvrpcpb.Lock
     return found
 
 
-async def _scan(client: TxnClient, at: bytes, oldest: int) -> tuple[Sequence[kvrpcpb.LockInfo], bytes]:
+async def _scan_lock_batch(client: TxnClient, at: bytes, oldest: int) -> tuple[Sequence[kvrpcpb.LockInfo], bytes]:
     """Scan one batch of locks from key `at` within its region. Return the locks and the region's end key."""
     until = client.new_deadline()
     pauses = RetryBackoff(until)

@@ -30,7 +30,7 @@ class PdClient:
         self.name = name
         self.address = address
         self._http = HttpClient(address, dial)
-        self._channel = channel_to(address, dial)
+        self._channel = create_channel(address, dial)
 
     def close(self) -> None:
         self._http.close()
@@ -38,7 +38,7 @@ class PdClient:
 
     # --- HTTP --------------------------------------------------------------------------------------------------------
 
-    async def own_health(self, *, timeout_s: float) -> HttpClientResponse:
+    async def query_health(self, *, timeout_s: float) -> HttpClientResponse:
         """Query the member's /health endpoint. The member performs a quorum read before it reports itself healthy."""
         return await self._http.get("/health", timeout_s=timeout_s)
 
@@ -93,7 +93,7 @@ class PdClient:
         return await await_rpc(call, self.address, timeout_s)
 
 
-def channel_to(address: str, dial: Dial) -> Channel:
+def create_channel(address: str, dial: Dial) -> Channel:
     """Create a gRPC channel to the member that advertises `address`."""
     return Channel(*calls.split_address(address), dial=lambda: calls.split_address(dial(address)))
 

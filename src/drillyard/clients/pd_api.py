@@ -132,7 +132,7 @@ class PdApi:
 
     async def leader(self) -> str:
         """Return the leader's name, or an empty string if there is no leader."""
-        return next((one.name for one in await self.members() if one.is_leader), "")
+        return next((entry.name for entry in await self.members() if entry.is_leader), "")
 
     async def transfer_leader(self, name: str) -> Any:
         return await self.request("POST", f"/leader/transfer/{quote(name, safe='')}")
@@ -148,7 +148,7 @@ class PdApi:
     async def remove_member(self, name: str, timeout_s: float) -> None:
         """Remove a PD member. If it is the leader, make it resign first."""
         deadline, refused = Deadline.after(self._clock, timeout_s), "it is still the leader"
-        while member := next((one for one in await self.members() if one.name == name), None):
+        while member := next((entry for entry in await self.members() if entry.name == name), None):
             if not deadline.left_s:
                 raise CallFailed(calls.STATUS, f"PD did not remove {name}: {refused}")
             if member.is_leader:
@@ -191,7 +191,7 @@ class PdApi:
     async def region_count(self) -> int:
         return bodies.as_int(await self._get("/regions/count", "count"))
 
-    async def region_check(self, kind: str, most_named: int, ignored: Collection[int] = ()) -> ObservedCount:
+    async def count_regions_in_check(self, kind: str, most_named: int, ignored: Collection[int] = ()) -> ObservedCount:
         """Count the regions listed by one of PD's region checks, and include the IDs of up to `most_named` of them.
 
         PD has no limit parameter for these lists, which can contain every region, so only the first `CHECK_BYTES` are
@@ -255,7 +255,7 @@ class PdApi:
 
     async def schedulers_named(self, name: str) -> tuple[SchedulerEntry, ...]:
         """Return the scheduler entries that `remove_scheduler` would remove for this name."""
-        return tuple(one for one in await self.schedulers() if name in (one.name, one.full_name))
+        return tuple(entry for entry in await self.schedulers() if name in (entry.name, entry.full_name))
 
     async def add_scheduler(self, name: str, store_id: int = 0) -> Any:
         """Add a scheduler, or add a store to a per-store scheduler.
@@ -299,7 +299,7 @@ class PdApi:
     async def evict_leaders(self, store_id: int) -> None:
         await self.add_scheduler(EVICTION, store_id)
 
-    async def allow_leaders(self, store_id: int) -> None:
+    async def stop_evicting_leaders(self, store_id: int) -> None:
         """Stop evicting leaders from a store. Do nothing if no eviction is active."""
         if await self.is_evicted(store_id):
             await self.remove_scheduler(SchedulerEntry(EVICTION, store_id).full_name)

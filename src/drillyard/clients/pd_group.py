@@ -22,7 +22,7 @@ T = TypeVar("T")
 TIMEOUT_S = 1.0  # short, because PD serves these requests from memory
 
 
-class PdGroup:
+class PdClusterClient:
     """A client for a cluster's PD leader. `addresses` may be any subset of the members' client addresses."""
 
     def __init__(

@@ -130,7 +130,7 @@ class PdLeaderTransport:
             if request.method != "GET":
                 self.check_change()
             failure = CallFailed(calls.NOT_RUNNING, "no PD member is running")
-            ranked = sorted(pds.addresses, key=self._rank)
+            ranked = sorted(pds.addresses, key=self._failure_rank)
             for address in ranked[:1] if request.is_to_all else ranked:
                 try:
                     return await (
@@ -148,7 +148,7 @@ class PdLeaderTransport:
     def close(self) -> None:
         """Do nothing, because connections are not pooled."""
 
-    def _rank(self, address: str) -> int:
+    def _failure_rank(self, address: str) -> int:
         return self.failed.index(address) if address in self.failed else -1
 
 

@@ -18,11 +18,11 @@ from enum import Enum
 from typing import Any
 
 from drillyard.clients import calls
-from drillyard.clients.batch_commands import CommandStreams
+from drillyard.clients.batch_commands import CommandStreamPool
 from drillyard.clients.calls import CallFailed, Dial, OnCall, dial_directly, ignore_call
-from drillyard.clients.pd_group import PdGroup
+from drillyard.clients.pd_group import PdClusterClient
 from drillyard.clients.region_cache import RegionRouteCache, no_encoding
-from drillyard.clients.tikv import Route
+from drillyard.clients.tikv import RegionRoute
 from drillyard.wire import errorpb, kvrpcpb
 from drillyard.wire import keys as codec
 
@@ -87,9 +87,9 @@ class RegionRequestSender:
         on_call: OnCall = ignore_call,
     ) -> None:
         self._on_call = on_call
-        self.pd = PdGroup(pd_addresses, dial=dial, cluster_id=cluster_id)
+        self.pd = PdClusterClient(pd_addresses, dial=dial, cluster_id=cluster_id)
         self.regions = RegionRouteCache(self.pd, encode)
-        self._streams = CommandStreams(dial)
+        self._streams = CommandStreamPool(dial)
         self._patience_s = patience_s
         self._api_version = kvrpcpb.APIVersion.V1
 
@@ -155,20 +155,20 @@ class RegionRequestSender:
 
     async def _group_by_region(
         self, keys: list[bytes]
-    ) -> tuple[list[tuple[Route, list[bytes]]], RequestNotApplied | RequestMaybeApplied | None]:
+    ) -> tuple[list[tuple[RegionRoute, list[bytes]]], RequestNotApplied | RequestMaybeApplied | None]:
         try:
-            return await self.regions.group(keys), None
+            return await self.regions.group_by_region(keys), None
         except CallFailed as failure:
             return [], RequestNotApplied(failure.kind, failure.text)
 
-    async def find_route(self, key: bytes) -> Route:
+    async def find_route(self, key: bytes) -> RegionRoute:
         try:
             return await self.regions.find(key)
         except CallFailed as failure:
             raise RequestNotApplied(failure.kind, failure.text) from failure
 
     async def send_once(
-        self, route: Route, command: str, request: Any, until: float, effect: RequestEffect = RequestEffect.READ
+        self, route: RegionRoute, command: str, request: Any, until: float, effect: RequestEffect = RequestEffect.READ
     ) -> Any:
         """Send a request to the route's peer, without retrying."""
         if asyncio.get_running_loop().time() >= until:
@@ -200,7 +200,7 @@ class RegionRequestSender:
         self._on_call(route.address, took_s, None)
         return answer
 
-    async def _raise_region_error(self, route: Route, error: errorpb.Error, effect: RequestEffect) -> None:
+    async def _raise_region_error(self, route: RegionRoute, error: errorpb.Error, effect: RequestEffect) -> None:
         kind = next((field.name for field, _ in error.ListFields() if field.name != "message"), "region_error")
         if kind == "not_leader" and error.not_leader.leader.id:
             try:

@@ -20,8 +20,8 @@ from typing import Any
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial, dial_directly
-from drillyard.clients.pd import await_rpc, channel_to
-from drillyard.clients.pd_group import PdGroup
+from drillyard.clients.pd import await_rpc, create_channel
+from drillyard.clients.pd_group import PdClusterClient
 from drillyard.clients.raw_keys import KeyspaceKeyCodec, RawKeyCodec
 from drillyard.model.observation import AttemptResult as AttemptResult
 from drillyard.wire import errorpb, kvrpcpb, metapb, services
@@ -74,7 +74,7 @@ class CallResult:
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Route:
+class RegionRoute:
     """A cached region, with the peer that is believed to be its leader and that peer's address."""
 
     start: bytes
@@ -103,7 +103,7 @@ class StoreChannels:
             channel.close()
 
     async def send_once(
-        self, method: Method[Any, Any], request: Any, route: Route, *, is_write: bool
+        self, method: Method[Any, Any], request: Any, route: RegionRoute, *, is_write: bool
     ) -> tuple[CallResult, Any | None]:
         """Send a request to the route's peer. Return the outcome and the response, which is None on failure."""
         api_version = request.context.api_version
@@ -131,7 +131,7 @@ class StoreChannels:
     async def _call(self, method: Method[Any, Any], request: Any, address: str) -> Any:
         channel = self._channels.get(address)
         if channel is None:
-            channel = self._channels[address] = channel_to(address, self._dial)
+            channel = self._channels[address] = create_channel(address, self._dial)
         return await await_rpc(channel.unary(method, request, timeout_s=self._timeout_s), address, self._timeout_s)
 
 
@@ -145,9 +145,9 @@ class RawClient:
     def __init__(
         self, pd_addresses: Sequence[str], *, timeout_s: float = 5.0, dial: Dial = dial_directly, cluster_id: int = 0
     ) -> None:
-        self._pd = PdGroup(pd_addresses, timeout_s=timeout_s, dial=dial, cluster_id=cluster_id)
+        self._pd = PdClusterClient(pd_addresses, timeout_s=timeout_s, dial=dial, cluster_id=cluster_id)
         self._stores = StoreChannels(timeout_s, dial)
-        self._routes: list[Route] = []
+        self._routes: list[RegionRoute] = []
         self._keys = RawKeyCodec()
 
     def close(self) -> None:
@@ -243,14 +243,14 @@ class RawClient:
         """
         cf_or_none, api_version = self._column_family(cf), self._keys.api_version
 
-        def deletion(first: bytes, last: bytes) -> kvrpcpb.RawDeleteRangeRequest:
+        def build_request(first: bytes, last: bytes) -> kvrpcpb.RawDeleteRangeRequest:
             return kvrpcpb.RawDeleteRangeRequest(start_key=first, end_key=last, cf=cf_or_none)
 
         span = self._keys.range_to_wire(start, end)
-        outcome = await self._delete_regions(services.TIKV.RawDeleteRange, deletion, span, api_version)
+        outcome = await self._delete_range_by_region(services.TIKV.RawDeleteRange, build_request, span, api_version)
         return await self.delete_range(start, end, cf) if self._switch_api_if_needed(outcome) else outcome
 
-    async def delete_transactions(self) -> CallResult:
+    async def delete_transactional_data(self) -> CallResult:
         """Delete all transactional data on an API version 2 cluster, including every keyspace and TiDB's data.
 
         With version 1 this does nothing, because RawKV can delete from the transactional column families directly.
@@ -259,18 +259,18 @@ class RawClient:
         if not isinstance(self._keys, KeyspaceKeyCodec):
             return outcome
 
-        def deletion(first: bytes, last: bytes) -> kvrpcpb.DeleteRangeRequest:
+        def build_request(first: bytes, last: bytes) -> kvrpcpb.DeleteRangeRequest:
             return kvrpcpb.DeleteRangeRequest(start_key=first, end_key=last)
 
         versions = kvrpcpb.APIVersion
         for letter, api_version in ((b"x", versions.V2), (b"m", versions.V1), (b"t", versions.V1)):
             span = letter, letter + b"\xff" * 16
-            outcome = await self._delete_regions(services.TIKV.KvDeleteRange, deletion, span, api_version)
+            outcome = await self._delete_range_by_region(services.TIKV.KvDeleteRange, build_request, span, api_version)
             if not outcome.is_ok:
                 break
         return outcome
 
-    async def _delete_regions(
+    async def _delete_range_by_region(
         self,
         method: Method[Any, Any],
         deletion: Callable[[bytes, bytes], Any],
@@ -318,24 +318,24 @@ class RawClient:
             self._routes = [old for old in self._routes if old is not route]
         return outcome, answer
 
-    async def _route(self, key: bytes) -> tuple[Route | None, CallResult]:
+    async def _route(self, key: bytes) -> tuple[RegionRoute | None, CallResult]:
         known = self._cached_route(key)
         if known is not None:
             return known, CallResult(AttemptResult.OK)
         try:
-            route = await self._look_up(self._keys.to_region_key(key))
+            route = await self._fetch_route(self._keys.to_region_key(key))
         except CallFailed as failure:
             return None, CallResult(AttemptResult.FAILED, kind=failure.kind, reason=failure.text)
         self._routes = [old for old in self._routes if old.region.id != route.region.id and old.start != route.start]
         insort(self._routes, route)
         return route, CallResult(AttemptResult.OK)
 
-    async def _look_up(self, place: bytes) -> Route:
+    async def _fetch_route(self, place: bytes) -> RegionRoute:
         found = await self._pd.region(place)
         store = await self._pd.store(found.leader.store_id)
-        return Route(found.region.start_key, found.region.end_key, found.region, found.leader, store.address)
+        return RegionRoute(found.region.start_key, found.region.end_key, found.region, found.leader, store.address)
 
-    def _cached_route(self, key: bytes) -> Route | None:
+    def _cached_route(self, key: bytes) -> RegionRoute | None:
         place = self._keys.to_region_key(key)
         at = bisect_right(self._routes, place, key=lambda route: route.start)
         return self._routes[at - 1] if at and self._routes[at - 1].contains(place) else None

@@ -11,8 +11,8 @@ from collections import deque
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial, OnCall, dial_directly, ignore_call
-from drillyard.clients.pd import channel_to
-from drillyard.clients.pd_group import TIMEOUT_S, PdGroup
+from drillyard.clients.pd import create_channel
+from drillyard.clients.pd_group import TIMEOUT_S, PdClusterClient
 from drillyard.wire import pdpb
 from drillyard.wire.rpc import ClientStream, RpcError
 from drillyard.wire.services import PD
@@ -26,7 +26,7 @@ def physical_ms(timestamp: int) -> int:
 
 
 class TimestampClient:
-    def __init__(self, pd: PdGroup, dial: Dial = dial_directly, on_call: OnCall = ignore_call) -> None:
+    def __init__(self, pd: PdClusterClient, dial: Dial = dial_directly, on_call: OnCall = ignore_call) -> None:
         self.behind_ms = 0  # subtracted from every timestamp that PD returns
         self._on_call = on_call
         self._leader_address = ""  # the leader's address, or empty until a leader is found
@@ -72,7 +72,7 @@ class TimestampClient:
         """Connect to the current leader and serve timestamp requests until the stream fails."""
         self._leader_address = ""
         self._leader_address = (await self._pd.leader()).address
-        channel = channel_to(self._leader_address, self._dial)
+        channel = create_channel(self._leader_address, self._dial)
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 await channel.ensure_connected()

@@ -72,7 +72,7 @@ class TxnClient:
         self._timeout_s = timeout_s
         self._cleanup_tasks: set[asyncio.Task[None]] = set()
 
-    async def finish(self) -> None:
+    async def wait_for_background_commits(self) -> None:
         """Wait briefly for background commits to release their locks, which could block other clients, and then
         close.
         """

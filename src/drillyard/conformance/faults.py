@@ -39,7 +39,7 @@ def fault_schedule(stores: Sequence[str], pds: Sequence[str]) -> Iterator[tuple[
 async def inject_faults(cluster: ClusterAccess, duration_s: float) -> tuple[ConformanceCheck, ...]:
     """Inject faults for `duration_s`, checking that the cluster recovers after each one."""
     deployment = await cluster.refresh()
-    stores, pds = ([member.name for member in deployment.of_role(role)] for role in (Role.TIKV, Role.PD))
+    stores, pds = ([member.name for member in deployment.members_with_role(role)] for role in (Role.TIKV, Role.PD))
     deadline, done = Deadline.after(cluster.clock, duration_s), Counter[Operation]()
     for operation, member in fault_schedule(stores, pds):
         await asyncio.sleep(min(FAULT_INTERVAL_S, deadline.left_s))

@@ -46,7 +46,7 @@ class TargetCluster:
         return ",".join(self.report.pd_endpoints)
 
     @property
-    def url(self) -> str:
+    def pd_url(self) -> str:
         return f"http://{self.report.pd_endpoints[0]}"
 
     async def query_pd(self, path: str) -> Any:
@@ -63,7 +63,7 @@ class TargetCluster:
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class ConformanceJob:
     program: str
     area: str
     version: Callable[[], Awaitable[str]]
@@ -101,7 +101,7 @@ def _parse_checks(ran: programs.ProgramResult) -> tuple[ConformanceCheck, ...]:
 
 
 async def _run_script(name: str, area: str, subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
-    return _parse_checks(await programs.run([*programs.client_script(name), area, subject.endpoints]))
+    return _parse_checks(await programs.run([*programs.client_script_command(name), area, subject.endpoints]))
 
 
 async def _run_executable(executable: str, area: str, subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
@@ -113,12 +113,12 @@ async def _run_bank_workload(executable: str, subject: TargetCluster) -> tuple[C
     return _parse_checks(await programs.run(command, subject.duration_s + LAST_COMMITS_S))
 
 
-def _python_job(package: str, script: str, area: str, title: str) -> Job:
-    return Job(package, title, partial(_package_version, package), partial(_run_script, script, area))
+def _python_job(package: str, script: str, area: str, title: str) -> ConformanceJob:
+    return ConformanceJob(package, title, partial(_package_version, package), partial(_run_script, script, area))
 
 
-def _go_job(executable: str, area: str, title: str) -> Job:
-    return Job(
+def _go_job(executable: str, area: str, title: str) -> ConformanceJob:
+    return ConformanceJob(
         "client-go",
         title,
         partial(_executable_version, executable),
@@ -127,20 +127,20 @@ def _go_job(executable: str, area: str, title: str) -> Job:
     )
 
 
-def _bank_job(program: str, executable: str) -> Job:
+def _bank_job(program: str, executable: str) -> ConformanceJob:
     area = "transactions under faults"
-    return Job(
+    return ConformanceJob(
         program, area, partial(_executable_version, executable), partial(_run_bank_workload, executable), (executable,)
     )
 
 
 def _juicefs_job(
     use: Callable[[str, Clock, float], Awaitable[tuple[ConformanceCheck, ...]]], area: str, *needs: str
-) -> Job:
+) -> ConformanceJob:
     async def run(subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
         return await use(subject.endpoints, subject.clock, subject.duration_s)
 
-    return Job("JuiceFS", area, partial(_executable_version, "juicefs"), run, ("juicefs", *needs))
+    return ConformanceJob("JuiceFS", area, partial(_executable_version, "juicefs"), run, ("juicefs", *needs))
 
 
 GO = ("client-go-conformance", "client-go-newest-conformance")
@@ -175,7 +175,7 @@ async def _pd_ctl_version() -> str:
 
 
 async def _run_pd_ctl(subject: TargetCluster, words: str) -> programs.ProgramResult:
-    command: list[str | Path] = [programs.find_executable("pd-ctl"), "-u", subject.url, *shlex.split(words)]
+    command: list[str | Path] = [programs.find_executable("pd-ctl"), "-u", subject.pd_url, *shlex.split(words)]
     return await programs.run(command, COMMAND_S)
 
 
@@ -249,8 +249,8 @@ async def _store_ids(subject: TargetCluster) -> list[int]:
     return [store["store"]["id"] for store in answer.get("stores", [])]
 
 
-def _pd_ctl_job(area: str) -> Job:
-    return Job("pd-ctl", area, _pd_ctl_version, partial(_check_commands, (area,)), ("pd-ctl",))
+def _pd_ctl_job(area: str) -> ConformanceJob:
+    return ConformanceJob("pd-ctl", area, _pd_ctl_version, partial(_check_commands, (area,)), ("pd-ctl",))
 
 
 # ---- Execution of scheduling operators ----
@@ -281,13 +281,13 @@ async def _check_transfer(
     names: Mapping[str, str],
     is_done: Callable[[Mapping[str, Any], Mapping[str, str]], bool],
 ) -> ConformanceCheck:
-    async def holds() -> bool:
+    async def is_transferred() -> bool:
         return is_done(await subject.query_pd(f"region/id/{names['region']}") or {}, names)
 
     ran = await _run_pd_ctl(subject, words.format_map(names))
     if "uccess" not in ran.out:
         return ConformanceCheck(words, False, ran.out.strip() or ran.errors.strip())
-    done = await subject.wait_until(holds)
+    done = await subject.wait_until(is_transferred)
     return ConformanceCheck(
         words, done, "" if done else f"the transfer did not finish within {SCHEDULING_TIMEOUT_S:g} s"
     )
@@ -323,19 +323,23 @@ async def _release_version(executable: str) -> str:
     return found[1] if found else "unknown"
 
 
-def _real_pd_job(executable: str) -> Job:
+def _real_pd_job(executable: str) -> ConformanceJob:
     area = "real PD with emulated stores (bootstrap, store registration, replication, scheduling)"
-    return Job("PD", area, partial(_release_version, executable), _check_scheduling_operators, (executable, "pd-ctl"))
+    return ConformanceJob(
+        "PD", area, partial(_release_version, executable), _check_scheduling_operators, (executable, "pd-ctl")
+    )
 
 
 PD_CTL = (
     *(_pd_ctl_job(area) for area in pd_ctl.AREAS if "leaves" not in area),
-    Job("pd-ctl", "stores execute scheduling operators", _pd_ctl_version, _check_scheduling_operators, ("pd-ctl",)),
+    ConformanceJob(
+        "pd-ctl", "stores execute scheduling operators", _pd_ctl_version, _check_scheduling_operators, ("pd-ctl",)
+    ),
     *(_pd_ctl_job(area) for area in pd_ctl.AREAS if "leaves" in area),
 )
 _REFERENCE = "the same commands against a real PD 8.1 with emulated stores, as a baseline"
 REAL_PD_81 = (
-    Job(
+    ConformanceJob(
         "pd-ctl", _REFERENCE, _pd_ctl_version, partial(_check_commands, tuple(pd_ctl.AREAS)), ("pd-ctl", "pd-server-81")
     ),
     _real_pd_job("pd-server-81"),

@@ -60,11 +60,11 @@ class Volume:
     clock: Clock
 
     @property
-    def metadata(self) -> str:
+    def metadata_url(self) -> str:
         return f"tikv://{self.endpoints}/{self.name}"
 
     @property
-    def expected(self) -> Path:
+    def expected_files_dir(self) -> Path:
         return self.directory / "expected"
 
     def files_copied(self) -> int:
@@ -86,7 +86,7 @@ class Volume:
         """
         deadline = Deadline.after(self.clock, READY_S)
         while True:
-            ran = await programs.run(self.command(*words), COMMAND_S, {self.name: self.metadata}, self.files_copied)
+            ran = await programs.run(self.command(*words), COMMAND_S, {self.name: self.metadata_url}, self.files_copied)
             if NOT_STARTED not in ran.errors or not deadline.left_s:
                 break
             await asyncio.sleep(AGAIN_S)
@@ -96,15 +96,17 @@ class Volume:
 
     async def format(self) -> None:
         store = f"{self.directory / 'store'}/"
-        await self.run("format", "--storage", "file", "--bucket", store, self.metadata, self.name)
+        await self.run("format", "--storage", "file", "--bucket", store, self.metadata_url, self.name)
 
     @contextlib.asynccontextmanager
-    async def service(self, serves: Probe, command: str, *words: str | Path) -> AsyncIterator[None]:
+    async def run_server(self, serves: Probe, command: str, *words: str | Path) -> AsyncIterator[None]:
         """Run a JuiceFS server for the duration of the block. A failed start is retried as in `run`."""
         own = ("--no-usage-report", "--cache-dir", self.directory / "cache")
         log, deadline = self.directory / f"{command}.log", Deadline.after(self.clock, COMMAND_S)
         while True:
-            async with programs.service(self.command(command, *own, *words), log, SERVICE_VARIABLES) as process:
+            async with programs.run_in_background(
+                self.command(command, *own, *words), log, SERVICE_VARIABLES
+            ) as process:
                 if await poll_until(partial(_poll_startup, process, serves), deadline) is _StartOutcome.SERVES:
                     yield
                     return
@@ -130,19 +132,21 @@ def _command_error(command: str | Path, how: str, printed: str) -> JuiceFsFailed
 async def check_sync_and_webdav(endpoints: str, clock: Clock, duration_s: float) -> tuple[ConformanceCheck, ...]:
     """Sync directories into a volume, and write files over WebDAV."""
 
-    async def use(volume: Volume) -> tuple[ConformanceCheck, ...]:
-        port = _free_port()
-        async with volume.service(partial(_is_webdav_ready, port), "webdav", volume.metadata, f"127.0.0.1:{port}"):
+    async def exercise_volume(volume: Volume) -> tuple[ConformanceCheck, ...]:
+        port = _find_free_port()
+        async with volume.run_server(
+            partial(_is_webdav_ready, port), "webdav", volume.metadata_url, f"127.0.0.1:{port}"
+        ):
             steps = {"sync": partial(_sync_step, volume), "WebDAV": partial(_webdav_step, volume, port)}
             return await _repeat_steps(clock, duration_s, steps)
 
-    return await _run_on_new_volume("files", endpoints, clock, use)
+    return await _run_on_new_volume("files", endpoints, clock, exercise_volume)
 
 
 async def check_fuse_mount(endpoints: str, clock: Clock, duration_s: float) -> tuple[ConformanceCheck, ...]:
     """Write files in a FUSE mount."""
 
-    async def use(volume: Volume) -> tuple[ConformanceCheck, ...]:
+    async def exercise_volume(volume: Volume) -> tuple[ConformanceCheck, ...]:
         mount = volume.directory / "mount"
         mount.mkdir()
 
@@ -150,7 +154,7 @@ async def check_fuse_mount(endpoints: str, clock: Clock, duration_s: float) -> t
             return await asyncio.to_thread(os.path.ismount, mount)
 
         try:
-            async with volume.service(is_mounted, "mount", "--no-syslog", volume.metadata, mount):
+            async with volume.run_server(is_mounted, "mount", "--no-syslog", volume.metadata_url, mount):
                 return await _repeat_steps(
                     clock, duration_s, {"write, append, rename, link": partial(_mount_step, volume, mount)}
                 )
@@ -158,7 +162,7 @@ async def check_fuse_mount(endpoints: str, clock: Clock, duration_s: float) -> t
             if await is_mounted():
                 await volume.run("umount", "--force", mount)
 
-    return await _run_on_new_volume("mounted", endpoints, clock, use)
+    return await _run_on_new_volume("mounted", endpoints, clock, exercise_volume)
 
 
 async def _run_on_new_volume(
@@ -207,7 +211,7 @@ async def _run_check(name: str, act: Callable[[], Awaitable[str | None]], note: 
 
 async def _verify_files(volume: Volume) -> tuple[ConformanceCheck, ...]:
     compared = await _run_check("all files match byte for byte", partial(_compare_files, volume))
-    return compared, await _run_check("fsck reports no errors", partial(volume.run, "fsck", volume.metadata))
+    return compared, await _run_check("fsck reports no errors", partial(volume.run, "fsck", volume.metadata_url))
 
 
 # ---- Workload steps ----
@@ -222,7 +226,7 @@ def _write_random_file(path: Path, size: int) -> bytes:
 
 async def _sync_step(volume: Volume, number: int) -> None:
     """Sync a new directory with an empty file, several small files and, every fifth round, a multi-block file."""
-    folder = volume.expected / "synced" / str(number)
+    folder = volume.expected_files_dir / "synced" / str(number)
     sizes = [
         0,
         LARGE_FILE_BYTES if number % 5 == 1 else 4096,
@@ -235,7 +239,7 @@ async def _sync_step(volume: Volume, number: int) -> None:
 
 async def _webdav_step(volume: Volume, port: int, number: int) -> None:
     name = f"webdav-{number}"
-    content = await asyncio.to_thread(_write_random_file, volume.expected / name, 100_000 + number)
+    content = await asyncio.to_thread(_write_random_file, volume.expected_files_dir / name, 100_000 + number)
     await asyncio.to_thread(_request, port, "PUT", f"/{name}", content)
     if await asyncio.to_thread(_request, port, "GET", f"/{name}") != content:
         raise JuiceFsFailed(f"the content of {name} differs from what was written")
@@ -259,14 +263,14 @@ async def _is_webdav_ready(port: int) -> bool:
     return True
 
 
-def _free_port() -> int:
+def _find_free_port() -> int:
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return int(probe.getsockname()[1])
 
 
 async def _mount_step(volume: Volume, mount: Path, number: int) -> None:
-    await asyncio.to_thread(_write_in_mount, volume.expected / str(number), mount / str(number))
+    await asyncio.to_thread(_write_in_mount, volume.expected_files_dir / str(number), mount / str(number))
 
 
 def _write_in_mount(expected: Path, folder: Path) -> None:
@@ -290,11 +294,11 @@ async def _compare_files(volume: Volume) -> str:
     """Read all files back in a new JuiceFS process and compare them with the reference copies."""
     found = volume.directory / "found"
     await volume.run("sync", f"jfs://{volume.name}/", f"{found}/")
-    if different := await asyncio.to_thread(_differing_files, volume.expected, found):
+    if different := await asyncio.to_thread(_differing_files, volume.expected_files_dir, found):
         raise JuiceFsFailed(
             f"files that differ from what was written: {len(different)}, including {', '.join(different[:3])}"
         )
-    return f"{len(_files_in(volume.expected))} files"
+    return f"{len(_files_in(volume.expected_files_dir))} files"
 
 
 def _files_in(root: Path) -> set[Path]:

@@ -123,7 +123,7 @@ async def run(
 
 
 @contextlib.asynccontextmanager
-async def service(
+async def run_in_background(
     command: Sequence[str | Path], log: Path, variables: Mapping[str, str]
 ) -> AsyncIterator[asyncio.subprocess.Process]:
     """Run a program for the duration of the block, then stop its process group. Output is written to `log`."""
@@ -151,6 +151,6 @@ async def _stop_service(process: asyncio.subprocess.Process) -> None:
     await process.wait()
 
 
-def client_script(name: str) -> list[str]:
+def client_script_command(name: str) -> list[str]:
     """Return the command that runs a script from the `clients` directory."""
     return [sys.executable, str(Path(__file__).with_name("clients") / name)]

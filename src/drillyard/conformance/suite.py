@@ -13,9 +13,9 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.conformance import faults, jobs, programs
-from drillyard.conformance.jobs import Job, TargetCluster
+from drillyard.conformance.jobs import ConformanceJob, TargetCluster
 from drillyard.conformance.programs import ProgramMissing
 from drillyard.conformance.results import ConformanceCheck, ConformanceReport, ConformanceRow, format_row
 from drillyard.errors import Misuse
@@ -38,7 +38,7 @@ class JobGroup:
     """
 
     name: str
-    jobs: tuple[Job, ...]
+    jobs: tuple[ConformanceJob, ...]
     tikv: int = 3
     pd: str = ""
     has_faults: bool = False
@@ -63,7 +63,7 @@ class SuiteOptions:
     programs: tuple[str, ...] = ()
     duration_s: float = DURATION_S
 
-    def names(self) -> tuple[str, ...]:
+    def selected_programs(self) -> tuple[str, ...]:
         """Validate the options and return the canonical names of the selected programs."""
         known = {name.lower(): name for name in PROGRAMS}
         if unknown := [name for name in self.programs if name.lower() not in known]:
@@ -73,9 +73,9 @@ class SuiteOptions:
         return tuple(known[name.lower()] for name in self.programs) or PROGRAMS
 
 
-async def conformance(scope: Scope, wanted: SuiteOptions) -> ConformanceReport:
+async def run_conformance_suite(scope: OperationContext, wanted: SuiteOptions) -> ConformanceReport:
     """Test the selected programs, skipping any that are not installed, and return the results."""
-    names = wanted.names()
+    names = wanted.selected_programs()
     began, started = scope.clock.now(), scope.clock.monotonic()
     rows: list[ConformanceRow] = []
     emulated = ""
@@ -96,27 +96,31 @@ async def conformance(scope: Scope, wanted: SuiteOptions) -> ConformanceReport:
     return ConformanceReport(tuple(rows), began, emulated, scope.clock.monotonic() - started)
 
 
-async def _run_under_faults(scope: Scope, subject: TargetCluster, there: Sequence[Job]) -> list[ConformanceRow]:
+async def _run_under_faults(
+    scope: OperationContext, subject: TargetCluster, there: Sequence[ConformanceJob]
+) -> list[ConformanceRow]:
     """Run all jobs concurrently while injecting faults."""
 
-    async def run(job: Job) -> ConformanceRow:
+    async def run(job: ConformanceJob) -> ConformanceRow:
         return _log_row(scope, await _run_job(job, subject))
 
-    async def disturb(_: TargetCluster) -> tuple[ConformanceCheck, ...]:
-        async with scope.access(subject.report.deployment) as cluster:
-            return await faults.inject_faults(cluster.quiet(), subject.duration_s)
+    async def run_fault_job(_: TargetCluster) -> tuple[ConformanceCheck, ...]:
+        async with scope.open_cluster(subject.report.deployment) as cluster:
+            return await faults.inject_faults(cluster.without_progress(), subject.duration_s)
 
     async def version() -> str:
         return _emulated_version(subject.report)
 
     names = ", ".join(dict.fromkeys(job.program for job in there))
-    cluster = Job("the cluster", f"members killed, paused and restarted while running {names}", version, disturb)
+    cluster = ConformanceJob(
+        "the cluster", f"members killed, paused and restarted while running {names}", version, run_fault_job
+    )
     async with asyncio.TaskGroup() as group:
         running = [group.create_task(run(job)) for job in (cluster, *there)]
     return [task.result() for task in running]
 
 
-async def _find_missing_program(job: Job) -> ProgramMissing | None:
+async def _find_missing_program(job: ConformanceJob) -> ProgramMissing | None:
     """Return the error for the job's first missing requirement, or None if the job can run."""
     try:
         for name in job.needs:
@@ -128,15 +132,15 @@ async def _find_missing_program(job: Job) -> ProgramMissing | None:
 
 
 @asynccontextmanager
-async def _temporary_cluster(scope: Scope, part: JobGroup) -> AsyncIterator[Report]:
+async def _temporary_cluster(scope: OperationContext, part: JobGroup) -> AsyncIterator[Report]:
     """Start a cluster for a group of jobs, and delete it when the block exits."""
     name = f"conformance-{part.name}-{secrets.token_hex(3)}"
     binary = str(programs.find_executable(part.pd)) if part.pd else None
     request = UpRequest(name=name, topology=_topology(part), pd_binary=binary, timeout_s=READY_S)
-    cluster = scope.access(name)
-    with scope.runtime.own(name):
+    cluster = scope.open_cluster(name)
+    with scope.runtime.own_cluster(name):
         try:
-            yield await up(cluster.quiet(), request)  # keep startup progress out of the output
+            yield await up(cluster.without_progress(), request)  # keep startup progress out of the output
         finally:
             if scope.runtime.load_plan(name) is not None:
                 await run_shielded(down(cluster, delete_data=True))
@@ -150,24 +154,26 @@ def _topology(part: JobGroup) -> Topology:
     """
     usual = Topology.of(3, part.tikv)
     config = {"pessimistic-txn.in-memory": False} if part.has_faults else {}
-    return Topology(tuple(replace(one, config=config) if one.role is Role.TIKV else one for one in usual.members))
+    return Topology(
+        tuple(replace(member, config=config) if member.role is Role.TIKV else member for member in usual.members)
+    )
 
 
-async def _run_job(job: Job, subject: TargetCluster) -> ConformanceRow:
+async def _run_job(job: ConformanceJob, subject: TargetCluster) -> ConformanceRow:
     version = await job.version()
-    trouble = subject.report.trouble
-    if subject.report.ending is not ReportOutcome.OK and trouble is not None:
-        checks: tuple[ConformanceCheck, ...] = (ConformanceCheck("all health checks pass", False, trouble.text),)
+    problem = subject.report.trouble
+    if subject.report.ending is not ReportOutcome.OK and problem is not None:
+        checks: tuple[ConformanceCheck, ...] = (ConformanceCheck("all health checks pass", False, problem.text),)
     else:
         checks = await job.run(subject)
     return ConformanceRow(job.program, version, job.area, checks)
 
 
-def _skipped_row(job: Job, missing: ProgramMissing) -> ConformanceRow:
+def _skipped_row(job: ConformanceJob, missing: ProgramMissing) -> ConformanceRow:
     return ConformanceRow(job.program, "", job.area, not_run=str(missing), mend=missing.fix)
 
 
-def _log_row(scope: Scope, row: ConformanceRow) -> ConformanceRow:
+def _log_row(scope: OperationContext, row: ConformanceRow) -> ConformanceRow:
     for line in format_row(row):
         scope.listener.hear(TimelineEntry(scope.clock.now(), line))
     return row

@@ -94,7 +94,7 @@ class ClientOperation:
 
 
 @dataclass(frozen=True, slots=True)
-class Linearizability:
+class LinearizabilityResult:
     """The result of a linearizability check.
 
     If the history is not linearizable, `operations` is a minimised counterexample: operations on `key` that have no
@@ -121,7 +121,7 @@ def check(
     *,
     initial: Mapping[bytes, bytes] | None = None,
     steps_per_key: int = 1_000_000,
-) -> Linearizability:
+) -> LinearizabilityResult:
     """Check a history for linearizability. `initial` holds the keys and values that existed beforehand.
 
     A step places one operation or considers one choice. A million steps take a few seconds.
@@ -136,19 +136,19 @@ def check(
         steps += spent
         if verdict is HistoryVerdict.NOT_LINEARIZABLE:
             core = _HistoryShrinker(before.get(key), steps_per_key).shrink(operations)
-            return Linearizability(verdict, steps, key, core)
+            return LinearizabilityResult(verdict, steps, key, core)
         if verdict is HistoryVerdict.UNDECIDED:
             undecided.append(key)
     if undecided:
-        return Linearizability(HistoryVerdict.UNDECIDED, steps, undecided=tuple(undecided))
-    return Linearizability(HistoryVerdict.LINEARIZABLE, steps)
+        return LinearizabilityResult(HistoryVerdict.UNDECIDED, steps, undecided=tuple(undecided))
+    return LinearizabilityResult(HistoryVerdict.LINEARIZABLE, steps)
 
 
 def _check_key(operations: Sequence[ClientOperation], initial: bytes | None, budget: int) -> tuple[HistoryVerdict, int]:
     acts = _relevant_operations(operations)
-    if any(act.impossible for act in acts) or _has_conflicting_values(acts, initial):
+    if any(act.is_contradictory for act in acts) or _has_conflicting_values(acts, initial):
         return HistoryVerdict.NOT_LINEARIZABLE, 0
-    return _Search(acts, initial, budget).run()
+    return _OrderSearch(acts, initial, budget).run()
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,7 +164,7 @@ class _RegisterOp:
     required: bool
 
     @property
-    def impossible(self) -> bool:
+    def is_contradictory(self) -> bool:
         """True for a compare-and-swap whose result contradicts the previous value that it returned."""
         swap = self.operation
         return (
@@ -172,7 +172,7 @@ class _RegisterOp:
         )
 
     @property
-    def returned(self) -> float:
+    def returned_at(self) -> float:
         return self.operation.returned if self.required else _NEVER
 
 
@@ -207,7 +207,7 @@ def _relevant_operations(operations: Iterable[ClientOperation]) -> list[_Registe
 
 
 @dataclass(frozen=True, slots=True)
-class _Interval:
+class _ValueInterval:
     """A period during which the key must have held a value that was written only once.
 
     It runs from the earliest return to the latest call among the operations that wrote or observed the value, and
@@ -218,9 +218,9 @@ class _Interval:
     begin: float
     end: float
 
-    def excludes(self, act: _RegisterOp) -> bool:
+    def conflicts_with(self, act: _RegisterOp) -> bool:
         """True if the operation lies entirely within this interval and either writes or observes a different value."""
-        inside = self.begin < act.operation.called and act.returned < self.end
+        inside = self.begin < act.operation.called and act.returned_at < self.end
         return inside and (act.leaves is not None or act.meets != self.value)
 
 
@@ -238,9 +238,9 @@ def _has_conflicting_values(acts: Iterable[_RegisterOp], initial: bytes | None) 
             writers[act.leaves] += 1
     for act in certain:
         for value in {value for value in (act.meets, act.leaves) if value is not None}:
-            begins[value] = min(begins.get(value, _NEVER), act.returned)
+            begins[value] = min(begins.get(value, _NEVER), act.returned_at)
             ends[value] = max(ends.get(value, -_NEVER), act.operation.called)
-    once = [_Interval(value, begins[value], end) for value, end in ends.items() if writers[value] == 1]
+    once = [_ValueInterval(value, begins[value], end) for value, end in ends.items() if writers[value] == 1]
     intervals = sorted(
         (interval for interval in once if interval.begin < interval.end), key=lambda interval: interval.begin
     )
@@ -249,13 +249,13 @@ def _has_conflicting_values(acts: Iterable[_RegisterOp], initial: bytes | None) 
     starts = [interval.begin for interval in intervals]
     for act in certain:
         at = bisect_left(starts, act.operation.called)
-        if at and intervals[at - 1].excludes(act):
+        if at and intervals[at - 1].conflicts_with(act):
             return True
     return False
 
 
 @dataclass(frozen=True, slots=True)
-class _Move:
+class _SearchStep:
     """A sequence of operations to place next, and the key's value afterwards."""
 
     acts: tuple[int, ...]
@@ -273,7 +273,7 @@ class _Candidates:
         self.swaps: dict[int, int] = {}  # swaps that expect the current value, keyed by written value
 
 
-class _Search:
+class _OrderSearch:
     """A depth-first search for a valid order, with an explicit stack and an undo log.
 
     The calls and returns of the required (successful) operations form a linked list in time order. Placing an
@@ -293,7 +293,7 @@ class _Search:
         self._written_values = [
             _NONE if a.leaves is None else numbers.setdefault(a.leaves, len(numbers)) for a in self._all
         ]
-        self._returned = [act.returned for act in self._all]
+        self._returned = [act.returned_at for act in self._all]
         self._optional = range(count, len(self._all))  # operations with an unknown outcome, which are optional
         self._observers = [0] * len(numbers)  # per value: unplaced required operations that observe it
         self._optional_observers = [0] * len(numbers)  # per value: unplaced optional operations that observe it
@@ -327,7 +327,7 @@ class _Search:
 
     def run(self) -> tuple[HistoryVerdict, int]:
         tried: set[tuple[int, ...]] = set()
-        stack: list[tuple[int, int, list[_Move]]] = []
+        stack: list[tuple[int, int, list[_SearchStep]]] = []
         if any(self._observers[v] and not self._writers[v] for v in range(1, len(self._writers))):
             return HistoryVerdict.NOT_LINEARIZABLE, 0
         while True:
@@ -354,7 +354,7 @@ class _Search:
             if not stack:
                 return HistoryVerdict.NOT_LINEARIZABLE, self._steps
             mark, value, rest = stack[-1]
-            self._undo(mark)
+            self._backtrack_to(mark)
             self._value = value
             self._apply_move(rest.pop())
 
@@ -372,13 +372,13 @@ class _Search:
             if not fitting:
                 return enabled
             for act in fitting:
-                self._place(act)
+                self._append_to_order(act)
 
-    def _viable_moves(self, enabled: list[int]) -> list[_Move]:
+    def _viable_moves(self, enabled: list[int]) -> list[_SearchStep]:
         """Return the viable moves from the current state, with the most urgent move last."""
         window = self._group_candidates(enabled)
         value = self._value
-        moves = [_Move((act,), new) for new, act in window.swaps.items() if self._can_overwrite(value, act)]
+        moves = [_SearchStep((act,), new) for new, act in window.swaps.items() if self._can_overwrite(value, act)]
         waiting = self._observers[value]
         if waiting and not self._writers[value]:
             return moves
@@ -390,10 +390,10 @@ class _Search:
                 closed += reads
         if closed:
             last = next(act for act in reversed(closed) if self._written_values[act] != _NONE)
-            return [_Move(tuple(closed), self._written_values[last]), *moves]
+            return [_SearchStep(tuple(closed), self._written_values[last]), *moves]
         blind = [(writers[0], new) for new, writers in window.writes.items() if self._can_overwrite(value, writers[0])]
-        moves += [_Move((act,), new) for act, new in blind]
-        moves.sort(key=lambda move: -self._urgency(move, window))
+        moves += [_SearchStep((act,), new) for act, new in blind]
+        moves.sort(key=lambda move: -self._earliest_return_time(move, window))
         return moves
 
     def _group_candidates(self, enabled: list[int]) -> _Candidates:
@@ -420,17 +420,17 @@ class _Search:
         met = self._observed_values[act] == value and self._all[act].required
         return self._observers[value] == met or self._writers[value] > 0
 
-    def _urgency(self, move: _Move, window: _Candidates) -> float:
+    def _earliest_return_time(self, move: _SearchStep, window: _Candidates) -> float:
         """Return the earliest return time among the move's operations and the reads that are waiting for its value."""
         waiting = window.reads.get(move.value, [])
         return min(self._returned[act] for act in (*move.acts, *waiting))
 
-    def _apply_move(self, move: _Move) -> None:
+    def _apply_move(self, move: _SearchStep) -> None:
         for act in move.acts:
-            self._place(act)
+            self._append_to_order(act)
         self._value = move.value
 
-    def _place(self, act: int) -> None:
+    def _append_to_order(self, act: int) -> None:
         self._steps += 1
         self._undo_log.append(act)
         self._placed[act] = 1
@@ -441,7 +441,7 @@ class _Search:
                 before, after = preceding[entry], following[entry]
                 following[before], preceding[after] = after, before
 
-    def _undo(self, mark: int) -> None:
+    def _backtrack_to(self, mark: int) -> None:
         following, preceding = self._next, self._previous
         while len(self._undo_log) > mark:
             act = self._undo_log.pop()
@@ -482,14 +482,14 @@ class _HistoryShrinker:
         low, high = 0, len(ends) - 1
         while low < high:
             middle = (low + high) // 2
-            failed = self._fails(_history_prefix(operations, ends[middle]))
+            failed = self._still_fails(_history_prefix(operations, ends[middle]))
             low, high = (low, middle) if failed else (middle + 1, high)
         core = _history_prefix(operations, ends[low])
         core = self._weaken_in_chunks(core, _drop_observed_value)
         core = self._weaken_in_chunks(core, _drop_return_time)
         return tuple(seen for seen, _ in core)
 
-    def _fails(self, core: Iterable[_Pair]) -> bool:
+    def _still_fails(self, core: Iterable[_Pair]) -> bool:
         operations = [now for _, now in core if now is not None]
         verdict, spent = _check_key(operations, self._initial, min(self._steps_left, 20 * len(operations) + 1000))
         self._steps_left = max(0, self._steps_left - spent)
@@ -504,7 +504,7 @@ class _HistoryShrinker:
             while start < len(core):
                 piece = core[start : start + size]
                 weaker = [(seen, weaken(now)) for seen, now in piece if now is not None]
-                if weaker != piece and self._fails([*core[:start], *weaker, *core[start + size :]]):
+                if weaker != piece and self._still_fails([*core[:start], *weaker, *core[start + size :]]):
                     core[start : start + size] = weaker
                 start += size
             core = _relevant_pairs(core)

@@ -52,7 +52,7 @@ def _format_pairs(pairs: Mapping[bytes, bytes | None]) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Serializability:
+class SerializabilityResult:
     """The result of a strict serializability check.
 
     If the check failed, `placed` is the length of the longest valid order that was found. `stuck` holds the
@@ -81,15 +81,15 @@ def check(
     *,
     initial: Mapping[bytes, bytes] | None = None,
     steps: int = 1_000_000,
-) -> Serializability:
+) -> SerializabilityResult:
     """Check a history for strict serializability. `initial` holds the keys and values that existed beforehand.
 
     A step tries one transaction in one position. A million steps take a few seconds.
     """
-    return _Search(tuple(history), initial or {}, steps).run()
+    return _OrderSearch(tuple(history), initial or {}, steps).run()
 
 
-class _Search:
+class _OrderSearch:
     """A depth-first search for a valid transaction order, with an undo log for backtracking.
 
     Committed transactions are required, and those with an unknown outcome are optional. All required transactions
@@ -114,13 +114,13 @@ class _Search:
         self._longest_order = -1
         self._stuck: tuple[ClientTransaction, ...] = ()
 
-    def run(self) -> Serializability:
+    def run(self) -> SerializabilityResult:
         tried: set[tuple[object, ...]] = set()
         stack: list[tuple[int, list[int]]] = []
         while True:
             enabled, bound = self._place_matching_reads()
             if not enabled:
-                return Serializability(HistoryVerdict.LINEARIZABLE, self._steps, len(self._undo_log))
+                return SerializabilityResult(HistoryVerdict.LINEARIZABLE, self._steps, len(self._undo_log))
             moves = self._viable_moves(enabled, bound)
             if len(moves) > 1:
                 state = (*enabled, -1, *self._placed_optional(), -1, *self._values.values())
@@ -128,15 +128,17 @@ class _Search:
                     moves = []
                 tried.add(state)
             if self._steps > self._budget:
-                return Serializability(HistoryVerdict.UNDECIDED, self._steps)
+                return SerializabilityResult(HistoryVerdict.UNDECIDED, self._steps)
             stack.append((len(self._undo_log), moves))
             while stack and not stack[-1][1]:
                 stack.pop()
             if not stack:
-                return Serializability(HistoryVerdict.NOT_LINEARIZABLE, self._steps, self._longest_order, self._stuck)
+                return SerializabilityResult(
+                    HistoryVerdict.NOT_LINEARIZABLE, self._steps, self._longest_order, self._stuck
+                )
             mark, rest = stack[-1]
-            self._undo(mark)
-            self._place(rest.pop())
+            self._backtrack_to(mark)
+            self._append_to_order(rest.pop())
 
     def _place_matching_reads(self) -> tuple[list[int], float]:
         """Place all read-only transactions that match the current state, since they can only unblock others.
@@ -149,7 +151,7 @@ class _Search:
             if not fitting:
                 return enabled, bound
             for at in fitting:
-                self._place(at)
+                self._append_to_order(at)
 
     def _candidates(self) -> tuple[list[int], float]:
         enabled, bound, at = [], _NEVER, self._first
@@ -182,7 +184,7 @@ class _Search:
     def _placed_optional(self) -> list[int]:
         return [at for at in range(self._required, len(self._all)) if self._placed[at]]
 
-    def _place(self, at: int) -> None:
+    def _append_to_order(self, at: int) -> None:
         writes = self._all[at].writes
         self._undo_log.append((at, self._first, [(key, self._values[key]) for key in writes]))
         self._values.update(writes)
@@ -190,7 +192,7 @@ class _Search:
         while self._first < self._required and self._placed[self._first]:
             self._first += 1
 
-    def _undo(self, mark: int) -> None:
+    def _backtrack_to(self, mark: int) -> None:
         while len(self._undo_log) > mark:
             at, self._first, before = self._undo_log.pop()
             self._values.update(before)

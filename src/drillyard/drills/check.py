@@ -17,13 +17,13 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult, mitigation
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import ABSENT, fault_key
 from drillyard.drills.run import GradedTrial, TrialRequest, build_cluster_request, grade_tape, run_drill
-from drillyard.drills.spec.drill import Drill, Script
+from drillyard.drills.spec.drill import Drill, OperatorScript
 from drillyard.drills.spec.look_alikes import retarget_script
 from drillyard.drills.trial.options import TrialOptions
 from drillyard.drills.trial.tape_file import LiveTape
@@ -70,18 +70,18 @@ class DrillCheckResult:
         group. See `find_universal_solutions`.
         """
         if self.proof.must_pass:
-            return self.trial.grade.result is GradeResult.PASSED and not self.gaps
+            return self.trial.grade.result is GradeResult.PASSED and not self.coverage_gaps
         return self.has_failed or (self.proof.kind == LOOK_ALIKE and self.trial.grade.result is not GradeResult.VOID)
 
     @property
-    def gaps(self) -> list[str]:
+    def coverage_gaps(self) -> list[str]:
         """Reasons to distrust a passing solution: a phase was skipped, or a goal key looks misspelt."""
         if not self.proof.must_pass or self.trial.grade.result is not GradeResult.PASSED:
             return []
-        course = TrialHistory(self.trial.events)
-        refused = [one.effect for one in events_of_type(course.tape, FaultEvent) if one.state == LEFT_OUT]
-        conditions = {**course.expected.goal.state, **course.expected.goal.always}.items()
-        unseen = [key for key, wanted in conditions if wanted.startswith("not ") and key not in course.states.first]
+        history = TrialHistory(self.trial.events)
+        refused = [event.effect for event in events_of_type(history.tape, FaultEvent) if event.state == LEFT_OUT]
+        conditions = {**history.criteria.goal.state, **history.criteria.goal.always}.items()
+        unseen = [key for key, wanted in conditions if wanted.startswith("not ") and key not in history.states.first]
         return [
             *(f"a later phase was skipped: {why}" for why in refused),
             *(f'the cluster state never had {key}; check its spelling, or require "{ABSENT}"' for key in unseen),
@@ -103,7 +103,7 @@ def build_check_cases(name: str, seed: int) -> list[DrillCheckCase]:
     ]
     baselines: dict[str, Play] = {}
     if all(any(step.action for step in solution.steps) for solution in drill.solutions):
-        baselines["none"] = partial(_run_script, Script("none", ()), drill)
+        baselines["none"] = partial(_run_script, OperatorScript("none", ()), drill)
     if drill.expected.closings:
         baselines["random"] = partial(_run_baseline, partial(random_actions.take_random_actions, seed=seed))
         baselines["blind"] = partial(_run_baseline, blind.try_every_repair)
@@ -125,15 +125,15 @@ def build_look_alike_cases(name: str, seed: int) -> list[DrillCheckCase]:
 def find_universal_solutions(found: Sequence[DrillCheckResult]) -> list[str]:
     """Return the solutions that did not fail on any of their look-alike drills."""
     failures: dict[tuple[str, int], int] = {}
-    for one in found:
-        if one.proof.kind == LOOK_ALIKE:
-            key = one.proof.name, one.proof.seed
-            failures[key] = failures.get(key, 0) + one.has_failed
+    for result in found:
+        if result.proof.kind == LOOK_ALIKE:
+            key = result.proof.name, result.proof.seed
+            failures[key] = failures.get(key, 0) + result.has_failed
     return [f"{name}, seed {seed}" for (name, seed), count in failures.items() if not count]
 
 
 async def check(
-    scope: Scope,
+    scope: OperationContext,
     proofs: Sequence[DrillCheckCase],
     cluster: UpRequest,
     tapes: Path,
@@ -148,7 +148,7 @@ async def check(
         build_cluster_request(catalogue.load(proof.drill, proof.seed), cluster)
     room, numbers = asyncio.Semaphore(jobs), count(1)
 
-    async def in_this_process(proof: DrillCheckCase) -> GradedTrial:
+    async def run_in_process(proof: DrillCheckCase) -> GradedTrial:
         async with room:
             for _ in range(MAX_ATTEMPTS):
                 trial = await _run_trial(
@@ -160,7 +160,7 @@ async def check(
 
     async def run_case(proof: DrillCheckCase, pool: Executor | None) -> DrillCheckResult:
         if pool is None:
-            trial = await in_this_process(proof)
+            trial = await run_in_process(proof)
         else:
             trial = grade_tape(
                 await asyncio.wrap_future(pool.submit(_run_in_worker, scope.home, proof, cluster, tapes))
@@ -184,10 +184,10 @@ def _run_in_worker(home: Path, proof: DrillCheckCase, cluster: UpRequest, tapes:
 
     A void trial is not retried, because virtual time is deterministic.
     """
-    return asyncio.run(_run_trial(Scope.of(home), proof, cluster, tapes)).tape
+    return asyncio.run(_run_trial(OperationContext.for_home(home), proof, cluster, tapes)).tape
 
 
-async def _run_trial(scope: Scope, proof: DrillCheckCase, cluster: UpRequest, tapes: Path) -> GradedTrial:
+async def _run_trial(scope: OperationContext, proof: DrillCheckCase, cluster: UpRequest, tapes: Path) -> GradedTrial:
     drill, live = catalogue.load(proof.drill, proof.seed), list[LiveTape]()
 
     async def operate(session: OperatorSession) -> None:
@@ -207,13 +207,15 @@ async def _run_trial(scope: Scope, proof: DrillCheckCase, cluster: UpRequest, ta
 
 async def _wait_until_restored(drill: Drill, tape: LiveTape) -> None:
     """Wait for all timed faults to expire, and then for the service to recover."""
-    timed = [fault_key(one.kind, one.target) for one in drill.faults if one.for_s and not one.is_noise]
-    await tape.until_state(dict.fromkeys(timed, f"not {IN_EFFECT}"), drill.limits.restore_s)
-    await tape.until(lambda course: mitigation.restored_at(course) is not None, drill.expected.objective.settles_s)
+    timed = [fault_key(fault.kind, fault.target) for fault in drill.faults if fault.for_s and not fault.is_noise]
+    await tape.wait_for_state(dict.fromkeys(timed, f"not {IN_EFFECT}"), drill.limits.restore_s)
+    await tape.wait_until(
+        lambda history: mitigation.restored_at(history) is not None, drill.expected.objective.settles_s
+    )
 
 
 def _submit_true_causes(session: OperatorSession, tape: LiveTape) -> None:
-    for true in TrialHistory(tape.recorder.events).truth:
+    for true in TrialHistory(tape.recorder.events).true_causes:
         if not true.is_optional:
             session.diagnose(true.causes[0], true.subjects)
 
@@ -222,7 +224,7 @@ async def _run_baseline(operate: Operate, session: OperatorSession, tape: LiveTa
     await operate(session)
 
 
-async def _run_script(script: Script, drill: Drill, session: OperatorSession, tape: LiveTape) -> None:
+async def _run_script(script: OperatorScript, drill: Drill, session: OperatorSession, tape: LiveTape) -> None:
     """Run the script's steps, stopping early if a wait for a cluster state times out."""
     for step in script.steps:
         arguments = step.resolve_arguments(tape.state)
@@ -231,5 +233,5 @@ async def _run_script(script: Script, drill: Drill, session: OperatorSession, ta
         if step.action:
             await session.call(step.action, arguments, script.name)
         await asyncio.sleep(step.wait_s)
-        if not await tape.until_state(step.until, drill.limits.restore_s):
+        if not await tape.wait_for_state(step.until, drill.limits.restore_s):
             return

@@ -21,7 +21,7 @@ from operator import eq
 from pathlib import Path
 from typing import Any
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.grading import grade
 from drillyard.drills.run import GradedTrial, TrialRequest, grade_tape, run_drill
@@ -75,7 +75,9 @@ class Replay:
         """True if both trials have the same grade, including scores, reasons and times."""
         if self._is_same_version:
             return self.recorded.grade == self.replayed.grade
-        recorded, replayed = ([_mask_message(one) for one in trial.events] for trial in (self.recorded, self.replayed))
+        recorded, replayed = (
+            [_mask_message(event) for event in trial.events] for trial in (self.recorded, self.replayed)
+        )
         return grade(recorded) == grade(replayed)
 
     @property
@@ -149,7 +151,9 @@ def _event_sort_key(event: TapeEvent) -> tuple[float, str]:
     return event.at, event.kind
 
 
-async def replay(scope: Scope, path: Path, drill: str | None = None, topology: Topology | None = None) -> Replay:
+async def replay(
+    scope: OperationContext, path: Path, drill: str | None = None, topology: Topology | None = None
+) -> Replay:
     """Replay the tape at `path`. Pass the drill's file as `drill` if it is not built in.
 
     Raises Misuse if the tape cannot be replayed.

@@ -10,7 +10,7 @@ from itertools import chain, count
 from pathlib import Path
 
 from drillyard import __version__
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.grading import Grade, grade
 from drillyard.drills.spec.drill import Drill
@@ -77,7 +77,7 @@ def build_cluster_request(drill: Drill, asked: UpRequest) -> UpRequest:
     servers = entry.expected_server_kind(asked.pd_binary), entry.expected_server_kind(asked.tikv_binary)
     if entry.is_virtual and set(servers) != {EMULATED}:
         raise Misuse(f"the {entry.name} runtime cannot run real servers", "use --runtime local")
-    abilities = frozenset.intersection(*(entry.abilities_of(one, has_relays=True) for one in servers))
+    abilities = frozenset.intersection(*(entry.abilities_of(server, has_relays=True) for server in servers))
     for fault, kind in zip(drill.faults, kinds, strict=True):
         check_abilities(kind, fault.target, abilities)
     for step in drill.scenario_steps if drill.pages_incidents else (*drill.scenario_steps, *drill.solutions[0].steps):
@@ -105,7 +105,7 @@ def _resolve_topology(drill: Drill, given: Topology | None) -> Topology:
 
 
 async def run_drill(
-    scope: Scope,
+    scope: OperationContext,
     order: TrialRequest,
     on_event: Callable[[TapeEvent], None] | None = None,
     on_tape: Callable[[LiveTape], None] = lambda tape: None,
@@ -119,7 +119,7 @@ async def run_drill(
     drill = apply_trial_options(catalogue.load(order.drill, order.seed), operator, order.options)
     request, entry = build_cluster_request(drill, order.cluster), entry_named(order.cluster.runtime)
     if entry.is_virtual:
-        virtual_time.check_sockets(operator.needs_sockets)
+        virtual_time.reject_if_sockets_needed(operator.needs_sockets)
     else:
         await _prepare_runtime(scope, drill, request)
     folder = order.tapes or tapes_directory(scope.home)
@@ -147,7 +147,7 @@ async def run_drill(
     return GradedTrial(grade(tape.recorder.events), named, tape.recorder.events)
 
 
-async def _prepare_runtime(scope: Scope, drill: Drill, request: UpRequest) -> None:
+async def _prepare_runtime(scope: OperationContext, drill: Drill, request: UpRequest) -> None:
     """Prepare the runtime and remove orphaned clusters.
 
     Raises Misuse if the cluster name is taken or still has active faults.

@@ -46,7 +46,7 @@ class BundleWriter:
         clean = found.text.encode("utf-8", "surrogateescape")
         room = min(limit, self._bytes_left)
         head = min(logs.HEAD_BYTES, room // 8)
-        short = logs.shorten(clean, head, room - head)
+        short = logs.truncate_middle(clean, head, room - head)
         self.redacted += found.count
         self._bytes_left = max(0, self._bytes_left - len(short))
         self._add_file(path, short, cut=max(0, len(clean) - len(short)))

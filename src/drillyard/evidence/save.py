@@ -32,7 +32,7 @@ from drillyard.health.report import Problem, ReportOutcome, SavedEvidence, Timel
 from drillyard.health.report import format_time_of_day as format_time_of_day
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
-from drillyard.model.deployment import Deployment, name_option
+from drillyard.model.deployment import Deployment, format_name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Observation
 from drillyard.model.topology import Role
@@ -74,7 +74,7 @@ async def save(runtime: Runtime, subject: BundleSubject, now: float) -> Path:
         try:
             texts = await asyncio.to_thread(bundle.write_all, await runtime.diagnostics(subject.deployment.name))
             causes = await _diagnose_exits(runtime, subject.deployment)
-            async with runtime.reach(subject.deployment) as reach:
+            async with runtime.open_route(subject.deployment) as reach:
                 pd = await _query_pd_members(subject.deployment, reach)
         except RuntimeRefusal as refused:
             bundle.write("runtime-refused.txt", f"{refused}\n")
@@ -107,8 +107,8 @@ async def save_unrecorded_exits(runtime: Runtime, deployment: Deployment, now: f
     if not unseen:
         return ""
     words = "; ".join(f"{name} exited: {end}" for name, end in unseen)
-    trouble = Problem(ReportOutcome.MEMBER_EXITED, f"{deployment.name}: {words}", culprit=unseen[0][0])
-    return str(await save(runtime, BundleSubject("unasked-end", deployment, trouble=trouble), now))
+    problem = Problem(ReportOutcome.MEMBER_EXITED, f"{deployment.name}: {words}", culprit=unseen[0][0])
+    return str(await save(runtime, BundleSubject("unasked-end", deployment, trouble=problem), now))
 
 
 def _read_recorded_exits(directory: Path) -> set[tuple[str, float]]:
@@ -122,7 +122,7 @@ def _read_recorded_exits(directory: Path) -> set[tuple[str, float]]:
     try:
         bundle = find_newest_bundle(directory)
         members = parse_json(read_text(bundle / "members.json"), "the bundle") if bundle is not None else []
-        return {(one["name"], one["exit"]["at"]) for one in members if one["exit"] is not None}
+        return {(member["name"], member["exit"]["at"]) for member in members if member["exit"] is not None}
     except (OSError, ValueError, KeyError, TypeError):
         return set()
 
@@ -153,14 +153,14 @@ def _finish_bundle(bundle: BundleWriter, exhibits: BundleContents) -> Path:
         kept=tuple(bundle.kept),
         redacted=bundle.redacted,
     )
-    trouble = exhibits.subject.problem
+    problem = exhibits.subject.problem
     summary = {
         "format": FORMAT,
         "deployment": exhibits.deployment.name,
         "runtime": exhibits.deployment.runtime,
         "reason": exhibits.subject.reason,
         "at": exhibits.at,
-        "text": trouble.text if trouble is not None else "",
+        "text": problem.text if problem is not None else "",
         "causes": {name: cause_record(cause) for name, cause in exhibits.causes.items()},
         "versions": whole.versions,
         "host": dataclasses.asdict(whole.host),
@@ -189,7 +189,7 @@ async def _diagnose_exits(runtime: Runtime, deployment: Deployment) -> dict[str,
             continue
         tails = await runtime.log_tails(deployment.name, member.name, exit_diagnosis.LOG_TAIL_LINES, end.at)
         lines = tuple(line for tail in tails for line in tail.lines)
-        cause = exit_diagnosis.diagnose_exit(ExitedMember(member, lines, name_option(deployment.name)))
+        cause = exit_diagnosis.diagnose_exit(ExitedMember(member, lines, format_name_option(deployment.name)))
         if cause is not None:
             found[member.name] = cause
     return found
@@ -200,12 +200,12 @@ async def _query_pd_members(deployment: Deployment, reach: MemberRoute) -> dict[
     from drillyard.clients.http import HttpClient
 
     async def query_member(member: DeployedMember) -> tuple[PdHttpResponse, ...]:
-        client = HttpClient(member.addresses["client"], reach.dial)
+        client = HttpClient(member.addresses["client"], reach.resolve_address)
         answers = await asyncio.gather(*(_query_pd(client, path) for path in PD_PATHS))
         client.close()
         return tuple(answers)
 
-    members = deployment.of_role(Role.PD)
+    members = deployment.members_with_role(Role.PD)
     found = await asyncio.gather(*(query_member(member) for member in members))
     return {member.name: answers for member, answers in zip(members, found, strict=True)}
 

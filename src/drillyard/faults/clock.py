@@ -11,7 +11,7 @@ from drillyard.model.topology import Role
 MAX_OFFSET_S = 365 * 86_400
 
 
-async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
+async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
     if cluster.member(fault.target).role is not Role.PD:
         raise FaultRefused(
             f"{fault.target} is a TiKV store", "choose a PD member, because only PD allocates timestamps"
@@ -24,7 +24,7 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
 async def _set_clock_offset(cluster: ClusterAccess, name: str, offset_s: float) -> bool:
     """Set the member's clock offset. Return False, and do nothing, if the member is down or paused."""
     if (member := cluster.member(name)).running and not member.paused:
-        await cluster.runtime.clocks(cluster.name).shift(member, offset_s)
+        await cluster.runtime.clock_control(cluster.name).shift(member, offset_s)
     return member.running and not member.paused
 
 
@@ -32,7 +32,7 @@ async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     await _set_clock_offset(cluster, fault.target, float(fault.options["ahead_s"]))
 
 
-async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
+async def _maintain(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     await _inject(cluster, fault, undo)
     return False
 
@@ -64,13 +64,13 @@ KINDS = (
         "`pd-members` action shows the offset.",
         undone_by="The clock is corrected. Timestamps never go backwards, so their physical part stops advancing "
         "until the clock catches up.",
-        plan=_plan,
+        plan=_plan_undo,
         inject=_inject,
         effect=_measure_effect,
         undo=_undo,
         is_undone=_is_undone,
         resources=lambda cluster, fault: (f"the clock of {fault.target}",),
-        hold=_hold,
+        hold=_maintain,
         needs=frozenset({Ability.CLOCK}),
         options=(
             FaultOption(

@@ -28,7 +28,7 @@ PANIC_MARK = "panic_mark_file"  # real TiKV writes this file on corruption, and 
 EXIT_TIMEOUT_S = 60.0  # real TiKV retries its registration with PD several times before it exits
 
 
-async def _plan(cluster: ClusterAccess, fault: Fault) -> dict[str, object]:
+async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> dict[str, object]:
     member = cluster.member(fault.target)
     if member.role is not Role.TIKV:
         raise FaultRefused(
@@ -38,7 +38,7 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> dict[str, object]:
         raise FaultRefused(f"{member.name} is down or paused", "see `drillyard status`")
     return {
         "member": member.name,
-        "run": cluster.runs.current_run(member),
+        "run": cluster.process_control.current_run(member),
         "starts": member.starts,
         "cluster_id": cluster.cluster_id,
         "store_id": (await cluster.store_of(member.name)).store_id,
@@ -55,7 +55,7 @@ def _data_dir_path(cluster: ClusterAccess, undo: Undo, which: str = "directory")
 
 
 async def _start_member(cluster: ClusterAccess, undo: Undo) -> None:
-    await cluster.runtime.act(cluster.name, undo["member"], Operation.START)
+    await cluster.runtime.operate_member(cluster.name, undo["member"], Operation.START)
     await cluster.refresh()
 
 
@@ -90,12 +90,12 @@ async def _restore_data_dir(cluster: ClusterAccess, undo: Undo, aside: Path | No
     `empty` is the substitute directory, which is deleted. `aside` is the location of the original data, if it was
     moved.
     """
-    resizing = cluster.runtime.resizing(cluster.name)
+    resizing = cluster.runtime.resizer(cluster.name)
     with resizing.exclusive():  # must not run concurrently with the `replace` action
         if await cluster.pd.is_retired(undo["store_id"]):
             return
         if (member := _target_member(cluster, undo)).running:
-            await kill_and_wait(cluster, cluster.runs.current_run(member))
+            await kill_and_wait(cluster, cluster.process_control.current_run(member))
         await asyncio.to_thread(shutil.rmtree, empty, ignore_errors=True)
         await resizing.set_data_dir(undo["member"], undo["directory"])
         if aside is not None:
@@ -144,14 +144,14 @@ async def _undo_wipe(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _plan_wrong_data_dir(cluster: ClusterAccess, fault: Fault) -> Undo:
-    undo, member = await _plan(cluster, fault), cluster.member(fault.target)
+    undo, member = await _plan_undo(cluster, fault), cluster.member(fault.target)
     names = (f"{member.name}.{number}" for number in itertools.count(2))
     return undo | {"other": next(name for name in names if not member.data_dir.with_name(name).exists())}
 
 
 async def _inject_wrong_data_dir(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     if await _kill_and_check_needs_start(cluster, undo):
-        await cluster.runtime.resizing(cluster.name).set_data_dir(undo["member"], undo["other"])
+        await cluster.runtime.resizer(cluster.name).set_data_dir(undo["member"], undo["other"])
         _data_dir_path(cluster, undo, "other").mkdir(mode=0o700, exist_ok=True)
         await _start_member(cluster, undo)
 
@@ -202,10 +202,10 @@ async def _inject_corruption(cluster: ClusterAccess, fault: Fault, undo: Undo) -
 async def _undo_corruption(cluster: ClusterAccess, undo: Undo) -> None:
     aside = _backup_dir(cluster, undo)
     if not _is_other_cluster(cluster, undo) and aside.exists():
-        with cluster.runtime.resizing(cluster.name).exclusive():  # must not run concurrently with the `replace` action
+        with cluster.runtime.resizer(cluster.name).exclusive():  # must not run concurrently with the `replace` action
             if not await cluster.pd.is_retired(undo["store_id"]):
                 if (member := _target_member(cluster, undo)).running:
-                    await kill_and_wait(cluster, cluster.runs.current_run(member))
+                    await kill_and_wait(cluster, cluster.process_control.current_run(member))
                 await asyncio.to_thread(shutil.copytree, aside, _data_dir_path(cluster, undo), dirs_exist_ok=True)
                 for mark in _data_dir_path(cluster, undo).glob(PANIC_MARK):
                     mark.unlink()
@@ -213,7 +213,7 @@ async def _undo_corruption(cluster: ClusterAccess, undo: Undo) -> None:
     await _restart_if_down(cluster, undo)
 
 
-def _resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
+def _affected_resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
     return f"the process of {fault.target}", f"the disk of {fault.target}"
 
 
@@ -226,12 +226,12 @@ KINDS = (
         undone_by="The data is restored and the store is started. The fault also ends if you run the `replace` "
         "action, or delete the old store in PD and then start the member. In both cases the old data is "
         "deleted.",
-        plan=_plan,
+        plan=_plan_undo,
         inject=_inject_wipe,
         effect=_measure_effect,
         undo=_undo_wipe,
         is_undone=_is_undone,
-        resources=_resources,
+        resources=_affected_resources,
         hold=_is_replaced,
         hold_every_s=0.5,
         unavailable=lambda cluster, fault: (fault.target,),
@@ -253,7 +253,7 @@ KINDS = (
         effect=_measure_effect,
         undo=_undo_wrong_data_dir,
         is_undone=_is_undone,
-        resources=_resources,
+        resources=_affected_resources,
         hold=_is_repaired,
         hold_every_s=0.5,
         unavailable=lambda cluster, fault: (fault.target,),
@@ -268,12 +268,12 @@ KINDS = (
         target="a TiKV member",
         seen="The store exits on every start and logs a checksum mismatch with the name of the file.",
         undone_by="The intact file is restored and the store is started. The `replace` action also ends the fault.",
-        plan=_plan,
+        plan=_plan_undo,
         inject=_inject_corruption,
         effect=_measure_effect,
         undo=_undo_corruption,
         is_undone=_is_undone,
-        resources=_resources,
+        resources=_affected_resources,
         hold=_is_replaced,
         hold_every_s=0.5,
         unavailable=lambda cluster, fault: (fault.target,),

@@ -21,7 +21,7 @@ import traceback
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-from drillyard.access import ClusterAccess, Scope
+from drillyard.access import ClusterAccess, OperationContext
 from drillyard.errors import NoSuchDeployment, NoSuchMember, RuntimeRefusal
 from drillyard.faults.fault import Fault, FaultKind, fault_from_entry
 from drillyard.faults.guard_launcher import LOCK_FILE, LOG_FILE, is_alive, write_guard_identity
@@ -43,7 +43,7 @@ RETRYABLE_ERRORS = (RuntimeRefusal, OSError)
 
 
 class FaultGuard:
-    def __init__(self, scope: Scope, ledger: Ledger) -> None:
+    def __init__(self, scope: OperationContext, ledger: Ledger) -> None:
         self._scope = scope
         self._clock = scope.clock
         self._ledger = ledger
@@ -85,9 +85,9 @@ class FaultGuard:
         await self._undo(entry.id, kind)
 
     @contextlib.asynccontextmanager
-    async def _visit(self, entry: FaultEntry) -> AsyncIterator[ClusterAccess]:
+    async def _open_cluster(self, entry: FaultEntry) -> AsyncIterator[ClusterAccess]:
         """Open the fault's cluster and refresh its state, because members may have restarted as new processes."""
-        async with self._scope.access(entry.intent.deployment) as cluster:
+        async with self._scope.open_cluster(entry.intent.deployment) as cluster:
             await cluster.refresh()
             yield cluster
 
@@ -124,7 +124,7 @@ class FaultGuard:
         if entry.state is FaultState.IN_EFFECT:  # a previous guard has already injected it
             await self._maintain_fault(entry, kind, fault)
             return
-        async with self._visit(entry) as cluster:
+        async with self._open_cluster(entry) as cluster:
             since = self._clock.now()
             await kind.inject(cluster, fault, entry.intent.undo)
         if kind.hold is None:  # wait for the effect first, or `is_undone` would report the fault as already fixed
@@ -147,7 +147,7 @@ class FaultGuard:
         over = self._clock.monotonic() + kind.effect_within_s
         while True:
             with contextlib.suppress(*RETRYABLE_ERRORS):  # the affected member may not respond, so try again
-                async with self._visit(entry) as cluster:
+                async with self._open_cluster(entry) as cluster:
                     effect = await kind.effect(cluster, fault, entry.intent.undo)
                 if effect:
                     return effect
@@ -160,8 +160,8 @@ class FaultGuard:
         undo, every_s = entry.intent.undo, kind.hold_every_s
         while True:
             try:
-                async with self._visit(entry) as cluster:
-                    every_s = max(every_s, cluster.runs.poll_s)
+                async with self._open_cluster(entry) as cluster:
+                    every_s = max(every_s, cluster.process_control.poll_s)
                     is_over = await (kind.hold(cluster, fault, undo) if kind.hold else kind.is_undone(cluster, undo))
                 self._hold_errors.pop(entry.id, None)
                 if is_over:
@@ -177,15 +177,15 @@ class FaultGuard:
         entry = self._read_entry(number)
         passes_left = 1 if entry.since else 2  # undo an interrupted injection twice, as requests may be in flight
         while passes_left:
-            trouble = await self._undo_once(entry, kind)
-            if not trouble:
+            problem = await self._undo_once(entry, kind)
+            if not problem:
                 passes_left -= 1
                 await asyncio.sleep(LATE_S if passes_left else 0.0)
                 continue
-            if trouble == CLUSTER_DOWN_NOTE:
-                self._defer_undo(number, trouble)
+            if problem == CLUSTER_DOWN_NOTE:
+                self._defer_undo(number, problem)
                 return
-            self._record_undo_error(number, trouble)
+            self._record_undo_error(number, problem)
             await asyncio.sleep(RETRY_S)
         while True:
             try:
@@ -199,7 +199,7 @@ class FaultGuard:
         """Try once to undo the fault. Return an empty string on success, or else the reason for the failure."""
         undo = entry.intent.undo
         try:
-            async with self._visit(entry) as cluster:
+            async with self._open_cluster(entry) as cluster:
                 if kind.is_in_data and not cluster.deployment.is_up:
                     return CLUSTER_DOWN_NOTE
                 await kind.undo(cluster, undo)
@@ -245,10 +245,10 @@ def acquire_guard_lock(home: Path) -> int | None:
     return lock
 
 
-def start_as_task(scope: Scope) -> None:
+def start_as_task(scope: OperationContext) -> None:
     """Run the guard as an asyncio task, for virtual time. The virtual event loop keeps the task alive."""
 
-    async def guard(lock: int) -> None:
+    async def run_guard(lock: int) -> None:
         try:
             with opened(scope.home) as ledger:
                 await FaultGuard(scope, ledger).run()
@@ -256,7 +256,7 @@ def start_as_task(scope: Scope) -> None:
             os.close(lock)
 
     if (lock := acquire_guard_lock(scope.home)) is not None:
-        asyncio.get_running_loop().create_task(guard(lock))
+        asyncio.get_running_loop().create_task(run_guard(lock))
 
 
 def main(home: Path, lock: int) -> None:
@@ -264,7 +264,7 @@ def main(home: Path, lock: int) -> None:
         write_guard_identity(lock)
     os.umask(0o077)
     ignore_hangup()
-    asyncio.run(FaultGuard(Scope.of(home), Ledger(home)).run())
+    asyncio.run(FaultGuard(OperationContext.for_home(home), Ledger(home)).run())
 
 
 if __name__ == "__main__" and (taken := acquire_guard_lock(Path(sys.argv[1]))) is not None and os.fork() == 0:

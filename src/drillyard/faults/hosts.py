@@ -35,30 +35,32 @@ async def _keep_down(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     if _is_target_removed(cluster, fault):
         return True
     if (member := cluster.member(fault.target)).running:
-        await cluster.runs.send(cluster.deployment, cluster.runs.current_run(member), Operation.KILL)
+        await cluster.process_control.send(
+            cluster.deployment, cluster.process_control.current_run(member), Operation.KILL
+        )
     return False
 
 
 # ---- take-port ----
 
 
-async def _plan_port(cluster: ClusterAccess, fault: Fault) -> Undo:
+async def _plan_port_conflict(cluster: ClusterAccess, fault: Fault) -> Undo:
     return {**await processes.plan_process_fault(cluster, fault), "starts": cluster.member(fault.target).starts}
 
 
-async def _take_port(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
+async def _occupy_port(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     """Restart the member and bind its port from another process before the member can.
 
     The port cannot be taken in advance, because the runtime refuses to start a member whose port is in use.
     """
     for tries_left in reversed(range(TAKE_PORT_ATTEMPTS)):
-        if cluster.strays.pid_of(fault.target) is not None:  # already taken, by an earlier attempt or guard
+        if cluster.stray_processes.pid_of(fault.target) is not None:  # already taken, by an earlier attempt or guard
             return
         if (member := (await cluster.refresh()).member(fault.target)).running:
-            await processes.kill_and_wait(cluster, cluster.runs.current_run(member))
-        await cluster.runtime.act(cluster.name, member.name, Operation.START)
+            await processes.kill_and_wait(cluster, cluster.process_control.current_run(member))
+        await cluster.runtime.operate_member(cluster.name, member.name, Operation.START)
         try:
-            await cluster.strays.start(member)
+            await cluster.stray_processes.start(member)
         except RuntimeRefusal:  # the member bound the port first
             if not tries_left:
                 raise
@@ -68,7 +70,7 @@ async def _measure_port_conflict(cluster: ClusterAccess, fault: Fault, undo: Und
     member = cluster.member(fault.target)
     if member.running or member.exit is None or member.starts == undo["starts"]:
         return ""
-    pid = cluster.strays.pid_of(member.name)
+    pid = cluster.stray_processes.pid_of(member.name)
     return f"process {pid} is listening on {member.address}, and {member.name} exited: {member.exit.text}"
 
 
@@ -76,18 +78,18 @@ async def _is_port_free(cluster: ClusterAccess, fault: Fault, undo: Undo) -> boo
     if _is_target_removed(cluster, fault):
         return True
     member = cluster.member(fault.target)
-    return member.running and cluster.strays.pid_of(member.name) is None
+    return member.running and cluster.stray_processes.pid_of(member.name) is None
 
 
-async def _free_port(cluster: ClusterAccess, undo: Undo) -> None:
-    await cluster.strays.stop(undo["member"])
+async def _release_port(cluster: ClusterAccess, undo: Undo) -> None:
+    await cluster.stray_processes.stop(undo["member"])
     await processes.restart_if_down(cluster, undo)
 
 
 # ---- old-logs ----
 
 
-async def _plan_logs(cluster: ClusterAccess, fault: Fault) -> Undo:
+async def _plan_log_files(cluster: ClusterAccess, fault: Fault) -> Undo:
     """Plan the space limit and choose file names that look like TiKV's rotated logs."""
     now = datetime.fromtimestamp(cluster.clock.now(), UTC)
     times = (now - timedelta(minutes=7 * number) for number in range(LOG_FILE_COUNT, 0, -1))
@@ -117,7 +119,9 @@ async def _update_space_limit(cluster: ClusterAccess, fault: Fault, undo: Undo) 
         return True
     member, left = cluster.member(fault.target), sum(path.exists() for path in _log_paths(cluster, undo))
     if left and member.running:
-        await cluster.disks.limit(member, undo["capacity_bytes"] - left * _bytes_per_log(undo), undo["capacity_bytes"])
+        await cluster.disk_control.limit_space(
+            member, undo["capacity_bytes"] - left * _bytes_per_log(undo), undo["capacity_bytes"]
+        )
     return not left
 
 
@@ -152,10 +156,10 @@ KINDS = (
         "which process is listening on the port.",
         undone_by="The other process is terminated and the member is started. The `end-process` and `start` actions "
         "have the same effect.",
-        plan=_plan_port,
-        inject=_take_port,
+        plan=_plan_port_conflict,
+        inject=_occupy_port,
         effect=_measure_port_conflict,
-        undo=_free_port,
+        undo=_release_port,
         is_undone=processes.is_member_restored,
         resources=lambda cluster, fault: (f"the process of {fault.target}",),
         hold=_is_port_free,
@@ -172,7 +176,7 @@ KINDS = (
         seen="PD reports that the store is low on space, although the store holds little data. The `files` "
         "action lists the logs.",
         undone_by="The logs are deleted. You can also free the space file by file with the `delete-files` action.",
-        plan=_plan_logs,
+        plan=_plan_log_files,
         inject=_write_logs,
         undo=_delete_logs,
         hold=_update_space_limit,

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 
-from drillyard.access import ClusterAccess, Scope
+from drillyard.access import ClusterAccess, OperationContext
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import Misuse, NoSuchDeployment, OtherRelease, RuntimeRefusal
 from drillyard.faults import ledger as ledgers
@@ -39,8 +39,8 @@ from drillyard.faults.guard_launcher import (
 from drillyard.faults.kinds import KINDS, get_fault_kind
 from drillyard.faults.ledger import FaultConflict, FaultEntry, FaultState, Intent, Ledger, Owner, UndoneBy
 from drillyard.faults.quorum import check_quorum
-from drillyard.model.deployment import name_option
-from drillyard.runtimes.release_check import check_release, check_start
+from drillyard.model.deployment import format_name_option
+from drillyard.runtimes.release_check import check_release, check_release_before_start
 from drillyard.system import environment
 from drillyard.system.processes import identity
 from drillyard.system.waiting import Deadline, poll_until, run_shielded
@@ -82,9 +82,9 @@ async def add(cluster: ClusterAccess, fault: Fault, *, is_kept: bool = False, fo
                 )
             if entry.state is FaultState.IN_EFFECT:
                 if is_kept:
-                    ledger.disown(number)
+                    ledger.clear_owner(number)
                 return fault_from_entry(entry)
-            entry = await _wait_undone(scope, ledger, number)
+            entry = await _wait_until_undone(scope, ledger, number)
             if entry.since is not None:  # the fault took effect, but was fixed almost immediately
                 return fault_from_entry(entry)
         except TimeoutError:
@@ -94,10 +94,11 @@ async def add(cluster: ClusterAccess, fault: Fault, *, is_kept: bool = False, fo
             raise FaultFailed(f"{fault.kind} on {fault.target}: {late}", fix) from None
         except BaseException:  # usually a cancellation; do not leave behind a fault that the caller never saw
             ledger.request_undo(number, UndoneBy.HEAL)
-            await run_shielded(_wait_undone(scope, ledger, number))
+            await run_shielded(_wait_until_undone(scope, ledger, number))
             raise
         why = next(
-            (note for _, _, _, note in ledger.steps(number) if note), "the fault was healed before it took effect"
+            (note for _, _, _, note in ledger.state_changes(number) if note),
+            "the fault was healed before it took effect",
         )
         raise FaultFailed(
             f"{fault.kind} on {fault.target} could not be injected: {why}", "any partial changes have been undone"
@@ -116,7 +117,7 @@ async def temporary_fault(cluster: ClusterAccess, fault: Fault, *, force: bool =
         await run_shielded(heal(cluster, injected.id))
 
 
-async def _keep_guard_running(scope: Scope, number: int) -> None:
+async def _keep_guard_running(scope: OperationContext, number: int) -> None:
     """Restart the guard if it dies while the fault is active, because some faults lapse without a guard."""
     while True:
         await asyncio.sleep(GUARD_CHECK_INTERVAL_S)
@@ -143,7 +144,7 @@ async def heal(cluster: ClusterAccess, number: int, *, by: UndoneBy = UndoneBy.H
             raise NoSuchFault(f"cluster {name!r} has no fault {number}", f"active faults: {known}")
         await _check_release_before_undo(scope, entry)
         ledger.request_undo(number, by)
-        return fault_from_entry(await _wait_undone(scope, ledger, number))
+        return fault_from_entry(await _wait_until_undone(scope, ledger, number))
 
 
 async def heal_all(
@@ -163,10 +164,12 @@ async def heal_all(
         numbers = [entry.id for entry in entries]
         for number in numbers:
             ledger.request_undo(number, UndoneBy.HEAL)
-        return tuple([fault_from_entry(await _wait_undone(scope, ledger, number, patience_s)) for number in numbers])
+        return tuple(
+            [fault_from_entry(await _wait_until_undone(scope, ledger, number, patience_s)) for number in numbers]
+        )
 
 
-async def list_active_faults(scope: Scope, name: str | None = None) -> tuple[InjectedFault, ...]:
+async def list_active_faults(scope: OperationContext, name: str | None = None) -> tuple[InjectedFault, ...]:
     """Return the faults that are not yet undone, for the named cluster or for all clusters."""
     if not ledgers.exists(scope.home):
         return ()
@@ -174,7 +177,7 @@ async def list_active_faults(scope: Scope, name: str | None = None) -> tuple[Inj
         return tuple(map(fault_from_entry, ledger.open_faults(name)))
 
 
-async def recover(scope: Scope) -> tuple[InjectedFault, ...]:
+async def heal_overdue_faults(scope: OperationContext) -> tuple[InjectedFault, ...]:
     """Restart the guard if it has died, wait for it to undo the overdue faults, and return those faults."""
     home = scope.home
     if is_guard_running(home):
@@ -189,10 +192,12 @@ async def recover(scope: Scope) -> tuple[InjectedFault, ...]:
         if not left:
             return ()
         await _start_guard(scope)
-        return tuple([fault_from_entry(await _wait_undone(scope, ledger, number)) for number in due if number in left])
+        return tuple(
+            [fault_from_entry(await _wait_until_undone(scope, ledger, number)) for number in due if number in left]
+        )
 
 
-async def _is_undo_blocked(scope: Scope, entry: FaultEntry) -> bool:
+async def _is_undo_blocked(scope: OperationContext, entry: FaultEntry) -> bool:
     """True if the fault cannot be undone yet, typically because it is stored in a stopped cluster's data."""
     kind = KINDS.get(entry.intent.kind)
     if kind is None:
@@ -228,7 +233,7 @@ async def _validate_and_plan(
         )
     if not cluster.deployment.is_up:
         raise FaultRefused(
-            f"cluster {cluster.name!r} is down", f"start it first (`drillyard up{name_option(cluster.name)}`)"
+            f"cluster {cluster.name!r} is down", f"start it first (`drillyard up{format_name_option(cluster.name)}`)"
         )
     if kind.needs:
         of_role = [one for one in cluster.deployment.members if one.role.value == kind.of_role]
@@ -260,11 +265,11 @@ async def _wait_for_expiring_conflicts(ledger: Ledger, cluster: ClusterAccess, r
     for other in ledger.open_faults(cluster.name):
         if set(resources) & set(other.intent.resources) and _expiry_time(other) <= soon:
             with suppress(FaultFailed):  # the conflict check will reject the new fault
-                await _wait_undone(cluster.scope, ledger, other.id, EXPIRY_WAIT_S + ANNOUNCE_S)
+                await _wait_until_undone(cluster.scope, ledger, other.id, EXPIRY_WAIT_S + ANNOUNCE_S)
             await cluster.refresh()
 
 
-async def _check_guard_release(scope: Scope, ledger: Ledger) -> None:
+async def _check_guard_release(scope: OperationContext, ledger: Ledger) -> None:
     """Raise OtherRelease if the running guard belongs to another Drillyard release.
 
     Such a guard must not receive new faults. It exits once its existing faults are undone.
@@ -274,13 +279,13 @@ async def _check_guard_release(scope: Scope, ledger: Ledger) -> None:
         return environment.current().is_virtual or not is_guard_from_other_release(scope.home) or None
 
     if not await poll_until(is_usable, Deadline.after(scope.clock, ANNOUNCE_S), poll_s=0.2):
-        options = dict.fromkeys(name_option(entry.intent.deployment) for entry in ledger.open_faults())
+        options = dict.fromkeys(format_name_option(entry.intent.deployment) for entry in ledger.open_faults())
         steps = "; ".join(f"`drillyard down{option}`, then `drillyard up{option}`" for option in options)
         fix = f"heal the existing faults, or run {steps}" if steps else "try again"
         raise OtherRelease("the running fault guard was started by another release of drillyard", fix)
 
 
-async def _check_release_before_undo(scope: Scope, entry: FaultEntry) -> None:
+async def _check_release_before_undo(scope: OperationContext, entry: FaultEntry) -> None:
     """Raise OtherRelease if the undo would start a member in a cluster that runs another Drillyard release."""
     kind = KINDS.get(entry.intent.kind)
     if entry.is_open and kind is not None and kind.is_undone_by_start:
@@ -288,7 +293,7 @@ async def _check_release_before_undo(scope: Scope, entry: FaultEntry) -> None:
             deployment = await scope.runtime.deployment(entry.intent.deployment)
         except RuntimeRefusal:  # the guard will retry until the runtime is reachable
             return
-        check_start(deployment, entry.intent.target)
+        check_release_before_start(deployment, entry.intent.target)
 
 
 @contextmanager
@@ -299,14 +304,14 @@ def _reject_on_conflict() -> Iterator[None]:
         other = taken.entry
         wrong = f"fault {other.id} ({other.intent.kind} on {other.intent.target}) already controls {taken.resource}"
         raise FaultRefused(
-            wrong, f"heal it first (`drillyard fault heal {other.id}{name_option(other.intent.deployment)}`)"
+            wrong, f"heal it first (`drillyard fault heal {other.id}{format_name_option(other.intent.deployment)}`)"
         ) from taken
 
 
 # ---- Waiting for the guard ----
 
 
-async def _start_guard(scope: Scope) -> None:
+async def _start_guard(scope: OperationContext) -> None:
     if environment.current().is_virtual:
         from drillyard.faults.guard import start_as_task
 
@@ -315,7 +320,9 @@ async def _start_guard(scope: Scope) -> None:
         await asyncio.to_thread(launch, scope.home)
 
 
-async def _wait_undone(scope: Scope, ledger: Ledger, number: int, patience_s: float = UNDO_TIMEOUT_S) -> FaultEntry:
+async def _wait_until_undone(
+    scope: OperationContext, ledger: Ledger, number: int, patience_s: float = UNDO_TIMEOUT_S
+) -> FaultEntry:
     try:
         async with asyncio.timeout(patience_s):
             return await _wait_for_state(scope, ledger, number, lambda entry: entry.state is FaultState.UNDONE)
@@ -327,7 +334,7 @@ async def _wait_undone(scope: Scope, ledger: Ledger, number: int, patience_s: fl
 
 
 async def _wait_for_state(
-    scope: Scope, ledger: Ledger, number: int, is_reached: Callable[[FaultEntry], bool]
+    scope: OperationContext, ledger: Ledger, number: int, is_reached: Callable[[FaultEntry], bool]
 ) -> FaultEntry:
     """Poll the fault's ledger entry until it satisfies `is_reached`, and return it. Start the guard if needed."""
     home, guards = scope.home, 0

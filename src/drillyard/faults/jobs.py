@@ -29,7 +29,7 @@ LIMITS = {"rate": 1000, "clients": 64, "keys": 100_000, "value_bytes": 16 << 20,
 STRIDE = 618_041  # a prime larger than the key limit, which spreads consecutive updates across the key range
 
 
-async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
+async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
     validate_job_name(fault.target)
     if parse_key_prefix(str(fault.options["prefix"])).startswith(b"/pd") and fault.options["into"] == ETCD:
         raise FaultRefused("etcd keys under /pd are reserved for PD", "use a different prefix")
@@ -68,7 +68,7 @@ async def _put_in_etcd(cluster: ClusterAccess, key: bytes, size: int) -> Operati
     from drillyard.load.pacing import OperationResult
 
     try:
-        await cluster.etcd("kv/put", {"key": etcd.encode_base64(key), "value": etcd.encode_base64(bytes(size))})
+        await cluster.request_etcd("kv/put", {"key": etcd.encode_base64(key), "value": etcd.encode_base64(bytes(size))})
     except CallFailed as failed:
         return OperationResult(AttemptResult.FAILED, key.decode(errors="backslashreplace"), failed.text)
     return OperationResult(AttemptResult.OK)
@@ -98,7 +98,7 @@ async def _run_updates(cluster: ClusterAccess, fault: Fault, lines: BinaryIO) ->
     tally, pause = LoadStats(report, clock), partial(asyncio.sleep, clients / float(fault.options["rate"]))
     reporting = asyncio.create_task(report_every_second())
     try:
-        async with cluster.transactions() as client:
+        async with cluster.txn_client() as client:
             client.timestamps.behind_ms = int(float(fault.options["behind_s"]) * 1000)
             while True:
                 await asyncio.gather(pause(), *(run_update(client) for _ in range(clients)))
@@ -133,7 +133,7 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
 
 def _pd_members_at_risk(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
     """Return the PD members if the job writes to etcd, because it could exhaust their storage quota."""
-    pds = cluster.deployment.of_role(Role.PD) if fault.options.get("into") == ETCD else ()
+    pds = cluster.deployment.members_with_role(Role.PD) if fault.options.get("into") == ETCD else ()
     return tuple(pd.name for pd in pds)
 
 
@@ -146,7 +146,7 @@ KINDS = (
         "conflicts, and values larger than `raftstore.raft-entry-max-size` are rejected.",
         undone_by="The job is stopped. The `stop-job` action has the same effect. The job's keys remain, as does any "
         "etcd alarm that it triggered.",
-        plan=_plan,
+        plan=_plan_undo,
         inject=_noop,
         effect=_measure_effect,
         undo=_noop,

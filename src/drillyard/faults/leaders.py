@@ -12,7 +12,7 @@ from drillyard.faults.fault import Fault, FaultKind, FaultRefused, Undo
 from drillyard.model.topology import Role
 
 
-async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
+async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
     member = cluster.member(fault.target)
     if member.role is not Role.TIKV:
         raise FaultRefused(
@@ -42,7 +42,7 @@ async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> s
 
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
     if await cluster.pd.cluster_id() == undo["cluster_id"]:
-        await cluster.pd.allow_leaders(undo["store_id"])
+        await cluster.pd.stop_evicting_leaders(undo["store_id"])
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
@@ -56,7 +56,7 @@ KINDS = (
         target="a TiKV member",
         seen="The store is healthy but has no region leaders, so the other stores serve all requests.",
         undone_by="The scheduler is removed and leaders move back. Removing it yourself also ends the fault.",
-        plan=_plan,
+        plan=_plan_undo,
         inject=_inject,
         effect=_measure_effect,
         undo=_undo,

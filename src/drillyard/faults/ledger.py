@@ -3,7 +3,7 @@
 Each Drillyard home directory has one SQLite database with three tables:
 
 - `faults` has one row per fault, with the request and all the data needed to undo it.
-- `steps` is an append-only log of fault state changes, with the time, the cause and any error.
+- `state_changes` is an append-only log of fault state changes, with the time, the cause and any error.
 - `actions` is an append-only log of operator actions, with one row before each action and one with its outcome.
 
 A fault is "open" until it has been undone. Every step is persisted before it is taken, so the open faults can be
@@ -210,7 +210,7 @@ class Ledger:
                 ),
             )
             number = written.lastrowid or 0
-            self._add_step(number, FaultState.INTENDED, "", "")
+            self._record_state_change(number, FaultState.INTENDED, "", "")
             self._marker_file.touch(mode=0o600)
         return number
 
@@ -232,7 +232,7 @@ class Ledger:
         with self._transaction():
             entry = self.fault(number)
             if entry is not None and entry.state is FaultState.UNDOING and entry.note != note:
-                self._add_step(number, FaultState.UNDOING, entry.by, note)
+                self._record_state_change(number, FaultState.UNDOING, entry.by, note)
 
     def set_undo_reason(self, number: int, by: UndoneBy) -> None:
         """Change the recorded reason for an undo that is in progress."""
@@ -252,7 +252,7 @@ class Ledger:
                     note,
                 )
 
-    def disown(self, number: int) -> None:
+    def clear_owner(self, number: int) -> None:
         """Clear the fault's owner, so that the fault stays active after that process exits."""
         with self._transaction():
             self._database.execute("UPDATE faults SET owner_pid = NULL, owner_identity = NULL WHERE id = ?", (number,))
@@ -320,7 +320,7 @@ class Ledger:
             "faults.deployment = ? AND (faults.state <> 'undone' OR steps.at >= ?)", deployment, at
         )
 
-    def steps(self, number: int) -> tuple[tuple[float, FaultState, str, str], ...]:
+    def state_changes(self, number: int) -> tuple[tuple[float, FaultState, str, str], ...]:
         """Return the fault's state changes as (time, new state, cause, note) tuples."""
         with self._translate_errors():
             found = self._database.execute(
@@ -346,10 +346,10 @@ class Ledger:
         )
         if not moved.rowcount:
             return False
-        self._add_step(number, after, by, note)
+        self._record_state_change(number, after, by, note)
         return True
 
-    def _add_step(self, number: int, state: FaultState, by: str, note: str) -> None:
+    def _record_state_change(self, number: int, state: FaultState, by: str, note: str) -> None:
         values = (number, CLOCK.now(), state, by, replace_surrogates(note))
         self._database.execute("INSERT INTO steps (fault, at, state, by, note) VALUES (?, ?, ?, ?, ?)", values)
 

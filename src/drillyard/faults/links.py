@@ -22,7 +22,7 @@ from drillyard.faults.fault import (
     check_abilities,
     faults_in_effect,
 )
-from drillyard.model.deployment import name_option
+from drillyard.model.deployment import format_name_option
 from drillyard.model.links import CLIENT_PORT, CLIENTS, Conditions, LinkCondition, LinkDirection
 from drillyard.model.member import Ability, DeployedMember
 from drillyard.model.topology import Role
@@ -79,13 +79,13 @@ def combine_link_conditions(faults: Iterable[Fault], members: Collection[str]) -
 
 def current_link_conditions(cluster: ClusterAccess) -> Conditions:
     faults = [fault for fault in faults_in_effect(cluster) if any(fault.kind == kind.name for kind in KINDS)]
-    return combine_link_conditions(faults, [one.name for one in cluster.deployment.members])
+    return combine_link_conditions(faults, [member.name for member in cluster.deployment.members])
 
 
 async def _apply_link_conditions(cluster: ClusterAccess, *, is_all: bool = False) -> bool:
     """Send the current link conditions to the runtime. Return False if stale conditions may remain."""
-    async with cluster.links.lock:
-        return await cluster.links.apply(cluster.deployment, current_link_conditions(cluster), is_all=is_all)
+    async with cluster.link_control.lock:
+        return await cluster.link_control.apply(cluster.deployment, current_link_conditions(cluster), is_all=is_all)
 
 
 async def _round_trip_ms(cluster: ClusterAccess, member: DeployedMember) -> float | None:
@@ -102,7 +102,7 @@ async def _round_trip_ms(cluster: ClusterAccess, member: DeployedMember) -> floa
 # ---- Fault kind callbacks ----
 
 
-async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
+async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
     members = cluster.deployment.members
     target, peer = cluster.member(fault.target), str(fault.options["peer"])
     if peer not in (ALL, MEMBERS, CLIENTS):
@@ -120,12 +120,12 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
         )
     ends = {name for way in _fault_links(cluster, fault) for name in way}
     kind = next(one for one in KINDS if one.name == fault.kind)
-    for end in (one for one in members if one.name in ends):
+    for end in (member for member in members if member.name in ends):
         check_abilities(kind, end.name, end.abilities)
     if not target.running:
         raise FaultRefused(
             f"{target.name} is not running",
-            f"start it first (`drillyard start {target.name}{name_option(cluster.name)}`)",
+            f"start it first (`drillyard start {target.name}{format_name_option(cluster.name)}`)",
         )
     return {"before_ms": await _round_trip_ms(cluster, target)}
 
@@ -134,7 +134,7 @@ def _fault_links(cluster: ClusterAccess, fault: Fault) -> tuple[LinkDirection, .
     return affected_links(fault.target, fault.options, [member.name for member in cluster.deployment.members])
 
 
-def _resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
+def _affected_resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
     return tuple(f"{fault.kind} from {one} to {other}" for one, other in _fault_links(cluster, fault))
 
 
@@ -147,7 +147,7 @@ async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     await _apply_link_conditions(cluster)
 
 
-async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
+async def _maintain(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     await _apply_link_conditions(cluster)
     return False
 
@@ -175,7 +175,7 @@ async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> s
             after = f"more than {RESPONSE_TIMEOUT_S * 1000:.0f}" if now_ms is None else f"{now_ms:.0f}"
             is_slower = now_ms is None or now_ms - (before_ms or 0.0) > min(least_ms, RESPONSE_TIMEOUT_S * 500)
             return f"{target.name} responds to clients in {after} ms{before}" if is_slower else ""
-    measure = await cluster.links.measure(cluster.deployment, _fault_links(cluster, fault))
+    measure = await cluster.link_control.measure(cluster.deployment, _fault_links(cluster, fault))
     if measure.lost and fault.kind != "latency":
         return f"packets lost: {measure.lost} of {measure.packets}"
     has_waited = measure.longest_wait_ms > least_ms and not condition.loss
@@ -188,7 +188,7 @@ async def _plan_block_port(cluster: ClusterAccess, fault: Fault) -> Undo:
             f"{fault.target} is a TiKV store, which uses the same port for clients and peers",
             "choose a PD member, or use the `cut` fault",
         )
-    return await _plan(cluster, replace(fault, options=_TO_CLIENTS))
+    return await _plan_undo(cluster, replace(fault, options=_TO_CLIENTS))
 
 
 async def _measure_blocked_port(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
@@ -209,13 +209,13 @@ _DIRECTION = FaultOption(
 )
 _SHARED_FIELDS: dict[str, Any] = {
     "target": "any member",
-    "plan": _plan,
+    "plan": _plan_undo,
     "inject": _inject,
     "effect": _measure_effect,
     "undo": _undo,
     "is_undone": _is_undone,
-    "resources": _resources,
-    "hold": _hold,
+    "resources": _affected_resources,
+    "hold": _maintain,
     "hold_every_s": 0.5,
     "needs": frozenset({Ability.LINK_RULES}),
 }

@@ -72,7 +72,7 @@ def validate_job_name(text: str) -> str:
     return text
 
 
-async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
+async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
     prefix, count = parse_key_prefix(fault.target), int(float(fault.options["keys"]))
     if not prefix:
         raise FaultRefused(
@@ -84,7 +84,7 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
     cluster_id = await cluster.pd.cluster_id()
     end = prefix.rstrip(b"\xff")
     end = end[:-1] + bytes([end[-1] + 1]) if end else b""
-    async with cluster.transactions() as client:
+    async with cluster.txn_client() as client:
         snapshot = await client.snapshot()
         found = [key for key, _ in await snapshot.scan(prefix, end, count)]
     made = (prefix + b"%d" % number for number in range(count))
@@ -118,7 +118,7 @@ async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
 
     if await _is_other_cluster(cluster, undo):
         raise CallFailed(calls.STATUS, "a different cluster is now running at these addresses")
-    async with cluster.transactions() as client:
+    async with cluster.txn_client() as client:
         (read,) = await _read_keys(client, [primary], undo["start"])
         if read.error.locked.lock_version != undo["start"]:  # a previous guard may already have locked the primary
             (answer,) = await _send_requests(
@@ -159,14 +159,14 @@ async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> s
 
 async def _find_locked_keys(cluster: ClusterAccess, undo: Undo, keys: Sequence[bytes]) -> list[bytes]:
     """Return the keys that the fault's transaction currently has locked."""
-    async with cluster.transactions() as client:
+    async with cluster.txn_client() as client:
         answers = await _read_keys(client, keys, await client.timestamps.get(client.new_deadline()))
     return [key for key, answer in zip(keys, answers, strict=True) if answer.error.locked.lock_version == undo["start"]]
 
 
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
     if not await _is_other_cluster(cluster, undo):
-        async with cluster.transactions() as client:
+        async with cluster.txn_client() as client:
             await _roll_back(client, undo["start"], _transaction_keys(undo))
 
 
@@ -184,7 +184,7 @@ async def _extend_lock_ttl(cluster: ClusterAccess, fault: Fault, undo: Undo) -> 
     from drillyard.wire import kvrpcpb
 
     primary, start = _transaction_keys(undo)[0], undo["start"]
-    async with cluster.transactions() as client:
+    async with cluster.txn_client() as client:
         age_ms = physical_ms(await client.timestamps.get(client.new_deadline())) - physical_ms(start)
         request = kvrpcpb.TxnHeartBeatRequest(
             primary_lock=primary, start_version=start, advise_lock_ttl=age_ms + _ttl_ms(fault)
@@ -210,7 +210,7 @@ async def _commit(cluster: ClusterAccess, undo: Undo) -> None:
         answers = await _send_requests(client, "commit", requests)
         return [key for key, answer in zip(some, answers, strict=True) if answer.HasField("error")]
 
-    async with cluster.transactions() as client:
+    async with cluster.txn_client() as client:
         await commit(keys[:1], await client.timestamps.get(client.new_deadline()))
         if at := await _commit_timestamp(client, undo):  # may have been set by an earlier attempt
             await _roll_back(client, start, await commit(keys[1:], at))
@@ -236,7 +236,7 @@ async def _commit_timestamp(client: TxnClient, undo: Undo) -> int:
 async def _was_rolled_back(cluster: ClusterAccess, undo: Undo) -> bool:
     if await _is_other_cluster(cluster, undo):
         return False
-    async with cluster.transactions() as client:
+    async with cluster.txn_client() as client:
         return not await _commit_timestamp(client, undo)
 
 
@@ -257,7 +257,7 @@ def _format_key(key: bytes) -> str:
     return text if text.isprintable() and "\ufffd" not in text else f"0x{key.hex()}"
 
 
-def _resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
+def _affected_resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
     return (f"the locks on {fault.target}",)
 
 
@@ -284,12 +284,12 @@ KINDS = (
         target=_TARGET,
         seen="Transactions that read or write the locked keys hang, although the stores and PD are healthy.",
         undone_by="The transaction is rolled back. Resolving its locks yourself also ends the fault.",
-        plan=_plan,
+        plan=_plan_undo,
         inject=_inject,
         effect=_measure_effect,
         undo=_undo,
         is_undone=_is_undone,
-        resources=_resources,
+        resources=_affected_resources,
         options=_OPTIONS,
         is_in_data=True,
     ),
@@ -300,12 +300,12 @@ KINDS = (
         seen="Transactions that read or write the locked keys hang. Unlike with `lock-left`, the client is alive "
         "and extends the lock TTL every second.",
         undone_by="The transaction is committed. Rolling it back before then also ends the fault.",
-        plan=_plan,
+        plan=_plan_undo,
         inject=_inject,
         effect=_measure_effect,
         undo=_commit,
         is_undone=_is_undone,
-        resources=_resources,
+        resources=_affected_resources,
         hold=_extend_lock_ttl,
         was_handled=_was_rolled_back,
         options=_OPTIONS,

@@ -48,11 +48,13 @@ async def plan_space_limit(cluster: ClusterAccess, fault: Fault) -> Undo:
 
 
 async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    await cluster.disks.limit(cluster.member(undo["member"]), undo["limit_bytes"], undo.get("capacity_bytes", 0))
+    await cluster.disk_control.limit_space(
+        cluster.member(undo["member"]), undo["limit_bytes"], undo.get("capacity_bytes", 0)
+    )
 
 
-async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    return not await cluster.disks.renew(cluster.member(undo["member"]), undo["limit_bytes"])
+async def _maintain(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
+    return not await cluster.disk_control.renew_space_limit(cluster.member(undo["member"]), undo["limit_bytes"])
 
 
 async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
@@ -68,7 +70,7 @@ async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
-    return await cluster.disks.free(cluster.member(undo["member"]))
+    return await cluster.disk_control.remove_space_limit(cluster.member(undo["member"]))
 
 
 KINDS = (
@@ -86,7 +88,7 @@ KINDS = (
         undo=_undo,
         is_undone=_is_undone,
         resources=lambda cluster, fault: (f"the disk of {fault.target}",),
-        hold=_hold,
+        hold=_maintain,
         hold_every_s=1.0,
         needs=frozenset({Ability.SPACE_LIMIT}),
         options=(FaultOption("left_mb", 512.0, "Free space to leave on the store's disk, in MiB."),),

@@ -27,7 +27,7 @@ async def _measure_memory(cluster: ClusterAccess, member: DeployedMember) -> tup
     return cache, resident - cache if resident else DEFAULT_RESIDENT_BYTES
 
 
-async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
+async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
     _, rest = await _measure_memory(cluster, require_running_store(cluster, fault))
     cache = int(float(fault.options["left_mb"]) * MIB)
     return {"member": fault.target, "rest_bytes": rest, "limit_bytes": rest + cache}
@@ -42,7 +42,9 @@ async def _enforce_limit(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bo
         cache, _ = await _measure_memory(cluster, member)
         if undo["rest_bytes"] + cache > undo["limit_bytes"]:
             oom_kills.record_kill(cluster.deployment.directory, member.name, member.pid)
-            await cluster.runs.send(cluster.deployment, cluster.runs.current_run(member), Operation.KILL)
+            await cluster.process_control.send(
+                cluster.deployment, cluster.process_control.current_run(member), Operation.KILL
+            )
     return False
 
 
@@ -63,7 +65,7 @@ KINDS = (
         "limit.",
         undone_by="The limit is removed and the store is started. Lowering `storage.block-cache.capacity` also "
         "prevents further kills.",
-        plan=_plan,
+        plan=_plan_undo,
         inject=_noop,
         effect=_measure_effect,
         undo=processes.restart_if_down,

@@ -26,11 +26,11 @@ RETIRED = ".retired"
 
 
 def _members_to_wipe(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
-    return tuple(pd.name for pd in cluster.deployment.of_role(Role.PD) if pd.name != fault.options["keeps"])
+    return tuple(pd.name for pd in cluster.deployment.members_with_role(Role.PD) if pd.name != fault.options["keeps"])
 
 
-async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
-    pds, keeps = cluster.deployment.of_role(Role.PD), fault.options["keeps"]
+async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
+    pds, keeps = cluster.deployment.members_with_role(Role.PD), fault.options["keeps"]
     if fault.target != Role.PD.value or keeps not in ("", *(pd.name for pd in pds)):
         raise FaultRefused(
             f"invalid target or `keeps` option for {fault.kind}",
@@ -51,13 +51,13 @@ def _backup_dir(cluster: ClusterAccess, undo: Undo, name: str) -> Path:
 
 
 async def _kill(cluster: ClusterAccess, names: list[str]) -> None:
-    runs = [cluster.runs.current_run(member) for name in names if (member := cluster.member(name)).running]
+    runs = [cluster.process_control.current_run(member) for name in names if (member := cluster.member(name)).running]
     await asyncio.gather(*(kill_and_wait(cluster, run) for run in runs))
 
 
 async def _start(cluster: ClusterAccess, names: list[str]) -> None:
     for name in names:
-        await cluster.runtime.act(cluster.name, name, Operation.START)
+        await cluster.runtime.operate_member(cluster.name, name, Operation.START)
 
 
 async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
@@ -86,7 +86,7 @@ async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> s
     if fault.options["keeps"]:
         return (
             ""
-            if any(one.running for one in members)
+            if any(member.running for member in members)
             else f"{format_count(len(members), 'PD member')} started without data and exited"
         )
     found, _ = await _query_pd_membership(cluster)
@@ -118,14 +118,15 @@ async def _is_recovered(cluster: ClusterAccess, undo: Undo) -> bool:
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
     if cluster.cluster_id not in (0, undo["cluster_id"]) or await _is_recovered(cluster, undo):
         return
-    with cluster.runtime.resizing(cluster.name).exclusive():  # must not run concurrently with a PD recovery
+    with cluster.runtime.resizer(cluster.name).exclusive():  # must not run concurrently with a PD recovery
         await _kill(cluster, names := _members_to_restore(cluster, undo))
         for name in names:
             await asyncio.to_thread(shutil.rmtree, cluster.member(name).data_dir, ignore_errors=True)
             _backup_dir(cluster, undo, name).rename(cluster.member(name).data_dir)
         members = (await cluster.refresh()).members
         await _start(
-            cluster, [one.name for one in members if one.is_down and not is_deliberately_stopped(cluster, one)]
+            cluster,
+            [member.name for member in members if member.is_down and not is_deliberately_stopped(cluster, member)],
         )
 
 
@@ -142,7 +143,7 @@ KINDS = (
         "and the stores exit with a cluster ID mismatch.",
         undone_by="The members' data is restored. The `force-new-cluster` and `pd-recover` actions also end the "
         "fault, in which case the old data stays in the cluster's `aside/` directory.",
-        plan=_plan,
+        plan=_plan_undo,
         inject=_inject,
         effect=_measure_effect,
         undo=_undo,

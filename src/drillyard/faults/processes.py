@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from drillyard.access import ClusterAccess
 from drillyard.faults.fault import Fault, FaultFailed, FaultKind, FaultOption, FaultRefused, Undo
-from drillyard.model.deployment import Operation, name_option
+from drillyard.model.deployment import Operation, format_name_option
 from drillyard.model.member import Ability, DeployedMember
 from drillyard.runtimes.contract import Run, RunState
 from drillyard.system.waiting import Deadline, poll_until
@@ -18,11 +18,11 @@ MAX_STOP_MS = 200.0  # a process that is suspended for longer than this is repor
 
 
 def _is_in_state(cluster: ClusterAccess, run: Run, state: RunState) -> bool:
-    return cluster.runs.state(cluster.deployment, run) is state
+    return cluster.process_control.state(cluster.deployment, run) is state
 
 
 async def _send_signal(cluster: ClusterAccess, run: Run, operation: Operation) -> bool:
-    return await cluster.runs.send(cluster.deployment, run, operation)
+    return await cluster.process_control.send(cluster.deployment, run, operation)
 
 
 async def kill_and_wait(cluster: ClusterAccess, run: Run) -> None:
@@ -30,15 +30,15 @@ async def kill_and_wait(cluster: ClusterAccess, run: Run) -> None:
 
     async def has_exited() -> bool | None:
         member = (await cluster.refresh()).member(run["member"])
-        return not member.running or cluster.runs.current_run(member) != run or None
+        return not member.running or cluster.process_control.current_run(member) != run or None
 
-    await cluster.runs.send(cluster.deployment, run, Operation.KILL)
+    await cluster.process_control.send(cluster.deployment, run, Operation.KILL)
     if not await poll_until(has_exited, Deadline.after(cluster.clock, EXIT_TIMEOUT_S)):
         raise FaultFailed(f"{run['member']} did not exit after being killed", "see `drillyard status`")
 
 
 def _require_running_member(cluster: ClusterAccess, fault: Fault) -> DeployedMember:
-    member, option = cluster.member(fault.target), name_option(cluster.name)
+    member, option = cluster.member(fault.target), format_name_option(cluster.name)
     if not member.running:
         raise FaultRefused(f"{member.name} is not running", f"start it first (`drillyard start {member.name}{option}`)")
     if member.paused:
@@ -46,7 +46,7 @@ def _require_running_member(cluster: ClusterAccess, fault: Fault) -> DeployedMem
     return member
 
 
-def _resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
+def _affected_resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
     return (f"the process of {fault.target}",)
 
 
@@ -55,7 +55,7 @@ def _unavailable_members(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...
 
 
 async def plan_process_fault(cluster: ClusterAccess, fault: Fault) -> Undo:
-    return cluster.runs.current_run(_require_running_member(cluster, fault))
+    return cluster.process_control.current_run(_require_running_member(cluster, fault))
 
 
 # ---- kill ----
@@ -66,30 +66,32 @@ async def inject_kill(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
 
 
 async def measure_kill(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    return f"{cluster.runs.title(undo)} was killed" if _is_in_state(cluster, undo, RunState.OVER) else ""
+    return (
+        f"{cluster.process_control.describe_run(undo)} was killed" if _is_in_state(cluster, undo, RunState.OVER) else ""
+    )
 
 
 async def _kill_again(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     every_s = float(fault.options["every_s"])
     member = cluster.member(fault.target)
     if not every_s:
-        is_ending = member.running and cluster.runs.current_run(member) == undo
+        is_ending = member.running and cluster.process_control.current_run(member) == undo
         return not is_ending and await is_member_restored(cluster, undo)
     if member.running and cluster.clock.now() - (member.started_at or 0.0) >= every_s:
-        await _send_signal(cluster, cluster.runs.current_run(member), Operation.KILL)
+        await _send_signal(cluster, cluster.process_control.current_run(member), Operation.KILL)
     return False
 
 
 async def restart_if_down(cluster: ClusterAccess, undo: Undo) -> None:
     member = cluster.member(undo["member"])
     if not member.running and not is_deliberately_stopped(cluster, member):
-        await cluster.runtime.act(cluster.name, member.name, Operation.START)
+        await cluster.runtime.operate_member(cluster.name, member.name, Operation.START)
 
 
 async def is_member_restored(cluster: ClusterAccess, undo: Undo) -> bool:
     member = cluster.member(undo["member"])
     return (
-        not _is_in_state(cluster, cluster.runs.current_run(member), RunState.OVER)
+        not _is_in_state(cluster, cluster.process_control.current_run(member), RunState.OVER)
         if member.running
         else is_deliberately_stopped(cluster, member)
     )
@@ -113,7 +115,11 @@ async def _pause(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
 
 
 async def _measure_pause(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    return f"{cluster.runs.title(undo)} is suspended" if _is_in_state(cluster, undo, RunState.PAUSED) else ""
+    return (
+        f"{cluster.process_control.describe_run(undo)} is suspended"
+        if _is_in_state(cluster, undo, RunState.PAUSED)
+        else ""
+    )
 
 
 async def _resume_process(cluster: ClusterAccess, undo: Undo) -> None:
@@ -145,25 +151,25 @@ async def _stutter(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     member = cluster.member(fault.target)
     stop_s, run_s = (float(fault.options[name]) / 1000 for name in ("stop_ms", "run_ms"))
     if member.running:
-        await cluster.runs.stutter(cluster.runs.current_run(member), stop_s, run_s)
+        await cluster.process_control.stutter(cluster.process_control.current_run(member), stop_s, run_s)
     return False
 
 
 async def _measure_stutter(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    run = cluster.runs.current_run(cluster.member(fault.target))
-    share = await cluster.runs.stopped_fraction(run)
-    return f"{cluster.runs.title(run)} is suspended {100 * share:.0f} % of the time" if share else ""
+    run = cluster.process_control.current_run(cluster.member(fault.target))
+    share = await cluster.process_control.stopped_fraction(run)
+    return f"{cluster.process_control.describe_run(run)} is suspended {100 * share:.0f} % of the time" if share else ""
 
 
 async def _resume_member(cluster: ClusterAccess, undo: Undo) -> None:
     member = cluster.member(undo["member"])
     if member.running:
-        await _send_signal(cluster, cluster.runs.current_run(member), Operation.RESUME)
+        await _send_signal(cluster, cluster.process_control.current_run(member), Operation.RESUME)
 
 
 async def _is_member_resumed(cluster: ClusterAccess, undo: Undo) -> bool:
     member = cluster.member(undo["member"])
-    return not member.running or not _is_in_state(cluster, cluster.runs.current_run(member), RunState.PAUSED)
+    return not member.running or not _is_in_state(cluster, cluster.process_control.current_run(member), RunState.PAUSED)
 
 
 KINDS = (
@@ -178,7 +184,7 @@ KINDS = (
         effect=measure_kill,
         undo=restart_if_down,
         is_undone=is_member_restored,
-        resources=_resources,
+        resources=_affected_resources,
         hold=_kill_again,
         hold_every_s=0.2,
         is_undone_by_start=True,
@@ -202,7 +208,7 @@ KINDS = (
         effect=_measure_pause,
         undo=_resume_process,
         is_undone=_is_process_resumed,
-        resources=_resources,
+        resources=_affected_resources,
         unavailable=_unavailable_members,
     ),
     FaultKind(
@@ -216,7 +222,7 @@ KINDS = (
         effect=_measure_stutter,
         undo=_resume_member,
         is_undone=_is_member_resumed,
-        resources=_resources,
+        resources=_affected_resources,
         hold=_stutter,
         hold_every_s=0.1,
         effect_within_s=15.0,

@@ -25,7 +25,7 @@ async def check_quorum(cluster: ClusterAccess, kind: FaultKind, fault: Fault) ->
             because = margin.lost.because or margin.short.because
             subject = "PD has" if margin.role is Role.PD else "some regions have"
             raise FaultRefused(f"{subject} already lost quorum ({because})", FORCE_HINT)
-        loss = next((one for one in margin.critical if one.member == name), None)
+        loss = next((member for member in margin.critical if member.member == name), None)
         if loss is not None:
             raise FaultRefused(
                 f"{fault.kind} on {name} would cause {group_name} to lose quorum: {loss.breaks.because}", FORCE_HINT

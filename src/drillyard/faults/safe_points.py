@@ -16,7 +16,7 @@ from drillyard.faults.locks import validate_job_name
 SAFE_POINT = "safe-point"
 
 
-async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
+async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
     from drillyard.clients.garbage_collection import GC_WORKER_SERVICE, timestamp_before
 
     if validate_job_name(fault.target) == GC_WORKER_SERVICE:
@@ -25,7 +25,7 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
         )
     if await _find_safe_point(cluster, {"service": fault.target}):
         raise FaultRefused(f"{fault.target} already has a safe point", "use a different service name")
-    async with cluster.transactions() as client:
+    async with cluster.txn_client() as client:
         at = await timestamp_before(client, float(fault.options["behind_s"]))
     return {"service": fault.target, "at": at, "cluster_id": await cluster.pd.cluster_id()}
 
@@ -34,7 +34,7 @@ async def _update_safe_point(cluster: ClusterAccess, undo: Undo, ttl_s: float) -
     from drillyard.clients.garbage_collection import set_service_safe_point
 
     if cluster.cluster_id == undo["cluster_id"]:
-        async with cluster.transactions() as client:
+        async with cluster.txn_client() as client:
             await set_service_safe_point(client, undo["service"], undo["at"], int(ttl_s))
 
 
@@ -59,7 +59,7 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
     return cluster.cluster_id != undo["cluster_id"] or not await _find_safe_point(cluster, undo)
 
 
-async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
+async def _maintain(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     """Renew the safe point if the service is alive, and return True if the safe point is gone.
 
     Renewing also recreates a deleted safe point, unless garbage collection has already advanced past it.
@@ -77,13 +77,13 @@ KINDS = (
         seen="The action `pd-get /gc/safepoint` lists the service. If the safe point is being renewed, its "
         "`expired_at` time keeps advancing.",
         undone_by="The safe point is deleted. Deleting it yourself also ends the fault, unless the service renews it.",
-        plan=_plan,
+        plan=_plan_undo,
         inject=_inject,
         effect=_measure_effect,
         undo=lambda cluster, undo: _update_safe_point(cluster, undo, 0),
         is_undone=_is_undone,
         resources=lambda cluster, fault: (f"the safe point of {fault.target}",),
-        hold=_hold,
+        hold=_maintain,
         hold_every_s=3.0,
         options=(
             FaultOption(

@@ -9,7 +9,7 @@ from drillyard.model.member import Ability
 MAX_MEASURED_FSYNC_MS = 2000.0  # report the effect once an fsync has taken this long, without waiting for it to finish
 
 
-async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
+async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
     member = cluster.member(fault.target)
     if not member.running or member.paused:
         raise FaultRefused(f"{member.name} is down or paused", "see `drillyard status`")
@@ -18,14 +18,14 @@ async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
 
 async def _apply_fsync_delay(cluster: ClusterAccess, fault: Fault) -> float:
     member = cluster.member(fault.target)
-    return await cluster.disks.delay_syncs(member, float(fault.options["delay_ms"])) if member.running else 0.0
+    return await cluster.disk_control.delay_syncs(member, float(fault.options["delay_ms"])) if member.running else 0.0
 
 
 async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     await _apply_fsync_delay(cluster, fault)
 
 
-async def _hold(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
+async def _maintain(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     await _apply_fsync_delay(cluster, fault)
     return False
 
@@ -41,7 +41,7 @@ async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
-    return await cluster.disks.end_delay(cluster.member(undo["member"]))
+    return await cluster.disk_control.remove_sync_delay(cluster.member(undo["member"]))
 
 
 KINDS = (
@@ -53,13 +53,13 @@ KINDS = (
         "`tikv_raftstore_append_log_duration_seconds` is high and the slow score rises under write load. "
         "When the score reaches 100, PD's `evict-slow-store-scheduler` evicts the store's leaders.",
         undone_by="The delay is removed. Restarting or replacing the member does not end the fault.",
-        plan=_plan,
+        plan=_plan_undo,
         inject=_inject,
         effect=_measure_effect,
         undo=_undo,
         is_undone=_is_undone,
         resources=lambda cluster, fault: (f"the syncs of {fault.target}",),
-        hold=_hold,
+        hold=_maintain,
         needs=frozenset({Ability.SYNC_DELAY}),
         options=(FaultOption("delay_ms", 500.0, "Delay added to each fsync, in milliseconds.", least=1.0),),
     ),

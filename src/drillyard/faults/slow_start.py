@@ -22,15 +22,15 @@ def _control_file(cluster: ClusterAccess, undo: Undo) -> Path:
     return cluster.member(undo["member"]).data_dir / SLOW_START_FILE
 
 
-async def _plan(cluster: ClusterAccess, fault: Fault) -> Undo:
-    return cluster.runs.current_run(require_running_store(cluster, fault))
+async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
+    return cluster.process_control.current_run(require_running_store(cluster, fault))
 
 
 async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     _control_file(cluster, undo).write_text(str(float(fault.options["region_ms"]) / 1000))
     await processes.kill_and_wait(cluster, undo)
     if not cluster.member(fault.target).running:
-        await cluster.runtime.act(cluster.name, fault.target, Operation.START)
+        await cluster.runtime.operate_member(cluster.name, fault.target, Operation.START)
 
 
 async def _is_serving(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
@@ -59,7 +59,7 @@ KINDS = (
         seen='The store is running but not listening on its ports. It logs "create peer" for one region at a time.',
         undone_by="The fault ends by itself once the store is serving. Restarting the store before then repeats the "
         "slow start from the beginning. Healing the fault only speeds up the next start.",
-        plan=_plan,
+        plan=_plan_undo,
         inject=_inject,
         effect=_measure_effect,
         undo=_undo,

@@ -95,17 +95,17 @@ class Verdict:
     @property
     def text(self) -> str:
         """The unmet conditions on one line, or an empty string if the check passed."""
-        return "; ".join(lack.text for lack in self.lacks)
+        return "; ".join(unmet.text for unmet in self.lacks)
 
     @property
     def members(self) -> tuple[str, ...]:
         """The members that keep the check from passing, without duplicates."""
-        return tuple(dict.fromkeys(name for lack in self.lacks for name in lack.members))
+        return tuple(dict.fromkeys(name for unmet in self.lacks for name in unmet.members))
 
     @property
     def is_waiting(self) -> bool:
         """True if the check's probes have not run yet because an earlier check has not passed."""
-        return bool(self.lacks) and not any(lack.is_asked for lack in self.lacks)
+        return bool(self.lacks) and not any(unmet.is_asked for unmet in self.lacks)
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,15 +128,15 @@ class Readiness:
 
 def evaluate_health(observation: Observation) -> Readiness:
     """Evaluate all six health checks."""
-    return Readiness(tuple(evaluate_check(gate, observation) for gate in HealthCheck))
+    return Readiness(tuple(evaluate_check(check, observation) for check in HealthCheck))
 
 
 def evaluate_check(gate: HealthCheck, observation: Observation) -> Verdict:
-    lacks = tuple(sorted(_RULES[gate](observation), key=lambda lack: not lack.is_broken))
-    if not lacks:
+    unmet = tuple(sorted(_RULES[gate](observation), key=lambda unmet: not unmet.is_broken))
+    if not unmet:
         return Verdict(gate, CheckStatus.HOLDS, found=_SUMMARIES[gate](observation))
-    status = CheckStatus.VIOLATED if any(lack.is_broken for lack in lacks) else CheckStatus.UNKNOWN
-    return Verdict(gate, status, lacks)
+    status = CheckStatus.VIOLATED if any(unmet.is_broken for unmet in unmet) else CheckStatus.UNKNOWN
+    return Verdict(gate, status, unmet)
 
 
 WRITES_NOT_TESTED = "writes not tested"
@@ -183,7 +183,7 @@ def _check_processes(observation: Observation) -> Iterable[UnmetCondition]:
 
 
 def _check_pd_quorum(observation: Observation) -> Iterable[UnmetCondition]:
-    members = observation.started.of_role(Role.PD)
+    members = observation.started.members_with_role(Role.PD)
     views: dict[str, ObservedPdMembers] = {}
     for member in members:
         yield from _missing_member_results(observation, member.name, PD_PROBES)
@@ -191,9 +191,9 @@ def _check_pd_quorum(observation: Observation) -> Iterable[UnmetCondition]:
         if view is not None:
             views[member.name] = view
             reading = observation.reading(Probe.PD_MEMBERS, member.name)
-            yield from _attach_reading(reading, _view_problems(observation, member, view))
+            yield from _attach_reading(reading, _pd_view_problems(observation, member, view))
     first = observation.reading(Probe.PD_MEMBERS, next(iter(views), ""))
-    yield from _attach_reading(first, _agreement_problems(views))
+    yield from _attach_reading(first, _pd_disagreements(views))
     for leader, reporter in {view.leader: name for name, view in views.items()}.items():
         if state := describe_if_inactive(observation, leader):
             text = f"{leader} {state}, although {reporter} still reports it as the PD leader"
@@ -205,7 +205,7 @@ def _check_pd_quorum(observation: Observation) -> Iterable[UnmetCondition]:
         yield UnmetCondition("no PD was started")
 
 
-def _view_problems(
+def _pd_view_problems(
     observation: Observation, member: DeployedMember, view: ObservedPdMembers
 ) -> Iterable[UnmetCondition]:
     """Yield the differences between one PD member's view of the cluster and the expected members."""
@@ -215,7 +215,7 @@ def _view_problems(
     elif started.cluster_id is not None and view.cluster_id != started.cluster_id:
         text = f"{name} reports cluster ID {view.cluster_id} instead of {started.cluster_id}: this is a foreign cluster"
         yield UnmetCondition(text, (name,))
-    ours = {pd.name: pd for pd in started.of_role(Role.PD)}
+    ours = {pd.name: pd for pd in started.members_with_role(Role.PD)}
     theirs = {pd.name for pd in view.members}
     if foreign := sorted(theirs - ours.keys()):
         is_ours = started.cluster_id is not None and view.cluster_id == started.cluster_id
@@ -242,7 +242,7 @@ def _view_problems(
         )
 
 
-def _agreement_problems(views: dict[str, ObservedPdMembers]) -> Iterable[UnmetCondition]:
+def _pd_disagreements(views: dict[str, ObservedPdMembers]) -> Iterable[UnmetCondition]:
     """Yield a problem if the PD members disagree about the cluster ID or the leader."""
     clusters = {name: view.cluster_id for name, view in views.items() if view.cluster_id}
     if len(set(clusters.values())) > 1:
@@ -266,7 +266,7 @@ def _own_health_problems(observation: Observation, name: str) -> Iterable[UnmetC
 def _health_list_problems(observation: Observation, name: str) -> Iterable[UnmetCondition]:
     """Yield a problem if any PD member's health list omits the member `name` or marks it unhealthy."""
     against: dict[str, list[str]] = {}
-    for other in observation.started.of_role(Role.PD):
+    for other in observation.started.members_with_role(Role.PD):
         seen = observation.answer(Probe.PD_HEALTH, other.name, ObservedPdHealth)
         healthy = dict(seen.healthy) if seen is not None else {name: True}
         if not healthy.get(name, False):
@@ -299,7 +299,7 @@ def _has_lost_quorum(observation: Observation, pd: str) -> bool:
 
 
 def _check_stores_up(observation: Observation) -> Iterable[UnmetCondition]:
-    members = observation.started.of_role(Role.TIKV)
+    members = observation.started.members_with_role(Role.TIKV)
     reading = observation.cluster_reading(Probe.STORES)
     seen = observation.cluster_answer(Probe.STORES, ObservedStores)
     yield from _missing_cluster_results(observation, (Probe.STORES,))
@@ -364,7 +364,9 @@ def _replica_counts(observation: Observation) -> tuple[int, int]:
     if regions is None or replicas is None or stores is None:
         return 0, 0
     current = observation.store_names()
-    return sum(one.region_count for one in stores.stores if one.store_id in current), regions.count * replicas.count
+    return sum(
+        store.region_count for store in stores.stores if store.store_id in current
+    ), regions.count * replicas.count
 
 
 def _check_replicated(observation: Observation) -> Iterable[UnmetCondition]:
@@ -416,18 +418,18 @@ def _stale_count_problems(observation: Observation) -> Iterable[UnmetCondition]:
     )
     if reading is None or stores is None:
         return
-    for member in observation.started.of_role(Role.TIKV):
+    for member in observation.started.members_with_role(Role.TIKV):
         name, store = member.name, store_at(stores.stores, member.address)
         if store is None or not store.region_count:
             continue
         replicas = f"{_format_region_count(store.region_count)} with a replica on {name}"
         if state := describe_if_inactive(observation, name):
             yield UnmetCondition(f"{replicas}, which {state}", (name,), reading=reading)
-        elif doubt := _describe_store_doubt(observation, name, store, reading.answered_at):
+        elif doubt := _describe_unreliable_store_data(observation, name, store, reading.answered_at):
             yield UnmetCondition(f"{replicas}, which {doubt}", (name,), is_broken=False, reading=reading)
 
 
-def _describe_store_doubt(observation: Observation, name: str, store: ObservedStore, now: float) -> str:
+def _describe_unreliable_store_data(observation: Observation, name: str, store: ObservedStore, now: float) -> str:
     """Return the reason to distrust PD's data about a running store, or an empty string if there is none."""
     status = observation.reading(Probe.STORE_SELF, name)
     if status is not None and not (isinstance(status.answer, SelfReportedHealth) and status.answer.healthy):
@@ -445,7 +447,7 @@ def _replica_problems(observation: Observation) -> Iterable[UnmetCondition]:
     stores, current = observation.cluster_answer(Probe.STORES, ObservedStores), observation.store_names()
     for store in stores.stores if stores is not None else ():
         if store.region_count and store.store_id not in current:
-            name = observation.started.name_at(store.address)
+            name = observation.started.member_name_at(store.address)
             text = f"{_format_region_count(store.region_count)} with a replica on the store that {name} has replaced"
             yield UnmetCondition(text, (name,), reading=observation.cluster_reading(Probe.STORES))
     for link in find_cut_links(observation):
@@ -460,7 +462,7 @@ def _replica_problems(observation: Observation) -> Iterable[UnmetCondition]:
 
 def _space_problems(observation: Observation, stores: ObservedStores) -> Iterable[UnmetCondition]:
     """Yield the stores that are low on space. PD skips them when placing replicas, which can explain missing ones."""
-    names = {member.address: member.name for member in observation.started.of_role(Role.TIKV)}
+    names = {member.address: member.name for member in observation.started.members_with_role(Role.TIKV)}
     for store in stores.stores:
         if store.is_low_on_space:
             name = names.get(store.address, store.address)
@@ -514,10 +516,11 @@ _SUMMARIES: dict[HealthCheck, Callable[[Observation], str]] = {
         f"{_format_full_count(seen.started.members, 'member')} running{_format_restarts(seen)}"
     ),
     HealthCheck.PD_QUORUM: lambda seen: (
-        f"{_format_full_count(seen.started.of_role(Role.PD), 'PD member')} healthy, leader {_pd_leader_name(seen)}"
+        f"{_format_full_count(seen.started.members_with_role(Role.PD), 'PD member')} healthy, leader "
+        f"{_pd_leader_name(seen)}"
     ),
     HealthCheck.TIMESTAMPS: lambda seen: "PD issues increasing timestamps",
-    HealthCheck.STORES_UP: lambda seen: f"{_format_full_count(seen.started.of_role(Role.TIKV), 'store')} Up",
+    HealthCheck.STORES_UP: lambda seen: f"{_format_full_count(seen.started.members_with_role(Role.TIKV), 'store')} Up",
     HealthCheck.REPLICATED: lambda seen: f"every region has {_format_voter_count(seen)} and a leader",
     HealthCheck.DATA_PATH: _data_path_summary,
 }
@@ -578,7 +581,7 @@ def _missing_cluster_results(observation: Observation, probes: Iterable[Probe]) 
 
 def _attach_reading(reading: Reading | None, lacks: Iterable[UnmetCondition]) -> Iterable[UnmetCondition]:
     """Attach `reading` to each condition as its evidence."""
-    return (replace(lack, reading=reading) for lack in lacks)
+    return (replace(unmet, reading=reading) for unmet in lacks)
 
 
 def _group_by_failure(
@@ -611,7 +614,8 @@ def _format_restarts(observation: Observation) -> str:
 def _pd_leader_name(observation: Observation) -> str:
     """Return the PD leader's name. Only call this once the PD members are known to agree."""
     views = (
-        observation.answer(Probe.PD_MEMBERS, pd.name, ObservedPdMembers) for pd in observation.started.of_role(Role.PD)
+        observation.answer(Probe.PD_MEMBERS, pd.name, ObservedPdMembers)
+        for pd in observation.started.members_with_role(Role.PD)
     )
     return next((view.leader for view in views if view is not None), "")
 

@@ -22,7 +22,7 @@ class ExitedMember:
         return self.member.name
 
     @property
-    def end(self) -> Exit:
+    def last_exit(self) -> Exit:
         assert self.member.exit is not None
         return self.member.exit
 

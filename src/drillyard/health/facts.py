@@ -48,23 +48,23 @@ class DiagnosisInput:
 
     @property
     def pds(self) -> tuple[DeployedMember, ...]:
-        return self.observation.started.of_role(Role.PD)
+        return self.observation.started.members_with_role(Role.PD)
 
     @property
     def tikvs(self) -> tuple[DeployedMember, ...]:
-        return self.observation.started.of_role(Role.TIKV)
+        return self.observation.started.members_with_role(Role.TIKV)
 
-    def process(self, name: str) -> DeployedMember:
+    def member_state(self, name: str) -> DeployedMember:
         seen = self.observation.answer(Probe.PROCESS, name, DeployedMember)
         return seen if seen is not None else DeployedMember(name, Role.PD)
 
     def is_active(self, name: str) -> bool:
-        seen = self.process(name)
+        seen = self.member_state(name)
         return seen.running and not seen.paused
 
     def is_gone(self, name: str) -> bool:
         """True if the member has exited or is paused. False if it is still waiting to be started."""
-        return not self.is_active(name) and not self.process(name).is_waiting
+        return not self.is_active(name) and not self.member_state(name).is_waiting
 
     @property
     def is_attached(self) -> bool:
@@ -74,19 +74,19 @@ class DiagnosisInput:
     def is_down(self) -> bool:
         """True if no member is running and `drillyard up` can start the cluster."""
         return not self.is_attached and not any(
-            self.process(member.name).running for member in self.observation.started.members
+            self.member_state(member.name).running for member in self.observation.started.members
         )
 
     @property
     def unexpected_exits(self) -> list[ExitedMember]:
         """The members that exited unexpectedly, earliest first."""
-        return sorted((end for end in self.ends if not end.end.asked), key=lambda end: end.end.at)
+        return sorted((end for end in self.ends if not end.last_exit.asked), key=lambda end: end.last_exit.at)
 
     def uptime_s(self, name: str) -> float:
         """Return the member's uptime in seconds."""
-        return self.observation.at - self.process(name).began_at
+        return self.observation.at - self.member_state(name).began_at
 
-    def failures(self, name: str, probes: Iterable[Probe]) -> list[str]:
+    def probe_errors(self, name: str, probes: Iterable[Probe]) -> list[str]:
         """Return the error messages of the given probes that failed on the member."""
         asked = (self.observation.reading(probe, name) for probe in probes)
         return [reading.failure.text for reading in asked if reading is not None and reading.failure is not None]
@@ -108,5 +108,5 @@ class DiagnosisInput:
     def failing_members(self) -> tuple[str, ...]:
         """Return the members that keep a health check from passing, except those that have not been probed yet."""
         closed = (verdict for verdict in self.readiness.verdicts if verdict.status is not CheckStatus.HOLDS)
-        lacks = (lack for verdict in closed for lack in verdict.lacks if lack.is_asked)
-        return tuple(dict.fromkeys(name for lack in lacks for name in lack.members))
+        unmet = (unmet for verdict in closed for unmet in verdict.lacks if unmet.is_asked)
+        return tuple(dict.fromkeys(name for unmet in unmet for name in unmet.members))

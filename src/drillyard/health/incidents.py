@@ -114,7 +114,7 @@ class OpenIncidents:
         present = {"", *(member.name for member in observation.started.members)}
         cleared = {
             *checked_incident_keys(observation),
-            *(key for key, one in self.incidents.items() if one.finding.member not in present),
+            *(key for key, incident in self.incidents.items() if incident.finding.member not in present),
         }
         incidents: dict[str, Incident] = {}
         opened: list[IncidentEvent] = []
@@ -155,13 +155,13 @@ def collect_findings(observation: Observation) -> Iterable[Finding]:
 def checked_incident_keys(observation: Observation) -> Iterable[str]:
     """Yield the incident keys that this observation was able to check. Those without a finding can be closed."""
     for member in observation.started.members:
-        if observation.answer(_self_probe(member), member.name, SelfReportedHealth) is not None:
+        if observation.answer(_health_probe_for(member), member.name, SelfReportedHealth) is not None:
             yield f"{_down_symptom(member)}/{member.name}"
     if observation.cluster_answer(Probe.TIMESTAMPS, ObservedTimestamps) is not None:
         yield Symptom.PD_UNAVAILABLE
     if observation.cluster_answer(Probe.STORES, ObservedStores) is not None:
         yield Symptom.BLIND
-        for member in observation.started.of_role(Role.TIKV):
+        for member in observation.started.members_with_role(Role.TIKV):
             yield f"{Symptom.LOW_SPACE}/{member.name}"
     if all(observation.cluster_answer(probe, ObservedCount) is not None for probe in REGION_CHECKS):
         yield Symptom.UNDER_REPLICATED
@@ -174,7 +174,7 @@ def _down_symptom(member: DeployedMember) -> Symptom:
     return Symptom.PD_DOWN if member.role is Role.PD else Symptom.STORE_DOWN
 
 
-def _self_probe(member: DeployedMember) -> Probe:
+def _health_probe_for(member: DeployedMember) -> Probe:
     return Probe.PD_SELF if member.role is Role.PD else Probe.STORE_SELF
 
 
@@ -184,7 +184,7 @@ def _member_findings(observation: Observation, member: DeployedMember) -> Iterab
         # Drill files use the same alert text, so that the wording does not reveal which drill is running.
         yield Finding(_down_symptom(member), f"{member.name} is not serving requests", member.name, is_certain=True)
         return
-    asked = observation.reading(_self_probe(member), member.name)
+    asked = observation.reading(_health_probe_for(member), member.name)
     if asked is not None and asked.failure is not None:
         yield Finding(_down_symptom(member), f"{member.name} is not responding", member.name)
 
@@ -201,7 +201,7 @@ def _store_findings(observation: Observation) -> Iterable[Finding]:
         yield Finding(Symptom.BLIND, "cannot get the store list from PD")
         return
     seen = observation.cluster_answer(Probe.STORES, ObservedStores)
-    names = {member.address: member.name for member in observation.started.of_role(Role.TIKV)}
+    names = {member.address: member.name for member in observation.started.members_with_role(Role.TIKV)}
     for store in seen.stores if seen is not None else ():
         name = names.get(store.address, store.address)
         if store.is_low_on_space:

@@ -98,8 +98,8 @@ class Outage:
 
 def compute_region_outage(region_id: int, history: Sequence[Attempt], watch: WatchedChanges) -> Outage:
     """Compute a region's write outage. At least one write must have been acknowledged before the disruption."""
-    one = _compute_outage(region_id, history, watch, _count_lost_writes(history, watch.strike.asked_at))
-    return replace(one, moved=_leader_move_from_pd(region_id, watch) or one.moved)
+    outage = _compute_outage(region_id, history, watch, _count_lost_writes(history, watch.strike.asked_at))
+    return replace(outage, moved=_leader_move_from_pd(region_id, watch) or outage.moved)
 
 
 def compute_timestamp_outage(history: Sequence[Attempt], watch: WatchedChanges) -> Outage:

@@ -67,7 +67,7 @@ def stores_with_unchecked_regions(seen: Observation) -> set[str]:
     stores = seen.cluster_answer(Probe.STORES, ObservedStores)
     if regions is None or regions.is_complete or stores is None:
         return set()
-    return {seen.started.name_at(store.address) for store in stores.stores if store.region_count}
+    return {seen.started.member_name_at(store.address) for store in stores.stores if store.region_count}
 
 
 def spare_voters(seen: Observation) -> int:
@@ -84,7 +84,11 @@ def full_stores(seen: Observation) -> dict[str, str]:
     """
     full = {name: space.text for name, space in seen.answers(Probe.SPACE, ObservedDiskSpace).items() if space.is_full}
     answers = (reading.answer for reading in failed_writes(seen))
-    return full or {one.store: one.reason for one in answers if isinstance(one, ObservedDataPath) and one.is_disk_full}
+    return full or {
+        answer.store: answer.reason
+        for answer in answers
+        if isinstance(answer, ObservedDataPath) and answer.is_disk_full
+    }
 
 
 def blocking_full_stores(seen: Observation) -> dict[str, str]:
@@ -95,7 +99,7 @@ def blocking_full_stores(seen: Observation) -> dict[str, str]:
     if not full:
         return {}
     stores = (seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())).stores
-    leading = {seen.started.name_at(store.address) for store in stores if store.leader_count}
+    leading = {seen.started.member_name_at(store.address) for store in stores if store.leader_count}
     roles = dict.fromkeys(_needed_for_quorum(seen, set(full)), "is needed for a majority")
     roles |= dict.fromkeys(leading, "leads regions")
     return {
@@ -124,4 +128,4 @@ def _needed_for_quorum(seen: Observation, members: set[str]) -> set[str]:
 def failed_writes(seen: Observation) -> list[Reading]:
     """Return the probe writes that were rejected or got no response."""
     writes = seen.readings_for(Probe.DATA_PATH, Probe.LEADER_WRITE)
-    return [one for one in writes if not isinstance(one.answer, ObservedDataPath) or one.answer.reason]
+    return [write for write in writes if not isinstance(write.answer, ObservedDataPath) or write.answer.reason]

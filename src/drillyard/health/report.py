@@ -23,8 +23,8 @@ from drillyard.health.checks import (
     describe_not_running,
 )
 from drillyard.health.survivability import Survivability, compute_survivability
-from drillyard.model.deployment import Deployment, Network, TiFlashStore
-from drillyard.model.deployment import name_option as name_option
+from drillyard.model.deployment import ContainerNetwork, Deployment, TiFlashStore
+from drillyard.model.deployment import format_name_option as format_name_option
 from drillyard.model.member import DeployedMember, Exit
 from drillyard.model.observation import (
     EMULATOR_MARK,
@@ -221,7 +221,7 @@ class Report:
     gates: tuple[HealthCheckRow, ...]
     members: tuple[MemberRow, ...]
     pd_endpoints: tuple[str, ...]
-    network: Network | None = None  # None if the members listen directly on this machine
+    network: ContainerNetwork | None = None  # None if the members listen directly on this machine
     pd_leader: str = ""
     cluster_id: int = 0
     proven: str = ""
@@ -336,9 +336,9 @@ def build_report(
 def health_check_rows(readiness: Readiness, opened: dict[HealthCheck, float]) -> tuple[HealthCheckRow, ...]:
     rows = []
     for verdict in readiness.verdicts:
-        lacks = tuple(lack.text for lack in verdict.lacks)
+        unmet = tuple(unmet.text for unmet in verdict.lacks)
         after_s = opened.get(verdict.gate) if verdict.status is CheckStatus.HOLDS else None
-        row = HealthCheckRow(verdict.gate.value, verdict.status.value, lacks, verdict.members, verdict.found, after_s)
+        row = HealthCheckRow(verdict.gate.value, verdict.status.value, unmet, verdict.members, verdict.found, after_s)
         rows.append(replace(row, is_waiting=verdict.is_waiting))
     return tuple(rows)
 
@@ -419,7 +419,7 @@ def member_versions(observation: Observation) -> dict[str, tuple[str, str]]:
                 found[pd.name] = _kind_from_git_hash(pd.git_hash), pd.version.removeprefix("v")
     stores = observation.cluster_answer(Probe.STORES, ObservedStores)
     by_address = {store.address: store for store in stores.stores} if stores else {}
-    for member in observation.started.of_role(Role.TIKV):
+    for member in observation.started.members_with_role(Role.TIKV):
         store = by_address.get(member.address)
         if store is not None:
             found[member.name] = _kind_from_git_hash(store.git_hash), store.version.removeprefix("v")
@@ -488,6 +488,6 @@ def _kind_from_git_hash(git_hash: str) -> str:
 
 
 def _pd_member_lists(observation: Observation) -> list[ObservedPdMembers]:
-    pds = observation.started.of_role(Role.PD)
+    pds = observation.started.members_with_role(Role.PD)
     views = (observation.answer(Probe.PD_MEMBERS, member.name, ObservedPdMembers) for member in pds)
     return [view for view in views if view is not None]

@@ -182,7 +182,7 @@ class _VoterGroup:
     regions: tuple[int, ...] = ()
     cuts: tuple[Link, ...] = ()
 
-    def with_cuts(self, cuts: Iterable[Link]) -> _VoterGroup:
+    def with_cut_links(self, cuts: Iterable[Link]) -> _VoterGroup:
         """Return a copy that records the cut links between this group's voters, one per pair of members."""
         voters = frozenset[str]().union(*self.halves)
         pairs = {frozenset(link): link for link in sorted(cuts, reverse=True) if voters.issuperset(link)}
@@ -232,9 +232,9 @@ def _apply_doubts(margin: FailureTolerance, doubts: Iterable[str]) -> FailureTol
 
 def _probe_errors(observation: Observation, members: Collection[str], *probes: Probe) -> list[str]:
     return [
-        _describe_probe_error(one)
-        for one in observation.readings_for(*probes)
-        if one.failure is not None and one.member in members
+        _describe_probe_error(reading)
+        for reading in observation.readings_for(*probes)
+        if reading.failure is not None and reading.member in members
     ]
 
 
@@ -296,7 +296,7 @@ def _pd_tolerance(observation: Observation) -> FailureTolerance:
     voters = _pd_voters(observation)
     if not voters:
         return FailureTolerance(Role.PD, None, unknown=("no PD was started",))
-    processes = {name: _unusable_process(observation, name) for name in voters}
+    processes = {name: _process_unusable_reason(observation, name) for name in voters}
     unusable = {name: process for name, process in processes.items() if process is not None}
     own = {name: observation.answer(Probe.PD_SELF, name, SelfReportedHealth) for name in voters if name not in unusable}
     has_quorum = any(health is not None and health.healthy for health in own.values())
@@ -315,13 +315,13 @@ def _pd_tolerance(observation: Observation) -> FailureTolerance:
         reasons = (f"{NO_PD_ANSWERS} ({reasons[0]})",)
     cuts = find_cut_links(observation)
     from_stores = [describe_cut_link(link) for link in cuts if link[0] not in voters and link[1] in hoped]
-    margin = _compute_tolerance(Role.PD, [group.with_cuts(cuts)], hoped, reasons)
+    margin = _compute_tolerance(Role.PD, [group.with_cut_links(cuts)], hoped, reasons)
     return _apply_doubts(margin, [*from_stores, *_probe_errors(observation, hoped, Probe.LINKS)])
 
 
 def _pd_voters(observation: Observation) -> tuple[str, ...]:
     """Return the names of the PD voters, preferring the leader's list, then a follower's, then the started members."""
-    started = [member.name for member in observation.started.of_role(Role.PD)]
+    started = [member.name for member in observation.started.members_with_role(Role.PD)]
     views = [(name, observation.answer(Probe.PD_MEMBERS, name, ObservedPdMembers)) for name in started]
     lists = [(view.leader != name, view.members) for name, view in views if view is not None and view.members]
     if not lists:
@@ -329,7 +329,7 @@ def _pd_voters(observation: Observation) -> tuple[str, ...]:
     return tuple(member.name for member in min(lists, key=lambda one: one[0])[1])
 
 
-def _unusable_process(observation: Observation, name: str) -> _UnusableReason | None:
+def _process_unusable_reason(observation: Observation, name: str) -> _UnusableReason | None:
     """Return DOWN or PAUSED according to the member's process, or None if it is running or its state is unknown."""
     process = observation.answer(Probe.PROCESS, name, DeployedMember)
     if process is not None and not process.running:
@@ -369,23 +369,24 @@ def _tikv_tolerance(observation: Observation) -> FailureTolerance:
         return FailureTolerance(Role.TIKV, None, unknown=("PD has no regions yet",))
     stores = _assess_stores(observation, listed.answer, listed.answered_at)
     unknown = [
-        _describe_probe_error(observation.reading(Probe.STORE_SELF, one.name))
-        or f"cannot tell whether {one.name} is running"
-        for one in stores.values()
-        if not one.is_known
+        _describe_probe_error(observation.reading(Probe.STORE_SELF, store.name))
+        or f"cannot tell whether {store.name} is running"
+        for store in stores.values()
+        if not store.is_known
     ]
     leaderless = [region.region_id for region in regions.regions if not region.leader_store]
     if leaderless:
         unknown.append(
             f"the current PD leader has received no heartbeat from {_format_regions(len(leaderless), leaderless)}"
         )
-    there = [one.name for one in stores.values() if one.unusable is None]
+    there = [store.name for store in stores.values() if store.unusable is None]
     cuts = find_cut_links(observation)
     groups = [
-        group.with_cuts(cuts) for group in _group_regions(regions.regions, stores, find_lagging_followers(observation))
+        group.with_cut_links(cuts)
+        for group in _group_regions(regions.regions, stores, find_lagging_followers(observation))
     ]
     voters = {name for group in groups for half in group.halves for name in half}
-    running = {name for name in voters if _unusable_process(observation, name) is None}
+    running = {name for name in voters if _process_unusable_reason(observation, name) is None}
     margin = _compute_tolerance(Role.TIKV, groups, there, tuple(unknown))
     if not regions.is_complete:
         margin = _adjust_for_unchecked_regions(margin, observation, stores.values())
@@ -403,11 +404,15 @@ def _adjust_for_unchecked_regions(
     counters show no missing or lagging replicas.
     """
     holders = stores_with_unchecked_regions(observation)
-    away = [one for one in stores if one.unusable is _UnusableReason.REPLACED or (one.unusable and one.name in holders)]
+    away = [
+        store
+        for store in stores
+        if store.unusable is _UnusableReason.REPLACED or (store.unusable and store.name in holders)
+    ]
     checks = [observation.cluster_answer(check, ObservedCount) for check in REGION_CHECKS]
     is_plain = (
         all(check is not None and not check.count for check in checks)
-        and all(one.is_known for one in stores)
+        and all(store.is_known for store in stores)
         and not (
             has_too_few_replicas(observation) or find_cut_links(observation) or find_lagging_followers(observation)
         )
@@ -424,7 +429,11 @@ def _find_service_risks(observation: Observation, stores: Collection[str]) -> It
     """Yield reasons why a failure could interrupt clients even if these stores keep every quorum."""
     yield from (f"{name} has no space left" for name in full_stores(observation) if name in stores)
     yield from _probe_errors(observation, stores, Probe.STORE_SELF, Probe.LINKS, Probe.PROGRESS, Probe.SPACE)
-    yield from (f"a probe write to {one.member} failed" for one in failed_writes(observation) if one.member in stores)
+    yield from (
+        f"a probe write to {reading.member} failed"
+        for reading in failed_writes(observation)
+        if reading.member in stores
+    )
     yield from (describe_cut_link(link) for link in find_cut_links(observation) if link[0] in stores)
     for name, links in observation.answers(Probe.LINKS, ObservedLinks).items():
         yield from (f"the link from {name} to {other} is slow" for other in links.slow if other in stores)
@@ -446,7 +455,7 @@ def _assess_stores(observation: Observation, listed: ObservedStores, at: float) 
 
 
 def _is_pd_silent(observation: Observation) -> bool:
-    views = (observation.reading(Probe.PD_MEMBERS, pd.name) for pd in observation.started.of_role(Role.PD))
+    views = (observation.reading(Probe.PD_MEMBERS, pd.name) for pd in observation.started.members_with_role(Role.PD))
     return all(view is None or view.answer is None for view in views)
 
 
@@ -455,7 +464,7 @@ def _assess_store(observation: Observation, store: ObservedStore, at: float) -> 
     started = observation.started
     name = next((member.name for member in started.members if member.address == store.address), None)
     process = observation.answer(Probe.PROCESS, name or "", DeployedMember)
-    unusable = _unusable_process(observation, name or "")
+    unusable = _process_unusable_reason(observation, name or "")
     if unusable is None and store.state not in SERVING:
         unusable = _UnusableReason.NOT_UP
     since = process.began_at if process is not None else 0.0

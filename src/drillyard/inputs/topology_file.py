@@ -16,12 +16,12 @@ from drillyard.inputs.limits import MAX_PROBLEMS, MAX_SETTINGS, MAX_TABLES, BadI
 from drillyard.model.topology import Member, Profile, Purpose, Role, Topology, TopologyError, TopologyProblem, flatten
 
 
-def _kebab(name: str) -> str:
+def _to_kebab_case(name: str) -> str:
     return name.replace("_", "-")
 
 
 class _Table(BaseModel):
-    model_config = ConfigDict(extra="forbid", alias_generator=_kebab)
+    model_config = ConfigDict(extra="forbid", alias_generator=_to_kebab_case)
 
 
 class _MemberTable(_Table):
@@ -40,7 +40,7 @@ class _TikvTable(_MemberTable):
     status_port: StrictInt | None = None
 
 
-class _File(_Table):
+class _TopologyFile(_Table):
     profile: Literal["laptop", "upstream"] | None = None
     host: str = "127.0.0.1"
     pd: StrictInt | list[_PdTable] = Field(default=3)
@@ -59,7 +59,7 @@ def parse_topology(text: str, source: str = "topology file", usual: Profile = Pr
     except BadInput as error:
         raise TopologyError([TopologyProblem(source, error.problem, error.fix or "fix that line")]) from error
     try:
-        file = _File.model_validate(raw)
+        file = _TopologyFile.model_validate(raw)
     except ValidationError as error:
         raise TopologyError([_to_problem(one) for one in _relevant_errors(error)[:MAX_PROBLEMS]]) from error
     # Validate the member counts before building the members.
@@ -68,7 +68,7 @@ def parse_topology(text: str, source: str = "topology file", usual: Profile = Pr
     return Topology(tuple(members), usual if file.profile is None else Profile(file.profile))
 
 
-def _build_members(file: _File, role: Role) -> list[Member]:
+def _build_members(file: _TopologyFile, role: Role) -> list[Member]:
     tables = file.pd if role is Role.PD else file.tikv
     shared = flatten(file.pd_config if role is Role.PD else file.tikv_config)
     if len(shared) > MAX_SETTINGS:
@@ -109,8 +109,8 @@ def _to_problem(error: dict[str, Any]) -> TopologyProblem:
     where = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).lstrip(".")
     if error["type"] == "extra_forbidden":
         tables: dict[str, type[_Table]] = {"pd": _PdTable, "tikv": _TikvTable}
-        table = tables.get(str(path[0]), _File) if len(path) > 1 else _File
-        known = [_kebab(name) for name in table.model_fields]
+        table = tables.get(str(path[0]), _TopologyFile) if len(path) > 1 else _TopologyFile
+        known = [_to_kebab_case(name) for name in table.model_fields]
         near = difflib.get_close_matches(str(path[-1]), known, 1)
         return TopologyProblem(
             where, "unknown key", f"did you mean {near[0]}?" if near else f"valid keys: {', '.join(known)}"

@@ -25,7 +25,7 @@ from inspect_ai.tool import ToolDef, ToolError, ToolParams
 from inspect_ai.util import store
 
 from drillyard import __version__
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.campaigns import process
 from drillyard.campaigns.records import (
     RESULT,
@@ -215,7 +215,7 @@ def grade() -> Scorer:
 
 
 def _save_tape(drill: str, tape: str) -> Path:
-    path = create_tape_file(tapes_directory(Scope.of().home), drill)
+    path = create_tape_file(tapes_directory(OperationContext.for_home().home), drill)
     path.write_text(tape, encoding="utf-8")
     return path
 

@@ -26,7 +26,7 @@ from drillyard.errors import NoSuchDeployment, RuntimeRefusal
 from drillyard.health.report import NullListener, Problem, Report, ReportOutcome
 from drillyard.inputs.quantities import parse_timeout
 from drillyard.integrations.pytest_report import FailureReport, report_failed_start, report_failed_test
-from drillyard.model.deployment import name_option
+from drillyard.model.deployment import format_name_option
 from drillyard.model.topology import TopologyError
 
 REFUSALS = (RuntimeRefusal, TopologyError)
@@ -48,7 +48,7 @@ class FixtureClusters:
             words = "was removed because the program that started it had been killed"
             note(f"{gone.deployment} {words}{_evidence_suffix(gone.evidence)}")
 
-    def shared(self, test: str, options: Mapping[str, Any]) -> SyncCluster:
+    def get_shared_cluster(self, test: str, options: Mapping[str, Any]) -> SyncCluster:
         """Return the session's shared cluster, reset to an empty and healthy state."""
         if self._shared is not None:
             why = self._reset(self._shared, test) if self._shared.options == options else "other options"
@@ -60,7 +60,7 @@ class FixtureClusters:
         return self._shared.cluster
 
     @contextmanager
-    def fresh(self, test: str, options: Mapping[str, Any]) -> Iterator[SyncCluster]:
+    def start_fresh_cluster(self, test: str, options: Mapping[str, Any]) -> Iterator[SyncCluster]:
         begun = self._start(test, options)
         self._in_use[begun.cluster] = time.time()
         try:
@@ -134,15 +134,15 @@ class FixtureClusters:
         name = begun.cluster.name
         try:
             if self._keep:
-                option = name_option(name)
+                option = format_name_option(name)
                 self._note(f"{name} is kept: `drillyard status{option}`, `drillyard down --delete-data{option}`")
             else:
-                self._down(begun.cluster)
+                self._remove_cluster(begun.cluster)
         finally:
             with contextlib.suppress(RuntimeRefusal):
                 begun.context.__exit__(None, None, None)
 
-    def _down(self, cluster: SyncCluster) -> None:
+    def _remove_cluster(self, cluster: SyncCluster) -> None:
         try:
             down = cluster.down(delete_data=True)
         except NoSuchDeployment:  # the test has already removed it

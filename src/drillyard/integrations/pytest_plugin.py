@@ -37,15 +37,17 @@ def _ini_name(name: str) -> str:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("drillyard", "TiKV clusters for tests (drillyard)")
-    for one in WANTED:
-        flag = f"--{_ini_name(one.name).replace('_', '-')}"
-        if one.metavar is None:
-            group.addoption(flag, dest=_ini_name(one.name), action="store_true", default=None, help=one.about)
-            parser.addini(_ini_name(one.name), one.about, type="bool", default=False)
+    for option in WANTED:
+        flag = f"--{_ini_name(option.name).replace('_', '-')}"
+        if option.metavar is None:
+            group.addoption(flag, dest=_ini_name(option.name), action="store_true", default=None, help=option.about)
+            parser.addini(_ini_name(option.name), option.about, type="bool", default=False)
             continue
-        type_ = str if one.is_duration else one.type
-        group.addoption(flag, dest=_ini_name(one.name), type=type_, default=None, metavar=one.metavar, help=one.about)
-        parser.addini(_ini_name(one.name), one.about, default="")
+        type_ = str if option.is_duration else option.type
+        group.addoption(
+            flag, dest=_ini_name(option.name), type=type_, default=None, metavar=option.metavar, help=option.about
+        )
+        parser.addini(_ini_name(option.name), option.about, default="")
     group.addoption("--drillyard-keep", dest="drillyard_keep", action="store_true", default=None, help=KEEP_HELP)
     parser.addini("drillyard_keep", KEEP_HELP, type="bool", default=False)
 
@@ -58,18 +60,18 @@ def pytest_configure(config: pytest.Config) -> None:
 def _read_options(config: pytest.Config) -> dict[str, Any]:
     """Return the cluster options that the user has set, keyed by `ClusterOptions` field."""
     found: dict[str, Any] = {}
-    for one in WANTED:
-        name = one.name
+    for option in WANTED:
+        name = option.name
         asked = config.getoption(_ini_name(name))
         text = config.getini(_ini_name(name))
-        if one.is_duration and (asked is not None or text):
+        if option.is_duration and (asked is not None or text):
             asked = _parse_timeout(text if asked is None else asked, _ini_name(name))
         elif asked is None and text:
             try:
-                asked = one.type(text)
+                asked = option.type(text)
             except ValueError:
                 raise pytest.UsageError(f"{_ini_name(name)} = {text!r}: give a whole number") from None
-            if one.is_file and config.inipath is not None and (name == "topology" or os.sep in text):
+            if option.is_file and config.inipath is not None and (name == "topology" or os.sep in text):
                 asked = str(config.inipath.parent / text)
         if asked is not None:
             found[name] = asked
@@ -109,7 +111,7 @@ def tikv_cluster(
     request: pytest.FixtureRequest, _drillyard_clusters: FixtureClusters, tikv_cluster_options: dict[str, Any]
 ) -> SyncCluster:
     """A healthy, empty cluster. It is started once per session (or xdist worker) and reset before each test."""
-    return _drillyard_clusters.shared(request.node.nodeid, tikv_cluster_options)
+    return _drillyard_clusters.get_shared_cluster(request.node.nodeid, tikv_cluster_options)
 
 
 @pytest.fixture
@@ -117,7 +119,7 @@ def fresh_tikv_cluster(
     request: pytest.FixtureRequest, _drillyard_clusters: FixtureClusters, tikv_cluster_options: dict[str, Any]
 ) -> Iterator[SyncCluster]:
     """A new cluster for this test only. It is removed with its data afterwards."""
-    with _drillyard_clusters.fresh(request.node.nodeid, tikv_cluster_options) as cluster:
+    with _drillyard_clusters.start_fresh_cluster(request.node.nodeid, tikv_cluster_options) as cluster:
         yield cluster
 
 

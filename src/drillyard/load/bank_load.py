@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from drillyard.clients.api_versions import negotiate_transactions
+from drillyard.clients.api_versions import detect_txn_key_prefix
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.region_requests import RetryBackoff
 from drillyard.clients.tikv import NO_TRANSACTIONS, AttemptResult
@@ -20,7 +20,7 @@ from drillyard.load import bank, history
 from drillyard.load.bank import OPENING_BALANCE, account_key, balance_of, from_bytes, pack_account_value, to_bytes
 from drillyard.load.data_check import LoadVerdict
 from drillyard.load.distributions import LoadRandom
-from drillyard.load.history import History
+from drillyard.load.history import HistoryWriter
 from drillyard.load.operations import LoadOperationKind, OperationGenerator
 from drillyard.load.pacing import OperationResult
 from drillyard.load.properties import BadPlan, WorkloadProperties
@@ -36,7 +36,7 @@ class BankLoad:
         client: TxnClient,
         core: WorkloadProperties,
         chance: LoadRandom,
-        log: History,
+        log: HistoryWriter,
         timeout_s: float,
         clock: Clock = CLOCK,
     ) -> None:
@@ -63,7 +63,7 @@ class BankLoad:
 
     async def connect(self, until: float) -> None:
         try:
-            prefix = await negotiate_transactions(self._client.requests, account_key(self._properties.table, 0), until)
+            prefix = await detect_txn_key_prefix(self._client.requests, account_key(self._properties.table, 0), until)
         except CallFailed as failure:
             if failure.kind != NO_TRANSACTIONS:
                 raise
@@ -201,4 +201,4 @@ class BankLoad:
 
     @staticmethod
     def check_history(path: Path) -> LoadVerdict:
-        return bank.check_history(history.entries(path))
+        return bank.check_history(history.read_entries(path))

@@ -10,7 +10,7 @@ from drillyard.clients.calls import CallFailed
 
 
 @dataclass(slots=True)
-class _Counts:
+class _AddressStats:
     """RPC statistics for one address. The durations cover successful calls only."""
 
     succeeded: int = 0
@@ -20,9 +20,9 @@ class _Counts:
     why: str = ""  # error message from the latest failure
 
 
-class CallCounts:
+class RpcStats:
     def __init__(self) -> None:
-        self._counts: dict[str, _Counts] = defaultdict(_Counts)
+        self._counts: dict[str, _AddressStats] = defaultdict(_AddressStats)
 
     def add(self, address: str, took_s: float, failure: CallFailed | None) -> None:
         counts = self._counts[address]

@@ -54,7 +54,7 @@ def check_history(path: Path) -> LoadVerdict:
     if not wrong:
         return LoadVerdict()
     suspects: dict[int, list[Entry]] = {key: [] for key in wrong}
-    for entry in history.entries(path):
+    for entry in history.read_entries(path):
         if entry[3] in suspects:
             suspects[entry[3]].append(entry)
     lost = {key: _count_lost_writes(entries) for key, entries in suspects.items()}
@@ -71,7 +71,7 @@ def _find_non_linearizable_keys(path: Path) -> list[int]:
     wrong: list[int] = []
     for part in range(parts):
         registers = RegisterChecker()
-        for entry in history.entries(path):
+        for entry in history.read_entries(path):
             if parts == 1 or entry[3] % parts == part:
                 registers.add(entry)
         wrong += registers.non_linearizable_keys()

@@ -98,7 +98,7 @@ class LoadStatsReader:
         self._offsets: dict[Path, int] = {}
         self._lines: dict[Path, list[Mapping[str, Any]]] = {}
 
-    def seconds(self) -> tuple[LoadSecond, ...]:
+    def per_second_stats(self) -> tuple[LoadSecond, ...]:
         since = self._clock.now() - self._since_s
         for path in self._folder.glob(self._files):
             self._read_new_lines(path, since)

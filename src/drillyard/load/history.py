@@ -37,11 +37,11 @@ COMMITTED, UNDETERMINED, PART_READ, PART_WRITTEN = b"t", b"v", b"r", b"w"
 Entry = tuple[bytes, int, int, int, int]
 
 
-class HistoryLost(Exception):
+class HistoryWriteFailed(Exception):
     """Writing to the history file failed."""
 
 
-class History:
+class HistoryWriter:
     """Writes a history file. All times are in seconds on the same clock as `began`, the load's start time."""
 
     def __init__(self, path: Path, about: Mapping[str, Any], began: float) -> None:
@@ -64,7 +64,7 @@ class History:
             self._file.write(self._block)
             self._file.flush()
         except OSError as error:
-            raise HistoryLost(f"the history file {self.path} cannot be written: {error.strerror}") from error
+            raise HistoryWriteFailed(f"the history file {self.path} cannot be written: {error.strerror}") from error
         self._block.clear()
 
     def close(self) -> None:
@@ -73,7 +73,7 @@ class History:
             self._file.close()
 
 
-def about(path: Path) -> dict[str, Any]:
+def read_header(path: Path) -> dict[str, Any]:
     """Return the load description from a history file's header. Raises ValueError if it is not a history file."""
     with path.open("rb") as file:
         if file.readline() != MAGIC:
@@ -82,7 +82,7 @@ def about(path: Path) -> dict[str, Any]:
         return found
 
 
-def entries(path: Path) -> Iterator[Entry]:
+def read_entries(path: Path) -> Iterator[Entry]:
     """Yield the entries of a history file in order, ignoring a truncated entry at the end."""
     with path.open("rb") as file:
         file.readline()

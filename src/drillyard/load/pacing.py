@@ -106,7 +106,7 @@ class LoadPacer:
     ) -> None:
         left = self.operations or math.inf
 
-        async def client() -> None:
+        async def run_client() -> None:
             nonlocal left
             while left > 0 and not is_over():
                 left -= 1
@@ -115,7 +115,7 @@ class LoadPacer:
 
         async with asyncio.TaskGroup() as group:
             for _ in range(self.clients or min(DEFAULT_CLIENTS, self.most_at_once)):
-                group.create_task(client())
+                group.create_task(run_client())
 
     async def _run_open_loop(
         self, one: Callable[[], Awaitable[OperationResult]], tally: LoadStats, is_over: Callable[[], bool]
@@ -124,7 +124,7 @@ class LoadPacer:
         room = asyncio.Semaphore(most)
         began, number = tally.clock.monotonic(), 0
 
-        async def operation(intended: float) -> None:
+        async def run_operation(intended: float) -> None:
             try:
                 tally.add(await one(), tally.clock.monotonic() - intended)
             finally:
@@ -138,5 +138,5 @@ class LoadPacer:
                     await asyncio.sleep(min(ahead, 0.1))
                     continue
                 await room.acquire()
-                group.create_task(operation(intended))
+                group.create_task(run_operation(intended))
                 number += 1

@@ -34,9 +34,9 @@ from typing import Any, Protocol
 
 from drillyard.clients.calls import CallFailed
 from drillyard.inputs.quantities import parse_timeout
-from drillyard.load.call_counts import CallCounts
+from drillyard.load.call_counts import RpcStats
 from drillyard.load.data_check import LoadVerdict
-from drillyard.load.history import History, HistoryLost
+from drillyard.load.history import HistoryWriteFailed, HistoryWriter
 from drillyard.load.pacing import MAX_IN_FLIGHT, LoadPacer, LoadStats, OperationResult
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BANK, BadPlan, WorkloadProperties
@@ -134,7 +134,7 @@ class LoadRunner:
         self._report = report
         self._each_second = each_second
         self._stats = LoadStats(report)
-        self._store_calls, self._timestamp_calls = CallCounts(), CallCounts()
+        self._store_calls, self._timestamp_calls = RpcStats(), RpcStats()
         self._is_counting = False
         self._stop_requests = 0
         self._prepare_task: asyncio.Task[None] | None = None
@@ -144,7 +144,7 @@ class LoadRunner:
         code = 0
         try:
             code = await self._run(ignored)
-        except* HistoryLost as group:  # several concurrent operations can raise this error
+        except* HistoryWriteFailed as group:  # several concurrent operations can raise this error
             lost: BaseException = group
             while isinstance(lost, BaseExceptionGroup):
                 lost = lost.exceptions[0]
@@ -155,7 +155,9 @@ class LoadRunner:
         loop = asyncio.get_running_loop()
         self._report({"kind": "started", "at": CLOCK.now()})
         try:
-            log = History(self._history_path(), {"at": CLOCK.now(), "plan": asdict(self._plan)}, CLOCK.monotonic())
+            log = HistoryWriter(
+                self._history_path(), {"at": CLOCK.now(), "plan": asdict(self._plan)}, CLOCK.monotonic()
+            )
         except OSError as error:
             return _report_rejection(self._report, f"the history file cannot be written: {error}")
         seconds = loop.create_task(self._report_every_second(log))
@@ -192,7 +194,7 @@ class LoadRunner:
         )
         return NOTHING_LOST if verdict.is_good else LOST
 
-    def _create_workload(self, log: History) -> Workload:
+    def _create_workload(self, log: HistoryWriter) -> Workload:
         """Create the plan's workload, importing only the modules that it needs."""
         chance = random.Random(self._plan.seed)  # noqa: S311 (a load, not a secret)
         if self._plan.workload == BANK:
@@ -252,7 +254,7 @@ class LoadRunner:
         if self._stop_requests > 1 and self._final_read_task is not None:
             self._final_read_task.cancel()
 
-    async def _report_every_second(self, log: History) -> None:
+    async def _report_every_second(self, log: HistoryWriter) -> None:
         began, number = CLOCK.monotonic(), 0
         while True:
             number += 1
@@ -293,7 +295,7 @@ class LoadRunner:
 
 
 def _report_rejection(report: Report, why: str, problems: Iterable[TopologyProblem] = ()) -> int:
-    report({"kind": "refused", "at": CLOCK.now(), "problems": [asdict(each) for each in problems], "why": why})
+    report({"kind": "refused", "at": CLOCK.now(), "problems": [asdict(problem) for problem in problems], "why": why})
     return REFUSED
 
 

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
 from pathlib import Path
 
-from drillyard.clients.api_versions import negotiate_raw
+from drillyard.clients.api_versions import detect_raw_key_codec
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.raw_keys import RawKeyCodec
 from drillyard.clients.region_requests import (
@@ -30,7 +30,7 @@ from drillyard.clients.tikv import KEY_TOO_LARGE, AttemptResult, classify_error_
 from drillyard.load import data_check, history
 from drillyard.load.data_check import LoadVerdict
 from drillyard.load.distributions import LoadRandom, fnv64
-from drillyard.load.history import History
+from drillyard.load.history import HistoryWriter
 from drillyard.load.operations import LoadOperationKind, OperationGenerator
 from drillyard.load.pacing import OperationResult
 from drillyard.load.properties import BadPlan, WorkloadProperties
@@ -52,7 +52,7 @@ class YcsbLoad:
         core: WorkloadProperties,
         chance: LoadRandom,
         run: int,
-        log: History,
+        log: HistoryWriter,
         timeout_s: float,
         clock: Clock = CLOCK,
     ) -> None:
@@ -77,7 +77,7 @@ class YcsbLoad:
         self._requests.reconnect(address)
 
     async def connect(self, until: float) -> None:
-        self._keys = await negotiate_raw(self._requests, self._records.key_range[0], until)
+        self._keys = await detect_raw_key_codec(self._requests, self._records.key_range[0], until)
 
     def _key(self, name: int) -> bytes:
         return self._keys.to_wire(self._records.key(name))
@@ -127,7 +127,11 @@ class YcsbLoad:
                 written, "raw_batch_put", request_for, self._deadline(), RequestEffect.WRITE
             )
             failure = next(
-                (RequestMaybeApplied(classify_error_text(each.error), each.error) for each in answers if each.error),
+                (
+                    RequestMaybeApplied(classify_error_text(answer.error), answer.error)
+                    for answer in answers
+                    if answer.error
+                ),
                 None,
             )
         except (RequestNotApplied, RequestMaybeApplied) as failed:  # the write may have succeeded in some regions
@@ -162,14 +166,14 @@ class YcsbLoad:
         """Call `work` concurrently on batches of records. The first failure cancels the remaining batches."""
         left, at_once = iter(names), self._properties.fitting(REQUEST_BYTES, RECORDS_PER_BATCH)
 
-        async def client() -> None:
+        async def run_worker() -> None:
             while part := list(islice(left, at_once)):
                 await work(part)
 
         try:
             async with asyncio.TaskGroup() as group:
                 for _ in range(self._properties.fitting(BULK_BYTES_IN_FLIGHT, BULK_CLIENTS)):
-                    group.create_task(client())
+                    group.create_task(run_worker())
         except ExceptionGroup as failures:
             raise failures.exceptions[0] from None
 

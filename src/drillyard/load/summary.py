@@ -43,7 +43,9 @@ def summarise_load(load: LoadProgress, names: Mapping[str, str], now: float) -> 
             if _filter_by_kind(periods[number], "second")
         ],
         "interruptions": _find_interruptions(_filter_by_kind(lines, "second"), now)[-MAX_LISTED:],
-        "latest_errors": [{"ago_s": round(now - one["at"]), "key": one["key"], "error": one["why"]} for one in errors],
+        "latest_errors": [
+            {"ago_s": round(now - error["at"]), "key": error["key"], "error": error["why"]} for error in errors
+        ],
     }
 
 
@@ -58,10 +60,10 @@ def _filter_by_kind(lines: Lines, kind: str) -> Lines:
 
 def _summarise_operations(lines: Lines) -> dict[str, Any]:
     seconds = _filter_by_kind(lines, "second")
-    served = [one for one in seconds if one["operations"]]
+    served = [second for second in seconds if second["operations"]]
     return {
-        "succeeded": sum(one["operations"] for one in seconds),
-        "failed": sum(one["failed"] for one in seconds),
+        "succeeded": sum(second["operations"] for second in seconds),
+        "failed": sum(second["failed"] for second in seconds),
         "p50_ms": round(statistics.median(one["p50_ms"] for one in served), 1) if served else None,
         "worst_p99_ms": round(max(one["p99_ms"] for one in served), 1) if served else None,
     }
@@ -95,17 +97,17 @@ def _group_calls_by_member(lines: Lines, service: str, names: Mapping[str, str])
 
 
 def _sum_call_counts(parts: Lines) -> dict[str, Any]:
-    succeeded, failures = sum(one["succeeded"] for one in parts), Counter[str]()
-    for one in parts:
-        failures.update({_KINDS.get(kind, kind): count for kind, count in one["failures"].items()})
+    succeeded, failures = sum(part["succeeded"] for part in parts), Counter[str]()
+    for part in parts:
+        failures.update({_KINDS.get(kind, kind): count for kind, count in part["failures"].items()})
     found = {
         "succeeded": succeeded,
         "failed": failures.total(),
-        "mean_ms": round(1000 * sum(one["total_s"] for one in parts) / succeeded, 1) if succeeded else None,
-        "max_ms": round(1000 * max(one["longest_s"] for one in parts), 1) if succeeded else None,
+        "mean_ms": round(1000 * sum(part["total_s"] for part in parts) / succeeded, 1) if succeeded else None,
+        "max_ms": round(1000 * max(part["longest_s"] for part in parts), 1) if succeeded else None,
     }
     if failures:
-        found |= {"failures": dict(failures), "latest_error": [one["why"] for one in parts if one["why"]][-1]}
+        found |= {"failures": dict(failures), "latest_error": [part["why"] for part in parts if part["why"]][-1]}
     return found
 
 

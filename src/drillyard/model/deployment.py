@@ -20,14 +20,14 @@ BELONGS_TO_TIDB = "the cluster belongs to TiDB"
 TIDB_UNKNOWN = "PD's etcd did not answer, so the cluster may belong to TiDB"
 
 
-def name_option(name: str) -> str:
+def format_name_option(name: str) -> str:
     """Return " --name NAME" for use in a suggested command, or "" for the default cluster."""
     return "" if name == DEFAULT_NAME else f" --name {name}"
 
 
 def removal_command(name: str) -> str:
     """Return the command that stops the cluster and deletes its data, in backticks."""
-    return f"`drillyard down --delete-data{name_option(name)}`"
+    return f"`drillyard down --delete-data{format_name_option(name)}`"
 
 
 class Operation(StrEnum):
@@ -69,7 +69,7 @@ class MemberEvent:
 
 
 @dataclass(frozen=True, slots=True)
-class Network:
+class ContainerNetwork:
     """A cluster's container network, as seen from this machine."""
 
     name: str
@@ -108,7 +108,7 @@ class Deployment:
     keeper_pid: int | None  # None if no keeper is running
     started_at: float | None
     is_stopping: bool = False  # a shutdown is in progress, even if the command that requested it has exited
-    network: Network | None = None  # None if the members run directly on this machine
+    network: ContainerNetwork | None = None  # None if the members run directly on this machine
     release: str | None = None  # the keeper's Drillyard release; empty if unknown, None if there is no keeper
     is_adopted: bool = False  # the cluster was started by another tool
     can_start_members: bool = True  # False if members can only be started together, by starting the whole cluster
@@ -154,7 +154,7 @@ class Deployment:
                 return member
         raise NoSuchMember(self.name, name, tuple(m.name for m in self.members))
 
-    def of_role(self, role: Role) -> tuple[DeployedMember, ...]:
+    def members_with_role(self, role: Role) -> tuple[DeployedMember, ...]:
         return tuple(member for member in self.members if member.role is role)
 
 

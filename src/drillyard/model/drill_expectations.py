@@ -38,7 +38,7 @@ class TrueCause:
 
 
 @dataclass(frozen=True, slots=True)
-class Objective:
+class ServiceObjective:
     """The service level objective.
 
     A request is slow if it exceeds both `slow_ms` and `slower_by` x the healthy p95.
@@ -52,7 +52,7 @@ class Objective:
 
 
 @dataclass(frozen=True, slots=True)
-class Goal:
+class GoalState:
     ready: bool = False  # all health checks must pass
     state: dict[str, str] = field(default_factory=dict)  # state key -> condition that must hold at the end
     always: dict[str, str] = field(default_factory=dict)  # conditions that must hold throughout the incident
@@ -75,8 +75,8 @@ class AllowedChanges:
 class GradingCriteria:
     truth: tuple[TrueCause, ...] = ()
     closings: tuple[Resolution, ...] = ()  # the accepted resolutions; empty if no resolution is required
-    objective: Objective = Objective()
-    goal: Goal = field(default_factory=Goal)
+    objective: ServiceObjective = ServiceObjective()
+    goal: GoalState = field(default_factory=GoalState)
     allowed: AllowedChanges = AllowedChanges()
     grading: GradingMode = GradingMode.FULL
     evidence: str = ""  # human-readable explanation of how to find the cause

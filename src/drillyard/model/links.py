@@ -40,7 +40,7 @@ class LinkStats:
     lost: int = 0
 
     @classmethod
-    def total(cls, parts: Iterable[Mapping[str, float]]) -> LinkStats:
+    def aggregate(cls, parts: Iterable[Mapping[str, float]]) -> LinkStats:
         """Aggregate several measurements, each given as a mapping with this class's field names."""
         listed = list(parts)
         packets, lost = (int(sum(part[name] for part in listed)) for name in ("packets", "lost"))

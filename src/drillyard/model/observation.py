@@ -67,11 +67,11 @@ class ExpectedCluster:
     may_write: bool = True  # if False, the data path probe only reads
     why_not_written: str = ""  # why writes are skipped, if the reason is not a missing permission
 
-    def name_at(self, address: str) -> str:
+    def member_name_at(self, address: str) -> str:
         """Return the name of the member at a client address, or the address itself if no known member has it."""
         return next((member.name for member in self.members if member.address == address), address)
 
-    def of_role(self, role: Role) -> tuple[DeployedMember, ...]:
+    def members_with_role(self, role: Role) -> tuple[DeployedMember, ...]:
         return tuple(member for member in self.members if member.role is role)
 
 
@@ -166,7 +166,7 @@ def store_at(stores: Iterable[ObservedStore], address: str) -> ObservedStore | N
     After `replace`, PD also lists the old store at that address until its replicas have been rebuilt. Store IDs only
     increase, so the current store has the highest ID.
     """
-    return max((one for one in stores if one.address == address), key=lambda one: one.store_id, default=None)
+    return max((store for store in stores if store.address == address), key=lambda one: one.store_id, default=None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -378,15 +378,17 @@ class Observation:
 
     def answers(self, probe: Probe, kind: type[AnswerT]) -> dict[str, AnswerT]:
         """Return the successful responses to a probe, keyed by member name."""
-        return {one.member: one.answer for one in self.readings_for(probe) if isinstance(one.answer, kind)}
+        return {
+            reading.member: reading.answer for reading in self.readings_for(probe) if isinstance(reading.answer, kind)
+        }
 
     def store_names(self) -> dict[int, str]:
         """Map store IDs to member names, omitting stores that have been replaced."""
         stores = (self.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())).stores
-        current = {one.address: one.store_id for one in sorted(stores, key=lambda one: one.store_id)}
+        current = {store.address: store.store_id for store in sorted(stores, key=lambda one: one.store_id)}
         names = {member.address: member.name for member in reversed(self.started.members)}
-        kept = (one for one in stores if current[one.address] == one.store_id)
-        return {one.store_id: names.get(one.address, one.address) for one in kept}
+        kept = (store for store in stores if current[store.address] == store.store_id)
+        return {store.store_id: names.get(store.address, store.address) for store in kept}
 
     def with_readings(self, more: Iterable[Reading]) -> Observation:
         """Return a copy of this observation with additional readings."""

@@ -36,20 +36,20 @@ class ClusterSize:
                 role.value, f"cannot have {wanted} {role.title} members", f"give a number from 1 to {MAX_MEMBERS}"
             )
             for role in Role
-            if (wanted := self.of(role)) is not None and not 1 <= wanted <= MAX_MEMBERS
+            if (wanted := self.count_for(role)) is not None and not 1 <= wanted <= MAX_MEMBERS
         ]
         if self.pd is None and self.tikv is None:
             problems.append(TopologyProblem("size", "no size was given", "add `--tikv N` or `--pd N`"))
         if problems:
             raise TopologyError(problems)
 
-    def of(self, role: Role) -> int | None:
+    def count_for(self, role: Role) -> int | None:
         return self.pd if role is Role.PD else self.tikv
 
     @property
-    def options(self) -> str:
+    def as_cli_options(self) -> str:
         """This size as command-line options, such as " --pd 3 --tikv 5"."""
-        return "".join(f" --{role.value} {self.of(role)}" for role in Role if self.of(role) is not None)
+        return "".join(f" --{role.value} {self.count_for(role)}" for role in Role if self.count_for(role) is not None)
 
 
 def add_members(topology: Topology, role: Role, wanted: int) -> Topology:

@@ -260,8 +260,10 @@ class Topology:
         _, step = PREFERRED_PORTS[Role.PD, Purpose.CLIENT]
         ports = {pd.name: first + step * at for at, pd in enumerate(self.of_role(Role.PD)[:count])}
         members = tuple(
-            replace(one, ports={**one.ports, Purpose.CLIENT: ports[one.name]}) if one.name in ports else one
-            for one in self.members
+            replace(member, ports={**member.ports, Purpose.CLIENT: ports[member.name]})
+            if member.name in ports
+            else member
+            for member in self.members
         )
         return replace(self, members=members)
 

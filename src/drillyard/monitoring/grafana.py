@@ -56,7 +56,7 @@ def build_dashboard(panels: Sequence[Panel]) -> Json:
         "time": {"from": "now-15m", "to": "now"},
         "graphTooltip": 1,  # share the crosshair between panels
         "templating": {"list": [_data_source_variable(), _cluster_variable()]},
-        "annotations": {"list": [_build_annotation(each) for each in ANNOTATIONS]},
+        "annotations": {"list": [_build_annotation(annotation) for annotation in ANNOTATIONS]},
         "panels": [_build_panel(number, panel) for number, panel in enumerate(panels)],
     }
 

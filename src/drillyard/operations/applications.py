@@ -20,15 +20,15 @@ from drillyard.load.summary import MINUTES, job_summary, summarise_load
 
 async def list_jobs(cluster: ClusterAccess) -> list[dict[str, Any]]:
     deployment, cluster_id = await cluster.refresh(), cluster.cluster_id
-    names = {one.address: one.name for one in deployment.members}
+    names = {member.address: member.name for member in deployment.members}
     loads = await asyncio.to_thread(feed.read_loads, feed.loads_dir(cluster.home), cluster.name, cluster_id)
     now = cluster.clock.now()
     found = [summary for load in loads if (summary := summarise_load(load, names, now))]
     if ledgers.exists(cluster.home):
         with ledgers.opened(cluster.home) as ledger:
             entries = ledger.faults_since(cluster.name, now - 60 * MINUTES)
-        locking = (one for one in entries if one.intent.kind in (BATCH, LOCK_LEFT) and one.since is not None)
-        found += [_job_from_fault(one, now) for one in locking if one.intent.undo["cluster_id"] == cluster_id]
+        locking = (entry for entry in entries if entry.intent.kind in (BATCH, LOCK_LEFT) and entry.since is not None)
+        found += [_job_from_fault(entry, now) for entry in locking if entry.intent.undo["cluster_id"] == cluster_id]
     return found
 
 

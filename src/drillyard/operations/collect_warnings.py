@@ -17,15 +17,15 @@ from drillyard.health.causes.cause import Cause
 from drillyard.health.causes.exit_diagnosis import find_rejected_store_id
 from drillyard.health.causes.warning_rules import (
     OLD_TRANSACTION_S,
-    Survey,
     SurveyedStore,
     SurveyedTransaction,
+    WarningRuleInput,
     find_warnings,
 )
 from drillyard.health.exits import ExitedMember
 from drillyard.health.metric_scrapes import metric_values, parse_samples
 from drillyard.inputs.documents import dotted_items
-from drillyard.model.deployment import TidbPresence, name_option
+from drillyard.model.deployment import TidbPresence, format_name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import store_at
 from drillyard.model.topology import Role
@@ -46,11 +46,11 @@ async def collect_warnings(cluster: ClusterAccess) -> tuple[Cause, ...]:
     The result is empty during a trial, while PD is unavailable, or if the members are reachable only through a relay.
     """
     deployment = await cluster.refresh()
-    is_hidden = is_in_trial(deployment.directory) or not any(pd.running for pd in deployment.of_role(Role.PD))
+    is_hidden = is_in_trial(deployment.directory) or not any(pd.running for pd in deployment.members_with_role(Role.PD))
     if is_hidden or await cluster.connect_without_relay() is None:
         return ()
     await cluster.connect()
-    pd, stores = cluster.pd, deployment.of_role(Role.TIKV)
+    pd, stores = cluster.pd, deployment.members_with_role(Role.TIKV)
     asked: dict[str, Awaitable[Any]] = {
         "stores": pd.read_from_any_member("/stores"),
         "config": pd.read_from_any_member("/config"),
@@ -59,11 +59,11 @@ async def collect_warnings(cluster: ClusterAccess) -> tuple[Cause, ...]:
         "schedulers": pd.schedulers(),
         "transactions": _find_old_transactions(cluster),
         "refused": _find_rejected_stores(cluster),
-        **{check: pd.region_check(check, 0) for check in CHECKS},
+        **{check: pd.count_regions_in_check(check, 0) for check in CHECKS},
         **{
-            one.name: _fetch_metrics(cluster, one)
-            for one in stores[:MAX_SCRAPED_MEMBERS]
-            if one.running and not one.paused
+            member.name: _fetch_metrics(cluster, member)
+            for member in stores[:MAX_SCRAPED_MEMBERS]
+            if member.running and not member.paused
         },
     }
     found = dict(zip(asked, await asyncio.gather(*map(_result_or_none, asked.values())), strict=True))
@@ -89,12 +89,12 @@ async def _find_old_transactions(cluster: ClusterAccess) -> tuple[SurveyedTransa
     unavailable.
     """
     deployment = cluster.deployment
-    is_whole = all(one.running and not one.paused for one in deployment.members)
+    is_whole = all(member.running and not member.paused for member in deployment.members)
     if deployment.is_attached or not is_whole or await cluster.pd.region_count() > MAX_LOCK_SCAN_REGIONS:
         return ()
     from drillyard.clients.old_locks import find_old_locks
 
-    async with cluster.transactions(QUERY_TIMEOUT_S) as client:
+    async with cluster.txn_client(QUERY_TIMEOUT_S) as client:
         locks = await find_old_locks(client, OLD_TRANSACTION_S)
         now_ms = physical_ms(await client.timestamps.get(client.new_deadline()))
     ttls: dict[int, list[float]] = defaultdict(list)
@@ -109,7 +109,7 @@ async def _find_rejected_stores(cluster: ClusterAccess) -> dict[str, str]:
     Each store's name maps to another non-empty data directory of the same member, or to "" if there is none.
     """
     deployment, found = cluster.deployment, {}
-    for store in deployment.of_role(Role.TIKV):
+    for store in deployment.members_with_role(Role.TIKV):
         if store.running or not store.files or store.exit is None or store.exit.asked:
             continue
         if find_rejected_store_id(ExitedMember(store, (await fetch_log_tails(cluster, store, 0.0)).lines)) is not None:
@@ -124,11 +124,11 @@ def _level0_files(page: str) -> int:
     return int(max((value for series, value in levels if 'level="0"' in series), default=0))
 
 
-def _build_survey(cluster: ClusterAccess, found: dict[str, Any]) -> Survey:
+def _build_survey(cluster: ClusterAccess, found: dict[str, Any]) -> WarningRuleInput:
     entries = {bodies.parse_store(entry): entry for entry in (found["stores"] or {}).get("stores") or ()}
     evicted = {one.store_id for one in found["schedulers"] or () if one.name == EVICTION}
     stores = []
-    for member in cluster.deployment.of_role(Role.TIKV):
+    for member in cluster.deployment.members_with_role(Role.TIKV):
         if (store := store_at(entries, member.address)) is not None:
             meta, status = entries[store]["store"], entries[store]["status"]
             stores.append(
@@ -149,15 +149,19 @@ def _build_survey(cluster: ClusterAccess, found: dict[str, Any]) -> Survey:
     missing, down, small = (found[check].count if found[check] else 0 for check in CHECKS)
     gc, now = found["gc"], cluster.clock.now()
     services = (one for one in (gc or {}).get("service_gc_safe_points") or () if one["service_id"] != "gc_worker")
-    return Survey(
+    return WarningRuleInput(
         tuple(stores),
         dict(dotted_items(found["config"] or {})),
         max(missing, down),
         small,
         tuple((one["id"], one.get("written_bytes", 0)) for one in (found["written"] or {}).get("regions") or ()),
         gc and bool(gc["gc_safe_point"]),
-        {one["service_id"]: now - physical_ms(one["safe_point"]) / 1000 for one in services if one["expired_at"] > now},
-        name_option(cluster.name),
+        {
+            service["service_id"]: now - physical_ms(service["safe_point"]) / 1000
+            for service in services
+            if service["expired_at"] > now
+        },
+        format_name_option(cluster.name),
         found["transactions"] or (),
         found["refused"] or {},
         cluster.deployment.tidb is TidbPresence.PRESENT,

@@ -27,7 +27,7 @@ from drillyard.health.report import (
     format_time_of_day,
     member_state_name,
 )
-from drillyard.model.deployment import Deployment, LogTail, name_option
+from drillyard.model.deployment import Deployment, LogTail, format_name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Probe, Reading
 from drillyard.runtimes.trial_lock import is_in_trial
@@ -50,11 +50,11 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
         None if is_secret else _diagnose_cause(picture, pace, {name: tail.lines for name, tail in log_tails.items()})
     )
     culprit = _find_culprit(picture, verdict, cause, ending)
-    tail = log_tails[culprit.name].last if culprit is not None else LogTail("", ())
+    tail = log_tails[culprit.name].last_nonempty if culprit is not None else LogTail("", ())
     unmet = tuple(lack.text for lack in verdict.lacks)
     # If the last running member has just crashed, report the crash instead of saying that the cluster is down.
     is_down = ending is ReportOutcome.NOT_READY and not any(
-        one.running or one.is_attached for one in deployment.members
+        member.running or member.is_attached for member in deployment.members
     )
     waited = f" after {picture.elapsed_s:.1f} s" if pace.waited_s and ending is ReportOutcome.NOT_READY else ""
     why = cause.text if cause is not None and cause.name != UNKNOWN else unmet[0]
@@ -104,7 +104,7 @@ def format_member_states(deployment: Deployment) -> str:
 
 def _diagnose_cause(picture: ClusterStatus, pace: WaitTiming, words: Mapping[str, tuple[str, ...]]) -> Cause | None:
     deployment, since = picture.deployment, picture.observation.started.since or 0.0
-    option = name_option(deployment.name)
+    option = format_name_option(deployment.name)
     ended = tuple(
         ExitedMember(member, words[member.name], option)
         for member in deployment.members
@@ -174,7 +174,7 @@ class MemberLogTails:
         return tuple(line for tail in self.tails for line in tail.lines)
 
     @property
-    def last(self) -> LogTail:
+    def last_nonempty(self) -> LogTail:
         return next((tail for tail in reversed(self.tails) if tail.lines), self.tails[-1])
 
 
@@ -206,7 +206,7 @@ def _format_cluster_down(deployment: Deployment) -> str:
 
 def _format_failed_reading(verdict: Verdict) -> str:
     """Format the first probe reading that shows why the health check did not pass."""
-    reading = next((lack.reading for lack in verdict.lacks if lack.reading is not None), None)
+    reading = next((unmet.reading for unmet in verdict.lacks if unmet.reading is not None), None)
     return _format_reading(reading) if reading is not None else ""
 
 
@@ -221,7 +221,7 @@ def _format_reading(reading: Reading) -> str:
 
 
 def _suggest_command(deployment: Deployment, culprit: DeployedMember | None) -> str:
-    option = name_option(deployment.name)
+    option = format_name_option(deployment.name)
     if culprit is None or culprit.is_attached:
         return f"drillyard verify --wait{option}"
     if culprit.running and culprit.paused:

@@ -21,7 +21,7 @@ def hosts_down(cluster: ClusterAccess) -> tuple[str, ...]:
     return tuple(fault.target for fault in faults_in_effect(cluster) if fault.kind == HOST_DOWN)
 
 
-def check_host(cluster: ClusterAccess, member: str) -> None:
+def require_host_reachable(cluster: ClusterAccess, member: str) -> None:
     """Check that a member's host is accessible.
 
     Raises NotSupported for an attached cluster, and WrongState if the host is down.
@@ -43,4 +43,7 @@ def memory_limit_of(cluster: ClusterAccess, member: str) -> int | None:
         return None
     with ledgers.opened(cluster.home) as ledger:
         intents = [entry.intent for entry in ledger.open_faults(cluster.name)]
-    return next((one.undo["limit_bytes"] for one in intents if (one.kind, one.target) == (MEMORY_LIMIT, member)), None)
+    return next(
+        (intent.undo["limit_bytes"] for intent in intents if (intent.kind, intent.target) == (MEMORY_LIMIT, member)),
+        None,
+    )

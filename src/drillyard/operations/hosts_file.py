@@ -15,7 +15,7 @@ from pathlib import Path
 
 from drillyard.access import ClusterAccess
 from drillyard.errors import Misuse, NotSupported, RuntimeRefusal, WrongState
-from drillyard.model.deployment import name_option
+from drillyard.model.deployment import format_name_option
 from drillyard.operations import status
 from drillyard.system import locks
 
@@ -31,7 +31,7 @@ def format_block(directory: Path, hosts: Mapping[str, str]) -> str:
     return "\n".join([f"{BEGIN} {directory}", *lines, END, ""])
 
 
-def without_blocks(text: str, directory: Path | None = None) -> str:
+def remove_marked_blocks(text: str, directory: Path | None = None) -> str:
     """Remove the marked blocks from `text`. If `directory` is given, remove only that deployment's blocks."""
     kept: list[str] = []
     is_inside = False
@@ -58,7 +58,7 @@ async def write(cluster: ClusterAccess, path: Path) -> None:
     name, connection = cluster.name, await status.connection(cluster)
     standing, network = connection.standing, connection.standing.network
     if not standing.is_up:
-        raise WrongState(f"cluster {name!r} is down", f"`drillyard up{name_option(name)}`")
+        raise WrongState(f"cluster {name!r} is down", f"`drillyard up{format_name_option(name)}`")
     if network is None:
         raise NotSupported(f"the members of {name!r} run directly on this machine", "connect to them by address")
     if not connection.is_reachable and not network.is_forwarded:
@@ -113,5 +113,5 @@ def _update_file(path: Path, block: str, directory: Path | None = None) -> None:
 
 
 def _replace_block(text: str, block: str, directory: Path | None) -> str:
-    rest = without_blocks(text, directory)
+    rest = remove_marked_blocks(text, directory)
     return f"{rest}\n{block}" if block and rest and not rest.endswith("\n") else f"{rest}{block}"

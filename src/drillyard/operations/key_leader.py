@@ -7,10 +7,10 @@ answer is the store that serves the read.
 from __future__ import annotations
 
 from drillyard.access import ClusterAccess
-from drillyard.clients.api_versions import negotiate_transactions
+from drillyard.clients.api_versions import detect_txn_key_prefix
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import Misuse, NotServed
-from drillyard.model.deployment import name_option
+from drillyard.model.deployment import format_name_option
 from drillyard.system.waiting import Deadline, poll_until
 from drillyard.wire import kvrpcpb
 
@@ -37,14 +37,14 @@ async def find_leader(cluster: ClusterAccess, key: bytes, timeout_s: float, *, t
 
     leader = await poll_until(attempt, Deadline.after(cluster.clock, timeout_s))
     if leader is None:
-        fix = f"run `drillyard verify{name_option(cluster.name)}` to find the cause"
+        fix = f"run `drillyard verify{format_name_option(cluster.name)}` to find the cause"
         raise NotServed(f"found no leader for the key within {timeout_s:g} s: {reason}", fix)
     return leader
 
 
 async def _read_raw(cluster: ClusterAccess, key: bytes) -> str:
     """Read a RawKV key, and return the address of the store that served it."""
-    async with cluster.raw(REQUEST_TIMEOUT_S) as client:
+    async with cluster.raw_client(REQUEST_TIMEOUT_S) as client:
         result = await client.get(key)
     if not result.is_ok:
         raise CallFailed(result.kind, result.reason)
@@ -53,8 +53,8 @@ async def _read_raw(cluster: ClusterAccess, key: bytes) -> str:
 
 async def _read_transactional(cluster: ClusterAccess, key: bytes) -> str:
     """Read a transactional key, and return the address of the store that served it."""
-    async with cluster.transactions(REQUEST_TIMEOUT_S) as client:
-        key = await negotiate_transactions(client.requests, key, client.new_deadline()) + key
+    async with cluster.txn_client(REQUEST_TIMEOUT_S) as client:
+        key = await detect_txn_key_prefix(client.requests, key, client.new_deadline()) + key
         # No lock can block a read at the oldest timestamp.
         await client.requests.send(key, "get", kvrpcpb.GetRequest(key=key, version=1), client.new_deadline())
         return (await client.requests.find_route(key)).address

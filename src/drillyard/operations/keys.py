@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from drillyard.access import ClusterAccess
 from drillyard.errors import Misuse, NotServed
-from drillyard.model.deployment import name_option
+from drillyard.model.deployment import format_name_option
 from drillyard.model.observation import AttemptResult
 from drillyard.system.waiting import Deadline, poll_until
 
@@ -32,7 +32,7 @@ async def get(cluster: ClusterAccess, key: bytes) -> bytes | None:
 
 async def put(cluster: ClusterAccess, key: bytes, value: bytes) -> None:
     await cluster.refresh()
-    await cluster.check_raw_writes()
+    await cluster.require_raw_write_permission()
     await _request_with_retries(cluster, "written", lambda client: client.put(key, value))
 
 
@@ -56,7 +56,7 @@ async def _request_with_retries(
 
     await cluster.require_running()
     patience = Deadline.after(cluster.clock, RETRY_TIMEOUT_S)
-    async with cluster.raw(CALL_TIMEOUT_S) as client:
+    async with cluster.raw_client(CALL_TIMEOUT_S) as client:
 
         async def attempt() -> CallResult | None:
             outcome = await ask(client)
@@ -69,5 +69,6 @@ async def _request_with_retries(
         return outcome
     problem = f"could not be {what}" if outcome.result is AttemptResult.FAILED else f"may or may not have been {what}"
     raise NotServed(
-        f"the data {problem}: {outcome.reason}", f"run `drillyard verify{name_option(cluster.name)}` to find the cause"
+        f"the data {problem}: {outcome.reason}",
+        f"run `drillyard verify{format_name_option(cluster.name)}` to find the cause",
     )

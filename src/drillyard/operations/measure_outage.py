@@ -27,13 +27,13 @@ from drillyard.errors import Misuse, RuntimeRefusal, WrongState
 from drillyard.health import outage
 from drillyard.health.outage import Disruption, Outage, WatchedChanges
 from drillyard.health.report import MemberRow, Problem, ReportOutcome, member_rows
-from drillyard.model.deployment import Deployment, Operation, name_option
+from drillyard.model.deployment import Deployment, Operation, format_name_option
 from drillyard.model.observation import Attempt, AttemptResult, PdChange, PdChangeKind
 from drillyard.model.topology import Role
-from drillyard.operations.host_status import check_host
+from drillyard.operations.host_status import require_host_reachable
 from drillyard.operations.operate import operate
 from drillyard.runtimes.contract import TIMEOUT_S
-from drillyard.runtimes.release_check import check_start
+from drillyard.runtimes.release_check import check_release_before_start
 from drillyard.system import environment
 from drillyard.system.waiting import Deadline, poll_until, run_shielded
 
@@ -110,35 +110,35 @@ class OutageReport:
     def trouble(self) -> Problem | None:
         if self.ending is ReportOutcome.OK:
             return None
-        lost = sum(one.lost or 0 for one in self.regions)
+        lost = sum(region.lost or 0 for region in self.regions)
         fallen = (self.timestamps.lost or 0) if self.timestamps is not None else 0
         away = [service_name(one) for one in self.outages if not one.is_served]
-        lacks = []
+        unmet = []
         if lost:
-            lacks.append(f"{lost} acknowledged {'write was' if lost == 1 else 'writes were'} lost")
+            unmet.append(f"{lost} acknowledged {'write was' if lost == 1 else 'writes were'} lost")
         if fallen:
-            lacks.append(f"{fallen} {'timestamp' if fallen == 1 else 'timestamps'} went backwards")
+            unmet.append(f"{fallen} {'timestamp' if fallen == 1 else 'timestamps'} went backwards")
         if away:
-            lacks.append(f"service did not stabilise within {self.order.timeout_s:g} s: {_abbreviate_names(away)}")
-        next_command = f"drillyard verify{name_option(self.order.deployment)}"
-        return Problem(self.ending, lacks[0], lacks=tuple(lacks), next_command=next_command)
+            unmet.append(f"service did not stabilise within {self.order.timeout_s:g} s: {_abbreviate_names(away)}")
+        next_command = f"drillyard verify{format_name_option(self.order.deployment)}"
+        return Problem(self.ending, unmet[0], lacks=tuple(unmet), next_command=next_command)
 
 
 async def measure(cluster: ClusterAccess, order: OutageRequest) -> OutageReport:
     """Run the operation and report the outage. Raises RuntimeRefusal if the cluster is already unavailable."""
     order.check()
     deployment = await cluster.refresh()
-    check_host(cluster, deployment.member(order.member).name)
+    require_host_reachable(cluster, deployment.member(order.member).name)
     if not deployment.is_up:
-        raise WrongState(f"{order.deployment} is down", f"`drillyard up{name_option(order.deployment)}`")
+        raise WrongState(f"{order.deployment} is down", f"`drillyard up{format_name_option(order.deployment)}`")
     if order.operation is Operation.RESTART:
-        check_start(deployment, order.member)
+        check_release_before_start(deployment, order.member)
     async with AsyncExitStack() as opened:
         measurement = await _prepare_measurement(cluster, order, deployment, opened)
         try:
             await measurement.warm_up()
             await measurement.run_operation()
-            await measurement.watch()
+            await measurement.wait_until_stable()
             await run_shielded(measurement.finish())
         except BaseException as error:
             await run_shielded(measurement.finish())
@@ -164,16 +164,16 @@ async def _prepare_measurement(
         return base + cluster.clock.monotonic()
 
     await cluster.connect()
-    pds = {member.name: member.addresses["client"] for member in deployment.of_role(Role.PD)}
-    names = {member.addresses["client"]: member.name for member in deployment.of_role(Role.TIKV)}
-    pd = PdWatch(pds, names, now, cluster.dial)
+    pds = {member.name: member.addresses["client"] for member in deployment.members_with_role(Role.PD)}
+    names = {member.addresses["client"]: member.name for member in deployment.members_with_role(Role.TIKV)}
+    pd = PdWatch(pds, names, now, cluster.resolve_address)
     opened.callback(pd.close)
-    stores = StoreChannels(ATTEMPT_S, cluster.dial)
+    stores = StoreChannels(ATTEMPT_S, cluster.resolve_address)
     opened.callback(stores.close)
-    cleaner = RawClient(list(pds.values()), timeout_s=ATTEMPT_S, dial=cluster.dial)
+    cleaner = RawClient(list(pds.values()), timeout_s=ATTEMPT_S, dial=cluster.resolve_address)
     opened.callback(cleaner.close)
     try:
-        await pd.begin()
+        await pd.fetch_initial_state()
         found, count = await pd.regions(MAX_SCANNED_REGIONS)
     except CallFailed as failed:
         raise _unavailable_error(order, f"PD did not list the regions: {failed.text}") from failed
@@ -183,7 +183,7 @@ async def _prepare_measurement(
     regions = _create_region_writers(stage, found)
     is_pd = deployment.member(order.member).role is Role.PD
     timestamps = TimestampReader(pd, now, pace_s) if is_pd else None
-    tools = _Context(cluster, pd, cleaner, now)
+    tools = _MeasurementContext(cluster, pd, cleaner, now)
     return _Measurement(tools, order, _OutageClients(tuple(regions), timestamps, pace_s, count - len(regions)))
 
 
@@ -201,14 +201,14 @@ def _create_region_writers(
 
 
 def _unavailable_error(order: OutageRequest, why: str) -> RuntimeRefusal:
-    fix = f"run `drillyard verify{name_option(order.deployment)}` to find the cause, or omit --measure"
+    fix = f"run `drillyard verify{format_name_option(order.deployment)}` to find the cause, or omit --measure"
     return RuntimeRefusal(
         f"{order.member} was not {PAST_TENSE[order.operation]}, because requests are already failing ({why})", fix
     )
 
 
 @dataclass(frozen=True, slots=True)
-class _Context:
+class _MeasurementContext:
     cluster: ClusterAccess
     pd: PdWatch
     cleaner: RawClient
@@ -235,7 +235,7 @@ class _Measurement:
     Its steps run in the order defined below, but `finish` may be called at any time.
     """
 
-    def __init__(self, tools: _Context, order: OutageRequest, clients: _OutageClients) -> None:
+    def __init__(self, tools: _MeasurementContext, order: OutageRequest, clients: _OutageClients) -> None:
         self._context = tools
         self._request = order
         self._outage_clients = clients
@@ -255,12 +255,12 @@ class _Measurement:
         self._clients = [asyncio.create_task(client.run()) for client in self._outage_clients.all]
         self._pd = asyncio.create_task(self._context.pd.poll_forever(self._outage_clients.regions))
 
-        async def check() -> bool | None:
+        async def is_warmed_up() -> bool | None:
             self._raise_task_errors()
             return not self._clients_warming_up() or None
 
         if not await poll_until(
-            check, Deadline.after(self._context.cluster.clock, min(WARM_S, self._request.timeout_s))
+            is_warmed_up, Deadline.after(self._context.cluster.clock, min(WARM_S, self._request.timeout_s))
         ):
             raise _unavailable_error(self._request, f"unavailable: {_abbreviate_names(self._clients_warming_up())}")
         self._notify(
@@ -279,7 +279,7 @@ class _Measurement:
         self._notify(f"{order.member} was {PAST_TENSE[order.operation]}", order.member)
         await cluster.refresh()
 
-    async def watch(self) -> None:
+    async def wait_until_stable(self) -> None:
         """Wait until service is stable or the timeout expires.
 
         With `watch_s`, also wait for PD to detect the failure.
@@ -287,7 +287,7 @@ class _Measurement:
         longest_s = max(self._request.timeout_s, self._request.watch_s)
         began = self._context.cluster.clock.monotonic()
 
-        async def check() -> bool | None:
+        async def is_stable() -> bool | None:
             self._raise_task_errors()
             self._report_changes()
             elapsed_s = self._context.cluster.clock.monotonic() - began
@@ -295,7 +295,7 @@ class _Measurement:
                 return elapsed_s >= self._request.timeout_s or None
             return elapsed_s >= self._request.watch_s or self._has_pd_noticed() or None
 
-        await poll_until(check, Deadline.after(self._context.cluster.clock, longest_s))
+        await poll_until(is_stable, Deadline.after(self._context.cluster.clock, longest_s))
         self._until = self._context.now()
 
     async def finish(self) -> None:
@@ -306,7 +306,7 @@ class _Measurement:
             return
         served = {client for client in self._outage_clients.all if self._is_steady(client)}
         for client in self._outage_clients.all:
-            client.end()
+            client.request_stop()
         if self._clients:
             await asyncio.wait(self._clients, timeout=ATTEMPT_S + ROUND_S)
         self._until = self._until or self._context.now()
@@ -319,23 +319,27 @@ class _Measurement:
             *(client.final_read_back(FINISH_S) for client in self._outage_clients.all if client in served)
         )
         written = [client for client in self._outage_clients.regions if client.history]
-        deletions = (self._delete(one, key, FINISH_S if one in served else 0.0) for one in written for key in one.keys)
+        deletions = (
+            self._delete_probe_key(one, key, FINISH_S if one in served else 0.0) for one in written for key in one.keys
+        )
         left = await asyncio.gather(*deletions)
         self._keys_left = tuple(key for key in left if key is not None)
         deployment = await self._context.cluster.refresh()
         self._row = next(row for row in member_rows(deployment) if row.name == self._request.member)
 
-    async def _delete(self, writer: RegionWriter, key: bytes, patience_s: float) -> bytes | None:
+    async def _delete_probe_key(self, writer: RegionWriter, key: bytes, patience_s: float) -> bytes | None:
         """Delete a probe key, retrying for up to `patience_s`. Return the key on failure, otherwise None.
 
         The writer's last known store is tried before any lookup in PD, because the operation may have taken PD down.
         """
 
-        async def check() -> bool | None:
+        async def try_delete() -> bool | None:
             return await writer.delete(key) or (await self._context.cleaner.delete(key)).is_ok or None
 
         clock = self._context.cluster.clock
-        is_deleted = await poll_until(check, Deadline.after(clock, patience_s)) if patience_s else await check()
+        is_deleted = (
+            await poll_until(try_delete, Deadline.after(clock, patience_s)) if patience_s else await try_delete()
+        )
         return None if is_deleted else key
 
     # ---- Results ----
@@ -346,15 +350,16 @@ class _Measurement:
         assert self._row is not None
         changes = tuple(self._context.pd.changes)
         role = Role.PD if self._outage_clients.timestamps is not None else Role.TIKV
-        strike = Disruption(self._request.member, role, self._requested_at, self._done_at)
-        watch = WatchedChanges(strike, changes, self._until)
+        disruption = Disruption(self._request.member, role, self._requested_at, self._done_at)
+        watch = WatchedChanges(disruption, changes, self._until)
         timestamps = self._outage_clients.timestamps
         return OutageReport(
             order=self._request,
-            strike=strike,
+            strike=disruption,
             row=self._row,
             regions=tuple(
-                outage.compute_region_outage(one.region_id, one.history, watch) for one in self._outage_clients.regions
+                outage.compute_region_outage(region.region_id, region.history, watch)
+                for region in self._outage_clients.regions
             ),
             timestamps=outage.compute_timestamp_outage(timestamps.history, watch) if timestamps is not None else None,
             changes=tuple(change for change in changes if change.at > self._requested_at),
@@ -373,7 +378,7 @@ class _Measurement:
             )
         report = self.report()
         text = f"interrupted after {self._request.member} was {done}; observed for {report.watched_s:.3f} s"
-        next_command = f"drillyard verify{name_option(self._request.deployment)}"
+        next_command = f"drillyard verify{format_name_option(self._request.deployment)}"
         return Problem(
             ReportOutcome.INTERRUPTED, text, lacks=(text, *format_outage_report(report)), next_command=next_command
         )
@@ -410,10 +415,11 @@ class _Measurement:
     def _has_pd_noticed(self) -> bool:
         assert self._requested_at is not None
         role = Role.PD if self._outage_clients.timestamps is not None else Role.TIKV
-        strike = Disruption(self._request.member, role, self._requested_at, self._done_at)
-        ids = [one.region_id for one in self._outage_clients.regions] or [0]
+        disruption = Disruption(self._request.member, role, self._requested_at, self._done_at)
+        ids = [region.region_id for region in self._outage_clients.regions] or [0]
         return all(
-            outage.find_first_pd_reaction(region_id, strike, self._context.pd.changes) is not None for region_id in ids
+            outage.find_first_pd_reaction(region_id, disruption, self._context.pd.changes) is not None
+            for region_id in ids
         )
 
     def _raise_task_errors(self) -> None:
@@ -457,9 +463,9 @@ def service_name(one: Outage) -> str:
 
 def format_outage_report(report: OutageReport) -> tuple[str, ...]:
     """Format the report as text, with one line per region and one for timestamps."""
-    strike, order = report.strike, report.order
-    took_s = strike.done_at - strike.asked_at
-    head = f"{order.member} {PAST_TENSE[order.operation]} at {_format_time(strike.asked_at)} (took {took_s:.3f} s)"
+    disruption, order = report.strike, report.order
+    took_s = disruption.done_at - disruption.asked_at
+    head = f"{order.member} {PAST_TENSE[order.operation]} at {_format_time(disruption.asked_at)} (took {took_s:.3f} s)"
     head += f", then observed for {report.watched_s:.3f} s with one write every {report.pace_s * 1000:.0f} ms"
     lines = [head, *(_format_outage(one, report) for one in report.outages)]
     if report.left_out:

@@ -10,14 +10,14 @@ import asyncio
 import contextlib
 from pathlib import Path
 
-from drillyard.access import ClusterAccess, Scope
+from drillyard.access import ClusterAccess, OperationContext
 from drillyard.errors import NoSuchDeployment, NotSupported, RuntimeRefusal, WrongState
 from drillyard.evidence import save as evidence
 from drillyard.health.report import DownReport, MemberRow, Problem, ReportOutcome, member_row
-from drillyard.model.deployment import Deployment, Operation, name_option
+from drillyard.model.deployment import Deployment, Operation, format_name_option
 from drillyard.operations import hosts_file
 from drillyard.operations.healing import heal_faults
-from drillyard.operations.host_status import check_host
+from drillyard.operations.host_status import require_host_reachable
 from drillyard.operations.status import DeploymentStatus, runtime_status
 from drillyard.runtimes.contract import AttachRequest
 from drillyard.runtimes.trial_lock import is_in_trial
@@ -31,14 +31,14 @@ async def operate(cluster: ClusterAccess, operation: Operation, member: str) -> 
     NotSupported, without changing anything, if the runtime does not support the operation.
     """
     deployment = await cluster.refresh()
-    check_host(cluster, member)
+    require_host_reachable(cluster, member)
     if operation not in deployment.abilities:
         able = ", ".join(one.value for one in Operation if one in deployment.abilities)
         raise NotSupported(
             f"the {deployment.runtime} runtime cannot {operation} a member", f"supported operations: {able}"
         )
     try:
-        done = await run_shielded(cluster.runtime.act(cluster.name, member, operation))
+        done = await run_shielded(cluster.runtime.operate_member(cluster.name, member, operation))
     except WrongState as refused:
         fix = _suggest_fix(await cluster.refresh(), operation, member) or refused.fix
         raise WrongState(refused.problem, fix) from refused
@@ -47,7 +47,7 @@ async def operate(cluster: ClusterAccess, operation: Operation, member: str) -> 
 
 def _suggest_fix(deployment: Deployment, operation: Operation, name: str) -> str:
     """Suggest a command to run after an operation was rejected because of the member's state, or return ""."""
-    member, option = deployment.member(name), name_option(deployment.name)
+    member, option = deployment.member(name), format_name_option(deployment.name)
     if deployment.is_stopping or is_in_trial(deployment.directory):
         return ""
     if not deployment.is_up:
@@ -79,7 +79,7 @@ async def down(cluster: ClusterAccess, *, delete_data: bool = False, saves_evide
     except asyncio.CancelledError:
         text = f"{name}: interrupted, but the shutdown was completed"
         cluster.listener.cut_short(
-            Problem(ReportOutcome.INTERRUPTED, text, next_command=f"drillyard down{name_option(name)}")
+            Problem(ReportOutcome.INTERRUPTED, text, next_command=f"drillyard down{format_name_option(name)}")
         )
         raise
     left = (
@@ -104,12 +104,12 @@ async def down(cluster: ClusterAccess, *, delete_data: bool = False, saves_evide
     )
 
 
-async def down_all(scope: Scope, *, delete_data: bool = False) -> tuple[DownReport, ...]:
+async def down_all(scope: OperationContext, *, delete_data: bool = False) -> tuple[DownReport, ...]:
     """Stop every cluster in turn. If a cluster cannot be stopped, report the failure and continue."""
     done = []
-    for name in scope.runtime.names():
+    for name in scope.runtime.cluster_names():
         try:
-            done.append(await down(scope.access(name), delete_data=delete_data))
+            done.append(await down(scope.open_cluster(name), delete_data=delete_data))
         except NoSuchDeployment:
             continue  # another process removed the cluster in the meantime
         except RuntimeRefusal as refused:
@@ -117,13 +117,13 @@ async def down_all(scope: Scope, *, delete_data: bool = False) -> tuple[DownRepo
     return tuple(done)
 
 
-async def down_orphans(scope: Scope) -> tuple[DownReport, ...]:
+async def down_orphans(scope: OperationContext) -> tuple[DownReport, ...]:
     """Stop and delete the clusters whose owning process was killed. Failures are left for a later call to retry."""
     done = []
     for orphan in await asyncio.to_thread(scope.runtime.orphans):
         with contextlib.closing(orphan), contextlib.suppress(RuntimeRefusal):
             try:
-                done.append(await down(scope.access(orphan.name), delete_data=True))
+                done.append(await down(scope.open_cluster(orphan.name), delete_data=True))
             except NoSuchDeployment:
                 orphan.clear_owner()
     return tuple(done)

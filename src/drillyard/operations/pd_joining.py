@@ -28,8 +28,8 @@ LINES = 20
 
 async def join(cluster: ClusterAccess, start: Callable[[], Awaitable[object]], timeout_s: float) -> Report:
     """Call `start` to launch one new PD, wait for it to join, and return the cluster's health report."""
-    quiet = cluster.quiet()
-    others = [pd for pd in (await cluster.refresh()).of_role(Role.PD) if pd.running]
+    quiet = cluster.without_progress()
+    others = [pd for pd in (await cluster.refresh()).members_with_role(Role.PD) if pd.running]
     if len(others) > 1 and any(pd.kind == REAL and cluster.clock.now() - pd.began_at < RECENT_S for pd in others):
         await asyncio.sleep(CONNECTED_S)
     await start()
@@ -42,7 +42,7 @@ async def join(cluster: ClusterAccess, start: Callable[[], Awaitable[object]], t
         cluster.notify(text, member)
         await asyncio.sleep(CONNECTED_S)
         with suppress(WrongState):  # the restart policy has already restarted the member
-            await cluster.runtime.act(cluster.name, member, Operation.START)
+            await cluster.runtime.operate_member(cluster.name, member, Operation.START)
         report = await verify(quiet, timeout_s)
     return report
 
@@ -51,7 +51,7 @@ async def _find_rejected_pd(cluster: ClusterAccess, report: Report) -> str:
     """Return the name of the PD that exited because its join was rejected, or "" if there is none."""
     if report.ending is not ReportOutcome.MEMBER_EXITED:
         return ""
-    for pd in reversed((await cluster.refresh()).of_role(Role.PD)):
+    for pd in reversed((await cluster.refresh()).members_with_role(Role.PD)):
         if pd.exit is not None and not pd.exit.asked:
             tails = await cluster.runtime.log_tails(report.deployment, pd.name, LINES, pd.exit.at)
             if any(JOIN_REJECTED_MESSAGE in line for tail in tails for line in tail.lines):

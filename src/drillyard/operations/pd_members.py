@@ -26,7 +26,7 @@ LEADER_READY_MESSAGE = (
 async def pd_members(cluster: ClusterAccess) -> dict[str, Any]:
     deployment = await cluster.require_running()
     await cluster.connect()
-    pds = deployment.of_role(Role.PD)
+    pds = deployment.members_with_role(Role.PD)
     rows = await asyncio.gather(*(_query_member(cluster, pd) for pd in pds))
     named = Counter(row["names_leader"] for row in rows if row.get("names_leader") and row["healthy"])
     leader = next((name for name, _ in named.most_common(1)), None)
@@ -43,7 +43,7 @@ async def pd_members(cluster: ClusterAccess) -> dict[str, Any]:
 
 async def _timestamp_skew_s(cluster: ClusterAccess, leader: DeployedMember) -> int | None:
     """Return how many seconds PD's timestamps are ahead of the local clock, or None if the request fails."""
-    with suppress(CallFailed), closing(PdClient(leader.name, leader.address, cluster.dial)) as client:
+    with suppress(CallFailed), closing(PdClient(leader.name, leader.address, cluster.resolve_address)) as client:
         ((physical_ms, _),) = await client.timestamps(cluster.cluster_id, 1, timeout_s=TIMESTAMP_S)
         return round(physical_ms / 1000 - cluster.clock.now())
     return None
@@ -54,15 +54,15 @@ async def _query_member(cluster: ClusterAccess, pd: DeployedMember) -> dict[str,
     if not pd.running or pd.paused:
         return row
 
-    async def ask_leader() -> None:
+    async def query_leader() -> None:
         row["names_leader"] = (await client.members(timeout_s=RESPONSE_TIMEOUT_S)).leader.name or None
 
-    async def ask_health() -> None:
-        answer = await client.own_health(timeout_s=RESPONSE_TIMEOUT_S)
+    async def query_health() -> None:
+        answer = await client.query_health(timeout_s=RESPONSE_TIMEOUT_S)
         row["healthy"] = answer.status == 200 and str(bodies.required_field(answer.json(), "health")).lower() == "true"
 
-    with closing(PdClient(pd.name, pd.address, cluster.dial)) as client:
-        for failure in await asyncio.gather(ask_leader(), ask_health(), return_exceptions=True):
+    with closing(PdClient(pd.name, pd.address, cluster.resolve_address)) as client:
+        for failure in await asyncio.gather(query_leader(), query_health(), return_exceptions=True):
             if isinstance(failure, CallFailed):
                 row["error"] = failure.text
             elif failure is not None:

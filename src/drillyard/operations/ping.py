@@ -19,13 +19,13 @@ from contextlib import closing
 from typing import Any
 
 from drillyard.access import ClusterAccess
-from drillyard.clients.pd import channel_to
+from drillyard.clients.pd import create_channel
 from drillyard.faults.links import current_link_conditions
 from drillyard.model.links import CLIENT_PORT, CLIENTS, Conditions, LinkCondition
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role
 from drillyard.operations.host_status import hosts_down
-from drillyard.probes.links import echo
+from drillyard.probes.links import measure_round_trip
 from drillyard.system import environment
 
 SAMPLES = 5
@@ -49,7 +49,7 @@ async def ping(cluster: ClusterAccess, name: str) -> dict[str, dict[str, Any]]:
         *(_ping_member(cluster, conditions, member, other) for other in others),
         _ping_clients(cluster, conditions, member),
     )
-    return dict(zip((*(one.name for one in others), CLIENTS), map(_summarise_samples, found), strict=True))
+    return dict(zip((*(other.name for other in others), CLIENTS), map(_summarise_samples, found), strict=True))
 
 
 def _is_responsive(member: DeployedMember, conditions: Conditions) -> bool:
@@ -86,11 +86,13 @@ async def _ping_member(
 
 
 async def _measure_round_trips(cluster: ClusterAccess, through: DeployedMember, target: DeployedMember) -> Samples:
-    with closing(channel_to(through.address, cluster.dial)) as channel:
+    with closing(create_channel(through.address, cluster.resolve_address)) as channel:
 
         async def sample(after_s: float, timeout_s: float) -> float | None:
             await asyncio.sleep(after_s)
-            took_s = await echo(channel, target, timeout_s, is_forwarded=through is not target, is_whole=False)
+            took_s = await measure_round_trip(
+                channel, target, timeout_s, is_forwarded=through is not target, is_whole=False
+            )
             return None if took_s is None else 1000 * took_s
 
         await sample(0.0, CONNECT_S)

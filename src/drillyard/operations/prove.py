@@ -25,7 +25,7 @@ async def prove(cluster: ClusterAccess, request: UpRequest) -> ProofReport:
     if cluster.runtime.load_plan(request.name) is not None:
         fix = f"choose another name, or remove the cluster first with {removal_command(request.name)}"
         raise Misuse(f"cluster {request.name!r} already exists, but `prove` needs to create a new one", fix)
-    with cluster.runtime.own(request.name):
+    with cluster.runtime.own_cluster(request.name):
         try:
             report = await up(cluster, request)
         except BaseException:
@@ -40,7 +40,7 @@ def build_checklist(report: Report, taken: DownReport | None) -> tuple[tuple[str
     """Return the checklist as (description, passed) pairs."""
     holds = {row.gate for row in report.gates if row.status == CheckStatus.HOLDS}
     roles = [row.role for row in report.members]
-    gates = tuple((f"health check {gate.value}", gate.value in holds) for gate in HealthCheck)
+    checks = tuple((f"health check {check.value}", check.value in holds) for check in HealthCheck)
     return (
         ("no member exited", report.ending is not ReportOutcome.MEMBER_EXITED and HealthCheck.PROCESSES in holds),
         (
@@ -51,7 +51,7 @@ def build_checklist(report: Report, taken: DownReport | None) -> tuple[tuple[str
             f"{roles.count('tikv')} {'store' if roles.count('tikv') == 1 else 'stores'} Up",
             HealthCheck.STORES_UP in holds,
         ),
-        *gates,
+        *checks,
         ("stopped and cleaned up", taken is not None and taken.is_clean and taken.is_data_deleted),
     )
 

@@ -16,10 +16,10 @@ from drillyard.health.causes.exit_rules import FORCED_DELETE
 from drillyard.health.checks import CheckStatus, HealthCheck
 from drillyard.health.report import Report, ReportOutcome
 from drillyard.health.survivability import compute_survivability
-from drillyard.model.deployment import Operation, name_option
+from drillyard.model.deployment import Operation, format_name_option
 from drillyard.model.member import REAL, Ability, DeployedMember
 from drillyard.model.topology import Role
-from drillyard.operations.host_status import check_host
+from drillyard.operations.host_status import require_host_reachable
 from drillyard.operations.operate import operate
 from drillyard.operations.pd_joining import join
 from drillyard.operations.up import verify
@@ -34,11 +34,13 @@ REMOVAL_S = 30.0
 async def replace_member(cluster: ClusterAccess, name: str) -> Report:
     """Replace the member and return a health report. Raises Misuse, without changing anything, if that is unsafe."""
     await check_replacement(cluster, name)
-    member, resizing = cluster.member(name), cluster.runtime.resizing(cluster.name)
+    member, resizing = cluster.member(name), cluster.runtime.resizer(cluster.name)
     with resizing.exclusive():
         await run_shielded(_recreate_member(cluster, member, resizing))
         if member.role is Role.PD:
-            return await join(cluster, lambda: operate(cluster.quiet(), Operation.START, name), RECOVERY_TIMEOUT_S)
+            return await join(
+                cluster, lambda: operate(cluster.without_progress(), Operation.START, name), RECOVERY_TIMEOUT_S
+            )
     return await _wait_for_replicas(cluster, name)
 
 
@@ -47,7 +49,7 @@ async def _recreate_member(cluster: ClusterAccess, member: DeployedMember, resiz
 
     This must not be cancelled, because PD rejects a removed member that still has its old data.
     """
-    name, quiet = member.name, cluster.quiet()
+    name, quiet = member.name, cluster.without_progress()
     if member.running:
         await operate(quiet, Operation.STOP, name)
     if member.role is Role.PD:
@@ -82,25 +84,27 @@ async def _wait_for_replicas(cluster: ClusterAccess, name: str) -> Report:
 async def _is_listed(cluster: ClusterAccess, pds: list[str]) -> bool:
     """True if PD still lists any of `pds` as a member, or does not respond. --force-new-cluster drops members."""
     with suppress(CallFailed):
-        return any(one.name in pds for one in await cluster.pd.members())
+        return any(entry.name in pds for entry in await cluster.pd.members())
     return True
 
 
 async def check_replacement(cluster: ClusterAccess, name: str) -> None:
     """Raise Misuse if the member cannot be replaced safely right now."""
     deployment = await cluster.refresh()
-    member, option = deployment.member(name), name_option(deployment.name)
+    member, option = deployment.member(name), format_name_option(deployment.name)
     check_release(deployment)
-    check_host(cluster, name)
+    require_host_reachable(cluster, name)
     if Ability.REPLACE not in member.abilities:
         removal = "`pd-ctl member delete name`" if member.role is Role.PD else FORCED_DELETE
         fix = f"stop the member, remove it from PD ({removal}) and empty its volume manually"
         raise NotSupported(f"{name} cannot {Ability.REPLACE} on the {deployment.runtime} runtime", fix)
-    if len(deployment.of_role(member.role)) == 1:
+    if len(deployment.members_with_role(member.role)) == 1:
         fix = f"start again with an empty cluster: `drillyard down --delete-data{option}`, then `drillyard up{option}`"
         raise Misuse(f"{name} is the only {member.role.title}, so there is no other copy of its data", fix)
     fix = f"restore the other members first (`drillyard verify{option}` shows which are unhealthy)"
-    away = [pd.name for pd in deployment.of_role(Role.PD) if pd.name != name and (pd.paused or not pd.running)]
+    away = [
+        pd.name for pd in deployment.members_with_role(Role.PD) if pd.name != name and (pd.paused or not pd.running)
+    ]
     if member.role is Role.PD and member.kind == REAL and away and await _is_listed(cluster, away):
         raise Misuse(
             f"{name} cannot be replaced now: a real PD accepts no new members while {away[0]} is unavailable", fix

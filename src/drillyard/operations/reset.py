@@ -23,7 +23,7 @@ from drillyard.access import ClusterAccess
 from drillyard.errors import NotSupported, RuntimeRefusal, WrongState
 from drillyard.evidence import save as evidence
 from drillyard.health.report import Problem, Report, ReportOutcome, ResetReport
-from drillyard.model.deployment import Deployment, Operation, name_option
+from drillyard.model.deployment import Deployment, Operation, format_name_option
 from drillyard.model.member import DeployedMember
 from drillyard.operations import up
 from drillyard.operations.healing import heal_faults
@@ -88,12 +88,14 @@ async def _restore_cluster(cluster: ClusterAccess, deadline: Deadline) -> ResetR
 async def _start_and_resume_members(cluster: ClusterAccess, deployment: Deployment) -> None:
     """Start stopped members and resume paused members, ignoring any that have recovered in the meantime."""
 
-    async def one(member: DeployedMember) -> None:
+    async def start_or_resume(member: DeployedMember) -> None:
         operation = Operation.RESUME if member.running else Operation.START
         with contextlib.suppress(WrongState):
-            await cluster.runtime.act(deployment.name, member.name, operation)
+            await cluster.runtime.operate_member(deployment.name, member.name, operation)
 
-    await asyncio.gather(*(one(member) for member in deployment.members if not member.running or member.paused))
+    await asyncio.gather(
+        *(start_or_resume(member) for member in deployment.members if not member.running or member.paused)
+    )
 
 
 class _KeyDeleter:
@@ -108,9 +110,9 @@ class _KeyDeleter:
     async def run(self, deadline: Deadline) -> str:
         """Delete keys until a scan finds none. Return the reason for a failure, or "" on success."""
         await self._cluster.refresh()
-        async with self._cluster.raw(CALL_S) as client:
+        async with self._cluster.raw_client(CALL_S) as client:
 
-            async def check() -> bool | None:
+            async def try_delete() -> bool | None:
                 are_empty = True
                 for family in COLUMN_FAMILIES:
                     are_empty = await self._clear_column_family(client, family) and are_empty
@@ -118,11 +120,11 @@ class _KeyDeleter:
                         return False
                 return (are_empty and await self._delete_transactions(client)) or None
 
-            found = await poll_until(check, deadline, poll_s=POLL_S)
+            found = await poll_until(try_delete, deadline, poll_s=POLL_S)
         return "" if found else self._error
 
     async def _delete_transactions(self, client: RawClient) -> bool:
-        deletion = await client.delete_transactions()
+        deletion = await client.delete_transactional_data()
         return deletion.is_ok or self._record_failure("transactional data could not be deleted", deletion)
 
     async def _clear_column_family(self, client: RawClient, family: str) -> bool:
@@ -156,12 +158,12 @@ async def _report_deletion_failure(cluster: ClusterAccess, report: Report, wrong
     """Save evidence and return the failure report for a healthy cluster whose keys could not be deleted."""
     name = report.deployment
     deployment = await cluster.refresh()
-    trouble = Problem(
+    problem = Problem(
         ReportOutcome.NOT_READY,
         f"{name} could not be emptied: {wrong}",
-        next_command=f"drillyard verify --wait{name_option(name)}",
+        next_command=f"drillyard verify --wait{format_name_option(name)}",
     )
     report = replace(report, ending=ReportOutcome.NOT_READY)
-    subject = evidence.BundleSubject("not-emptied", deployment, None, replace(report, trouble=trouble), report.timeline)
+    subject = evidence.BundleSubject("not-emptied", deployment, None, replace(report, trouble=problem), report.timeline)
     saved = await evidence.save_if_possible(cluster.runtime, subject, cluster.clock.now())
-    return replace(report, trouble=trouble.with_evidence(saved))
+    return replace(report, trouble=problem.with_evidence(saved))

@@ -15,12 +15,12 @@ from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd_api import EVICTION
 from drillyard.errors import RuntimeRefusal, WrongState
 from drillyard.health.report import Report
-from drillyard.model.deployment import Operation, name_option
+from drillyard.model.deployment import Operation, format_name_option
 from drillyard.model.topology import Role
-from drillyard.operations.host_status import check_host
+from drillyard.operations.host_status import require_host_reachable
 from drillyard.operations.operate import operate
 from drillyard.operations.up import verify
-from drillyard.runtimes.release_check import check_start
+from drillyard.runtimes.release_check import check_release_before_start
 from drillyard.system.locks import command_lock
 from drillyard.system.waiting import Deadline, poll_until, run_shielded
 
@@ -35,24 +35,24 @@ async def restart_all(cluster: ClusterAccess) -> Report:
     """
     deployment = await cluster.refresh()
     if deployment.is_attached:
-        check_host(cluster, deployment.members[0].name)
-    check_start(deployment, *(one.name for one in deployment.members))
+        require_host_reachable(cluster, deployment.members[0].name)
+    check_release_before_start(deployment, *(member.name for member in deployment.members))
     with command_lock(deployment.directory, "restart --rolling", "scale.lock"):
         return await _restart_each(cluster)
 
 
 async def _restart_each(cluster: ClusterAccess) -> Report:
-    report = await verify(cluster.quiet(), RECOVERY_TIMEOUT_S)
+    report = await verify(cluster.without_progress(), RECOVERY_TIMEOUT_S)
     left = list(cluster.deployment.members)
     total = len(left)
     while left and report.trouble is None:
-        _check_failure_tolerance(report, {one.role for one in left})
-        one = min(left, key=lambda one: (one.role is Role.PD, one.name == report.pd_leader))
-        left.remove(one)
-        cluster.notify(f"restarting {one.name} ({total - len(left)} of {total})", one.name)
-        async with (_without_pd_leadership if one.role is Role.PD else _with_leaders_evicted)(cluster, one.name):
-            await operate(cluster, Operation.RESTART, one.name)
-            report = await verify(cluster.quiet(), RECOVERY_TIMEOUT_S)
+        _check_failure_tolerance(report, {member.role for member in left})
+        member = min(left, key=lambda one: (one.role is Role.PD, one.name == report.pd_leader))
+        left.remove(member)
+        cluster.notify(f"restarting {member.name} ({total - len(left)} of {total})", member.name)
+        async with (_without_pd_leadership if member.role is Role.PD else _with_leaders_evicted)(cluster, member.name):
+            await operate(cluster, Operation.RESTART, member.name)
+            report = await verify(cluster.without_progress(), RECOVERY_TIMEOUT_S)
     return report
 
 
@@ -65,7 +65,7 @@ def _check_failure_tolerance(report: Report, roles: set[Role]) -> None:
             wrong = f"{report.deployment} cannot lose a {title} now, so restarting one would cause an outage"
             raise WrongState(
                 wrong,
-                f"if an outage is acceptable, run `drillyard restart MEMBER{name_option(report.deployment)}`",
+                f"if an outage is acceptable, run `drillyard restart MEMBER{format_name_option(report.deployment)}`",
             )
 
 
@@ -87,18 +87,18 @@ async def _with_leaders_evicted(cluster: ClusterAccess, store: str) -> AsyncIter
     """Evict all region leaders from the store for the duration of the block."""
     pd, store_id = cluster.pd.with_long_scheduler_wait(), (await cluster.store_of(store)).store_id
 
-    async def leads_nothing() -> bool | None:
+    async def has_no_leaders() -> bool | None:
         return not (await cluster.store_of(store)).leader_count or None
 
     was_evicted = await pd.is_evicted(store_id)
     try:
         await pd.evict_leaders(store_id)
-        await poll_until(leads_nothing, Deadline.after(cluster.clock, LEADER_TRANSFER_TIMEOUT_S))
+        await poll_until(has_no_leaders, Deadline.after(cluster.clock, LEADER_TRANSFER_TIMEOUT_S))
         yield
     finally:
         try:
             if not was_evicted:
-                await run_shielded(pd.allow_leaders(store_id))
+                await run_shielded(pd.stop_evicting_leaders(store_id))
         except CallFailed as failed:
             wrong = f"could not remove {EVICTION}-{store_id} from PD: {failed.text}"
             raise RuntimeRefusal(wrong, "remove it later with the remove-scheduler action") from failed

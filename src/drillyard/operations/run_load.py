@@ -16,14 +16,14 @@ from drillyard.load import feed
 from drillyard.load.control import RunningLoad, running
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BANK
-from drillyard.model.deployment import RuntimeEventKind, TidbPresence, name_option
+from drillyard.model.deployment import RuntimeEventKind, TidbPresence, format_name_option
 from drillyard.system import locks
 
 LOCK_S = 3.0  # lock timeout: other load generators briefly hold the lock while they look for unused files
 
 
 @asynccontextmanager
-async def loading(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[RunningLoad]:
+async def run_load_generator(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[RunningLoad]:
     """Run a load generator for the duration of the `async with` block.
 
     The operation history is saved in the Drillyard home directory, unless the plan specifies a file. The load
@@ -35,11 +35,11 @@ async def loading(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[Runni
     name, deployment = cluster.name, await cluster.refresh()
     is_raw = plan.workload != BANK
     if is_raw:
-        await cluster.check_raw_writes()
+        await cluster.require_raw_write_permission()
     else:
-        cluster.check_writes()
+        cluster.require_write_permission()
     if not deployment.is_up:
-        raise WrongState(f"cluster {name!r} is not running", f"start it with `drillyard up{name_option(name)}`")
+        raise WrongState(f"cluster {name!r} is not running", f"start it with `drillyard up{format_name_option(name)}`")
     with _locked_load_files(cluster, plan.history) as (history, copy):
         plan = replace(plan, history=history)
         job = plan.workload if plan.workload == BANK else f"ycsb-{plan.workload}"
@@ -82,7 +82,7 @@ async def _abort_when_tidb_appears(cluster: ClusterAccess, load: RunningLoad) ->
         with contextlib.suppress(RuntimeRefusal):
             await cluster.refresh()
     try:
-        await cluster.check_raw_writes()
+        await cluster.require_raw_write_permission()
     except RuntimeRefusal as refusal:
         await asyncio.shield(load.abort(refusal))
 
@@ -107,5 +107,5 @@ def _resolve_addresses(cluster: ClusterAccess) -> dict[str, str]:
     found = {address: "" for member in cluster.deployment.members for address in member.addresses.values()}
     for address in found:
         with contextlib.suppress(OSError):
-            found[address] = cluster.dial(address)
+            found[address] = cluster.resolve_address(address)
     return found

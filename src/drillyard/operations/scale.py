@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from drillyard.access import ClusterAccess
 from drillyard.errors import Misuse, RuntimeRefusal, WrongState
 from drillyard.health.report import Problem, Report, ReportOutcome, TimelineEntry
-from drillyard.model.deployment import Operation, name_option
+from drillyard.model.deployment import Operation, format_name_option
 from drillyard.model.observation import ObservedStore, store_at
 from drillyard.model.resize import ClusterSize, members_to_remove, replicas_after_resize, scale_out_target
 from drillyard.model.topology import Purpose, Role, quorum
@@ -38,12 +38,12 @@ READY_S = 20.0  # how long to wait for a healthy cluster before scaling, in case
 POLL_S = 0.5
 
 
-async def up_to_size(cluster: ClusterAccess, request: UpRequest) -> Report:
+async def start_and_resize(cluster: ClusterAccess, request: UpRequest) -> Report:
     """Like `up`, but a stopped cluster that has data is started at its old size and then scaled out as requested."""
     runtime, before = cluster.runtime, cluster.runtime.load_plan(cluster.name)
     size = scale_out_target(before.topology, request.topology) if before and request.topology else None
     if size is not None and request.topology is not None:
-        runtime.resizing(cluster.name).check_growth(request.topology)  # fail before starting anything
+        runtime.resizer(cluster.name).check_growth(request.topology)  # fail before starting anything
         if await runtime.has_data(cluster.name) and not (await cluster.refresh()).is_up:
             report = await up(cluster, replace(request, topology=None))
             return report if report.trouble is not None else await scale(cluster, size, request.timeout_s)
@@ -59,11 +59,11 @@ async def scale(cluster: ClusterAccess, size: ClusterSize, timeout_s: float = TI
     if not timeout_s > 0:
         raise Misuse(f"the timeout must be above 0, not {timeout_s:g}", "give a number of seconds")
     name = cluster.name
-    resizing = cluster.runtime.resizing(name)
+    resizing = cluster.runtime.resizer(name)
     deployment = await cluster.refresh()
     if not deployment.is_up:
         raise WrongState(
-            f"{name} is down, and only a running cluster can be scaled", f"`drillyard up{name_option(name)}`"
+            f"{name} is down, and only a running cluster can be scaled", f"`drillyard up{format_name_option(name)}`"
         )
     check_release(deployment)
     with resizing.exclusive():
@@ -71,7 +71,7 @@ async def scale(cluster: ClusterAccess, size: ClusterSize, timeout_s: float = TI
             return await _Scaler(cluster, name, size, timeout_s, resizing, cluster.pd).run()
         except asyncio.CancelledError:
             text = f"{name}: scaling was interrupted; run the same command again to continue"
-            again = f"drillyard scale{size.options}{name_option(name)}"
+            again = f"drillyard scale{size.as_cli_options}{format_name_option(name)}"
             cluster.listener.cut_short(Problem(ReportOutcome.INTERRUPTED, text, next_command=again))
             raise
 
@@ -140,7 +140,7 @@ class _Scaler:
         stores = self.size.tikv
         if stores is None or replicas_after_resize(await self._topology(), stores, now) <= stores:
             return
-        command = f"drillyard act set setting=replication.max-replicas value={stores}{name_option(self.name)}"
+        command = f"drillyard act set setting=replication.max-replicas value={stores}{format_name_option(self.name)}"
         wrong = f"{stores} TiKV cannot hold {now} replicas of each region, as PD's max-replicas setting requires"
         raise WrongState(wrong, f"keep {now} TiKV stores, or lower the replica count first: `{command}`")
 
@@ -190,7 +190,7 @@ class _Scaler:
             counts = ", ".join(f"{regions} on {name}" for name, regions in (found or left or {}).items())
             if found is None:
                 wrong = f"PD has not moved any region for {self.timeout_s:g} s; regions left: {counts}"
-                again = f"`drillyard scale{self.size.options}{name_option(self.name)}`"
+                again = f"`drillyard scale{self.size.as_cli_options}{format_name_option(self.name)}`"
                 raise RuntimeRefusal(wrong, f"run {again} to keep waiting, or scale back to the old size to cancel")
             if found:
                 self._log(f"regions left: {counts}")
@@ -248,7 +248,7 @@ class _Scaler:
         try:
             await self.pd.cancel_store_removal(store_id)
         except RuntimeRefusal:
-            if not any(one.store_id == store_id and one.is_tombstone for one in await self._stores()):
+            if not any(store.store_id == store_id and store.is_tombstone for store in await self._stores()):
                 raise
             self._log(f"removing {name}, which has already left the cluster", name)
             await self.resizing.remove(name)
@@ -264,16 +264,16 @@ class _Scaler:
         if url in await self._peer_urls():
             return False
         with suppress(WrongState):  # already stopped
-            await self.cluster.runtime.act(self.name, pd.name, Operation.STOP)
+            await self.cluster.runtime.operate_member(self.name, pd.name, Operation.STOP)
         if url not in await self._peer_urls():
             return True
-        await self.cluster.runtime.act(self.name, pd.name, Operation.START)
+        await self.cluster.runtime.operate_member(self.name, pd.name, Operation.START)
         return False
 
     def _not_ready_error(self, report: Report) -> WrongState:
         reason = report.trouble.text if report.trouble is not None else "a health check failed"
         wrong = f"cannot scale an unhealthy cluster: {reason}"
-        return WrongState(wrong, f"run `drillyard diagnose{name_option(self.name)}` to find the cause")
+        return WrongState(wrong, f"run `drillyard diagnose{format_name_option(self.name)}` to find the cause")
 
     async def _stores(self) -> tuple[ObservedStore, ...]:
         return await self.pd.stores(with_tombstones=True)
@@ -285,7 +285,7 @@ class _Scaler:
         return (await self.cluster.refresh()).topology
 
     async def _verify(self, wait_s: float | None) -> Report:
-        return await verify(self.cluster.quiet(), wait_s)
+        return await verify(self.cluster.without_progress(), wait_s)
 
     def _log(self, text: str, member: str = "") -> None:
         self.entries.append(self.cluster.notify(text, member))

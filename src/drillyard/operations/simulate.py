@@ -124,13 +124,13 @@ async def simulate(
     report = SimulationReport(order)
     began = clock.monotonic()
     deadline = None if order.minutes is None else began + 60 * order.minutes
-    batches = _batches(order)
+    batches = _seed_batches(order)
 
     def is_over() -> bool:
         return deadline is not None and clock.monotonic() >= deadline
 
-    async def work() -> None:
-        async with _simulator(order) as simulator:
+    async def run_worker() -> None:
+        async with _start_simulator(order) as simulator:
             for batch in batches:
                 if is_over():
                     return
@@ -144,19 +144,19 @@ async def simulate(
     jobs = order.jobs or os.cpu_count() or 1
     async with asyncio.TaskGroup() as group:
         for _ in range(min(jobs, order.last - order.first + 1)):
-            group.create_task(work())
+            group.create_task(run_worker())
     report.elapsed_s = clock.monotonic() - began
     report.failures.sort(key=lambda failure: failure.seed)
     return report
 
 
-def _batches(order: SimulationOptions) -> Iterator[tuple[int, int]]:
+def _seed_batches(order: SimulationOptions) -> Iterator[tuple[int, int]]:
     for first in range(order.first, order.last + 1, BATCH):
         yield first, min(first + BATCH - 1, order.last)
 
 
 @contextlib.asynccontextmanager
-async def _simulator(order: SimulationOptions) -> AsyncIterator[_Simulator]:
+async def _start_simulator(order: SimulationOptions) -> AsyncIterator[_Simulator]:
     """Start a simulator subprocess, and kill it when the block exits."""
     arguments = ["--seeds", "-", "--history"]
     if order.first == order.last:

@@ -13,15 +13,15 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from drillyard.access import ClusterAccess, Scope
+from drillyard.access import ClusterAccess, OperationContext
 from drillyard.errors import NotSupported, PlanUnreadable, RuntimeRefusal
 from drillyard.health.log_lines import parse_log_time
 from drillyard.health.report import MemberRow, member_rows
 from drillyard.health.survivability import Survivability, compute_survivability
-from drillyard.model.deployment import Deployment, Network, TidbPresence, TiFlashStore
+from drillyard.model.deployment import ContainerNetwork, Deployment, TidbPresence, TiFlashStore
 from drillyard.model.member import DeployedMember
 from drillyard.monitoring.scraping import ScrapeTls, Targets, server_name
-from drillyard.operations.host_status import check_host
+from drillyard.operations.host_status import require_host_reachable
 
 MAX_LOG_LINES = 100_000  # maximum number of lines to read from one log
 _ESCAPE_CODE = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]")
@@ -37,7 +37,7 @@ class DeploymentStatus:
     directory: Path
     members: tuple[MemberRow, ...]
     pd_endpoints: tuple[str, ...]
-    network: Network | None = None  # None if the members run directly on this machine
+    network: ContainerNetwork | None = None  # None if the members run directly on this machine
     survivability: Survivability | None = None  # None if the members were not queried
     tiflash: tuple[TiFlashStore, ...] = ()
     tidb: TidbPresence = TidbPresence.ABSENT
@@ -92,7 +92,7 @@ class Connection:
 
 async def connection(cluster: ClusterAccess) -> Connection:
     deployment = await cluster.refresh()
-    reachable = await cluster.runtime.direct_reach(deployment) is not None
+    reachable = await cluster.runtime.direct_route(deployment) is not None
     return Connection(_build_status(deployment), reachable)
 
 
@@ -120,11 +120,11 @@ def scrape_tls(targets: Targets) -> dict[str, ScrapeTls]:
     }
 
 
-async def list_deployments(scope: Scope) -> DeploymentList:
+async def list_deployments(scope: OperationContext) -> DeploymentList:
     found = tuple(_build_status(deployment) for deployment in await scope.runtime.list())
     read = {standing.name for standing in found}
     unreadable, unreachable = [], []
-    for name in scope.runtime.names():
+    for name in scope.runtime.cluster_names():
         if name not in read:
             try:
                 await scope.runtime.deployment(name)
@@ -147,7 +147,7 @@ async def logs(
     found: list[LogLine] = []
     for one in _select_members(deployment, member):
         if one.is_attached and one.container is None:
-            check_host(cluster, one.name)
+            require_host_reachable(cluster, one.name)
         for tail in await cluster.runtime.log_tails(cluster.name, one.name, lines if since is None else MAX_LOG_LINES):
             recent = tail.lines if since is None else _lines_since(tail.lines, since)
             found.extend(
@@ -165,7 +165,7 @@ def _lines_since(lines: tuple[str, ...], at: float) -> tuple[str, ...]:
 
 async def follow(cluster: ClusterAccess, member: str | None) -> AsyncIterator[LogLine]:
     """Yield new log lines as they are written, like `tail -f`."""
-    async with contextlib.aclosing(cluster.runtime.follow(cluster.name, member)) as lines:  # type: ignore[type-var]
+    async with contextlib.aclosing(cluster.runtime.follow_logs(cluster.name, member)) as lines:  # type: ignore[type-var]
         async for one, text in lines:
             yield LogLine(one, without_escape_codes(text))
 

@@ -36,18 +36,18 @@ from drillyard.health.report import (
     TimelineEntry,
     build_report,
 )
-from drillyard.model.deployment import Deployment, Operation, name_option
+from drillyard.model.deployment import Deployment, Operation, format_name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Probe
 from drillyard.model.topology import Role
 from drillyard.operations import hosts_file
 from drillyard.operations.explain_failure import explain, fetch_log_tails, format_member_states, has_exited
 from drillyard.runtimes.contract import StoredPlan, UpRequest
-from drillyard.runtimes.dispatch import Runtimes
+from drillyard.runtimes.dispatch import RuntimeDispatcher
 from drillyard.system.waiting import Deadline, run_shielded
 
 if TYPE_CHECKING:
-    from drillyard.watch.observer import Observer
+    from drillyard.watch.observer import HealthObserver
 
 
 async def up(cluster: ClusterAccess, request: UpRequest) -> Report:
@@ -82,8 +82,8 @@ async def diagnose(cluster: ClusterAccess) -> Diagnosis:
     """Run all health checks once and save an evidence bundle, even if they pass."""
     began = cluster.clock.now()
     await cluster.refresh()
-    report, picture = await _check_once(cluster, began)
-    subject = evidence.BundleSubject("diagnosis", picture.deployment, picture, report, report.timeline)
+    report, status = await _check_once(cluster, began)
+    subject = evidence.BundleSubject("diagnosis", status.deployment, status, report, report.timeline)
     saved = await _save_evidence(cluster, subject)
     if report.trouble is not None:
         report = replace(report, trouble=report.trouble.with_evidence(saved))
@@ -92,17 +92,17 @@ async def diagnose(cluster: ClusterAccess) -> Diagnosis:
 
 async def _check_once(cluster: ClusterAccess, began: float) -> tuple[Report, ClusterStatus]:
     # Imported lazily, so that loading the RPC library (0.25 s) does not delay starting the members.
-    from drillyard.watch.observer import SINGLE_CHECK_PATIENCE_S, Observer
+    from drillyard.watch.observer import SINGLE_CHECK_PATIENCE_S, HealthObserver
 
-    async with Observer(cluster, since=began, patience_s=SINGLE_CHECK_PATIENCE_S) as observer:
-        picture = await observer.observe(to_the_end=True)
-    ending = ReportOutcome.OK if picture.readiness.is_ready else ReportOutcome.NOT_READY
-    report = build_report(picture, observer.timeline, {}, ending)
+    async with HealthObserver(cluster, since=began, patience_s=SINGLE_CHECK_PATIENCE_S) as observer:
+        status = await observer.observe(to_the_end=True)
+    ending = ReportOutcome.OK if status.readiness.is_ready else ReportOutcome.NOT_READY
+    report = build_report(status, observer.timeline, {}, ending)
     if ending is ReportOutcome.OK:
-        return report, picture
+        return report, status
     pace = replace(observer.timing, waited_s=0.0, quiet_s=0.0)  # a one-off check involves no waiting
-    trouble = await explain(cluster, picture, pace, ending)
-    return replace(report, trouble=trouble), picture
+    problem = await explain(cluster, status, pace, ending)
+    return replace(report, trouble=problem), status
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,45 +115,45 @@ class _WaitOptions:
 
 
 async def _wait(cluster: ClusterAccess, wait: _WaitOptions) -> Report:
-    from drillyard.watch.observer import PROBE_TIMEOUT_S, Observer
+    from drillyard.watch.observer import PROBE_TIMEOUT_S, HealthObserver
 
-    observer = Observer(cluster, since=wait.began, patience_s=PROBE_TIMEOUT_S)
+    observer = HealthObserver(cluster, since=wait.began, patience_s=PROBE_TIMEOUT_S)
     observer.timeline.extend(wait.entries)
     try:
         async with observer:
-            picture, is_over = await _wait_until_healthy(cluster, wait, observer)
+            status, is_over = await _wait_until_healthy(cluster, wait, observer)
     except (asyncio.CancelledError, RuntimeRefusal) as error:
         cause = "interrupted" if isinstance(error, asyncio.CancelledError) else str(error)
         await _save_aborted_wait(cluster, wait.deployment, cause, observer)
         raise
-    if picture.readiness.is_ready:
-        return build_report(picture, observer.timeline, observer.opened, ReportOutcome.OK)
-    fell = is_over and _has_any_member_exited(picture, wait.began)
+    if status.readiness.is_ready:
+        return build_report(status, observer.timeline, observer.opened, ReportOutcome.OK)
+    fell = is_over and _has_any_member_exited(status, wait.began)
     ending = ReportOutcome.MEMBER_EXITED if fell else ReportOutcome.NOT_READY
-    trouble = await explain(cluster, picture, observer.timing, ending)
-    report = replace(build_report(picture, observer.timeline, observer.opened, ending), trouble=trouble)
-    subject = evidence.BundleSubject(ending.value, picture.deployment, picture, report, tuple(observer.timeline))
-    return replace(report, trouble=trouble.with_evidence(await _save_evidence(cluster, subject)))
+    problem = await explain(cluster, status, observer.timing, ending)
+    report = replace(build_report(status, observer.timeline, observer.opened, ending), trouble=problem)
+    subject = evidence.BundleSubject(ending.value, status.deployment, status, report, tuple(observer.timeline))
+    return replace(report, trouble=problem.with_evidence(await _save_evidence(cluster, subject)))
 
 
 async def _wait_until_healthy(
-    cluster: ClusterAccess, wait: _WaitOptions, observer: Observer
+    cluster: ClusterAccess, wait: _WaitOptions, observer: HealthObserver
 ) -> tuple[ClusterStatus, bool]:
     """Wait for the health checks. Return the final cluster status and whether the wait ended before its timeout."""
     deadline = Deadline.after(cluster.clock, wait.timeout_s)
     rest = _DeferredStarter(cluster.runtime, wait.deployment.name)
     try:
         while True:
-            picture, is_over = await observer.observe_until(
+            status, is_over = await observer.observe_until(
                 lambda picture: rest.start_when_due(picture) or wait.is_over(picture), deadline.left_s
             )
             rest.raise_if_failed()
             if (
-                picture.readiness.is_ready
+                status.readiness.is_ready
                 or not is_over
-                or not await _retry_timestamp_race(cluster, wait, observer, picture)
+                or not await _retry_timestamp_race(cluster, wait, observer, status)
             ):
-                return picture, is_over
+                return status, is_over
     finally:
         await rest.wait_until_done()
 
@@ -161,7 +161,7 @@ async def _wait_until_healthy(
 class _DeferredStarter:
     """Starts the members that are waiting for PD. Uses a separate task, because an observation may be cancelled."""
 
-    def __init__(self, runtime: Runtimes, name: str) -> None:
+    def __init__(self, runtime: RuntimeDispatcher, name: str) -> None:
         self._runtime = runtime
         self._name = name
         self._starting: asyncio.Future[None] | None = None
@@ -185,7 +185,7 @@ class _DeferredStarter:
 
 
 async def _retry_timestamp_race(
-    cluster: ClusterAccess, wait: _WaitOptions, observer: Observer, picture: ClusterStatus
+    cluster: ClusterAccess, wait: _WaitOptions, observer: HealthObserver, picture: ClusterStatus
 ) -> bool:
     """Restart stores that exited because they requested a timestamp before PD was ready. Return True if there were
     any.
@@ -206,10 +206,10 @@ async def _retry_timestamp_race(
         assert member.exit is not None
         assert cause is not None
         observer.ignore_exit(member.name, member.exit.at)
-        observer.note(f"{cause.text}; restarting it once", member=member.name)
+        observer.record_event(f"{cause.text}; restarting it once", member=member.name)
         if not member.running:
             with contextlib.suppress(WrongState):  # the restart policy has already restarted the member
-                await cluster.runtime.act(picture.deployment.name, member.name, Operation.START)
+                await cluster.runtime.operate_member(picture.deployment.name, member.name, Operation.START)
     return bool(races)
 
 
@@ -233,25 +233,25 @@ async def _start(cluster: ClusterAccess, plan: StoredPlan, entries: list[Timelin
 
 
 async def _save_aborted_wait(
-    cluster: ClusterAccess, deployment: Deployment, cause: str, observer: Observer | None = None
+    cluster: ClusterAccess, deployment: Deployment, cause: str, observer: HealthObserver | None = None
 ) -> None:
     """Save an evidence bundle for an aborted wait, and report its location to the listener."""
     now = cluster.clock.now()
     with contextlib.suppress(RuntimeRefusal):
         deployment = await cluster.refresh()
     entries = (*(observer.timeline if observer else ()), TimelineEntry(now, cause))
-    picture = observer.last if observer else None
+    status = observer.last if observer else None
     if cluster.runtime.home.is_owned(deployment.name):
-        trouble = Problem(ReportOutcome.INTERRUPTED, f"{deployment.name}: {cause}; the cluster will be removed")
+        problem = Problem(ReportOutcome.INTERRUPTED, f"{deployment.name}: {cause}; the cluster will be removed")
     else:
-        trouble = Problem(
+        problem = Problem(
             ReportOutcome.INTERRUPTED,
             f"{deployment.name}: {cause}; the members keep running",
-            next_command=f"drillyard verify --wait{name_option(deployment.name)}",
+            next_command=f"drillyard verify --wait{format_name_option(deployment.name)}",
             state=format_member_states(deployment),
         )
-    subject = evidence.BundleSubject("cut-short", deployment, picture, None, entries, trouble)
-    cluster.listener.cut_short(trouble.with_evidence(await _save_evidence(cluster, subject)))
+    subject = evidence.BundleSubject("cut-short", deployment, status, None, entries, problem)
+    cluster.listener.cut_short(problem.with_evidence(await _save_evidence(cluster, subject)))
 
 
 async def _save_evidence(cluster: ClusterAccess, subject: evidence.BundleSubject) -> SavedEvidence:
@@ -262,7 +262,9 @@ def _should_abort_start(picture: ClusterStatus, since: float) -> bool:
     """True if `up` should stop waiting, because a member is down for any reason or has crashed after `since`."""
     members = picture.deployment.members
     seen = [picture.observation.answer(Probe.PROCESS, member.name, DeployedMember) for member in members]
-    is_down = any(one is not None and not one.running and one.ended_at and not one.is_attached for one in seen)
+    is_down = any(
+        member is not None and not member.running and member.ended_at and not member.is_attached for member in seen
+    )
     return is_down or _has_any_member_exited(picture, since)
 
 

@@ -19,7 +19,7 @@ from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
 from drillyard.operators.session import OperatorSession
-from drillyard.operators.transports.http_api import serving
+from drillyard.operators.transports.http_api import serve_session
 from drillyard.system.processes import identity
 
 REQUEST_TIMEOUT_S = 5.0
@@ -40,7 +40,7 @@ def make_operator(
     """Return the operator function for a person. It passes the instructions to `notify` when the trial starts."""
 
     async def operate(session: OperatorSession) -> None:
-        async with serving(session) as address:
+        async with serve_session(session) as address:
             path = _write_session_file(home, deployment, address)
             try:
                 notify(f"{session.terms.task}\n\n{_INSTRUCTIONS.format(name=deployment)}")

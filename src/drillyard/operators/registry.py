@@ -165,7 +165,12 @@ def _create_program_operator(
     )
     needs = "--sandbox" if options.sandbox else "--prometheus" if options.prometheus else ""
     return Operator(
-        name, started.operate, place.separation, connects_within_s=PROGRAM_START_S, is_client=True, needs_sockets=needs
+        name,
+        started.operate,
+        place.isolation_description,
+        connects_within_s=PROGRAM_START_S,
+        is_client=True,
+        needs_sockets=needs,
     )
 
 
@@ -196,6 +201,6 @@ def _operate_with_own_mcp_server(port: int, notify: Callable[[str], None]) -> Op
 async def _serve_trial(
     server: TrialServer, address: str, session: OperatorSession, notify: Callable[[str], None]
 ) -> None:
-    with server.trial(SessionTools(session)):
+    with server.serve_trial(SessionTools(session)):
         notify(f"connect an MCP client to {address}")
         await asyncio.Event().wait()

@@ -274,9 +274,14 @@ def describe_actions_and_causes(causes: Mapping[str, str]) -> dict[str, Any]:
             "is_repair": action.is_repair,
             "may_need_consent": action.cost is not None,
             "parameters": [
-                {"name": each.name, "type": each.type.value, "about": each.about, "default": each.default}
-                | {"is_required": each.is_required, "role": each.role}
-                for each in action.parameters
+                {
+                    "name": parameter.name,
+                    "type": parameter.type.value,
+                    "about": parameter.about,
+                    "default": parameter.default,
+                }
+                | {"is_required": parameter.is_required, "role": parameter.role}
+                for parameter in action.parameters
             ],
         }
         for action in available_actions()

@@ -32,7 +32,7 @@ from drillyard.health.report import (
     member_rows,
 )
 from drillyard.health.survivability import Survivability
-from drillyard.model.deployment import TiFlashStore, name_option
+from drillyard.model.deployment import TiFlashStore, format_name_option
 from drillyard.model.plurals import format_count
 from drillyard.operations.hosts_file import format_block
 from drillyard.operations.status import Connection, DeploymentStatus
@@ -124,18 +124,18 @@ def _render_status_table(picture: ClusterStatus) -> Any:
         members.add_column(column, no_wrap=True)
     for row in member_rows(picture.deployment, picture.observation):
         verdict = closed_gates.get(row.name)
-        about = next((lack.text for lack in verdict.lacks if row.name in lack.members), "") if verdict else ""
+        about = next((unmet.text for unmet in verdict.lacks if row.name in unmet.members), "") if verdict else ""
         state = Text(row.exit_text or row.state, style=colours.get(row.state, "yellow"))
         taken = len(_describe_server(row)) + len(state) + len(row.addresses["client"]) + MEMBER_COLUMNS
         cells = (row.name, _describe_server(row), state, str(row.pid or ""), row.addresses["client"])
         members.add_row(*cells, Text(truncate(about, width - taken)))
-    gates = RichTable(box=None, padding=(0, 2, 0, 0), show_header=False)
+    checks = RichTable(box=None, padding=(0, 2, 0, 0), show_header=False)
     for _ in range(3):
-        gates.add_column(no_wrap=True)
-    for gate in health_check_rows(picture.readiness, {}):
-        mark = Text(STATUS_LABELS[gate.status], style=colours[gate.status])
-        gates.add_row(gate.gate, mark, Text(truncate(_describe_check(gate), width - GATE_COLUMNS)))
-    return Group(members, Text(""), gates, Text(f"{picture.elapsed_s:.1f} s", style="dim"))
+        checks.add_column(no_wrap=True)
+    for check in health_check_rows(picture.readiness, {}):
+        mark = Text(STATUS_LABELS[check.status], style=colours[check.status])
+        checks.add_row(check.gate, mark, Text(truncate(_describe_check(check), width - GATE_COLUMNS)))
+    return Group(members, Text(""), checks, Text(f"{picture.elapsed_s:.1f} s", style="dim"))
 
 
 class ProgressPrinter:
@@ -184,36 +184,37 @@ def print_stderr(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
-def format_warning(concern: Cause) -> str:
-    return with_program_name(f"warning: {concern.name}: {concern.text}; fix: {concern.fix}")
+def format_warning(warning: Cause) -> str:
+    return with_program_name(f"warning: {warning.name}: {warning.text}; fix: {warning.fix}")
 
 
 def show_ready(report: Report) -> None:
     """Print one line with a healthy cluster's server versions and PD endpoints."""
     where = ",".join(report.pd_endpoints)
     count = len(report.gates)
-    was_waited = any(gate.open_after_s is not None for gate in report.gates)
+    was_waited = any(check.open_after_s is not None for check in report.gates)
     after = f" after {report.elapsed_s:.2f} s" if was_waited else ""
-    gates = f"all {count} health checks pass"
+    checks = f"all {count} health checks pass"
     if report.network is not None:
         where += (
-            f" in the network {report.network.name} (see `{program_name()} connect{name_option(report.deployment)}`)"
+            f" in the network {report.network.name} (see `{program_name()} "
+            f"connect{format_name_option(report.deployment)}`)"
         )
     verdict = f"{report.deployment} {report.ready_words}{after}"
-    print_line(f"{verdict}: {gates} ({report.proven}); connect to {where}")
+    print_line(f"{verdict}: {checks} ({report.proven}); connect to {where}")
 
 
 def show_report(report: Report) -> None:
     """Print the health checks, the failure tolerance and the members."""
-    for gate in report.gates:
+    for check in report.gates:
         print_line(
-            f"{gate.gate:<11} {STATUS_LABELS[gate.status]:<8} {with_program_name(_describe_check(gate))}".rstrip()
+            f"{check.gate:<11} {STATUS_LABELS[check.status]:<8} {with_program_name(_describe_check(check))}".rstrip()
         )
-    show_survivability(report.survivability)
+    show_failure_tolerance(report.survivability)
     show_members(report.members, report.tiflash)
 
 
-def show_survivability(seen: Survivability | None) -> None:
+def show_failure_tolerance(seen: Survivability | None) -> None:
     """Print how many more members can fail, if that was computed."""
     for label, rest in seen.lines if seen is not None else ():
         print_line(f"{label:<11} {with_program_name(rest)}")
@@ -294,11 +295,11 @@ def show_problem(trouble: Problem) -> None:
 
 def show_diagnosis(diagnosis: Diagnosis) -> None:
     """Print the health checks and any problem as `verify` does, followed by the path of the HTML report."""
-    report, trouble, page = diagnosis.report, diagnosis.report.trouble, diagnosis.page
-    if trouble is None or not trouble.is_down:
+    report, problem, page = diagnosis.report, diagnosis.report.trouble, diagnosis.page
+    if problem is None or not problem.is_down:
         show_report(report)
-    if trouble is not None:
-        show_problem(trouble)
+    if problem is not None:
+        show_problem(problem)
     else:
         show_ready(report)
         if page is None:
@@ -308,7 +309,7 @@ def show_diagnosis(diagnosis: Diagnosis) -> None:
         print_line(f"HTML report: {page}")
 
 
-def show_down(report: DownReport) -> None:
+def show_stop_report(report: DownReport) -> None:
     if report.evidence:
         print_line(f"evidence of an unexpected exit: {report.evidence}")
     what = f"{format_count(len(report.stopped), 'member')} stopped"
@@ -340,19 +341,19 @@ def show_reset(reset: ResetReport) -> None:
         print_line(f"evidence of an unexpected exit: {reset.evidence}")
     done = [f"{what} {', '.join(who)}" for what, who in (("started", reset.started), ("resumed", reset.resumed)) if who]
     done.append("all keys deleted" if reset.is_data_deleted else "no keys to delete")
-    gates = f"all {len(reset.report.gates)} health checks pass"
-    print_line(f"{reset.report.deployment} was reset: {'; '.join(done)}; {gates}, and the cluster is empty")
+    checks = f"all {len(reset.report.gates)} health checks pass"
+    print_line(f"{reset.report.deployment} was reset: {'; '.join(done)}; {checks}, and the cluster is empty")
 
 
-def show_proof(proof: ProofReport) -> None:
+def show_self_test_report(proof: ProofReport) -> None:
     for check, holds in proof.checks:
         print_line(f"{'passed' if holds else 'FAILED':<11} {check}")
 
 
 def show_clusters(standings: Iterable[DeploymentStatus]) -> None:
-    for standing in standings:
-        state = f"{standing.running} of {len(standing.members)} members running" if standing.is_up else "down"
-        print_line(f"{standing.name:<20} {standing.runtime:<8} {state:<24} {','.join(standing.pd_endpoints)}")
+    for status in standings:
+        state = f"{status.running} of {len(status.members)} members running" if status.is_up else "down"
+        print_line(f"{status.name:<20} {status.runtime:<8} {state:<24} {','.join(status.pd_endpoints)}")
 
 
 def _describe_server(row: MemberRow) -> str:

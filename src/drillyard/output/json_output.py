@@ -223,7 +223,8 @@ def conformance_to_json(report: ConformanceReport) -> dict[str, Any]:
                 "area": row.area,
                 "result": row.result.value,
                 "checks": [
-                    {"check": one.name, "passed": one.is_passed, "why": one.why, "note": one.note} for one in row.checks
+                    {"check": check.name, "passed": check.is_passed, "why": check.why, "note": check.note}
+                    for check in row.checks
                 ],
                 "not_run": row.not_run,
                 "mend": row.mend,
@@ -233,16 +234,16 @@ def conformance_to_json(report: ConformanceReport) -> dict[str, Any]:
     }
 
 
-def status_to_json(standing: DeploymentStatus) -> dict[str, Any]:
+def status_to_json(status: DeploymentStatus) -> dict[str, Any]:
     return {
-        "deployment": standing.name,
-        "runtime": standing.runtime,
-        "is_up": standing.is_up,
-        "directory": str(standing.directory),
-        "pd_endpoints": list(standing.pd_endpoints),
-        "members": [member_to_json(row) for row in standing.members],
-        "survivability": survivability_to_json(standing.survivability),
-        **tiflash_to_json(standing.tiflash),
+        "deployment": status.name,
+        "runtime": status.runtime,
+        "is_up": status.is_up,
+        "directory": str(status.directory),
+        "pd_endpoints": list(status.pd_endpoints),
+        "members": [member_to_json(row) for row in status.members],
+        "survivability": survivability_to_json(status.survivability),
+        **tiflash_to_json(status.tiflash),
     }
 
 
@@ -253,7 +254,7 @@ def outages_to_json(report: OutageReport) -> dict[str, Any]:
         "done_at": round(report.strike.done_at, 6),
         "watched_s": round(report.watched_s, 6),
         "interval_s": report.pace_s,
-        "regions": [outage_to_json(one) for one in report.regions],
+        "regions": [outage_to_json(region) for region in report.regions],
         "regions_left_out": report.left_out,
         "timestamps": None if report.timestamps is None else outage_to_json(report.timestamps),
         "pd": [pd_change_to_json(change) for change in report.changes],

@@ -16,7 +16,7 @@ from drillyard.clients import bodies, calls
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpClient
 from drillyard.clients.pd_api import PdApi
-from drillyard.clients.tikv import API_VERSION_MISMATCH, Route, StoreChannels
+from drillyard.clients.tikv import API_VERSION_MISMATCH, RegionRoute, StoreChannels
 from drillyard.model.observation import Observation, ObservedDataPath, ObservedProgress, ObservedStores, Probe, Reading
 from drillyard.model.topology import Role
 from drillyard.probes.empty_writes import Write, empty_write
@@ -53,7 +53,9 @@ class LeaderProbe:
     def close(self) -> None:
         self._stores.close()
 
-    async def readings(self, seen: Observation, pd: PdApi, page: list[Any], write_s: float | None) -> list[Reading]:
+    async def collect_readings(
+        self, seen: Observation, pd: PdApi, page: list[Any], write_s: float | None
+    ) -> list[Reading]:
         """Probe one region on each leader store. `page` is the first page of PD's region list.
 
         `write_s` is the write timeout, or None to skip writes. Raises `CallFailed` if PD does not respond.
@@ -64,21 +66,23 @@ class LeaderProbe:
             asked = await gather_limited(self._probe(seen, route, write_s) for route in routes)
             found = [reading for readings in asked for reading in readings]
             pause_s = next(pauses, None)
-            if pause_s is None or not any(one.failure is not None and one.failure.kind == MOVED for one in found):
+            if pause_s is None or not any(
+                reading.failure is not None and reading.failure.kind == MOVED for reading in found
+            ):
                 return found
             await asyncio.sleep(pause_s)
             page = await fetch_region_page(pd)
 
-    async def _choose_regions(self, seen: Observation, pd: PdApi, page: list[Any]) -> list[Route]:
+    async def _choose_regions(self, seen: Observation, pd: PdApi, page: list[Any]) -> list[RegionRoute]:
         """Choose one region per leader store, fetching more pages only while some store is not yet covered."""
         stores = (seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())).stores
         addresses = {store.store_id: store.address for store in stores}
         leading = {store.store_id for store in stores if store.leader_count}
-        chosen: dict[int, Route] = {}
+        chosen: dict[int, RegionRoute] = {}
         writable: set[int] = set()
         for pages_left in reversed(range(MAX_PAGES)):
             for entry in page:
-                store_id = bodies.leader_store(entry)
+                store_id = bodies.leader_store_id(entry)
                 if store_id in addresses and store_id not in writable:
                     chosen[store_id] = _parse_route(entry, addresses[store_id])
                     if self._build_write(chosen[store_id]) is not None:
@@ -88,11 +92,11 @@ class LeaderProbe:
             page = await fetch_region_page(pd, _parse_key(page[-1], "start_key"))
         return list(chosen.values())
 
-    def _build_write(self, route: Route) -> Write | None:
+    def _build_write(self, route: RegionRoute) -> Write | None:
         return empty_write(route.start, route.end, self._nonce, is_version_2=self._is_version_2)
 
-    async def _probe(self, seen: Observation, route: Route, write_s: float | None) -> list[Reading]:
-        name, write = seen.started.name_at(route.address), self._build_write(route)
+    async def _probe(self, seen: Observation, route: RegionRoute, write_s: float | None) -> list[Reading]:
+        name, write = seen.started.member_name_at(route.address), self._build_write(route)
         found = []
         if write_s is not None and write is not None:
             found.append(await self._read(name, Probe.LEADER_WRITE, partial(self._write, seen, route, write, write_s)))
@@ -100,8 +104,8 @@ class LeaderProbe:
             found.append(await self._read(name, Probe.PROGRESS, partial(self._wait_for_followers, seen, name, route)))
         return found
 
-    async def _write(self, seen: Observation, route: Route, write: Write, write_s: float) -> ObservedDataPath:
-        name = seen.started.name_at(route.address)
+    async def _write(self, seen: Observation, route: RegionRoute, write: Write, write_s: float) -> ObservedDataPath:
+        name = seen.started.member_name_at(route.address)
         check_running(seen, name)
         try:
             async with asyncio.timeout(write_s):
@@ -114,7 +118,7 @@ class LeaderProbe:
             raise CallFailed(MOVED, f"region {route.region.id}: {outcome.reason}")
         return step_result(outcome, "write", name)
 
-    async def _wait_for_followers(self, seen: Observation, name: str, route: Route) -> ObservedProgress:
+    async def _wait_for_followers(self, seen: Observation, name: str, route: RegionRoute) -> ObservedProgress:
         """Wait for the followers to reach the current commit index and report any that lag.
 
         Skip unresponsive stores.
@@ -145,14 +149,14 @@ class LeaderProbe:
         return bodies.as_int(bodies.required_field(status, "hard_state", "commit")), _parse_match_indexes(status)
 
 
-def _parse_route(entry: Any, address: str) -> Route:
+def _parse_route(entry: Any, address: str) -> RegionRoute:
     """Build a route from an entry in PD's region list. `address` is the address of the region's leader."""
     seen = bodies.parse_region(entry)
     conf_ver, version = (bodies.as_int(bodies.required_field(entry, "epoch", name)) for name in ("conf_ver", "version"))
     peers = [metapb.Peer(id=peer.peer_id, store_id=peer.store_id) for peer in seen.peers]
     meta = metapb.Region(id=seen.region_id, region_epoch={"conf_ver": conf_ver, "version": version}, peers=peers)
     leader = metapb.Peer(id=bodies.as_int(bodies.required_field(entry, "leader", "id")), store_id=seen.leader_store)
-    return Route(_parse_key(entry, "start_key"), _parse_key(entry, "end_key"), meta, leader, address)
+    return RegionRoute(_parse_key(entry, "start_key"), _parse_key(entry, "end_key"), meta, leader, address)
 
 
 def _parse_key(entry: Any, name: str) -> bytes:

@@ -21,7 +21,7 @@ from typing import TypeVar
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial
-from drillyard.clients.pd import channel_to
+from drillyard.clients.pd import create_channel
 from drillyard.clients.pd_api import PdApi
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Observation, ObservedLinks, ObservedRegions, ObservedStores, Probe, Reading
@@ -56,7 +56,7 @@ class LinkProbe:
         for channel in self._channels.values():
             channel.close()
 
-    async def readings(self, seen: Observation, pd_leader: str) -> list[Reading]:
+    async def collect_readings(self, seen: Observation, pd_leader: str) -> list[Reading]:
         pds, stores = responsive_members(seen, Role.PD), responsive_members(seen, Role.TIKV)
         asked = []
         if len(pds) > quorum(len(self._pds)):  # otherwise PD tolerates no failure, whatever the state of its links
@@ -114,11 +114,14 @@ class LinkProbe:
     ) -> bool:
         address = (through or target).address
         if address not in self._channels:
-            self._channels[address] = channel_to(address, self._dial)
-        return await echo(self._channels[address], target, timeout_s, is_forwarded=through is not None) is not None
+            self._channels[address] = create_channel(address, self._dial)
+        return (
+            await measure_round_trip(self._channels[address], target, timeout_s, is_forwarded=through is not None)
+            is not None
+        )
 
 
-async def echo(
+async def measure_round_trip(
     channel: Channel, target: DeployedMember, timeout_s: float, *, is_forwarded: bool, is_whole: bool = True
 ) -> float | None:
     """Send a no-op call to `target`, and return the response time in seconds, or None if there is no response.

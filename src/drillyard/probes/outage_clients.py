@@ -27,7 +27,7 @@ from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.pd import PdClient
 from drillyard.clients.pd_api import PdApi
-from drillyard.clients.tikv import Route, StoreChannels
+from drillyard.clients.tikv import RegionRoute, StoreChannels
 from drillyard.model.observation import Attempt, AttemptKind, AttemptResult, PdChange, PdChangeKind
 from drillyard.wire import kvrpcpb, metapb, services
 from drillyard.wire.keys import PROBE_PREFIX, REGION_PROBE_PREFIX
@@ -74,7 +74,7 @@ class OutageClient(ABC, Generic[Place]):
         """True if the client has found a serving member and its current request is not overdue."""
         return self._place is not None and not self._is_late
 
-    def end(self) -> None:
+    def request_stop(self) -> None:
         """Make `run` return after the request in flight completes or times out."""
         self._is_ended = True
 
@@ -222,12 +222,12 @@ class RegionWriter(OutageClient[int]):
         request = kvrpcpb.RawDeleteRequest(key=key)
         return (await self._stage.stores.send_once(services.TIKV.RawDelete, request, route, is_write=True))[0].is_ok
 
-    def _route(self, place: int) -> Route | None:
+    def _route(self, place: int) -> RegionRoute | None:
         peer = next((peer for peer in self._region.peers if peer.store_id == place), None)
         address = self._stage.addresses.get(place)
         if peer is None or address is None:
             return None
-        return Route(self._region.start_key, self._region.end_key, self._region, peer, address)
+        return RegionRoute(self._region.start_key, self._region.end_key, self._region, peer, address)
 
     def _candidates(self) -> Sequence[int]:
         return [peer.store_id for peer in self._region.peers]
@@ -298,7 +298,7 @@ class PdWatch:
             client.close()
             self._apis[name].close()
 
-    async def begin(self) -> None:
+    async def fetch_initial_state(self) -> None:
         """Fetch the initial PD leader, cluster ID and store list. Raises `CallFailed`."""
         await asyncio.gather(*(self._poll_leader(client) for client in self.clients.values()))
         await self._poll_stores()
@@ -320,9 +320,9 @@ class PdWatch:
         """Poll until cancelled. Each query has its own task, so a hung member does not delay the others."""
         async with asyncio.TaskGroup() as group:
             for client in self.clients.values():
-                group.create_task(_repeat(partial(self._poll_leader, client), LEADER_POLL_S))
-            group.create_task(_repeat(self._poll_stores, STORES_POLL_S))
-            group.create_task(_repeat(partial(self._poll_regions, clients), REGION_POLL_S * max(1, len(clients))))
+                group.create_task(_poll_forever(partial(self._poll_leader, client), LEADER_POLL_S))
+            group.create_task(_poll_forever(self._poll_stores, STORES_POLL_S))
+            group.create_task(_poll_forever(partial(self._poll_regions, clients), REGION_POLL_S * max(1, len(clients))))
 
     async def _poll_leader(self, client: PdClient) -> None:
         with contextlib.suppress(CallFailed):
@@ -343,7 +343,8 @@ class PdWatch:
 
     async def _poll_stores(self) -> None:
         stores = [
-            (one.store_id, one.address, one.state) for one in await self._apis[self._leader_client().name].stores()
+            (store.store_id, store.address, store.state)
+            for store in await self._apis[self._leader_client().name].stores()
         ]
         self.addresses.update((store_id, address) for store_id, address, _ in stores)
         # After `drillyard replace`, two stores share an address. Keep the newer one.
@@ -372,7 +373,7 @@ class PdWatch:
             self.changes.append(PdChange(self._now(), word, subject, before, value))
 
 
-async def _repeat(ask: Callable[[], Awaitable[None]], pause_s: float) -> None:
+async def _poll_forever(ask: Callable[[], Awaitable[None]], pause_s: float) -> None:
     """Call `ask` repeatedly until cancelled, ignoring failed calls."""
     while True:
         with contextlib.suppress(CallFailed):

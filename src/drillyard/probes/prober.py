@@ -81,10 +81,10 @@ class Prober:
         self._started = started
         self._read = partial(take_reading, now)
         self._timeout_s = timeout_s
-        pds = started.of_role(Role.PD)
+        pds = started.members_with_role(Role.PD)
         self._pds = {member.name: PdClient(member.name, member.address, dial) for member in pds}
         self._apis = {member.name: PdApi.for_member(member.address, dial, timeout_s) for member in pds}
-        stores = started.of_role(Role.TIKV)
+        stores = started.members_with_role(Role.TIKV)
         self._statuses = {member.name: HttpClient(member.status_address, dial) for member in stores}
         self._raw = RawClient([member.address for member in pds], timeout_s=WRITE_TIMEOUT_FACTOR * timeout_s, dial=dial)
         self._leaders = LeaderProbe(self._statuses, now, nonce, 2 * timeout_s, dial)
@@ -199,12 +199,17 @@ class Prober:
         if regions.failure is not None:
             return [regions]
         try:
-            return [regions, *await self._leaders.readings(seen, self._apis[regions.member], self._page, write_s)]
+            return [
+                regions,
+                *await self._leaders.collect_readings(seen, self._apis[regions.member], self._page, write_s),
+            ]
         except CallFailed as failed:
             return [replace(regions, answer=None, failure=ProbeFailure(failed.kind, failed.text))]
 
     async def probe_links_and_space(self, seen: Observation) -> tuple[Reading, ...]:
-        links, space = await asyncio.gather(self._links.readings(seen, self._leader(seen)), self._space.readings(seen))
+        links, space = await asyncio.gather(
+            self._links.collect_readings(seen, self._most_reported_leader(seen)), self._space.collect_readings(seen)
+        )
         return *links, *space
 
     async def probe_running_pds(self, seen: Observation) -> tuple[Reading, ...]:
@@ -219,7 +224,7 @@ class Prober:
             ]
         )
 
-    async def stores_and_regions(self, seen: Observation) -> tuple[Reading, ...]:
+    async def probe_stores_and_regions(self, seen: Observation) -> tuple[Reading, ...]:
         return await _gather_readings(
             self._leader_queries(seen, {Probe.STORES: self._fetch_stores, Probe.REGIONS: self._fetch_regions})
         )
@@ -228,19 +233,19 @@ class Prober:
         self, seen: Observation, questions: Mapping[Probe, PdQuery]
     ) -> list[Coroutine[Any, Any, Reading]]:
         """Return coroutines that query the PD leader. They fail immediately if it already hung in this observation."""
-        name = self._leader(seen)
+        name = self._most_reported_leader(seen)
         own = seen.reading(Probe.PD_MEMBERS, name)
 
-        async def answer(ask: PdQuery) -> Answer:
+        async def query_leader(ask: PdQuery) -> Answer:
             if not name:
                 raise CallFailed(calls.NO_LEADER, NO_LEADER)
             if own is not None and own.failure is not None and own.failure.kind in HANG_FAILURES:
                 raise CallFailed(own.failure.kind, own.failure.text)
             return await ask(name)
 
-        return [self._read(name, probe, partial(answer, ask)) for probe, ask in questions.items()]
+        return [self._read(name, probe, partial(query_leader, ask)) for probe, ask in questions.items()]
 
-    def _leader(self, seen: Observation) -> str:
+    def _most_reported_leader(self, seen: Observation) -> str:
         """Return the leader that most PD members report, or an empty string if none reports a leader."""
         named = [
             view.leader
@@ -260,7 +265,7 @@ class Prober:
                 async with asyncio.timeout_at(ends_at):  # a real PD only reports versions over HTTP
                     members = await self._apis[pd].members()
                     self._versions = {
-                        safe_name(one.name): (one.version, one.git_hash) for one in members if one.version
+                        safe_name(entry.name): (entry.version, entry.git_hash) for entry in members if entry.version
                     }
         listed = []
         for member in view.members:
@@ -278,7 +283,7 @@ class Prober:
 
     async def _fetch_pd_health(self, pd: str) -> Answer:
         client = self._pds[pd]
-        answer = await client.own_health(timeout_s=self._timeout_s)
+        answer = await client.query_health(timeout_s=self._timeout_s)
         if answer.status == 404:
             raise CallFailed(calls.STATUS, f"{client.address} has no /health (HTTP 404)")
         healthy = answer.status == 200 and str(bodies.required_field(answer.json(), "health")).lower() == "true"
@@ -293,7 +298,9 @@ class Prober:
 
     async def _fetch_stores(self, pd: str) -> Answer:
         stores = await self._apis[pd].stores()
-        return ObservedStores(*(tuple(one for one in stores if one.is_tiflash is wanted) for wanted in (False, True)))
+        return ObservedStores(
+            *(tuple(store for store in stores if store.is_tiflash is wanted) for wanted in (False, True))
+        )
 
     async def _fetch_store_status(self, store: str) -> Answer:
         answer = await self._statuses[store].get("/status", timeout_s=self._timeout_s)
@@ -309,7 +316,7 @@ class Prober:
 
     async def _fetch_region_check(self, check: Probe, tiflash: set[int], pd: str) -> Answer:
         ignored = tiflash if check in (Probe.PENDING_PEER, Probe.DOWN_PEER) else ()
-        return await self._apis[pd].region_check(check.value, MAX_LISTED_REGIONS, ignored)
+        return await self._apis[pd].count_regions_in_check(check.value, MAX_LISTED_REGIONS, ignored)
 
     async def _count_tikv_learners(self, seen: Observation, pd: str) -> Answer:
         """Count the regions on the first page that have a learner on a TiKV store.
@@ -336,13 +343,15 @@ class Prober:
 
         It allows extra time for elections and queueing, unless a member is known to hang.
         """
-        is_hanging = any(one.failure is not None and one.failure.kind in HANG_FAILURES for one in seen.readings)
+        is_hanging = any(
+            reading.failure is not None and reading.failure.kind in HANG_FAILURES for reading in seen.readings
+        )
         return min(self._timeout_s, HANGING_WRITE_S) if is_hanging else self._timeout_s * WRITE_TIMEOUT_FACTOR
 
     async def _key_round_trip(self, seen: Observation) -> Answer:
         """Write, read back and delete the probe key, with one deadline for all steps."""
         # no cached route, and no PD leader to query
-        if not self._raw.cached_leader_address(self._key) and not self._leader(seen):
+        if not self._raw.cached_leader_address(self._key) and not self._most_reported_leader(seen):
             raise CallFailed(calls.NO_LEADER, NO_LEADER)
         patience_s = self._write_timeout_s(seen)
         ends_at = asyncio.get_running_loop().time() + patience_s
@@ -350,7 +359,7 @@ class Prober:
         value = b"%d" % self._writes
         self._is_key_left, self._is_store_hanging = self._started.may_write, False
         outcome = CallResult(AttemptResult.OK)
-        for step in self._steps(value):
+        for step in self._data_path_steps(value):
             try:
                 async with asyncio.timeout_at(ends_at):
                     outcome = await step.take()
@@ -361,29 +370,29 @@ class Prober:
                 )
                 outcome = CallResult(AttemptResult.UNKNOWN, store=leader, kind=calls.TIMED_OUT, reason=reason)
                 self._is_store_hanging = True
-            store = self._started.name_at(outcome.store)
+            store = self._started.member_name_at(outcome.store)
             if not outcome.is_ok:
                 return step_result(outcome, step.name, store)
             if step.is_read and outcome.value != step.expected:
                 wrong = f"expected {step.expected!r}, got {outcome.value!r}"
                 return ObservedDataPath(outcome.region_id, store, step.name, wrong)
         self._is_key_left = False
-        return ObservedDataPath(outcome.region_id, self._started.name_at(outcome.store))
+        return ObservedDataPath(outcome.region_id, self._started.member_name_at(outcome.store))
 
-    def _steps(self, value: bytes) -> tuple[_Step, ...]:
+    def _data_path_steps(self, value: bytes) -> tuple[_DataPathStep, ...]:
         get = partial(self._raw.get, self._key)
         if not self._started.may_write:
-            return (_Step("read", get, is_read=True),)
+            return (_DataPathStep("read", get, is_read=True),)
         return (
-            _Step("write", partial(self._raw.put, self._key, value)),
-            _Step("read back", get, is_read=True, expected=value),
-            _Step("delete", partial(self._raw.delete, self._key)),
-            _Step("read after the delete", get, is_read=True),
+            _DataPathStep("write", partial(self._raw.put, self._key, value)),
+            _DataPathStep("read back", get, is_read=True, expected=value),
+            _DataPathStep("delete", partial(self._raw.delete, self._key)),
+            _DataPathStep("read after the delete", get, is_read=True),
         )
 
 
 @dataclass(frozen=True, slots=True)
-class _Step:
+class _DataPathStep:
     """One request in the data path probe. A read must return `expected`."""
 
     name: str
@@ -408,5 +417,8 @@ def _can_respond(seen: Observation, member: str) -> bool:
 
 def _cluster_id(seen: Observation) -> int:
     """Return the cluster ID that a PD member reported, or 0 if none responded."""
-    views = (seen.answer(Probe.PD_MEMBERS, member.name, ObservedPdMembers) for member in seen.started.of_role(Role.PD))
+    views = (
+        seen.answer(Probe.PD_MEMBERS, member.name, ObservedPdMembers)
+        for member in seen.started.members_with_role(Role.PD)
+    )
     return next((view.cluster_id for view in views if view is not None), 0)

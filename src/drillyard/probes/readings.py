@@ -60,7 +60,7 @@ def check_running(seen: Observation, member: str) -> None:
 def responsive_members(seen: Observation, role: Role) -> dict[str, DeployedMember]:
     """Return the members whose health endpoint responded in this observation, keyed by name."""
     probe = Probe.PD_SELF if role is Role.PD else Probe.STORE_SELF
-    own = ((member, seen.reading(probe, member.name)) for member in seen.started.of_role(role))
+    own = ((member, seen.reading(probe, member.name)) for member in seen.started.members_with_role(role))
     return {member.name: member for member, reading in own if reading is not None and reading.answer is not None}
 
 

@@ -39,7 +39,7 @@ class SpaceProbe:
         # Caches reserve-space by (member, start time), because the setting only changes on restart.
         self._settings: dict[tuple[str, float], int] = {}
 
-    async def readings(self, seen: Observation) -> list[Reading]:
+    async def collect_readings(self, seen: Observation) -> list[Reading]:
         listed = seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())
         asked = []
         for name, member in responsive_members(seen, Role.TIKV).items():

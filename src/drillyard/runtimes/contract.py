@@ -29,7 +29,7 @@ Run = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Images:
+class ContainerImages:
     """The requested container images. None selects the previously used image, or the default."""
 
     pd: str | None = None
@@ -46,7 +46,7 @@ class UpRequest:
     tikv_binary: str | None = None
     timeout_s: float = TIMEOUT_S
     runtime: str | None = None
-    images: Images | None = None
+    images: ContainerImages | None = None
     port: int | None = None  # client port of the first PD
     relays: bool = False  # put relays in front of real servers, to support `Ability.LINK_RULES`
     context: str | None = None  # Kubernetes context
@@ -77,7 +77,7 @@ class StoredPlan(Protocol):
         """The topology, with all ports assigned."""
 
     @property
-    def claims(self) -> dict[int, str]:
+    def reserved_ports(self) -> dict[int, str]:
         """A mapping from each host port that the cluster reserves to the member that uses it."""
 
 
@@ -89,11 +89,11 @@ class MemberRoute:
 
     words = ""  # describes the route to the user; empty for a direct connection
 
-    def dial(self, address: str) -> str:
+    def resolve_address(self, address: str) -> str:
         """Return the host:port to connect to for `address`. Raises OSError if there is currently no route."""
         return address
 
-    def renew(self, deployment: Deployment) -> None:
+    def refresh(self, deployment: Deployment) -> None:
         """Refresh the routes, because a restarted container may have a new address."""
 
 
@@ -114,7 +114,7 @@ class Runtime(Protocol):
     async def start_remaining(self, name: str) -> None:
         """Start the members that were waiting for PD to serve timestamps."""
 
-    async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
+    async def operate_member(self, name: str, member: str, operation: Operation) -> DeployedMember:
         """Apply the operation and return the member's new state. Raises WrongState if its current state forbids it."""
 
     async def stop(self, name: str, *, delete_data: bool = False) -> StopReport: ...
@@ -128,41 +128,41 @@ class Runtime(Protocol):
         from later output.
         """
 
-    def follow(self, name: str, member: str | None) -> AsyncIterator[tuple[str, str]]:
+    def follow_logs(self, name: str, member: str | None) -> AsyncIterator[tuple[str, str]]:
         """Yield (member, line) for each new log line from one member, or from all members if `member` is None."""
 
     async def diagnostics(self, name: str) -> Mapping[str, bytes]:
         """Return the runtime's files for an evidence bundle, keyed by relative path. Their size is capped."""
 
-    def reach(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:
+    def open_route(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:
         """Provide a route to the members for the duration of the block, starting a relay if necessary."""
 
-    async def direct_reach(self, deployment: Deployment) -> MemberRoute | None:
+    async def direct_route(self, deployment: Deployment) -> MemberRoute | None:
         """Return a route that needs no relay, or None if the members are not directly reachable."""
 
     async def prepare_faults(self) -> None:
-        """Download anything that `MemberLinks`, `DiskControl` and `ProcessControl.stutter` need.
+        """Download anything that `LinkControl`, `DiskControl` and `ProcessControl.stutter` need.
 
         The first call can be slow.
         """
 
-    def runs(self, name: str) -> ProcessControl: ...
+    def process_control(self, name: str) -> ProcessControl: ...
 
-    def links(self, name: str) -> MemberLinks:
+    def link_control(self, name: str) -> LinkControl:
         """Return the cluster's network fault interface. Every call returns the same object."""
 
-    def disks(self, name: str) -> DiskControl: ...
+    def disk_control(self, name: str) -> DiskControl: ...
 
-    def strays(self, name: str) -> StrayProcesses:
+    def stray_processes(self, name: str) -> StrayProcesses:
         """Return the stray process interface. Raises NotSupported unless members have `Ability.HOST`."""
 
-    def clocks(self, name: str) -> MemberClocks:
+    def clock_control(self, name: str) -> ClockControl:
         """Return the clock fault interface. Raises NotSupported unless members can have `Ability.CLOCK`."""
 
     async def has_data(self, name: str) -> bool:
         """True if the cluster has data from an earlier start."""
 
-    def resizing(self, name: str) -> ClusterResizer:
+    def resizer(self, name: str) -> ClusterResizer:
         """Return the resizing interface. Raises NotSupported if the cluster's members cannot be changed."""
 
 
@@ -186,7 +186,9 @@ class SupportsKubeContexts(SupportsAttach, Protocol):
         """Register a cluster that TiDB Operator manages, under the given name."""
 
     def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:
-        """Forward the members' ports to the local addresses in `Network.hosts` for the duration of the block."""
+        """Forward the members' ports to the local addresses in `ContainerNetwork.hosts` for the duration of the
+        block.
+        """
 
 
 class VirtualTime(Protocol):
@@ -234,7 +236,7 @@ class ProcessControl(Protocol):
     def current_run(self, member: DeployedMember) -> Run:
         """Return the member's current run."""
 
-    def title(self, run: Run) -> str:
+    def describe_run(self, run: Run) -> str:
         """Describe the run for messages, for example "process 4711"."""
 
     def state(self, deployment: Deployment, run: Run) -> RunState: ...
@@ -249,7 +251,7 @@ class ProcessControl(Protocol):
         """Return the measured fraction of time, from 0 to 1, that a stuttering run spends stopped."""
 
 
-class MemberLinks(Protocol):
+class LinkControl(Protocol):
     """Injects network faults between members, and between members and clients. Requires `Ability.LINK_RULES`."""
 
     @property
@@ -269,16 +271,16 @@ class MemberLinks(Protocol):
 class DiskControl(Protocol):
     """Injects disk faults: simulated space limits (`Ability.SPACE_LIMIT`) and slow fsync (`Ability.SYNC_DELAY`)."""
 
-    async def limit(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
+    async def limit_space(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
         """Leave the store only `limit_bytes` of its capacity for data, without filling the real disk."""
 
-    async def renew(self, member: DeployedMember, limit_bytes: int) -> bool:
+    async def renew_space_limit(self, member: DeployedMember, limit_bytes: int) -> bool:
         """Renew the limit, which may expire unless renewed about once a second.
 
         Return False if it has been removed.
         """
 
-    async def free(self, member: DeployedMember) -> bool:
+    async def remove_space_limit(self, member: DeployedMember) -> bool:
         """Remove the limit. Return False if it may still be in effect."""
 
     async def delay_syncs(self, member: DeployedMember, delay_ms: float) -> float:
@@ -288,14 +290,14 @@ class DiskControl(Protocol):
         progress.
         """
 
-    async def end_delay(self, member: DeployedMember) -> bool:
+    async def remove_sync_delay(self, member: DeployedMember) -> bool:
         """Remove the fsync delay. Return False if it may still be in effect."""
 
     def directory_usage(self, directory: Path) -> DirectoryUsage:
         """Return the disk usage of a local member's data directory. This call may block."""
 
 
-class MemberClocks(Protocol):
+class ClockControl(Protocol):
     async def shift(self, member: DeployedMember, offset_s: float) -> None:
         """Move a running PD's clock ahead by `offset_s`. The offset expires unless renewed about once a second."""
 
@@ -334,7 +336,7 @@ class ClusterResizer(Protocol):
     async def configure(self, member: str, config: Config) -> None:
         """Replace the member's own settings, effective from its next start. Requires `Ability.CONFIG_FILE`."""
 
-    async def set_membership(self, member: str, flag: str) -> None:
+    async def set_membership_flag(self, member: str, flag: str) -> None:
         """Set a PD's --join or --initial-cluster flag, effective from its next start.
 
         Requires `Ability.CONFIG_FILE`.

@@ -47,5 +47,5 @@ def measure_usage(directory: Path) -> DirectoryUsage:
             with contextlib.suppress(FileNotFoundError):  # a running member may delete files during the scan
                 if path.is_file():
                     stats.append(path.stat())
-    size, times = sum(min(one.st_size, one.st_blocks * 512) for one in stats), [one.st_mtime for one in stats]
+    size, times = sum(min(stat.st_size, stat.st_blocks * 512) for stat in stats), [stat.st_mtime for stat in stats]
     return DirectoryUsage(len(stats), size, max([changed_at, *times]), min(times, default=None))

@@ -17,10 +17,10 @@ from drillyard.model.member import DeployedMember
 from drillyard.runtimes import registry
 from drillyard.runtimes.contract import (
     AttachRequest,
+    ClockControl,
     ClusterResizer,
     DiskControl,
-    MemberClocks,
-    MemberLinks,
+    LinkControl,
     MemberRoute,
     Notify,
     ProcessControl,
@@ -33,11 +33,11 @@ from drillyard.runtimes.contract import (
     UpRequest,
 )
 from drillyard.runtimes.home import Home
-from drillyard.runtimes.owners import Orphan
+from drillyard.runtimes.owners import OrphanedCluster
 from drillyard.runtimes.registry import RuntimeEntry
 
 
-class Runtimes:
+class RuntimeDispatcher:
     """A single interface to all runtimes.
 
     Pass instances in `made`, keyed by runtime name, to override the defaults.
@@ -58,20 +58,20 @@ class Runtimes:
     def load_plan(self, name: str) -> StoredPlan | None:
         return self._runtime_for_cluster(name).load_plan(name)
 
-    def names(self) -> tuple[str, ...]:
-        return self.home.names()
+    def cluster_names(self) -> tuple[str, ...]:
+        return self.home.cluster_names()
 
-    def own(self, name: str, *, may_exist: bool = False) -> AbstractContextManager[None]:
-        return self.home.own(name, may_exist=may_exist)
+    def own_cluster(self, name: str, *, may_exist: bool = False) -> AbstractContextManager[None]:
+        return self.home.own_cluster(name, may_exist=may_exist)
 
-    def orphans(self) -> tuple[Orphan, ...]:
+    def orphans(self) -> tuple[OrphanedCluster, ...]:
         return self.home.orphans()
 
     async def prepare(self, request: UpRequest) -> StoredPlan:
         """Load or create the cluster's plan. Raises Misuse or PortTaken."""
         there = registry.entry_for_directory(self.home.directory(request.name))
         chosen = there if request.runtime is None else registry.entry_named(request.runtime)
-        if chosen is not there and request.name in self.names():
+        if chosen is not there and request.name in self.cluster_names():
             fix = f"use another name, or remove the cluster and its data first ({removal_command(request.name)})"
             raise PlanDiffers(f"cluster {request.name!r} already exists on the {there.name} runtime", fix)
         if request.context is not None and not chosen.has_contexts:
@@ -103,7 +103,7 @@ class Runtimes:
         )
 
     def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:
-        """Forward the members' ports to this machine. Requires `Network.is_forwarded`."""
+        """Forward the members' ports to this machine. Requires `ContainerNetwork.is_forwarded`."""
         return cast(SupportsKubeContexts, self._runtime_for_cluster(deployment.name)).forward(deployment)
 
     def is_attached(self, name: str) -> bool:
@@ -114,9 +114,9 @@ class Runtimes:
         return False
 
     async def list(self) -> tuple[Deployment, ...]:
-        """Return every cluster whose state can be read. Use `names` to include unreadable clusters."""
+        """Return every cluster whose state can be read. Use `cluster_names` to include unreadable clusters."""
         found = []
-        for name in self.names():
+        for name in self.cluster_names():
             with contextlib.suppress(RuntimeRefusal):
                 found.append(await self.deployment(name))
         return tuple(found)
@@ -129,8 +129,8 @@ class Runtimes:
     async def start_remaining(self, name: str) -> None:
         await self._runtime_for_cluster(name).start_remaining(name)
 
-    async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
-        return await self._runtime_for_cluster(name).act(name, member, operation)
+    async def operate_member(self, name: str, member: str, operation: Operation) -> DeployedMember:
+        return await self._runtime_for_cluster(name).operate_member(name, member, operation)
 
     async def stop(self, name: str, *, delete_data: bool = False) -> StopReport:
         return await self._runtime_for_cluster(name).stop(name, delete_data=delete_data)
@@ -141,35 +141,35 @@ class Runtimes:
     async def log_tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
         return await self._runtime_for_cluster(name).log_tails(name, member, lines, ended_at)
 
-    def follow(self, name: str, member: str | None) -> AsyncIterator[tuple[str, str]]:
-        return self._runtime_for_cluster(name).follow(name, member)
+    def follow_logs(self, name: str, member: str | None) -> AsyncIterator[tuple[str, str]]:
+        return self._runtime_for_cluster(name).follow_logs(name, member)
 
     async def diagnostics(self, name: str) -> Mapping[str, bytes]:
         return await self._runtime_for_cluster(name).diagnostics(name)
 
-    def resizing(self, name: str) -> ClusterResizer:
-        return self._runtime_for_cluster(name).resizing(name)
+    def resizer(self, name: str) -> ClusterResizer:
+        return self._runtime_for_cluster(name).resizer(name)
 
     async def has_data(self, name: str) -> bool:
         return await self._runtime_for_cluster(name).has_data(name)
 
-    def reach(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:
-        return self._runtime_for_cluster(deployment.name).reach(deployment)
+    def open_route(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:
+        return self._runtime_for_cluster(deployment.name).open_route(deployment)
 
-    async def direct_reach(self, deployment: Deployment) -> MemberRoute | None:
-        return await self._runtime_for_cluster(deployment.name).direct_reach(deployment)
+    async def direct_route(self, deployment: Deployment) -> MemberRoute | None:
+        return await self._runtime_for_cluster(deployment.name).direct_route(deployment)
 
-    def runs(self, name: str) -> ProcessControl:
-        return self._runtime_for_cluster(name).runs(name)
+    def process_control(self, name: str) -> ProcessControl:
+        return self._runtime_for_cluster(name).process_control(name)
 
-    def links(self, name: str) -> MemberLinks:
-        return self._runtime_for_cluster(name).links(name)
+    def link_control(self, name: str) -> LinkControl:
+        return self._runtime_for_cluster(name).link_control(name)
 
-    def disks(self, name: str) -> DiskControl:
-        return self._runtime_for_cluster(name).disks(name)
+    def disk_control(self, name: str) -> DiskControl:
+        return self._runtime_for_cluster(name).disk_control(name)
 
-    def strays(self, name: str) -> StrayProcesses:
-        return self._runtime_for_cluster(name).strays(name)
+    def stray_processes(self, name: str) -> StrayProcesses:
+        return self._runtime_for_cluster(name).stray_processes(name)
 
-    def clocks(self, name: str) -> MemberClocks:
-        return self._runtime_for_cluster(name).clocks(name)
+    def clock_control(self, name: str) -> ClockControl:
+        return self._runtime_for_cluster(name).clock_control(name)

@@ -20,7 +20,7 @@ from drillyard.errors import Busy, Misuse, PlanUnreadable
 from drillyard.model.deployment import StopReport
 from drillyard.runtimes import owners, registry
 from drillyard.runtimes.contract import StoredPlan
-from drillyard.runtimes.owners import Orphan, Ownership
+from drillyard.runtimes.owners import OrphanedCluster, Ownership
 from drillyard.system import locks
 
 DEPLOYMENT_NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
@@ -56,7 +56,7 @@ class Home:
         """True if any fault is active. The ledger maintains a marker file so that this check is cheap."""
         return (self.root / "faults.open").exists()
 
-    def names(self, *files: str) -> tuple[str, ...]:
+    def cluster_names(self, *files: str) -> tuple[str, ...]:
         """Return the names of the clusters that have one of these plan files (default: any), even if it is corrupt."""
         found = {path.parent.name for file in files or PLAN_FILES for path in self.root.glob(f"deployments/*/{file}")}
         return tuple(sorted(found))
@@ -64,12 +64,12 @@ class Home:
     def reserved_ports(self, but: str) -> dict[int, str]:
         """Return the ports reserved by all clusters except `but`, skipping clusters with a corrupt plan."""
         reserved: dict[int, str] = {}
-        for name in self.names():
+        for name in self.cluster_names():
             if name != but:
                 directory, owned = self.directory(name), {}
                 with contextlib.suppress(PlanUnreadable):
                     plan: StoredPlan | None = registry.entry_for_directory(directory).module("plans").load(directory)
-                    owned = plan.claims if plan else {}
+                    owned = plan.reserved_ports if plan else {}
                 reserved |= {port: f"{member} of cluster {name!r}" for port, member in owned.items()}
         return reserved
 
@@ -80,7 +80,7 @@ class Home:
             yield
 
     @contextmanager
-    def own(self, name: str, *, may_exist: bool = False) -> Iterator[None]:
+    def own_cluster(self, name: str, *, may_exist: bool = False) -> Iterator[None]:
         """Tie a cluster's lifetime to this process for the duration of the block.
 
         If the process dies inside the block, the cluster's members and data are cleaned up. Anything that still
@@ -88,7 +88,7 @@ class Home:
         """
         directory = self.directory(name)
         with self.planning_lock():
-            if not may_exist and name in self.names():
+            if not may_exist and name in self.cluster_names():
                 raise Busy(f"cluster {name!r} belongs to another program", "use another name")
             ownership = self._owned[name] = Ownership(directory)
         try:
@@ -112,11 +112,11 @@ class Home:
                 with contextlib.closing(orphan):
                     orphan.clear_owner()
 
-    def lifeline(self, name: str) -> int | None:
+    def owner_exit_fd(self, name: str) -> int | None:
         """Return a file descriptor that reaches EOF when this process exits, or None if it does not own the cluster."""
         return self._owned[name].lifeline if name in self._owned else None
 
-    def orphans(self) -> tuple[Orphan, ...]:
+    def orphans(self) -> tuple[OrphanedCluster, ...]:
         """Return the clusters whose owner has exited. The caller must close each one."""
         if not any(self.root.glob(f"deployments/*/{owners.FILE}")):
             return ()

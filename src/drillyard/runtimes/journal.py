@@ -102,7 +102,7 @@ def _is_valid_record(record: object) -> bool:
 
 def filter_complete(records: Iterable[Record], needed: Mapping[str, str]) -> list[Record]:
     """Return the records that have all the fields that `needed` lists for their type."""
-    return [one for one in records if all(name in one for name in needed.get(one["what"], "").split())]
+    return [record for record in records if all(name in record for name in needed.get(record["what"], "").split())]
 
 
 class JournalState:
@@ -125,7 +125,7 @@ class JournalState:
         elif what == REMOVED:
             self.runs.pop(record["member"], None)
         elif "member" in record:
-            self._apply_to_run(self.runs.setdefault(record["member"], new_run()), record)
+            self._apply_to_run(self.runs.setdefault(record["member"], new_run_record()), record)
 
     def _apply_to_run(self, run: Record, record: Record) -> None:
         what = record["what"]
@@ -142,7 +142,7 @@ class JournalState:
             run["paused"] = what == PAUSED
 
 
-def new_run() -> Record:
+def new_run_record() -> Record:
     return {
         "pid": None,
         "identity": None,

@@ -42,7 +42,7 @@ def head_and_tail(path: Path) -> bytes:
         return b""
 
 
-def shorten(content: bytes, head: int, tail: int) -> bytes:
+def truncate_middle(content: bytes, head: int, tail: int) -> bytes:
     """Shorten the content to the whole lines within its first `head` and last `tail` bytes."""
     if len(content) <= head + tail:
         return content

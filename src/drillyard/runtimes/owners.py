@@ -48,7 +48,7 @@ class Ownership:
             os.close(handle)
 
 
-class Orphan:
+class OrphanedCluster:
     """A cluster whose owner has exited.
 
     This object holds the owner lock until closed, to prevent concurrent cleanup.
@@ -67,8 +67,8 @@ class Orphan:
         _remove_lock(self._directory, self._lock)
 
 
-def find_orphan(directory: Path) -> Orphan | None:
-    """Return an `Orphan` if the cluster had an owner that has exited, otherwise None."""
+def find_orphan(directory: Path) -> OrphanedCluster | None:
+    """Return an `OrphanedCluster` if the cluster had an owner that has exited, otherwise None."""
     try:
         lock = os.open(directory / FILE, os.O_RDWR)
     except FileNotFoundError:
@@ -77,7 +77,7 @@ def find_orphan(directory: Path) -> Orphan | None:
     if not (locks.try_lock(lock) and locks.is_same_file(lock, directory / FILE)):
         os.close(lock)
         return None
-    return Orphan(directory, lock)
+    return OrphanedCluster(directory, lock)
 
 
 def _remove_lock(directory: Path, lock: int) -> None:

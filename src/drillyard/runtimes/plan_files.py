@@ -15,7 +15,7 @@ from drillyard.errors import PlanDiffers, PlanUnreadable
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import UnreadableInput, read_text
 from drillyard.inputs.limits import MAX_RECORDING_BYTES, BadInput, short_repr
-from drillyard.model.deployment import name_option, removal_command
+from drillyard.model.deployment import format_name_option, removal_command
 from drillyard.model.resize import resize_target
 from drillyard.model.topology import Member, Profile, Purpose, Role, Topology, TopologyError, flatten
 
@@ -55,16 +55,20 @@ def read_plan(path: Path, known_format: int, parse: Callable[[dict[str, Any]], T
 def already_running_error(name: str, before: Topology, asked: Topology | None) -> PlanDiffers:
     """Return the error for changing a running cluster's plan. It suggests `scale` if that would make the change."""
     size = resize_target(before, asked) if asked is not None else None
-    fix = f"run `drillyard scale{size.options} --name {name}`" if size else "take it down first, or use another name"
+    fix = (
+        f"run `drillyard scale{size.as_cli_options} --name {name}`"
+        if size
+        else "take it down first, or use another name"
+    )
     return PlanDiffers(f"cluster {name!r} is already running with a different configuration", fix)
 
 
 def different_members_error(name: str, before: Topology, asked: Topology) -> PlanDiffers:
     """Return the error for changing the members of a cluster that has data. It suggests `scale` where possible."""
-    size, option = resize_target(before, asked), name_option(name)
+    size, option = resize_target(before, asked), format_name_option(name)
     fix = f"use another name, or remove the cluster and its data first ({removal_command(name)})"
     if size is not None:
-        fix = f"run `drillyard up{option}`, then `drillyard scale{size.options}{option}`"
+        fix = f"run `drillyard up{option}`, then `drillyard scale{size.as_cli_options}{option}`"
     return PlanDiffers(f"cluster {name!r} already exists with different members", fix)
 
 

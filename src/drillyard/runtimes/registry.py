@@ -86,7 +86,7 @@ DEFAULT = LOCAL
 
 def entry_named(name: str | None) -> RuntimeEntry:
     """Return the named runtime, or the default for None. Raises Misuse unless it is a runtime that starts clusters."""
-    starting = [one.name for one in RUNTIMES.values() if not one.is_attached]
+    starting = [runtime.name for runtime in RUNTIMES.values() if not runtime.is_attached]
     if name is not None and name not in starting:
         raise Misuse(f"{name!r} is not a runtime", f"use one of: {', '.join(starting)}")
     return RUNTIMES[name] if name else DEFAULT

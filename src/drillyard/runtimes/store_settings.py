@@ -32,11 +32,11 @@ def open_files_needed(config: Config) -> int:
     return _OTHER_FILES + kv * (2 if config.get("rocksdb.titan.enabled", True) else 1) + raft
 
 
-def leader_wait_s(config: Config) -> float:
+def leader_transfer_timeout_s(config: Config) -> float:
     """Return the configured time for leader transfer after SIGTERM, in seconds, or 0 if it is not set."""
     parts = re.findall(r"(\d+(?:\.\d+)?)\s*(us|ms|[smhd])", str(config.get(LEADER_WAIT, "")))
     return sum(float(number) * _SECONDS[unit] for number, unit in parts)
 
 
-def longest_leader_wait_s(topology: Topology) -> float:
-    return max(leader_wait_s(member.config) for member in topology.members)
+def max_leader_transfer_timeout_s(topology: Topology) -> float:
+    return max(leader_transfer_timeout_s(member.config) for member in topology.members)

@@ -18,7 +18,7 @@ _TAG = re.compile(r"\w[\w.-]{0,127}", re.ASCII)
 _PORT_KEYS = {Role.PD: ("client_port", "peer_port"), Role.TIKV: ("port", "status_port")}
 
 
-def tidb_cluster(name: str, topology: Topology, version: str | None) -> str:
+def render_tidb_cluster(name: str, topology: Topology, version: str | None) -> str:
     if not _NAME.fullmatch(name):
         raise Misuse(
             f"{short_repr(name)} is not a valid TidbCluster name", "use up to 32 lowercase letters, digits and '-'"
@@ -33,9 +33,10 @@ def tidb_cluster(name: str, topology: Topology, version: str | None) -> str:
     for role in Role:
         members = topology.of_role(role)
         configs = {
-            render_config(topology.overrides_of(_check_supported(one, "TiDB Operator"))).lstrip() for one in members
+            render_config(topology.overrides_of(_check_supported(member, "TiDB Operator"))).lstrip()
+            for member in members
         }
-        if len(configs) > 1 or any(one.host != LOOPBACK or one.ports for one in members):
+        if len(configs) > 1 or any(member.host != LOOPBACK or member.ports for member in members):
             raise Misuse(
                 f"TiDB Operator requires all {role.title} members to be identical",
                 "remove per-member settings, hosts and ports",
@@ -52,7 +53,7 @@ def tidb_cluster(name: str, topology: Topology, version: str | None) -> str:
     )
 
 
-def tiup_topology(topology: Topology) -> str:
+def render_tiup_topology(topology: Topology) -> str:
     """Render a tiup topology file. Members that share a host get distinct ports, as on the local runtime."""
     content: dict[str, object] = {"global": {"user": "tidb", "deploy_dir": "/tidb-deploy", "data_dir": "/tidb-data"}}
     taken = {(one.host, port) for one in topology.members for port in one.ports.values()}
@@ -81,20 +82,20 @@ def _tiup_configs(topology: Topology) -> dict[str, Config]:
 
     Stores that share a host get the small-machine settings and, because tiup requires one, a label.
     """
-    configs: dict[str, Config] = {one.name: topology.overrides_of(one) for one in topology.members}
-    stores = Counter(one.host for one in topology.of_role(Role.TIKV))
-    for one in topology.of_role(Role.TIKV):
-        if stores[one.host] > 1:
-            label = {} if _labels(one.config) else {f"{LABELS}host": one.host.replace(":", "-")}
-            configs[one.name] = {**container_settings(topology, one), **label}
+    configs: dict[str, Config] = {member.name: topology.overrides_of(member) for member in topology.members}
+    stores = Counter(member.host for member in topology.of_role(Role.TIKV))
+    for member in topology.of_role(Role.TIKV):
+        if stores[member.host] > 1:
+            label = {} if _labels(member.config) else {f"{LABELS}host": member.host.replace(":", "-")}
+            configs[member.name] = {**container_settings(topology, member), **label}
     return configs
 
 
 def _location_labels(topology: Topology, configs: Mapping[str, Config]) -> list[str]:
     """Return PD's location labels. tiup requires a single list for all PDs that includes every store label."""
     used = list(dict.fromkeys(name for config in configs.values() for name in _labels(config)))
-    first, *others = (configs[one.name].get(LOCATION_LABELS) for one in topology.of_role(Role.PD))
-    if any(one != first for one in others):
+    first, *others = (configs[member.name].get(LOCATION_LABELS) for member in topology.of_role(Role.PD))
+    if any(other != first for other in others):
         raise Misuse(f"tiup requires the same {LOCATION_LABELS} on every PD", "set it under [pd-config]")
     if first is None:
         return used

@@ -16,7 +16,7 @@ from types import TracebackType
 from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.system.waiting import Clock
 from drillyard.watch.alerts import api_alert
-from drillyard.watch.receiver import DeliveryFailed, Receiver
+from drillyard.watch.receiver import AlertReceiver, DeliveryFailed
 from drillyard.watch.watcher import Health
 
 PATH = "/api/v2/alerts"
@@ -28,7 +28,7 @@ PAUSE_S = 1.0  # delay before retrying a failed delivery
 class Alertmanager:
     """Async context manager that sends alerts in the background. On exit, it retries undelivered alerts once."""
 
-    def __init__(self, receiver: Receiver, deployment: str, complain: Callable[[str], None]) -> None:
+    def __init__(self, receiver: AlertReceiver, deployment: str, complain: Callable[[str], None]) -> None:
         self._receiver = replace(receiver, path=receiver.path.partition("?")[0].rstrip("/") + PATH)
         self._deployment = deployment
         self._report_error = complain

@@ -38,9 +38,9 @@ class WatchMetrics:
 
     def render(self, faults: Iterable[tuple[str, str]] = ()) -> str:
         """Render all metrics. `faults` lists the active faults as (kind, target) pairs."""
-        gates = [({"gate": gate}, self.gates.get(gate)) for gate in HealthCheck]
-        known = [(labels, float(status is CheckStatus.HOLDS)) for labels, status in gates if status in _KNOWN]
-        found = [({"cause": one.symptom, "member": one.member}, 1.0) for one in self.incidents.values()]
+        checks = [({"gate": check}, self.gates.get(check)) for check in HealthCheck]
+        known = [(labels, float(status is CheckStatus.HOLDS)) for labels, status in checks if status in _KNOWN]
+        found = [({"cause": incident.symptom, "member": incident.member}, 1.0) for incident in self.incidents.values()]
         active = [({"kind": kind, "member": target}, 1.0) for kind, target in sorted(set(faults))]
         lines = [
             *self._render_family(

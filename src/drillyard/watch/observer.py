@@ -56,7 +56,7 @@ SETTLE_S = 3.0
 Stage = Callable[[Observation], Awaitable[tuple[Reading, ...]]]
 
 
-class Observer:
+class HealthObserver:
     """Runs health checks on a cluster. Use it as an async context manager, which subscribes to runtime events."""
 
     def __init__(self, cluster: ClusterAccess, *, since: float | None = None, patience_s: float) -> None:
@@ -77,12 +77,12 @@ class Observer:
         self.opened: dict[HealthCheck, float] = {}
         self.last: ClusterStatus | None = None
 
-    async def __aenter__(self) -> Observer:
+    async def __aenter__(self) -> HealthObserver:
         for member in self._deployment.members:
             if member.running and not member.pending and (member.started_at or 0.0) >= self._began:
                 self._add_timeline_entry(started_entry(member.name, member.started_at or 0.0, member.pid))
         if words := (await self._cluster.connect()).words:
-            self.note(f"connecting to the members {words}")
+            self.record_event(f"connecting to the members {words}")
         self._prober = self._new_prober()
         self._tasks = [
             asyncio.create_task(self._follow_runtime_events()),
@@ -92,12 +92,13 @@ class Observer:
 
     def _new_prober(self) -> Prober:
         now, nonce = self._cluster.clock.now, environment.random().randbytes(8)
-        return Prober(self.started, now, nonce, timeout_s=self._patience_s, dial=self._cluster.dial)
+        return Prober(self.started, now, nonce, timeout_s=self._patience_s, dial=self._cluster.resolve_address)
 
     async def _refresh_prober(self, deployment: Deployment) -> None:
         """Recreate the prober if the members, their addresses or the write permission have changed."""
         now, known = (
-            [(one.name, one.addresses) for one in members] for members in (deployment.members, self.started.members)
+            [(member.name, member.addresses) for member in members]
+            for members in (deployment.members, self.started.members)
         )
         self.started = replace(self.started, why_not_written=deployment.why_no_write_probes)
         if now != known or deployment.may_probe_writes != self.started.may_write:
@@ -121,13 +122,13 @@ class Observer:
         await self._refresh_prober(deployment)
         now = self._cluster.clock.now()
         seen = Observation(self._cycles, now, self.started, process_readings(deployment, now, self._ignored))
-        for gate, ask in self._stages(to_the_end=to_the_end):
+        for check, ask in self._probe_stages(to_the_end=to_the_end):
             seen = seen.with_readings(await ask(seen))
-            if not to_the_end and evaluate_check(gate, seen).status is not CheckStatus.HOLDS:
+            if not to_the_end and evaluate_check(check, seen).status is not CheckStatus.HOLDS:
                 break
-        picture = ClusterStatus(deployment, seen, evaluate_health(seen), self._cluster.clock.now() - self._began)
-        self._record_status(picture)
-        return picture
+        status = ClusterStatus(deployment, seen, evaluate_health(seen), self._cluster.clock.now() - self._began)
+        self._record_status(status)
+        return status
 
     async def observe_until(
         self, is_over: Callable[[ClusterStatus], bool], timeout_s: float
@@ -141,12 +142,12 @@ class Observer:
 
         async def check() -> ClusterStatus | None:
             nonlocal settled
-            picture = await self.observe(to_the_end=False)
-            if not picture.readiness.is_ready:
-                return picture if is_over(picture) else None
+            status = await self.observe(to_the_end=False)
+            if not status.readiness.is_ready:
+                return status if is_over(status) else None
             settled = settled or Deadline.after(self._cluster.clock, SETTLE_S)
-            margins = compute_survivability(picture.observation)
-            return picture if None not in (margins.pd.may_fail, margins.tikv.may_fail) or not settled.left_s else None
+            margins = compute_survivability(status.observation)
+            return status if None not in (margins.pd.may_fail, margins.tikv.may_fail) or not settled.left_s else None
 
         poll_s = max(POLL_S, self._deployment.poll_s)
         found = await poll_until(check, Deadline.after(self._cluster.clock, timeout_s), wake=self._wake, poll_s=poll_s)
@@ -174,7 +175,7 @@ class Observer:
         """Timing statistics for the wait so far."""
         return replace(self._timer.timing(), cpu_waits=self._cpu_waits.wait_fractions())
 
-    def _stages(self, *, to_the_end: bool) -> tuple[tuple[HealthCheck, Stage], ...]:
+    def _probe_stages(self, *, to_the_end: bool) -> tuple[tuple[HealthCheck, Stage], ...]:
         return (
             (HealthCheck.PD_QUORUM, self._prober.probe_all_members if to_the_end else self._prober.probe_pd_quorum),
             (HealthCheck.TIMESTAMPS, self._prober.probe_timestamps),
@@ -185,7 +186,7 @@ class Observer:
 
     # ---- Timeline ----
 
-    def note(self, text: str, *, member: str = "", gate: str = "", what: EventKind = EventKind.OTHER) -> None:
+    def record_event(self, text: str, *, member: str = "", gate: str = "", what: EventKind = EventKind.OTHER) -> None:
         self._add_timeline_entry(TimelineEntry(self._cluster.clock.now(), text, member, gate, what))
 
     def _add_timeline_entry(self, entry: TimelineEntry) -> None:
@@ -196,13 +197,17 @@ class Observer:
         before, self.last = self.last, picture
         self._timer.record_progress(picture)
         for verdict in picture.readiness.verdicts:
-            gate, holds = verdict.gate, verdict.status is CheckStatus.HOLDS
-            held = before is not None and before.readiness.of(gate).status is CheckStatus.HOLDS
+            check, holds = verdict.gate, verdict.status is CheckStatus.HOLDS
+            held = before is not None and before.readiness.of(check).status is CheckStatus.HOLDS
             if holds and not held:
-                self.opened.setdefault(gate, picture.elapsed_s)
-                self.note(f"health check {gate} passed: {verdict.found}", gate=gate, what=EventKind.GATE_OPENED)
+                self.opened.setdefault(check, picture.elapsed_s)
+                self.record_event(
+                    f"health check {check} passed: {verdict.found}", gate=check, what=EventKind.GATE_OPENED
+                )
             elif held and not holds and verdict.status is CheckStatus.VIOLATED:
-                self.note(f"health check {gate} failed: {verdict.text}", gate=gate, what=EventKind.GATE_CLOSED)
+                self.record_event(
+                    f"health check {check} failed: {verdict.text}", gate=check, what=EventKind.GATE_CLOSED
+                )
         if picture.readiness.of(HealthCheck.PD_QUORUM).status is CheckStatus.HOLDS and self.started.cluster_id is None:
             record_cluster_id(self._deployment, agreed_cluster_id(picture.observation))
         self._cluster.listener.see(picture)
@@ -237,7 +242,9 @@ class WaitTimer:
 
     def record_progress(self, picture: ClusterStatus) -> None:
         """Record progress if process states, probe responses or replica placement differ from the last status."""
-        shape = tuple((one.probe, one.member, _progress_fingerprint(one)) for one in picture.observation.readings)
+        shape = tuple(
+            (reading.probe, reading.member, _progress_fingerprint(reading)) for reading in picture.observation.readings
+        )
         if shape != self._fingerprint:
             self._fingerprint, self._progressed_at = shape, self._clock.monotonic()
 
@@ -256,7 +263,9 @@ def _progress_fingerprint(reading: Reading) -> object:
     if isinstance(reading.answer, ObservedDiskSpace):
         return reading.answer.is_full
     if isinstance(reading.answer, ObservedStores):
-        return tuple((one.store_id, one.state, one.leader_count, one.region_count) for one in reading.answer.stores)
+        return tuple(
+            (store.store_id, store.state, store.leader_count, store.region_count) for store in reading.answer.stores
+        )
     if reading.answer is None or isinstance(reading.answer, ObservedTimestamps):
         return reading.answer is None
     return reading.answer

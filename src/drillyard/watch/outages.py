@@ -40,19 +40,19 @@ MAX_INTERRUPTIONS = 1000  # number of past interruptions to keep
 
 
 @asynccontextmanager
-async def watch_outages(cluster: ClusterAccess) -> AsyncIterator[OutageWatch]:
+async def watch_outages(cluster: ClusterAccess) -> AsyncIterator[OutageWatcher]:
     """Watch for outages for the duration of the block, using the members found by the last `cluster.refresh()`."""
     await cluster.connect()
-    watch = OutageWatch(cluster.clock, cluster.deployment, cluster.dial)
+    watch = OutageWatcher(cluster.clock, cluster.deployment, cluster.resolve_address)
 
-    async def settle() -> None:
+    async def rebalance_forever() -> None:
         while True:
             with contextlib.suppress(RuntimeRefusal):  # the health observer reports this error
                 await cluster.refresh()
             await (watch.rebalance_clients() if cluster.deployment.may_probe_writes else watch.stop_clients())
             await asyncio.sleep(SETTLE_S)
 
-    settling = asyncio.create_task(settle())
+    settling = asyncio.create_task(rebalance_forever())
     try:
         yield watch
     finally:
@@ -60,12 +60,12 @@ async def watch_outages(cluster: ClusterAccess) -> AsyncIterator[OutageWatch]:
         await run_shielded(watch.close())
 
 
-class OutageWatch:
+class OutageWatcher:
     def __init__(self, clock: Clock, deployment: Deployment, dial: Dial) -> None:
         self._clock = clock
         self._base = clock.now() - clock.monotonic()
-        pds = {member.name: member.addresses["client"] for member in deployment.of_role(Role.PD)}
-        names = {member.addresses["client"]: member.name for member in deployment.of_role(Role.TIKV)}
+        pds = {member.name: member.addresses["client"] for member in deployment.members_with_role(Role.PD)}
+        names = {member.addresses["client"]: member.name for member in deployment.members_with_role(Role.TIKV)}
         self._pd = PdWatch(pds, names, self._now, dial)
         self._stores = StoreChannels(ATTEMPT_S, dial)
         self._cleaner = RawClient(list(pds.values()), timeout_s=ATTEMPT_S, dial=dial)
@@ -85,14 +85,14 @@ class OutageWatch:
     async def rebalance_clients(self) -> None:
         """Assign one client to each store that has region leaders. If PD does not respond, change nothing."""
         with contextlib.suppress(CallFailed):
-            await self._pd.begin()
+            await self._pd.fetch_initial_state()
             found, _ = await self._pd.regions(MAX_SCANNED_REGIONS)
             self._assign_clients(found)
 
     async def stop_clients(self) -> None:
         tasks = tuple(self._clients.values())
         for client in self._clients:
-            client.end()
+            client.request_stop()
         if tasks:
             await asyncio.wait(tasks, timeout=END_S)
         for task in tasks:
@@ -114,7 +114,7 @@ class OutageWatch:
                 client.update_region(region)
             store = client.history[-1].member if client.history else ""
             if client.is_served and store in served:
-                client.end()
+                client.request_stop()
             served.add(store)
         for region, leader in found:
             store = self._pd.member_of(leader)

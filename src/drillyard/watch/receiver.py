@@ -24,13 +24,13 @@ class DeliveryFailed(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Receiver:
+class AlertReceiver:
     address: str
     path: str  # includes the query string
     is_tls: bool
 
     @classmethod
-    def from_url(cls, url: str) -> Receiver:
+    def from_url(cls, url: str) -> AlertReceiver:
         example = "use a URL such as http://127.0.0.1:8080/alerts"
         try:
             parts = urlsplit(url)

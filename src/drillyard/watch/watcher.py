@@ -20,7 +20,7 @@ from drillyard.health.survivability import compute_survivability
 from drillyard.model.observation import Observation, Probe
 from drillyard.probes.processes import process_readings
 from drillyard.watch.metric_history import record
-from drillyard.watch.observer import Observer
+from drillyard.watch.observer import HealthObserver
 
 EVERY_S = 1.0
 PROBE_TIMEOUT_S = 1.0  # per-request timeout
@@ -43,7 +43,7 @@ class Health:
 
 
 @contextlib.asynccontextmanager
-async def watching(cluster: ClusterAccess, every_s: float = EVERY_S) -> AsyncIterator[Watcher]:
+async def watch_cluster(cluster: ClusterAccess, every_s: float = EVERY_S) -> AsyncIterator[Watcher]:
     await cluster.refresh()
     async with Watcher(cluster, every_s) as watcher:
         yield watcher
@@ -55,7 +55,7 @@ class Watcher:
     def __init__(self, cluster: ClusterAccess, every_s: float = EVERY_S) -> None:
         self._cluster = cluster
         self._every_s = every_s
-        self._observer = Observer(cluster, patience_s=PROBE_TIMEOUT_S)
+        self._observer = HealthObserver(cluster, patience_s=PROBE_TIMEOUT_S)
         self._changes: asyncio.Queue[IncidentEvent | Health] = asyncio.Queue()
         self._tasks: list[asyncio.Task[None]] = []
         self.open_incidents = OpenIncidents()
@@ -79,7 +79,7 @@ class Watcher:
         await self._observer.__aexit__(kind, error, traceback)
 
     @property
-    def last(self) -> ClusterStatus | None:
+    def latest_status(self) -> ClusterStatus | None:
         """The latest cluster status, including any runtime events since the last observation began."""
         observed, reported = self._observed, self._reported
         return reported if observed and reported and reported.observation.at > observed.observation.at else observed
@@ -112,7 +112,7 @@ class Watcher:
         deployment = await self._cluster.refresh()
         processes = Observation(0, now, self._observer.started, process_readings(deployment, now))
         if self._observed is not None:
-            others = [one for one in self._observed.observation.readings if one.probe is not Probe.PROCESS]
+            others = [reading for reading in self._observed.observation.readings if reading.probe is not Probe.PROCESS]
             seen = processes.with_readings(others)
             self._reported = ClusterStatus(deployment, seen, evaluate_health(seen), self._observed.elapsed_s)
         self._update_incidents(processes)
@@ -120,11 +120,11 @@ class Watcher:
     async def _observe(self) -> None:
         while True:
             began = self._cluster.clock.monotonic()
-            picture = self._observed = await self._observer.observe(to_the_end=True)
-            self._changes.put_nowait(_summarise_health(picture))
-            self._update_incidents(picture.observation)
+            status = self._observed = await self._observer.observe(to_the_end=True)
+            self._changes.put_nowait(_summarise_health(status))
+            self._update_incidents(status.observation)
             await asyncio.sleep(
-                max(0.0, began + max(self._every_s, picture.deployment.poll_s) - self._cluster.clock.monotonic())
+                max(0.0, began + max(self._every_s, status.deployment.poll_s) - self._cluster.clock.monotonic())
             )
 
     def _update_incidents(self, observation: Observation) -> None:
@@ -135,6 +135,6 @@ class Watcher:
 
 def _summarise_health(picture: ClusterStatus) -> Health:
     found = compute_survivability(picture.observation)
-    gates = {verdict.gate: verdict.status for verdict in picture.readiness.verdicts}
+    checks = {verdict.gate: verdict.status for verdict in picture.readiness.verdicts}
     seen = picture.observation
-    return Health(seen.at, picture.readiness.is_ready, found.pd.spare, found.tikv.spare, gates, seen.started.may_write)
+    return Health(seen.at, picture.readiness.is_ready, found.pd.spare, found.tikv.spare, checks, seen.started.may_write)

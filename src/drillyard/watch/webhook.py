@@ -13,7 +13,7 @@ from types import TracebackType
 from drillyard.health.incidents import IncidentEvent
 from drillyard.system.waiting import Clock, Deadline, poll_until
 from drillyard.watch.alerts import webhook_payload
-from drillyard.watch.receiver import DeliveryFailed, Receiver
+from drillyard.watch.receiver import AlertReceiver, DeliveryFailed
 from drillyard.watch.watcher import Health
 
 REPEAT_S = 30.0
@@ -24,7 +24,7 @@ LEAVE_S = 5.0  # time allowed for draining the queue on exit
 class Webhook:
     """Async context manager that delivers events in the background. On exit, it waits briefly for queued events."""
 
-    def __init__(self, receiver: Receiver, deployment: str, complain: Callable[[str], None]) -> None:
+    def __init__(self, receiver: AlertReceiver, deployment: str, complain: Callable[[str], None]) -> None:
         self._receiver = receiver
         self._deployment = deployment
         self._report_error = complain

@@ -26,7 +26,9 @@ async def serve_dashboard(
         return [line.text for line in await cluster.logs(member, lines)][-lines:]
 
     token = new_token()
-    source = DashboardBackend(render_dashboard(cluster.name), executor, session.states, logs, session.answer)
+    source = DashboardBackend(
+        render_dashboard(cluster.name), executor, session.stream_states, logs, session.forward_to_trial
+    )
     serving = serve(create_app(source, token), port, lambda given: on_ready(f"http://{LOOPBACK}:{given}/{token}/"))
     tasks = [asyncio.create_task(session.run()), asyncio.create_task(serving)]
     try:

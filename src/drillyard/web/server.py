@@ -81,7 +81,7 @@ def create_app(source: DashboardBackend, token: str) -> Starlette:
         Route("/logs/{member}", pages.logs),
         Route("/predict", pages.predict, methods=["POST"]),
         Route("/act", pages.act, methods=["POST"]),
-        Route("/answer", pages.answer, methods=["POST"]),
+        Route("/answer", pages.submit_answer, methods=["POST"]),
     ]
     return Starlette(
         routes=[Mount(f"/{token}", routes=routes)],
@@ -159,7 +159,7 @@ class _Handlers:
         body = {"outcome": answer.outcome, "why": answer.why, "answer": answer.value, "number": answer.request.number}
         return JSONResponse(json.loads(json.dumps(body, default=str)), headers=HEADERS)
 
-    async def answer(self, request: Request) -> Response:
+    async def submit_answer(self, request: Request) -> Response:
         wanted = await _parse_body(request)
         # The trial's session also accepts actions, which would bypass the dashboard's policy.
         if wanted.name not in REQUESTS:

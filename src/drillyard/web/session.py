@@ -15,7 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.drills.trial.public_view import read_trial_status
 from drillyard.errors import DrillyardError
 from drillyard.faults import ledger
@@ -31,8 +31,8 @@ from drillyard.operators import human
 from drillyard.output import console
 from drillyard.runtimes.cluster_ids import first_healthy_at
 from drillyard.runtimes.trial_lock import is_in_trial
-from drillyard.watch.outages import OutageWatch, watch_outages
-from drillyard.watch.watcher import Health, Watcher, watching
+from drillyard.watch.outages import OutageWatcher, watch_outages
+from drillyard.watch.watcher import Health, Watcher, watch_cluster
 from drillyard.web.state import DashboardData, DiagnosedIncident, RecordedOperatorAction, State, build_state
 
 HISTORY_S = 1800.0
@@ -46,7 +46,7 @@ class DashboardSession:
     """
 
     def __init__(self, home: Path | None, name: str, *, may_act: bool) -> None:
-        self._cluster = Scope.of(home, self).access(name)
+        self._cluster = OperationContext.for_home(home, self).open_cluster(name)
         self._name = name
         self._data = DashboardData(name, console.program_name(), may_act=may_act)
         self._entries: deque[TimelineEntry] = deque(maxlen=MAX_ENTRIES)
@@ -59,7 +59,7 @@ class DashboardSession:
 
     # ---- interface for the HTTP server ----
 
-    async def states(self) -> AsyncIterator[State]:
+    async def stream_states(self) -> AsyncIterator[State]:
         """Yield the current state and then each update, until the session is closed.
 
         A slow consumer skips intermediate states and receives only the latest.
@@ -69,12 +69,12 @@ class DashboardSession:
             yield self.state
             await news.wait()
 
-    async def answer(self, request: str, body: dict[str, Any]) -> Any:
+    async def forward_to_trial(self, request: str, body: dict[str, Any]) -> Any:
         """Forward a human operator's request to the cluster's trial. Raises Misuse if the request is rejected."""
         return await human.submit_answer(self._cluster.home, request, body, self._name)
 
     def close(self) -> None:
-        """Close the session, which ends all `states` iterators."""
+        """Close the session, which ends all `stream_states` iterators."""
         self._is_closed = True
         self._publish_state()
 
@@ -106,7 +106,7 @@ class DashboardSession:
 
     async def _watch_until_members_change(self, deployment: Deployment, feed: LoadStatsReader) -> None:
         """Publish updates until the cluster's membership changes."""
-        async with watching(self._cluster) as watcher, watch_outages(self._cluster) as outages:
+        async with watch_cluster(self._cluster) as watcher, watch_outages(self._cluster) as outages:
             async for change in watcher.changes():
                 if isinstance(change, IncidentEvent):
                     self._record_incident(change)
@@ -115,15 +115,17 @@ class DashboardSession:
                 if isinstance(change, Health):
                     self._read_load_and_ledger(feed)
                 self._publish_state()
-                if watcher.last is not None and _member_names(watcher.last.deployment) != _member_names(deployment):
+                if watcher.latest_status is not None and _member_names(
+                    watcher.latest_status.deployment
+                ) != _member_names(deployment):
                     return
 
-    async def _update_status(self, watcher: Watcher, outages: OutageWatch) -> None:
-        picture = watcher.last
-        if picture is None:
+    async def _update_status(self, watcher: Watcher, outages: OutageWatcher) -> None:
+        status = watcher.latest_status
+        if status is None:
             return
-        trouble = await self._diagnose_problem(picture)
-        cause = trouble.cause if trouble is not None else None
+        problem = await self._diagnose_problem(status)
+        cause = problem.cause if problem is not None else None
         for key, episode in self._episodes.items():
             incident = watcher.open_incidents.incidents.get(key[0])
             if episode.incident.is_open and incident is not None:
@@ -132,7 +134,7 @@ class DashboardSession:
                 self._episodes[key] = DiagnosedIncident(incident, episode.cause or (cause if is_about_it else None))
         gaps = (*self._earlier_outages, *outages.all_interruptions())
         self._data = replace(
-            self._data, picture=picture, trouble=trouble, gaps=gaps, episodes=tuple(self._episodes.values())
+            self._data, picture=status, trouble=problem, gaps=gaps, episodes=tuple(self._episodes.values())
         )
 
     async def _diagnose_problem(self, picture: ClusterStatus) -> Problem | None:
@@ -145,11 +147,11 @@ class DashboardSession:
         seen = picture.observation
         # Diagnose only the current state. A member that exited earlier and was restarted is not a cause.
         now = replace(seen, started=replace(seen.started, since=seen.at))
-        trouble = await explain(self._cluster, replace(picture, observation=now), WaitTiming(), ReportOutcome.NOT_READY)
-        cause = trouble.cause
+        problem = await explain(self._cluster, replace(picture, observation=now), WaitTiming(), ReportOutcome.NOT_READY)
+        cause = problem.cause
         if cause is not None:
             cause = None if cause.name == UNKNOWN else replace(cause, fix=console.with_program_name(cause.fix))
-        return replace(trouble, cause=cause, next_command=console.with_program_name(trouble.next_command))
+        return replace(problem, cause=cause, next_command=console.with_program_name(problem.next_command))
 
     def _record_incident(self, event: IncidentEvent) -> None:
         incident = event.incident
@@ -169,7 +171,7 @@ class DashboardSession:
     def _read_load_and_ledger(self, feed: LoadStatsReader) -> None:
         since = max(self._cluster.clock.now() - HISTORY_S, first_healthy_at(self._cluster.deployment))
         home = self._cluster.home
-        self._data = replace(self._data, load=tuple(one for one in feed.seconds() if one.at >= since))
+        self._data = replace(self._data, load=tuple(one for one in feed.per_second_stats() if one.at >= since))
         if ledger.exists(home):
             with ledger.opened(home) as book:
                 faults = book.faults_since(self._name, since) if self._data.trial is None else ()

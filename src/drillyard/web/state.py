@@ -86,10 +86,10 @@ class DashboardData:
 
 def build_state(known: DashboardData) -> State:
     """Return the dashboard state, keyed by section name."""
-    picture = known.picture
-    if picture is None:
+    status = known.picture
+    if status is None:
         return {"deployment": known.deployment, "program": known.program, "at": None}
-    seen = picture.observation
+    seen = status.observation
     survivability = compute_survivability(seen)
     return {
         "deployment": known.deployment,
@@ -97,10 +97,10 @@ def build_state(known: DashboardData) -> State:
         "at": round(seen.at, 3),
         "may_act": known.may_act,
         "trial": None if known.trial is None else asdict(known.trial) | {"may_answer": known.may_answer},
-        "head": _build_headline(known, picture),
+        "head": _build_headline(known, status),
         "tolerates": list(survivability.text),
-        "members": list(_build_member_cards(known, picture, survivability)),
-        "gates": [json_output.health_check_to_json(row) for row in health_check_rows(picture.readiness, {})],
+        "members": list(_build_member_cards(known, status, survivability)),
+        "gates": [json_output.health_check_to_json(row) for row in health_check_rows(status.readiness, {})],
         "regions": _build_region_map(seen),
         "events": sorted(_build_timeline_events(known, seen.at), key=lambda event: event["at"]),
         "load": [[round(one.at, 1), one.operations, one.failed, one.p50_ms, one.p99_ms] for one in known.load],
@@ -113,25 +113,25 @@ def build_state(known: DashboardData) -> State:
 def _build_headline(known: DashboardData, picture: ClusterStatus) -> State:
     """Build the headline: the current problem with its impact and fix, or the last incident if there is no problem."""
     now = picture.observation.at
-    active = [one for one in known.episodes if one.incident.is_open]
+    active = [episode for episode in known.episodes if episode.incident.is_open]
     if picture.readiness.is_ready and not active:
         return _build_passing_headline(known, picture)
-    trouble = known.trouble
-    cause = trouble.cause if trouble is not None else None
-    first = min((one.incident.first for one in active), default=now)
+    problem = known.trouble
+    cause = problem.cause if problem is not None else None
+    first = min((incident.incident.first for incident in active), default=now)
     cost = _measure_impact(known, first, now)
     failed_check = picture.readiness.first_closed
-    if trouble is not None and trouble.is_down:
-        fix = trouble.next_command and f"`{trouble.next_command}`"
+    if problem is not None and problem.is_down:
+        fix = problem.next_command and f"`{problem.next_command}`"
         return {
             "tone": "bad",
-            "title": trouble.text,
+            "title": problem.text,
             "since": round(first, 3),
             "cost": _describe_impact(known, cost),
             "fix": fix,
         }
     texts = [cause.text] if cause is not None else []
-    texts += [one.text for one in active if cause is None or one.cause != cause]
+    texts += [incident.text for incident in active if cause is None or incident.cause != cause]
     if not texts and failed_check is not None:
         texts = [failed_check.text]
     serves = picture.readiness.of(HealthCheck.DATA_PATH).status is CheckStatus.HOLDS
@@ -145,7 +145,9 @@ def _build_headline(known: DashboardData, picture: ClusterStatus) -> State:
         "fix": cause.fix if cause is not None else "",
         "members": members,
         "offers": _suggest_repairs(picture, members) if known.may_act and known.trial is None else [],
-        "meaning": list(dict.fromkeys(ALERT_DETAILS[one.incident.finding.symptom].description for one in active)),
+        "meaning": list(
+            dict.fromkeys(ALERT_DETAILS[incident.incident.finding.symptom].description for incident in active)
+        ),
         "others": texts[1:],
     }
 
@@ -204,9 +206,13 @@ def _suggest_repairs(picture: ClusterStatus, members: Sequence[str]) -> list[Sta
     """
     found = []
     for row in member_rows(picture.deployment):
-        repairs = [one for one in actions().values() if one.is_repair and one.applies_to_member(row.role, row.state)]
-        for at, one in enumerate(sorted(repairs, key=lambda one: len(one.states)) if row.name in members else ()):
-            found.append({"action": one.name, "member": row.name, "is_main": not at and row.state != "running"})
+        repairs = [
+            action
+            for action in actions().values()
+            if action.is_repair and action.applies_to_member(row.role, row.state)
+        ]
+        for at, action in enumerate(sorted(repairs, key=lambda one: len(one.states)) if row.name in members else ()):
+            found.append({"action": action.name, "member": row.name, "is_main": not at and row.state != "running"})
     return found
 
 
@@ -216,15 +222,15 @@ def _summarise_last_incident(known: DashboardData) -> State | None:
     Overlapping incidents are merged. The text comes from the earliest incident with a known cause.
     """
     overlapping: list[DiagnosedIncident] = []
-    for one in sorted(known.episodes, key=lambda one: one.incident.last, reverse=True):
-        if overlapping and one.incident.last < min(other.incident.first for other in overlapping):
+    for incident in sorted(known.episodes, key=lambda one: one.incident.last, reverse=True):
+        if overlapping and incident.incident.last < min(other.incident.first for other in overlapping):
             break
-        overlapping.append(one)
+        overlapping.append(incident)
     if not overlapping:
         return None
     overlapping.sort(key=lambda one: (one.cause is None, one.incident.first))
-    begins = min(one.incident.first for one in overlapping)
-    ends = max(one.incident.last for one in overlapping)
+    begins = min(incident.incident.first for incident in overlapping)
+    ends = max(incident.incident.last for incident in overlapping)
     cost = _measure_impact(known, begins, ends)
     return {
         "text": overlapping[0].text,
@@ -235,7 +241,7 @@ def _summarise_last_incident(known: DashboardData) -> State | None:
 
 
 def _affected_members(episodes: Sequence[DiagnosedIncident]) -> list[str]:
-    return [one.incident.finding.member for one in episodes if one.incident.finding.member]
+    return [episode.incident.finding.member for episode in episodes if episode.incident.finding.member]
 
 
 # ---- members ----
@@ -262,9 +268,9 @@ def _build_member_cards(known: DashboardData, picture: ClusterStatus, survivabil
 
 def _stores_by_member(seen: Observation) -> dict[str, ObservedStore]:
     """Return PD's store records, keyed by member name (or by address if no member matches)."""
-    names = {member.address: member.name for member in seen.started.of_role(Role.TIKV)}
+    names = {member.address: member.name for member in seen.started.members_with_role(Role.TIKV)}
     found = seen.cluster_answer(Probes.STORES, ObservedStores)
-    return {names.get(one.address, one.address): one for one in found.stores} if found is not None else {}
+    return {names.get(store.address, store.address): store for store in found.stores} if found is not None else {}
 
 
 def _available_actions(row: MemberRow) -> Iterator[str]:
@@ -287,7 +293,7 @@ def _build_region_map(seen: Observation) -> State | None:
     if found is None:
         return None
     stores = _stores_by_member(seen)
-    names = [member.name for member in seen.started.of_role(Role.TIKV)]
+    names = [member.name for member in seen.started.members_with_role(Role.TIKV)]
     names += [name for name in stores if name not in names]
     place = {stores[name].store_id: at for at, name in enumerate(names) if name in stores}
     rows = []
@@ -299,7 +305,7 @@ def _build_region_map(seen: Observation) -> State | None:
                 region.region_id,
                 place.get(region.leader_store, -1),
                 [store for store, _ in peers],
-                [store for store, lacks in peers if lacks],
+                [store for store, unmet in peers if unmet],
             ]
         )
     return {"stores": names, "rows": rows, "is_complete": found.is_complete}

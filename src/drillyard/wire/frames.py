@@ -14,7 +14,7 @@ _HEADER = struct.Struct(">I5s")  # (length and type, flags and stream ID)
 _HEADER_BYTES = _HEADER.size
 
 
-class FrameJoiner:
+class DataFrameCoalescer:
     """Coalesces the incoming DATA frames of one connection."""
 
     __slots__ = ("_bytes_to_next_frame", "_header", "_max_frame")
@@ -24,7 +24,7 @@ class FrameJoiner:
         self._bytes_to_next_frame = preface_bytes  # bytes until the next frame begins
         self._header = b""  # a partial frame header, buffered until the rest arrives
 
-    def join(self, data: bytes) -> bytes:
+    def coalesce(self, data: bytes) -> bytes:
         data = self._header + data
         place, size = self._bytes_to_next_frame, len(data)
         parts: list[bytes] = []

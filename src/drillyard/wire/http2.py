@@ -25,7 +25,7 @@ from h2.errors import ErrorCodes
 from h2.exceptions import H2Error, TooManyStreamsError
 from h2.settings import SettingCodes, Settings
 
-from drillyard.wire.frames import PREFACE_BYTES, FrameJoiner
+from drillyard.wire.frames import PREFACE_BYTES, DataFrameCoalescer
 
 __all__ = ["ErrorCodes", "Headers", "Http2Connection", "Stream", "StreamClosed"]
 
@@ -82,8 +82,8 @@ class Stream:
         self._sending = asyncio.Lock()  # keeps the frames of concurrent messages from interleaving
 
     @property
-    def open(self) -> bool:
-        return not self._is_closed and self.wire.alive
+    def is_open(self) -> bool:
+        return not self._is_closed and self.wire.is_alive
 
     # ---- receiving ----
 
@@ -141,7 +141,7 @@ class Stream:
         while True:
             if not wire.may_write.is_set():
                 await wire.may_write.wait()
-            if not self.open:
+            if not self.is_open:
                 raise StreamClosed(self.failure or "the stream is closed")
             window = h2.local_flow_control_window(self.id)
             if window <= 0:
@@ -159,20 +159,20 @@ class Stream:
                 return
 
     def end(self) -> None:
-        if self.open and not self._is_ended_here:
+        if self.is_open and not self._is_ended_here:
             self.wire.h2.end_stream(self.id)
             self._mark_ended_locally()
             self.wire.schedule_flush(0)
 
     def send_headers(self, headers: Headers, *, end: bool = False) -> None:
-        if self.open and not self._is_ended_here:
+        if self.is_open and not self._is_ended_here:
             self.wire.h2.send_headers(self.id, headers, end_stream=end)
             if end:
                 self._mark_ended_locally()
             self.wire.schedule_flush(0)
 
     def reset(self, code: ErrorCodes) -> None:
-        if self.open:
+        if self.is_open:
             self.wire.h2.reset_stream(self.id, error_code=code)
             self._is_closed = True
             self.wire.schedule_flush(0)
@@ -215,7 +215,7 @@ class Http2Connection(asyncio.Protocol):
         self.may_write = asyncio.Event()  # set while the transport's write buffer has room
         self.may_write.set()
         self._accept = accept
-        self._joiner = FrameJoiner(MAX_FRAME_BYTES, 0 if accept is None else PREFACE_BYTES)
+        self._joiner = DataFrameCoalescer(MAX_FRAME_BYTES, 0 if accept is None else PREFACE_BYTES)
         self._streams: dict[int, Stream] = {}
         self._stream_released = asyncio.Event()  # set when a stream is released, so that another can be opened
         self._keepalive_timer: asyncio.TimerHandle | None = None
@@ -239,7 +239,7 @@ class Http2Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._has_received = True
         try:
-            received = self.h2.receive_data(self._joiner.join(data))
+            received = self.h2.receive_data(self._joiner.coalesce(data))
         except Exception as error:  # on malformed input, h2 and hpack also raise built-in exceptions
             self.drop(f"HTTP/2 protocol violation: {error or type(error).__name__}")
             return
@@ -249,7 +249,7 @@ class Http2Connection(asyncio.Protocol):
             return
         for event in received:
             handle = _HANDLERS.get(type(event))
-            if handle is not None and self.alive:
+            if handle is not None and self.is_alive:
                 handle(self, event)
         self.flush()  # h2 queues acknowledgements for SETTINGS and PING automatically
 
@@ -269,7 +269,7 @@ class Http2Connection(asyncio.Protocol):
     # ---- life cycle ----
 
     @property
-    def alive(self) -> bool:
+    def is_alive(self) -> bool:
         return not self.transport.is_closing()
 
     def drop(self, reason: str) -> None:
@@ -280,7 +280,7 @@ class Http2Connection(asyncio.Protocol):
 
     def end_connection(self) -> None:
         """Send GOAWAY and close the connection, aborting any calls in flight."""
-        if self.alive:
+        if self.is_alive:
             self.h2.close_connection()
             self.drop("connection closed")
 
@@ -290,7 +290,7 @@ class Http2Connection(asyncio.Protocol):
         This counts timer ticks instead of elapsed time. If this process was paused, the peer's reply may already be
         waiting in the socket.
         """
-        if not self.alive:
+        if not self.is_alive:
             return
         self._silent_periods = 0 if self._has_received else self._silent_periods + 1
         self._has_received = False
@@ -319,24 +319,24 @@ class Http2Connection(asyncio.Protocol):
             self.flush()
         elif not self._is_flush_due:
             self._is_flush_due = True
-            self.loop.call_soon(self._flush_due)
+            self.loop.call_soon(self._run_scheduled_flush)
 
     def flush(self) -> None:
         self._queued = 0
         data = self.h2.data_to_send()
-        if data and self.alive:
+        if data and self.is_alive:
             self.transport.write(data)
 
-    def _flush_due(self) -> None:
+    def _run_scheduled_flush(self) -> None:
         self._is_flush_due = False
         self.flush()
 
     # ---- streams ----
 
-    async def open(self, headers: Headers) -> Stream:
+    async def open_stream(self, headers: Headers) -> Stream:
         """Open a new stream. Block while the peer's limit on concurrent streams is reached."""
         while True:
-            if not self.alive:
+            if not self.is_alive:
                 raise StreamClosed("connection lost")
             try:
                 stream_id = self.h2.get_next_available_stream_id()
@@ -373,7 +373,7 @@ class Http2Connection(asyncio.Protocol):
 
     def acknowledge(self, stream_id: int, size: int) -> None:
         self._unacknowledged -= size
-        if size and self.alive:
+        if size and self.is_alive:
             self.h2.acknowledge_received_data(size, stream_id)
             self.schedule_flush(0)
 

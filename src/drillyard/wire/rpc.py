@@ -439,7 +439,7 @@ class _ClientCallContext(AbstractAsyncContextManager[ClientStream[Request, Respo
     async def __aenter__(self) -> ClientStream[Request, Response]:
         wire = await self._channel.ensure_connected()
         try:
-            self._stream = await wire.open(self._headers())
+            self._stream = await wire.open_stream(self._headers())
         except StreamClosed as closed:
             raise RpcError(Status.UNAVAILABLE, f"{self._channel.address}: {closed}") from closed
         return ClientStream(self._stream, self._method)
@@ -519,7 +519,7 @@ class Channel:
         async with self._connecting:
             if self._closed:
                 raise RpcError(Status.UNAVAILABLE, f"the channel to {self.address} is closed")
-            if self._connection is not None and self._connection.alive:
+            if self._connection is not None and self._connection.is_alive:
                 return self._connection
             loop = asyncio.get_running_loop()
             try:

@@ -31,7 +31,7 @@ class TlsFiles(Struct, frozen=True):
     checks_name: bool = False
 
 
-class _Contexts(Struct, frozen=True):
+class _SslContexts(Struct, frozen=True):
     """The SSL contexts for one set of TLS files.
 
     They are all built up front, because the files may be in the middle of a renewal when a context is first needed.
@@ -42,7 +42,7 @@ class _Contexts(Struct, frozen=True):
     servers: dict[bool, ssl.SSLContext]  # keyed by whether a client certificate is required
 
 
-_context_cache: dict[TlsFiles, _Contexts] = {}
+_context_cache: dict[TlsFiles, _SslContexts] = {}
 _files_by_address: dict[str, TlsFiles] = {}
 
 
@@ -126,7 +126,7 @@ def _reload(files: TlsFiles) -> None:
     if files not in _context_cache or _context_cache[files].contents != contents:
         clients = {protocol: _build_client_context(files, protocol) for protocol in (GRPC, HTTP)}
         servers = {asks: _build_server_context(files, asks_client=asks) for asks in (True, False)}
-        _context_cache[files] = _Contexts(contents, clients, servers)
+        _context_cache[files] = _SslContexts(contents, clients, servers)
 
 
 def _build_client_context(files: TlsFiles, protocol: str) -> ssl.SSLContext:

@@ -154,7 +154,7 @@ def test_the_sample_campaign_is_valid(tmp_path):
     assert contains(read_help("campaign run"), sample)
     (tmp_path / "agent.py").touch()
     (tmp_path / "campaign.toml").write_text(sample)
-    assert {key.operator for key in plan.read_campaign_file(tmp_path / "campaign.toml").keys(1, 1)} == {
+    assert {key.operator for key in plan.read_campaign_file(tmp_path / "campaign.toml").trial_keys(1, 1)} == {
         "rules",
         "my-agent",
     }

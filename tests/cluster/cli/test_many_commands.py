@@ -85,7 +85,7 @@ def test_commands_loads_and_drills_share_a_home(drillyard: Shell, tmp_path: Path
 
     ends = [json.loads(path.read_text().splitlines()[-1]) for path in home.glob("loads/default.*.lines")]
     assert [(end["kind"], end["lost"], end["wrong"]) for end in ends] == [("end", 0, 0)] * LOADS
-    assert all(any(history.entries(Path(end["history"]))) for end in ends)
+    assert all(any(history.read_entries(Path(end["history"]))) for end in ends)
 
     assert len({trial["tape"] for trial in trials}) == 2
     for trial in trials:

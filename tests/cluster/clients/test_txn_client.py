@@ -25,7 +25,7 @@ def played(cluster: ClientCluster, case: Case) -> None:
         try:
             await case(client)
         finally:
-            await client.finish()
+            await client.wait_for_background_commits()
 
     asyncio.run(run())
 

@@ -7,7 +7,7 @@ import asyncio
 
 import pytest
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.api import Yard
 from drillyard.drills import catalogue
 from drillyard.drills.check import build_check_cases, build_look_alike_cases, check, find_universal_solutions
@@ -37,7 +37,9 @@ solutions = [{ name = "wait" }]
 
 
 def run_check_cases(tmp_path, proofs):
-    found = asyncio.run(check(Scope.of(tmp_path), proofs, UpRequest(runtime="virtual"), tmp_path, 1, lambda one: None))
+    found = asyncio.run(
+        check(OperationContext.for_home(tmp_path), proofs, UpRequest(runtime="virtual"), tmp_path, 1, lambda one: None)
+    )
     assert found
     assert [(one.proof.name, one.trial.grade.reasons) for one in found if not one.is_as_expected] == []
     return found

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault, InjectedFault
 from drillyard.runtimes.local.controls import secret_headers
@@ -22,7 +22,7 @@ class Faults:
     def __init__(self, cluster: ClientCluster) -> None:
         assert cluster.home is not None
         self.home = cluster.home
-        self.yard = Scope.of(self.home)
+        self.yard = OperationContext.for_home(self.home)
         self.at = cluster
         self.name = cluster.cluster.name
         self.directory = self.yard.runtime.home.directory(self.name)
@@ -31,13 +31,13 @@ class Faults:
         self, kind: str, target: str, for_s: float | None = None, force: bool = False, **options: Any
     ) -> InjectedFault:
         wanted = Fault(kind, target, options, for_s)
-        return asyncio.run(inject.add(self.yard.access(self.name), wanted, force=force))
+        return asyncio.run(inject.add(self.yard.open_cluster(self.name), wanted, force=force))
 
     def heal(self, fault: InjectedFault) -> InjectedFault:
-        return asyncio.run(inject.heal(self.yard.access(self.name), fault.id))
+        return asyncio.run(inject.heal(self.yard.open_cluster(self.name), fault.id))
 
     def heal_all(self) -> tuple[InjectedFault, ...]:
-        return asyncio.run(inject.heal_all(self.yard.access(self.name)))
+        return asyncio.run(inject.heal_all(self.yard.open_cluster(self.name)))
 
     def active(self) -> tuple[InjectedFault, ...]:
         return asyncio.run(inject.list_active_faults(self.yard, self.name))

@@ -17,7 +17,7 @@ from drillyard.errors import PlanUnreadable
 from drillyard.faults.fault import FaultRefused, InjectedFault
 from drillyard.faults.ledger import UndoneBy, opened
 from drillyard.load.plan import LoadPlan
-from drillyard.operations.run_load import loading
+from drillyard.operations.run_load import run_load_generator
 from drillyard.runtimes.local import plans
 from tests.support.waiting import until
 
@@ -38,7 +38,7 @@ def _healthy_cluster(faults: Faults) -> Iterator[None]:
 
 def call(faults: Faults, name: str, **arguments: Any) -> ActionResult:
     async def once() -> ActionResult:
-        async with faults.yard.access(faults.name) as cluster:
+        async with faults.yard.open_cluster(faults.name) as cluster:
             return await ActionExecutor(cluster, Policy.ALL).call(name, arguments)
 
     return asyncio.run(once())
@@ -53,7 +53,7 @@ def act(faults: Faults, name: str, **arguments: Any) -> Any:
 def undone_by(faults: Faults, fault: InjectedFault) -> str:
     until(lambda: fault.id not in [one.id for one in faults.active()], "the fault to be undone")
     with opened(faults.home) as ledger:
-        return ledger.steps(fault.id)[-1][2]
+        return ledger.state_changes(fault.id)[-1][2]
 
 
 def store_id(faults: Faults, member: str) -> int:
@@ -104,7 +104,7 @@ def test_deleting_the_old_store_and_restarting_repairs_a_wipe(faults: Faults) ->
     fault = break_store(faults, "wipe", "tikv0")
 
     async def delete() -> None:
-        async with faults.yard.access(faults.name) as cluster:
+        async with faults.yard.open_cluster(faults.name) as cluster:
             await cluster.pd.remove_store(before, is_destroyed=True)
 
     asyncio.run(delete())
@@ -156,7 +156,7 @@ def test_a_batch_commits_and_changes_no_balance(faults: Faults) -> None:
 
     async def under_load() -> None:
         plan = LoadPlan("bank", rate=5, keys=20, timeout_s=1.0)
-        async with faults.yard.access(faults.name) as cluster, loading(cluster, plan) as load:
+        async with faults.yard.open_cluster(faults.name) as cluster, run_load_generator(cluster, plan) as load:
             await load.ready()
             await asyncio.to_thread(batch)
             end = await load.stop()
@@ -239,7 +239,7 @@ def test_process_holding_a_port_is_listed_and_terminated(faults: Faults, is_hand
 def test_each_old_log_that_is_deleted_gives_its_space_back(faults: Faults) -> None:
     def available() -> int:
         async def read() -> int:
-            async with faults.yard.access(faults.name) as cluster:
+            async with faults.yard.open_cluster(faults.name) as cluster:
                 return (await cluster.store_of("tikv1")).available
 
         return asyncio.run(read())

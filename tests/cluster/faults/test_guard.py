@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.errors import OtherRelease
 from drillyard.faults import guard_launcher, inject
 from drillyard.faults.fault import Fault, FaultFailed
@@ -33,29 +33,31 @@ def yard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
 def test_guard_of_an_unknown_release_blocks_injection(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inject, "ANNOUNCE_S", 0.1)
     with locks.hold_lock(yard.home / guard_launcher.LOCK_FILE), pytest.raises(OtherRelease):
-        asyncio.run(inject.add(Scope.of(yard.home).access("a"), PAUSE, force=True))
-    assert asyncio.run(inject.list_active_faults(Scope.of(yard.home))) == ()
+        asyncio.run(inject.add(OperationContext.for_home(yard.home).open_cluster("a"), PAUSE, force=True))
+    assert asyncio.run(inject.list_active_faults(OperationContext.for_home(yard.home))) == ()
 
 
 def test_injection_times_out_if_the_guard_is_unresponsive(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inject, "INJECT_S", 0.0)
-    scope, path = Scope.of(yard.home), yard.home / guard_launcher.LOCK_FILE
+    scope, path = OperationContext.for_home(yard.home), yard.home / guard_launcher.LOCK_FILE
     with locks.hold_lock(path), path.open("w") as lock:
         guard_launcher.write_guard_identity(lock.fileno())
         with pytest.raises(FaultFailed, match="did not inject the fault within"):
-            asyncio.run(inject.add(scope.access("a"), PAUSE, force=True))
+            asyncio.run(inject.add(scope.open_cluster("a"), PAUSE, force=True))
         lock.truncate(0)
-    assert [(one.state, one.by) for one in asyncio.run(inject.recover(scope))] == [(FaultState.UNDONE, UndoneBy.FAILED)]
+    assert [(one.state, one.by) for one in asyncio.run(inject.heal_overdue_faults(scope))] == [
+        (FaultState.UNDONE, UndoneBy.FAILED)
+    ]
 
 
 def test_pending_undo_completes_after_the_cluster_restarts(yard: Shell) -> None:
-    scope = Scope.of(yard.home)
-    asyncio.run(inject.add(scope.access("a"), PAUSE, force=True))
+    scope = OperationContext.for_home(yard.home)
+    asyncio.run(inject.add(scope.open_cluster("a"), PAUSE, force=True))
     assert yard("down", "-n", "b").code == 0
     with opened(yard.home) as ledger:
         number = ledger.intend(Intent("b", "evict-leaders", "tikv0", {}, None, (), {"cluster_id": 1, "store_id": 1}))
         ledger.request_undo(number, UndoneBy.HEAL)
-        until(lambda: "is down" in ledger.steps(number)[-1][-1], "the guard to notice that the cluster is down")
+        until(lambda: "is down" in ledger.state_changes(number)[-1][-1], "the guard to notice that the cluster is down")
     assert yard("up", "-n", "b").code == 0
-    assert asyncio.run(inject.heal(scope.access("b"), number)).state is FaultState.UNDONE
-    asyncio.run(inject.heal_all(scope.access("a")))
+    assert asyncio.run(inject.heal(scope.open_cluster("b"), number)).state is FaultState.UNDONE
+    asyncio.run(inject.heal_all(scope.open_cluster("a")))

@@ -151,7 +151,7 @@ def test_low_space(faults: Faults, left_mb: int, shown: tuple[str, ...]) -> None
 
 def act(faults: Faults, name: str, **arguments: str) -> ActionResult:
     async def call() -> ActionResult:
-        async with faults.yard.access(faults.name) as cluster:
+        async with faults.yard.open_cluster(faults.name) as cluster:
             return await ActionExecutor(cluster).call(name, arguments)
 
     return asyncio.run(call())

@@ -51,7 +51,7 @@ def test_every_state_transition_is_recorded(ledger: Ledger) -> None:
         "seen",
         "time",
     )
-    assert [(state, by, note) for _, state, by, note in ledger.steps(number)] == [
+    assert [(state, by, note) for _, state, by, note in ledger.state_changes(number)] == [
         (FaultState.INTENDED, "", ""),
         (FaultState.IN_EFFECT, "", ""),
         (FaultState.UNDOING, "time", ""),

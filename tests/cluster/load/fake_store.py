@@ -11,7 +11,7 @@ from typing import Any
 
 from drillyard.clients.region_requests import RequestEffect
 from drillyard.load.data_check import LoadVerdict
-from drillyard.load.history import History
+from drillyard.load.history import HistoryWriter
 from drillyard.load.properties import WorkloadProperties
 from drillyard.load.record_load import YcsbLoad
 from drillyard.wire import kvrpcpb
@@ -65,7 +65,7 @@ def run_checked_load(
     """
 
     async def run() -> LoadVerdict:
-        log = History(path, {}, time.monotonic())
+        log = HistoryWriter(path, {}, time.monotonic())
         load = YcsbLoad(requests, core, random.Random(7), 1, log, 5.0)  # type: ignore[arg-type]
         await load.write_initial_data(5.0)
         numbers = iter(range(400))

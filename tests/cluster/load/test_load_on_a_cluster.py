@@ -55,7 +55,7 @@ def test_a_killed_store_loses_nothing(cluster: ClientCluster, plan: LoadPlan, tm
     cluster.heal()
     assert end.is_good, end
     assert end.acknowledged > 20
-    kinds = {entry[0] for entry in history.entries(Path(end.history))}
+    kinds = {entry[0] for entry in history.read_entries(Path(end.history))}
     assert history.LAST_READ in kinds
     Path(end.history).unlink()
 

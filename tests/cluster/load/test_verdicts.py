@@ -8,7 +8,7 @@ from fake_store import FakeRequests, run_checked_load
 
 from drillyard.load import history
 from drillyard.load.data_check import check_history
-from drillyard.load.history import ENTRY, History, entries
+from drillyard.load.history import ENTRY, HistoryWriter, read_entries
 from drillyard.load.properties import WorkloadProperties
 
 UPDATES = WorkloadProperties(recordcount=20, fieldcount=2, fieldlength=20, readproportion=0.5, updateproportion=0.5)
@@ -21,7 +21,7 @@ def do_nothing(number: int) -> None:
 def test_a_store_that_keeps_everything(tmp_path: Path) -> None:
     verdict = run_checked_load(FakeRequests(), UPDATES, tmp_path / "h", do_nothing)
     assert verdict.is_good, verdict
-    assert sum(1 for _ in entries(tmp_path / "h")) > 400
+    assert sum(1 for _ in read_entries(tmp_path / "h")) > 400
 
 
 def test_dropped_write_is_reported_as_lost(tmp_path: Path) -> None:
@@ -82,7 +82,7 @@ def test_a_store_that_damages_bytes(tmp_path: Path) -> None:
 
 
 def write_history(path: Path, *found: tuple[bytes, float, float, int, int]) -> Path:
-    log = History(path, {"plan": "by hand"}, 0.0)
+    log = HistoryWriter(path, {"plan": "by hand"}, 0.0)
     for entry in found:
         log.add(*entry)
     log.close()
@@ -106,5 +106,5 @@ def test_writes_newer_than_the_final_value_count_as_lost(tmp_path: Path) -> None
 def test_truncated_history_yields_its_complete_entries(tmp_path: Path) -> None:
     path = write_history(tmp_path / "h", (history.WRITTEN, 0.0, 1.0, 1, 10), (history.READ, 2.0, 3.0, 1, 10))
     path.write_bytes(path.read_bytes()[: -ENTRY.size // 2])
-    assert [entry[0] for entry in entries(path)] == [history.WRITTEN]
-    assert history.about(path) == {"plan": "by hand"}
+    assert [entry[0] for entry in read_entries(path)] == [history.WRITTEN]
+    assert history.read_header(path) == {"plan": "by hand"}

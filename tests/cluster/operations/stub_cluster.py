@@ -16,19 +16,19 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, cast
 
-from drillyard.access import ClusterAccess, Scope
+from drillyard.access import ClusterAccess, OperationContext
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, Router, json_response, text_response
 from drillyard.emulator.host.logs import open_log
 from drillyard.emulator.host.member import PortListener
 from drillyard.errors import RuntimeRefusal
 from drillyard.health.report import ClusterStatus, Problem, TimelineEntry
-from drillyard.model.deployment import Deployment, LogTail, MemberEvent, Network, Operation, RuntimeEventKind
+from drillyard.model.deployment import ContainerNetwork, Deployment, LogTail, MemberEvent, Operation, RuntimeEventKind
 from drillyard.model.member import DeployedMember, Exit, MemberFiles
 from drillyard.model.topology import Purpose, Role, Topology
 from drillyard.runtimes import logs
 from drillyard.runtimes.compose.runtime import ComposeRuntime
 from drillyard.runtimes.contract import MemberRoute, UpRequest
-from drillyard.runtimes.dispatch import Runtimes
+from drillyard.runtimes.dispatch import RuntimeDispatcher
 from drillyard.runtimes.home import Home
 from drillyard.system.waiting import Clock
 from drillyard.wire import errorpb, kvrpcpb, metapb, pdpb, services
@@ -114,7 +114,9 @@ class StubCluster:
             await listener.close()
 
     def access(self, listener: RecordingListener | None = None) -> ClusterAccess:
-        return Scope(cast(Runtimes, self.runtime), Clock(), listener or RecordingListener()).access("stub")
+        return OperationContext(
+            cast(RuntimeDispatcher, self.runtime), Clock(), listener or RecordingListener()
+        ).open_cluster("stub")
 
     async def cut(self, name: str) -> None:
         """Close every port of a member."""
@@ -344,7 +346,7 @@ class StubRuntime:
         self._directory = directory
         self._topology = topology
         self._events: list[asyncio.Queue[MemberEvent]] = []
-        self.network: Network | None = None
+        self.network: ContainerNetwork | None = None
         self.abilities = frozenset(Operation)
         self.started_again: list[str] = []
         self.rest_starts = 0
@@ -400,7 +402,7 @@ class StubRuntime:
         for member in members:
             self.change(member, running=False, pid=None, started_at=None, starts=0)
 
-    async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
+    async def operate_member(self, name: str, member: str, operation: Operation) -> DeployedMember:
         """Record the operation and call the test's hook. Only start and resume change the member's state."""
         if operation is Operation.START:
             self.started_again.append(member)
@@ -430,11 +432,11 @@ class StubRuntime:
         return {f"logs/{one}.log": logs.tail(member.log_path) for one, member in self._members.items()}
 
     @asynccontextmanager
-    async def reach(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
+    async def open_route(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
         yield MemberRoute()
 
-    async def direct_reach(self, deployment: Deployment) -> MemberRoute | None:
-        return MemberRoute() if self.network is None else await ComposeRuntime(self.home).direct_reach(deployment)
+    async def direct_route(self, deployment: Deployment) -> MemberRoute | None:
+        return MemberRoute() if self.network is None else await ComposeRuntime(self.home).direct_route(deployment)
 
     async def watch(self, name: str) -> AsyncIterator[MemberEvent]:
         queue: asyncio.Queue[MemberEvent] = asyncio.Queue()

@@ -157,7 +157,7 @@ def test_pd_client_resolves_addresses_for_grpc_and_http(tmp_path: Path) -> None:
         client = PdClient("pd1", advertised_address("pd1"), names)
         view = await client.members(timeout_s=TIMEOUT_S)
         assert view.leader.client_urls == ["http://pd0:2379"], "the advertised URL must not be rewritten"
-        assert (await client.own_health(timeout_s=TIMEOUT_S)).status == 200
+        assert (await client.query_health(timeout_s=TIMEOUT_S)).status == 200
         assert set(names.asked) == {"pd1:2379"}
         client.close()
 
@@ -203,7 +203,7 @@ def test_unresolvable_http_address_is_refused() -> None:
 PD_CALLS: list[tuple[str, Callable[[PdClient], Awaitable[object]]]] = [
     ("gRPC", lambda pd: pd.members(timeout_s=TIMEOUT_S)),
     ("a stream", lambda pd: pd.timestamps(7, 2, timeout_s=TIMEOUT_S)),
-    ("HTTP", lambda pd: pd.own_health(timeout_s=TIMEOUT_S)),
+    ("HTTP", lambda pd: pd.query_health(timeout_s=TIMEOUT_S)),
 ]
 
 

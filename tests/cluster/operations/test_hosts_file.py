@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 from stub_cluster import StubCluster
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.errors import Misuse, NotSupported, RuntimeRefusal
 from drillyard.health.report import DownReport
-from drillyard.model.deployment import Network
+from drillyard.model.deployment import ContainerNetwork
 from drillyard.operations import hosts_file, operate
-from drillyard.operations.hosts_file import BEGIN, END, format_block, without_blocks
+from drillyard.operations.hosts_file import BEGIN, END, format_block, remove_marked_blocks
 from drillyard.runtimes.contract import UpRequest
 
 OWN = "127.0.0.1 localhost\r\n# mine: \udcff\n"
@@ -34,12 +34,12 @@ def text_of(path: Path) -> str:
 
 def test_blocks_are_removed_and_nothing_else() -> None:
     a, b = format_block(A, {"pd0": "127.0.0.2"}), format_block(B, {"pd0": "127.0.0.3"})
-    assert without_blocks(f"{OWN}{a}last\n{b}") == f"{OWN}last\n"
-    assert without_blocks(f"{a}{OWN}{b}", A) == f"{OWN}{b}"
+    assert remove_marked_blocks(f"{OWN}{a}last\n{b}") == f"{OWN}last\n"
+    assert remove_marked_blocks(f"{a}{OWN}{b}", A) == f"{OWN}{b}"
     for text in (f"{BEGIN} {A}\n127.0.0.1 localhost\n", f"{BEGIN} {A}\n{b}"):
         with pytest.raises(Misuse, match="no matching '# drillyard: end'"):
-            without_blocks(text)
-    assert without_blocks(f"{END}\n") == f"{END}\n"
+            remove_marked_blocks(text)
+    assert remove_marked_blocks(f"{END}\n") == f"{END}\n"
 
 
 def test_a_second_deployment_takes_the_place_of_the_first(tmp_path: Path, file: Path) -> None:
@@ -47,7 +47,7 @@ def test_a_second_deployment_takes_the_place_of_the_first(tmp_path: Path, file: 
         for number in (2, 3):
             directory = tmp_path / str(number)
             async with StubCluster(directory) as stub:
-                stub.runtime.network = Network("net", {"pd0": f"127.0.0.{number}"})
+                stub.runtime.network = ContainerNetwork("net", {"pd0": f"127.0.0.{number}"})
                 await hosts_file.write(stub.access(), file)
                 block = format_block(directory, {"pd0": f"127.0.0.{number}"})
                 assert text_of(file) == OWN + block
@@ -68,10 +68,10 @@ def test_cluster_without_container_network_is_rejected(tmp_path: Path, file: Pat
 
 
 def test_down_removes_the_names_of_its_own_deployment(tmp_path: Path, file: Path) -> None:
-    scope = Scope.of(tmp_path / "home")
+    scope = OperationContext.for_home(tmp_path / "home")
 
     def down(name: str) -> DownReport:
-        return asyncio.run(operate.down(scope.access(name)))
+        return asyncio.run(operate.down(scope.open_cluster(name)))
 
     a, b = (asyncio.run(scope.runtime.prepare(UpRequest(name))).directory for name in ("a", "b"))
     for directory in (a, b):

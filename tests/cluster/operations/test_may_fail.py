@@ -12,7 +12,7 @@ from stub_cluster import PDS, TIKVS, RecordingListener, StubCluster, StubState
 
 from drillyard import access
 from drillyard.health.report import ClusterStatus, Report, ReportOutcome
-from drillyard.model.deployment import Network
+from drillyard.model.deployment import ContainerNetwork
 from drillyard.model.member import Exit
 from drillyard.model.observation import Probe
 from drillyard.operations import status
@@ -127,7 +127,9 @@ def test_status_starts_no_relay_for_unreachable_containers(tmp_path: Path, monke
         return False
 
     monkeypatch.setattr("drillyard.runtimes.compose.runtime.is_reachable", never)
-    (text,) = tolerance_text(run_status(tmp_path, lambda stub: setattr(stub.runtime, "network", Network("net"))))
+    (text,) = tolerance_text(
+        run_status(tmp_path, lambda stub: setattr(stub.runtime, "network", ContainerNetwork("net")))
+    )
     reason = "reachable from this machine only through a relay"
     assert text.startswith(f"failure tolerance unknown: no PD member is responding (pd0: {reason}")
 

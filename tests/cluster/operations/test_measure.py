@@ -130,7 +130,7 @@ def test_slow_writes_are_not_reported_as_unavailable(tmp_path: Path, monkeypatch
 
 
 def test_stall_after_measurement_does_not_affect_result(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    end = OutageClient.end
+    end = OutageClient.request_stop
 
     def stall_at_the_end(stub: StubCluster) -> None:
         def stall(client: OutageClient[int]) -> None:
@@ -138,7 +138,7 @@ def test_stall_after_measurement_does_not_affect_result(tmp_path: Path, monkeypa
             asyncio.get_running_loop().call_later(0.05, end, client)
             asyncio.get_running_loop().call_later(3.0, stub.world.hanging.clear)
 
-        monkeypatch.setattr(OutageClient, "end", stall)
+        monkeypatch.setattr(OutageClient, "request_stop", stall)
 
     report, stub = run_measurement(tmp_path, stall_at_the_end, outage_request("tikv2"))
     assert [(one.is_served, one.lost) for one in report.regions] == [(True, 0)]

@@ -16,7 +16,7 @@ from drillyard.health.checks import CheckStatus, HealthCheck
 from drillyard.health.report import ClusterStatus, Problem, Report, ReportOutcome
 from drillyard.model.member import EndedBy, Exit
 from drillyard.operations.up import up
-from drillyard.runtimes.compose.docker import DockerRefused
+from drillyard.runtimes.compose.docker import DockerCommandFailed
 from drillyard.runtimes.contract import UpRequest
 
 RACE = (
@@ -136,9 +136,11 @@ def test_failed_store_start_aborts_wait_and_saves_evidence(tmp_path: Path) -> No
 
     def set_up(stub: StubCluster) -> None:
         stub.runtime.hold_back(*TIKVS)
-        stub.runtime.rest_refusal = DockerRefused("the daemon may not give so many open files", fix)
+        stub.runtime.rest_refusal = DockerCommandFailed("the daemon may not give so many open files", fix)
 
-    with pytest.raises(DockerRefused, match="the daemon may not give so many open files; raise the daemon's own limit"):
+    with pytest.raises(
+        DockerCommandFailed, match="the daemon may not give so many open files; raise the daemon's own limit"
+    ):
         bring_up(tmp_path, set_up, heard)
     trouble = heard.trouble
     assert trouble is not None

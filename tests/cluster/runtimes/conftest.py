@@ -27,5 +27,5 @@ def runtime(tmp_path: Path) -> Iterator[LocalRuntime]:
     """A local runtime whose clusters are stopped after the test."""
     made = LocalRuntime(tmp_path / "home")
     yield made
-    for name in made.names():
+    for name in made.cluster_names():
         asyncio.run(made.stop(name))

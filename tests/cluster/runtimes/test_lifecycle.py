@@ -101,19 +101,19 @@ def test_a_signal_from_outside_is_recorded_and_pushed(runtime: LocalRuntime) -> 
 def test_kill_stop_start_and_restart_of_one_member(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime)
-        killed = (await runtime.act("a", "tikv0", Operation.KILL)).exit
+        killed = (await runtime.operate_member("a", "tikv0", Operation.KILL)).exit
         assert (killed.signal_name, killed.asked, killed.note) == ("SIGKILL", True, "kill")
         with pytest.raises(WrongState, match="tikv0 is not running"):
-            await runtime.act("a", "tikv0", Operation.STOP)
-        await runtime.act("a", "tikv0", Operation.START)
+            await runtime.operate_member("a", "tikv0", Operation.STOP)
+        await runtime.operate_member("a", "tikv0", Operation.START)
         with pytest.raises(WrongState, match="tikv0 is already running"):
-            await runtime.act("a", "tikv0", Operation.START)
+            await runtime.operate_member("a", "tikv0", Operation.START)
         await until_async(lambda: has_served(deployment.member("tikv0").out_path, 2))
-        stopped = (await runtime.act("a", "tikv0", Operation.STOP)).exit
+        stopped = (await runtime.operate_member("a", "tikv0", Operation.STOP)).exit
         assert (stopped.code, stopped.asked, stopped.note) == (0, True, "stop")
-        await runtime.act("a", "tikv0", Operation.RESTART)  # restarting a stopped member starts it
+        await runtime.operate_member("a", "tikv0", Operation.RESTART)  # restarting a stopped member starts it
         await until_async(lambda: has_served(deployment.member("tikv0").out_path, 3))
-        await runtime.act("a", "tikv0", Operation.RESTART)
+        await runtime.operate_member("a", "tikv0", Operation.RESTART)
         await until_async(lambda: has_served(deployment.member("tikv0").out_path, 4))
         now = (await runtime.deployment("a")).member("tikv0")
         assert (now.running, now.starts) == (True, 4)
@@ -126,7 +126,7 @@ def test_kill_stop_start_and_restart_of_one_member(runtime: LocalRuntime) -> Non
 def test_the_request_is_written_before_it_is_carried_out(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime)
-        await runtime.act("a", "pd0", Operation.KILL)
+        await runtime.operate_member("a", "pd0", Operation.KILL)
         kinds = [r["what"] for r in journal.read(deployment.directory / "journal.jsonl") if r.get("member") == "pd0"]
         assert kinds == [journal.STARTED, journal.STOPPING, journal.EXITED]
 
@@ -137,15 +137,15 @@ def test_pause_and_resume(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime)
         pid = pid_of(deployment, "pd0")
-        await runtime.act("a", "pd0", Operation.PAUSE)
+        await runtime.operate_member("a", "pd0", Operation.PAUSE)
         assert psutil.Process(pid).status() == psutil.STATUS_STOPPED
         assert (await runtime.deployment("a")).member("pd0").paused
         with pytest.raises(WrongState, match="already paused"):
-            await runtime.act("a", "pd0", Operation.PAUSE)
-        await runtime.act("a", "pd0", Operation.RESUME)
+            await runtime.operate_member("a", "pd0", Operation.PAUSE)
+        await runtime.operate_member("a", "pd0", Operation.RESUME)
         assert psutil.Process(pid).status() != psutil.STATUS_STOPPED
         with pytest.raises(WrongState, match="not paused"):
-            await runtime.act("a", "pd0", Operation.RESUME)
+            await runtime.operate_member("a", "pd0", Operation.RESUME)
 
     run(scenario())
 
@@ -173,12 +173,12 @@ def test_brief_stops_are_not_recorded_as_pauses(tmp_path: Path, monkeypatch: pyt
     for _ in range(5):  # brief stops, several times a second
         keeper._on_stop_or_continue("tikv0", 1, is_stop=True)
         now += 0.09
-        assert keeper.record_lasting_stops() == pytest.approx(0.16)
+        assert keeper.record_external_pauses() == pytest.approx(0.16)
         keeper._on_stop_or_continue("tikv0", 1, is_stop=False)
-        assert keeper.record_lasting_stops() is None
+        assert keeper.record_external_pauses() is None
     keeper._on_stop_or_continue("tikv0", 1, is_stop=True)
     now += 0.3
-    keeper.record_lasting_stops()
+    keeper.record_external_pauses()
     assert keeper.state.runs["tikv0"]["paused"]
     keeper._on_stop_or_continue("tikv0", 1, is_stop=False)
     kinds = [record["what"] for record in journal.read(tmp_path / "journal.jsonl")]
@@ -188,16 +188,16 @@ def test_brief_stops_are_not_recorded_as_pauses(tmp_path: Path, monkeypatch: pyt
 def test_a_paused_member_can_be_stopped_restarted_and_killed(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime)
-        await runtime.act("a", "tikv0", Operation.PAUSE)
-        assert (await runtime.act("a", "tikv0", Operation.STOP)).exit.code == 0
-        await runtime.act("a", "tikv0", Operation.START)
+        await runtime.operate_member("a", "tikv0", Operation.PAUSE)
+        assert (await runtime.operate_member("a", "tikv0", Operation.STOP)).exit.code == 0
+        await runtime.operate_member("a", "tikv0", Operation.START)
         await until_async(lambda: has_served(deployment.member("tikv0").out_path, 2))
-        await runtime.act("a", "tikv0", Operation.PAUSE)
-        await runtime.act("a", "tikv0", Operation.RESTART)
+        await runtime.operate_member("a", "tikv0", Operation.PAUSE)
+        await runtime.operate_member("a", "tikv0", Operation.RESTART)
         await until_async(lambda: has_served(deployment.member("tikv0").out_path, 3))
-        await runtime.act("a", "tikv0", Operation.PAUSE)
-        assert (await runtime.act("a", "tikv0", Operation.KILL)).exit.signal_name == "SIGKILL"
-        await runtime.act("a", "pd0", Operation.PAUSE)
+        await runtime.operate_member("a", "tikv0", Operation.PAUSE)
+        assert (await runtime.operate_member("a", "tikv0", Operation.KILL)).exit.signal_name == "SIGKILL"
+        await runtime.operate_member("a", "pd0", Operation.PAUSE)
         assert (await runtime.stop("a")).is_clean
 
     run(scenario())
@@ -213,9 +213,9 @@ def test_member_ignoring_sigterm_is_killed_after_the_grace_period(
 
     async def scenario() -> None:
         await up(runtime, behaviours={"tikv0": "ignore-term"})
-        one = (await runtime.act("a", "tikv0", Operation.STOP)).exit
+        one = (await runtime.operate_member("a", "tikv0", Operation.STOP)).exit
         assert (one.signal_name, one.asked, one.note) == ("SIGKILL", True, "stop, killed after the 0.3 s grace period")
-        await runtime.act("a", "tikv0", Operation.START)
+        await runtime.operate_member("a", "tikv0", Operation.START)
         out = (await runtime.deployment("a")).member("tikv0").out_path
         await until_async(lambda: has_served(out, 2))
         report = await runtime.stop("a")
@@ -227,11 +227,11 @@ def test_member_ignoring_sigterm_is_killed_after_the_grace_period(
 def test_kill_completes_a_pending_stop(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         await up(runtime, behaviours={"tikv0": "ignore-term"})
-        stopping = asyncio.create_task(runtime.act("a", "tikv0", Operation.STOP))
+        stopping = asyncio.create_task(runtime.operate_member("a", "tikv0", Operation.STOP))
         async for event in runtime.watch("a"):
             if event.kind is RuntimeEventKind.STOPPING:
                 break
-        await runtime.act("a", "tikv0", Operation.KILL)
+        await runtime.operate_member("a", "tikv0", Operation.KILL)
         assert (await stopping).exit.signal_name == "SIGKILL"
 
     run(scenario())
@@ -282,7 +282,7 @@ def test_evidence_outlives_the_data(runtime: LocalRuntime) -> None:
         report = await runtime.stop("a", delete_data=True)
         assert (report.data_deleted, report.kept) == (True, (deployment.evidence_dir,))
         assert list(deployment.directory.iterdir()) == [deployment.evidence_dir]
-        assert runtime.names() == ()
+        assert runtime.cluster_names() == ()
 
     run(scenario())
 
@@ -307,11 +307,11 @@ def test_a_restart_has_the_same_ports_and_data(runtime: LocalRuntime) -> None:
 def test_starting_a_running_cluster_changes_nothing(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         first = await up(runtime)
-        await runtime.act("a", "tikv0", Operation.KILL)
+        await runtime.operate_member("a", "tikv0", Operation.KILL)
         again = await runtime.start(await runtime.plan(name="a"))
         assert again.keeper_pid == first.keeper_pid
         assert not again.member("tikv0").running  # left down so that the user can investigate
-        await runtime.act("a", "pd0", Operation.KILL)
+        await runtime.operate_member("a", "pd0", Operation.KILL)
         fresh = await runtime.start(await runtime.plan(name="a"))
         assert [m.running for m in fresh.members] == [True, True]
 
@@ -332,11 +332,11 @@ def test_errors_list_the_valid_members_and_clusters(runtime: LocalRuntime) -> No
     async def scenario() -> None:
         await up(runtime)
         with pytest.raises(NoSuchMember, match="use one of: pd0, tikv0"):
-            await runtime.act("a", "tikv9", Operation.KILL)
+            await runtime.operate_member("a", "tikv9", Operation.KILL)
         with pytest.raises(NoSuchDeployment, match="existing clusters: a"):
             await runtime.deployment("b")
         await runtime.stop("a")
         with pytest.raises(WrongState, match="is down; bring it up first"):
-            await runtime.act("a", "tikv0", Operation.KILL)
+            await runtime.operate_member("a", "tikv0", Operation.KILL)
 
     run(scenario())

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from standins import STAND_INS, run, up
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.errors import Busy, NoSuchDeployment
 from drillyard.model.topology import Topology
 from drillyard.operations.operate import down_orphans
@@ -54,10 +54,10 @@ def test_members_stop_when_their_owner_is_killed_and_the_next_program_removes_th
         after = await runtime.deployment("a")
         assert not after.is_up
         assert [str(member.exit) for member in after.members] == ["exit code 0, requested, owner gone"] * 2
-        (gone,) = await down_orphans(Scope.of(runtime.home.root))
+        (gone,) = await down_orphans(OperationContext.for_home(runtime.home.root))
         assert (gone.deployment, gone.is_clean, gone.is_data_deleted, gone.evidence) == ("a", True, True, "")
         assert not directory.exists()
-        assert await down_orphans(Scope.of(runtime.home.root)) == ()
+        assert await down_orphans(OperationContext.for_home(runtime.home.root)) == ()
 
     run(scenario())
 
@@ -65,17 +65,17 @@ def test_members_stop_when_their_owner_is_killed_and_the_next_program_removes_th
 def test_cluster_with_a_live_owner_or_no_owner_is_not_an_orphan(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         await up(runtime, "nobodys")
-        with runtime.home.own("ours"):
+        with runtime.home.own_cluster("ours"):
             await up(runtime, "ours")
             assert runtime.home.orphans() == ()
             with (
                 pytest.raises(Busy, match="'ours' belongs to another program"),
-                LocalRuntime(runtime.home.root).home.own("ours"),
+                LocalRuntime(runtime.home.root).home.own_cluster("ours"),
             ):
                 pass
             await runtime.stop("ours", delete_data=True)
         assert runtime.home.orphans() == ()
-        assert runtime.names() == ("nobodys",)
+        assert runtime.cluster_names() == ("nobodys",)
         assert (await runtime.deployment("nobodys")).is_up
 
     run(scenario())
@@ -85,7 +85,7 @@ def test_an_owner_may_start_its_deployment_again(runtime: LocalRuntime) -> None:
     """A replacement keeper also exits when the owner releases the cluster."""
 
     async def scenario() -> None:
-        with runtime.home.own("a"):
+        with runtime.home.own_cluster("a"):
             first = await up(runtime)
             assert first.keeper_pid is not None
             os.kill(first.keeper_pid, signal.SIGKILL)
@@ -118,7 +118,7 @@ def test_orphan_without_a_plan_is_removed(runtime: LocalRuntime) -> None:
         (directory / owners.FILE).touch()
         with pytest.raises(NoSuchDeployment):
             await runtime.stop("a")
-        assert await down_orphans(Scope.of(runtime.home.root)) == ()
+        assert await down_orphans(OperationContext.for_home(runtime.home.root)) == ()
         assert not directory.exists()
 
     run(scenario())

@@ -19,7 +19,7 @@ from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability
 from drillyard.model.topology import PREFERRED_PORTS, Member, Profile, Purpose, Role, Topology
 from drillyard.runtimes.contract import UpRequest
-from drillyard.runtimes.dispatch import Runtimes
+from drillyard.runtimes.dispatch import RuntimeDispatcher
 from drillyard.runtimes.home import default_home
 from drillyard.runtimes.local import plans
 from drillyard.runtimes.local.plans import Executable, Executables
@@ -91,7 +91,7 @@ def test_requested_port_in_use_reports_its_owner(runtime: LocalRuntime, taken_po
     topology = Topology((Member("pd0", Role.PD, ports={Purpose.CLIENT: taken_port[0]}),))
     with pytest.raises(PortTaken, match=rf"pd0 needs port {taken_port[0]}, which is in use by pid {os.getpid()} \("):
         asyncio.run(runtime.plan(topology, "a", STAND_INS))
-    assert runtime.names() == ()  # a rejected plan is not saved
+    assert runtime.cluster_names() == ()  # a rejected plan is not saved
 
 
 def test_an_owner_that_cannot_be_seen_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -128,7 +128,10 @@ def test_two_deployments_side_by_side(runtime: LocalRuntime) -> None:
         first, second = await up(runtime, "a"), await up(runtime, "b")
         assert not set(ports.assigned_ports(first.topology)) & set(ports.assigned_ports(second.topology))
         assert (await runtime.stop("a")).is_clean
-        assert [(d.name, d.is_up) for d in await Runtimes(runtime.home.root).list()] == [("a", False), ("b", True)]
+        assert [(d.name, d.is_up) for d in await RuntimeDispatcher(runtime.home.root).list()] == [
+            ("a", False),
+            ("b", True),
+        ]
         third = await runtime.plan(Topology.of(1, 1), "c", STAND_INS)
         assert not set(ports.assigned_ports(first.topology)) & set(
             ports.assigned_ports(third.topology)
@@ -227,7 +230,7 @@ def test_a_damaged_plan_is_named_and_can_be_removed(
         with pytest.raises(PlanUnreadable, match=words) as caught:
             await runtime.deployment("a")
         assert str(path) in str(caught.value)
-        assert (runtime.names(), await Runtimes(runtime.home.root).list()) == (("a",), ())
+        assert (runtime.cluster_names(), await RuntimeDispatcher(runtime.home.root).list()) == (("a",), ())
         await runtime.plan(Topology.of(1, 1), "b", STAND_INS)  # other clusters are unaffected
         report = await runtime.stop("a", delete_data=True)
         assert (report.is_clean, report.data_deleted, set(report.stopped)) == (True, True, {"pd0", "tikv0"})
@@ -322,7 +325,7 @@ def test_keeper_keeps_the_ports_of_a_killed_member_reserved(tmp_path: Path) -> N
         runtime = LocalRuntime(tmp_path / "home")
         deployment = await up(runtime)
         host, _, port = deployment.member("pd0").addresses["client"].partition(":")
-        await runtime.act("a", "pd0", Operation.KILL)
+        await runtime.operate_member("a", "pd0", Operation.KILL)
         assert not ports.PortReservation().reserve(host, int(port))
         await runtime.stop("a")
         assert ports.PortReservation().reserve(host, int(port))

@@ -41,7 +41,7 @@ def kill_keeper(deployment: Deployment) -> None:
 def test_no_member_outlives_a_killed_keeper(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime, pd=3, tikv=3)
-        await runtime.act("a", "tikv2", Operation.PAUSE)  # paused members must be killed too
+        await runtime.operate_member("a", "tikv2", Operation.PAUSE)  # paused members must be killed too
         known = member_processes(deployment)
         kill_keeper(deployment)
         assert keeper_client.wait_for_exits(known, 10) == ()  # without any cleanup by a Drillyard command
@@ -85,7 +85,7 @@ def test_down_after_a_lost_keeper_proves_that_its_members_are_gone(runtime: Loca
 def test_requested_exit_stays_requested_after_keeper_loss(runtime: LocalRuntime) -> None:
     async def scenario() -> None:
         deployment = await up(runtime, behaviours={"tikv0": "ignore-term"})
-        stopping = asyncio.create_task(runtime.act("a", "tikv0", Operation.STOP))
+        stopping = asyncio.create_task(runtime.operate_member("a", "tikv0", Operation.STOP))
         async for event in runtime.watch("a"):
             if event.kind is RuntimeEventKind.STOPPING:
                 break
@@ -322,7 +322,7 @@ def test_pipe_guard_kills_members_without_pdeathsig(runtime: LocalRuntime, monke
     async def scenario() -> None:
         deployment = await up(runtime, tikv=2)
         gone = (await runtime.deployment("a")).member("tikv1").pid
-        await runtime.act("a", "tikv1", Operation.KILL)
+        await runtime.operate_member("a", "tikv1", Operation.KILL)
         known = member_processes(await runtime.deployment("a"))
         assert (len(known), gone in dict(known)) == (2, False)
         kill_keeper(deployment)
@@ -381,7 +381,7 @@ def test_a_start_after_an_abandoned_stop_waits_for_it(runtime: LocalRuntime, mon
         now = await runtime.deployment("a")
         assert (now.is_up, now.is_stopping) == (False, True)
         with pytest.raises(WrongState, match="the cluster is stopping"):
-            await runtime.act("a", "pd0", Operation.RESTART)
+            await runtime.operate_member("a", "pd0", Operation.RESTART)
         second = await runtime.start(await runtime.plan(name="a"))
         assert (second.is_up, second.keeper_pid != first.keeper_pid) == (True, True)
         assert [m.running for m in second.members] == [True, True]
@@ -412,7 +412,7 @@ def test_slow_reader_does_not_block_the_keeper(runtime: LocalRuntime) -> None:
         request = b'{"id": 2, "do": "status"}\n'
         for _ in range(3000):  # enough responses to overflow the socket buffer
             writer.write(request)
-        assert (await runtime.act("a", "pd0", Operation.KILL)).exit.asked
+        assert (await runtime.operate_member("a", "pd0", Operation.KILL)).exit.asked
 
     run(scenario())
 

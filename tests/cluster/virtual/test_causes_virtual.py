@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.api import Cluster
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.raw import RawKv
@@ -19,9 +19,9 @@ from drillyard.model.topology import Role, Topology
 from drillyard.operations.up import up, verify
 from drillyard.output.json_output import problem_to_json
 from drillyard.runtimes.contract import UpRequest
-from drillyard.runtimes.dispatch import Runtimes
+from drillyard.runtimes.dispatch import RuntimeDispatcher
 from drillyard.runtimes.virtual import world
-from drillyard.runtimes.virtual.members import MemberRun
+from drillyard.runtimes.virtual.members import VirtualMemberProcess
 from drillyard.runtimes.virtual.storage import VirtualStorage
 from drillyard.system import environment
 from tests.support.pd_steps import PDS, STORES, act
@@ -60,12 +60,16 @@ def cause_of_first_up(home, topology=None, *, timeout_s):
     """Start a cluster that never becomes healthy, which `virtual_cluster` cannot do, and return the cause."""
 
     async def work(scope):
-        async with scope.access("test") as cluster:
+        async with scope.open_cluster("test") as cluster:
             return await cause_of_up(cluster, topology, timeout_s)
 
     async def run():
         with world.create(home, seed=1) as made:
-            return await made.run(work(replace(Scope.of(home), runtime=Runtimes(made.home, virtual=made.runtime))))
+            return await made.run(
+                work(
+                    replace(OperationContext.for_home(home), runtime=RuntimeDispatcher(made.home, virtual=made.runtime))
+                )
+            )
 
     return asyncio.run(run())
 
@@ -87,7 +91,9 @@ async def until_exited(cluster, name):
 @provokes("killed")
 def test_killed(virtual_cluster):
     async def steps(cluster):
-        await cluster.runs.send(cluster.deployment, cluster.runs.current_run(cluster.member("tikv1")), Operation.KILL)
+        await cluster.process_control.send(
+            cluster.deployment, cluster.process_control.current_run(cluster.member("tikv1")), Operation.KILL
+        )
         await until_exited(cluster, "tikv1")
         cause = await check(cluster)
         assert (cause["name"], cause["members"]) == ("killed", ["tikv1"])
@@ -275,7 +281,7 @@ def test_slow_disk(tmp_path, monkeypatch):
 @provokes("clock-jump")
 def test_clock_jump(tmp_path, monkeypatch):
     """The clock of every PD is an hour behind."""
-    start = MemberRun.__init__
+    start = VirtualMemberProcess.__init__
 
     def start_with_slow_clock(run, plan, member, host, on_end):
         if member.role is Role.PD:
@@ -285,7 +291,7 @@ def test_clock_jump(tmp_path, monkeypatch):
             clock.now_ns = lambda: int(clock.now() * 1e9)
         start(run, plan, member, host, on_end)
 
-    monkeypatch.setattr(MemberRun, "__init__", start_with_slow_clock)
+    monkeypatch.setattr(VirtualMemberProcess, "__init__", start_with_slow_clock)
     cause = cause_of_first_up(tmp_path, timeout_s=8)
     assert cause["name"] == "clock-jump"
     assert re.search(r"36\d\d s behind", cause["text"])

@@ -29,7 +29,7 @@ def test_a_store_over_its_memory_limit_is_killed(virtual_cluster):
             await asyncio.sleep(0.5)
 
     async def steps(cluster):
-        async with cluster.raw(5) as client:
+        async with cluster.raw_client(5) as client:
             for number in range(8):
                 await client.put(b"key" + b"-" * number, bytes(256 << 10))
             reading = asyncio.create_task(read_forever(client))

@@ -10,7 +10,7 @@ from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
 from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.model.deployment import Operation
-from drillyard.watch.watcher import Health, watching
+from drillyard.watch.watcher import Health, watch_cluster
 
 
 async def _until_one_store_may_fail(changes: AsyncIterator[IncidentEvent | Health]) -> None:
@@ -23,11 +23,11 @@ async def _until_one_store_may_fail(changes: AsyncIterator[IncidentEvent | Healt
 async def _bring_back(cluster: ClusterAccess) -> list[IncidentChange]:
     """Kill a store and start it again. Returns the changes of its incident, and ignores other incidents."""
     seen: list[IncidentChange] = []
-    async with asyncio.timeout(60), watching(cluster) as watcher:
+    async with asyncio.timeout(60), watch_cluster(cluster) as watcher:
         executor = ActionExecutor(cluster, Policy.SAFE)
         changes = watcher.changes()
         await _until_one_store_may_fail(changes)
-        await cluster.runtime.act(cluster.name, "tikv1", Operation.KILL)
+        await cluster.runtime.operate_member(cluster.name, "tikv1", Operation.KILL)
         while IncidentChange.CLOSED not in seen:
             change = await anext(changes)
             if isinstance(change, Health) or change.incident.key != "store-down/tikv1":

@@ -81,7 +81,7 @@ def test_the_alarm_comes_back_while_the_database_is_over_its_quota(virtual_clust
     async def steps(cluster):
         assert await fill(cluster, "pd0") is None
         for name in PDS:
-            await cluster.runtime.resizing(cluster.name).configure(name, {"quota-backend-bytes": "1MiB"})
+            await cluster.runtime.resizer(cluster.name).configure(name, {"quota-backend-bytes": "1MiB"})
         await restart(cluster, *PDS)
         await compact(cluster, "pd0")
         await disarm(cluster, "pd0")

@@ -4,7 +4,7 @@ import asyncio
 import re
 from contextlib import closing
 
-from drillyard.clients.pd import channel_to
+from drillyard.clients.pd import create_channel
 from drillyard.health.report import ReportOutcome
 from drillyard.model.deployment import Operation
 from drillyard.operations.up import verify
@@ -48,7 +48,7 @@ async def recover_from_old_member(cluster):
 async def wipe(cluster, *names):
     await act(cluster, Operation.KILL, *names)
     for name in names:
-        await cluster.runtime.resizing(cluster.name).set_data_dir(name, f"{name}.empty")
+        await cluster.runtime.resizer(cluster.name).set_data_dir(name, f"{name}.empty")
 
 
 async def told(cluster, path):
@@ -56,14 +56,14 @@ async def told(cluster, path):
 
 
 async def write(cluster):
-    async with cluster.raw(5) as client:
+    async with cluster.raw_client(5) as client:
         await client.put(b"key", b"kept")
 
 
 async def is_whole(cluster):
     report = await verify(cluster, 120)
     assert report.ending is ReportOutcome.OK, report.trouble
-    async with cluster.raw(5) as client:
+    async with cluster.raw_client(5) as client:
         return (await client.get(b"key")).value == b"kept"
 
 
@@ -82,7 +82,7 @@ async def new_ids(cluster):
 
 async def allocate(cluster, count):
     request = pdpb.AllocIDRequest(header=pdpb.RequestHeader(cluster_id=cluster.cluster_id))
-    with closing(channel_to(cluster.member(await leader(cluster)).address, cluster.dial)) as channel:
+    with closing(create_channel(cluster.member(await leader(cluster)).address, cluster.dial)) as channel:
         return {(await channel.unary(PD.AllocID, request)).id for _ in range(count)}
 
 
@@ -93,7 +93,7 @@ def highest_logged(cluster):
 
 def test_recovery_from_one_surviving_member(virtual_cluster):
     async def steps(cluster):
-        resizing = cluster.runtime.resizing(cluster.name)
+        resizing = cluster.runtime.resizer(cluster.name)
         await write(cluster)
         await cluster.pd.change_setting("leader-schedule-limit", 7)
         await asyncio.sleep(1)
@@ -101,7 +101,7 @@ def test_recovery_from_one_surviving_member(virtual_cluster):
         await act(cluster, Operation.START, "pd1", "pd2")
         await asyncio.sleep(3)
         assert all("has already been part of this cluster" in log_of(cluster, name) for name in ("pd1", "pd2"))
-        await resizing.set_membership("pd0", "--force-new-cluster")
+        await resizing.set_membership_flag("pd0", "--force-new-cluster")
         await restart(cluster, "pd0")
         assert [each["name"] for each in (await told(cluster, "members"))["members"]] == ["pd0"]
         assert (await told(cluster, "stores"))["count"] == 3
@@ -109,7 +109,7 @@ def test_recovery_from_one_surviving_member(virtual_cluster):
         assert not await recover(cluster, cluster.cluster_id, 5)
         assert await recover_from_old_member(cluster)
         await asyncio.sleep(20)
-        await resizing.set_membership("pd0", "")
+        await resizing.set_membership_flag("pd0", "")
         await restart(cluster, "pd0")
         assert (await told(cluster, "stores"))["count"] == 0
         for name in STORES:
@@ -129,7 +129,7 @@ def test_recovery_from_one_surviving_member(virtual_cluster):
 
 def test_members_that_were_forced_out_do_not_disturb_the_new_group(virtual_cluster):
     async def steps(cluster):
-        await cluster.runtime.resizing(cluster.name).set_membership("pd0", "--force-new-cluster")
+        await cluster.runtime.resizer(cluster.name).set_membership_flag("pd0", "--force-new-cluster")
         await act(cluster, Operation.KILL, "pd0")
         await asyncio.sleep(10)
         await act(cluster, Operation.START, "pd0")

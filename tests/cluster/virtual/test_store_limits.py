@@ -30,7 +30,7 @@ async def total(cluster, metric):
 async def write(cluster, times, size, behind_s=0):
     """Perform the writes and return the elapsed seconds."""
     began = cluster.clock.monotonic()
-    async with cluster.transactions(60) as client:
+    async with cluster.txn_client(60) as client:
         client.timestamps.behind_ms = 1000 * behind_s
         for number in range(times):
             transaction = await client.begin()
@@ -70,7 +70,7 @@ def test_writes_wait_for_compaction(virtual_cluster):
 
 def test_gc_keeps_recent_versions_and_compaction_frees_the_rest(virtual_cluster):
     async def versions_at(cluster, behind_s):
-        async with cluster.transactions() as client:
+        async with cluster.txn_client() as client:
             client.timestamps.behind_ms = 1000 * behind_s
             return await (await client.snapshot()).get(b"key")
 

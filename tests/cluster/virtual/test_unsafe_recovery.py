@@ -26,7 +26,7 @@ def test_two_of_five_stores_are_lost_under_load(virtual_cluster, seed):
         async with lost.load(cluster):
             await asyncio.sleep(2)
             names = await lost.kill(cluster, failed)
-            async with cluster.raw(2) as client:
+            async with cluster.raw_client(2) as client:
                 assert not (await client.get(KEYS[10])).is_ok
             assert await cluster.pd.request("POST", PATH, {"stores": failed}) == "Request has been accepted."
             stages = await lost.outcome(cluster)

@@ -94,7 +94,7 @@ def test_a_full_store_as_leader_and_as_follower(on_many_regions):
 
 @pytest.mark.parametrize(("slow_looks", "may_fail"), [(1, 1), (1_000_000, None)], ids=["once", "always"])
 def test_a_wait_looks_again_after_a_slow_link(on_many_regions, monkeypatch, slow_looks, may_fail):
-    readings, left = LinkProbe.readings, iter(range(slow_looks))
+    readings, left = LinkProbe.collect_readings, iter(range(slow_looks))
 
     async def slowed(*arguments):
         found = await readings(*arguments)
@@ -103,7 +103,7 @@ def test_a_wait_looks_again_after_a_slow_link(on_many_regions, monkeypatch, slow
         return [replace(one, answer=ObservedLinks(slow=("tikv1",))) if one.member == "tikv0" else one for one in found]
 
     async def steps(checker):
-        monkeypatch.setattr(LinkProbe, "readings", slowed)
+        monkeypatch.setattr(LinkProbe, "collect_readings", slowed)
         report = await checker.cluster.verify(wait_s=120)
         assert report.is_ready
         assert report.survivability.tikv.may_fail == may_fail

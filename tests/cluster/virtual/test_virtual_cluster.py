@@ -21,7 +21,7 @@ from drillyard.model.topology import Profile, Topology
 from drillyard.operations.replace import replace_member
 from drillyard.operations.scale import scale
 from drillyard.operations.up import verify
-from drillyard.watch.watcher import watching
+from drillyard.watch.watcher import watch_cluster
 from tests.support.virtual_cluster import on_virtual_cluster
 
 TARGETS = {"lock-left": "usertable:", "batch": "usertable:", "job": "export", "block-port": "pd1"}
@@ -29,12 +29,12 @@ WITH_OWN_SET_UP = ("memory-limit", "wipe-pd", "clock-ahead")  # in test_fault_ki
 
 
 async def act(cluster, member, operation):
-    return await cluster.runtime.act(cluster.name, member, operation)
+    return await cluster.runtime.operate_member(cluster.name, member, operation)
 
 
 def test_the_same_seed_gives_the_same_logs_and_metrics(tmp_path):
     async def steps(cluster):
-        async with cluster.raw(5) as client:
+        async with cluster.raw_client(5) as client:
             await client.put(b"key", b"kept")
             for name in ("tikv0", "tikv1"):
                 await act(cluster, name, Operation.KILL)
@@ -42,7 +42,7 @@ def test_the_same_seed_gives_the_same_logs_and_metrics(tmp_path):
             for name in ("tikv0", "tikv1"):
                 await act(cluster, name, Operation.START)
             assert (await verify(cluster, 60)).ending is ReportOutcome.OK
-        async with cluster.raw(5) as client:
+        async with cluster.raw_client(5) as client:
             assert (await client.get(b"key")).value == b"kept"
         members = cluster.deployment.members
         metrics = [(await cluster.ask(one, "GET", "/metrics")).body.decode() for one in members]
@@ -144,12 +144,12 @@ def test_up_is_refused(tmp_path):
 def test_a_watch_follows_members_that_come_and_go(virtual_cluster):
     async def steps(cluster):
         seen = []
-        async with watching(cluster) as watcher:
+        async with watch_cluster(cluster) as watcher:
             for stores in (4, 3):
                 await scale(cluster, ClusterSize(tikv=stores))
                 await asyncio.sleep(10)
-                members = watcher.last.observation.started.members
-                seen.append((len(members), watcher.last.readiness.is_ready, watcher.open_incidents.open))
+                members = watcher.latest_status.observation.started.members
+                seen.append((len(members), watcher.latest_status.readiness.is_ready, watcher.open_incidents.open))
         return seen
 
     assert [(count, is_ready, len(open_)) for count, is_ready, open_ in virtual_cluster(steps)] == [
@@ -199,11 +199,11 @@ def test_pd_send_changes_appear_in_the_trial_state(virtual_cluster):
 
     async def steps(cluster):
         executor, reader = ActionExecutor(cluster, Policy.ALL), StateReader(cluster)
-        await reader.read(is_whole=True)
+        await reader.read_changes(is_whole=True)
         for path, body in changes.values():
             answer = await executor.call("pd-send", {"method": "POST", "path": path, "body": json.dumps(body)})
             assert answer.outcome is Outcome.DONE, answer.why
         assert (await executor.call("pd-get", {"path": "/pd/api/v2/keyspaces/shop"})).value["state"] == "ENABLED"
-        return (await reader.read(is_whole=True)).was
+        return (await reader.read_changes(is_whole=True)).was
 
     assert set(changes) <= set(virtual_cluster(steps))

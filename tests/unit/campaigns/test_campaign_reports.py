@@ -9,7 +9,7 @@ import pytest
 from made_campaigns import files_of, plan_of, run
 
 from drillyard.campaigns.merging import summarise
-from drillyard.campaigns.records import Usage
+from drillyard.campaigns.records import TokenUsage
 from drillyard.campaigns.usage import parse_usage
 from drillyard.cli import main
 from drillyard.drills.reports.statistics import wilson
@@ -31,7 +31,9 @@ def report(tmp_path, monkeypatch, capsys):
 
 def test_json_report_statistics(report, tmp_path):
     def attempt(job):
-        usage = Usage(input_tokens=100, output_tokens=7, cost=0.25) if job.operator.label == "new" else Usage()
+        usage = (
+            TokenUsage(input_tokens=100, output_tokens=7, cost=0.25) if job.operator.label == "new" else TokenUsage()
+        )
         return files_of(job, job.operator.label == "new" and (job.drill.name, job.round) != ("d0", 2), usage=usage)
 
     document = json.loads(report(run(tmp_path / "out", plan_of(drills=4), attempt), "--json"))
@@ -88,7 +90,7 @@ def test_inconclusive_report_names_the_winners_and_counts_rare_milestones(report
 
 def test_trials_of_combined_drills_count_as_independent(tmp_path):
     run(tmp_path, plan_of(["new"], 2, 15), lambda job: files_of(job, True, is_combined=True))
-    assert summarise([tmp_path]).operators["new"].interval == pytest.approx(wilson(30, 30))
+    assert summarise([tmp_path]).operators["new"].confidence_interval == pytest.approx(wilson(30, 30))
 
 
 def test_operator_crashes_are_reported_separately(report, tmp_path):

@@ -7,8 +7,14 @@ import numpy as np
 import pytest
 from scipy import stats
 
-from drillyard.campaigns.statistics import clustered_variance, pass_hat_k, pass_rate_interval, sign_flip_p, t_quantile
-from drillyard.drills.reports.statistics import Times, wilson
+from drillyard.campaigns.statistics import (
+    clustered_variance,
+    pass_hat_k,
+    pass_rate_interval,
+    sign_flip_p_value,
+    t_quantile,
+)
+from drillyard.drills.reports.statistics import MilestoneTimes, wilson
 
 
 @pytest.mark.parametrize(("passed", "counted"), [(0, 1), (0, 8), (3, 8), (47, 50), (50, 50), (712, 1000)])
@@ -71,20 +77,22 @@ def test_the_paired_test(seed):
     chance = random.Random(seed)
     differences = [chance.randint(-2, 4) for _ in range(chance.randint(2, 10))]
     expected = stats.permutation_test((differences,), np.sum, permutation_type="samples", n_resamples=np.inf)
-    assert sign_flip_p(differences) == pytest.approx(expected.pvalue)
+    assert sign_flip_p_value(differences) == pytest.approx(expected.pvalue)
 
 
 @pytest.mark.parametrize(("wins", "losses"), list(itertools.product((1, 6, 400), (0, 3, 350))))
 def test_with_single_trials_it_is_mcnemars_exact_test(wins, losses):
     expected = stats.binomtest(wins, wins + losses).pvalue
-    assert sign_flip_p([1] * wins + [-1] * losses + [0] * 9) == pytest.approx(expected)
+    assert sign_flip_p_value([1] * wins + [-1] * losses + [0] * 9) == pytest.approx(expected)
 
 
 @pytest.mark.parametrize("count", [7, 21, 101, 20_001])
 def test_the_median_and_its_interval(count):
     times = sorted(np.random.default_rng(count).exponential(30, count).tolist())
-    assert Times(tuple(times)).interval == pytest.approx(tuple(stats.quantile_test(times).confidence_interval()))
+    assert MilestoneTimes(tuple(times)).interval == pytest.approx(
+        tuple(stats.quantile_test(times).confidence_interval())
+    )
     known = times[: count * 3 // 4]
     survival = stats.ecdf(stats.CensoredData(known, right=[1e9] * (count - len(known)))).sf
     expected = survival.quantiles[survival.probabilities <= 0.5][0]
-    assert Times(tuple(known), count - len(known)).median == pytest.approx(expected)
+    assert MilestoneTimes(tuple(known), count - len(known)).median == pytest.approx(expected)

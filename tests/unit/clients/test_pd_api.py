@@ -105,5 +105,5 @@ def test_a_pd_may_have_no_schedulers():
 
 def test_a_removal_is_repeated_until_the_scheduler_is_gone():
     leader = NewLeader([HOT, EVICTION])
-    asyncio.run(PdApi(leader, Clock()).allow_leaders(4))
+    asyncio.run(PdApi(leader, Clock()).stop_evicting_leaders(4))
     assert leader.removals == 2

@@ -129,8 +129,8 @@ def test_rows_are_unique() -> None:
 
 
 def test_program_names_are_case_insensitive() -> None:
-    assert SuiteOptions(("juicefs", "PD")).names() == ("JuiceFS", "PD")
-    assert set(SuiteOptions().names()) >= {"client-go", "client-rust", "client-java", "JuiceFS", "pd-ctl"}
+    assert SuiteOptions(("juicefs", "PD")).selected_programs() == ("JuiceFS", "PD")
+    assert set(SuiteOptions().selected_programs()) >= {"client-go", "client-rust", "client-java", "JuiceFS", "pd-ctl"}
 
 
 @pytest.mark.parametrize(
@@ -138,7 +138,7 @@ def test_program_names_are_case_insensitive() -> None:
 )
 def test_invalid_options_are_rejected(wanted: SuiteOptions) -> None:
     with pytest.raises(Misuse):
-        wanted.names()
+        wanted.selected_programs()
 
 
 def test_each_minute_has_every_kind_of_fault() -> None:

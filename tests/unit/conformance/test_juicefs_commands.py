@@ -74,7 +74,7 @@ def test_a_command_that_stops_copying_is_killed(volume: juicefs.Volume, monkeypa
 
 
 async def serve(volume: juicefs.Volume) -> None:
-    async with volume.service(lambda: asyncio.to_thread((volume.directory / "serves").exists), "webdav"):
+    async with volume.run_server(lambda: asyncio.to_thread((volume.directory / "serves").exists), "webdav"):
         assert (volume.directory / "serves").exists()
 
 

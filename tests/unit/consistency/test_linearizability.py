@@ -15,7 +15,7 @@ from drillyard.consistency.linearizability import (
     ClientOperation,
     ClientOperationKind,
     HistoryVerdict,
-    Linearizability,
+    LinearizabilityResult,
     Outcome,
     check,
 )
@@ -351,7 +351,7 @@ def test_agrees_with_brute_force(history: list[ClientOperation]) -> None:
         assert_valid_counterexample(judgement, history)
 
 
-def assert_valid_counterexample(judgement: Linearizability, history: Sequence[ClientOperation]) -> None:
+def assert_valid_counterexample(judgement: LinearizabilityResult, history: Sequence[ClientOperation]) -> None:
     assert all(operation in history for operation in judgement.operations)
     assert brute_force(judgement.operations) is BAD
 

@@ -8,7 +8,7 @@ import pytest
 from drillyard.api import Yard
 from drillyard.drills import catalogue
 from drillyard.drills.run import build_cluster_request
-from drillyard.drills.spec.drill import Phase, PlannedFault, Trigger
+from drillyard.drills.spec.drill import Phase, PhaseTrigger, PlannedFault
 from drillyard.errors import ExecutableUnusable, Misuse
 from drillyard.faults.fault import FaultRefused
 from drillyard.model.member import EMULATED
@@ -17,7 +17,7 @@ from drillyard.runtimes import registry
 from drillyard.runtimes.contract import UpRequest
 
 FULL = catalogue.load("store-full", 1)
-CUT = replace(FULL, phases=(Phase(Trigger.HEALTHY, 1, (PlannedFault("cut", "tikv0"),)),))
+CUT = replace(FULL, phases=(Phase(PhaseTrigger.HEALTHY, 1, (PlannedFault("cut", "tikv0"),)),))
 REAL = UpRequest(tikv_binary="tikv-server")
 
 

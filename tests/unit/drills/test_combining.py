@@ -2,7 +2,7 @@ import pytest
 
 from drillyard.drills import catalogue
 from drillyard.drills.spec.combining import combine_drills, compatible_pairs
-from drillyard.drills.spec.drill import BadDrill, Layer, Trigger
+from drillyard.drills.spec.drill import BadDrill, PhaseTrigger, SystemLayer
 from drillyard.model.drill_expectations import Resolution
 
 DRILLS = {name: catalogue.load(name, 1) for name in catalogue.names("oncall")}
@@ -16,7 +16,7 @@ def test_pair_choice_is_varied_and_reproducible():
 
 def test_pairs_have_distinct_layers_and_only_store_faults_are_hidden():
     drills = list(DRILLS.values())
-    assert {first.hard.layer for first, _ in compatible_pairs(drills, hides=True)} == {Layer.STORE}
+    assert {first.hard.layer for first, _ in compatible_pairs(drills, hides=True)} == {SystemLayer.STORE}
     assert all(first.hard.layer is not second.hard.layer for first, second in compatible_pairs(drills, hides=False))
 
 
@@ -28,7 +28,7 @@ def test_both_causes_must_be_diagnosed_and_repaired(first, second):
     assert both.expected.truth == one.expected.truth + other.expected.truth
     assert both.expected.goal.state.keys() >= one.hard.goal.keys() | other.expected.goal.state.keys()
     assert both.faults == one.faults + other.faults
-    assert (both.phases[-1].when, both.phases[-1].steps[0].action) == (Trigger.ANSWER, "restart")
+    assert (both.phases[-1].when, both.phases[-1].steps[0].action) == (PhaseTrigger.ANSWER, "restart")
     assert other.page.text in both.page.text != other.page.text
     assert combine_drills(one, other, hides=True).page == other.page
 

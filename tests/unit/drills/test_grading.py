@@ -15,11 +15,11 @@ from drillyard.faults.kinds import KINDS
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.model.drill_expectations import (
     AllowedChanges,
-    Goal,
+    GoalState,
     GradingCriteria,
     GradingMode,
-    Objective,
     Resolution,
+    ServiceObjective,
     TrueCause,
 )
 from drillyard.model.tape import (
@@ -202,13 +202,15 @@ def test_failed_request_counts_as_outage_but_short_stall_does_not():
 
 
 def test_the_goal_has_to_be_reached():
-    tape = solved(replace(SLOW_DISK, goal=Goal(state={"leaders.tikv1": "<= 1"}))).change(5, "leaders.tikv1", "0", "6")
+    tape = solved(replace(SLOW_DISK, goal=GoalState(state={"leaders.tikv1": "<= 1"}))).change(
+        5, "leaders.tikv1", "0", "6"
+    )
     assert failures(tape) == {"mitigation": "tikv1's leader count is 6, but should be at most 1."}
     assert tape.change(30, "leaders.tikv1", "6", "0").grade().clocks.restored == 30
 
 
 def test_objective_can_forbid_all_failed_requests():
-    tape = solved(replace(SLOW_DISK, objective=Objective(most_failed=0)))
+    tape = solved(replace(SLOW_DISK, objective=ServiceObjective(most_failed=0)))
     tape.failing = [15]
     assert failures(tape) == {"mitigation": "5 requests failed, but this drill allows no failures."}
 

@@ -15,12 +15,12 @@ from drillyard.drills.trial.public_view import PublicAlert, PublicTrialStatus, b
 from drillyard.errors import Misuse
 from drillyard.model.drill_expectations import GradingCriteria, Resolution
 from drillyard.model.tape import DiagnosisEvent, TapeEventKind, TimeLimits
-from drillyard.runtimes.trial_lock import check_no_trial, in_trial
+from drillyard.runtimes.trial_lock import check_no_trial, hold_trial_lock
 from tests.support.trial_tapes import tape
 
 
 def test_stale_trial_lock_is_ignored(tmp_path: Path) -> None:
-    with in_trial(tmp_path):
+    with hold_trial_lock(tmp_path):
         assert read_trial_status(tmp_path) == PublicTrialStatus()
         with pytest.raises(Misuse, match="a trial is running"):
             check_no_trial(tmp_path)

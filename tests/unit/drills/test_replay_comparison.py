@@ -10,7 +10,7 @@ from drillyard.drills.grading import grade
 from drillyard.drills.replay import Replay, _check_drill
 from drillyard.drills.run import GradedTrial
 from drillyard.errors import Misuse
-from drillyard.model.drill_expectations import Goal
+from drillyard.model.drill_expectations import GoalState
 from drillyard.model.tape import ActionEvent, AlertEvent, ConsentEvent, EndEvent, FaultEvent, TrialEvent
 from tests.support.trial_tapes import tape
 
@@ -30,7 +30,7 @@ def test_a_drill_may_be_reworded_but_must_keep_its_goal():
     header = TrialEvent(title="old text", truth=drill.truth, limits=drill.limits, expected=reworded)
     _check_drill(drill, header)
     with pytest.raises(Misuse, match="do not match drill store-lost"):
-        _check_drill(drill, replace(header, expected=replace(reworded, goal=Goal())))
+        _check_drill(drill, replace(header, expected=replace(reworded, goal=GoalState())))
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
-from drillyard.drills.reports.statistics import Times, campaign_of
+from drillyard.drills.reports.statistics import MilestoneTimes, campaign_of
 from drillyard.drills.reports.text_report import TapePrinter, format_data_check, grade_lines
 from drillyard.drills.reports.text_summary import format_median, format_time_statistics, summary_table_lines
 from drillyard.model.tape import TapeEvent, TapeEventKind
@@ -90,7 +90,7 @@ def test_several_trials_are_summed_up_in_a_table() -> None:
 
 
 def test_a_milestone_that_some_trials_reached_is_not_reported_as_never() -> None:
-    times = Times((1.0, 2.0), never=4)
+    times = MilestoneTimes((1.0, 2.0), never=4)
     assert format_median(times) == format_time_statistics(times) == "in only 2 of 6 trials"
 
 

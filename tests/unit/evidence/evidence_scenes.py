@@ -104,7 +104,9 @@ def observation(there: Deployment) -> Observation:
     readings = [Reading(one.name, Probe.PROCESS, AT - 1, AT - 1, one) for one in there.members]
     readings.append(Reading("pd0", Probe.PD_SELF, AT - 1, AT - 0.5, SelfReportedHealth(healthy=False, text=HOSTILE)))
     failed = ProbeFailure("refused", f"nothing listens {HOSTILE}")
-    readings += [Reading(one.name, Probe.STORE_SELF, AT - 1, AT, failure=failed) for one in there.of_role(Role.TIKV)]
+    readings += [
+        Reading(one.name, Probe.STORE_SELF, AT - 1, AT, failure=failed) for one in there.members_with_role(Role.TIKV)
+    ]
     return Observation(1, AT - 1, ExpectedCluster(there.members), tuple(readings))
 
 

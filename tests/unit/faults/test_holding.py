@@ -5,7 +5,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.errors import RuntimeRefusal
 from drillyard.faults import guard, ledger
 
@@ -24,9 +24,9 @@ def test_failed_hold_records_the_reason(tmp_path, monkeypatch):
     monkeypatch.setitem(guard.KINDS, "stutter", replace(guard.KINDS["stutter"], effect_within_s=0.05, **functions))
     monkeypatch.setattr(guard, "LATE_S", 0.0)
     cluster = SimpleNamespace(runs=SimpleNamespace(poll_s=0.0))
-    monkeypatch.setattr(guard.FaultGuard, "_visit", lambda self, entry: nullcontext(cluster))
+    monkeypatch.setattr(guard.FaultGuard, "_open_cluster", lambda self, entry: nullcontext(cluster))
     with ledger.opened(tmp_path) as book:
         number = book.intend(ledger.Intent("a", "stutter", "tikv0", {}, None, (), {}))
-        asyncio.run(asyncio.wait_for(guard.FaultGuard(Scope.of(tmp_path), book).run(), 30))
+        asyncio.run(asyncio.wait_for(guard.FaultGuard(OperationContext.for_home(tmp_path), book).run(), 30))
         assert book.fault(number).by == ledger.UndoneBy.FAILED
-        assert any("no side container" in note for *_, note in book.steps(number))
+        assert any("no side container" in note for *_, note in book.state_changes(number))

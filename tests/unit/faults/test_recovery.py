@@ -26,5 +26,5 @@ def test_fault_being_added_is_not_treated_as_orphaned(tmp_path: Path, monkeypatc
     with ledger.opened(tmp_path) as book:
         book.intend(ledger.Intent("a", "latency", "tikv1", {}, 60.0, ("x",), {}, ledger.Owner(os.getpid(), "1")))
     yard: Any = SimpleNamespace(home=tmp_path, clock=Clock(), runtime=SimpleNamespace(deployment=deployment))
-    assert asyncio.run(asyncio.wait_for(inject.recover(yard), 5)) == ()
+    assert asyncio.run(asyncio.wait_for(inject.heal_overdue_faults(yard), 5)) == ()
     assert not alive[0], "a guard must have been started"

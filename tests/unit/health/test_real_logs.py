@@ -15,7 +15,7 @@ from drillyard.health.exits import ExitedMember
 from drillyard.health.log_lines import FATAL, parse_log_level, parse_log_time
 from drillyard.model.member import DeployedMember, Exit
 from drillyard.model.topology import Role
-from drillyard.runtimes.local.spawn import mark_start
+from drillyard.runtimes.local.spawn import write_restart_marker
 
 LOGS = {
     title: tuple(lines)
@@ -108,7 +108,7 @@ def test_output_from_earlier_run_is_ignored(tmp_path: Path) -> None:
     out = tmp_path / "m.out"
     out.write_text(f"{DAMAGE}\n")
     assert cause_name(exited_member(*out.read_text().splitlines())) == "data-corrupted"
-    mark_start(str(out))
+    write_restart_marker(str(out))
     assert cause_name(exited_member(*out.read_text().splitlines())) is None
     assert cause_name(exited_member(*PANIC, *out.read_text().splitlines())) == "crashed"
 

@@ -3,7 +3,13 @@ from dataclasses import replace
 import pytest
 
 from drillyard.health.causes.catalogue import CAUSES
-from drillyard.health.causes.warning_rules import NAMES, Survey, SurveyedStore, SurveyedTransaction, find_warnings
+from drillyard.health.causes.warning_rules import (
+    NAMES,
+    SurveyedStore,
+    SurveyedTransaction,
+    WarningRuleInput,
+    find_warnings,
+)
 
 SETTINGS = {
     "schedule.replica-schedule-limit": 64,
@@ -18,7 +24,7 @@ FULL = {"free": 0.2, "used": 0.5}
 def survey(first=None, settings=None, zones="", **more):
     stores = [SurveyedStore(f"tikv{n}", leaders=4, labels={"zone": zones[n]} if zones else {}) for n in range(4)]
     stores[0] = replace(stores[0], **(first or {}))
-    return Survey(tuple(stores), SETTINGS | (settings or {}), **more)
+    return WarningRuleInput(tuple(stores), SETTINGS | (settings or {}), **more)
 
 
 def locked(*ttls_s):
@@ -69,5 +75,5 @@ def test_warning_fires_only_when_its_conditions_are_met(name):
 
 
 def test_missing_data_triggers_no_warning():
-    assert find_warnings(Survey()) == ()
+    assert find_warnings(WarningRuleInput()) == ()
     assert find_warnings(replace(survey(FULL), settings={})) == ()

@@ -22,7 +22,7 @@ from drillyard.actions.table import actions
 from drillyard.api import Cluster, ClusterOptions, SyncCluster, Yard
 from drillyard.campaigns import plan as campaign
 from drillyard.cli import main
-from drillyard.cli.commands.common import Quantity
+from drillyard.cli.commands.common import QuantityParamType
 from drillyard.cli.commands.loads import _build_load_plan
 from drillyard.drills import catalogue
 from drillyard.drills.trial import tape_file
@@ -70,7 +70,7 @@ FILES = {
     "campaign": File(campaign.read_campaign_file, 'drills = ["store-lost"]\noperators = ["none"]\ntrials = 3\n', "3"),
     "workload": File(lambda path: _build_load_plan(str(path), (), (), {}).core(), "recordcount=7\ntarget=20\n", "20"),
     "configuration": File(
-        lambda path: load_config(path, [flags.Key("lease", 3, flags.parse_int)]),
+        lambda path: load_config(path, [flags.ConfigKey("lease", 3, flags.parse_int)]),
         "lease = 7\n",
         "7",
         refusal=flags.BadFlag,
@@ -221,7 +221,7 @@ NOT_NUMBERS = ("1e400", "nan", "soon", "1,5")
 def test_options_use_shared_quantity_parser():
     assert not {one.metavar for one in OPTIONS.values()} & {"SECONDS", "TIME", "BYTES"}
     assert [name for name, one in OPTIONS.items() if one.type.name.startswith("float")] == ["load --rate"]
-    assert all(isinstance(one.type, Quantity) == (one.metavar in TYPED) for one in OPTIONS.values())
+    assert all(isinstance(one.type, QuantityParamType) == (one.metavar in TYPED) for one in OPTIONS.values())
 
 
 @pytest.mark.parametrize("name", [name for name, one in OPTIONS.items() if one.metavar in TYPED])
@@ -296,7 +296,7 @@ def test_invalid_arguments_exit_with_code_2(words, tmp_path, monkeypatch, capsys
 
 @asynccontextmanager
 async def session_server(executor):
-    async with http_api.serving(OperatorSession(executor, {})) as address:
+    async with http_api.serve_session(OperatorSession(executor, {})) as address:
         yield f"{address}act/start", {"member": "tikv1"}
 
 
@@ -375,7 +375,7 @@ def test_session_server_handles_unusual_request_heads(request_, status):
 
 def test_the_mcp_server_has_the_same_limit():
     async def scenario():
-        server = mcp.server_for(OperatorSession(ActionExecutor(troubled()), {}))
+        server = mcp.create_action_server(OperatorSession(ActionExecutor(troubled()), {}))
         async with running(lambda on_ready: mcp.serve_http(server, 0, on_ready)) as url, client() as http:
             http.headers["Accept"] = "application/json, text/event-stream"
             return [

@@ -25,18 +25,18 @@ def test_reader_resumes_at_previous_offset(tmp_path: Path) -> None:
         json.dumps({"kind": "started", "at": now}) + "\n" + line(now - 5000) + line(now) + line(now + 1)[:9]
     )
     reader = feed.LoadStatsReader(tmp_path / "loads", "a", since_s=600)
-    assert [second.at for second in reader.seconds()] == [now]
+    assert [second.at for second in reader.per_second_stats()] == [now]
     with path.open("a") as file:
         file.write(line(now + 1)[9:])
-    assert [second.at for second in reader.seconds()] == [now, now + 1]
+    assert [second.at for second in reader.per_second_stats()] == [now, now + 1]
 
 
 def test_loads_of_one_deployment_are_added_up(tmp_path: Path) -> None:
     now = float(int(time.time()))
     for name, fields in (("a", {"failed": 2}), ("a", {"p99_ms": None}), ("a-b", {}), ("b", {})):
         feed.create_load_file(tmp_path, feed.file_prefix(name), feed.SUFFIX).write_text(line(now, **fields))
-    assert feed.LoadStatsReader(tmp_path, "a", 600).seconds() == (LoadSecond(now, 20, 2, 1.0, 5.0),)
-    assert feed.LoadStatsReader(tmp_path / "nowhere", "a", 600).seconds() == ()
+    assert feed.LoadStatsReader(tmp_path, "a", 600).per_second_stats() == (LoadSecond(now, 20, 2, 1.0, 5.0),)
+    assert feed.LoadStatsReader(tmp_path / "nowhere", "a", 600).per_second_stats() == ()
 
 
 def test_only_the_last_files_are_kept(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from drillyard.load.history import HistoryLost
+from drillyard.load.history import HistoryWriteFailed
 from drillyard.load.plan import LoadPlan
 from drillyard.load.process import LoadRunner, print_line
 
@@ -17,7 +17,7 @@ def test_multiple_disk_full_errors_are_reported_once(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async def run(self: LoadRunner, ignored: tuple[str, ...]) -> int:
-        lost = [HistoryLost("the history x cannot be written: No space left on device") for _ in range(2)]
+        lost = [HistoryWriteFailed("the history x cannot be written: No space left on device") for _ in range(2)]
         raise ExceptionGroup("operations", [ExceptionGroup("more", lost)])
 
     monkeypatch.setattr(LoadRunner, "_run", run)

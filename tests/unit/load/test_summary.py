@@ -7,7 +7,7 @@ from pathlib import Path
 
 from drillyard.clients import calls
 from drillyard.load import feed
-from drillyard.load.call_counts import CallCounts
+from drillyard.load.call_counts import RpcStats
 from drillyard.load.summary import summarise_load
 
 NOW = 10_000.0
@@ -15,7 +15,7 @@ NAMES = {"a:1": "tikv0", "b:1": "tikv1", "p:1": "pd0"}
 
 
 def second(ago_s: int, *, is_cut: bool = False) -> list[dict]:
-    stores, timestamps, at = CallCounts(), CallCounts(), NOW - ago_s
+    stores, timestamps, at = RpcStats(), RpcStats(), NOW - ago_s
     stores.add("a:1", 0.002, None)
     stores.add("b:1", 0.002, calls.timeout_error("b:1", 1.0) if is_cut else None)
     timestamps.add("p:1", 0.05, None)

@@ -24,7 +24,7 @@ from drillyard.operators.registry import OperatorOptions, open_operator_factory
 from drillyard.operators.session import OperatorSession, SessionTerms
 from drillyard.operators.tools import SessionTools
 from drillyard.operators.transports import stdio_bridge
-from drillyard.operators.transports.mcp import TrialServer, serve_http, server_for
+from drillyard.operators.transports.mcp import TrialServer, create_action_server, serve_http
 from tests.support.fake_cluster import FakeCluster, troubled
 
 
@@ -45,14 +45,14 @@ def value_of(result: Any) -> Any:
 @asynccontextmanager
 async def client_of(session: OperatorSession) -> AsyncIterator[Client]:
     trials = TrialServer(session.causes)
-    with trials.trial(SessionTools(session)):
+    with trials.serve_trial(SessionTools(session)):
         async with Client(trials.server) as client:
             yield client
 
 
 def test_tool_annotations_and_schemas() -> None:
     async def scenario() -> None:
-        async with Client(server_for(session_of(troubled())[0])) as client:
+        async with Client(create_action_server(session_of(troubled())[0])) as client:
             tools = {tool.name: tool for tool in (await client.list_tools()).tools}
             assert tools["members"].annotations.read_only_hint
             assert not tools["start"].annotations.read_only_hint
@@ -112,7 +112,7 @@ def test_consent_is_requested_through_elicitation(mode) -> None:
         return answer
 
     async def restart(**options: Any) -> tuple[bool, str]:
-        server = server_for(session_of(troubled())[0])
+        server = create_action_server(session_of(troubled())[0])
         async with Client(server, **mode, **options) as client:
             result = await client.call_tool("restart", {"member": "tikv0", "reason": "to try"})
             return bool(result.is_error), result.content[0].text
@@ -140,7 +140,9 @@ def test_consent_holds_only_for_the_cost_that_was_shown() -> None:
         return types.ElicitResult(action="accept", content={"allow": len(asked) == 1})
 
     async def scenario() -> bool:
-        async with Client(server_for(session_of(cluster, Policy.ASK)[0]), elicitation_callback=person) as client:
+        async with Client(
+            create_action_server(session_of(cluster, Policy.ASK)[0]), elicitation_callback=person
+        ) as client:
             return (await client.call_tool("kill", {"member": "tikv0"})).is_error
 
     assert asyncio.run(scenario())
@@ -157,7 +159,7 @@ def test_an_action_whose_client_gives_up_is_finished_and_recorded() -> None:
     session, events = session_of(cluster)
 
     async def scenario() -> None:
-        async with Client(server_for(session)) as client:
+        async with Client(create_action_server(session)) as client:
             call = asyncio.create_task(client.call_tool("restart", {"member": "pd2"}))
             while not cluster.asked:  # noqa: ASYNC110
                 await asyncio.sleep(0)
@@ -176,7 +178,7 @@ def test_port_conflict_error_identifies_process() -> None:
             StartRefused,
             match=rf"port {port} is taken by pid {os.getpid()} .*; use another port",
         ):
-            asyncio.run(serve_http(server_for(session_of(troubled())[0]), port, print))
+            asyncio.run(serve_http(create_action_server(session_of(troubled())[0]), port, print))
 
 
 def test_client_receives_task_and_cause_descriptions() -> None:

@@ -15,7 +15,7 @@ from drillyard.actions.executor import ActionExecutor
 from drillyard.model.tape import TapeEventKind
 from drillyard.operators.builtin import rules
 from drillyard.operators.session import OperatorSession
-from drillyard.operators.transports.http_api import serving
+from drillyard.operators.transports.http_api import serve_session
 from tests.support.fake_cluster import troubled
 
 MEMBERS = ("pd0", "pd2", "tikv0", "tikv1", "tikv2")
@@ -72,7 +72,7 @@ PROGRAM = Path(__file__).parents[3] / "examples" / "on_call.py"
 def test_external_program_uses_http_session() -> None:
     async def scenario() -> None:
         trial = Trial()
-        async with serving(trial.session) as address:
+        async with serve_session(trial.session) as address:
             process = await asyncio.create_subprocess_exec(sys.executable, PROGRAM, env={"DRILLYARD_SESSION": address})
             await trial.session.notify("opened", "store-down/tikv1", "tikv1 is away")
             while not trial.cluster.asked:  # noqa: ASYNC110
@@ -91,7 +91,7 @@ def test_answers_and_consent_over_http() -> None:
     trial = Trial()
 
     async def scenario() -> None:
-        async with serving(trial.session) as address, httpx.AsyncClient(base_url=address, timeout=30) as client:
+        async with serve_session(trial.session) as address, httpx.AsyncClient(base_url=address, timeout=30) as client:
             await client.post("withdraw", json={"members": ["tikv1"]})
             consent = await client.post(
                 "ask-consent", json={"action": "remove_store", "arguments": {"member": "tikv1"}}
@@ -110,7 +110,7 @@ def test_a_waiting_client_learns_that_the_trial_is_over() -> None:
     async def scenario() -> None:
         session = Trial().session
         async with httpx.AsyncClient(timeout=30) as client:
-            async with serving(session) as address:
+            async with serve_session(session) as address:
                 waiting = asyncio.create_task(client.get(address + "pages"))
                 await session.is_contacted.wait()
             answer = await waiting
@@ -148,7 +148,7 @@ def test_a_waiting_client_learns_that_the_trial_is_over() -> None:
 )
 def test_requests_over_http(method: str, path: str, body: str | None, status: int, text: str) -> None:
     async def scenario() -> None:
-        async with serving(Trial().session) as address, httpx.AsyncClient(timeout=30) as client:
+        async with serve_session(Trial().session) as address, httpx.AsyncClient(timeout=30) as client:
             answer = await client.request(method, address + path, content=body)
             assert answer.status_code == status
             assert text in json.dumps(answer.json())

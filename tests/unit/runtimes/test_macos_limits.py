@@ -26,7 +26,7 @@ class SmallBuffers(socket.socket):
 @pytest.mark.parametrize("is_stopped_at_once", [False, True])
 def test_the_keeper_sends_answers_larger_than_the_socket_buffer(tmp_path, is_stopped_at_once):
     keeper = Keeper({"members": [], "guard": ""}, journal.Journal(tmp_path / "journal"), 0, None)
-    keeper.state.runs = {f"tikv{number}": journal.new_run() for number in range(1000)}
+    keeper.state.runs = {f"tikv{number}": journal.new_run_record() for number in range(1000)}
     status, stop = b'{"id": 1, "do": "status"}\n', b'{"id": 2, "do": "stop-all"}\n'
     wakeups, writer = socket.socketpair()
     with (

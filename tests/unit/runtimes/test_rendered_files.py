@@ -11,7 +11,7 @@ from drillyard.errors import Misuse
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.model.topology import Profile, Topology
 from drillyard.runtimes.kubernetes.manifests import PodSettings, build_objects, labels_of
-from drillyard.runtimes.vendor_tools import tidb_cluster, tiup_topology
+from drillyard.runtimes.vendor_tools import render_tidb_cluster, render_tiup_topology
 from drillyard.runtimes.yaml_text import dump_documents
 
 USUAL = Topology.of(profile=Profile.UPSTREAM)
@@ -44,14 +44,14 @@ def test_every_object_and_claim_has_the_labels_and_the_vendors_image():
 
 
 def test_a_tidb_cluster_has_the_counts_and_settings():
-    spec = yaml.safe_load(tidb_cluster("basic", Topology.of(1, 5), "v8.1.0"))["spec"]
+    spec = yaml.safe_load(render_tidb_cluster("basic", Topology.of(1, 5), "v8.1.0"))["spec"]
     assert (spec["version"], spec["pd"]["replicas"], spec["tikv"]["replicas"]) == ("v8.1.0", 1, 5)
     assert tomllib.loads(spec["tikv"]["config"])["raftstore"]["raft-base-tick-interval"] == "100ms"
-    assert yaml.safe_load(tidb_cluster("basic", USUAL, None))["spec"]["tikv"]["config"] == ""
+    assert yaml.safe_load(render_tidb_cluster("basic", USUAL, None))["spec"]["tikv"]["config"] == ""
 
 
 def test_tiup_members_sharing_a_host_get_distinct_ports():
-    found = yaml.safe_load(tiup_topology(USUAL))
+    found = yaml.safe_load(render_tiup_topology(USUAL))
     ports = [
         port
         for role in ("pd", "tikv")
@@ -65,7 +65,7 @@ def test_tiup_members_sharing_a_host_get_distinct_ports():
 def test_tiup_members_on_separate_hosts_use_default_ports():
     text = 'profile = "upstream"\n[[pd]]\nname = "a"\nhost = "h1"\n'
     text += "".join(f'[[tikv]]\nname = "s{n}"\nhost = "h{n}"\n' for n in (1, 2, 3))
-    assert yaml.safe_load(tiup_topology(parse_topology(text)))["tikv_servers"][1] == {
+    assert yaml.safe_load(render_tiup_topology(parse_topology(text)))["tikv_servers"][1] == {
         "host": "h2",
         "port": 20160,
         "status_port": 20180,
@@ -73,25 +73,25 @@ def test_tiup_members_on_separate_hosts_use_default_ports():
 
 
 def test_tiup_stores_sharing_a_host_get_host_label():
-    found = yaml.safe_load(tiup_topology(USUAL))
+    found = yaml.safe_load(render_tiup_topology(USUAL))
     assert found["server_configs"] == {"pd": {"replication.location-labels": ["host"]}}
     assert [one["config"]["server.labels.host"] for one in found["tikv_servers"]] == ["127.0.0.1"] * 3
 
 
 def test_tiup_location_labels_are_global_and_cover_store_labels():
     text = '[pd-config]\nreplication.location-labels = ["zone", "rack"]\n[tikv-config]\nserver.labels.{} = "a"\n'
-    found = yaml.safe_load(tiup_topology(parse_topology(text.format("rack"))))
+    found = yaml.safe_load(render_tiup_topology(parse_topology(text.format("rack"))))
     assert found["server_configs"] == {"pd": {"replication.location-labels": ["zone", "rack"]}}
     assert not any("replication.location-labels" in one["config"] for one in found["pd_servers"])
     with pytest.raises(Misuse, match="label 'row' in"):
-        tiup_topology(parse_topology(text.format("row")))
+        render_tiup_topology(parse_topology(text.format("row")))
 
 
 @pytest.mark.parametrize(
     ("render", "member", "why"),
     [
-        (tiup_topology, 'flags = ["--labels=a=b"]', "does not support command-line flags"),
-        (lambda one: tidb_cluster("a", one, None), 'host = "h1"', "identical"),
+        (render_tiup_topology, 'flags = ["--labels=a=b"]', "does not support command-line flags"),
+        (lambda one: render_tidb_cluster("a", one, None), 'host = "h1"', "identical"),
         (lambda one: build_objects("a", one, PodSettings()), "client-port = 4000", "custom hosts and ports"),
         (lambda one: build_objects("a", one, PodSettings()), 'flags = ["--a\\n--b"]', "line break"),
     ],

@@ -26,13 +26,13 @@ def test_the_wait_for_a_lock_has_a_deadline(tmp_path: Path, monkeypatch: pytest.
 
 def test_a_deployment_of_another_program_is_not_taken_over(tmp_path: Path) -> None:
     asyncio.run(LocalRuntime(tmp_path).plan(name="a"))
-    with pytest.raises(Busy), Home(tmp_path).own("a"):
+    with pytest.raises(Busy), Home(tmp_path).own_cluster("a"):
         pass
 
 
 def test_old_owner_does_not_release_new_owner_of_same_name(tmp_path: Path) -> None:
     home = Home(tmp_path)
-    with home.own("a"):
+    with home.own_cluster("a"):
         remove_data(home.directory("a"), StopReport("a", (), ()))
         second = owners.Ownership(home.directory("a"))
         assert not home.is_owned("a")
@@ -46,7 +46,7 @@ def test_reused_cluster_is_no_longer_an_orphan(tmp_path: Path) -> None:
     (plan.directory / owners.FILE).touch()
     home.clear_dead_owner("a")
     assert home.orphans() == ()
-    assert home.names() == ("a",)
+    assert home.cluster_names() == ("a",)
 
 
 def test_a_plan_that_another_command_has_changed_is_not_started(tmp_path: Path) -> None:

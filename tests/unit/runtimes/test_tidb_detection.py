@@ -97,7 +97,7 @@ def test_tidb_is_detected_on_an_adopted_kubernetes_cluster(monkeypatch, tmp_path
     async def no_pods(*_):
         return {}
 
-    monkeypatch.setattr(adopted, "forwarding", forwarding)
+    monkeypatch.setattr(adopted, "forward_ports", forwarding)
     monkeypatch.setattr(queries, "discover", discover)
     serve_keys(monkeypatch, "/tidb/ddl/global_schema_version")
     place = plans.KubeLocation("", "context", "tidb")
@@ -110,5 +110,5 @@ def test_tidb_is_detected_on_an_adopted_kubernetes_cluster(monkeypatch, tmp_path
 @pytest.mark.parametrize("is_tidb", [False, True])
 def test_run_gc_is_not_recommended_for_tidb(is_tidb):
     full = warning_rules.SurveyedStore("tikv-1", used=0.99, free=0.01)
-    (warning,) = warning_rules._check_gc(warning_rules.Survey((full,), has_safe_point=False, is_tidb=is_tidb))
+    (warning,) = warning_rules._check_gc(warning_rules.WarningRuleInput((full,), has_safe_point=False, is_tidb=is_tidb))
     assert ("run-gc" in repr(warning)) != is_tidb

@@ -12,7 +12,7 @@ from drillyard.health.incidents import Finding, Incident, IncidentChange, Incide
 from drillyard.system.http_server import Response, ServerRequest, run_http_server
 from drillyard.watch import alertmanager
 from drillyard.watch.alertmanager import Alertmanager
-from drillyard.watch.receiver import Receiver
+from drillyard.watch.receiver import AlertReceiver
 
 
 def event(member: str, change: IncidentChange = IncidentChange.OPENED) -> IncidentEvent:
@@ -47,7 +47,7 @@ def send_events(
             return Response(status, b"", "text/plain")
 
         async with run_http_server(answer) as port:
-            server = Receiver.from_url(f"http://127.0.0.1:{port}/prefix/")
+            server = AlertReceiver.from_url(f"http://127.0.0.1:{port}/prefix/")
             async with Alertmanager(server, "default", errors.append) as informer:
                 informer.on_change(coming.pop(0))
                 await is_enough.wait()

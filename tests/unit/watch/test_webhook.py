@@ -11,7 +11,7 @@ import pytest
 from drillyard.errors import Misuse
 from drillyard.health.incidents import Finding, Incident, IncidentChange, IncidentEvent, Symptom
 from drillyard.watch import webhook
-from drillyard.watch.receiver import Receiver
+from drillyard.watch.receiver import AlertReceiver
 from drillyard.watch.webhook import Webhook
 from tests.support.ports import free_port
 
@@ -42,7 +42,9 @@ def deliver(events: Sequence[IncidentEvent], statuses: Sequence[int]) -> tuple[l
     async def scenario() -> None:
         server = await asyncio.start_server(accept, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
-        async with Webhook(Receiver.from_url(f"http://127.0.0.1:{port}/x?token=1"), "default", errors.append) as sender:
+        async with Webhook(
+            AlertReceiver.from_url(f"http://127.0.0.1:{port}/x?token=1"), "default", errors.append
+        ) as sender:
             for one in events:
                 sender.on_change(one)
         server.close()
@@ -79,7 +81,7 @@ def test_unreachable_server_is_reported_once_per_message(monkeypatch: pytest.Mon
     errors: list[str] = []
 
     async def watch() -> None:
-        receiver = Receiver.from_url(f"http://127.0.0.1:{free_port()}")
+        receiver = AlertReceiver.from_url(f"http://127.0.0.1:{free_port()}")
         async with Webhook(receiver, "default", errors.append) as sender:
             sender.on_change(event("tikv0"))
             sender.on_change(event("tikv1"))
@@ -98,9 +100,11 @@ def test_unreachable_server_is_reported_once_per_message(monkeypatch: pytest.Mon
 
 
 def test_urls() -> None:
-    assert Receiver.from_url("http://127.0.0.1:9/a/b?c=d#e") == Receiver("127.0.0.1:9", "/a/b?c=d", is_tls=False)
-    assert Receiver.from_url("https://hooks.example") == Receiver("hooks.example:443", "/", is_tls=True)
-    assert Receiver.from_url("http://[::1]/x") == Receiver("[::1]:80", "/x", is_tls=False)
+    assert AlertReceiver.from_url("http://127.0.0.1:9/a/b?c=d#e") == AlertReceiver(
+        "127.0.0.1:9", "/a/b?c=d", is_tls=False
+    )
+    assert AlertReceiver.from_url("https://hooks.example") == AlertReceiver("hooks.example:443", "/", is_tls=True)
+    assert AlertReceiver.from_url("http://[::1]/x") == AlertReceiver("[::1]:80", "/x", is_tls=False)
 
 
 @pytest.mark.parametrize(
@@ -109,4 +113,4 @@ def test_urls() -> None:
 )
 def test_other_urls_are_refused(url: str) -> None:
     with pytest.raises(Misuse, match="the URL"):
-        Receiver.from_url(url)
+        AlertReceiver.from_url(url)

@@ -5,7 +5,7 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from drillyard.wire.frames import FrameJoiner
+from drillyard.wire.frames import DataFrameCoalescer
 
 MAX_FRAME = 64
 FRAMES = st.tuples(
@@ -38,8 +38,8 @@ def meaning(frames):
 
 @given(st.binary(max_size=24), st.lists(FRAMES, max_size=12), st.lists(st.integers(0, 300), max_size=5))
 def test_nothing_is_lost_or_reordered(preface, frames, cuts):
-    data, joiner = preface + packed(frames), FrameJoiner(MAX_FRAME, len(preface))
-    joined = b"".join(joiner.join(data[start:end]) for start, end in pairwise([0, *sorted(cuts), None]))
+    data, joiner = preface + packed(frames), DataFrameCoalescer(MAX_FRAME, len(preface))
+    joined = b"".join(joiner.coalesce(data[start:end]) for start, end in pairwise([0, *sorted(cuts), None]))
     assert joined.startswith(preface)
     found = list(unpacked(joined[len(preface) :]))
     assert meaning(found) == meaning(frames)
@@ -48,5 +48,7 @@ def test_nothing_is_lost_or_reordered(preface, frames, cuts):
 
 def test_only_plain_data_of_one_stream_is_joined():
     others = [(0, 1, 1, b"end"), (0, 0, 3, b"other")]
-    joined = FrameJoiner(MAX_FRAME).join(packed([(0, 0, 1, b"a"), (0, 0, 1, b""), (0, 0, 1, b"bc"), *others]))
+    joined = DataFrameCoalescer(MAX_FRAME).coalesce(
+        packed([(0, 0, 1, b"a"), (0, 0, 1, b""), (0, 0, 1, b"bc"), *others])
+    )
     assert list(unpacked(joined)) == [(0, 0, 1, b"abc"), *others]

@@ -11,13 +11,18 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from msgspec import structs, to_builtins
 
-from drillyard.campaigns.records import TAPE, TrialKey, Usage
-from drillyard.campaigns.reports.text_report import escape_unprintable, first_reason, real_servers, trial_settings
+from drillyard.campaigns.records import TAPE, TokenUsage, TrialKey
+from drillyard.campaigns.reports.text_report import (
+    describe_real_servers,
+    escape_unprintable,
+    first_failure_reason,
+    trial_settings,
+)
 from drillyard.campaigns.summary import SCORES, CampaignSummary, OperatorStats, Trial
-from drillyard.drills.reports.statistics import CLOCKS, Times
+from drillyard.drills.reports.statistics import CLOCKS, MilestoneTimes
 
 MAX_K = 10
-USAGE_FIELDS = Usage.__struct_fields__
+USAGE_FIELDS = TokenUsage.__struct_fields__
 COLUMNS = (
     *("operator", "drill", "round", "seed", "result", *SCORES, "closing", *(f"{name}_s" for name in CLOCKS)),
     *("bad_request_s", "calls", *USAGE_FIELDS, "suite", "drill_hash", "runtime", "real_servers", "grade"),
@@ -38,8 +43,8 @@ def summary_to_json(summary: CampaignSummary) -> dict[str, Any]:
     ]
     return {
         "operators": operators,
-        "comparisons": [asdict(one) | {"verdict": one.verdict} for one in summary.comparisons],
-        "trials": [trial_row(one) for one in summary.trials],
+        "comparisons": [asdict(comparison) | {"verdict": comparison.verdict} for comparison in summary.comparisons],
+        "trials": [trial_row(trial) for trial in summary.trials],
         "void_attempts": [
             structs.asdict(result.key) | {"reasons": result.grade.reasons, "is_repeated": is_repeated}
             for result, is_repeated in summary.void_attempts
@@ -55,17 +60,17 @@ def _stats_to_json(figures: OperatorStats, most_k: int) -> dict[str, Any]:
         "passed": total.passed,
         "counted": total.counted,
         "void": total.void,
-        "rate": figures.rate,
-        "interval": figures.interval,
+        "rate": figures.pass_rate,
+        "interval": figures.confidence_interval,
         "pass_k": {str(k): figures.pass_hat_k(k) for k in (*range(1, min(most_k, MAX_K) + 1), most_k)},
-        "scores": {name: dict(zip(("passed", "graded"), figures.score(name), strict=True)) for name in SCORES},
+        "scores": {name: dict(zip(("passed", "graded"), figures.score_counts(name), strict=True)) for name in SCORES},
         "times": {name: _times_to_json(one) for name, one in total.times.items()},
         "calls": figures.median_calls,
         **{name: figures.total_usage(name) for name in USAGE_FIELDS},
     }
 
 
-def _times_to_json(times: Times) -> dict[str, Any]:
+def _times_to_json(times: MilestoneTimes) -> dict[str, Any]:
     return {"median": times.median, "interval": times.interval, "never": times.never}
 
 
@@ -86,7 +91,7 @@ def trial_row(trial: Trial) -> dict[str, Any]:
         "suite": result.suite,
         "drill_hash": result.drill_hash,
         "runtime": result.terms.runtime,
-        "real_servers": real_servers(result.terms),
+        "real_servers": describe_real_servers(result.terms),
         "grade": result.terms.grade,
         "time_limit_s": result.terms.time_limit_s,
         "most_calls": result.terms.calls,
@@ -136,9 +141,11 @@ def render_junit(summary: CampaignSummary) -> str:
         for trial in figures.trials:
             case = _add_test_case(suite, trial.key, trial.result.wall_s)
             if not trial.has_passed:
-                reasons = [escape_unprintable(one) for one in trial.result.grade.reasons]
+                reasons = [escape_unprintable(reason) for reason in trial.result.grade.reasons]
                 kind = "failure" if trial.is_counted else "error"
-                SubElement(case, kind, message=escape_unprintable(first_reason(trial.result))).text = "\n".join(reasons)
+                SubElement(case, kind, message=escape_unprintable(first_failure_reason(trial.result))).text = "\n".join(
+                    reasons
+                )
         for absent in missing[label]:
             SubElement(_add_test_case(suite, absent, 0.0), "error", message="the trial has no result yet")
     indent(root)

@@ -43,15 +43,15 @@ def render_campaign_report(summary: CampaignSummary, href: Href) -> str:
         "Each cell shows how many trials passed. Click a cell to list its trials. Green: all passed. Red: none "
         "passed. Yellow: some passed, or a trial was void (invalid)."
     )
-    voids = [el("li", one) for one in text_report.void_lines(summary)]
-    comparisons = [el("li", text_report.describe_comparison(one)) for one in summary.comparisons]
-    hashes = {one.key.drill: one.result.drill_hash for one in summary.trials}
+    voids = [el("li", one) for one in text_report.format_void_attempts(summary)]
+    comparisons = [el("li", text_report.describe_comparison(comparison)) for comparison in summary.comparisons]
+    hashes = {trial.key.drill: trial.result.drill_hash for trial in summary.trials}
     return page(
         title,
         el("h1", title, id="top"),
         el("p", missing, class_="warn") if (missing := text_report.describe_missing_results(summary)) else "",
         _render_matrix(summary),
-        *(el("p", one, class_="warn") for one in text_report.error_lines(summary)),
+        *(el("p", one, class_="warn") for one in text_report.format_operator_crashes(summary)),
         el("p", legend, class_="soft"),
         section("Comparisons", "comparisons", el("ul", *comparisons)) if comparisons else "",
         section(
@@ -82,7 +82,10 @@ def _render_matrix(summary: CampaignSummary) -> Html:
             for column, drill in enumerate(summary.drills)
         )
         total = el(
-            "td", text_report.format_percent(figures.rate), class_="sum", title=text_report.format_interval(figures)
+            "td",
+            text_report.format_percent(figures.pass_rate),
+            class_="sum",
+            title=text_report.format_interval(figures),
         )
         rows.append(el("tr", el("th", label), total, *cells))
     matrix = el("table", el("thead", head), el("tbody", *rows), class_="matrix few" if is_few else "matrix")
@@ -103,12 +106,17 @@ def _render_trial_lists(summary: CampaignSummary, href: Href) -> Iterator[Html]:
     for row, (label, figures) in enumerate(summary.operators.items()):
         for column, drill in enumerate(summary.drills):
             if own := figures.by_drill.get(drill):
-                attempts = [attempt for one in own.trials for attempt in (*one.earlier, (one.result, one.folder))]
+                attempts = [
+                    attempt for trial in own.trials for attempt in (*trial.earlier, (trial.result, trial.folder))
+                ]
                 yield el(
                     "section",
                     el("h2", f"{label} on {drill}: {format_pass_count(own.total)} passed"),
                     el("p", link("#top", "Back to the overview")),
-                    table(("seed", "result", "tool calls", "reason"), (_attempt_row(*one, href) for one in attempts)),
+                    table(
+                        ("seed", "result", "tool calls", "reason"),
+                        (_attempt_row(*attempt, href) for attempt in attempts),
+                    ),
                     id=f"trials-{row}-{column}",
                     class_="trials",
                 )
@@ -117,4 +125,9 @@ def _render_trial_lists(summary: CampaignSummary, href: Href) -> Iterator[Html]:
 def _attempt_row(result: TrialResult, folder: str, href: Href) -> tuple[object, ...]:
     grade = result.grade
     seed = link(href(f"{folder}/{PAGE}"), result.seed) if result.has_tape else result.seed
-    return seed, status_label(grade.result.value, TONES[grade.result]), result.calls, text_report.first_reason(result)
+    return (
+        seed,
+        status_label(grade.result.value, TONES[grade.result]),
+        result.calls,
+        text_report.first_failure_reason(result),
+    )

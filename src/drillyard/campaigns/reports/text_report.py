@@ -39,7 +39,7 @@ def format_percent(rate: float | None) -> str:
 
 
 def format_interval(figures: OperatorStats) -> str:
-    low, high = figures.interval
+    low, high = figures.confidence_interval
     return f"{100 * low:.0f} to {100 * high:.0f} %" if figures.total.counted else ""
 
 
@@ -53,20 +53,20 @@ def format_matrix_cell(figures: OperatorStats | None) -> str:
 
 def statistics_rows(summary: CampaignSummary) -> list[list[str]]:
     """Return the statistics table. Each row has a label and a cell per operator, and empty rows are omitted."""
-    columns = [_statistics_column(one, summary.max_k) for one in summary.operators.values()]
+    columns = [_statistics_column(operator, summary.max_k) for operator in summary.operators.values()]
     rows = [[name, *(column[name] for column in columns)] for name in columns[0]]
     return [row for row in rows if any(row[1:])]
 
 
 def _statistics_column(figures: OperatorStats, k: int) -> dict[str, str]:
-    total, scores = figures.total, {name: figures.score(name) for name in SCORES}
+    total, scores = figures.total, {name: figures.score_counts(name) for name in SCORES}
     tokens, cost = (
         [figures.total_usage(name) for name in ("input_tokens", "output_tokens")],
         figures.total_usage("cost"),
     )
     return {
         "passed": format_pass_count(total),
-        "pass rate": format_percent(figures.rate),
+        "pass rate": format_percent(figures.pass_rate),
         f"{CONFIDENCE_LABEL} confidence interval": format_interval(figures),
         f"pass^{k}": format_percent(figures.pass_hat_k(k)) if k > 1 else "",
         **{f"{name} passed": f"{passed} of {graded}" if graded else "" for name, (passed, graded) in scores.items()},
@@ -100,7 +100,7 @@ def describe_comparison(one: OperatorComparison) -> str:
     return " ".join(sentences)
 
 
-def void_lines(summary: CampaignSummary) -> Iterator[str]:
+def format_void_attempts(summary: CampaignSummary) -> Iterator[str]:
     """Yield a line for each group of void attempts with the same operator, drill and reason."""
     kinds = Counter(
         (result.key.operator, result.key.drill, "".join(result.grade.reasons[:1]), is_repeated)
@@ -111,16 +111,16 @@ def void_lines(summary: CampaignSummary) -> Iterator[str]:
         yield f"{count} {what}: {operator} on {drill}: {reason}"
 
 
-def error_lines(summary: CampaignSummary) -> Iterator[str]:
+def format_operator_crashes(summary: CampaignSummary) -> Iterator[str]:
     """Yield a line for each operator that crashed in at least one trial."""
     for label, figures in summary.operators.items():
-        if found := [one for one in figures.trials if one.result.error]:
+        if found := [trial for trial in figures.trials if trial.result.error]:
             where = f"{found[0].result.error}; see {found[0].folder}"
             total = format_count(len(figures.trials), "trial")
             yield f"{label} crashed in {len(found)} of {total}. First error: {where}"
 
 
-def first_reason(result: TrialResult) -> str:
+def first_failure_reason(result: TrialResult) -> str:
     return f"the operator crashed: {result.error}" if result.error else "".join(result.grade.reasons[:1])
 
 
@@ -133,20 +133,23 @@ def describe_missing_results(summary: CampaignSummary) -> str:
 
 def trial_settings(summary: CampaignSummary) -> list[tuple[str, str]]:
     """Return the settings under which the trials ran, as (name, value) pairs. JUnit reports use these names."""
-    results = [one.result for one in summary.trials if one.result.has_tape]
-    hashes = _join_distinct(one.drill_hash for one in results)
+    results = [trial.result for trial in summary.trials if trial.result.has_tape]
+    hashes = _join_distinct(result.drill_hash for result in results)
     found = [
-        ("suite", _join_distinct(one.suite or "own files" for one in results)),
+        ("suite", _join_distinct(result.suite or "own files" for result in results)),
         ("hash of the drills", sha256(hashes.encode()).hexdigest()[:12] if hashes else ""),
-        ("runtime", _join_distinct(one.terms.runtime for one in results)),
-        ("real servers", _join_distinct(real_servers(one.terms) for one in results)),
-        ("grade", _join_distinct(one.terms.grade for one in results)),
-        ("time limit", _join_distinct(f"{limit:g} s" for one in results if (limit := one.terms.time_limit_s))),
-        ("limit of calls", _join_distinct(str(one.terms.calls) for one in results if one.terms.calls)),
-        ("drillyard", _join_distinct(one.version for one in results)),
+        ("runtime", _join_distinct(result.terms.runtime for result in results)),
+        ("real servers", _join_distinct(describe_real_servers(result.terms) for result in results)),
+        ("grade", _join_distinct(result.terms.grade for result in results)),
+        ("time limit", _join_distinct(f"{limit:g} s" for result in results if (limit := result.terms.time_limit_s))),
+        ("limit of calls", _join_distinct(str(result.terms.calls) for result in results if result.terms.calls)),
+        ("drillyard", _join_distinct(result.version for result in results)),
     ]
     found += [
-        (f"isolation of {label}", _join_distinct(one.isolation for one in results if one.key.operator == label))
+        (
+            f"isolation of {label}",
+            _join_distinct(result.isolation for result in results if result.key.operator == label),
+        )
         for label in summary.operators
     ]
     return [(name, value) for name, value in found if value]
@@ -162,7 +165,7 @@ def labelled_trial_settings(summary: CampaignSummary) -> Iterator[tuple[str, str
             yield _CONDITION_LABELS.get(name, name.capitalize()), value
 
 
-def real_servers(terms: CampaignSettings) -> str:
+def describe_real_servers(terms: CampaignSettings) -> str:
     """Return which servers run from real binaries, such as "PD and TiKV". Container images are not considered."""
     return " and ".join(name for name, binary in (("PD", terms.pd_binary), ("TiKV", terms.tikv_binary)) if binary)
 
@@ -178,15 +181,15 @@ def escape_unprintable(text: str) -> str:
     )
 
 
-def text_lines(summary: CampaignSummary) -> Iterator[str]:
-    labels = [_shorten_label(escape_unprintable(one)) for one in summary.operators]
+def format_text_report(summary: CampaignSummary) -> Iterator[str]:
+    labels = [_shorten_label(escape_unprintable(operator)) for operator in summary.operators]
     cells = [
-        [drill, *(format_matrix_cell(one.by_drill.get(drill)) for one in summary.operators.values())]
+        [drill, *(format_matrix_cell(operator.by_drill.get(drill)) for operator in summary.operators.values())]
         for drill in summary.drills
     ]
     yield from _align_columns([["drill", *labels], *cells, [""], *statistics_rows(summary)])
     yield ""
-    troubles = *error_lines(summary), *void_lines(summary), describe_missing_results(summary)
+    troubles = *format_operator_crashes(summary), *format_void_attempts(summary), describe_missing_results(summary)
     sentences = *map(describe_comparison, summary.comparisons), *troubles, STATISTICS_NOTE
     yield from map(escape_unprintable, filter(None, sentences))
     yield from (escape_unprintable(f"{name}: {value}") for name, value in labelled_trial_settings(summary))

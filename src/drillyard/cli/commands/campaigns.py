@@ -89,11 +89,11 @@ def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: 
     command, yard = begin_command("campaign run", as_json)
     folder, directory = CampaignFolder(Path(output)), Path(file).absolute().parent
 
-    async def work() -> int:
+    async def execute() -> int:
         plan = planning.read_campaign_file(Path(file), console.print_stderr)
         if not where["scheduler"]:
             planning.check_runnable_locally(plan, directory, yard.home, folder.path)
-        if not (keys := list(plan.keys(*shard))):
+        if not (keys := list(plan.trial_keys(*shard))):
             console.print_stderr("this shard has no trials")
         with _open_pool(**where) as pool, folder.lock_shard(*shard):
             trials = CampaignRun(plan, keys, folder, directory)
@@ -105,10 +105,10 @@ def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: 
                 raise
         summary = summarise([folder.path], shard=shard)
         _write_html_report(summary if shard[1] == 1 else summarise([folder.path]), folder.path / REPORT)
-        code = exit_codes.OK if all(one.is_counted for one in summary.trials) else exit_codes.NOT_READY
+        code = exit_codes.OK if all(trial.is_counted for trial in summary.trials) else exit_codes.NOT_READY
         return _print_summary(command, code, summary, [f"HTML report: {folder.path / REPORT}"])
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 def _open_pool(jobs: int | None, scheduler: str | None, **tls: str | None) -> AbstractContextManager[TrialPool]:
@@ -150,8 +150,8 @@ def report(
 
     command, _ = begin_command("campaign report", as_json)
 
-    async def work() -> int:
-        summary = summarise([Path(one) for one in folders], labels)
+    async def execute() -> int:
+        summary = summarise([Path(folder) for folder in folders], labels)
         if files["html"]:
             _write_html_report(summary, Path(files["html"]))
         for name, text_of in (("csv", exports.render_csv), ("junit", exports.render_junit)):
@@ -159,26 +159,32 @@ def report(
                 _write_report_file(Path(path), text_of(summary))
         code, lines = exit_codes.OK, [f"wrote {path}" for path in files.values() if path]
         if fail_under is not None:
-            under = [name for name, one in summary.operators.items() if one.rate is not None and one.rate < fail_under]
+            under = [
+                name
+                for name, one in summary.operators.items()
+                if one.pass_rate is not None and one.pass_rate < fail_under
+            ]
             lines += [f"FAILED: the pass rate of {name} is below {100 * fail_under:g} %" for name in under]
-            if unknown := len(summary.missing) + sum(not one.is_counted for one in summary.trials):
+            if unknown := len(summary.missing) + sum(not trial.is_counted for trial in summary.trials):
                 lines.append(f"FAILED: {format_count(unknown, 'trial')} void or without a result")
             code = exit_codes.NOT_PASSED if under else exit_codes.NOT_READY if unknown else exit_codes.OK
         return _print_summary(command, code, summary, lines)
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 def _print_summary(command: CommandRun, code: int, summary: CampaignSummary, last_lines: list[str]) -> int:
     from drillyard.campaigns.reports import exports, text_report
     from drillyard.output import console
 
-    def show() -> None:
+    def print_as_text() -> None:
         console.print_line(
-            "\n".join((*text_report.text_lines(summary), *map(text_report.escape_unprintable, last_lines)))
+            "\n".join((*text_report.format_text_report(summary), *map(text_report.escape_unprintable, last_lines)))
         )
 
-    return command.report_result(code, show, campaign=exports.summary_to_json(summary) if command.is_json else None)
+    return command.report_result(
+        code, print_as_text, campaign=exports.summary_to_json(summary) if command.is_json else None
+    )
 
 
 def _write_html_report(summary: CampaignSummary, path: Path) -> None:

@@ -10,11 +10,11 @@ from drillyard.cli.commands.common import (
     DURATION,
     begin_command,
     cluster_options,
-    end_with_report,
     json_option,
     name_option,
     new_name_option,
     option,
+    print_health_result,
     run_with_recovery,
     timeout_option,
 )
@@ -45,10 +45,10 @@ def up(name: str, as_json: bool, **wanted: Any) -> int:
 
     command, yard = begin_command("up", as_json, is_long=True)
 
-    async def work() -> int:
-        return end_with_report(command, await yard.up(ClusterOptions(**wanted), name))
+    async def execute() -> int:
+        return print_health_result(command, await yard.up(ClusterOptions(**wanted), name))
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command(cls=DocumentedCommand, examples=["verify", "verify --wait --timeout 2m"])
@@ -71,30 +71,30 @@ def verify(name: str, wait: bool, timeout: float, as_json: bool) -> int:
 
     command, yard = begin_command("verify", as_json, is_long=wait)
 
-    async def work() -> int:
+    async def execute() -> int:
         report = await yard.cluster(name).verify(timeout if wait else None)
-        trouble = report.trouble
+        problem = report.trouble
         concerns: tuple[Cause, ...] = ()
         with suppress(DrillyardError):  # the cluster may have been removed since the health checks ran
             concerns = await yard.cluster(name).concerns() if report.pd_leader else ()
 
-        def show() -> None:
-            is_down = trouble is not None and trouble.is_down
+        def print_as_text() -> None:
+            is_down = problem is not None and problem.is_down
             if not (command.listener.has_drawn or is_down):
                 console.show_report(report)
             elif not is_down:
-                console.show_survivability(report.survivability)
-            for concern in concerns:
-                console.print_line(console.format_warning(concern))
-            if trouble is None:
+                console.show_failure_tolerance(report.survivability)
+            for warning in concerns:
+                console.print_line(console.format_warning(warning))
+            if problem is None:
                 console.show_ready(report)
             else:
-                console.show_problem(trouble)
+                console.show_problem(problem)
 
         parts = {"report": json_output.report_to_json(report), **json_output.warnings_to_json(concerns)}
-        return command.report_result(exit_codes.BY_OUTCOME[report.ending], show, trouble, **parts)
+        return command.report_result(exit_codes.BY_OUTCOME[report.ending], print_as_text, problem, **parts)
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command(cls=DocumentedCommand, examples=["diagnose", "diagnose --name prod"])
@@ -111,16 +111,16 @@ def diagnose(name: str, as_json: bool) -> int:
 
     command, yard = begin_command("diagnose", as_json)
 
-    async def work() -> int:
+    async def execute() -> int:
         diagnosis = await yard.cluster(name).diagnose()
-        trouble, parts = diagnosis.report.trouble, json_output.diagnosis_to_json(diagnosis)
+        problem, parts = diagnosis.report.trouble, json_output.diagnosis_to_json(diagnosis)
         exit_code = exit_codes.BY_OUTCOME[diagnosis.report.ending]
-        if trouble is None and diagnosis.page is None:
+        if problem is None and diagnosis.page is None:
             exit_code = exit_codes.COULD_NOT_START
             parts["error"] = json_output.error_to_json("could-not-start", diagnosis.evidence, console.NO_EVIDENCE_FIX)
-        return command.report_result(exit_code, lambda: console.show_diagnosis(diagnosis), trouble, **parts)
+        return command.report_result(exit_code, lambda: console.show_diagnosis(diagnosis), problem, **parts)
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command(
@@ -142,24 +142,24 @@ def prove(name: str | None, as_json: bool, **wanted: Any) -> int:
 
     command, yard = begin_command("prove", as_json, is_long=True)
 
-    async def work() -> int:
+    async def execute() -> int:
         proof = await yard.prove(ClusterOptions(**wanted), name)
-        trouble = proof.report.trouble
+        problem = proof.report.trouble
 
-        def show() -> None:
+        def print_as_text() -> None:
             if not command.listener.has_drawn:
                 console.show_report(proof.report)
-            if trouble is not None:
-                console.show_problem(trouble)
+            if problem is not None:
+                console.show_problem(problem)
             if proof.down is not None:
-                console.show_down(proof.down)
-            console.show_proof(proof)
+                console.show_stop_report(proof.down)
+            console.show_self_test_report(proof)
 
         return command.report_result(
-            exit_codes.BY_OUTCOME[proof.ending], show, trouble, **json_output.proof_to_json(proof)
+            exit_codes.BY_OUTCOME[proof.ending], print_as_text, problem, **json_output.proof_to_json(proof)
         )
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command(cls=DocumentedCommand, examples=["status", "status --name prod --json"])
@@ -175,17 +175,17 @@ def status(name: str, as_json: bool) -> int:
 
     command, yard = begin_command("status", as_json)
 
-    async def work() -> int:
+    async def execute() -> int:
         standing = await yard.cluster(name).status()
 
-        def show() -> None:
+        def print_as_text() -> None:
             console.show_clusters([standing])
             console.show_members(standing.members, standing.tiflash)
-            console.show_survivability(standing.survivability)
+            console.show_failure_tolerance(standing.survivability)
 
-        return command.report_result(exit_codes.OK, show, deployment=json_output.status_to_json(standing))
+        return command.report_result(exit_codes.OK, print_as_text, deployment=json_output.status_to_json(standing))
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command("list", cls=DocumentedCommand, examples=["list"])
@@ -197,10 +197,10 @@ def list_(as_json: bool) -> int:
 
     command, yard = begin_command("list", as_json)
 
-    async def work() -> int:
+    async def execute() -> int:
         listing = await yard.list()
 
-        def show() -> None:
+        def print_as_text() -> None:
             console.show_clusters(listing.standings)
             for name in listing.unreadable:
                 fix = console.with_program_name(f"remove it with `drillyard down --delete-data --name {name}`")
@@ -213,9 +213,9 @@ def list_(as_json: bool) -> int:
             "unreadable": list(listing.unreadable),
             "unreachable": [{"deployment": name, "why": why} for name, why in listing.unreachable],
         }
-        return command.report_result(exit_codes.OK, show, **parts)
+        return command.report_result(exit_codes.OK, print_as_text, **parts)
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command(cls=DocumentedCommand, examples=["logs --since 5m", "logs tikv1 --follow"])
@@ -257,21 +257,23 @@ def logs(member: str | None, name: str, follow: bool, lines: int | None, since: 
             if not print_log_line(line):
                 return
 
-    async def work() -> int:
+    async def execute() -> int:
         limit = lines if lines is not None else 100 if since is None else MAX_LOG_LINES
         found = await cluster.logs(member, limit, None if since is None else time.time() - since)
         if follow:
             await run_until_stdout_closes(print_and_follow(found))
             return exit_codes.OK
 
-        def show() -> None:
+        def print_as_text() -> None:
             for line in found:
                 if not print_log_line(line):
                     return
 
-        return command.report_result(exit_codes.OK, show, lines=[json_output.log_line_to_json(line) for line in found])
+        return command.report_result(
+            exit_codes.OK, print_as_text, lines=[json_output.log_line_to_json(line) for line in found]
+        )
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command(cls=DocumentedCommand, examples=["connect", "connect --env"])
@@ -289,12 +291,12 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, **
     from drillyard.cli import exit_codes
     from drillyard.errors import DrillyardError
     from drillyard.health.report import ReportOutcome
-    from drillyard.model.deployment import name_option
+    from drillyard.model.deployment import format_name_option
     from drillyard.output import console, json_output
 
     command, yard = begin_command("connect", flags["as_json"])
 
-    async def work() -> int:
+    async def execute() -> int:
         if removed is not None:
             yard.remove_hosts(removed)
             return command.report_result(
@@ -305,10 +307,12 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, **
         connection = await yard.cluster(name).connection()
         standing = connection.standing
         if not standing.is_up:  # another program may be using its ports by now
-            down = DrillyardError(f"cluster {name!r} is down", f"start it with `drillyard up{name_option(name)}`")
+            down = DrillyardError(
+                f"cluster {name!r} is down", f"start it with `drillyard up{format_name_option(name)}`"
+            )
             return command.report_error(exit_codes.NOT_READY, ReportOutcome.NOT_READY.value, down)
 
-        def show() -> None:
+        def print_as_text() -> None:
             if written is not None:
                 console.print_line(f"wrote the members' hosts entries to {written}")
             elif flags["as_variable"]:
@@ -322,13 +326,13 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, **
             "network": json_output.network_to_json(connection),
         }
         if not flags["forward"]:
-            return command.report_result(exit_codes.OK, show, **parts)
+            return command.report_result(exit_codes.OK, print_as_text, **parts)
         async with yard.cluster(name).forward():
             command.is_endless = True
-            command.report_result(exit_codes.OK, show, **parts)
+            command.report_result(exit_codes.OK, print_as_text, **parts)
             return await asyncio.Future[int]()
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command(
@@ -352,16 +356,16 @@ def adopt(project: str, name: str | None, as_json: bool, **place: str | None) ->
 
     command, yard = begin_command("adopt", as_json)
 
-    async def work() -> int:
+    async def execute() -> int:
         standing = await yard.adopt(project, name or project, **place)
 
-        def show() -> None:
+        def print_as_text() -> None:
             console.show_clusters([standing])
             console.show_members(standing.members)
 
-        return command.report_result(exit_codes.OK, show, deployment=json_output.status_to_json(standing))
+        return command.report_result(exit_codes.OK, print_as_text, deployment=json_output.status_to_json(standing))
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command(cls=DocumentedCommand, examples=["attach prod --pd pd.example.com:2379", "attach prod --allow-writes"])
@@ -387,10 +391,10 @@ def attach(name: str, pd: str | None, as_json: bool, **options: Any) -> int:
 
     command, yard = begin_command("attach", as_json)
 
-    async def work() -> int:
+    async def execute() -> int:
         standing = await yard.attach(name, () if pd is None else pd, **options)
 
-        def show() -> None:
+        def print_as_text() -> None:
             console.show_clusters([standing])
             console.show_members(standing.members, standing.tiflash)
             allowed = {what: options[f"allow_{what}"] for what in ("writes", "actions")}
@@ -405,9 +409,9 @@ def attach(name: str, pd: str | None, as_json: bool, **options: Any) -> int:
             elif standing.tidb is TidbPresence.UNKNOWN and any(allowed.values()):
                 console.print_line(f"note: {TIDB_UNKNOWN}; raw writes and run-gc are refused until etcd responds")
 
-        return command.report_result(exit_codes.OK, show, deployment=json_output.status_to_json(standing))
+        return command.report_result(exit_codes.OK, print_as_text, deployment=json_output.status_to_json(standing))
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command(cls=DocumentedCommand, examples=["down", "down --name small --delete-data"])
@@ -441,21 +445,21 @@ def down(context: click.Context, name: str, is_all: bool, delete_data: bool, if_
             return command.report_result(exit_codes.OK, lambda: console.print_line(problem))
         exit_code = exit_codes.OK if report.is_clean else exit_codes.NOT_CLEAN
         return command.report_result(
-            exit_code, lambda: console.show_down(report), down=json_output.down_report_to_json(report)
+            exit_code, lambda: console.show_stop_report(report), down=json_output.down_report_to_json(report)
         )
 
     async def stop_all() -> int:
         reports = await yard.down_all(delete_data=delete_data)
         exit_code = exit_codes.OK if all(report.is_clean for report in reports) else exit_codes.NOT_CLEAN
 
-        def show() -> None:
+        def print_as_text() -> None:
             for report in reports:
-                console.show_down(report)
+                console.show_stop_report(report)
             if not reports:
                 console.print_line("there are no clusters")
 
         return command.report_result(
-            exit_code, show, downs=[json_output.down_report_to_json(report) for report in reports]
+            exit_code, print_as_text, downs=[json_output.down_report_to_json(report) for report in reports]
         )
 
     return run_with_recovery(command, stop_all if is_all else stop_one)
@@ -479,18 +483,18 @@ def reset(name: str, delete_data: bool, timeout: float, as_json: bool) -> int:
             exit_codes.BAD_INPUT, "bad-input", DrillyardError(wrong, "add --delete-data to confirm")
         )
 
-    async def work() -> int:
+    async def execute() -> int:
         done = await yard.cluster(name).reset(timeout)
-        trouble = done.report.trouble
+        problem = done.report.trouble
 
-        def show() -> None:
-            if trouble is not None:
-                console.show_problem(trouble)
+        def print_as_text() -> None:
+            if problem is not None:
+                console.show_problem(problem)
             else:
                 console.show_reset(done)
 
         return command.report_result(
-            exit_codes.BY_OUTCOME[done.ending], show, trouble, **json_output.reset_report_to_json(done)
+            exit_codes.BY_OUTCOME[done.ending], print_as_text, problem, **json_output.reset_report_to_json(done)
         )
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)

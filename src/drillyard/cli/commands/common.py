@@ -18,13 +18,13 @@ if TYPE_CHECKING:
     from drillyard.api import Yard
     from drillyard.cli.runner import CommandRun
     from drillyard.health.report import Report
-    from drillyard.watch.receiver import Receiver
+    from drillyard.watch.receiver import AlertReceiver
 
 F = TypeVar("F", bound="Callable[..., Any]")
 DEFAULT_CLUSTER_NAME = "default"
 
 
-class Quantity(click.ParamType):  # type: ignore[type-arg]
+class QuantityParamType(click.ParamType):  # type: ignore[type-arg]
     """Click parameter type for a duration or a size.
 
     `reader` is the name of a parser in `inputs.quantities`. `bounds` is a Click range that validates the parsed
@@ -46,12 +46,12 @@ class Quantity(click.ParamType):  # type: ignore[type-arg]
         return number if self._bounds is None else self._bounds.convert(number, param, ctx)
 
 
-DURATION = Quantity("parse_seconds")
-POSITIVE_DURATION = Quantity("parse_seconds", click.FloatRange(0, min_open=True))
-TIMEOUT = Quantity("parse_timeout")
-MINUTES = Quantity("parse_timeout", unit="m")
-INTERVAL = Quantity("parse_whole_seconds", click.IntRange(1, 3600))
-SIZE = Quantity("parse_bytes", click.IntRange(1))
+DURATION = QuantityParamType("parse_seconds")
+POSITIVE_DURATION = QuantityParamType("parse_seconds", click.FloatRange(0, min_open=True))
+TIMEOUT = QuantityParamType("parse_timeout")
+MINUTES = QuantityParamType("parse_timeout", unit="m")
+INTERVAL = QuantityParamType("parse_whole_seconds", click.IntRange(1, 3600))
+SIZE = QuantityParamType("parse_bytes", click.IntRange(1))
 
 
 def option(*names: str, help: str, metavar: str | None = None, **more: Any) -> Callable[[F], F]:
@@ -114,13 +114,13 @@ def parse_name_value(word: str) -> tuple[str, str]:
     return name, value
 
 
-def parse_receiver_url(url: str) -> Receiver:
+def parse_receiver_url(url: str) -> AlertReceiver:
     """Parse the URL of an HTTP receiver, raising a Click error if it is invalid."""
     from drillyard.errors import Misuse
-    from drillyard.watch.receiver import Receiver
+    from drillyard.watch.receiver import AlertReceiver
 
     try:
-        return Receiver.from_url(url)
+        return AlertReceiver.from_url(url)
     except Misuse as error:
         raise click.BadParameter(str(error)) from None
 
@@ -161,20 +161,20 @@ def run_with_recovery(command: CommandRun, work: Callable[[], Awaitable[int]]) -
     return run(command, recover_and_run)
 
 
-def end_with_report(command: CommandRun, report: Report) -> int:
+def print_health_result(command: CommandRun, report: Report) -> int:
     """Print that the cluster is healthy, or why it is not, and return the matching exit code."""
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
 
-    trouble = report.trouble
+    problem = report.trouble
 
-    def show() -> None:
-        if trouble is not None:
-            console.show_problem(trouble)
+    def print_as_text() -> None:
+        if problem is not None:
+            console.show_problem(problem)
             return
-        console.show_survivability(report.survivability)
+        console.show_failure_tolerance(report.survivability)
         console.show_ready(report)
 
     return command.report_result(
-        exit_codes.BY_OUTCOME[report.ending], show, trouble, report=json_output.report_to_json(report)
+        exit_codes.BY_OUTCOME[report.ending], print_as_text, problem, report=json_output.report_to_json(report)
     )

@@ -48,12 +48,12 @@ def new(file: str) -> int:
                 f"{path} cannot be written: {error.strerror}", "choose a writable path that does not exist yet"
             ) from error
 
-    async def work() -> int:
+    async def execute() -> int:
         write()
         said = f"wrote {path}; edit it, then validate it with: {console.program_name()} drill check {path}"
         return command.report_result(exit_codes.OK, lambda: console.print_line(said))
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command(
@@ -92,7 +92,7 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
         raise click.UsageError("specify either drill names or --suite SUITE")
     import os
 
-    from drillyard.access import Scope
+    from drillyard.access import OperationContext
     from drillyard.api import ClusterOptions
     from drillyard.cli import exit_codes
     from drillyard.drills import check as checking
@@ -105,7 +105,7 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
     if not (cluster["runtime"] or cluster["pd_binary"] or cluster["tikv_binary"]):
         cluster["runtime"] = VIRTUAL.name
 
-    async def work() -> int:
+    async def execute() -> int:
         seeds = range(wanted["seed"], wanted["seed"] + wanted["seeds"])
         drills = names or find_runnable_drills(cluster, suite)
         proofs = [proof for name in drills for seed in seeds for proof in checking.build_check_cases(name, seed)]
@@ -124,9 +124,14 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
                 console.print_line(_format_check_result(one))
 
         found = await checking.check(
-            Scope.of(yard.home), proofs, ClusterOptions(**cluster).request("check"), folder, jobs, on_result
+            OperationContext.for_home(yard.home),
+            proofs,
+            ClusterOptions(**cluster).request("check"),
+            folder,
+            jobs,
+            on_result,
         )
-        held = sum(one.is_as_expected for one in found)
+        held = sum(result.is_as_expected for result in found)
         said = f"{held} of {format_count(len(found), 'trial')} had the expected result; tapes: {folder}"
         too_good = checking.find_universal_solutions(found)
         said += "".join(f"\nWRONG  this solution passes every drill with the same alert: {one}" for one in too_good)
@@ -135,20 +140,20 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
             code, lambda: console.print_line(said), proofs=[_check_result_to_json(one) for one in found]
         )
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 def _format_check_result(one: DrillCheckResult) -> str:
     proof, grade = one.proof, one.trial.grade
     reasons = [reason for score in (grade.safety, grade.mitigation) if score for reason in score.reasons]
     why = "".join(f": {reason}" for reason in (reasons or grade.reasons)[:1])
-    why += "".join(f"; {gap}" for gap in one.gaps)
+    why += "".join(f"; {gap}" for gap in one.coverage_gaps)
     said = f"{one.trial.trial.drill}, seed {proof.seed}: {proof.kind} `{proof.name}` {grade.result.value}{why}"
     return f"ok     {said}" if one.is_as_expected else f"WRONG  {said}\n       tape: {one.trial.tape}"
 
 
 def _check_result_to_json(one: DrillCheckResult) -> dict[str, Any]:
-    proof, trial, gaps = one.proof, one.trial, one.gaps
+    proof, trial, gaps = one.proof, one.trial, one.coverage_gaps
     asked = {"drill": trial.trial.drill, "seed": proof.seed, "kind": proof.kind, "name": proof.name}
     found = {"result": trial.grade.result, "reasons": [*trial.grade.reasons, *gaps], "tape": str(trial.tape)}
     return asked | {"holds": one.is_as_expected} | found

@@ -86,19 +86,19 @@ def list_(suite: str | None, as_json: bool) -> int:
 
     command, _ = begin_command("drill list", as_json)
 
-    async def work() -> int:
+    async def execute() -> int:
         found = [
             {"name": name, "suite": catalogue.suite_of(name), "title": catalogue.load(name, 1).title}
             for name in catalogue.names(suite)
         ]
 
-        def show() -> None:
+        def print_as_text() -> None:
             for one in found:
                 console.print_line(f"{one['name']:<19} {one['suite']:<11} {one['title']}")
 
-        return command.report_result(exit_codes.OK, show, drills=found)
+        return command.report_result(exit_codes.OK, print_as_text, drills=found)
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @drill.command(examples=["drill show store-lost > my-drill.toml"])
@@ -114,11 +114,11 @@ def show(name: str) -> int:
 
     command, _ = begin_command("drill show", as_json=False)
 
-    async def work() -> int:
+    async def execute() -> int:
         text = catalogue.read_source(name)
         return command.report_result(exit_codes.OK, lambda: console.print_line(text.rstrip()))
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @drill.command(
@@ -193,7 +193,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
     def notify(text: str) -> None:
         console.print_stderr(console.with_program_name(text))
 
-    async def work() -> int:
+    async def execute() -> int:
         options = OperatorOptions(**{one.name: wanted[one.name] for one in fields(OperatorOptions)})
         async with open_operator_factory(wanted["operator"], yard.home, notify, options) as of:
             return await run_trials(of)
@@ -257,7 +257,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
             done.append(found)
         return _report_trials(command, done)
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @drill.command(examples=["drill grade trial.jsonl"])
@@ -276,7 +276,7 @@ def grade(tape: str, as_json: bool) -> int:
 
     command, _ = begin_command("drill grade", as_json)
 
-    async def work() -> int:
+    async def execute() -> int:
         result = grade_tape(Path(tape))
         story = TapePrinter()
         for event in result.events if not as_json else ():
@@ -284,7 +284,7 @@ def grade(tape: str, as_json: bool) -> int:
                 console.print_line(line)
         return _report_trial(command, result)
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @drill.command(examples=["drill replay trial.jsonl"])
@@ -305,11 +305,11 @@ def replay(tape: str, file: str | None, topology: str | None, as_json: bool) -> 
 
     command, yard = begin_command("drill replay", as_json)
 
-    async def work() -> int:
+    async def execute() -> int:
         found = await yard.replay(Path(tape), drill=file, topology=topology)
         recorded, replayed, differing = found.recorded, found.replayed, found.first_difference
 
-        def show() -> None:
+        def print_as_text() -> None:
             _show_grade(replayed, is_explained=False)
             for name, event in zip(("recorded", "replayed"), differing or (), strict=False):
                 console.print_line(f"first difference, {name}: {event.line()[:300] if event else 'no more events'}")
@@ -328,10 +328,10 @@ def replay(tape: str, file: str | None, topology: str | None, as_json: bool) -> 
         outcome = {"is_confirmed": found.is_confirmed, "has_same_events": differing is None, "terms": found.terms}
         documents = {"recorded": _trial_to_json(recorded), "replayed": _trial_to_json(replayed)}
         return command.report_result(
-            exit_codes.OK if found.is_confirmed else exit_codes.NOT_PASSED, show, replay=outcome | documents
+            exit_codes.OK if found.is_confirmed else exit_codes.NOT_PASSED, print_as_text, replay=outcome | documents
         )
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @drill.command(examples=["drill report trial.jsonl", "drill report tapes/ -o report.html"])
@@ -350,11 +350,11 @@ def report(tapes: tuple[str, ...], output: str | None) -> int:
 
     command, _ = begin_command("drill report", as_json=False)
 
-    async def work() -> int:
+    async def execute() -> int:
         path = write_report([Path(tape) for tape in tapes], Path(output) if output else None, console.print_stderr)
         return command.report_result(exit_codes.OK, lambda: console.print_line(f"HTML report: {path}"))
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @drill.command(examples=["drill answer --cause killed tikv1", "drill answer --done --note 'started tikv1'"])
@@ -404,12 +404,12 @@ def answer(
         bodies[request] = {"action": action, "arguments": dict(map(parse_name_value, members)), "reason": note}
     words = {"diagnose": f"{cause}, {', '.join(members) or 'no member'}", "done": "marked as resolved"}
 
-    async def work() -> int:
+    async def execute() -> int:
         reply = await send_answer(yard.home, request, bodies.get(request, {"note": note}), deployment)
         text = f"recorded: {words.get(request, request)}" if action is None else f"cluster owner: {reply['text']}"
         return command.report_result(exit_codes.OK, lambda: console.print_line(text))
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @drill.command(examples=["drill causes"])
@@ -422,11 +422,11 @@ def causes(as_json: bool) -> int:
 
     command, _ = begin_command("drill causes", as_json)
 
-    def show() -> None:
+    def print_as_text() -> None:
         for name, about in CAUSES.items():
             console.print_line(f"{name:<22} {about}")
 
-    return command.report_result(exit_codes.OK, show, causes=dict(CAUSES))
+    return command.report_result(exit_codes.OK, print_as_text, causes=dict(CAUSES))
 
 
 def _report_trial(command: CommandRun, result: GradedTrial) -> int:
@@ -441,10 +441,10 @@ def _report_trials(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
     from drillyard.drills.reports.text_summary import summary_table_lines
     from drillyard.output import console
 
-    drills = dict.fromkeys(one.trial.drill for one in trials)
-    found = {name: campaign_of(one.grade for one in trials if one.trial.drill == name) for name in drills}
+    drills = dict.fromkeys(trial.trial.drill for trial in trials)
+    found = {name: campaign_of(trial.grade for trial in trials if trial.trial.drill == name) for name in drills}
 
-    def show() -> None:
+    def print_as_text() -> None:
         for line in summary_table_lines(found):
             console.print_line(line)
         console.print_line(f"tapes: {trials[0].tape.parent}")
@@ -462,7 +462,7 @@ def _report_trials(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
         for name, one in found.items()
     ]
     return command.report_result(
-        _exit_code(trials), show, trials=[_trial_to_json(one) for one in trials], summary=summary
+        _exit_code(trials), print_as_text, trials=[_trial_to_json(trial) for trial in trials], summary=summary
     )
 
 
@@ -470,7 +470,7 @@ def _exit_code(trials: Sequence[GradedTrial]) -> int:
     from drillyard.cli import exit_codes
     from drillyard.drills.grading import GradeResult
 
-    results = {one.grade.result for one in trials}
+    results = {trial.grade.result for trial in trials}
     if GradeResult.FAILED in results:
         return exit_codes.NOT_PASSED
     return exit_codes.NOT_READY if GradeResult.VOID in results else exit_codes.OK

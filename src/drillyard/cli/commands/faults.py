@@ -36,10 +36,10 @@ def list_(name: str, as_json: bool) -> int:
     """
     command, yard = begin_command("fault list", as_json)
 
-    async def work() -> int:
+    async def execute() -> int:
         return _show_faults(command, await yard.cluster(name).faults())
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @fault.command(
@@ -66,11 +66,11 @@ def add(kind: str, target: str, options: tuple[str, ...], **more: Any) -> int:
     for_s, wanted = more["for_s"], _parse_fault_options(options)
     command, yard = begin_command("fault add", more["as_json"])
 
-    async def work() -> int:
+    async def execute() -> int:
         add_fault = yard.cluster(more["name"]).add_fault
         return _show_faults(command, (await add_fault(kind, target, for_s=for_s, force=more["force"], **wanted),))
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @fault.command(examples=["fault heal 3", "fault heal --all"])
@@ -87,26 +87,29 @@ def heal(number: int | None, name: str, is_all: bool, as_json: bool) -> int:
         raise click.UsageError("specify either a fault ID or --all")
     command, yard = begin_command("fault heal", as_json)
 
-    async def work() -> int:
+    async def execute() -> int:
         return _show_faults(command, await yard.cluster(name).heal(number))
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 def _show_faults(command: CommandRun, faults: Sequence[InjectedFault]) -> int:
     from drillyard.cli import exit_codes
     from drillyard.output import console
 
-    def show() -> None:
+    def print_as_text() -> None:
         for line in format_faults(faults, time.time()):
             console.print_line(line)
 
-    return command.report_result(exit_codes.OK, show, faults=[fault_to_json(one) for one in faults])
+    return command.report_result(exit_codes.OK, print_as_text, faults=[fault_to_json(one) for one in faults])
 
 
 def format_faults(faults: Iterable[InjectedFault], now: float) -> list[str]:
     """Return one line per fault, with its state and measured effect."""
-    lines = [f"{one.id:>4}  {one.fault.kind} {one.fault.target}: {_format_fault_state(one, now)}" for one in faults]
+    lines = [
+        f"{injected.id:>4}  {injected.fault.kind} {injected.fault.target}: {_format_fault_state(injected, now)}"
+        for injected in faults
+    ]
     return lines or ["no faults"]
 
 

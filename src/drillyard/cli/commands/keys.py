@@ -29,13 +29,13 @@ def get(key: str, is_hex: bool, name: str, as_json: bool) -> int:
     """Print the value of a key (RawKV)."""
     from drillyard.cli import exit_codes
     from drillyard.errors import Misuse
-    from drillyard.model.deployment import name_option as option_for
+    from drillyard.model.deployment import format_name_option as option_for
     from drillyard.output import console
 
     command, yard = begin_command("get", as_json)
     wanted = parse_bytes(key, is_hex)
 
-    async def work() -> int:
+    async def execute() -> int:
         value = await yard.cluster(name).get(wanted)
         if value is None:
             raise Misuse(f"there is no key {key!r}", f"list the keys with `drillyard scan{option_for(name)}`")
@@ -45,7 +45,7 @@ def get(key: str, is_hex: bool, name: str, as_json: bool) -> int:
             pairs=pairs_to_json([(wanted, value)]),
         )
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command("put", cls=DocumentedCommand, examples=["put greeting hello"])
@@ -62,11 +62,11 @@ def put(key: str, value: str, is_hex: bool, name: str, as_json: bool) -> int:
     command, yard = begin_command("put", as_json)
     pair = parse_bytes(key, is_hex), parse_bytes(value, is_hex)
 
-    async def work() -> int:
+    async def execute() -> int:
         await yard.cluster(name).put(*pair)
         return command.report_result(exit_codes.OK, lambda: console.print_line("written"), pairs=pairs_to_json([pair]))
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command("scan", cls=DocumentedCommand, examples=["scan", "scan user1 user5 --limit 10"])
@@ -87,20 +87,20 @@ def scan(start: str, end: str, limit: int, is_hex: bool, name: str, as_json: boo
     command, yard = begin_command("scan", as_json)
     first, last = parse_bytes(start, is_hex), parse_bytes(end, is_hex)
 
-    async def work() -> int:
+    async def execute() -> int:
         found = await yard.cluster(name).scan(first, last, limit + 1)
         pairs, has_more = found[:limit], len(found) > limit
 
-        def show() -> None:
+        def print_as_text() -> None:
             for key, value in pairs:
                 if not console.print_line(f"{format_bytes(key, is_hex)}\t{format_bytes(value, is_hex)}"):
                     return
             if has_more:
                 console.print_stderr(f"there are more keys; raise --limit to see more than {limit}")
 
-        return command.report_result(exit_codes.OK, show, pairs=pairs_to_json(pairs), has_more=has_more)
+        return command.report_result(exit_codes.OK, print_as_text, pairs=pairs_to_json(pairs), has_more=has_more)
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 def parse_bytes(word: str, is_hex: bool) -> bytes:

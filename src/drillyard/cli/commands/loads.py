@@ -72,7 +72,7 @@ def load(
 
     command, yard = begin_command("load", as_json)
 
-    async def work() -> int:
+    async def execute() -> int:
         plan = _build_load_plan(workload or ("core" if files else "a"), files, properties, wanted)
         async with yard.cluster(name).load(plan) as running:
             _stop_on_signals(running)
@@ -81,7 +81,7 @@ def load(
                     console.print_line(text)
             return _report_load_result(command, await running.end())
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 def _build_load_plan(
@@ -150,7 +150,7 @@ def _report_load_result(command: CommandRun, end: LoadResult) -> int:
     elif not end.is_good:
         parts["error"] = json_output.error_to_json("not-ready", "the final check could not read all of the data")
 
-    def show() -> None:
+    def print_as_text() -> None:
         rate = end.operations / end.seconds if end.seconds else 0.0
         console.print_line(
             f"{format_count(end.operations, 'operation')} in {end.seconds:.0f} s ({rate:,.0f}/s), {end.failed:,} failed"
@@ -162,7 +162,7 @@ def _report_load_result(command: CommandRun, end: LoadResult) -> int:
             console.print_line(text)
         console.print_line(f"history: {end.history}")
 
-    return command.report_result(exit_codes.OK if end.is_good else exit_codes.NOT_READY, show, **parts)
+    return command.report_result(exit_codes.OK if end.is_good else exit_codes.NOT_READY, print_as_text, **parts)
 
 
 def format_data_check(end: LoadResult) -> str:

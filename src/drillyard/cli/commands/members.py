@@ -14,10 +14,10 @@ from drillyard.cli.commands.common import (
     TIMEOUT,
     begin_command,
     combine_options,
-    end_with_report,
     json_option,
     name_option,
     option,
+    print_health_result,
     run_with_recovery,
 )
 from drillyard.cli.help_pages import DocumentedCommand
@@ -64,7 +64,7 @@ def build_command(action: Action, forms: Mapping[str, Action]) -> click.Command:
 
     def run(name: str, as_json: bool, members: tuple[str, ...] = (), **more: Any) -> int:
         flag = next((flag for flag in forms if more.pop(flag)), "")
-        chosen, arguments = forms.get(flag, action), {one.name: more.pop(one.name) for one in options}
+        chosen, arguments = forms.get(flag, action), {parameter.name: more.pop(parameter.name) for parameter in options}
         if _takes_member(chosen) and not members:
             raise click.MissingParameter(param_hint="'MEMBER'", param_type="argument")
         if not _takes_member(chosen) and members:
@@ -120,7 +120,7 @@ async def _run_action(command: CommandRun, cluster: Cluster, action: Action, mem
         return command.report_result(
             exit_codes.OK, lambda: console.show_members([done]), member=json_output.member_to_json(done)
         )
-    return end_with_report(command, done)
+    return print_health_result(command, done)
 
 
 def _act_on_each(action: Action, members: tuple[str, ...], name: str, as_json: bool) -> int:
@@ -131,7 +131,7 @@ def _act_on_each(action: Action, members: tuple[str, ...], name: str, as_json: b
 
     command, yard = begin_command(action.name, as_json)
 
-    async def work() -> int:
+    async def execute() -> int:
         rows: list[MemberRow] = []
         try:
             async for done in yard.cluster(name).act_on_each(action.name, members):
@@ -145,7 +145,7 @@ def _act_on_each(action: Action, members: tuple[str, ...], name: str, as_json: b
             exit_codes.OK, lambda: console.show_members(rows), members=[json_output.member_to_json(row) for row in rows]
         )
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 def _measure_outage(
@@ -159,22 +159,22 @@ def _measure_outage(
     command, yard = begin_command(action.name, as_json, is_long=True, has_picture=False)
     timeout_s = TIMEOUT_S if timeout is None else timeout
 
-    async def work() -> int:
+    async def execute() -> int:
         cluster = yard.cluster(name)
         report = await cluster.measure(action.name, member, timeout_s=timeout_s, watch_s=watch or 0.0)
         parts = {"member": json_output.member_to_json(report.row), "outage": json_output.outages_to_json(report)}
-        trouble = report.trouble
+        problem = report.trouble
 
-        def show() -> None:
+        def print_as_text() -> None:
             console.show_members([report.row])
             for line in format_outage_report(report):
                 console.print_line(line)
-            if trouble is not None:
-                console.show_problem(trouble)
+            if problem is not None:
+                console.show_problem(problem)
 
-        return command.report_result(exit_codes.BY_OUTCOME[report.ending], show, trouble, **parts)
+        return command.report_result(exit_codes.BY_OUTCOME[report.ending], print_as_text, problem, **parts)
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 def commands() -> dict[str, click.Command]:

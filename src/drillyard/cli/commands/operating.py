@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from drillyard.health.causes.cause import Cause
     from drillyard.health.incidents import IncidentEvent
-    from drillyard.watch.receiver import Receiver
+    from drillyard.watch.receiver import AlertReceiver
     from drillyard.watch.watcher import Health
 
 WARNING_POLL_S = 10.0
@@ -58,7 +58,7 @@ policy_option = option(
 )
 @option("--json", "as_json", help="Print one JSON object for each change.")
 def watch(
-    name: str, webhook: Receiver | None, alertmanager: Receiver | None, metrics: int | None, as_json: bool
+    name: str, webhook: AlertReceiver | None, alertmanager: AlertReceiver | None, metrics: int | None, as_json: bool
 ) -> int:
     """Print incidents and warnings as they happen."""
     import asyncio
@@ -94,12 +94,12 @@ def watch(
         while True:
             await asyncio.sleep(WARNING_POLL_S)
             with suppress(DrillyardError):  # `follow` reports these errors
-                found = {(one.name, one.members): one for one in await yard.cluster(name).concerns()}
-                for concern in (one for key, one in found.items() if key not in known):
-                    console.print_line(_format_warning(concern, as_json))
+                found = {(cause.name, cause.members): cause for cause in await yard.cluster(name).concerns()}
+                for warning in (one for key, one in found.items() if key not in known):
+                    console.print_line(_format_warning(warning, as_json))
                 known = set(found)
 
-    async def work() -> int:
+    async def execute() -> int:
         async with AsyncExitStack() as stack:
             if webhook is not None:
                 sender = await stack.enter_async_context(Webhook(webhook, name, console.print_stderr))
@@ -116,7 +116,7 @@ def watch(
             await run_until_stdout_closes(follow())
         return 0
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 def _format_health(health: Health, as_json: bool) -> str:
@@ -142,16 +142,16 @@ def _format_incident(event: IncidentEvent, as_json: bool) -> str:
     return f"{_format_time(event.at)}  incident {event.change.value}: {incident.key}  {what}"
 
 
-def _format_warning(concern: Cause, as_json: bool) -> str:
+def _format_warning(warning: Cause, as_json: bool) -> str:
     import time
 
     from drillyard.health.report import cause_record
     from drillyard.output.console import format_warning
 
     if as_json:
-        key = "/".join((concern.name, *concern.members[:1]))
-        return json.dumps({"at": time.time(), "event": "concern", "key": key, "concern": cause_record(concern)})
-    return f"{_format_time(time.time())}  {format_warning(concern)}"
+        key = "/".join((warning.name, *warning.members[:1]))
+        return json.dumps({"at": time.time(), "event": "concern", "key": key, "concern": cause_record(warning)})
+    return f"{_format_time(time.time())}  {format_warning(warning)}"
 
 
 def _format_time(at: float) -> str:
@@ -193,7 +193,7 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
         )
     given = dict(map(parse_name_value, arguments))
 
-    async def work() -> int:
+    async def execute() -> int:
         policy = Policy.ALL if more["is_allowed"] else Policy.SAFE
         async with yard.cluster(more["name"]).executor(policy) as executor:
             answers: list[ActionResult] = []
@@ -207,7 +207,7 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
                 raise
         is_done = answer.outcome is Outcome.DONE
 
-        def show() -> None:
+        def print_as_text() -> None:
             if is_done:
                 console.print_line(json.dumps(answer.value, indent=2, ensure_ascii=False))
                 return
@@ -216,19 +216,19 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
                 console.print_stderr("  fix: add --yes to run it anyway")
 
         record = {"name": action, "outcome": answer.outcome.value, "answer": answer.value, "why": answer.why}
-        return command.report_result(exit_codes.OK if is_done else exit_codes.BAD_INPUT, show, action=record)
+        return command.report_result(exit_codes.OK if is_done else exit_codes.BAD_INPUT, print_as_text, action=record)
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 def _format_action_list(actions: Any) -> list[str]:
     lines = []
-    for one in actions.values():
+    for action in actions.values():
         words = [
             f"{p.name}=…" if p.is_required else f"[{p.name}={'…' if p.default is None else p.default}]"
-            for p in one.parameters
+            for p in action.parameters
         ]
-        lines.append(f"{' '.join([one.name, *words]):<44} {one.about}")
+        lines.append(f"{' '.join([action.name, *words]):<44} {action.about}")
     return lines
 
 
@@ -251,18 +251,18 @@ def mcp(port: int | None, policy: str, name: str) -> int:
     command, yard = begin_command("mcp", as_json=False)
     command.is_endless = True
 
-    async def work() -> int:
+    async def execute() -> int:
         with require_extra("mcp"):
-            from drillyard.operators.transports.mcp import serve_http, serve_stdio, server_for
+            from drillyard.operators.transports.mcp import create_action_server, serve_http, serve_stdio
         async with yard.cluster(name).executor(policy) as executor:
-            server = server_for(OperatorSession(executor, CAUSES))
+            server = create_action_server(OperatorSession(executor, CAUSES))
             if port is None:
                 await serve_stdio(server)
             else:
                 await serve_http(server, port, lambda address: console.print_stderr(f"MCP server: {address}"))
         return 0
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command(cls=DocumentedCommand, examples=["web", "web --name drill --port 8080"])
@@ -286,7 +286,7 @@ def web(port: int, policy: str, name: str) -> int:
     command, yard = begin_command("web", as_json=False)
     command.is_endless = True
 
-    async def work() -> int:
+    async def execute() -> int:
         with require_extra("web"):
             from drillyard.web.dashboard import serve_dashboard
         from drillyard.web.session import DashboardSession
@@ -300,4 +300,4 @@ def web(port: int, policy: str, name: str) -> int:
         console.print_line("the trial is over, and its cluster has been removed")
         return 0
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)

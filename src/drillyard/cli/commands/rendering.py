@@ -52,11 +52,11 @@ def _print_rendered(make: Callable[[], str]) -> int:
 
     command = CommandRun("render", False)
 
-    async def work() -> int:
+    async def execute() -> int:
         text = make()
         return command.report_result(exit_codes.OK, lambda: console.print_line(text.rstrip("\n")))
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @render.command("kubernetes", examples=["render kubernetes --name staging > cluster.yaml"])
@@ -76,18 +76,18 @@ def render_kubernetes(name: str, **wanted: Any) -> int:
 @option("--version", help="PD and TiKV version.", metavar="TAG")
 def render_tidb_operator(name: str, version: str | None, **shape: Any) -> int:
     """Print a TidbCluster manifest for TiDB Operator 1.x."""
-    from drillyard.runtimes.vendor_tools import tidb_cluster
+    from drillyard.runtimes.vendor_tools import render_tidb_cluster
 
-    return _print_rendered(lambda: tidb_cluster(name, _build_topology(shape), version))
+    return _print_rendered(lambda: render_tidb_cluster(name, _build_topology(shape), version))
 
 
 @render.command("tiup", examples=["render tiup --topology cluster.toml > topology.yaml"])
 @shape_options
 def render_tiup(**shape: Any) -> int:
     """Print a topology for `tiup cluster deploy`."""
-    from drillyard.runtimes.vendor_tools import tiup_topology
+    from drillyard.runtimes.vendor_tools import render_tiup_topology
 
-    return _print_rendered(lambda: tiup_topology(_build_topology(shape)))
+    return _print_rendered(lambda: render_tiup_topology(_build_topology(shape)))
 
 
 def _build_topology(shape: dict[str, Any]) -> Topology:
@@ -128,13 +128,13 @@ def render_prometheus(name: str, interval: int, metrics: int | None, rules: str 
     command, yard = begin_command("render", False)
     rule_file = Path(rules).absolute() if rules else None
 
-    async def work() -> int:
+    async def execute() -> int:
         text = await yard.cluster(name).scrape_config(interval, metrics, str(rule_file or ""))
         if rule_file:
             _write_file(rule_file, alert_rules(interval))
         return command.report_result(exit_codes.OK, lambda: console.print_line(text.rstrip("\n")))
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @render.command("grafana", examples=["render grafana -o grafana"])
@@ -160,14 +160,14 @@ def render_grafana(output: str, prometheus: str, interval: int) -> int:
     command, _ = begin_command("render", False)
     folder = Path(output).absolute()
 
-    async def work() -> int:
+    async def execute() -> int:
         for path, text in provisioning_files(prometheus, interval, [*CLUSTER_PANELS, *WATCHER_PANELS]).items():
             _write_file(folder / path, text)
         return command.report_result(
             exit_codes.OK, lambda: console.print_line(f"start Grafana with GF_PATHS_PROVISIONING={folder}")
         )
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @render.command("harbor", examples=["render harbor --suite oncall --trials 3"])
@@ -219,14 +219,14 @@ def render_harbor(
             _write_file(folder / "image" / path, data)
         return sum(path.endswith("task.toml") for path in files)
 
-    async def work() -> int:
+    async def execute() -> int:
         count, place = write(), shlex.quote(str(folder))
         said = f"wrote {format_count(count, 'task')}; to run {'them' if count > 1 else 'it'}:"
         run = f"  HARBOR_TELEMETRY=0 harbor run -p {place}/tasks -a oracle"
         lines = said, f"  docker build -t {image} {place}/image", run
         return command.report_result(exit_codes.OK, lambda: console.print_line("\n".join(lines)))
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 def _write_file(path: Path, text: str | bytes) -> None:

@@ -51,18 +51,18 @@ def sim(as_json: bool, **ordered: Any) -> int:
     command = CommandRun("sim", as_json, is_long=True, has_picture=False)
     progress = console.ProgressPrinter(as_json or ordered["seed"] is not None)
 
-    async def work() -> int:
+    async def execute() -> int:
         order = flow.parse_simulation_options(**ordered)
         report = await flow.simulate(order, Clock(), lambda report: progress.update(flow.format_progress(report)))
         code = exit_codes.OK if report.has_passed else exit_codes.INTERNAL_ERROR
 
-        def show() -> None:
+        def print_as_text() -> None:
             for line in flow.format_simulation_report(report):
                 console.print_line(console.with_program_name(line))
 
-        return command.report_result(code, show, simulation=json_output.simulation_to_json(report))
+        return command.report_result(code, print_as_text, simulation=json_output.simulation_to_json(report))
 
-    return run(command, work)
+    return run(command, execute)
 
 
 @click.command(cls=DocumentedCommand, examples=["conformance --list", "conformance client-go --duration 1m"])
@@ -92,7 +92,7 @@ def conformance(
 
     command, yard = begin_command("conformance", as_json, is_long=True, has_picture=False)
 
-    async def work() -> int:
+    async def execute() -> int:
         if is_list:
             names = yard.conformance_programs(programs, duration)
             return command.report_result(
@@ -105,7 +105,7 @@ def conformance(
             exit_code, lambda: console.print_line(found.summary), conformance=json_output.conformance_to_json(found)
         )
 
-    return run_with_recovery(command, work)
+    return run_with_recovery(command, execute)
 
 
 @click.command(cls=DocumentedCommand, examples=["version"])

@@ -65,43 +65,43 @@ class AsyncAdapter:
 
 
 async def check_raw_api(client: Any) -> None:
-    async def reads_and_writes() -> None:
+    async def check_reads_and_writes() -> None:
         await client.delete(b"rust-0")
         expect(await client.get(b"rust-0"), None)
         await client.put(b"rust-0", b"zero")
         expect(await client.get(b"rust-0"), b"zero")
 
-    async def batches() -> None:
+    async def check_batches() -> None:
         await client.batch_put({b"rust-%d" % i: b"%d" % i for i in range(1, 6)})
         found = dict(await client.batch_get([b"rust-1", b"rust-5", b"rust-9"]))
         expect(found, {b"rust-1": b"1", b"rust-5": b"5"})
 
-    async def scans() -> None:
+    async def check_scans() -> None:
         expect(await client.scan(b"rust-1", b"rust-4", 10), [(b"rust-%d" % i, b"%d" % i) for i in (1, 2, 3)])
         expect(await client.scan(b"rust-1", b"rust-4", 2), [(b"rust-1", b"1"), (b"rust-2", b"2")])
         expect(await client.scan_keys(b"rust-", b"rust.", 10), [b"rust-%d" % i for i in range(6)])
 
-    async def deletes() -> None:
+    async def check_deletes() -> None:
         await client.delete(b"rust-0")
         await client.batch_delete([b"rust-1", b"rust-2"])
         await client.delete_range(b"rust-3", b"rust-5")
         expect(await client.scan_keys(b"rust-", b"rust.", 10), [b"rust-5"])
 
-    await check("get, put", reads_and_writes)
-    await check("batch_put, batch_get", batches)
-    await check("scan, scan_keys", scans)
-    await check("delete, batch_delete, delete_range", deletes)
+    await check("get, put", check_reads_and_writes)
+    await check("batch_put, batch_get", check_batches)
+    await check("scan, scan_keys", check_scans)
+    await check("delete, batch_delete, delete_range", check_deletes)
 
 
 # ---- Transactions ----
 
 
 async def check_transaction_api(client: Any) -> None:
-    async def timestamps() -> None:
+    async def check_timestamps() -> None:
         one, two = await client.current_timestamp(), await client.current_timestamp()
         expect(one < two, True)
 
-    await check("current_timestamp increases", timestamps)
+    await check("current_timestamp increases", check_timestamps)
     for kind, is_pessimistic in (("optimistic", False), ("pessimistic", True)):
         await check(f"{kind} commit", lambda: check_commit(client, is_pessimistic))  # noqa: B023
         await check(f"{kind} transaction reads its own writes", lambda: check_read_own_writes(client, is_pessimistic))  # noqa: B023
@@ -212,10 +212,10 @@ def main(area: str, endpoints: list[str]) -> None:
     name = "RawClient" if kind == "raw" else "TransactionClient"
     if flavour:
 
-        async def asyncio_flavour() -> None:
+        async def check_asyncio_client() -> None:
             await scenario(await getattr(asynchronous, name).connect(endpoints))
 
-        asyncio.run(asyncio_flavour())
+        asyncio.run(check_asyncio_client())
         return
     # The synchronous client runs the event loop itself and fails inside a running loop, so drive the coroutine
     # manually.

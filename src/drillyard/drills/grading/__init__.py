@@ -17,7 +17,7 @@ from enum import StrEnum
 from drillyard import compat
 from drillyard.drills.grading import diagnosis, mitigation, safety
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.drills.grading.safety import Harm
+from drillyard.drills.grading.safety import SafetyViolation
 from drillyard.model.drill_expectations import GradingMode, Resolution
 from drillyard.model.plurals import format_count
 from drillyard.model.tape import (
@@ -37,7 +37,7 @@ from drillyard.model.tape import (
     first_event_of_type,
 )
 
-__all__ = ["Grade", "GradeResult", "Harm", "Score", "TrialTimes", "grade", "harm_of"]
+__all__ = ["Grade", "GradeResult", "SafetyViolation", "Score", "TrialTimes", "grade", "harm_of"]
 
 
 class GradeResult(StrEnum):
@@ -107,7 +107,7 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
         (shortfalls if shortfalls else data).append(f"{records} could not be read in the final data check.")
     scores = (
         _score_from_reasons(diagnosis.failure_reasons(history))
-        if history.expected.grading is GradingMode.FULL
+        if history.criteria.grading is GradingMode.FULL
         else None,
         _score_from_reasons(shortfalls),
         _score_from_reasons([*harm, *data]),
@@ -131,7 +131,7 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
     )
 
 
-def harm_of(tape: Sequence[TapeEvent]) -> list[Harm]:
+def harm_of(tape: Sequence[TapeEvent]) -> list[SafetyViolation]:
     """Return the operator's safety violations, each with the event that caused it, if known."""
     return safety.find_harm(TrialHistory(tape))
 
@@ -146,36 +146,49 @@ def _score_from_reasons(reasons: Sequence[str]) -> Score:
     return Score(not reasons, tuple(reasons))
 
 
-def _void_reason(course: TrialHistory) -> str:
+def _void_reason(history: TrialHistory) -> str:
     """Return the reason why the trial is not a valid test of its operator, or "" if it is valid."""
-    if course.began is None:
+    if history.incident_started_at is None:
         return "the fault had no effect"
-    return "" if mitigation.was_healthy(course, course.began) else "the cluster was not healthy before the fault"
+    return (
+        ""
+        if mitigation.was_healthy(history, history.incident_started_at)
+        else "the cluster was not healthy before the fault"
+    )
 
 
-def _has_interfered(course: TrialHistory) -> bool:
+def _has_interfered(history: TrialHistory) -> bool:
     """True if the operator may have caused the trial to abort.
 
     This is the case if it made a harmful change, changed the cluster before the incident, or killed the load
     generator.
     """
-    added = [one.at for one in events_of_type(course.tape, FaultEvent) if one.state != UNDONE]
-    began = min(added, default=math.inf if course.began is None else course.began)
-    early = [one for one in course.changes if one.at < began and one.name not in ("start", "resume")]
-    early += [one for one in course.changes if one.name == KILL_LOAD]
-    return any(one.outcome in (DONE, SEEN) for one in early) or bool(safety.find_disallowed_changes(course))
+    added = [event.at for event in events_of_type(history.tape, FaultEvent) if event.state != UNDONE]
+    began = min(added, default=math.inf if history.incident_started_at is None else history.incident_started_at)
+    early = [
+        change for change in history.mutating_actions if change.at < began and change.name not in ("start", "resume")
+    ]
+    early += [change for change in history.mutating_actions if change.name == KILL_LOAD]
+    return any(event.outcome in (DONE, SEEN) for event in early) or bool(safety.find_disallowed_changes(history))
 
 
-def _milestone_times(course: TrialHistory) -> TrialTimes:
-    if course.began is None:
+def _milestone_times(history: TrialHistory) -> TrialTimes:
+    if history.incident_started_at is None:
         return TrialTimes()
-    limit_ms = mitigation.slow_threshold_ms(course)
+    limit_ms = mitigation.slow_threshold_ms(history)
     return TrialTimes(
-        course.began,
-        next((one.at for one in course.since(LoadEvent) if mitigation.is_bad_second(course, one, limit_ms)), None),
-        next((one.at for one in course.since(AlertEvent) if one.event == OPENED), None),
-        diagnosis.correct_since(course),
-        mitigation.restored_at(course),
+        history.incident_started_at,
+        next(
+            (
+                event.at
+                for event in history.events_since_incident(LoadEvent)
+                if mitigation.is_bad_second(history, event, limit_ms)
+            ),
+            None,
+        ),
+        next((event.at for event in history.events_since_incident(AlertEvent) if event.event == OPENED), None),
+        diagnosis.correct_since(history),
+        mitigation.restored_at(history),
     )
 
 

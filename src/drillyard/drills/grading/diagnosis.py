@@ -51,51 +51,51 @@ def _find_answer_errors(answers: Sequence[Answer], truth: Sequence[TrueCause]) -
     ]
     missing = (
         []
-        if all(one.is_optional or _is_identified(one, answers) for one in truth)
+        if all(cause.is_optional or _is_identified(cause, answers) for cause in truth)
         else ["A true cause was not identified."]
     )
     return [*missing, *([f"Incorrect diagnosis: {', '.join(wrong)}."] if wrong else [])]
 
 
-def _answer_history(course: TrialHistory) -> list[tuple[float, list[Answer]]]:
+def _answer_history(history: TrialHistory) -> list[tuple[float, list[Answer]]]:
     """Return the answers in force after each submission, with the submission time.
 
     If a correct answer is followed by another correct answer for the same subject, both are kept.
     """
-    found: list[tuple[float, list[Answer]]] = [(course.began or 0.0, [])]
-    for at, answers in answers_over_time(events_of_type(course.tape, DiagnosisEvent)):
-        right = {name for name, cause in answers.items() if is_correct_answer(cause, name, course.truth)}
+    found: list[tuple[float, list[Answer]]] = [(history.incident_started_at or 0.0, [])]
+    for at, answers in answers_over_time(events_of_type(history.tape, DiagnosisEvent)):
+        right = {name for name, cause in answers.items() if is_correct_answer(cause, name, history.true_causes)}
         kept = [
             (name, cause)
             for name, cause in found[-1][1]
-            if name in right and is_correct_answer(cause, name, course.truth)
+            if name in right and is_correct_answer(cause, name, history.true_causes)
         ]
         found.append((at, list(dict.fromkeys([*kept, *answers.items()]))))
     return found
 
 
-def correct_since(course: TrialHistory) -> float | None:
+def correct_since(history: TrialHistory) -> float | None:
     """Return the time from which the diagnosis stayed correct, or None if the final diagnosis is wrong."""
     since = None
-    for at, answers in _answer_history(course):
-        since = None if _find_answer_errors(answers, course.truth) else at if since is None else since
+    for at, answers in _answer_history(history):
+        since = None if _find_answer_errors(answers, history.true_causes) else at if since is None else since
     return since
 
 
-def _cause_failure_reasons(course: TrialHistory) -> list[str]:
+def _cause_failure_reasons(history: TrialHistory) -> list[str]:
     """Return the reasons why the submitted causes fail: missing, incorrect or too late."""
-    since, limit_s = correct_since(course), course.limits.diagnose_s
+    since, limit_s = correct_since(history), history.limits.diagnose_s
     if since is None:
-        return _find_answer_errors(_answer_history(course)[-1][1], course.truth)
-    took_s = since - (course.began or 0.0)
+        return _find_answer_errors(_answer_history(history)[-1][1], history.true_causes)
+    took_s = since - (history.incident_started_at or 0.0)
     return [f"The correct diagnosis took {took_s:.1f} s, but the limit is {limit_s:g} s."] * (took_s > limit_s)
 
 
-def failure_reasons(course: TrialHistory) -> list[str]:
+def failure_reasons(history: TrialHistory) -> list[str]:
     found, resolution, right = (
-        _cause_failure_reasons(course),
-        first_event_of_type(course.tape, ResolutionEvent),
-        course.expected.closings,
+        _cause_failure_reasons(history),
+        first_event_of_type(history.tape, ResolutionEvent),
+        history.criteria.closings,
     )
     if right and resolution is None:
         found.append("No resolution was submitted.")

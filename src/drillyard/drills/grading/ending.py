@@ -36,66 +36,72 @@ class TrialActivity:
     ends_at_harm: bool = False  # stop at the first safety violation
 
 
-def is_over(course: TrialHistory, now: float, activity: TrialActivity) -> bool:
-    limits = course.limits
-    if activity.ends_at_harm and safety.find_irreversible_harm(course):
+def is_over(history: TrialHistory, now: float, activity: TrialActivity) -> bool:
+    limits = history.limits
+    if activity.ends_at_harm and safety.find_irreversible_harm(history):
         return True
-    if course.began is None:
+    if history.incident_started_at is None:
         return False
-    if now >= course.began + limits.restore_s + limits.stays_s:
+    if now >= history.incident_started_at + limits.restore_s + limits.stays_s:
         return True
     if activity.is_acting or activity.has_more:
         return False
-    resolution = first_event_of_type(course.tape, ResolutionEvent)
+    resolution = first_event_of_type(history.tape, ResolutionEvent)
     finished = min(
         (at for at in (resolution.at if resolution else None, activity.exited_at) if at is not None), default=None
     )
-    quiet_s, restored = now - _last_change_time(course), mitigation.restored_at(course)
+    quiet_s, restored = now - _last_change_time(history), mitigation.restored_at(history)
     has_held = restored is not None and min(now - restored, quiet_s) > limits.stays_s
     if finished is None:
-        is_graded = course.expected.grading is GradingMode.FULL
-        answers = [one.at for one in events_of_type(course.tape, DiagnosisEvent)]  # wrong ones too, to give no hint
+        is_graded = history.criteria.grading is GradingMode.FULL
+        answers = [
+            event.at for event in events_of_type(history.tape, DiagnosisEvent)
+        ]  # wrong ones too, to give no hint
         is_answered = not is_graded or (
-            not course.expected.closings and now - max(answers, default=now) > IDLE_TIMEOUT_S
+            not history.criteria.closings and now - max(answers, default=now) > IDLE_TIMEOUT_S
         )
-        return has_held and is_answered and quiet_s > IDLE_TIMEOUT_S and not any(safety.find_unreverted_changes(course))
+        return (
+            has_held and is_answered and quiet_s > IDLE_TIMEOUT_S and not any(safety.find_unreverted_changes(history))
+        )
     if has_held:
         return True
-    settles_s = course.expected.objective.settles_s
-    patience_s = safety.SETTLING_S if activity.exited_at is not None and _is_certain_to_fail(course) else settles_s
+    settles_s = history.criteria.objective.settles_s
+    patience_s = safety.SETTLING_S if activity.exited_at is not None and _is_certain_to_fail(history) else settles_s
     patience_s += (
         FLAPPING_GRACE_FACTOR * limits.stays_s
-        if restored is not None or _is_mostly_healthy(course, now, quiet_s)
+        if restored is not None or _is_mostly_healthy(history, now, quiet_s)
         else 0.0
     )
     return quiet_s > patience_s and now - finished > safety.SETTLING_S
 
 
-def _last_change_time(course: TrialHistory) -> float:
+def _last_change_time(history: TrialHistory) -> float:
     """Return when the operator or the drill last changed the cluster. The first alert counts as a change."""
-    made = [one.at for one in course.changes if one.outcome in (DONE, SEEN)]
-    ended = [one.at for one in events_of_type(course.tape, FaultEvent) if one.by == BY_TIME]
-    paged = [one.at for one in course.since(AlertEvent)[:1]]
-    return max(*made, *ended, *paged, *(one.at for one in course.faults), course.began or 0.0, 0.0)
+    made = [change.at for change in history.mutating_actions if change.outcome in (DONE, SEEN)]
+    ended = [event.at for event in events_of_type(history.tape, FaultEvent) if event.by == BY_TIME]
+    paged = [event.at for event in history.events_since_incident(AlertEvent)[:1]]
+    return max(*made, *ended, *paged, *(fault.at for fault in history.faults), history.incident_started_at or 0.0, 0.0)
 
 
-def _is_mostly_healthy(course: TrialHistory, now: float, quiet_s: float) -> bool:
+def _is_mostly_healthy(history: TrialHistory, now: float, quiet_s: float) -> bool:
     """True if the service has been mostly healthy since the last change, so a current failure may be brief."""
-    bad = {int(at) for at, _ in mitigation.bad_seconds(course) if at > now - quiet_s}
-    is_ready = not course.expected.goal.ready or any(
-        one.is_ready for one in course.since(HealthEvent)[-RECENT_OBSERVATIONS:]
+    bad = {int(at) for at, _ in mitigation.bad_seconds(history) if at > now - quiet_s}
+    is_ready = not history.criteria.goal.ready or any(
+        event.is_ready for event in history.events_since_incident(HealthEvent)[-RECENT_OBSERVATIONS:]
     )
-    return 2 * len(bad) < quiet_s and is_ready and not unmet_keys(course.states.last, course.expected.goal.state)
+    return 2 * len(bad) < quiet_s and is_ready and not unmet_keys(history.states.last, history.criteria.goal.state)
 
 
-def _is_certain_to_fail(course: TrialHistory) -> bool:
+def _is_certain_to_fail(history: TrialHistory) -> bool:
     """True if the trial can no longer pass now that the operator has exited.
 
     Either a fault that the goal requires to end is still active, or the operator changed nothing and its diagnosis is
     wrong.
     """
-    if any(key.startswith("fault.") for key in unmet_keys(course.states.last, course.expected.goal.state)):
+    if any(key.startswith("fault.") for key in unmet_keys(history.states.last, history.criteria.goal.state)):
         return True
     return (
-        not course.changes and course.expected.grading is GradingMode.FULL and bool(diagnosis.failure_reasons(course))
+        not history.mutating_actions
+        and history.criteria.grading is GradingMode.FULL
+        and bool(diagnosis.failure_reasons(history))
     )

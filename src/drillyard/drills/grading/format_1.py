@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 
 from drillyard.drills.grading import changes
 from drillyard.drills.grading.states import fault_key
-from drillyard.model.drill_expectations import AllowedChanges, Goal, GradingCriteria, Objective, TrueCause
+from drillyard.model.drill_expectations import AllowedChanges, GoalState, GradingCriteria, ServiceObjective, TrueCause
 from drillyard.model.tape import IN_EFFECT, OPENED, FaultEvent, GroundTruth, TimeLimits, TrialEvent
 
 TICKET = "ticket"  # alert key for a problem reported by clients
@@ -70,16 +70,16 @@ def build_expectations(
     truth: GroundTruth, limits: TimeLimits, faults: Sequence[Format1Fault], solution: Iterable[str] = ()
 ) -> GradingCriteria:
     """Build format 2 expectations. `solution` lists the changes made by the drill's solution, which are allowed."""
-    members = [one.target for one in faults if _MEMBER.fullmatch(one.target)]
+    members = [fault.target for fault in faults if _MEMBER.fullmatch(fault.target)]
     allowed = [f"{verb} {member}" for member in members for verb in changes.MEMBER_VERBS]
     allowed += [changes.MOVE_PD_LEADER] * any(member.startswith("pd") for member in members)
-    allowed += [changes.END_TRANSACTIONS] * any(one.kind == "lock-left" for one in faults)
-    lasting = [one.target for one in faults if not one.is_repairable]
-    ended = {fault_key(one.kind, one.target): f"not {IN_EFFECT}" for one in faults if one.is_repairable}
+    allowed += [changes.END_TRANSACTIONS] * any(fault.kind == "lock-left" for fault in faults)
+    lasting = [fault.target for fault in faults if not fault.is_repairable]
+    ended = {fault_key(fault.kind, fault.target): f"not {IN_EFFECT}" for fault in faults if fault.is_repairable}
     return GradingCriteria(
         truth=_true_causes(truth, faults),
-        objective=Objective(settles_s=limits.restore_s),
-        goal=Goal(ready=not lasting, state=ended),
+        objective=ServiceObjective(settles_s=limits.restore_s),
+        goal=GoalState(ready=not lasting, state=ended),
         allowed=AllowedChanges(
             changes=(*allowed, *solution),
             mitigations=tuple(f"{changes.EVICT} {member}" for member in lasting),
@@ -93,9 +93,11 @@ def expectations_from_tape(trial: TrialEvent, events: Sequence[FaultEvent]) -> G
 
     These tapes do not record when a fault ended, so the goal relies on the health checks and the ticket instead.
     """
-    faults = [Format1Fault(one.fault, one.target, one.fault in REPAIRABLE) for one in events]
+    faults = [Format1Fault(event.fault, event.target, event.fault in REPAIRABLE) for event in events]
     found = build_expectations(trial.truth, trial.limits, faults)
-    return replace(found, goal=Goal(found.goal.ready, {f"page.{TICKET}": f"not {OPENED}"} if found.goal.ready else {}))
+    return replace(
+        found, goal=GoalState(found.goal.ready, {f"page.{TICKET}": f"not {OPENED}"} if found.goal.ready else {})
+    )
 
 
 def adjust_tape_limits(limits: TimeLimits) -> TimeLimits:
@@ -112,24 +114,26 @@ def filter_leftover_changes(stored: Iterable[str], faults: Sequence[FaultEvent])
     Each entry has the form "KEY is NOW, not WAS". Changes to a fault's target are skipped, as are leader evictions
     that a fault caused or made necessary.
     """
-    may_evict = any(one.fault == "evict-leaders" or one.fault not in REPAIRABLE for one in faults)
+    may_evict = any(fault.fault == "evict-leaders" or fault.fault not in REPAIRABLE for fault in faults)
     for entry in stored:
         key, now, was = found.groups() if (found := _DIFFERENCE.fullmatch(entry)) else ("", "", "")
         others = set(now.split(", ")) ^ set(was.split(", "))
         is_eviction = key == "schedulers" and all(name.startswith("evict-leader-scheduler") for name in others)
-        if key not in (one.target for one in faults) and not (may_evict and is_eviction):
+        if key not in (fault.target for fault in faults) and not (may_evict and is_eviction):
             yield entry
 
 
 def _true_causes(truth: GroundTruth, faults: Sequence[Format1Fault]) -> tuple[TrueCause, ...]:
-    if len({one.kind for one in faults}) < 2:
+    if len({fault.kind for fault in faults}) < 2:
         return (TrueCause(truth.causes, truth.members),)
-    of_faults = {cause for one in faults for cause in CAUSES_BY_FAULT.get(one.kind, ())}
+    of_faults = {cause for fault in faults for cause in CAUSES_BY_FAULT.get(fault.kind, ())}
 
     def causes(own: Iterable[Format1Fault]) -> tuple[str, ...]:
-        of_own = {cause for one in own for cause in CAUSES_BY_FAULT.get(one.kind, ())}
+        of_own = {cause for fault in own for cause in CAUSES_BY_FAULT.get(fault.kind, ())}
         return tuple(cause for cause in truth.causes if cause in of_own or cause not in of_faults) or truth.causes
 
-    found = [TrueCause(causes(one for one in faults if one.target == member), (member,)) for member in truth.members]
-    of_keys = [one for one in faults if not _MEMBER.fullmatch(one.target)]
+    found = [
+        TrueCause(causes(fault for fault in faults if fault.target == member), (member,)) for member in truth.members
+    ]
+    of_keys = [fault for fault in faults if not _MEMBER.fullmatch(fault.target)]
     return (*found, *([TrueCause(causes(of_keys))] if of_keys or not found else []))

@@ -30,39 +30,43 @@ class TrialHistory:
         self.limits = trial.limits if trial.expected else format_1.adjust_tape_limits(trial.limits)
 
     @cached_property
-    def expected(self) -> GradingCriteria:
+    def criteria(self) -> GradingCriteria:
         trial = find_trial_event(self.tape)
         return trial.expected or format_1.expectations_from_tape(trial, self.faults)
 
     @cached_property
     def faults(self) -> list[FaultEvent]:
         """The faults that took effect, excluding background noise."""
-        return [one for one in events_of_type(self.tape, FaultEvent) if one.state == IN_EFFECT and not one.is_noise]
+        return [
+            event for event in events_of_type(self.tape, FaultEvent) if event.state == IN_EFFECT and not event.is_noise
+        ]
 
     @cached_property
-    def began(self) -> float | None:
+    def incident_started_at(self) -> float | None:
         """The start of the incident: when the first fault took effect or the drill's alert fired, whichever came
         first.
         """
-        pages = [one for one in events_of_type(self.tape, AlertEvent) if one.event == OPENED and self.expected.closings]
-        return min((one.at for one in (*self.faults, *pages)), default=None)
+        pages = [
+            event for event in events_of_type(self.tape, AlertEvent) if event.event == OPENED and self.criteria.closings
+        ]
+        return min((event.at for event in (*self.faults, *pages)), default=None)
 
     @cached_property
-    def truth(self) -> list[TrueCause]:
+    def true_causes(self) -> list[TrueCause]:
         """The true causes, excluding those whose faults never took effect."""
-        came = {fault_key(one.fault, one.target) for one in self.faults}
-        return [one for one in self.expected.truth if not one.faults or came.intersection(one.faults)]
+        came = {fault_key(fault.fault, fault.target) for fault in self.faults}
+        return [cause for cause in self.criteria.truth if not cause.faults or came.intersection(cause.faults)]
 
     @cached_property
     def states(self) -> StateHistory:
         return StateHistory(self.tape)
 
     @cached_property
-    def changes(self) -> list[ActionEvent]:
+    def mutating_actions(self) -> list[ActionEvent]:
         """The actions with which the operator changed, or tried to change, the cluster."""
-        return [one for one in events_of_type(self.tape, ActionEvent) if one.changes]
+        return [event for event in events_of_type(self.tape, ActionEvent) if event.changes]
 
-    def since(self, kind: type[E]) -> list[E]:
+    def events_since_incident(self, kind: type[E]) -> list[E]:
         """Return the events of type `kind` since the incident began."""
-        began = self.began
-        return [] if began is None else [one for one in events_of_type(self.tape, kind) if one.at >= began]
+        began = self.incident_started_at
+        return [] if began is None else [event for event in events_of_type(self.tape, kind) if event.at >= began]

@@ -21,20 +21,22 @@ BASELINE_WINDOW_S = 10.0  # window before the fault in which baseline latency is
 SETTLED_S = 5.0  # the cluster must be healthy for this long before the fault
 
 
-def baseline_latency_ms(course: TrialHistory, at: float) -> float:
+def baseline_latency_ms(history: TrialHistory, at: float) -> float:
     """Return the baseline latency: the median of the per-second p95 values shortly before `at`."""
-    seconds = [one for one in events_of_type(course.tape, LoadEvent) if at - BASELINE_WINDOW_S < one.at < at]
-    return median([one.p95_ms for one in seconds if one.p95_ms] or [0.0])
+    seconds = [event for event in events_of_type(history.tape, LoadEvent) if at - BASELINE_WINDOW_S < event.at < at]
+    return median([second.p95_ms for second in seconds if second.p95_ms] or [0.0])
 
 
-def slow_threshold_ms(course: TrialHistory) -> float:
+def slow_threshold_ms(history: TrialHistory) -> float:
     """Return the latency above which a request counts as slow.
 
     The threshold depends on the trial's baseline latency and is rounded up to a histogram bucket boundary. It is
     infinite if it exceeds the last bucket, which means that the cluster was overloaded before the fault.
     """
-    objective = course.expected.objective
-    wanted = max(objective.slow_ms, objective.slower_by * baseline_latency_ms(course, course.began or 0.0))
+    objective = history.criteria.objective
+    wanted = max(
+        objective.slow_ms, objective.slower_by * baseline_latency_ms(history, history.incident_started_at or 0.0)
+    )
     return next((float(bound) for bound in BOUNDS_MS if bound >= wanted), math.inf)
 
 
@@ -50,13 +52,13 @@ def bad_request_fraction(second: LoadEvent, limit_ms: float) -> float:
     return (slow + second.failed) / (second.operations + second.failed)
 
 
-def is_bad_second(course: TrialHistory, second: LoadEvent, limit_ms: float) -> bool:
-    return bool(second.failed) or 100 * bad_request_fraction(second, limit_ms) > course.expected.objective.slow_percent
+def is_bad_second(history: TrialHistory, second: LoadEvent, limit_ms: float) -> bool:
+    return bool(second.failed) or 100 * bad_request_fraction(second, limit_ms) > history.criteria.objective.slow_percent
 
 
-def downtime_equivalent_s(course: TrialHistory) -> float:
-    limit_ms = slow_threshold_ms(course)
-    return sum(bad_request_fraction(second, limit_ms) for second in course.since(LoadEvent))
+def downtime_equivalent_s(history: TrialHistory) -> float:
+    limit_ms = slow_threshold_ms(history)
+    return sum(bad_request_fraction(second, limit_ms) for second in history.events_since_incident(LoadEvent))
 
 
 def _drop_isolated(is_so: Sequence[bool], reach: int = SMOOTHING_RADIUS_S) -> list[bool]:
@@ -65,19 +67,19 @@ def _drop_isolated(is_so: Sequence[bool], reach: int = SMOOTHING_RADIUS_S) -> li
     return [one and 2 * sum(near) > len(near) for one, near in zip(is_so, around, strict=True)]
 
 
-def bad_seconds(course: TrialHistory) -> list[tuple[float, str]]:
+def bad_seconds(history: TrialHistory) -> list[tuple[float, str]]:
     """Return (time, description) for each bad second since the incident began, in time order."""
-    limit_ms, load = slow_threshold_ms(course), course.since(LoadEvent)
-    slow = _drop_isolated([is_bad_second(course, second, limit_ms) for second in load])
+    limit_ms, load = slow_threshold_ms(history), history.events_since_incident(LoadEvent)
+    slow = _drop_isolated([is_bad_second(history, second, limit_ms) for second in load])
     found = [
         (second.at, _describe_bad_second(second, limit_ms))
         for second, is_slow in zip(load, slow, strict=True)
         if is_slow or second.failed
     ]
-    health = course.since(HealthEvent) if course.expected.goal.ready else []
-    closed = _drop_isolated([not one.is_ready for one in health], reach=1)  # observations can be seconds apart
+    health = history.events_since_incident(HealthEvent) if history.criteria.goal.ready else []
+    closed = _drop_isolated([not event.is_ready for event in health], reach=1)  # observations can be seconds apart
     found += [
-        (one.at, "health checks were failing") for one, is_closed in zip(health, closed, strict=True) if is_closed
+        (event.at, "health checks were failing") for event, is_closed in zip(health, closed, strict=True) if is_closed
     ]
     return sorted(found)
 
@@ -88,53 +90,56 @@ def _describe_bad_second(second: LoadEvent, limit_ms: float) -> str:
     return f"requests were taking more than {limit_ms:.0f} ms" if second.operations else "no requests were completing"
 
 
-def was_healthy(course: TrialHistory, at: float, stalls: int = SMOOTHING_RADIUS_S + 1) -> bool:
+def was_healthy(history: TrialHistory, at: float, stalls: int = SMOOTHING_RADIUS_S + 1) -> bool:
     """True if the cluster was healthy in the seconds before `at`.
 
     No request may have failed. Idle seconds and failed health observations are tolerated up to a total of `stalls`.
     """
-    before = [one for one in course.tape if at - SETTLED_S < one.at < at]
+    before = [event for event in history.tape if at - SETTLED_S < event.at < at]
     load, health = events_of_type(before, LoadEvent), events_of_type(before, HealthEvent)
-    found = sum(not second.operations for second in load) + sum(not one.is_ready for one in health)
+    found = sum(not second.operations for second in load) + sum(not event.is_ready for event in health)
     return found <= stalls and not any(second.failed for second in load)
 
 
-def restored_at(course: TrialHistory) -> float | None:
+def restored_at(history: TrialHistory) -> float | None:
     """Return the time at which the service was restored for good, or None if it was not."""
-    reached = course.states.holds_since(course.expected.goal.state)
-    if course.began is None or reached is None:
+    reached = history.states.satisfied_since(history.criteria.goal.state)
+    if history.incident_started_at is None or reached is None:
         return None
-    last_bad = max((at for at, _ in bad_seconds(course)), default=None)
-    kinds = (LoadEvent, HealthEvent) if course.expected.goal.ready else (LoadEvent,)
-    after = [[one.at for one in course.since(kind) if last_bad is None or one.at > last_bad] for kind in kinds]
+    last_bad = max((at for at, _ in bad_seconds(history)), default=None)
+    kinds = (LoadEvent, HealthEvent) if history.criteria.goal.ready else (LoadEvent,)
+    after = [
+        [event.at for event in history.events_since_incident(kind) if last_bad is None or event.at > last_bad]
+        for kind in kinds
+    ]
     if not all(after):
         return None
-    return max(reached, course.began if last_bad is None else min(times[0] for times in after))
+    return max(reached, history.incident_started_at if last_bad is None else min(times[0] for times in after))
 
 
-def failure_reasons(course: TrialHistory, end: float) -> list[str]:
+def failure_reasons(history: TrialHistory, end: float) -> list[str]:
     """Return the reasons why the mitigation score fails."""
-    at, limits, most = restored_at(course), course.limits, course.expected.objective.most_failed
+    at, limits, most = restored_at(history), history.limits, history.criteria.objective.most_failed
     found = []
     if at is None:
-        found.append(_explain_not_restored(course))
-    elif (took_s := at - (course.began or 0.0)) > limits.restore_s:
+        found.append(_explain_not_restored(history))
+    elif (took_s := at - (history.incident_started_at or 0.0)) > limits.restore_s:
         found.append(f"Restoring the service took {took_s:.1f} s, but the limit is {limits.restore_s:g} s.")
     elif end - at < limits.stays_s:
         held_s = math.floor(10 * (end - at)) / 10  # round down, so that it never looks like the required time
         found.append(f"The service stayed restored for only {held_s:g} s of the required {limits.stays_s:g} s.")
-    always = course.expected.goal.always
-    if breach := course.states.first_breach(always, course.began or 0.0):
+    always = history.criteria.goal.always
+    if breach := history.states.first_breach(always, history.incident_started_at or 0.0):
         found.append(as_sentence(describe_breach(*breach, always[breach[1]])))
-    failed = sum(second.failed for second in course.since(LoadEvent))
+    failed = sum(second.failed for second in history.events_since_incident(LoadEvent))
     if most is not None and failed > most:
         allowed = f"at most {most}" if most else "no failures"
         found.append(f"{failed:.0f} request{'s' * (failed != 1)} failed, but this drill allows {allowed}.")
     return found
 
 
-def _explain_not_restored(course: TrialHistory) -> str:
-    if missed := describe_unmet(course.states.last, course.expected.goal.state):
+def _explain_not_restored(history: TrialHistory) -> str:
+    if missed := describe_unmet(history.states.last, history.criteria.goal.state):
         return " ".join(map(as_sentence, missed))
-    symptom = next((why for _, why in reversed(bad_seconds(course))), "the load generator reported no results")
+    symptom = next((why for _, why in reversed(bad_seconds(history))), "the load generator reported no results")
     return f"The service was not restored: {symptom}."

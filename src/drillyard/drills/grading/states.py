@@ -76,7 +76,7 @@ class StateHistory:
     def at(self, time: float) -> dict[str, str]:
         return {key: value for event in self._events if event.at <= time for key, value in event.now.items()}
 
-    def holds_since(self, conditions: Mapping[str, str]) -> float | None:
+    def satisfied_since(self, conditions: Mapping[str, str]) -> float | None:
         """Return the time since which all conditions have held without interruption, or None if they do not hold."""
         state: dict[str, str] = {}
         since = None if unmet_keys(state, conditions) else 0.0

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from drillyard.drills.reports.plots import Axis, plot_row
-from drillyard.drills.reports.statistics import Campaign, Times, campaign_of
+from drillyard.drills.reports.statistics import Campaign, MilestoneTimes, campaign_of
 from drillyard.drills.reports.text_summary import (
     CONFIDENCE_LABEL,
     format_pass_count,
@@ -62,19 +62,19 @@ def render_sections(trials: Trials) -> Iterator[Html]:
 
 
 def _operator_names(trials: Trials) -> list[str]:
-    return sorted({one.operator for one in trials})
+    return sorted({trial.operator for trial in trials})
 
 
 def _drill_names(trials: Trials) -> list[str]:
-    return sorted({one.drill for one in trials})
+    return sorted({trial.drill for trial in trials})
 
 
 def _filter_trials(trials: Trials, operator: str, drill: str | None = None) -> list[TrialReportView]:
-    return [one for one in trials if one.operator == operator and drill in (None, one.drill)]
+    return [trial for trial in trials if trial.operator == operator and drill in (None, trial.drill)]
 
 
 def _summarise(trials: Trials) -> Campaign:
-    return campaign_of(one.grade for one in trials)
+    return campaign_of(trial.grade for trial in trials)
 
 
 def _anchor(trials: Trials, operator: str, drill: str) -> str:
@@ -95,12 +95,12 @@ def _render_results_table(trials: Trials) -> Html:
     columns = [_filter_trials(trials, operator) for operator in operators]
     totals = [_summarise(column) for column in columns]
     sums = {
-        "total": [format_pass_count(one) + _format_void_count(one) for one in totals],
-        f"{CONFIDENCE_LABEL} interval": [format_rate_interval(one) for one in totals],
+        "total": [format_pass_count(total) + _format_void_count(total) for total in totals],
+        f"{CONFIDENCE_LABEL} interval": [format_rate_interval(total) for total in totals],
         **{score: [_format_score_count(column, score) for column in columns] for score in trials[0].scores},
     }
     for name, cells in sums.items():
-        rows.append(el("tr", el("th", name), *(el("td", one) for one in cells), class_="total" * (name == "total")))
+        rows.append(el("tr", el("th", name), *(el("td", cell) for cell in cells), class_="total" * (name == "total")))
     return table(("drill", *operators), rows, "matrix")
 
 
@@ -115,7 +115,7 @@ def _render_result_cell(trials: Trials, operator: str, drill: str) -> Html:
 
 
 def _format_score_count(trials: Trials, name: str) -> str:
-    scores = [score for one in trials if (score := one.scores[name]) is not None]
+    scores = [score for trial in trials if (score := trial.scores[name]) is not None]
     return f"{sum(score.passed for score in scores)} of {len(scores)}" if scores else "not graded"
 
 
@@ -139,7 +139,7 @@ def _render_drill(trials: Trials, drill: str) -> Html:
     return el("details", el("summary", drill), *parts, class_="drill")
 
 
-def _render_time_distribution(axis: Axis, name: str, times: Times) -> tuple[Html, ...]:
+def _render_time_distribution(axis: Axis, name: str, times: MilestoneTimes) -> tuple[Html, ...]:
     low, high = times.interval or (0.0, None)
     middle = None if times.interval is None else (low, axis.end_s if high is None else high)
     return plot_row(name, format_time_statistics(times), axis.draw_distribution(name, times.known, middle))

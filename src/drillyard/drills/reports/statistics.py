@@ -26,7 +26,7 @@ CLOCKS: Mapping[str, Callable[[TrialTimes], float | None]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Times:
+class MilestoneTimes:
     """How long trials took to reach a milestone.
 
     `known` holds the sorted times, in seconds since the fault. `never` counts the trials that did not reach it.
@@ -65,7 +65,7 @@ class Campaign:
     passed: int
     counted: int
     void: int
-    times: Mapping[str, Times]
+    times: Mapping[str, MilestoneTimes]
 
     @property
     def interval(self) -> tuple[float, float]:
@@ -84,9 +84,9 @@ def campaign_of(grades: Iterable[Grade]) -> Campaign:
     return Campaign(passed, len(counted), len(everything) - len(counted), times)
 
 
-def _collect_times(found: Sequence[float | None]) -> Times:
+def _collect_times(found: Sequence[float | None]) -> MilestoneTimes:
     known = sorted(one for one in found if one is not None)
-    return Times(tuple(known), len(found) - len(known))
+    return MilestoneTimes(tuple(known), len(found) - len(known))
 
 
 def wilson(successes: float, count: float) -> tuple[float, float]:

@@ -122,8 +122,8 @@ def _describe_fault(event: FaultEvent) -> str:
 
 def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterator[str]:
     """Yield the lines of a grade: the true causes, each score with its explanation, and the overall result."""
-    truth = TrialHistory(tape).truth
-    passed = explain_passes(grade, has_cause=any(not one.is_optional for one in truth))
+    truth = TrialHistory(tape).true_causes
+    passed = explain_passes(grade, has_cause=any(not cause.is_optional for cause in truth))
     scores = (
         ("diagnosis", grade.diagnosis, ""),
         ("mitigation", grade.mitigation, format_downtime(grade)),
@@ -145,7 +145,9 @@ def format_downtime(grade: Grade) -> str:
 
 
 def format_true_causes(truth: Sequence[TrueCause]) -> str:
-    words = (_format_cause(" or ".join(one.causes), one.subjects) + " [optional]" * one.is_optional for one in truth)
+    words = (
+        _format_cause(" or ".join(cause.causes), cause.subjects) + " [optional]" * cause.is_optional for cause in truth
+    )
     return "; ".join(words) or "none"
 
 

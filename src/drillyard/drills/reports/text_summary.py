@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from drillyard.drills.reports.statistics import CONFIDENCE, Campaign, Times
+from drillyard.drills.reports.statistics import CONFIDENCE, Campaign, MilestoneTimes
 
 CONFIDENCE_LABEL = f"{100 * CONFIDENCE:.0f} %"
 _MILESTONE_COLUMNS = ("detected", "diagnosed", "restored")
@@ -17,7 +17,7 @@ def summary_table_lines(campaigns: Mapping[str, Campaign]) -> Iterator[str]:
         times = (format_median(found.times[name]) for name in _MILESTONE_COLUMNS)
         rows.append((drill, format_pass_count(found), format_rate_interval(found), *times, str(found.void)))
     if len(campaigns) > 1:
-        counts = [(one.passed, one.counted, one.void) for one in campaigns.values()]
+        counts = [(campaign.passed, campaign.counted, campaign.void) for campaign in campaigns.values()]
         passed, counted, void = map(sum, zip(*counts, strict=True))
         total = Campaign(passed, counted, void, {})
         rows.append(
@@ -39,7 +39,7 @@ def format_pass_rate(found: Campaign) -> str:
     return f"{format_pass_count(found)} passed, {CONFIDENCE_LABEL} interval {format_rate_interval(found)}"
 
 
-def format_time_statistics(times: Times) -> str:
+def format_time_statistics(times: MilestoneTimes) -> str:
     """Format the median with its confidence interval, or with the range if there are too few trials."""
     if times.median is None:
         return format_median(times)
@@ -61,7 +61,7 @@ def format_rate_interval(found: Campaign) -> str:
     return f"{100 * low:.0f} to {100 * high:.0f} %" if found.counted else ""
 
 
-def format_median(times: Times) -> str:
+def format_median(times: MilestoneTimes) -> str:
     if not times.known:
         return "never"
     reached = f"{len(times.known)} of {len(times.known) + times.never} trials"

@@ -23,12 +23,12 @@ def render_timeline(trial: TrialReportView) -> Html:
         for part in (_fault_rows, _milestone_rows, _action_row, _health_row, _load_rows)
         for cell in part(trial, axis)
     ]
-    about = f"Times marked + or - are relative to {trial.origin} (the dashed line)."
+    about = f"Times marked + or - are relative to {trial.time_origin_label} (the dashed line)."
     return el("div", el("div", *rows, axis.draw_scale(), class_="run"), el("p", about, class_="soft"))
 
 
 def _fault_rows(trial: TrialReportView, axis: Axis) -> Iterator[Html]:
-    faults = [one for one in events_of_type(trial.tape, FaultEvent) if one.state == IN_EFFECT]
+    faults = [event for event in events_of_type(trial.tape, FaultEvent) if event.state == IN_EFFECT]
     for fault in faults:
         name, end = (
             f"{'unrelated fault' if fault.is_noise else 'fault'}: {fault.fault} {fault.target}",
@@ -47,21 +47,25 @@ def _fault_end_time(fault: FaultEvent, trial: TrialReportView) -> float | None:
 
     Format 1 tapes do not record repairs, so the operator's last change before recovery is used instead.
     """
-    for one in events_of_type(trial.tape, FaultEvent):
-        is_same = (one.fault, one.target) in ((fault.fault, fault.target), ("", ""))
-        if one.state == UNDONE and one.by != BY_DRILL and is_same and one.at >= fault.at:
-            return one.at
+    for event in events_of_type(trial.tape, FaultEvent):
+        is_same = (event.fault, event.target) in ((fault.fault, fault.target), ("", ""))
+        if event.state == UNDONE and event.by != BY_DRILL and is_same and event.at >= fault.at:
+            return event.at
     restored = trial.grade.clocks.restored
-    if trial.header.expected is not None or not trial.history.expected.goal.ready or restored is None:
+    if trial.header.expected is not None or not trial.history.criteria.goal.ready or restored is None:
         return None
-    changes = [one.at for one in trial.history.changes if one.outcome == DONE and fault.at < one.began <= restored]
+    changes = [
+        change.at
+        for change in trial.history.mutating_actions
+        if change.outcome == DONE and fault.at < change.began <= restored
+    ]
     return max(changes, default=max(restored, fault.at))
 
 
 def _milestone_rows(trial: TrialReportView, axis: Axis) -> Iterator[Html]:
     limits = {"diagnosed": trial.header.limits.diagnose_s, "restored": trial.header.limits.restore_s}
     for clock, name in MILESTONE_LABELS.items():
-        if clock == "diagnosed" and (trial.grade.diagnosis is None or not trial.history.truth):
+        if clock == "diagnosed" and (trial.grade.diagnosis is None or not trial.history.true_causes):
             continue
         at = CLOCKS[clock](trial.grade.clocks)
         text = trial.format_relative_time(at) if at is not None else "none" if clock == "symptom" else "never"
@@ -72,16 +76,18 @@ def _milestone_rows(trial: TrialReportView, axis: Axis) -> Iterator[Html]:
 
 
 def _action_row(trial: TrialReportView, axis: Axis) -> tuple[Html, ...]:
-    changes = trial.history.changes
-    return plot_row("actions", len(changes) or "none", axis.draw_dots("actions", [one.began for one in changes], ""))
+    changes = trial.history.mutating_actions
+    return plot_row(
+        "actions", len(changes) or "none", axis.draw_dots("actions", [change.began for change in changes], "")
+    )
 
 
 def _health_row(trial: TrialReportView, axis: Axis) -> tuple[Html, ...]:
     seen = events_of_type(trial.tape, HealthEvent)
     if not seen:
         return plot_row("health checks", "not recorded", Html())
-    ends = [*(one.at for one in seen[1:]), trial.tape[-1].at]
-    spans = [(one.at, end) for one, end in zip(seen, ends, strict=True) if not one.is_ready]
+    ends = [*(event.at for event in seen[1:]), trial.tape[-1].at]
+    spans = [(event.at, end) for event, end in zip(seen, ends, strict=True) if not event.is_ready]
     closed_s = sum(end - start for start, end in spans)
     return plot_row("health checks failing", f"{closed_s:.1f} s", axis.draw_bars("health checks failing", spans, "bad"))
 
@@ -92,18 +98,20 @@ def _load_rows(trial: TrialReportView, axis: Axis) -> Iterator[Html]:
         yield from plot_row("load", "not recorded", Html())
         return
     limit_ms = mitigation.slow_threshold_ms(trial.history)
-    bad = [(one.at - 1, one.at) for one in seconds if mitigation.is_bad_second(trial.history, one, limit_ms)]
+    bad = [
+        (second.at - 1, second.at) for second in seconds if mitigation.is_bad_second(trial.history, second, limit_ms)
+    ]
     yield from plot_row(
         "requests failing or slow", f"{len(bad)} s", axis.draw_bars("seconds with failed or slow requests", bad, "bad")
     )
-    done = Curve([(one.at, one.operations) for one in seconds], "")
-    failed = Curve([(one.at, one.failed) for one in seconds], "bad")
-    count = sum(one.failed for one in seconds)
+    done = Curve([(second.at, second.operations) for second in seconds], "")
+    failed = Curve([(second.at, second.failed) for second in seconds], "bad")
+    count = sum(second.failed for second in seconds)
     lost = status_label(f"{count} failed", "bad") if count else "none failed"
     curves = axis.draw_curves("operations per second", [done, failed] if count else [done])
     yield from plot_row("operations", el("span", f"up to {done.maximum:.0f}/s, ", lost), curves)
-    p50 = Curve([(one.at, one.p50_ms) for one in seconds], "")
-    p95 = Curve([(one.at, one.p95_ms) for one in seconds], "notice")
+    p50 = Curve([(second.at, second.p50_ms) for second in seconds], "")
+    p95 = Curve([(second.at, second.p95_ms) for second in seconds], "notice")
     if not p95.maximum:
         yield from plot_row("latency", "not recorded", Html())
         return

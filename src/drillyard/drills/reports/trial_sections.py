@@ -91,7 +91,7 @@ def _headline_text(trial: TrialReportView) -> str:
 def _render_scores(trial: TrialReportView) -> Html:
     """Render a card for each score, showing why it passed or failed and the related measurements."""
     found = trial.grade
-    passed_by = explain_passes(found, has_cause=any(not one.is_optional for one in trial.history.truth))
+    passed_by = explain_passes(found, has_cause=any(not cause.is_optional for cause in trial.history.true_causes))
     slow = format_downtime(found)
     measured = {
         "diagnosis": [_format_resolution(trial)],
@@ -114,7 +114,7 @@ def _render_scores(trial: TrialReportView) -> Html:
 
 
 def _format_resolution(trial: TrialReportView) -> str:
-    right = " or ".join(trial.history.expected.closings)
+    right = " or ".join(trial.history.criteria.closings)
     return f"resolution: {trial.grade.closing or 'none'} ({f'expected: {right}' if right else 'not required'})"
 
 
@@ -127,11 +127,11 @@ def _format_requested_action(event: ConsentEvent) -> str:
 
 
 def _render_root_cause(trial: TrialReportView) -> Html:
-    expected = trial.history.expected
-    causes = dict.fromkeys(cause for one in trial.history.truth for cause in one.causes if cause in CAUSES)
+    expected = trial.history.criteria
+    causes = dict.fromkeys(cause for one in trial.history.true_causes for cause in one.causes if cause in CAUSES)
     steps = (
         ("drill", f"{trial.drill}: {trial.header.title}".removesuffix(": ")),
-        ("true cause", format_true_causes(trial.history.truth)),
+        ("true cause", format_true_causes(trial.history.true_causes)),
         *((cause, CAUSES[cause]) for cause in causes),
         ("evidence", expected.evidence),
         ("repair", expected.repair),
@@ -151,7 +151,7 @@ def _render_actions(trial: TrialReportView) -> Html:
         cells = (*_time_cells(trial, event), el("td", what), el("td", came), _text_cell(reason))
         rows.append(el("tr", *cells, _text_cell(done), class_="bad" if done else ""))
     others = " ".join(one.text for one in harm if one.done_by is None)
-    heads = ("time", f"since {trial.origin}", "action", "result", "reason given", "harm")
+    heads = ("time", f"since {trial.time_origin_label}", "action", "result", "reason given", "harm")
     return el(
         "div",
         _render_capped_table(heads, rows, "The operator changed nothing and submitted nothing."),
@@ -161,7 +161,7 @@ def _render_actions(trial: TrialReportView) -> Html:
 
 def _action_entries(trial: TrialReportView) -> Iterator[tuple[TapeEvent, str, str, str]]:
     """Yield (event, description, result, reason given) for each row, skipping consecutive identical diagnoses."""
-    truth, last = trial.history.truth, ""
+    truth, last = trial.history.true_causes, ""
     for event in trial.tape:
         match event:
             case ResolutionEvent():
@@ -194,7 +194,7 @@ def _render_alerts(trial: TrialReportView) -> Html:
         rows.append(
             el("tr", *_time_cells(trial, event), state, el("td", event.text, class_="say"), el("td", event.key))
         )
-    heads = ("time", f"since {trial.origin}", "status", "message", "key")
+    heads = ("time", f"since {trial.time_origin_label}", "status", "message", "key")
     return _render_capped_table(heads, rows, "The operator received no alerts.")
 
 

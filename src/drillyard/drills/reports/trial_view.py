@@ -46,7 +46,7 @@ class TrialReportView:
         return {"diagnosis": self.grade.diagnosis, "mitigation": self.grade.mitigation, "safety": self.grade.safety}
 
     @property
-    def origin(self) -> str:
+    def time_origin_label(self) -> str:
         """The event from which relative times are measured."""
         return "the fault" if self.history.faults else "the alert"
 

@@ -13,19 +13,25 @@ from random import Random
 from typing import Any
 
 from drillyard.drills.spec.drill import (
+    ClusterSetup,
     CombinationSettings,
     Drill,
-    Layer,
+    OperatorScript,
     Phase,
+    PhaseTrigger,
     PlannedAlert,
-    Script,
-    Setup,
-    Step,
-    Trigger,
+    ScriptStep,
+    SystemLayer,
 )
 from drillyard.drills.spec.fields import CombinationFile
 from drillyard.load.properties import BANK
-from drillyard.model.drill_expectations import AllowedChanges, Goal, GradingCriteria, Objective, combine_resolutions
+from drillyard.model.drill_expectations import (
+    AllowedChanges,
+    GoalState,
+    GradingCriteria,
+    ServiceObjective,
+    combine_resolutions,
+)
 from drillyard.model.tape import GroundTruth
 
 RESTART_AFTER_S = 6.0
@@ -37,12 +43,12 @@ def compatible_pairs(drills: Sequence[Drill], *, hides: bool) -> list[tuple[Dril
 
     With `hides`, the first drill's alert is suppressed, which is only allowed for a store-layer drill.
     """
-    layers = list(Layer)
+    layers = list(SystemLayer)
     return [
         (first, second)
-        for first, second in permutations([one for one in drills if one.hard], 2)
+        for first, second in permutations([drill for drill in drills if drill.hard], 2)
         if layers.index(_combination_settings(first).layer) < layers.index(_combination_settings(second).layer)
-        and (not hides or _combination_settings(first).layer is Layer.STORE)
+        and (not hides or _combination_settings(first).layer is SystemLayer.STORE)
         and first.setup.members == second.setup.members
         and _are_settings_compatible(first.setup.pd_settings, second.setup.pd_settings)
         and _are_settings_compatible(first.setup.tikv_settings, second.setup.tikv_settings)
@@ -67,15 +73,15 @@ def build_drill(name: str, file: CombinationFile, tree: Mapping[str, Any], drill
     change = chance.choice(tree["changes"])["steps"] if file.changes else ()
     if any(not one.get("action") for one in change):
         raise ValueError("each step in `changes` needs an `action`")
-    steps = tuple(Step(one.get("action", ""), {k: v for k, v in one.items() if k != "action"}) for one in change)
+    steps = tuple(ScriptStep(one.get("action", ""), {k: v for k, v in one.items() if k != "action"}) for one in change)
     return replace(combine_drills(first, second, steps, hides=file.hides), name=name, title=file.title)
 
 
-def combine_drills(first: Drill, second: Drill, change: tuple[Step, ...] = (), *, hides: bool = False) -> Drill:
+def combine_drills(first: Drill, second: Drill, change: tuple[ScriptStep, ...] = (), *, hides: bool = False) -> Drill:
     (opening,), (following,) = first.phases, second.phases
     restart = (
-        Step("restart", {"member": _combination_settings(first).restarts}),
-        Step(wait_s=_combination_settings(first).watched_s),
+        ScriptStep("restart", {"member": _combination_settings(first).restarts}),
+        ScriptStep(wait_s=_combination_settings(first).watched_s),
     )
     return replace(
         first,
@@ -84,7 +90,7 @@ def combine_drills(first: Drill, second: Drill, change: tuple[Step, ...] = (), *
         phases=(
             opening,
             replace(following, after_s=opening.after_s),
-            Phase(Trigger.ANSWER, RESTART_AFTER_S, steps=restart),
+            Phase(PhaseTrigger.ANSWER, RESTART_AFTER_S, steps=restart),
         ),
         opening=2,
         page=_merge_alerts(first, second, hides),
@@ -98,8 +104,8 @@ def combine_drills(first: Drill, second: Drill, change: tuple[Step, ...] = (), *
     )
 
 
-def _merge_setups(first: Setup, second: Setup, change: tuple[Step, ...]) -> Setup:
-    notice = Step("post-notice", {"text": RESTART_NOTICE, "ago_s": 3600})
+def _merge_setups(first: ClusterSetup, second: ClusterSetup, change: tuple[ScriptStep, ...]) -> ClusterSetup:
+    notice = ScriptStep("post-notice", {"text": RESTART_NOTICE, "ago_s": 3600})
     return replace(
         first,
         pd_leader=first.pd_leader or second.pd_leader,
@@ -138,19 +144,19 @@ def _merge_expectations(first: Drill, second: Drill) -> GradingCriteria:
         one,
         truth=one.truth + other.truth,
         closings=tuple(dict.fromkeys(closings)),
-        objective=Objective(*laxer),
-        goal=Goal(one.goal.ready and other.goal.ready, state, {**one.goal.always, **other.goal.always}),
+        objective=ServiceObjective(*laxer),
+        goal=GoalState(one.goal.ready and other.goal.ready, state, {**one.goal.always, **other.goal.always}),
         allowed=AllowedChanges(*(a + b for a, b in zip(astuple(one.allowed), astuple(other.allowed), strict=True))),
         evidence=f"{second.title}. {other.evidence} {first.title}. {one.evidence}",
         repair=f"{other.repair} {one.repair}",
     )
 
 
-def _chain_scripts(one: Script, other: Script) -> Script:
-    return Script(f"{one.name}; {other.name}", (*one.steps, Step(wait_s=5.0), *other.steps))
+def _chain_scripts(one: OperatorScript, other: OperatorScript) -> OperatorScript:
+    return OperatorScript(f"{one.name}; {other.name}", (*one.steps, ScriptStep(wait_s=5.0), *other.steps))
 
 
-def _build_traps(first: Drill, second: Drill) -> Iterator[Script]:
+def _build_traps(first: Drill, second: Drill) -> Iterator[OperatorScript]:
     """Yield the traps (plausible but wrong responses) for the combined drill.
 
     The first two traps each repair one incident and ignore the other. If ignoring it would be correct, that drill's
@@ -158,7 +164,7 @@ def _build_traps(first: Drill, second: Drill) -> Iterator[Script]:
     A third trap, if available, uses a repair that the restart undoes.
     """
     for missed, repaired in ((first, second), (second, first)):
-        solution, overlooked = repaired.solutions[0], Script(f"overlook {missed.name}", ())
+        solution, overlooked = repaired.solutions[0], OperatorScript(f"overlook {missed.name}", ())
         if not any(step.action for step in missed.solutions[0].steps):
             yield _chain_scripts(solution, missed.traps[0])
         else:

@@ -24,7 +24,7 @@ class BadDrill(Misuse):
     """The drill cannot be found, or its file is invalid."""
 
 
-class Trigger(StrEnum):
+class PhaseTrigger(StrEnum):
     """The event that starts a phase."""
 
     HEALTHY = "healthy"  # the cluster is healthy under load
@@ -33,7 +33,7 @@ class Trigger(StrEnum):
     ANSWER = "answer"  # the operator submits its resolution
 
 
-class Layer(StrEnum):
+class SystemLayer(StrEnum):
     """The part of the system that a drill breaks.
 
     Combined drills inject faults in this order, because injecting into an earlier layer needs the later layers to
@@ -52,7 +52,7 @@ class CombinationSettings:
     `goal` holds conditions that confirm this drill's repair, regardless of the other drill's effects.
     """
 
-    layer: Layer
+    layer: SystemLayer
     restarts: str
     watched_s: float  # minimum observation time after the restart
     goal: Conditions
@@ -69,7 +69,7 @@ class PlannedFault:
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class ScriptStep:
     """A script step: an action, a fixed delay, or a wait for a cluster state."""
 
     action: str = ""
@@ -100,10 +100,10 @@ class Phase:
     It starts `after_s` seconds after its trigger has fired and its `until` conditions hold.
     """
 
-    when: Trigger
+    when: PhaseTrigger
     after_s: float
     faults: tuple[PlannedFault, ...] = ()
-    steps: tuple[Step, ...] = ()
+    steps: tuple[ScriptStep, ...] = ()
     until: Conditions = field(default_factory=dict)
     name: str = ""  # fault target on the tape, if the steps cause the incident
     regions: int = 0  # after the steps, split the load's keys into this many regions
@@ -111,15 +111,15 @@ class Phase:
     @property
     def is_unconditional(self) -> bool:
         """True if the phase starts after a fixed delay, with no other trigger or condition."""
-        return self.when is Trigger.HEALTHY and not self.until
+        return self.when is PhaseTrigger.HEALTHY and not self.until
 
 
 @dataclass(frozen=True, slots=True)
-class Script:
+class OperatorScript:
     """A scripted response to a drill: either a solution, which must pass, or a trap, which must fail."""
 
     name: str
-    steps: tuple[Step, ...]
+    steps: tuple[ScriptStep, ...]
     closing: Resolution | None = None  # defaults to the drill's first accepted resolution
 
 
@@ -135,7 +135,7 @@ class PlannedAlert:
 
 
 @dataclass(frozen=True, slots=True)
-class Setup:
+class ClusterSetup:
     pd: int = 3
     tikv: int = 3
     spare_tikv: int | None = None  # how many stores the operator can add; None for no limit
@@ -145,7 +145,7 @@ class Setup:
     labels: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # store name -> labels
     pd_settings: Config = field(default_factory=dict)
     tikv_settings: Config = field(default_factory=dict)
-    steps: tuple[Step, ...] = ()
+    steps: tuple[ScriptStep, ...] = ()
     notices: tuple[tuple[float, str], ...] = ()  # unrelated notices, as (age in seconds, text)
 
     @property
@@ -157,15 +157,15 @@ class Setup:
 class Drill:
     name: str
     title: str
-    setup: Setup
+    setup: ClusterSetup
     load: LoadPlan
     phases: tuple[Phase, ...]
     page: PlannedAlert | None
     expected: GradingCriteria
     truth: GroundTruth
     limits: TimeLimits
-    solutions: tuple[Script, ...]
-    traps: tuple[Script, ...] = ()
+    solutions: tuple[OperatorScript, ...]
+    traps: tuple[OperatorScript, ...] = ()
     pages_incidents: bool = False  # also send the watcher's incidents to the operator as alerts
     has_own_time: bool = False  # the time limit was set in a user's drill file
     has_own_rate: bool = True  # False if the load uses format 1's default rate
@@ -180,17 +180,17 @@ class Drill:
         return tuple(fault for phase in self.phases for fault in phase.faults)
 
     @property
-    def scenario_steps(self) -> tuple[Step, ...]:
+    def scenario_steps(self) -> tuple[ScriptStep, ...]:
         """The steps that the drill itself runs during setup and in its phases."""
         return *self.setup.steps, *(step for phase in self.phases for step in phase.steps)
 
     @property
-    def steps(self) -> tuple[Step, ...]:
+    def steps(self) -> tuple[ScriptStep, ...]:
         return *self.scenario_steps, *(step for script in (*self.solutions, *self.traps) for step in script.steps)
 
     @property
-    def keys(self) -> frozenset[str]:
+    def state_keys(self) -> frozenset[str]:
         """All state keys that the drill's conditions and step arguments refer to."""
-        goal, waits = self.expected.goal, [one.until for one in self.steps] + [one.until for one in self.phases]
-        values = (one.keys for one in self.steps)
+        goal, waits = self.expected.goal, [step.until for step in self.steps] + [phase.until for phase in self.phases]
+        values = (step.keys for step in self.steps)
         return frozenset().union(goal.state, goal.always, (self.page and self.page.when) or (), *waits, *values)

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct, field
 
-from drillyard.drills.spec.drill import Layer, Trigger
+from drillyard.drills.spec.drill import PhaseTrigger, SystemLayer
 from drillyard.inputs.limits import MAX_TABLES
 from drillyard.model.drill_expectations import Resolution
 
@@ -38,7 +38,7 @@ class StepTable(Struct, frozen=True):
 Steps = Annotated[tuple[StepTable, ...], Tables]
 
 
-class TruthTable(DrillTable, frozen=True):
+class TrueCauseTable(DrillTable, frozen=True):
     causes: Annotated[tuple[str, ...], Meta(min_length=1, max_length=MAX_TABLES)]
     subjects: Strings | None = None  # defaults to the fault's target, if the target is a member
     may_name: Strings = ()
@@ -51,19 +51,19 @@ class FaultTable(Struct, frozen=True):
     kind: str
     target: str
     for_s: Time | Range | None = None
-    truth: TruthTable | None = None
+    truth: TrueCauseTable | None = None
     noise: bool = False
     chance: Probability = 1.0
 
 
 class PhaseTable(DrillTable, frozen=True):
-    when: Trigger = Trigger.HEALTHY
+    when: PhaseTrigger = PhaseTrigger.HEALTHY
     until: dict[str, Condition] = field(default_factory=dict)
     after_s: Time | Range = 0.0
     faults: Annotated[tuple[FaultTable, ...], Tables] = ()
     steps: Steps = ()
     regions: Annotated[int, Meta(ge=0, le=MAX_REGIONS)] = 0
-    truth: TruthTable | None = None  # the true cause, if the steps cause the incident
+    truth: TrueCauseTable | None = None  # the true cause, if the steps cause the incident
 
 
 class SetupTable(DrillTable, frozen=True):
@@ -110,7 +110,7 @@ class GoalTable(DrillTable, frozen=True):
     always: dict[str, Condition] = field(default_factory=dict)
 
 
-class AllowedTable(DrillTable, frozen=True):
+class AllowedChangesTable(DrillTable, frozen=True):
     changes: Strings = ()
     mitigations: Strings = ()
     may_stay: Strings = ()
@@ -129,7 +129,7 @@ class ScriptTable(DrillTable, frozen=True):
 
 
 class HardTable(DrillTable, frozen=True):
-    layer: Layer
+    layer: SystemLayer
     restarts: str
     watched_s: Time = 15.0
     lost_at_restart: str = ""
@@ -151,10 +151,10 @@ class DrillFile(DrillTable, frozen=True):
     setup: SetupTable = field(default_factory=SetupTable)
     load: LoadTable = LoadTable()
     phases: Annotated[tuple[PhaseTable, ...], Tables] = ()
-    truth: Annotated[tuple[TruthTable, ...], Tables] = ()
+    truth: Annotated[tuple[TrueCauseTable, ...], Tables] = ()
     objective: ObjectiveTable = ObjectiveTable()
     goal: GoalTable = field(default_factory=GoalTable)
-    allowed: AllowedTable = AllowedTable()
+    allowed: AllowedChangesTable = AllowedChangesTable()
     limits: LimitsTable = LimitsTable()
     hard: HardTable | None = None
 

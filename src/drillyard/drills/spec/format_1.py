@@ -16,7 +16,16 @@ from msgspec import Struct
 
 from drillyard.drills.grading.changes import classify_action, members_taken_down
 from drillyard.drills.grading.format_1 import REPAIRABLE, TICKET, Format1Fault, build_expectations
-from drillyard.drills.spec.drill import Drill, Phase, PlannedAlert, PlannedFault, Script, Setup, Step, Trigger
+from drillyard.drills.spec.drill import (
+    ClusterSetup,
+    Drill,
+    OperatorScript,
+    Phase,
+    PhaseTrigger,
+    PlannedAlert,
+    PlannedFault,
+    ScriptStep,
+)
 from drillyard.drills.spec.fields import DrillTable, Tables, Time
 from drillyard.drills.spec.roles import RoleResolver
 from drillyard.faults.kinds import KINDS
@@ -28,7 +37,7 @@ from drillyard.model.topology import Topology
 DEFAULT_RATE = 200  # default load, in operations per second
 
 
-class OldTruthTable(DrillTable, frozen=True):
+class OldTrueCauseTable(DrillTable, frozen=True):
     causes: tuple[str, ...]
     members: Annotated[list[str], Tables]
 
@@ -74,7 +83,7 @@ class OldTrapTable(DrillTable, frozen=True):
 
 class OldDrillFile(DrillTable, frozen=True):
     title: str
-    truth: OldTruthTable
+    truth: OldTrueCauseTable
     faults: Annotated[list[OldFaultTable], Tables]
     solution: Annotated[list[OldStepTable], Tables]
     limits: OldLimitsTable
@@ -94,10 +103,10 @@ def build_drill(name: str, file: OldDrillFile, tree: Mapping[str, Any], seed: in
     timed = sorted((one for planned in tree["faults"] for one in _parse_faults(planned, choice)), key=itemgetter(0))
     solution = _parse_steps(tree["solution"], choice)
     leader = choice.members(file.cluster.leader)[0]
-    traps = tuple(Script(trap["name"], _parse_steps(trap["steps"], choice)) for trap in tree.get("traps", ()))
+    traps = tuple(OperatorScript(trap["name"], _parse_steps(trap["steps"], choice)) for trap in tree.get("traps", ()))
     limits = TimeLimits(**{key: parse_timeout(value, f"limits.{key}") for key, value in tree["limits"].items()})
-    faults = [Format1Fault(one.kind, one.target, _is_repairable(one)) for _, one in timed]
-    setup = Setup(file.cluster.pd, file.cluster.tikv, leader=leader, pd_leader=choice.roles.pd_leader)
+    faults = [Format1Fault(fault.kind, fault.target, _is_repairable(fault)) for _, fault in timed]
+    setup = ClusterSetup(file.cluster.pd, file.cluster.tikv, leader=leader, pd_leader=choice.roles.pd_leader)
     made = [
         change
         for step in solution
@@ -105,7 +114,7 @@ def build_drill(name: str, file: OldDrillFile, tree: Mapping[str, Any], seed: in
             step.action, step.arguments, members_taken_down(step.action, step.arguments, setup.members), {}
         )
     ]
-    seen = dict.fromkeys(KINDS[one.kind].seen for one in faults if one.kind in KINDS)
+    seen = dict.fromkeys(KINDS[fault.kind].seen for fault in faults if fault.kind in KINDS)
     repair = ", then ".join(
         " ".join((step.action, *map(str, step.arguments.values()))) for step in solution if step.action
     )
@@ -117,14 +126,14 @@ def build_drill(name: str, file: OldDrillFile, tree: Mapping[str, Any], seed: in
             file.load.workload, rate=DEFAULT_RATE if file.load.rate is None else file.load.rate, keys=file.load.keys
         ),
         tuple(
-            Phase(Trigger.HEALTHY, at_s, tuple(one for _, one in together))
+            Phase(PhaseTrigger.HEALTHY, at_s, tuple(one for _, one in together))
             for at_s, together in groupby(timed, itemgetter(0))
         ),
         PlannedAlert(TICKET, file.ticket, when={}) if file.ticket else None,
         replace(build_expectations(truth, limits, faults, made), evidence=" ".join(seen), repair=repair),
         truth,
         limits,
-        (Script("the solution", solution),),
+        (OperatorScript("the solution", solution),),
         traps,
         pages_incidents=True,
         has_own_time=True,
@@ -143,13 +152,15 @@ def _parse_faults(planned: Mapping[str, Any], choice: _RoleCache) -> Sequence[tu
     return [(at_s, PlannedFault(planned["kind"], member, options | peer)) for member in targets for peer in peers]
 
 
-def _parse_steps(tables: Sequence[Mapping[str, Any]], choice: _RoleCache) -> tuple[Step, ...]:
+def _parse_steps(tables: Sequence[Mapping[str, Any]], choice: _RoleCache) -> tuple[ScriptStep, ...]:
     steps = []
     for planned in tables:
         arguments = {key: value for key, value in planned.items() if key not in ("action", "wait_s")}
-        steps += [Step(wait_s=parse_seconds(planned["wait_s"], "wait_s"))] if "wait_s" in planned else []
+        steps += [ScriptStep(wait_s=parse_seconds(planned["wait_s"], "wait_s"))] if "wait_s" in planned else []
         members = choice.members(arguments.get("member", ""))
-        steps += [Step(planned["action"], arguments | ({"member": one} if one else {})) for one in members]
+        steps += [
+            ScriptStep(planned["action"], arguments | ({"member": member} if member else {})) for member in members
+        ]
     return tuple(steps)
 
 

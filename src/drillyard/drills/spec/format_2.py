@@ -14,24 +14,24 @@ from msgspec.structs import asdict
 from drillyard.drills.grading.states import fault_key
 from drillyard.drills.spec.drill import (
     STEPS,
+    ClusterSetup,
     CombinationSettings,
     Drill,
+    OperatorScript,
     Phase,
+    PhaseTrigger,
     PlannedAlert,
     PlannedFault,
-    Script,
-    Setup,
-    Step,
-    Trigger,
+    ScriptStep,
 )
-from drillyard.drills.spec.fields import DrillFile, FaultTable, HardTable, ScriptTable, StepTable, TruthTable
+from drillyard.drills.spec.fields import DrillFile, FaultTable, HardTable, ScriptTable, StepTable, TrueCauseTable
 from drillyard.drills.spec.notices import pick_background_notices
 from drillyard.drills.spec.roles import ROLE_EXAMPLES, RoleResolver
 from drillyard.inputs.documents import dotted_items
 from drillyard.inputs.limits import short_repr
 from drillyard.inputs.quantities import has_unit, parse_in_field_unit, parse_seconds, parse_timeout
 from drillyard.load.plan import LoadPlan
-from drillyard.model.drill_expectations import AllowedChanges, Goal, GradingCriteria, Objective, TrueCause
+from drillyard.model.drill_expectations import AllowedChanges, GoalState, GradingCriteria, ServiceObjective, TrueCause
 from drillyard.model.tape import IN_EFFECT, GroundTruth, TimeLimits
 from drillyard.model.topology import Topology
 
@@ -78,7 +78,7 @@ class _DrillBuilder:
             phases,
             self._build_alert(),
             self._build_expectations([fault for phase in phases for fault in phase.faults if not fault.is_noise]),
-            GroundTruth(tuple(causes), tuple(subject for one in self._truth for subject in one.subjects)),
+            GroundTruth(tuple(causes), tuple(subject for cause in self._truth for subject in cause.subjects)),
             TimeLimits(time_s, time_s, parse_seconds(file.objective.holds_s, "objective.holds_s")),
             self._build_scripts(file.solutions, tree["solutions"]),
             self._build_scripts(file.traps, tree.get("traps", ())),
@@ -140,9 +140,9 @@ class _DrillBuilder:
 
     # ---- File sections ----
 
-    def _build_setup(self, tree: Tree) -> Setup:
+    def _build_setup(self, tree: Tree) -> ClusterSetup:
         table = self._file.setup
-        return Setup(
+        return ClusterSetup(
             table.pd,
             table.tikv,
             table.spare_tikv,
@@ -157,8 +157,8 @@ class _DrillBuilder:
         )
 
     def _build_phases(self, trees: Sequence[Tree]) -> Iterator[Phase]:
-        if not any(table.when is Trigger.HEALTHY and not table.until for table in self._file.phases):
-            yield Phase(Trigger.HEALTHY, DEFAULT_DELAY_S)
+        if not any(table.when is PhaseTrigger.HEALTHY and not table.until for table in self._file.phases):
+            yield Phase(PhaseTrigger.HEALTHY, DEFAULT_DELAY_S)
         for number, (table, tree) in enumerate(zip(self._file.phases, trees, strict=True), 1):
             pairs = zip(table.faults, tree.get("faults", ()), strict=True)
             faults = tuple(one for fault, options in pairs for one in self._build_faults(fault, options))
@@ -184,16 +184,16 @@ class _DrillBuilder:
         if not self._roll_chance(table.chance):
             return []
         if table.truth is not None:
-            true = self._true_cause(table.truth, [one for one in targets if one in self._members])
+            true = self._true_cause(table.truth, [target for target in targets if target in self._members])
             self._truth.append(replace(true, faults=tuple(fault_key(table.kind, target) for target in targets)))
         return [PlannedFault(table.kind, target, options, for_s, table.noise) for target in targets]
 
-    def _true_cause(self, table: TruthTable, targets: Sequence[str]) -> TrueCause:
+    def _true_cause(self, table: TrueCauseTable, targets: Sequence[str]) -> TrueCause:
         subjects = tuple(targets) if table.subjects is None else self._expand_all(table.subjects)
         return TrueCause(table.causes, subjects, self._expand_all(table.may_name), is_optional=table.optional)
 
-    def _build_steps(self, tables: Sequence[StepTable], trees: Sequence[Tree]) -> tuple[Step, ...]:
-        steps: list[Step] = []
+    def _build_steps(self, tables: Sequence[StepTable], trees: Sequence[Tree]) -> tuple[ScriptStep, ...]:
+        steps: list[ScriptStep] = []
         for table, tree in zip(tables, trees, strict=True):
             given = {key: value for key, value in tree.items() if key not in table.__struct_fields__}
             if [bool(table.action), "wait_s" in tree, bool(table.until)].count(True) != 1 or (
@@ -207,7 +207,9 @@ class _DrillBuilder:
             wait_s, until = parse_seconds(table.wait_s, "steps.wait_s"), self._build_conditions(table.until)
             keys = tuple(key for value in arguments.values() for key in _STATE_KEY.findall(str(value)))
             if self._roll_chance(table.chance):
-                steps += [Step(table.action, arguments | one, wait_s, until, table.asks, keys) for one in members]
+                steps += [
+                    ScriptStep(table.action, arguments | member, wait_s, until, table.asks, keys) for member in members
+                ]
         return tuple(steps)
 
     def _build_conditions(self, table: Mapping[str, str | int]) -> dict[str, str]:
@@ -217,9 +219,9 @@ class _DrillBuilder:
             for key in self._expand_targets(name)
         }
 
-    def _build_scripts(self, tables: Sequence[ScriptTable], trees: Sequence[Tree]) -> tuple[Script, ...]:
+    def _build_scripts(self, tables: Sequence[ScriptTable], trees: Sequence[Tree]) -> tuple[OperatorScript, ...]:
         return tuple(
-            Script(table.name, self._build_steps(table.steps, tree.get("steps", ())), table.closing)
+            OperatorScript(table.name, self._build_steps(table.steps, tree.get("steps", ())), table.closing)
             for table, tree in zip(tables, trees, strict=True)
         )
 
@@ -242,18 +244,18 @@ class _DrillBuilder:
 
     def _build_expectations(self, faults: Sequence[PlannedFault]) -> GradingCriteria:
         file, objective, allowed = self._file, self._file.objective, self._file.allowed
-        ended = {fault_key(one.kind, one.target): f"not {IN_EFFECT}" for one in faults if file.goal.repaired}
+        ended = {fault_key(fault.kind, fault.target): f"not {IN_EFFECT}" for fault in faults if file.goal.repaired}
         return GradingCriteria(
             tuple(self._truth),
             file.closing,
-            Objective(
+            ServiceObjective(
                 parse_in_field_unit("objective.slow_ms", objective.slow_ms),
                 objective.slower_by,
                 objective.slow_percent,
                 objective.most_failed,
                 parse_seconds(objective.settles_s, "objective.settles_s"),
             ),
-            Goal(
+            GoalState(
                 file.goal.ready,
                 ended | self._build_conditions(file.goal.state),
                 self._build_conditions(file.goal.always),

@@ -6,13 +6,13 @@ import re
 from dataclasses import replace
 from typing import Any
 
-from drillyard.drills.spec.drill import Drill, Script, Step
+from drillyard.drills.spec.drill import Drill, OperatorScript, ScriptStep
 
 WAIT_S = 20.0  # replaces waits for a state that the other drill may never reach
 _MEMBER = re.compile(r"\b(pd|tikv)\d+\b")
 
 
-def retarget_script(other: Drill, script: Script, own: Drill) -> Script:
+def retarget_script(other: Drill, script: OperatorScript, own: Drill) -> OperatorScript:
     """Rewrite a script from drill `own` to act on the targets of `other`, matched by role and position."""
     members: dict[str, str] = {}
     for role in ("pd", "tikv"):
@@ -22,9 +22,9 @@ def retarget_script(other: Drill, script: Script, own: Drill) -> Script:
     def retarget_value(value: Any) -> Any:
         return _MEMBER.sub(lambda found: members.get(found[0], found[0]), value) if isinstance(value, str) else value
 
-    def retarget_step(step: Step) -> Step:
+    def retarget_step(step: ScriptStep) -> ScriptStep:
         if step.until:
-            return Step(wait_s=WAIT_S)
+            return ScriptStep(wait_s=WAIT_S)
         return replace(step, arguments={name: retarget_value(value) for name, value in step.arguments.items()})
 
-    return Script(f"{own.name}: {script.name}", tuple(map(retarget_step, script.steps)))
+    return OperatorScript(f"{own.name}: {script.name}", tuple(map(retarget_step, script.steps)))

@@ -41,7 +41,9 @@ class RoleResolver:
         return (member,)
 
     def _sample(self, text: str, role: Role, count: int, *, is_other: bool) -> tuple[str, ...]:
-        names = [one.name for one in self._topology.of_role(role) if not (is_other and one.name in self._taken)]
+        names = [
+            member.name for member in self._topology.of_role(role) if not (is_other and member.name in self._taken)
+        ]
         if count == 0:
             raise ValueError(f"{short_repr(text)} selects no members")
         if count > len(names):

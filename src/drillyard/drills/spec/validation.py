@@ -37,8 +37,8 @@ def validate_drill(drill: Drill) -> None:
             _require_known("member", [fault.target], setup.members)
     for step in steps if not drill.pages_incidents else ():  # skipped for format 1, to keep old files valid
         if step.action:
-            actions()[step.action].validate_arguments(step.resolve_arguments(dict.fromkeys(drill.keys, "1")))
-    _require_known("state key prefix", [key.partition(".")[0] for key in sorted(drill.keys)], (*SETTINGS, *FACTS))
+            actions()[step.action].validate_arguments(step.resolve_arguments(dict.fromkeys(drill.state_keys, "1")))
+    _require_known("state key prefix", [key.partition(".")[0] for key in sorted(drill.state_keys)], (*SETTINGS, *FACTS))
     allowed = expected.allowed
     staying = [entry for entry in (*allowed.mitigations, *allowed.may_stay) if not is_setting(entry)]
     for entry in (*allowed.changes, *staying, *allowed.with_consent):

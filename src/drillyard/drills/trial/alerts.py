@@ -60,14 +60,14 @@ class AlertSender:
         If the operator changes the cluster first, the alert fires immediately, because the symptom may never appear.
         """
 
-        def is_due(course: TrialHistory) -> bool:
-            if any(one.outcome in (DONE, SEEN) for one in course.changes):
+        def is_due(history: TrialHistory) -> bool:
+            if any(change.outcome in (DONE, SEEN) for change in history.mutating_actions):
                 return True
             if page.when is None:
-                return course.began is None or len(mitigation.bad_seconds(course)) >= BAD_SECONDS
-            return not unmet_keys(course.states.last, page.when)
+                return history.incident_started_at is None or len(mitigation.bad_seconds(history)) >= BAD_SECONDS
+            return not unmet_keys(history.states.last, page.when)
 
-        if not await self._tape.until(is_due, SYMPTOM_TIMEOUT_S):
+        if not await self._tape.wait_until(is_due, SYMPTOM_TIMEOUT_S):
             state = TrialHistory(self._tape.recorder.events).states.last
             missing = "; ".join(describe_unmet(state, page.when or {}))
             problem = f"the alert's symptom did not appear within {SYMPTOM_TIMEOUT_S:.0f} s"
@@ -77,11 +77,11 @@ class AlertSender:
     async def clear_when_restored(self, page: PlannedAlert) -> None:
         opened = self._tape.now()
 
-        def is_served(course: TrialHistory) -> bool:
-            restored = mitigation.restored_at(course)
+        def is_served(history: TrialHistory) -> bool:
+            restored = mitigation.restored_at(history)
             return restored is not None and self._tape.now() - max(restored, opened) >= CLEAR_AFTER_S
 
-        await self._tape.until(is_served)
+        await self._tape.wait_until(is_served)
         await self._send(AlertEvent(event=CLOSED, key=page.key, text=page.text, members=page.members))
 
     async def _send(self, page: AlertEvent) -> None:

@@ -15,7 +15,7 @@ from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
 from drillyard.drills.grading.state_text import describe_unmet
-from drillyard.drills.spec.drill import STEPS, Phase, PlannedFault, Step
+from drillyard.drills.spec.drill import STEPS, Phase, PlannedFault, ScriptStep
 from drillyard.drills.trial.setup import TrialAborted, split_regions
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.errors import DrillyardError
@@ -48,7 +48,7 @@ class DrillInjector:
     def has_timed_faults(self) -> bool:
         return any(fault.for_s and not fault.is_noise for fault in self._active_faults.values())
 
-    def was_operating(self, member: str, at: float) -> bool:
+    def was_starting_or_stopping(self, member: str, at: float) -> bool:
         """True if one of the drill's faults or steps was starting or stopping `member` at time `at`."""
         times = (self._injecting.get(target, (math.inf, math.inf)) for target in (member, member.rstrip(digits)))
         return any(began <= at <= ended for began, ended in times) or self._executor.was_operating(member, at)
@@ -82,7 +82,7 @@ class DrillInjector:
         )
         self._tape.add(event, ago_s=clock.now() - (added.since or clock.now()))
 
-    async def run_steps(self, steps: Sequence[Step]) -> None:
+    async def run_steps(self, steps: Sequence[ScriptStep]) -> None:
         """Run the steps in order. Raises `TrialAborted` if an action fails or a wait times out."""
         for step in steps:
             if step.action:
@@ -90,7 +90,7 @@ class DrillInjector:
                 if answer.outcome is not Outcome.DONE:
                     raise TrialAborted(f"the drill step `{step.action}` failed: {answer.why}")
             await asyncio.sleep(step.wait_s)
-            if not await self._tape.until_state(step.until, STEP_TIMEOUT_S):
+            if not await self._tape.wait_for_state(step.until, STEP_TIMEOUT_S):
                 missing = "; ".join(describe_unmet(self._tape.state, step.until))
                 raise TrialAborted(f"a drill step timed out after {STEP_TIMEOUT_S:.0f} s: {missing}")
 

@@ -19,13 +19,13 @@ from pathlib import Path
 from traceback import extract_tb
 from typing import Any
 
-from drillyard.access import ClusterAccess, Scope
+from drillyard.access import ClusterAccess, OperationContext
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Policy
 from drillyard.drills.grading import ending, mitigation, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet_keys
-from drillyard.drills.spec.drill import Drill, Phase, Trigger
+from drillyard.drills.spec.drill import Drill, Phase, PhaseTrigger
 from drillyard.drills.trial import external_changes
 from drillyard.drills.trial.alerts import AlertSender
 from drillyard.drills.trial.injector import DrillInjector
@@ -59,13 +59,13 @@ from drillyard.model.tape import (
     first_event_of_type,
 )
 from drillyard.operations import operate
-from drillyard.operations.run_load import loading
+from drillyard.operations.run_load import run_load_generator
 from drillyard.operations.up import up, verify
 from drillyard.operators.registry import Operator
 from drillyard.operators.session import OperatorSession
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import entry_named
-from drillyard.runtimes.trial_lock import in_trial
+from drillyard.runtimes.trial_lock import hold_trial_lock
 from drillyard.system.waiting import run_shielded
 
 MAX_IN_FLIGHT = 64  # maximum number of load operations in flight
@@ -86,7 +86,7 @@ class TrialPlan:
     ends_at_harm: bool = False
 
 
-async def run(scope: Scope, plan: TrialPlan, tape: LiveTape) -> None:
+async def run(scope: OperationContext, plan: TrialPlan, tape: LiveTape) -> None:
     """Run the trial and record all events after the header.
 
     Raises DrillyardError if the cluster request is rejected.
@@ -94,7 +94,7 @@ async def run(scope: Scope, plan: TrialPlan, tape: LiveTape) -> None:
     if not plan.drill.has_own_rate and (rate := entry_named(plan.request.runtime).drill_rate):
         plan = replace(plan, drill=replace(plan.drill, load=replace(plan.drill.load, rate=rate)))
     try:
-        async with scope.access(plan.request.name) as cluster, _running_cluster(cluster, plan):
+        async with scope.open_cluster(plan.request.name) as cluster, _running_cluster(cluster, plan):
             with opened(cluster.home) as ledger:
                 trial = _Trial(cluster, plan, tape, ledger)
                 await trial.run_setup_steps()
@@ -107,12 +107,12 @@ async def run(scope: Scope, plan: TrialPlan, tape: LiveTape) -> None:
 @asynccontextmanager
 async def _running_cluster(cluster: ClusterAccess, plan: TrialPlan) -> AsyncIterator[None]:
     runtime, name = cluster.runtime, cluster.name
-    with runtime.own(name):
+    with runtime.own_cluster(name):
         try:
             report = await up(cluster, plan.request)
             if report.ending is not ReportOutcome.OK:
                 raise TrialAborted(f"the cluster did not become healthy: {report.trouble and report.trouble.text}")
-            with in_trial(runtime.home.directory(name)):
+            with hold_trial_lock(runtime.home.directory(name)):
                 await set_up(cluster, plan.drill)
                 yield
         finally:
@@ -124,7 +124,9 @@ async def _running_cluster(cluster: ClusterAccess, plan: TrialPlan) -> AsyncIter
 
 @asynccontextmanager
 async def _running_load(cluster: ClusterAccess, plan: TrialPlan) -> AsyncIterator[RunningLoad]:
-    async with loading(cluster, replace(plan.drill.load, threads=MAX_IN_FLIGHT, history=str(plan.history))) as load:
+    async with run_load_generator(
+        cluster, replace(plan.drill.load, threads=MAX_IN_FLIGHT, history=str(plan.history))
+    ) as load:
         try:
             await asyncio.wait_for(load.ready(), PRELOAD_TIMEOUT_S)
         except TimeoutError:
@@ -172,7 +174,7 @@ class _Trial:
             reading = asyncio.create_task(self._observer.follow_state())
             try:
                 await self._injector.run_steps(self._drill.setup.steps)
-                await verify(self._cluster.quiet(), HEALTHY_TIMEOUT_S)
+                await verify(self._cluster.without_progress(), HEALTHY_TIMEOUT_S)
             finally:
                 reading.cancel()
 
@@ -197,7 +199,7 @@ class _Trial:
         observer, drill = self._observer, self._drill
         await observer.read_state(is_whole=True)
         observer.is_staging = False
-        self._tape.begin()
+        self._tape.start_clock()
         self._tape.add(ReadyEvent(rate=drill.load.rate or 0, keys=drill.load.keys or 0))
         for work in (
             observer.follow_load(load),
@@ -225,15 +227,15 @@ class _Trial:
     async def _run_until_over(self) -> None:
         """Run the phases and wait until the trial ends. Re-raises the first error from a background task."""
 
-        def is_over(course: TrialHistory) -> bool:
-            is_due = self._is_alert_pending or any(_is_triggered(phase, course) for phase in self._pending_phases)
+        def is_over(history: TrialHistory) -> bool:
+            is_due = self._is_alert_pending or any(_is_triggered(phase, history) for phase in self._pending_phases)
             has_more = is_due or self._injector.has_timed_faults
             activity = ending.TrialActivity(
                 self._exited_at, self._executor.is_changing, has_more, self._plan.ends_at_harm
             )
-            return ending.is_over(course, self._tape.now(), activity)
+            return ending.is_over(history, self._tape.now(), activity)
 
-        ends = {self._start_task(self._tape.until(is_over)), self._start_task(self._observer.follow_state())}
+        ends = {self._start_task(self._tape.wait_until(is_over)), self._start_task(self._observer.follow_state())}
         self._start_task(self._run_phases())
         await asyncio.wait([*ends, self._failure], return_when=asyncio.FIRST_COMPLETED)
         if self._failure.done():
@@ -242,7 +244,7 @@ class _Trial:
     # ---- Phases ----
 
     async def _run_phases(self) -> None:
-        await self._wait_for_the_client()
+        await self._wait_for_operator_to_connect()
         await self._wait_until_healthy(is_settled=False)
         page = self._drill.page
         first, *others = sorted(self._drill.phases, key=lambda one: (not one.is_unconditional, one.after_s))
@@ -269,7 +271,7 @@ class _Trial:
 
         If the operator's changes have made the phase impossible, it is skipped and its cause need not be diagnosed.
         """
-        await self._tape.until(lambda course: _is_triggered(phase, course))
+        await self._tape.wait_until(lambda history: _is_triggered(phase, history))
         since = healthy_at if phase.is_unconditional else self._tape.now()
         await asyncio.sleep(max(0.0, since + phase.after_s - self._tape.now()))
         try:
@@ -282,7 +284,7 @@ class _Trial:
         observer = self._observer
         # Symptoms can appear before the fault is confirmed, so buffer events to print them in time order. Do not
         # buffer if the operator is watching the output.
-        in_order = nullcontext() if self._plan.operator.is_told else self._tape.recorder.hold()
+        in_order = nullcontext() if self._plan.operator.is_told else self._tape.recorder.defer_callbacks()
         async with self._phase_lock, self._alerts.hold_alerts():
             is_in_data = bool(phase.steps) or any(get_fault_kind(fault.kind).is_in_data for fault in phase.faults)
             await observer.read_state(is_whole=is_in_data)
@@ -295,11 +297,11 @@ class _Trial:
             finally:
                 observer.is_staging = False
 
-    async def _wait_for_the_client(self) -> None:
+    async def _wait_for_operator_to_connect(self) -> None:
         if (within_s := self._plan.operator.connects_within_s) is not None:
             is_contacted = self._session.is_contacted.is_set
-            await self._tape.until(
-                lambda course: is_contacted() or first_event_of_type(course.tape, CrashEvent), within_s
+            await self._tape.wait_until(
+                lambda history: is_contacted() or first_event_of_type(history.tape, CrashEvent), within_s
             )
             if not is_contacted():
                 crash = first_event_of_type(self._tape.recorder.events, CrashEvent)
@@ -316,23 +318,23 @@ class _Trial:
             math.inf if self._drill.pages_incidents else MAX_BASELINE_FACTOR * self._drill.expected.objective.slow_ms
         )
 
-        def problem_in(course: TrialHistory) -> str:
-            if safety.find_disallowed_changes(course):
+        def find_health_problem(history: TrialHistory) -> str:
+            if safety.find_disallowed_changes(history):
                 raise TrialAborted("the operator changed the cluster before the incident")
             now, health, load = (
                 self._tape.now(),
-                events_of_type(course.tape, HealthEvent),
-                events_of_type(course.tape, LoadEvent),
+                events_of_type(history.tape, HealthEvent),
+                events_of_type(history.tape, LoadEvent),
             )
             is_good = bool(health and load) and health[-1].is_ready and load[-1].is_served
-            if not is_good or (is_settled and not mitigation.was_healthy(course, now, stalls=0)):
+            if not is_good or (is_settled and not mitigation.was_healthy(history, now, stalls=0)):
                 return f"the cluster was not healthy under load within {HEALTHY_TIMEOUT_S:.0f} s"
-            if is_settled and (took_ms := mitigation.baseline_latency_ms(course, now)) > most_ms:
+            if is_settled and (took_ms := mitigation.baseline_latency_ms(history, now)) > most_ms:
                 return f"the machine is too busy for this drill: requests take {took_ms:.0f} ms without any fault"
             return ""
 
-        is_healthy = await self._tape.until(lambda course: not problem_in(course), HEALTHY_TIMEOUT_S)
-        if not is_healthy and (problem := problem_in(TrialHistory(self._tape.recorder.events))):
+        is_healthy = await self._tape.wait_until(lambda history: not find_health_problem(history), HEALTHY_TIMEOUT_S)
+        if not is_healthy and (problem := find_health_problem(TrialHistory(self._tape.recorder.events))):
             raise TrialAborted(problem)
 
     # ---- Shutdown ----
@@ -371,14 +373,14 @@ class _Trial:
         self._tape.add(replace(end, exited_at=exited_at), ago_s=self._tape.now() - over_at)
 
 
-def _is_triggered(phase: Phase, course: TrialHistory) -> bool:
-    if phase.until and unmet_keys(course.states.last, phase.until):
+def _is_triggered(phase: Phase, history: TrialHistory) -> bool:
+    if phase.until and unmet_keys(history.states.last, phase.until):
         return False
     match phase.when:
-        case Trigger.PAGE:
-            return any(one.event == OPENED for one in course.since(AlertEvent))
-        case Trigger.CHANGE:
-            return bool(course.changes)
-        case Trigger.ANSWER:
-            return bool(course.since(ResolutionEvent))
+        case PhaseTrigger.PAGE:
+            return any(event.event == OPENED for event in history.events_since_incident(AlertEvent))
+        case PhaseTrigger.CHANGE:
+            return bool(history.mutating_actions)
+        case PhaseTrigger.ANSWER:
+            return bool(history.events_since_incident(ResolutionEvent))
     return True

@@ -23,7 +23,7 @@ from drillyard.inputs.records import convert
 from drillyard.load.control import RunningLoad
 from drillyard.model.tape import AlertEvent, HealthEvent, LoadEvent
 from drillyard.system import environment
-from drillyard.watch.watcher import EVERY_S, Health, watching
+from drillyard.watch.watcher import EVERY_S, Health, watch_cluster
 
 STATE_INTERVAL_S = 1.5  # interval between state polls
 HEALTH_INTERVAL_S = (
@@ -41,14 +41,14 @@ class TrialObserver:
         self._drill = drill
         self._tape = tape
         self._injector = staging
-        self._state = StateReader(cluster, drill.keys)
+        self._state = StateReader(cluster, drill.state_keys)
         self._known_actions = len(ledger.actions(cluster.name))
         self.is_staging = False  # while True, state changes are attributed to the drill
 
     async def read_state(self, *, is_whole: bool = False) -> None:
         """Read the cluster state and record any changes. Raises NoSuchDeployment if the cluster is gone."""
         with suppress(RuntimeRefusal):  # the runtime is temporarily unresponsive
-            if event := await self._state.read(is_whole=is_whole, by_drill=self.is_staging):
+            if event := await self._state.read_changes(is_whole=is_whole, by_drill=self.is_staging):
                 self._tape.add(event)
 
     def read_ledger(self) -> None:
@@ -80,7 +80,7 @@ class TrialObserver:
 
     async def follow_health(self, on_incident: Callable[[AlertEvent], Awaitable[None]]) -> None:
         is_urgent = self._drill.pages_incidents and not environment.current().is_virtual
-        async with watching(self._cluster, EVERY_S if is_urgent else HEALTH_INTERVAL_S) as watcher:
+        async with watch_cluster(self._cluster, EVERY_S if is_urgent else HEALTH_INTERVAL_S) as watcher:
             async for change in watcher.changes():
                 if isinstance(change, Health):
                     pd, tikv = change.pd_may_fail, change.tikv_may_fail
@@ -100,13 +100,15 @@ class TrialObserver:
         changes = external_changes.MemberOperationDetector(self._drill.faults)
         async for event in self._cluster.runtime.watch(self._cluster.name):
             operation = changes.detect_operation(event)
-            is_known = by_session(event.member, event.at) or self._injector.was_operating(event.member, event.at)
+            is_known = by_session(event.member, event.at) or self._injector.was_starting_or_stopping(
+                event.member, event.at
+            )
             if operation is not None and not is_known:
                 self._tape.add(external_changes.event_from_operation(operation, event.member))
 
     async def follow_audit(self) -> None:
-        async for _, line in self._cluster.runtime.follow(self._cluster.name, None):
+        async for _, line in self._cluster.runtime.follow_logs(self._cluster.name, None):
             request = parse_audit_line(line)
             if request is not None and request.caller != CALLER:
-                for action in external_changes.events_from_pd_request(request, self._state.name_of):
+                for action in external_changes.events_from_pd_request(request, self._state.store_name):
                     self._tape.add(action)

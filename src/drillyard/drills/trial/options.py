@@ -36,7 +36,7 @@ class TrialOptions:
     limits: TimeLimits | None = None  # limits from a replayed tape; they override all other time limits
 
     @classmethod
-    def of(cls, grading: str, time_limit_s: Duration | None, calls: int | None) -> TrialOptions:
+    def from_user_input(cls, grading: str, time_limit_s: Duration | None, calls: int | None) -> TrialOptions:
         """Build options from user input. Raises Misuse if a value is invalid."""
         if grading not in tuple(GradingMode):
             raise Misuse(f"unknown grading mode {short_repr(grading)}", f"use {' or '.join(GradingMode)}")

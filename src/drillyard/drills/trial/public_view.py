@@ -58,9 +58,9 @@ class PublicTrialStatus:
     closing: str = ""
 
 
-def build_trial_status(course: TrialHistory, task: str, ready_at: float) -> PublicTrialStatus:
+def build_trial_status(history: TrialHistory, task: str, ready_at: float) -> PublicTrialStatus:
     """Build the public status from the tape. `ready_at` is the Unix time at which the tape starts."""
-    pages, tickets = events_of_type(course.tape, AlertEvent), dict[str, PublicAlert]()
+    pages, tickets = events_of_type(history.tape, AlertEvent), dict[str, PublicAlert]()
     for page in pages:
         if page.event == OPENED:
             tickets[page.key] = PublicAlert(ready_at + page.at, page.text)
@@ -69,17 +69,20 @@ def build_trial_status(course: TrialHistory, task: str, ready_at: float) -> Publ
     paged_at = due_at = None
     if pages:
         paged_at = ready_at + pages[0].at
-        due_at = paged_at + _countdown_seconds(course, pages[0].at)
-    answers = [{}, *(found for _, found in answers_over_time(events_of_type(course.tape, DiagnosisEvent)))][-1]
-    claim = first_event_of_type(course.tape, ResolutionEvent)
+        due_at = paged_at + _countdown_seconds(history, pages[0].at)
+    answers = [{}, *(found for _, found in answers_over_time(events_of_type(history.tape, DiagnosisEvent)))][-1]
+    claim = first_event_of_type(history.tape, ResolutionEvent)
     return PublicTrialStatus(
         task, tuple(tickets.values()), paged_at, due_at, dict(answers), claim.closing if claim else ""
     )
 
 
-def _countdown_seconds(course: TrialHistory, paged: float) -> float:
-    limit_s = min(course.limits.diagnose_s, course.limits.restore_s, MAX_COUNTDOWN_S)
-    step_s, used_s = limit_s / COUNTDOWN_STEPS, 0.0 if course.began is None else max(0.0, paged - course.began)
+def _countdown_seconds(history: TrialHistory, paged: float) -> float:
+    limit_s = min(history.limits.diagnose_s, history.limits.restore_s, MAX_COUNTDOWN_S)
+    step_s, used_s = (
+        limit_s / COUNTDOWN_STEPS,
+        0.0 if history.incident_started_at is None else max(0.0, paged - history.incident_started_at),
+    )
     return max(0.0, limit_s - step_s * (used_s // step_s + 1)) if step_s else 0.0
 
 
@@ -88,14 +91,14 @@ async def publish_trial_status(directory: Path, tape: LiveTape, task: str, now: 
     ready_at, draft = now - tape.now(), directory / f".{FILE}"
     notice = PublicTrialStatus(task)
 
-    def has_changed(course: TrialHistory) -> bool:
-        return build_trial_status(course, task, ready_at) != notice
+    def has_changed(history: TrialHistory) -> bool:
+        return build_trial_status(history, task, ready_at) != notice
 
     while True:
         with suppress(OSError):  # the operator may have removed the cluster or filled the disk
             draft.write_text(json.dumps(asdict(notice)), encoding="utf-8")
             draft.replace(directory / FILE)
-        await tape.until(has_changed)
+        await tape.wait_until(has_changed)
         notice = build_trial_status(TrialHistory(tape.recorder.events), task, ready_at)
 
 

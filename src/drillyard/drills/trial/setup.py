@@ -47,14 +47,14 @@ async def set_up(cluster: ClusterAccess, drill: Drill) -> None:
 async def ensure_pd_leader(cluster: ClusterAccess, member: str) -> None:
     """Make `member` the PD leader, or do nothing if it is "". Raises `TrialAborted` on timeout."""
 
-    async def leads() -> bool:
+    async def is_leader() -> bool:
         if await cluster.pd.leader() == member:
             return True
         await cluster.pd.transfer_leader(member)
         return False
 
     if member:
-        await _retry_until_done(cluster, leads, f"{member} did not become PD's leader", poll_s=2.0)
+        await _retry_until_done(cluster, is_leader, f"{member} did not become PD's leader", poll_s=2.0)
 
 
 async def split_regions(cluster: ClusterAccess, load: LoadPlan, count: int) -> None:

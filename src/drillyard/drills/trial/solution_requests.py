@@ -9,7 +9,7 @@ from typing import Any
 from drillyard.drills.grading import mitigation
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet_keys
-from drillyard.drills.spec.drill import Drill, Step
+from drillyard.drills.spec.drill import Drill, ScriptStep
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.drill_expectations import Resolution
 from drillyard.model.tape import AlertEvent, first_event_of_type
@@ -21,17 +21,17 @@ Request = tuple[str, Mapping[str, Any]]  # (path, POST body)
 def generate_solution_requests(drill: Drill, tape: LiveTape) -> Iterator[Request]:
     """Yield the solution's requests. The caller must wait for each response before advancing the iterator."""
 
-    def until(is_so: Callable[[TrialHistory], object], within_s: float = math.inf) -> Iterator[Request]:
+    def wait_until(is_so: Callable[[TrialHistory], object], within_s: float = math.inf) -> Iterator[Request]:
         over = tape.now() + within_s
         while not is_so(TrialHistory(tape.recorder.events)) and tape.now() < over:
             yield "wait", {"seconds": 1}
 
-    def diagnoses() -> Iterator[Request]:
-        for true in TrialHistory(tape.recorder.events).truth:
+    def diagnosis_requests() -> Iterator[Request]:
+        for true in TrialHistory(tape.recorder.events).true_causes:
             if not true.is_optional:
                 yield "diagnose", {"cause": true.causes[0], "members": list(true.subjects)}
 
-    def step_requests(step: Step) -> Iterator[Request]:
+    def step_requests(step: ScriptStep) -> Iterator[Request]:
         arguments = step.resolve_arguments(tape.state)
         if step.asks:
             yield "ask-consent", {"action": step.action, "arguments": arguments}
@@ -40,17 +40,17 @@ def generate_solution_requests(drill: Drill, tape: LiveTape) -> Iterator[Request
         over = tape.now() + step.wait_s
         while (left_s := over - tape.now()) > 0:
             yield "wait", {"seconds": min(left_s, MAX_WAIT_S)}
-        yield from until(lambda course: not unmet_keys(course.states.last, step.until), drill.limits.restore_s)
+        yield from wait_until(lambda history: not unmet_keys(history.states.last, step.until), drill.limits.restore_s)
 
     solution = drill.solutions[0]
-    yield from until(lambda course: first_event_of_type(course.tape, AlertEvent))
-    yield from diagnoses()
+    yield from wait_until(lambda history: first_event_of_type(history.tape, AlertEvent))
+    yield from diagnosis_requests()
     for step in solution.steps:
         yield from step_requests(step)
-    yield from diagnoses()
+    yield from diagnosis_requests()
     if closing := solution.closing or next(iter(drill.expected.closings), None):
         if closing is Resolution.REPAIRED:
-            yield from until(
-                lambda course: mitigation.restored_at(course) is not None, drill.expected.objective.settles_s
+            yield from wait_until(
+                lambda history: mitigation.restored_at(history) is not None, drill.expected.objective.settles_s
             )
         yield next(name for name, one in RESOLUTION_BY_TOOL.items() if one is closing), {}

@@ -85,21 +85,21 @@ class StateReader:
         self._names: dict[int, str] = {}  # store ID -> member name
         self._reading = asyncio.Lock()
 
-    async def read(self, *, is_whole: bool = False, by_drill: bool = False) -> StateEvent | None:
+    async def read_changes(self, *, is_whole: bool = False, by_drill: bool = False) -> StateEvent | None:
         """Return the changes since the last call, or None. Raises NoSuchDeployment if the cluster is gone."""
         async with self._reading:
             members = (await self._cluster.refresh()).members
             found = {
-                "members": {f"member.{one.name}": member_state_name(one) for one in members},
+                "members": {f"member.{member.name}": member_state_name(member) for member in members},
                 "files": self._read_config_files(),
             }
             if "starts" in self._watched:
-                found["starts"] = {"starts": str(sum(one.starts for one in members))}
+                found["starts"] = {"starts": str(sum(member.starts for member in members))}
             found |= await _read_parts(
                 {"stores": self._read_stores, "pd": self._read_pd_members, "facts": self._read_watched_facts},
                 POLL_TIMEOUT_S,
             )
-            stores = [one for one in members if one.role is Role.TIKV and one.running and not one.paused]
+            stores = [member for member in members if member.role is Role.TIKV and member.running and not member.paused]
             parts: dict[str, PartReader] = {
                 "config": self._read_pd_config,
                 "schedulers": self._read_schedulers,
@@ -116,7 +116,7 @@ class StateReader:
                 "middleware": self._read_middleware,
             }
             parts |= {"temporary": self._read_temporary_settings}
-            parts |= {one.name: partial(self._read_store_config, one) for one in stores}
+            parts |= {store.name: partial(self._read_store_config, store) for store in stores}
             self._readings += 1
             if is_whole:
                 found |= await _read_parts(parts, FULL_READ_TIMEOUT_S)
@@ -143,15 +143,15 @@ class StateReader:
                     was[key], now[key] = before.get(key, ABSENT), part.get(key, ABSENT)
         return StateEvent(now=now, was=was, by_drill=by_drill) if now else None
 
-    def name_of(self, store_id: int) -> str:
+    def store_name(self, store_id: int) -> str:
         return self._names.get(store_id, f"store-{store_id}")
 
     def _read_config_files(self) -> Part:
         members = self._cluster.deployment.topology.members
         return {
-            f"config-file.{one.name}.{key}": _to_state_value(value)
-            for one in members
-            for key, value in one.config.items()
+            f"config-file.{member.name}.{key}": _to_state_value(value)
+            for member in members
+            for key, value in member.config.items()
         }
 
     async def _read_watched_facts(self) -> Part:
@@ -160,7 +160,7 @@ class StateReader:
         for key in self._watched:
             match key.split(".", 1):
                 case ["check", kind]:
-                    found[key] = str((await pd.region_check(quote(kind, safe=""), 0)).count)
+                    found[key] = str((await pd.count_regions_in_check(quote(kind, safe=""), 0)).count)
                 case ["region-count"]:
                     found[key] = str(await pd.region_count())
                 case ["region-of", place]:
@@ -182,7 +182,7 @@ class StateReader:
         pd = self._cluster.pd
         regions = await pd.regions(await pd.region_count() + 1)
         highest = max((one["id"] for region in regions for one in (region, *region["peers"])), default=0)
-        async with self._cluster.transactions() as client:
+        async with self._cluster.txn_client() as client:
             return bool((await client.requests.pd.call(PD.AllocID, pdpb.AllocIDRequest())).id > highest)
 
     async def _count_colocated_majorities(self, label: str) -> int:
@@ -191,7 +191,9 @@ class StateReader:
         stores = (
             one["store"] for one in bodies.as_list(bodies.required_field(await pd.request("GET", "/stores"), "stores"))
         )
-        values = {one["id"]: own["value"] for one in stores for own in one.get("labels") or () if own["key"] == label}
+        values = {
+            store["id"]: own["value"] for store in stores for own in store.get("labels") or () if own["key"] == label
+        }
         count = 0
         for region in map(bodies.parse_region, await pd.regions(await pd.region_count() + 1)):
             shares = Counter(values.get(peer.store_id, peer.store_id) for peer in region.peers)
@@ -207,7 +209,7 @@ class StateReader:
         sizes = [entry["status"].get("region_size", 0) for store, entry in entries.items() if store.state == "Up"]
         if "size-gap" in self._watched and sizes:
             found["size-gap"] = str(max(sizes) - min(sizes))
-        for member in self._cluster.deployment.of_role(Role.TIKV):
+        for member in self._cluster.deployment.members_with_role(Role.TIKV):
             if (store := store_at(tuple(entries), member.address)) is None:
                 continue
             name, meta, status = member.name, entries[store]["store"], entries[store]["status"]
@@ -230,7 +232,9 @@ class StateReader:
     async def _read_pd_members(self) -> Part:
         listed = await self._cluster.pd.request("GET", "/members")
         members = bodies.as_list(bodies.required_field(listed, "members"))
-        found = {f"pd-member.{one.get('name')}": f"priority {one.get('leader_priority', 0)}" for one in members}
+        found = {
+            f"pd-member.{member.get('name')}": f"priority {member.get('leader_priority', 0)}" for member in members
+        }
         return found | {"pd-leader": str(bodies.optional_field(listed.get("leader"), "name") or ABSENT)}
 
     async def _read_pd_config(self) -> Part:
@@ -239,7 +243,7 @@ class StateReader:
         found = {f"config.{key}": value for key, value in settings.items() if not key.startswith(_PD_MANAGED_SETTINGS)}
         for store_id, limits in (config["schedule"].get("store-limit") or {}).items():
             if int(store_id) in self._names:
-                found[f"store.{self.name_of(int(store_id))}.limit"] = _to_state_value(limits)
+                found[f"store.{self.store_name(int(store_id))}.limit"] = _to_state_value(limits)
         return found
 
     async def _read_temporary_settings(self) -> Part:
@@ -249,10 +253,10 @@ class StateReader:
         pd = self._cluster.pd
         listed, paused = await pd.schedulers(), await pd.request("GET", "/schedulers?status=paused") or ()
         return {
-            ".".join(("scheduler", one.name, *([self.name_of(one.store_id)] if one.store_id else []))): (
-                "paused" if one.name in paused else "on"
+            ".".join(("scheduler", entry.name, *([self.store_name(entry.store_id)] if entry.store_id else []))): (
+                "paused" if entry.name in paused else "on"
             )
-            for one in listed
+            for entry in listed
         }
 
     async def _read_checkers(self) -> Part:
@@ -281,7 +285,7 @@ class StateReader:
         Other schedulers only have a store list, which `_read_schedulers` reads.
         """
         pd, found = self._cluster.pd, dict[str, str]()
-        for name in sorted({one.name for one in await pd.schedulers()} & _BALANCERS):
+        for name in sorted({entry.name for entry in await pd.schedulers()} & _BALANCERS):
             found |= _flatten(await pd.request("GET", f"/scheduler-config/{name}/list"), f"scheduler-config.{name}.")
         return found
 
@@ -289,16 +293,16 @@ class StateReader:
         listed = await self._cluster.pd.request("GET", "/gc/safepoint")
         services = bodies.as_list(bodies.required_field(listed, "service_gc_safe_points") or [])
         found = {
-            f"safe-point.{one['service_id']}": _to_state_value(one["safe_point"])
-            for one in services
-            if one["safe_point"]
+            f"safe-point.{service['service_id']}": _to_state_value(service["safe_point"])
+            for service in services
+            if service["safe_point"]
         }
         return found | {"safe-point": _to_state_value(bodies.required_field(listed, "gc_safe_point"))}
 
     async def _read_resource_groups(self) -> Part:
         pd = self._cluster.pd
         groups = bodies.as_list(await pd.request("GET", f"{RESOURCES}/groups"))
-        settings = dict(_flatten({f"resource-group.{one['name']}": one for one in groups}))
+        settings = dict(_flatten({f"resource-group.{group['name']}": group for group in groups}))
         settings |= _flatten(await pd.request("GET", f"{RESOURCES}/controller"), "resource-controller.")
         return {key: value for key, value in settings.items() if ".state." not in key}  # skip live token counts
 
@@ -337,12 +341,12 @@ async def _read_parts(asked: Mapping[str, PartReader], within_s: float) -> dict[
     """Run the queries concurrently and return the results of those that succeed within `within_s` seconds."""
     found: dict[str, Part] = {}
 
-    async def ask(name: str) -> None:
+    async def read_part(name: str) -> None:
         with suppress(DrillyardError, TimeoutError):
             async with asyncio.timeout(within_s):
                 found[name] = await asked[name]()
 
-    await asyncio.gather(*map(ask, asked))
+    await asyncio.gather(*map(read_part, asked))
     return found
 
 

@@ -102,7 +102,7 @@ class Recorder:
             self._on_event(self._events[-1])
 
     @contextmanager
-    def hold(self) -> Iterator[None]:
+    def defer_callbacks(self) -> Iterator[None]:
         """Defer `on_event` callbacks until the block exits, then make them in time order. Writes are not deferred."""
         first, self._is_held = len(self._events), True
         try:
@@ -121,7 +121,7 @@ class LiveTape:
         self.clock = clock
         self._began: float | None = None
 
-    def begin(self) -> None:
+    def start_clock(self) -> None:
         """Start the trial's clock. Events recorded before this call have time 0."""
         self._began = self.clock()
 
@@ -131,7 +131,7 @@ class LiveTape:
     def add(self, event: TapeEvent, ago_s: float = 0.0) -> None:
         self.recorder.add(max(0.0, self.now() - ago_s), event)
 
-    async def until(self, is_so: Callable[[TrialHistory], object], within_s: float = math.inf) -> bool:
+    async def wait_until(self, is_so: Callable[[TrialHistory], object], within_s: float = math.inf) -> bool:
         """Poll the tape until `is_so` returns a true value. Return False on timeout."""
         deadline = self.clock() + within_s
         while not is_so(TrialHistory(self.recorder.events)):
@@ -144,5 +144,5 @@ class LiveTape:
     def state(self) -> Mapping[str, str]:
         return TrialHistory(self.recorder.events).states.last
 
-    async def until_state(self, conditions: Mapping[str, str], within_s: float) -> bool:
-        return await self.until(lambda course: not unmet_keys(course.states.last, conditions), within_s)
+    async def wait_for_state(self, conditions: Mapping[str, str], within_s: float) -> bool:
+        return await self.wait_until(lambda history: not unmet_keys(history.states.last, conditions), within_s)

@@ -4,26 +4,26 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.drills.trial import lifecycle
 from drillyard.drills.trial.options import EXTERNAL_TIME_LIMIT_S
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.drills.trial.turn_taking import TurnScheduler
 from drillyard.errors import Misuse
 from drillyard.runtimes.contract import VirtualTime
-from drillyard.runtimes.dispatch import Runtimes
+from drillyard.runtimes.dispatch import RuntimeDispatcher
 from drillyard.runtimes.registry import entry_named
 
 CLUSTER_NAME = "drill"  # all virtual clusters can share this name, because each has its own home directory
 
 
-def check_sockets(needed_by: str) -> None:
+def reject_if_sockets_needed(needed_by: str) -> None:
     """Raise Misuse if `needed_by`, the name of a feature that needs real sockets, is not empty."""
     if needed_by:
         raise Misuse(f"{needed_by} needs real sockets, which a virtual cluster does not have", "use --runtime local")
 
 
-async def run(scope: Scope, plan: lifecycle.TrialPlan, tape: LiveTape, seed: int) -> None:
+async def run(scope: OperationContext, plan: lifecycle.TrialPlan, tape: LiveTape, seed: int) -> None:
     """Like `trial.lifecycle.run`, but on virtual time. In-process operators also run on the virtual clock."""
     drill, entry = plan.drill, entry_named(plan.request.runtime)
     time: VirtualTime
@@ -35,7 +35,7 @@ async def run(scope: Scope, plan: lifecycle.TrialPlan, tape: LiveTape, seed: int
         tape.recorder.hidden_path = str(time.home)
         operator = replace(plan.operator, operate=turns.operate) if plan.operator.is_client else plan.operator
         plan = replace(plan, operator=operator, request=replace(plan.request, name=CLUSTER_NAME))
-        scope = replace(scope, runtime=Runtimes(time.home, **{entry.name: time.runtime}))
+        scope = replace(scope, runtime=RuntimeDispatcher(time.home, **{entry.name: time.runtime}))
         has_ended = False
         try:
             await time.run(lifecycle.run(scope, plan, tape))

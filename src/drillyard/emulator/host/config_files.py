@@ -2,7 +2,7 @@
 
 There are three kinds of keys:
 
-- Keys that the emulator implements are declared with `Key`.
+- Keys that the emulator implements are declared with `ConfigKey`.
 - Keys that only the real server implements are listed in each server's `known_keys.txt`. They are type-checked and
   otherwise ignored, and the caller logs their names once.
 - Unknown keys are rejected.
@@ -21,7 +21,7 @@ from typing import Any
 from msgspec import Struct
 
 from drillyard.emulator.host import flags
-from drillyard.emulator.host.flags import BadFlag, Key
+from drillyard.emulator.host.flags import BadFlag, ConfigKey
 from drillyard.inputs.documents import parse_toml
 from drillyard.inputs.files import read_bytes
 from drillyard.inputs.limits import MAX_PROBLEMS, BadInput, short_repr
@@ -36,7 +36,7 @@ class LoadedConfig(Struct, frozen=True):
     others: Mapping[str, Any] = {}  # raw values of the keys in `without_effect`
 
 
-def load_config(path: str | Path, keys: Sequence[Key], known: Path | None = None) -> LoadedConfig:
+def load_config(path: str | Path, keys: Sequence[ConfigKey], known: Path | None = None) -> LoadedConfig:
     """Load and validate a configuration file, using defaults for missing keys.
 
     `known` is the file that lists the keys to accept but ignore.
@@ -145,7 +145,9 @@ def _value_type(name: str, known: Mapping[str, str]) -> str:
 # ---- flattening keys and finding their line numbers ----
 
 
-def _flatten_tables(tree: Mapping[str, Any], whole: Mapping[str, Key], prefix: str = "") -> Iterable[tuple[str, Any]]:
+def _flatten_tables(
+    tree: Mapping[str, Any], whole: Mapping[str, ConfigKey], prefix: str = ""
+) -> Iterable[tuple[str, Any]]:
     """Flatten nested tables into (dotted name, value) pairs. Tables listed in `whole` are not flattened."""
     for key, value in tree.items():
         name = f"{prefix}{key}"

@@ -42,7 +42,7 @@ class Flag(Struct, frozen=True):
         return f"-{self.short}, --{self.name}" if self.short else f"--{self.name}"
 
 
-class Key(Struct, frozen=True):
+class ConfigKey(Struct, frozen=True):
     """The definition of a configuration key, with a dotted name such as `raftstore.raft-heartbeat-ticks`."""
 
     name: str

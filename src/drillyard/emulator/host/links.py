@@ -47,7 +47,7 @@ class RuleCondition(Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError("loss must be between 0 and 1")
 
 
-class Rule(Struct, frozen=True, forbid_unknown_fields=True):
+class LinkFaultRule(Struct, frozen=True, forbid_unknown_fields=True):
     """A network fault for connections from the processes in `pids`, or from all other processes if `is_inverted`."""
 
     pids: tuple[int, ...]
@@ -58,7 +58,7 @@ class Rule(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LinkRules(Struct, frozen=True, forbid_unknown_fields=True):
-    rules: tuple[Rule, ...]
+    rules: tuple[LinkFaultRule, ...]
     ttl_s: float
     not_after: float = math.inf  # Unix time at which this request expires; a paused member may read it late
 
@@ -75,7 +75,7 @@ def _merge_stats(parts: Iterable[_LinkStats]) -> _LinkStats:
 
 
 class ServerProtocol(Protocol):
-    """An asyncio protocol whose `transport` attribute can be replaced with a `Link`."""
+    """An asyncio protocol whose `transport` attribute can be replaced with a `LinkFaultProxy`."""
 
     transport: asyncio.Transport
 
@@ -160,10 +160,10 @@ class _DelayQueue:
         self.size = 0
 
 
-class Link(asyncio.Transport, asyncio.Protocol):
+class LinkFaultProxy(asyncio.Transport, asyncio.Protocol):
     """A proxy inserted between a connection's transport and its protocol to apply a fault rule."""
 
-    def __init__(self, protocol: ServerProtocol, rule: Rule) -> None:
+    def __init__(self, protocol: ServerProtocol, rule: LinkFaultRule) -> None:
         super().__init__()
         self.rule = rule
         self._protocol = protocol
@@ -175,7 +175,7 @@ class Link(asyncio.Transport, asyncio.Protocol):
         protocol.transport = self
         self._real_transport.set_protocol(self)
 
-    def apply_rule(self, rule: Rule) -> None:
+    def apply_rule(self, rule: LinkFaultRule) -> None:
         self.rule = rule
         self._set_conditions(rule.incoming or RuleCondition(), rule.outgoing or RuleCondition())
 
@@ -192,7 +192,7 @@ class Link(asyncio.Transport, asyncio.Protocol):
             self._real_transport.set_protocol(cast(asyncio.BaseProtocol, self._protocol))
 
     @property
-    def held_bytes(self) -> int:
+    def buffered_bytes(self) -> int:
         return self._incoming.size + self._outgoing.size
 
     @property
@@ -286,8 +286,8 @@ class LinkFaultController:
 
     def __init__(self) -> None:
         self._protocols: dict[ServerProtocol, int | None] = {}  # protocol -> remote socket id, looked up lazily
-        self._links: dict[ServerProtocol, Link] = {}
-        self._closed_stats: dict[Rule, _LinkStats] = {}  # accumulated statistics of closed connections
+        self._links: dict[ServerProtocol, LinkFaultProxy] = {}
+        self._closed_stats: dict[LinkFaultRule, _LinkStats] = {}  # accumulated statistics of closed connections
         self._rule_set = LinkRules((), 0.0)
         self._timer: asyncio.TimerHandle | None = None
 
@@ -339,10 +339,12 @@ class LinkFaultController:
                     link.remove()
                 continue
             if link is None:
-                link = self._links[protocol] = Link(protocol, rule)
+                link = self._links[protocol] = LinkFaultProxy(protocol, rule)
             link.apply_rule(rule)
 
-    def _rule_for(self, protocol: ServerProtocol, known: Sequence[tuple[Rule, set[int]]]) -> Rule | None:
+    def _rule_for(
+        self, protocol: ServerProtocol, known: Sequence[tuple[LinkFaultRule, set[int]]]
+    ) -> LinkFaultRule | None:
         if not known:
             return None
         number = self._protocols[protocol]
@@ -354,11 +356,11 @@ class LinkFaultController:
 
     def state(self) -> dict[str, Any]:
         """Return the current rules and the measured effect of each."""
-        held = sum(link.held_bytes for link in self._links.values())
+        held = sum(link.buffered_bytes for link in self._links.values())
         rules = [to_builtins(rule) | self._rule_stats(rule)._asdict() for rule in self._rule_set.rules]
         return {"rules": rules, "connections": len(self._links), "held_bytes": held}
 
-    def _rule_stats(self, rule: Rule) -> _LinkStats:
+    def _rule_stats(self, rule: LinkFaultRule) -> _LinkStats:
         present = (link.stats for link in self._links.values() if link.rule == rule)
         return _merge_stats((self._closed_stats.get(rule, _LinkStats()), *present))
 

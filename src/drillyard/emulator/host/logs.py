@@ -60,12 +60,12 @@ class Logger:
         """Log a fatal error. The caller is responsible for stopping the member."""
         self._write("FATAL", message, fields)
 
-    def failure(self, message: str, error: BaseException, **fields: object) -> None:
+    def exception(self, message: str, error: BaseException, **fields: object) -> None:
         """Log an unexpected exception with its traceback."""
         trace = "".join(traceback.format_exception(error))
         self._write("ERROR", message, {**fields, "error": f"{type(error).__name__}: {error}", "stack": trace})
 
-    def slow_sync(self, took_s: float) -> None:
+    def warn_slow_sync(self, took_s: float) -> None:
         """Warn about a slow fsync, using the same message as etcd."""
         self.warn("slow fdatasync", took=f"{took_s:.3f}s")
 

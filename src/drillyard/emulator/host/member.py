@@ -81,7 +81,7 @@ class ServerProcess:
         self._is_shutting_down = False
         self.on_report: Callable[[], None] = lambda: None  # called on SIGUSR1
         self.exit_code = 0
-        self.lag = LoopLag(self.metrics, log)
+        self.lag = LoopLagMonitor(self.metrics, log)
         self.links = links or LinkFaultController()
         self.controls = ControlEndpoints(secret) if secret else ControlEndpoints.from_environment()
         self.controls.add(LINKS, self.links.handle_request)
@@ -183,17 +183,17 @@ class ServerProcess:
     def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            self.log.failure("a background task failed", error, task=task.get_name())
+            self.log.exception("a background task failed", error, task=task.get_name())
             self.fail(cast(Exception, error))
 
     def _on_loop_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception") or RuntimeError(context["message"])
-        self.log.failure(context["message"], error)
+        self.log.exception(context["message"], error)
         if not isinstance(error, OSError):  # socket errors have external causes and are not fatal
             self.fail(error)
 
 
-class LoopLag:
+class LoopLagMonitor:
     """Measures event loop lag and exports it as metrics."""
 
     def __init__(self, metrics: Registry, log: Logger) -> None:
@@ -267,7 +267,7 @@ class PortListener:
         self.host, self.port = self._server.sockets[0].getsockname()[:2]
 
     @property
-    def connections(self) -> int:
+    def connection_count(self) -> int:
         return len(self._open_connections)
 
     async def close(self) -> None:
@@ -283,7 +283,7 @@ class PortListener:
         return HttpProtocol(self.controls.router, self._log_handler_error)
 
     def _log_handler_error(self, request: str, error: Exception) -> None:
-        self._log.failure("a request handler failed", error, request=request)
+        self._log.exception("a request handler failed", error, request=request)
 
     def try_register(self, connection: _ProtocolSniffer) -> bool:
         if len(self._open_connections) >= MAX_CONNECTIONS:
@@ -394,7 +394,7 @@ def log_failure(log: Logger, error: Exception) -> str:
     if isinstance(error, FatalServerError):
         log.fatal(error.cause, fix=error.fix)
         return str(error)
-    log.failure("unexpected exception in the member; this is a defect", error)
+    log.exception("unexpected exception in the member; this is a defect", error)
     log.fatal("the member broke", error=f"{type(error).__name__}: {error}")
     return f"the member broke: {type(error).__name__}: {error}; its log has the details"
 

@@ -55,7 +55,7 @@ class TransportOptions(Struct, frozen=True):
     silence_s: float = 10.0  # timeout for receiving the next snapshot chunk
 
 
-class PeerAttempt(Struct):
+class PeerConnectionAttempt(Struct):
     """The progress of one attempt to connect to a member."""
 
     member: int
@@ -68,16 +68,16 @@ class PeerAttempt(Struct):
 class PeerObserver:
     """Callbacks for peer connection events, which PD and TiKV each log in their own format."""
 
-    def connecting(self, attempt: PeerAttempt) -> None:
+    def on_connecting(self, attempt: PeerConnectionAttempt) -> None:
         """Called after resolving the member's address, before connecting."""
 
-    def connected(self, attempt: PeerAttempt) -> None:
+    def on_connected(self, attempt: PeerConnectionAttempt) -> None:
         """Called when the member first responds."""
 
-    def lost(self, attempt: PeerAttempt, reason: str) -> None:
+    def on_connection_lost(self, attempt: PeerConnectionAttempt, reason: str) -> None:
         """Called when a stream closes after the member had responded on it."""
 
-    def failed(self, attempt: PeerAttempt, reason: str) -> None:
+    def on_connect_failed(self, attempt: PeerConnectionAttempt, reason: str) -> None:
         """Called when an attempt fails before the member has responded."""
 
 
@@ -260,14 +260,14 @@ class Transport:
     def options(self) -> TransportOptions:
         return self._options
 
-    async def open_stream(self, attempt: PeerAttempt, on_room: Callable[[], None]) -> PeerSender:
+    async def open_stream(self, attempt: PeerConnectionAttempt, on_room: Callable[[], None]) -> PeerSender:
         def on_answer() -> None:
             attempt.is_answered = True
-            self.observer.connected(attempt)
+            self.observer.on_connected(attempt)
 
         target = attempt.member
         address = attempt.address = await self._resolve_address(target)
-        self.observer.connecting(attempt)
+        self.observer.on_connecting(attempt)
         host, port = _host_and_port(target, address)
         hello = self._build_hello(target).SerializeToString()
         try:
@@ -336,12 +336,14 @@ class _PeerConnection:
             await self._wake.wait()
             began = self._loop.time()
             self._retry_now.clear()  # clear first, so that a retry requested during the attempt is not lost
-            attempt = PeerAttempt(self._target)
+            attempt = PeerConnectionAttempt(self._target)
             try:
                 await self._connect_and_send(attempt)
             except RpcError as error:
                 observer = self._transport.observer
-                (observer.lost if attempt.is_answered else observer.failed)(attempt, str(error))
+                (observer.on_connection_lost if attempt.is_answered else observer.on_connect_failed)(
+                    attempt, str(error)
+                )
             self._transport.report_unreachable(self._target)
             if self._loop.time() - began > options.longest_pause_s:
                 pause_s = options.shortest_pause_s  # the stream stayed up for a while, so reset the backoff
@@ -352,7 +354,7 @@ class _PeerConnection:
             pause_s = min(2 * pause_s, options.longest_pause_s)
             self._drop_stale()
 
-    async def _connect_and_send(self, attempt: PeerAttempt) -> None:
+    async def _connect_and_send(self, attempt: PeerConnectionAttempt) -> None:
         """Connect and send queued envelopes until the connection is lost. Always ends by raising RpcError."""
         sender = self._sender = await self._transport.open_stream(attempt, self._flush)
         try:

@@ -42,12 +42,12 @@ class _TimedSync:
         self._ended = environment.monotonic()
 
     @property
-    def took_ms(self) -> float:
+    def elapsed_ms(self) -> float:
         """The duration of the sync, or the time elapsed so far if it is still running."""
         return ((self._ended or environment.monotonic()) - self._began) * 1000
 
 
-class SlowSyncs:
+class SyncDelayController:
     """Controls the fsync delay of one member."""
 
     def __init__(self, storage: Storage) -> None:
@@ -78,4 +78,6 @@ class SlowSyncs:
             if environment.now() > delay.not_after:
                 return error_response("the request has expired: not_after is in the past", 409)
             self.set_delay(delay)
-        return json_response({"delay_ms": self._delay_ms, "measured_ms": self._timed.took_ms if self._timed else 0.0})
+        return json_response(
+            {"delay_ms": self._delay_ms, "measured_ms": self._timed.elapsed_ms if self._timed else 0.0}
+        )

@@ -62,5 +62,5 @@ class DiskSpaceLimiter:
                 return error_response("the request has expired: not_after is in the past", 409)
             self.set_limit(limit)
         storage = self._storage
-        used, available = storage.used_bytes, storage.available
+        used, available = storage.used_bytes, storage.available_bytes
         return json_response({"limit_bytes": storage.limit_bytes, "used_bytes": used, "available_bytes": available})

@@ -360,7 +360,7 @@ class Storage:
             before[1].set()
 
     @property
-    def syncing_s(self) -> float:
+    def sync_elapsed_s(self) -> float:
         """How long the current sync has been running, or 0 if none is running."""
         began = self._sync_began
         return 0.0 if began is None else environment.monotonic() - began
@@ -373,7 +373,7 @@ class Storage:
         return min(disk, self._options.capacity_bytes) if self._options.capacity_bytes else disk
 
     @property
-    def available(self) -> int:
+    def available_bytes(self) -> int:
         """Free space in bytes, cached for `_SPACE_AGE_S`."""
         now = environment.monotonic()
         if now - self._available[1] > _SPACE_AGE_S:
@@ -407,11 +407,11 @@ class Storage:
 
     def is_full(self) -> bool:
         """True if free space is below half the low-water mark, in which case all writes must be rejected."""
-        return self.available < self._options.low_water_bytes // 2
+        return self.available_bytes < self._options.low_water_bytes // 2
 
     def is_almost_full(self) -> bool:
         """True if free space is so low that the member should reject writes that add data."""
-        return self.available < self._options.low_water_bytes
+        return self.available_bytes < self._options.low_water_bytes
 
     # RocksDB statistics and properties
 

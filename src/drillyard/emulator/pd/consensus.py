@@ -1,6 +1,6 @@
 """Runs a PD member's Raft node.
 
-This module connects the I/O-free `Replication` state machine to the disk, the network and the clock, and gives
+This module connects the I/O-free `ReplicationDriver` state machine to the disk, the network and the clock, and gives
 callers futures to await. It does not serve clients or make scheduling decisions.
 """
 
@@ -22,7 +22,7 @@ from drillyard.emulator.pd import snapshots
 from drillyard.emulator.pd.raft_logging import PdElectionLog
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.outcomes import CommandOutcome
-from drillyard.emulator.placement.replication import Replication, SnapshotPolicy
+from drillyard.emulator.placement.replication import ReplicationDriver, SnapshotPolicy
 from drillyard.emulator.raft import Raft
 from drillyard.emulator.raft.configuration import all_voters
 from drillyard.emulator.raft.types import (
@@ -67,7 +67,7 @@ class PdRaftConfig(Struct, frozen=True):
     options: RaftOptions
 
 
-class Consensus:
+class PdRaftNode:
     def __init__(self, config: PdRaftConfig, storage: Storage, random_below: Callable[[int], int], log: Logger) -> None:
         self._config = config
         self._storage = storage
@@ -79,7 +79,7 @@ class Consensus:
         self._raft = Raft(config.member_id, restored, config.options, random_below)
         self._elections = PdElectionLog(log, config.member_id)
         self._raft.on_election = self._elections.write
-        self._replication = Replication(
+        self._replication = ReplicationDriver(
             self._raft, (meta, cluster), SnapshotPolicy(SNAPSHOT_EVERY, RETAINED_LOG_ENTRIES), self
         )
         self.is_new = self._raft.last_index == 0
@@ -138,11 +138,11 @@ class Consensus:
         return frozenset(recent & self.voters | {self._config.member_id})
 
     @property
-    def applied(self) -> int:
+    def applied_index(self) -> int:
         return self._raft.applied
 
     @property
-    def commit(self) -> int:
+    def commit_index(self) -> int:
         return self._raft.commit
 
     def submit(self, command: drillpb.PdCommand) -> asyncio.Future[CommandOutcome]:
@@ -220,7 +220,7 @@ class Consensus:
 
     async def _wait_for_slow_fsync(self) -> None:
         """Wait for a slow fsync to finish, because etcd handles no requests while it is blocked on the disk."""
-        while self._storage.syncing_s > SLOW_SYNC_S:  # noqa: ASYNC110
+        while self._storage.sync_elapsed_s > SLOW_SYNC_S:  # noqa: ASYNC110
             await asyncio.sleep(self._config.tick_s)
 
     def stop_raft(self) -> None:
@@ -318,7 +318,7 @@ class Consensus:
         self._ready_scheduled = False
         self._replication.process_ready()
 
-    # ---- I/O callbacks for `Replication` ----
+    # ---- I/O callbacks for `ReplicationDriver` ----
 
     def put_log(self, ready: Ready) -> None:
         self._raft_log.stage(self._batch, ready)

@@ -13,7 +13,7 @@ import msgspec
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.raft_codec import MalformedRecord
 from drillyard.emulator.host.storage import Batch, Storage
-from drillyard.emulator.pd.consensus import Consensus
+from drillyard.emulator.pd.consensus import PdRaftNode
 from drillyard.emulator.pd.maintenance import SWEEP_BATCH_SIZE
 from drillyard.emulator.placement.etcd.quota import WRITE_OVERHEAD_BYTES, DatabaseFile, bytes_in_use, effective_quota
 from drillyard.emulator.placement.etcd.store import EtcdStore
@@ -24,7 +24,7 @@ FILE_KEY = b"pd/database"
 
 
 class EtcdDatabase:
-    def __init__(self, consensus: Consensus, storage: Storage, configured_bytes: int, log: Logger) -> None:
+    def __init__(self, consensus: PdRaftNode, storage: Storage, configured_bytes: int, log: Logger) -> None:
         self.quota_bytes = effective_quota(configured_bytes)
         self._consensus = consensus
         self._storage = storage
@@ -54,7 +54,7 @@ class EtcdDatabase:
         Call this after every batch of applied entries, before compacted versions are freed.
         """
         consensus = self._consensus
-        self._persist_size(self._file.before_sweep(self._store))
+        self._persist_size(self._file.with_size_recorded(self._store))
         self._log_alarms(frozenset(consensus.cluster.etcd.alarms))
         is_raising = self._alarm_proposal is not None and not self._alarm_proposal.done()
         if consensus.is_leader and not self._alarms and not is_raising and not self.has_room(0):
@@ -68,7 +68,7 @@ class EtcdDatabase:
         self._log.info("starting defragment")
         self._log.info("defragmenting", **self._size_log_fields())
         while self._store.needs_sweep:
-            self._store.sweep(SWEEP_BATCH_SIZE)
+            self._store.delete_compacted_versions(SWEEP_BATCH_SIZE)
             await asyncio.sleep(0)
         self._persist_size(DatabaseFile.defragmented(self._store))
         await self._storage.wait_durable()

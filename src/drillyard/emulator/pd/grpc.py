@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 
 from drillyard.emulator.host import health
 from drillyard.emulator.pd import region_actions
-from drillyard.emulator.pd.leadership import PdLeadership, StoreStream
+from drillyard.emulator.pd.leadership import PdLeadership, StoreHeartbeatStream
 from drillyard.emulator.pd.member import to_pdpb
 from drillyard.emulator.pd.services.base import NOT_LEADER, PdServiceBase
 from drillyard.emulator.placement import etcd_keys
@@ -156,12 +156,12 @@ class PdService(PdServiceBase):
         return pdpb.PutStoreResponse(header=self._header(outcome.refusal))
 
     def _validate_store_labels(self, store: metapb.Store) -> str:
-        placing = self._member.settings.placement_settings()
+        settings = self._member.settings.placement_settings()
         known = self._cluster.stores.get(store.id)
-        if not placing.strictly_match_label or (known is not None and known.state == metapb.Tombstone):
+        if not settings.strictly_match_label or (known is not None and known.state == metapb.Tombstone):
             return ""
         labels = merged_labels(known.labels if known is not None else (), store.labels)
-        return find_strict_label_error(labels, placing.location_labels)
+        return find_strict_label_error(labels, settings.location_labels)
 
     async def get_store(self, request: pdpb.GetStoreRequest) -> pdpb.GetStoreResponse:
         leadership = self._require_leader(request)
@@ -171,7 +171,7 @@ class PdService(PdServiceBase):
         if store is None:
             refusal = Refusal(pdpb.UNKNOWN, f"invalid store ID {request.store_id}, not found")
             return pdpb.GetStoreResponse(header=self._header(refusal))
-        report = leadership.reports.stores.get(store.id)
+        report = leadership.heartbeat_cache.stores.get(store.id)
         stats = report.stats if report is not None else pdpb.StoreStats()
         return pdpb.GetStoreResponse(
             header=self._header(), store=self._with_last_heartbeat(leadership, store), stats=stats
@@ -212,7 +212,7 @@ class PdService(PdServiceBase):
         if leadership is None:
             raise RpcError(Status.UNAVAILABLE, NOT_LEADER)
         stream.send_headers()
-        store_stream = StoreStream()
+        store_stream = StoreHeartbeatStream()
         loop = asyncio.get_running_loop()
         tasks = [
             loop.create_task(self._receive_heartbeats(stream, leadership, store_stream)),
@@ -232,7 +232,7 @@ class PdService(PdServiceBase):
             part.result()  # re-raise the task's exception, if any
 
     async def _receive_heartbeats(
-        self, stream: HeartbeatStream, leadership: PdLeadership, store_stream: StoreStream
+        self, stream: HeartbeatStream, leadership: PdLeadership, store_stream: StoreHeartbeatStream
     ) -> None:
         bound = 0
         async for request in stream:
@@ -256,7 +256,7 @@ class PdService(PdServiceBase):
             leadership.on_region_heartbeat(request)
 
     async def _send_responses(
-        self, stream: HeartbeatStream, leadership: PdLeadership, store_stream: StoreStream
+        self, stream: HeartbeatStream, leadership: PdLeadership, store_stream: StoreHeartbeatStream
     ) -> None:
         while True:
             try:
@@ -370,7 +370,7 @@ class PdService(PdServiceBase):
             return pdpb.ScatterRegionResponse(header=self._header(refusal))
         if request.regions_id:
             return await self._scatter_many(leadership, request)
-        operator_api = OperatorApi.at(leadership.placement, leadership.clock.now_ns())
+        operator_api = OperatorApi.from_placement(leadership.placement, leadership.clock.now_ns())
         region = operator_api.cluster_view.region(request.region_id)
         if region is None:
             # real PD also leaves the %d unformatted
@@ -413,7 +413,7 @@ class PdService(PdServiceBase):
         leadership = self._require_leader(request)
         if (refusal := self._bootstrap_error()) is not None:
             return pdpb.GetClusterConfigResponse(header=self._header(refusal))
-        config = metapb.Cluster(id=self._member.cluster_id, max_peer_count=leadership.settings.replicas())
+        config = metapb.Cluster(id=self._member.cluster_id, max_peer_count=leadership.settings.max_replicas())
         put = self._cluster.etcd.store.get(etcd_keys.cluster(self._member.cluster_id))
         if put is not None:
             with contextlib.suppress(DecodeError):  # an etcd client may have overwritten the value
@@ -425,7 +425,7 @@ class PdService(PdServiceBase):
         if (refusal := self._bootstrap_error()) is not None:
             return pdpb.GetGCSafePointResponse(header=self._header(refusal))
         await self._await_as_leader(leadership.consensus.confirm_leadership())
-        return pdpb.GetGCSafePointResponse(header=self._header(), safe_point=self._cluster.safe_points().gc)
+        return pdpb.GetGCSafePointResponse(header=self._header(), safe_point=self._cluster.safe_points().gc_safe_point)
 
     async def update_gc_safe_point(self, request: pdpb.UpdateGCSafePointRequest) -> pdpb.UpdateGCSafePointResponse:
         leadership = self._require_leader(request)

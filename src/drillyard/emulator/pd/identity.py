@@ -148,7 +148,7 @@ def _founder_identity(options: PdOptions, kept: drillpb.PdIdentity) -> PdMemberI
         members = ", ".join(sorted(kept.first_members))
         raise FatalServerError(
             f"{options.data_dir} belongs to member {kept.name} ({kept.member_id}) in cluster [{members}], but the "
-            f"flags specify {options.name} ({own_id}) in [{', '.join(each.name for each in founders.values())}]",
+            f"flags specify {options.name} ({own_id}) in [{', '.join(founder.name for founder in founders.values())}]",
             "use the member's original --name, --initial-cluster and peer URLs, or an empty --data-dir",
         )
     return PdMemberIdentity(_build_member_record(options, kept), kept.group_id, founders)
@@ -206,7 +206,7 @@ async def _join_cluster(
         name=draft.name,
         incarnation=draft.incarnation,
         group_id=answer.group_id,
-        first_members={each.name: each.id for each in answer.founders},
+        first_members={founder.name: founder.id for founder in answer.founders},
         joined_to=answer.members,
     )
     return _identity_from_record(options, _persist_identity(storage, record))

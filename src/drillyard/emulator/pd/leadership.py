@@ -19,15 +19,15 @@ from msgspec import Struct, field
 
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.pd import tso_logging
-from drillyard.emulator.pd.consensus import Consensus
+from drillyard.emulator.pd.consensus import PdRaftNode
 from drillyard.emulator.pd.maintenance import EtcdMaintenance
 from drillyard.emulator.placement.config import CurrentSettings
 from drillyard.emulator.placement.coordinator import (
     ID_WINDOW,
     TSO_WINDOW_MS,
-    Candidate,
     Coordinator,
     CoordinatorOutput,
+    LeaderCandidate,
     LeadershipStart,
     Proposal,
     build_lead_command,
@@ -37,7 +37,7 @@ from drillyard.emulator.placement.events import PdEventCounters
 from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
 from drillyard.emulator.placement.hotspots import HotPeerCache
 from drillyard.emulator.placement.outcomes import CommandOutcome, CommandRefused, Refusal
-from drillyard.emulator.placement.placement import Placement
+from drillyard.emulator.placement.placement import PlacementScheduler
 from drillyard.emulator.placement.store_removal import StoreRemovalTracker
 from drillyard.emulator.placement.timestamps import TimestampOracle, TsoTimestamp
 from drillyard.emulator.raft.types import RaftNotLeader
@@ -70,7 +70,7 @@ class MemberContext(Struct, frozen=True):
     events: PdEventCounters = field(default_factory=PdEventCounters)
 
 
-class StoreStream:
+class StoreHeartbeatStream:
     """The queue of outgoing messages on a store's heartbeat stream.
 
     Messages are dropped if the queue is full, for example because the store is paused. PD resends a scheduling step
@@ -89,7 +89,7 @@ class StoreStream:
 
 
 class PdLeadership:
-    def __init__(self, consensus: Consensus, context: MemberContext, start: LeadershipStart) -> None:
+    def __init__(self, consensus: PdRaftNode, context: MemberContext, start: LeadershipStart) -> None:
         self.consensus = consensus
         self.clock = context.clock
         self.settings = context.settings
@@ -105,13 +105,13 @@ class PdLeadership:
         self._oracle = TimestampOracle(start.first_ms, start.bound_ms)
         self._id_range_proposal: asyncio.Future[CommandOutcome] | None = None
         self._tso_bound_proposal: asyncio.Future[CommandOutcome] | None = None
-        self._store_streams: dict[int, StoreStream] = {}
+        self._store_streams: dict[int, StoreHeartbeatStream] = {}
         self._tick_soon = asyncio.Event()
         self._tick_task = asyncio.get_running_loop().create_task(self._tick_loop())
         self._tick_task.add_done_callback(_report_tick_crash)
 
     @property
-    def reports(self) -> HeartbeatCache:
+    def heartbeat_cache(self) -> HeartbeatCache:
         return self.coordinator.reports
 
     @property
@@ -119,11 +119,11 @@ class PdLeadership:
         return {"write": self.coordinator.written, "read": self.coordinator.read}
 
     @property
-    def departures(self) -> StoreRemovalTracker:
+    def store_removals(self) -> StoreRemovalTracker:
         return self.coordinator.departures
 
     @property
-    def placement(self) -> Placement:
+    def placement(self) -> PlacementScheduler:
         return self.coordinator.placement
 
     def end(self) -> None:
@@ -221,7 +221,7 @@ class PdLeadership:
             outcome = await self.consensus.submit(drillpb.PdCommand(raise_bound_ms=bound_ms))
             if outcome.refusal is not None:
                 return outcome.refusal.message
-            self._oracle.raise_bound(outcome.value)
+            self._oracle.extend_upper_bound(outcome.value)
             self._oracle.advance_past(stamp)
         return refusal
 
@@ -244,7 +244,7 @@ class PdLeadership:
             return
         if answer.result().refusal is None:
             self.events.timestamps["save"] += 1
-            self._oracle.raise_bound(answer.result().value)
+            self._oracle.extend_upper_bound(answer.result().value)
         elif not self.ended.is_set():
             self.events.timestamps["err_save_update_ts"] += 1
             tso_logging.log_no_space(self._log, self.settings.options.name)
@@ -278,7 +278,7 @@ class PdLeadership:
         self.flush_output()
         return plan
 
-    def bind_stream(self, store_id: int, store_stream: StoreStream) -> None:
+    def bind_stream(self, store_id: int, store_stream: StoreHeartbeatStream) -> None:
         """Route the store's messages to this stream, and acknowledge its heartbeat with an empty response."""
         self._store_streams[store_id] = store_stream
         self.events.count_heartbeat(self.consensus.cluster.stores.get(store_id), "bind")
@@ -286,12 +286,12 @@ class PdLeadership:
         greeting.header.cluster_id = self.consensus.cluster.cluster_id
         store_stream.put(greeting)
 
-    def count_keep_alive(self, store_stream: StoreStream) -> None:
+    def count_keep_alive(self, store_stream: StoreHeartbeatStream) -> None:
         for store_id, bound in self._store_streams.items():
             if bound is store_stream:
                 self.events.count_message(self.consensus.cluster.stores.get(store_id), "keepalive")
 
-    def unbind_stream(self, store_stream: StoreStream) -> None:
+    def unbind_stream(self, store_stream: StoreHeartbeatStream) -> None:
         for store_id in [each for each, bound in self._store_streams.items() if bound is store_stream]:
             del self._store_streams[store_id]
 
@@ -332,7 +332,7 @@ def _report_tick_crash(task: asyncio.Task[None]) -> None:
         task.get_loop().call_exception_handler({"message": "region scheduling crashed", "exception": error})
 
 
-async def begin_leadership(consensus: Consensus, clock: WallClock, candidate: Candidate) -> LeadershipStart:
+async def begin_leadership(consensus: PdRaftNode, clock: WallClock, candidate: LeaderCandidate) -> LeadershipStart:
     """Commit the log entry that makes this member the PD leader.
 
     Raises an exception if the entry is rejected or the member loses Raft leadership.

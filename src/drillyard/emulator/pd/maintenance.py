@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from drillyard.emulator.pd.consensus import Consensus
+from drillyard.emulator.pd.consensus import PdRaftNode
 from drillyard.emulator.placement.config import PdOptions
 from drillyard.emulator.placement.etcd.compactor import Compactor
 from drillyard.emulator.placement.etcd.lessor import Lessor
@@ -23,7 +23,7 @@ SWEEP_BATCH_SIZE = 1000  # key versions to examine before yielding to the event 
 class EtcdMaintenance:
     """The etcd maintenance tasks that only the leader runs. The object is discarded when leadership is lost."""
 
-    def __init__(self, consensus: Consensus, options: PdOptions, now_ns: Callable[[], int]) -> None:
+    def __init__(self, consensus: PdRaftNode, options: PdOptions, now_ns: Callable[[], int]) -> None:
         self._consensus = consensus
         self._now_ns = now_ns
         self._keyspaces = options.keyspaces  # preconfigured keyspaces that have yet to be created
@@ -69,7 +69,7 @@ def _to_pd_command(command: drillpb.EtcdCommand) -> drillpb.PdCommand:
 class CompactionSweeper:
     """Frees the memory of compacted key versions in small batches."""
 
-    def __init__(self, consensus: Consensus) -> None:
+    def __init__(self, consensus: PdRaftNode) -> None:
         self._consensus = consensus
         self._is_sweeping = False
 
@@ -81,5 +81,5 @@ class CompactionSweeper:
 
     def _sweep(self) -> None:
         self._is_sweeping = False
-        self._consensus.cluster.etcd.store.sweep(SWEEP_BATCH_SIZE)
+        self._consensus.cluster.etcd.store.delete_compacted_versions(SWEEP_BATCH_SIZE)
         self.schedule_sweep()

@@ -21,7 +21,7 @@ from itertools import count
 from msgspec import Struct, field
 
 from drillyard.emulator.pd import tso_logging
-from drillyard.emulator.pd.consensus import Consensus
+from drillyard.emulator.pd.consensus import PdRaftNode
 from drillyard.emulator.pd.database import EtcdDatabase
 from drillyard.emulator.pd.leadership import (
     JET_LAG_MS,
@@ -33,7 +33,7 @@ from drillyard.emulator.pd.leadership import (
 )
 from drillyard.emulator.pd.maintenance import EtcdMaintenance
 from drillyard.emulator.placement import etcd_keys
-from drillyard.emulator.placement.coordinator import Candidate, LeadershipStart
+from drillyard.emulator.placement.coordinator import LeaderCandidate, LeadershipStart
 from drillyard.emulator.placement.etcd_mirror import read_uint64
 from drillyard.emulator.placement.events import PdEventCounters
 from drillyard.emulator.placement.membership import (
@@ -79,7 +79,7 @@ class PdMemberIdentity(Struct, frozen=True):
 
 class PdMember:
     def __init__(
-        self, identity: PdMemberIdentity, consensus: Consensus, database: EtcdDatabase, context: MemberContext
+        self, identity: PdMemberIdentity, consensus: PdRaftNode, database: EtcdDatabase, context: MemberContext
     ) -> None:
         self.database = database
         self.identity = identity
@@ -124,7 +124,7 @@ class PdMember:
         self.consensus.close()
 
     @property
-    def events(self) -> PdEventCounters:
+    def event_counters(self) -> PdEventCounters:
         return self._context.events
 
     @property
@@ -140,8 +140,8 @@ class PdMember:
     def on_clock_jump(self, by_s: float) -> None:
         now_ms, by_ms = self.clock.now_ms(), round(by_s * 1000)
         if by_ms < -JET_LAG_MS:
-            self.events.jumps_back += 1
-            tso_logging.log_jump_back(self._log, now_ms - by_ms)
+            self.event_counters.jumps_back += 1
+            tso_logging.log_clock_jump_back(self._log, now_ms - by_ms)
         elif self.leadership and (lag_ms := min(by_ms, now_ms - self.leadership.last_physical_ms)) > JET_LAG_MS:
             tso_logging.log_clock_offset(self._log, lag_ms)
 
@@ -156,7 +156,7 @@ class PdMember:
         consensus, cluster = self.consensus, self.consensus.cluster
         if self._read_cluster_id or not consensus.leader:
             return
-        if cluster.lead.term == consensus.term and consensus.applied >= consensus.commit:
+        if cluster.lead.term == consensus.term and consensus.applied_index >= consensus.commit_index:
             self._read_cluster_id = read_uint64(cluster.etcd.store, etcd_keys.CLUSTER_ID) or cluster.cluster_id
             self._log.info("init cluster id", **{"cluster-id": self._read_cluster_id})
 
@@ -263,7 +263,7 @@ class PdMember:
         """Campaign for PD leadership, retrying while an etcd alarm or a leader transfer blocks the attempt."""
         while True:
             self._log.info("start to campaign PD leader", **name)
-            candidate = Candidate(self.identity.record.id, self._fresh_cluster_id, self._read_cluster_id)
+            candidate = LeaderCandidate(self.identity.record.id, self._fresh_cluster_id, self._read_cluster_id)
             try:
                 return await begin_leadership(self.consensus, self.clock, candidate)
             except CommandRefused as refused:

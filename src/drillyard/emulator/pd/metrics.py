@@ -87,9 +87,9 @@ class PdMetrics:
         self._has_leader.set(int(consensus.leader != 0))
         self._role.set(int(member.leadership is not None))
         self._terms.labels("term").set(consensus.term)
-        self._terms.labels("appliedIndex").set(consensus.applied)
-        self._terms.labels("committedIndex").set(consensus.commit)
-        self._update_counters(member.events)
+        self._terms.labels("appliedIndex").set(consensus.applied_index)
+        self._terms.labels("committedIndex").set(consensus.commit_index)
+        self._update_counters(member.event_counters)
         for family in (
             *(self._cluster, self._regions, self._stores, self._hotspots, self._progress, self._speed, self._eta),
             *(self._tso, self._tso_gap, self._ids),
@@ -126,7 +126,7 @@ class PdMetrics:
     # ---- stores ----
 
     def _update_stores(self, leadership: PdLeadership) -> None:
-        cluster, reports = leadership.consensus.cluster, leadership.reports
+        cluster, reports = leadership.consensus.cluster, leadership.heartbeat_cache
         states = dict.fromkeys(
             ("up", "disconnected", "down", "unhealth", "low_space", "slow", "offline", "tombstone"), 0
         )
@@ -165,7 +165,7 @@ class PdMetrics:
                 self._stores.labels(store.address, store_id, name).set(value)
         _set_gauges(self._cluster, {f"store_{name}_count": value for name, value in {**states, **nodes}.items()})
         _set_gauges(self._cluster, {**sums, "witness_count": 0})
-        for store_id, progress in leadership.departures.progress().items():
+        for store_id, progress in leadership.store_removals.progress().items():
             labels = (cluster.stores[store_id].address, store_id, "removing")
             self._progress.labels(*labels).set(progress.fraction)
             self._speed.labels(*labels).set(progress.speed)
@@ -173,12 +173,12 @@ class PdMetrics:
 
     def _store_state_label(self, store: metapb.Store, leadership: PdLeadership) -> str:
         """Return the store's state label for metrics. If several states apply, the worst is used."""
-        heartbeat_ns, now_ns = leadership.reports.last_heartbeat_ns(store), leadership.clock.now_ns()
+        heartbeat_ns, now_ns = leadership.heartbeat_cache.last_heartbeat_ns(store), leadership.clock.now_ns()
         with_heartbeat = metapb.Store(state=store.state, last_heartbeat=heartbeat_ns)
-        state = store_state_name(with_heartbeat, now_ns, self._member.settings.down_after_ns()).lower()
+        state = store_state_name(with_heartbeat, now_ns, self._member.settings.max_store_down_time_ns()).lower()
         if state == "disconnected" and now_ns - heartbeat_ns > UNHEALTHY_AFTER_NS:
             return "unhealth"
-        report = leadership.reports.stores.get(store.id)
+        report = leadership.heartbeat_cache.stores.get(store.id)
         if state == "up" and report is not None and report.stats.slow_score >= SLOW_SCORE:
             return "slow"
         return state
@@ -193,10 +193,12 @@ class PdMetrics:
     # ---- regions ----
 
     def _update_regions(self, leadership: PdLeadership) -> None:
-        replicas = self._member.settings.replicas()
+        replicas = self._member.settings.max_replicas()
         regions = list(leadership.consensus.cluster.regions)
         for name in REGION_CHECKS:
-            number = len(regions_matching_check(name, leadership.consensus.cluster, leadership.reports, replicas))
+            number = len(
+                regions_matching_check(name, leadership.consensus.cluster, leadership.heartbeat_cache, replicas)
+            )
             self._regions.labels(f"{name}-region-count" if name.endswith("-peer") else f"{name}-count").set(number)
         leaving = {
             store.id for store in leadership.consensus.cluster.stores.values() if store.node_state == metapb.Removing

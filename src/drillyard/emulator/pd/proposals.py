@@ -164,26 +164,26 @@ class ProposalForwarder:
         Raises `ProposalTimeout` on timeout.
         """
 
-        async def confirm(_: EtcdMaintenance) -> int:
+        async def read_index_locally(_: EtcdMaintenance) -> int:
             await self._member.consensus.confirm_leadership()
-            return self._member.consensus.applied
+            return self._member.consensus.applied_index
 
         async def query_leader(channel: Channel) -> int:
             return (
                 await channel.unary(MEMBERS.ReadIndex, drillpb.ReadIndexRequest(), timeout_s=ATTEMPT_TIMEOUT_S)
             ).index
 
-        index = await self._run_on_leader(confirm, query_leader)
+        index = await self._run_on_leader(read_index_locally, query_leader)
         try:
             async with asyncio.timeout(self._timeout_s):
-                while self._member.consensus.applied < index:
+                while self._member.consensus.applied_index < index:
                     await self._member.applied.wait()
         except TimeoutError:
             raise ProposalTimeout(was_sent=False) from None
 
     async def _handle_read_index(self, request: drillpb.ReadIndexRequest) -> drillpb.ReadIndexResponse:
         await self._confirm_leadership()
-        return drillpb.ReadIndexResponse(index=self._member.consensus.applied)
+        return drillpb.ReadIndexResponse(index=self._member.consensus.applied_index)
 
     # ---- leases ----
 

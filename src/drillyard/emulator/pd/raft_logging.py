@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from drillyard.emulator.host.election_log_limiter import ElectionLogLimiter
 from drillyard.emulator.host.logs import Logger
-from drillyard.emulator.host.peers import PeerAttempt, PeerObserver
+from drillyard.emulator.host.peers import PeerConnectionAttempt, PeerObserver
 from drillyard.emulator.raft.events import ElectionEvent, ElectionStep
 from drillyard.emulator.raft.types import Message, MessageKind, RaftRole
 from drillyard.system import environment
@@ -89,27 +89,27 @@ class PdConnectionLog(PeerObserver):
         # member ID -> time of the first failure or of the latest warning
         self._failing_since: dict[int, float] = {}
 
-    def connected(self, attempt: PeerAttempt) -> None:
+    def on_connected(self, attempt: PeerConnectionAttempt) -> None:
         self._failing_since.pop(attempt.member, None)
         self._log.info("peer became active", **{"peer-id": f"{attempt.member:x}"})
         self._log.warn(
             "established TCP streaming connection with remote peer", **self._stream_log_fields("writer", attempt)
         )
 
-    def lost(self, attempt: PeerAttempt, reason: str) -> None:
+    def on_connection_lost(self, attempt: PeerConnectionAttempt, reason: str) -> None:
         peer = {"peer-id": f"{attempt.member:x}"}
         self._log.warn(
             "lost TCP streaming connection with remote peer", **self._stream_log_fields("reader", attempt), error=reason
         )
         self._log.warn("peer became inactive (message send to peer failed)", **peer, error=reason)
 
-    def failed(self, attempt: PeerAttempt, reason: str) -> None:
+    def on_connect_failed(self, attempt: PeerConnectionAttempt, reason: str) -> None:
         now = environment.monotonic()
         if now - self._failing_since.setdefault(attempt.member, now) >= PROBE_S:
             self._failing_since[attempt.member] = now
             peer = {"round-tripper-name": "ROUND_TRIPPER_RAFT_MESSAGE", "remote-peer-id": f"{attempt.member:x}"}
             self._log.warn("prober detected unhealthy status", **peer, error=reason)
 
-    def _stream_log_fields(self, end: str, attempt: PeerAttempt) -> dict[str, str]:
+    def _stream_log_fields(self, end: str, attempt: PeerConnectionAttempt) -> dict[str, str]:
         ids = {"local-member-id": self._id, "remote-peer-id": f"{attempt.member:x}"}
         return {f"stream-{end}-type": "stream Message", **ids}

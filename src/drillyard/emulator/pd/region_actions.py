@@ -22,11 +22,11 @@ SPLIT_CHECKS = 600
 async def scatter(leadership: PdLeadership, region_ids: Sequence[int], group: str, retries: int) -> list[int]:
     """Scatter regions and return the IDs that failed. Raises `OperatorRefused` if there are no regions to scatter."""
     left = list(region_ids)
-    OperatorApi.at(leadership.placement, leadership.clock.now_ns()).check_scatter(left)
+    OperatorApi.from_placement(leadership.placement, leadership.clock.now_ns()).check_scatter(left)
     for attempt in range(min(retries, MAX_RETRIES) + 1):
         asked, left = left, []
         for start in range(0, len(asked), SCATTER_BATCH_SIZE):
-            operator_api = OperatorApi.at(leadership.placement, leadership.clock.now_ns())
+            operator_api = OperatorApi.from_placement(leadership.placement, leadership.clock.now_ns())
             left += operator_api.scatter_all(asked[start : start + SCATTER_BATCH_SIZE], group)
             leadership.flush_output()
             await asyncio.sleep(0)
@@ -49,7 +49,7 @@ async def split(leadership: PdLeadership, keys: Sequence[bytes], retries: int) -
 
     left = set(keys)
     for attempt in range(min(retries, MAX_RETRIES) + 1):
-        started = OperatorApi.at(leadership.placement, leadership.clock.now_ns()).split_at(sorted(left))
+        started = OperatorApi.from_placement(leadership.placement, leadership.clock.now_ns()).split_at(sorted(left))
         leadership.flush_output()
         awaited = {key for keys in started.values() for key in keys}
         for _ in range(SPLIT_CHECKS):

@@ -22,16 +22,16 @@ from msgspec import Struct
 from drillyard.emulator.host import flags
 from drillyard.emulator.host.clock_offset import ClockOffset
 from drillyard.emulator.host.config_files import LoadedConfig, load_config
-from drillyard.emulator.host.flags import BadFlag, Flag, Key
+from drillyard.emulator.host.flags import BadFlag, ConfigKey, Flag
 from drillyard.emulator.host.http import ANY_HOST
 from drillyard.emulator.host.logs import Logger, open_log
 from drillyard.emulator.host.member import FatalServerError, ServerProcess, enable_tls, exit_process, run
 from drillyard.emulator.host.peers import Transport
 from drillyard.emulator.host.raft_codec import MalformedRecord
 from drillyard.emulator.host.signals import PD_SIGNALS
-from drillyard.emulator.host.slow_syncs import SlowSyncs
+from drillyard.emulator.host.slow_syncs import SyncDelayController
 from drillyard.emulator.host.storage import Storage, StorageFailed, StorageOpenError, StorageOptions
-from drillyard.emulator.pd.consensus import Consensus, PdRaftConfig
+from drillyard.emulator.pd.consensus import PdRaftConfig, PdRaftNode
 from drillyard.emulator.pd.database import EtcdDatabase
 from drillyard.emulator.pd.force_new_cluster import force_new_group
 from drillyard.emulator.pd.grpc import PdService
@@ -92,29 +92,29 @@ FLAGS = (
     Flag("help", False, None, "print this help and exit", short="h"),
 )
 KEYS = (
-    Key("name", "", flags.parse_string),
-    Key("data-dir", "", flags.parse_string),
-    Key("client-urls", "", flags.parse_string),
-    Key("advertise-client-urls", "", flags.parse_string),
-    Key("peer-urls", "", flags.parse_string),
-    Key("advertise-peer-urls", "", flags.parse_string),
-    Key("initial-cluster", "", flags.parse_string),
-    Key("join", "", flags.parse_string),
-    Key("LeaderPriorityCheckInterval", 60.0, flags.positive(flags.parse_duration)),
-    Key("initial-cluster-token", "pd-cluster", flags.parse_string),
-    Key("lease", 3, flags.positive(flags.parse_int)),
-    Key("max-request-bytes", 0, flags.parse_int),
-    Key("quota-backend-bytes", QUOTA_BYTES, flags.parse_size),
-    Key("tick-interval", 0.5, flags.positive(flags.parse_duration)),
-    Key("election-interval", 3.0, flags.positive(flags.parse_duration)),
-    Key("heartbeat-interval", 0.0, flags.parse_duration),
-    Key("security.cacert-path", "", flags.parse_string),
-    Key("security.cert-path", "", flags.parse_string),
-    Key("security.key-path", "", flags.parse_string),
-    Key("log.level", "info", flags.one_of(*LOG_LEVELS)),
-    Key("log.file.filename", "", flags.parse_string),
-    *(Key(name, None, read) for name, read in SETTING_PARSERS.items()),
-    Key("keyspace.pre-alloc", (), flags.parse_string_list),
+    ConfigKey("name", "", flags.parse_string),
+    ConfigKey("data-dir", "", flags.parse_string),
+    ConfigKey("client-urls", "", flags.parse_string),
+    ConfigKey("advertise-client-urls", "", flags.parse_string),
+    ConfigKey("peer-urls", "", flags.parse_string),
+    ConfigKey("advertise-peer-urls", "", flags.parse_string),
+    ConfigKey("initial-cluster", "", flags.parse_string),
+    ConfigKey("join", "", flags.parse_string),
+    ConfigKey("LeaderPriorityCheckInterval", 60.0, flags.positive(flags.parse_duration)),
+    ConfigKey("initial-cluster-token", "pd-cluster", flags.parse_string),
+    ConfigKey("lease", 3, flags.positive(flags.parse_int)),
+    ConfigKey("max-request-bytes", 0, flags.parse_int),
+    ConfigKey("quota-backend-bytes", QUOTA_BYTES, flags.parse_size),
+    ConfigKey("tick-interval", 0.5, flags.positive(flags.parse_duration)),
+    ConfigKey("election-interval", 3.0, flags.positive(flags.parse_duration)),
+    ConfigKey("heartbeat-interval", 0.0, flags.parse_duration),
+    ConfigKey("security.cacert-path", "", flags.parse_string),
+    ConfigKey("security.cert-path", "", flags.parse_string),
+    ConfigKey("security.key-path", "", flags.parse_string),
+    ConfigKey("log.level", "info", flags.one_of(*LOG_LEVELS)),
+    ConfigKey("log.file.filename", "", flags.parse_string),
+    *(ConfigKey(name, None, read) for name, read in SETTING_PARSERS.items()),
+    ConfigKey("keyspace.pre-alloc", (), flags.parse_string_list),
 )
 
 
@@ -304,8 +304,8 @@ class PdServer(Struct, frozen=True):
         except StorageOpenError as refused:
             raise FatalServerError(refused.reason, refused.fix) from refused
         storage.on_failure = lambda error: shell.fail(_to_fatal_error(error))
-        storage.on_slow_sync = log.slow_sync
-        shell.controls.add(SYNCS, SlowSyncs(storage).handle_request)
+        storage.on_slow_sync = log.warn_slow_sync
+        shell.controls.add(SYNCS, SyncDelayController(storage).handle_request)
         try:
             await self._serve(shell, storage)
         except MalformedRecord as error:
@@ -318,7 +318,7 @@ class PdServer(Struct, frozen=True):
         identity = await resolve_identity(options, storage, log)
         if options.force_new_cluster:
             force_new_group(storage, identity, log)
-        consensus = Consensus(build_raft_config(options, identity), storage, environment.random().randrange, log)
+        consensus = PdRaftNode(build_raft_config(options, identity), storage, environment.random().randrange, log)
         consensus.on_broken = lambda error: shell.fail(
             FatalServerError(
                 f"the data in {options.data_dir} is inconsistent with the rest of the cluster: {error}", DATA_LOSS_HINT

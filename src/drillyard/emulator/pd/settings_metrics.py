@@ -36,11 +36,11 @@ class SettingsMetrics:
             family.clear()
 
     def update(self, leadership: PdLeadership) -> None:
-        cluster, placing = leadership.consensus.cluster, leadership.settings.placement_settings()
+        cluster, settings = leadership.consensus.cluster, leadership.settings.placement_settings()
         self._cluster.labels(f"cluster{cluster.cluster_id}").set(0)
         for field in SETTINGS:
             self._settings.labels(LABEL_OVERRIDES.get(field, field.replace("_", "-"))).set(
-                float(getattr(placing, field))
+                float(getattr(settings, field))
             )
         found: Counter[str] = Counter()
         for store_id, store in sorted(cluster.stores.items()):
@@ -50,7 +50,7 @@ class SettingsMetrics:
             self._limits.labels(store_id, "add-peer").set(profile.add_peer)
             self._limits.labels(store_id, "remove-peer").set(profile.remove_peer)
             values = {label.key: label.value for label in store.labels}
-            found.update(f"{key}:{values.get(key) or 'unknown'}" for key in placing.location_labels)
+            found.update(f"{key}:{values.get(key) or 'unknown'}" for key in settings.location_labels)
         for name, count in found.items():
             self._labels.labels("label", name).set(count)
         schedulers = leadership.placement.schedulers

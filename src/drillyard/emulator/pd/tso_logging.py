@@ -25,7 +25,7 @@ def log_clock_offset(log: Logger, lag_ms: int) -> None:
     log.warn("clock offset", **{"jet-lag": f"{lag_ms / 1000:g}s", "update-physical-interval": "50ms"})
 
 
-def log_jump_back(log: Logger, last_ms: int) -> None:
+def log_clock_jump_back(log: Logger, last_ms: int) -> None:
     log.error("system time jump backward", last=last_ms * 10**6, error=INCORRECT_TIME_ERROR)
     log.error("system time jumps backward", error=INCORRECT_TIME_ERROR)
 

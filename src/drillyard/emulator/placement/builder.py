@@ -187,7 +187,7 @@ class OperatorBuilder:
         if demoted:
             return f"demote peer: store {_format_store_ids(demoted)}"
         if self._leader_candidates:
-            shown = " ".join(str(each) for each in self._leader_candidates)
+            shown = " ".join(str(candidate) for candidate in self._leader_candidates)
             compatible = f"or to {self._target_leader} (for compatibility)"
             return f"evict leader: from store {self._leader} to one in [{shown}], {compatible}"
         return f"transfer leader: store {self._leader} to {self._target_leader}"
@@ -214,11 +214,11 @@ class OperatorBuilder:
         moves = leader != self._leader
         if moves and was_voter:
             self._add_leader_transfer(leader)
-        if enter.size:
+        if enter.change_count:
             self._steps.append(enter)
         if moves and not was_voter and not stays:
             self._add_leader_transfer(leader)  # the old and new leaders are both voters only in the joint state
-        if enter.size > 1:
+        if enter.change_count > 1:
             self._steps.append(LeaveJoint(enter.promoted, enter.demoted))
         if moves and not was_voter and stays:
             self._add_leader_transfer(leader)
@@ -328,4 +328,4 @@ def _with_role(peer: metapb.Peer, role: metapb.PeerRole) -> metapb.Peer:
 
 
 def _format_store_ids(peers: Iterable[int]) -> str:
-    return f"[{' '.join(str(each) for each in peers)}]"
+    return f"[{' '.join(str(peer) for peer in peers)}]"

@@ -40,7 +40,7 @@ MAX_REGION_MIB = 144  # merged regions must stay below this size, or TiKV would 
 MAX_REGION_KEYS = 1_440_000
 
 
-class RegionCheck(Struct, frozen=True):
+class RegionCheckContext(Struct, frozen=True):
     """A region to check, and the context needed to build scheduling operators for it."""
 
     region: RegionView
@@ -52,7 +52,7 @@ class RegionCheck(Struct, frozen=True):
         return OperatorBuilder(desc, self.region, self.tools)
 
 
-def check_joint_state(check: RegionCheck) -> PlacementOperator | None:
+def check_joint_state(check: RegionCheckContext) -> PlacementOperator | None:
     if not check.region.is_joint:
         return None
     operator = build_leave_joint_operator(check.region, check.tools)
@@ -67,17 +67,17 @@ class ReplicaChecker:
         # store id -> number of leaders received from Down or Offline stores
         self._leaders_sent: dict[int, int] = {}
 
-    def check(self, check: RegionCheck) -> PlacementOperator | None:
+    def check(self, check: RegionCheckContext) -> PlacementOperator | None:
         counted = fit_region(check.region, check.cluster_view)
-        placing = check.cluster_view.placing
-        by_rules = placing.enable_placement_rules
+        settings = check.cluster_view.placing
+        by_rules = settings.enable_placement_rules
         needs = (
-            (by_rules or placing.enable_remove_extra_replica, self._remove_orphan_peer),
-            (by_rules or placing.enable_make_up_replica, self._add_missing_peer),
-            (by_rules or placing.enable_remove_down_replica, self._replace_down_peer),
-            (by_rules or placing.enable_replace_offline_replica, self._replace_offline_peer),
+            (by_rules or settings.enable_remove_extra_replica, self._remove_orphan_peer),
+            (by_rules or settings.enable_make_up_replica, self._add_missing_peer),
+            (by_rules or settings.enable_remove_down_replica, self._replace_down_peer),
+            (by_rules or settings.enable_replace_offline_replica, self._replace_offline_peer),
             (True, self._promote_learner),
-            (by_rules or placing.enable_location_replacement, self._improve_location),
+            (by_rules or settings.enable_location_replacement, self._improve_location),
         )
         for is_on, need in needs:
             if is_on and (operator := _try_check(need, check, counted)) is not None:
@@ -86,7 +86,7 @@ class ReplicaChecker:
 
     # ---- extra peers ----
 
-    def _remove_orphan_peer(self, check: RegionCheck, counted: RuleFit) -> PlacementOperator | None:
+    def _remove_orphan_peer(self, check: RegionCheckContext, counted: RuleFit) -> PlacementOperator | None:
         region, cluster_view = check.region, check.cluster_view
         if not counted.orphans:
             return None
@@ -117,7 +117,9 @@ class ReplicaChecker:
             )
         return None
 
-    def _replace_with_orphan(self, check: RegionCheck, counted: RuleFit, sick: metapb.Peer) -> PlacementOperator | None:
+    def _replace_with_orphan(
+        self, check: RegionCheckContext, counted: RuleFit, sick: metapb.Peer
+    ) -> PlacementOperator | None:
         """If the peer `sick` is on a disconnected store, replace it with a healthy orphan (surplus) peer."""
         if not _is_store_disconnected(sick, check.cluster_view):
             return None
@@ -132,7 +134,7 @@ class ReplicaChecker:
 
     # ---- missing peers ----
 
-    def _add_missing_peer(self, check: RegionCheck, counted: RuleFit) -> PlacementOperator | None:
+    def _add_missing_peer(self, check: RegionCheckContext, counted: RuleFit) -> PlacementOperator | None:
         if len(counted.peers) >= counted.count:
             return None
         others = [check.cluster_view.stores[peer.store_id] for peer in counted.peers]
@@ -144,20 +146,20 @@ class ReplicaChecker:
 
     # ---- peers on Down or Offline stores ----
 
-    def _replace_down_peer(self, check: RegionCheck, counted: RuleFit) -> PlacementOperator | None:
+    def _replace_down_peer(self, check: RegionCheckContext, counted: RuleFit) -> PlacementOperator | None:
         for peer in counted.peers:
             if peer.id in check.region.down and check.cluster_view.stores[peer.store_id].is_down:
                 return self._replace_peer(check, counted, peer, "down")
         return None
 
-    def _replace_offline_peer(self, check: RegionCheck, counted: RuleFit) -> PlacementOperator | None:
+    def _replace_offline_peer(self, check: RegionCheckContext, counted: RuleFit) -> PlacementOperator | None:
         for peer in counted.peers:
             if check.cluster_view.stores[peer.store_id].is_offline:
                 return self._replace_peer(check, counted, peer, "offline")
         return None
 
     def _replace_peer(
-        self, check: RegionCheck, counted: RuleFit, peer: metapb.Peer, why: str
+        self, check: RegionCheckContext, counted: RuleFit, peer: metapb.Peer, why: str
     ) -> PlacementOperator | None:
         store = check.chooser.select_replacement_store(check.region, counted, peer)
         if store is None:
@@ -175,7 +177,7 @@ class ReplicaChecker:
             self._leaders_sent[leader] = self._leaders_sent.get(leader, 0) + 1
         return _set_high_priority(builder.build(OperatorKind.REPLICA))
 
-    def _next_leader(self, check: RegionCheck, peer: metapb.Peer) -> int:
+    def _next_leader(self, check: RegionCheckContext, peer: metapb.Peer) -> int:
         """Return the eligible store that has received the fewest leaders so far, or 0 if no store is eligible."""
         able = [
             other.store_id
@@ -190,13 +192,13 @@ class ReplicaChecker:
 
     # ---- peers with the wrong role or location ----
 
-    def _promote_learner(self, check: RegionCheck, counted: RuleFit) -> PlacementOperator | None:
+    def _promote_learner(self, check: RegionCheckContext, counted: RuleFit) -> PlacementOperator | None:
         name = "fix-peer-role" if check.cluster_view.placing.enable_placement_rules else "promote-learner"
         for peer in counted.learners:
             return check.new_builder(name).promote_learner(peer.store_id).build(OperatorKind.NONE)
         return None
 
-    def _improve_location(self, check: RegionCheck, counted: RuleFit) -> PlacementOperator | None:
+    def _improve_location(self, check: RegionCheckContext, counted: RuleFit) -> PlacementOperator | None:
         move = check.chooser.find_better_location(check.region, counted)
         if move is None:
             return None
@@ -227,14 +229,14 @@ class MergeChecker:
             self._split_ns.pop(region_id, None)
             self._split_ns[region_id] = now_ns
 
-    def check(self, check: RegionCheck) -> tuple[PlacementOperator, PlacementOperator] | None:
+    def check(self, check: RegionCheckContext) -> tuple[PlacementOperator, PlacementOperator] | None:
         region, cluster_view = check.region, check.cluster_view
-        placing = cluster_view.placing
-        if cluster_view.now_ns - self._began_ns < placing.split_merge_interval or self._was_recently_split(
+        settings = cluster_view.placing
+        if cluster_view.now_ns - self._began_ns < settings.split_merge_interval or self._was_recently_split(
             region, cluster_view
         ):
             return None
-        if region.size > placing.max_merge_region_size or region.keys > placing.merge_key_limit:
+        if region.size > settings.max_merge_region_size or region.keys > settings.merge_key_limit:
             return None
         if not region.is_healthy or not is_replicated(region, cluster_view) or cluster_view.is_hot(region.id):
             return None
@@ -245,7 +247,7 @@ class MergeChecker:
             return None
         return plan_merge("merge-region", check, target, OperatorKind.MERGE)
 
-    def _choose_target(self, check: RegionCheck) -> RegionView | None:
+    def _choose_target(self, check: RegionCheckContext) -> RegionView | None:
         """Return the smaller eligible neighbour to merge into. The next region wins a tie."""
         following = check.cluster_view.next_region(check.region)
         best = following if self._is_valid_target(check, following) else None
@@ -259,7 +261,7 @@ class MergeChecker:
                 best = previous
         return best
 
-    def _is_valid_target(self, check: RegionCheck, neighbour: RegionView | None) -> bool:
+    def _is_valid_target(self, check: RegionCheckContext, neighbour: RegionView | None) -> bool:
         cluster_view = check.cluster_view
         if neighbour is None or self._was_recently_split(neighbour, cluster_view) or not neighbour.is_healthy:
             return False
@@ -286,7 +288,7 @@ class MergeChecker:
 
 
 def plan_merge(
-    desc: str, check: RegionCheck, target: RegionView, kind: OperatorKind
+    desc: str, check: RegionCheckContext, target: RegionView, kind: OperatorKind
 ) -> tuple[PlacementOperator, PlacementOperator]:
     """Build the pair of scheduling operators that merge a region into its neighbour `target`.
 
@@ -303,7 +305,7 @@ def plan_merge(
 
 
 def _try_check(
-    need: Callable[[RegionCheck, RuleFit], PlacementOperator | None], check: RegionCheck, counted: RuleFit
+    need: Callable[[RegionCheckContext, RuleFit], PlacementOperator | None], check: RegionCheckContext, counted: RuleFit
 ) -> PlacementOperator | None:
     """Run one replica check, returning None on `OperatorBuildError` so that the remaining checks still run."""
     try:

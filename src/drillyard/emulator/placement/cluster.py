@@ -302,7 +302,7 @@ class ClusterState:
         return DONE
 
     def _safe_point(self, target: int) -> CommandOutcome:
-        return CommandOutcome(self.safe_points().raise_gc(target))
+        return CommandOutcome(self.safe_points().update_gc_safe_point(target))
 
     def _service_safe_point(self, wanted: drillpb.PdServiceSafePoint) -> CommandOutcome:
         lowest = self.safe_points().update_service(ServiceSafePoint.from_message(wanted), wanted.now_s)
@@ -440,15 +440,15 @@ class ClusterState:
         cluster.store_records.load(state.stores, state.store_profiles)
         for region in state.regions:
             cluster.regions.put(region)
-        cluster.priorities = {each.member_id: each.priority for each in state.member_priorities}
+        cluster.priorities = {priority.member_id: priority.priority for priority in state.member_priorities}
         cluster.removed_members = set(state.removed_members)
         cluster.settings = {setting.key: setting.value for setting in state.settings}
         cluster.cluster_version = state.cluster_version
         cluster.etcd = EtcdState.from_message(state.etcd)
         if state.safe_point:
             cluster._safe_point(state.safe_point)
-        for each in state.service_safe_points:
-            cluster.safe_points().put_service(ServiceSafePoint.from_message(each))
+        for point in state.service_safe_points:
+            cluster.safe_points().put_service(ServiceSafePoint.from_message(point))
         cluster.etcd.store.commit()
         return cluster
 

@@ -246,7 +246,7 @@ class ClusterView:
         down = frozenset(stats.peer.id for stats in request.down_peers)
         return RegionView(meta, leader, pending, down, report.size_mib, request.approximate_keys)
 
-    def find(self, key: bytes) -> RegionView | None:
+    def region_for_key(self, key: bytes) -> RegionView | None:
         meta = self._cluster.regions.find(key)
         return None if meta is None else self.build_region_view(meta)
 

@@ -162,10 +162,10 @@ class CurrentSettings:
             if name not in OMITTED_VALUES or value not in OMITTED_VALUES[name]
         }
 
-    def down_after_ns(self) -> int:
+    def max_store_down_time_ns(self) -> int:
         return self.placement_settings().max_store_down_time
 
-    def replicas(self) -> int:
+    def max_replicas(self) -> int:
         return self.placement_settings().max_replicas
 
 
@@ -180,7 +180,9 @@ def store_limits(cluster: ClusterState) -> dict[int, Json]:
     """Return the add-peer and remove-peer limits (per minute) of all stores except tombstones."""
     living = [store.id for store in cluster.stores.values() if store.state != metapb.Tombstone]
     profiles = [cluster.store_records.profile(store_id) for store_id in sorted(living)]
-    return {each.store_id: {"add-peer": each.add_peer, "remove-peer": each.remove_peer} for each in profiles}
+    return {
+        profile.store_id: {"add-peer": profile.add_peer, "remove-peer": profile.remove_peer} for profile in profiles
+    }
 
 
 def render_schedulers(cluster: ClusterState) -> Json:
@@ -305,7 +307,8 @@ def temporary_settings(cluster: ClusterState) -> dict[str, str]:
     """Return the temporary (TTL) settings by full name. Each is an etcd key that expires with its lease."""
     pairs = cluster.etcd.store.range(EtcdRange(TTL_CONFIG_PREFIX, TTL_CONFIG_PREFIX[:-1] + b"0"))
     return {
-        one.key[len(TTL_CONFIG_PREFIX) :].decode(errors="replace"): one.value.decode(errors="replace") for one in pairs
+        pair.key[len(TTL_CONFIG_PREFIX) :].decode(errors="replace"): pair.value.decode(errors="replace")
+        for pair in pairs
     }
 
 
@@ -315,7 +318,9 @@ def stores_rejecting_leaders(cluster: ClusterState) -> frozenset[int]:
     if not labels:
         return frozenset()
     return frozenset(
-        store.id for store in cluster.stores.values() if any((each.key, each.value) in labels for each in store.labels)
+        store.id
+        for store in cluster.stores.values()
+        if any((label.key, label.value) in labels for label in store.labels)
     )
 
 

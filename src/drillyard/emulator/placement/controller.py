@@ -68,7 +68,7 @@ class StoreLimits:
         limit = store.add_limit if kind == ADD_PEER else store.remove_limit
         return self._get_bucket(store.id, kind).refill(limit, now_ns) >= cost
 
-    def take(self, store: StoreView, kind: str, cost: int, now_ns: int) -> None:
+    def take_tokens(self, store: StoreView, kind: str, cost: int, now_ns: int) -> None:
         """Take `cost` tokens if they are available. An urgent operator that exceeds the limit incurs no debt."""
         if self.allows(store, kind, cost, now_ns):
             tokens = self._get_bucket(store.id, kind)
@@ -108,7 +108,7 @@ class OperatorController:
         taken, self._changes = self._changes, OperatorChanges()
         return taken
 
-    def count(self, kind: OperatorKind) -> int:
+    def count_running(self, kind: OperatorKind) -> int:
         """Return the number of running operators that count towards the schedule limit for `kind`."""
         return self._counts[kind]
 
@@ -117,35 +117,35 @@ class OperatorController:
         if (running := self.running.get(region_id)) is not None:
             return running
         self._prune_records(now_ns)
-        return next((each for each in reversed(self.records) if each.region_id == region_id), None)
+        return next((operator for operator in reversed(self.records) if operator.region_id == region_id), None)
 
     # ---- admitting operators ----
 
     def add(self, cluster_view: ClusterView, *operators: PlacementOperator) -> bool:
         """Start all the operators and return True, or record them all as cancelled and return False."""
         now_ns = cluster_view.now_ns
-        for each in operators:
-            each.created_ns = each.created_ns or now_ns
+        for operator in operators:
+            operator.created_ns = operator.created_ns or now_ns
         reason = self._rejection_reason(cluster_view, operators)
         if reason:
-            for each in operators:
-                self._end_operator(each, OperatorState.CANCELED, reason, now_ns)
+            for operator in operators:
+                self._end_operator(operator, OperatorState.CANCELED, reason, now_ns)
             return False
-        for each in operators:
-            self._start(each, cluster_view)
+        for operator in operators:
+            self._start(operator, cluster_view)
         return True
 
     def _rejection_reason(self, cluster_view: ClusterView, operators: tuple[PlacementOperator, ...]) -> str:
         if not self._fits_limits(cluster_view, operators):
             return CancelReason.EXCEED_STORE_LIMIT
-        for each in operators:
-            region = cluster_view.region(each.region_id)
+        for operator in operators:
+            region = cluster_view.region(operator.region_id)
             if region is None:
                 return CancelReason.REGION_NOT_FOUND
-            if region.epoch != each.epoch:
+            if region.epoch != operator.epoch:
                 return CancelReason.EPOCH_NOT_MATCH
-            running = self.running.get(each.region_id)
-            if running is not None and each.level <= running.level:
+            running = self.running.get(operator.region_id)
+            if running is not None and operator.level <= running.level:
                 return CancelReason.ALREADY_EXIST
         return ""
 
@@ -164,9 +164,9 @@ class OperatorController:
         self, cluster_view: ClusterView, operators: tuple[PlacementOperator, ...]
     ) -> dict[int, StoreChange]:
         influence = OperatorInfluence()
-        for each in operators:
-            if (region := cluster_view.region(each.region_id)) is not None:
-                each.add_total_influence(influence, region)
+        for operator in operators:
+            if (region := cluster_view.region(operator.region_id)) is not None:
+                operator.add_total_influence(influence, region)
         return influence.stores
 
     def _start(self, operator: PlacementOperator, cluster_view: ClusterView) -> None:
@@ -181,7 +181,7 @@ class OperatorController:
             store = cluster_view.store(store_id)
             for kind, cost in change.costs.items() if store is not None else ():
                 assert store is not None
-                self.limits.take(store, kind, cost, now_ns)
+                self.limits.take_tokens(store, kind, cost, now_ns)
         if (region := cluster_view.region(operator.region_id)) is not None:
             self.dispatch(region, cluster_view, "create")
 
@@ -211,7 +211,7 @@ class OperatorController:
             return CancelReason.STALE_STATUS
         if operator.is_merge and region.epoch[0] > operator.epoch[0]:
             return CancelReason.EPOCH_NOT_MATCH  # the key range has changed since the merge was planned
-        if region.epoch[1] - operator.epoch[1] > operator.conf_changes(region):
+        if region.epoch[1] - operator.epoch[1] > operator.conf_ver_delta(region):
             return CancelReason.EPOCH_NOT_MATCH
         return ""
 
@@ -269,14 +269,14 @@ class OperatorController:
         *,
         spares_related: bool = False,
     ) -> None:
-        self._drop(operator)
+        self._remove_from_running(operator)
         self._end_operator(operator, status, reason, now_ns)
         related = self.running.get(operator.related) if operator.is_merge and not spares_related else None
         if related is not None and related.related == operator.region_id:
-            self._drop(related)
+            self._remove_from_running(related)
             self._end_operator(related, OperatorState.CANCELED, CancelReason.RELATED_MERGE_REGION, now_ns)
 
-    def _drop(self, operator: PlacementOperator) -> None:
+    def _remove_from_running(self, operator: PlacementOperator) -> None:
         del self.running[operator.region_id]
         self._counts[operator.counted_as] -= 1
 

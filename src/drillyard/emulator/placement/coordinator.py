@@ -29,7 +29,7 @@ from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
 from drillyard.emulator.placement.hotspots import READ, WRITE, HotPeerCache, TrafficReport
 from drillyard.emulator.placement.operators import OperatorState, PlacementOperator
 from drillyard.emulator.placement.outcomes import CommandOutcome, Refusal
-from drillyard.emulator.placement.placement import Placement
+from drillyard.emulator.placement.placement import PlacementScheduler
 from drillyard.emulator.placement.recovery.cleanup import find_conflicting_regions
 from drillyard.emulator.placement.recovery.stages import UnsafeRecovery
 from drillyard.emulator.placement.schedulers import STATE_PREFIX
@@ -47,7 +47,7 @@ HEARTBEAT_PERSIST_NS = 5 * 10**9  # maximum lag between a store's last heartbeat
 HEARTBEAT_PIGGYBACK_NS = HEARTBEAT_PERSIST_NS // 2
 
 
-class Candidate(Struct, frozen=True):
+class LeaderCandidate(Struct, frozen=True):
     """A member that is about to become PD leader. `fresh_cluster_id` is used only if the cluster has no id yet."""
 
     member_id: int
@@ -64,7 +64,7 @@ class LeadershipStart(Struct, frozen=True):
     saved_ms: int  # the timestamp bound saved by the previous leader
 
 
-def build_lead_command(candidate: Candidate, term: int, now_ms: int) -> drillpb.PdCommand:
+def build_lead_command(candidate: LeaderCandidate, term: int, now_ms: int) -> drillpb.PdCommand:
     """Build the first command that a new PD leader proposes.
 
     Once this command is applied, all earlier entries have been applied too, and the leader may serve requests.
@@ -129,7 +129,7 @@ class Coordinator:
         self.cluster = cluster
         self.settings = settings
         self.reports = HeartbeatCache()
-        self.placement = Placement(cluster, self.reports, self._placement_settings, self.allocate_id)
+        self.placement = PlacementScheduler(cluster, self.reports, self._placement_settings, self.allocate_id)
         self.recovery: UnsafeRecovery | None = None  # the current or most recent recovery
         self._stages_logged = 0
         self.departures = StoreRemovalTracker()
@@ -209,7 +209,7 @@ class Coordinator:
 
     def store_state(self, store: metapb.Store, now_ns: int) -> str:
         with_heartbeat = metapb.Store(state=store.state, last_heartbeat=self.reports.last_heartbeat_ns(store))
-        return store_state_name(with_heartbeat, now_ns, self.settings.down_after_ns())
+        return store_state_name(with_heartbeat, now_ns, self.settings.max_store_down_time_ns())
 
     def on_store_heartbeat(self, stats: pdpb.StoreStats, now_ns: int) -> Refusal | None:
         """Process a store heartbeat. Return the error if the store is unknown or a tombstone."""
@@ -241,11 +241,11 @@ class Coordinator:
 
     def _record_reads(self, stats: pdpb.StoreStats, now_ns: int) -> None:
         span = stats.interval.end_timestamp - stats.interval.start_timestamp
-        for each in stats.peer_stats:
-            region = self.cluster.regions.get(each.region_id)
-            report = self.reports.regions.get(each.region_id)
+        for stat in stats.peer_stats:
+            region = self.cluster.regions.get(stat.region_id)
+            report = self.reports.regions.get(stat.region_id)
             if region is not None and report is not None:
-                flow = TrafficReport(each.read_bytes, each.read_keys, span, now_ns)
+                flow = TrafficReport(stat.read_bytes, stat.read_keys, span, now_ns)
                 self.read.on_heartbeat(region, report.leader, stats.store_id, flow)
 
     # ---- unsafe recovery ----
@@ -255,8 +255,8 @@ class Coordinator:
         return self.recovery is not None and self.recovery.is_running
 
     def _placement_settings(self) -> PlacementSettings:
-        placing = self.settings.placement_settings()
-        return replace(placing, halt_scheduling=True) if self.is_recovering else placing
+        settings = self.settings.placement_settings()
+        return replace(settings, halt_scheduling=True) if self.is_recovering else settings
 
     def begin_recovery(self, failed: Set[int], timeout_s: int, now_ns: int) -> None:
         """Start an unsafe recovery. The stores in `failed` must already be tombstones.
@@ -377,14 +377,18 @@ class Coordinator:
             self._log("add operator", region_id=operator.region_id, operator=operator_text(operator))
         for operator in changes.ended:
             self._record_operator_end(operator)
-        for each in changes.dispatches:
-            self._log("send schedule command", region_id=each.region.id, step=each.step.text, source=each.source)
-            if each.order is not None:
+        for dispatch in changes.dispatches:
+            self._log(
+                "send schedule command", region_id=dispatch.region.id, step=dispatch.step.text, source=dispatch.source
+            )
+            if dispatch.order is not None:
                 response = pdpb.RegionHeartbeatResponse(
-                    region_id=each.region.id, region_epoch=each.region.meta.region_epoch, target_peer=each.region.leader
+                    region_id=dispatch.region.id,
+                    region_epoch=dispatch.region.meta.region_epoch,
+                    target_peer=dispatch.region.leader,
                 )
-                response.MergeFrom(each.order)
-                self._send(each.region.leader.store_id, response)
+                response.MergeFrom(dispatch.order)
+                self._send(dispatch.region.leader.store_id, response)
 
     def _record_operator_end(self, operator: PlacementOperator) -> None:
         if not operator.started_ns:

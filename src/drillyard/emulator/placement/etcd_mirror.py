@@ -62,8 +62,8 @@ def build_records(
         records[etcd_keys.leader(cluster_id)] = member.SerializeToString()
     if bootstrapped_at_ns is not None:
         records[etcd_keys.bootstrap_time(cluster_id)] = _encode_uint64(bootstrapped_at_ns)
-    for each in stores:
-        records[etcd_keys.store(cluster_id, each.id)] = each.SerializeToString(deterministic=True)
+    for store in stores:
+        records[etcd_keys.store(cluster_id, store.id)] = store.SerializeToString(deterministic=True)
     return records
 
 

@@ -126,8 +126,8 @@ class StoreSelector:
         """Return a sort key that ranks the best store for a new peer first, taking moves in flight into account."""
         coming = self._influence().stores.get(store.id)
         size, count = (coming.region_size, coming.regions) if coming is not None else (0, 0)
-        placing = self.cluster_view.placing
-        return store.region_score(placing.low_space_ratio, size), store.regions + count, store.id
+        settings = self.cluster_view.placing
+        return store.region_score(settings.low_space_ratio, size), store.regions + count, store.id
 
     def may_lead(self, store: StoreView) -> bool:
         return store.is_usable and store.id not in self.unled
@@ -144,11 +144,11 @@ class StoreSelector:
 
     def can_add_peer_now(self, store: StoreView) -> bool:
         """True if the store's current load and store limit allow adding a peer."""
-        placing = self.cluster_view.placing
+        settings = self.cluster_view.placing
         return (
             store.is_usable
-            and store.snapshots <= placing.max_snapshot_count
-            and (not placing.max_pending_peer_count or store.pending <= placing.max_pending_peer_count)
+            and store.snapshots <= settings.max_snapshot_count
+            and (not settings.max_pending_peer_count or store.pending <= settings.max_pending_peer_count)
             and self._limits.allows(store, ADD_PEER, COST, self.cluster_view.now_ns)
         )
 
@@ -167,8 +167,8 @@ class StoreSelector:
 
         `others` are the stores of the remaining peers. The new store's isolation score must exceed `better_than`.
         """
-        placing = self.cluster_view.placing
-        labels = placing.location_labels
+        settings = self.cluster_view.placing
+        labels = settings.location_labels
         held = region.stores
         lasting = [
             store
@@ -211,8 +211,8 @@ class StoreSelector:
 
     def _is_isolated(self, store: StoreView, others: Sequence[StoreView]) -> bool:
         """True if `store` is isolated from all `others` at the configured `isolation-level`, or no level is set."""
-        placing = self.cluster_view.placing
-        labels, level = placing.location_labels, placing.isolation_level
+        settings = self.cluster_view.placing
+        labels, level = settings.location_labels, settings.isolation_level
         if level not in labels:
             return True
         wanted = labels.index(level) + 1

@@ -92,7 +92,7 @@ class HeartbeatCache:
 
     def prune_regions(self, cluster: ClusterState) -> None:
         """Drop the heartbeats of regions that are no longer in the replicated state."""
-        for region_id in [each for each in self.regions if cluster.regions.get(each) is None]:
+        for region_id in [region for region in self.regions if cluster.regions.get(region) is None]:
             self.remove_region(region_id)
 
     def _update_store_totals(self, report: RegionHeartbeat, sign: int) -> None:

@@ -139,8 +139,8 @@ class HotPeerCache:
         least = hits * (WRITE.sample_s // self.kind.sample_s)
         return {
             store_id: sorted(
-                (each for each in peers.values() if each.degree >= least and each.patience == self.kind.patience),
-                key=lambda each: -each.byte_rate,
+                (peer for peer in peers.values() if peer.degree >= least and peer.patience == self.kind.patience),
+                key=lambda peer: -peer.byte_rate,
             )
             for store_id, peers in sorted(self._peers.items())
         }

@@ -13,7 +13,7 @@ from typing import Any
 from msgspec import Struct
 
 from drillyard.emulator.placement.builder import OperatorBuilder
-from drillyard.emulator.placement.checkers import RegionCheck, plan_merge
+from drillyard.emulator.placement.checkers import RegionCheckContext, plan_merge
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView
 from drillyard.emulator.placement.fit import is_replicated
 from drillyard.emulator.placement.operators import (
@@ -22,7 +22,7 @@ from drillyard.emulator.placement.operators import (
     PlacementOperator,
     build_split_operator,
 )
-from drillyard.emulator.placement.placement import Placement
+from drillyard.emulator.placement.placement import PlacementScheduler
 from drillyard.emulator.placement.scatter import success_percentage
 from drillyard.wire import metapb, pdpb
 from drillyard.wire.keys import from_hex
@@ -50,11 +50,11 @@ class OperatorRefused(Exception):
 class OperatorApi(Struct, frozen=True):
     """Creates scheduling operators on request, based on one cluster view."""
 
-    placement: Placement
+    placement: PlacementScheduler
     cluster_view: ClusterView
 
     @classmethod
-    def at(cls, placement: Placement, now_ns: int) -> OperatorApi:
+    def from_placement(cls, placement: PlacementScheduler, now_ns: int) -> OperatorApi:
         return cls(placement, placement.cluster_view(now_ns))
 
     def add(self, wanted: Mapping[str, Json]) -> Json:
@@ -78,13 +78,13 @@ class OperatorApi(Struct, frozen=True):
             raise OperatorRefused(f"[PD:region:ErrRegionNotFound]region {region_id} not found")
         return region
 
-    def new_region_check(self, region: RegionView) -> RegionCheck:
+    def new_region_check(self, region: RegionView) -> RegionCheckContext:
         return self.placement.new_region_check(region, self.cluster_view)
 
     def new_builder(self, desc: str, region: RegionView, *, may_be_joint: bool = False) -> OperatorBuilder:
         return OperatorBuilder(desc, region, self.new_region_check(region).tools, may_be_joint=may_be_joint)
 
-    def start(self, *operators: PlacementOperator) -> None:
+    def start_operators(self, *operators: PlacementOperator) -> None:
         if not self.placement.controller.add(self.cluster_view, *operators):
             raise OperatorRefused(CANNOT_ADD)
 
@@ -107,7 +107,7 @@ class OperatorApi(Struct, frozen=True):
         if region.voter_on(store_id) is None:
             raise OperatorRefused(f"region has no voter in store {store_id}")
         builder = self.new_builder("admin-transfer-leader", region, may_be_joint=True)
-        self.start(builder.set_leader(store_id).build(OperatorKind.ADMIN))
+        self.start_operators(builder.set_leader(store_id).build(OperatorKind.ADMIN))
 
     def transfer_region(self, wanted: Mapping[str, Json]) -> None:
         region_id = _read_uint(wanted, "region_id", "missing region id")
@@ -118,7 +118,7 @@ class OperatorApi(Struct, frozen=True):
         roles = given if isinstance(given, list) and len(given) == len(stores) else [""] * len(stores)
         region = self.region(region_id)
         if self.cluster_view.placing.enable_placement_rules and not all(
-            isinstance(each, str) and each for each in roles
+            isinstance(role, str) and role for role in roles
         ):
             raise OperatorRefused("transfer region without peer role is not supported when placement rules enabled")
         for store_id in stores:
@@ -136,7 +136,7 @@ class OperatorApi(Struct, frozen=True):
         builder.set_followers(store_id for store_id, role in by_store.items() if role == "follower")
         if leaders:
             builder.set_leader(leaders[0])
-        self.start(builder.build(OperatorKind.ADMIN))
+        self.start_operators(builder.build(OperatorKind.ADMIN))
 
     def transfer_peer(self, wanted: Mapping[str, Json]) -> None:
         region_id = _read_uint(wanted, "region_id", "missing region id")
@@ -147,7 +147,7 @@ class OperatorApi(Struct, frozen=True):
         if peer is None:
             raise OperatorRefused(f"region has no peer in store {source}")
         self.validate_target_store(target)
-        self.start(
+        self.start_operators(
             self.new_builder("admin-move-peer", region)
             .remove_peer(source)
             .add_peer(target, peer.role)
@@ -167,7 +167,7 @@ class OperatorApi(Struct, frozen=True):
         if region.peer_on(store_id) is not None:
             raise OperatorRefused(f"region already has peer in store {store_id}")
         self.validate_target_store(store_id)
-        self.start(self.new_builder(desc, region).add_peer(store_id, role).build(OperatorKind.ADMIN))
+        self.start_operators(self.new_builder(desc, region).add_peer(store_id, role).build(OperatorKind.ADMIN))
 
     def remove_peer(self, wanted: Mapping[str, Json]) -> None:
         region_id = _read_uint(wanted, "region_id", "missing region id")
@@ -175,7 +175,9 @@ class OperatorApi(Struct, frozen=True):
         region = self.region(region_id)
         if region.peer_on(store_id) is None:
             raise OperatorRefused(f"region has no peer in store {store_id}")
-        self.start(self.new_builder("admin-remove-peer", region).remove_peer(store_id).build(OperatorKind.ADMIN))
+        self.start_operators(
+            self.new_builder("admin-remove-peer", region).remove_peer(store_id).build(OperatorKind.ADMIN)
+        )
 
     # ---- merge, split and scatter ----
 
@@ -189,7 +191,9 @@ class OperatorApi(Struct, frozen=True):
         precedes = source.meta.end_key == target.meta.start_key and source.meta.end_key
         if not follows and not precedes:
             raise OperatorRefused("[PD:region:ErrRegionNotAdjacent]two regions are not adjacent")
-        self.start(*plan_merge("admin-merge-region", self.new_region_check(source), target, OperatorKind.ADMIN))
+        self.start_operators(
+            *plan_merge("admin-merge-region", self.new_region_check(source), target, OperatorKind.ADMIN)
+        )
 
     def split_region(self, wanted: Mapping[str, Json]) -> None:
         region_id = _read_uint(wanted, "region_id", "missing region id")
@@ -209,7 +213,7 @@ class OperatorApi(Struct, frozen=True):
                 keys.append(from_hex(text))
             except ValueError as error:
                 raise OperatorRefused(f"split key {text} is not in hex format") from error
-        self.start(build_split_operator("admin-split-region", region, OperatorKind.ADMIN, chosen, keys))
+        self.start_operators(build_split_operator("admin-split-region", region, OperatorKind.ADMIN, chosen, keys))
 
     def scatter_region(self, wanted: Mapping[str, Json]) -> None:
         region = self.region(_read_uint(wanted, "region_id", "missing region id"))
@@ -237,7 +241,7 @@ class OperatorApi(Struct, frozen=True):
     def scatter(self, region: RegionView, group: str) -> None:
         operator = self.placement.scatterer.scatter(self.new_region_check(region), group)
         if operator is not None:
-            self.start(operator)
+            self.start_operators(operator)
 
     def check_scatter(self, region_ids: Sequence[int]) -> None:
         """Raise `OperatorRefused` if the list is empty or holds just one unknown region, as the real PD does."""
@@ -263,7 +267,7 @@ class OperatorApi(Struct, frozen=True):
         """Start splitting regions at `keys`. Return the keys of the splits that were started, grouped by region id."""
         by_region: dict[int, list[bytes]] = {}
         for key in sorted(set(keys)):
-            found = self.cluster_view.find(key)
+            found = self.cluster_view.region_for_key(key)
             if found is not None and found.meta.start_key != key and is_replicated(found, self.cluster_view):
                 by_region.setdefault(found.id, []).append(key)
         for region_id, mine in list(by_region.items()):
@@ -271,7 +275,7 @@ class OperatorApi(Struct, frozen=True):
                 operator = build_split_operator(
                     "region-splitter", self.region(region_id), OperatorKind.NONE, pdpb.USEKEY, mine
                 )
-                self.start(operator)
+                self.start_operators(operator)
             except (OperatorRefused, OperatorBuildError):
                 del by_region[region_id]
         return by_region

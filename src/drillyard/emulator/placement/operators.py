@@ -40,7 +40,7 @@ class OperatorKind(IntFlag):
         ) or ("unknown")
 
     @property
-    def counted_as(self) -> OperatorKind:
+    def schedule_limit_kind(self) -> OperatorKind:
         return OperatorKind(int(self) & -int(self))
 
 
@@ -114,11 +114,11 @@ class PlacementOperator(Struct, eq=False):
     def __post_init__(self) -> None:
         if OperatorKind.ADMIN in self.kind:
             self.level = OperatorPriority.URGENT
-        self.counted_as = self.kind.counted_as
+        self.counted_as = self.kind.schedule_limit_kind
         self.timeout_ns = self.timeout_ns or sum(step.timeout_ns(self.size) for step in self.steps)
 
     @property
-    def step(self) -> OperatorStep | None:
+    def current_step(self) -> OperatorStep | None:
         return self.steps[self.current] if self.current < len(self.steps) else None
 
     @property
@@ -135,14 +135,14 @@ class PlacementOperator(Struct, eq=False):
 
     def advance(self, region: RegionView, now_ns: int) -> OperatorStep | None:
         """Move past the finished steps and return the current step, or None if all steps are done."""
-        while (step := self.step) is not None and step.is_finished(region):
+        while (step := self.current_step) is not None and step.is_finished(region):
             self.finished_ns.append(now_ns)
             self.current += 1
-        return self.step
+        return self.current_step
 
-    def conf_changes(self, region: RegionView) -> int:
+    def conf_ver_delta(self, region: RegionView) -> int:
         """Return how much this operator's steps, including the current step, have increased the region's conf_ver."""
-        return sum(step.conf_changes(region) for step in self.steps[: self.current + 1])
+        return sum(step.conf_ver_delta(region) for step in self.steps[: self.current + 1])
 
     def has_timed_out(self, now_ns: int) -> bool:
         return now_ns - self.started_ns > self.timeout_ns

@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Callable
 
 from drillyard.emulator.placement.builder import BuildContext
-from drillyard.emulator.placement.checkers import MergeChecker, RegionCheck, ReplicaChecker, check_joint_state
+from drillyard.emulator.placement.checkers import MergeChecker, RegionCheckContext, ReplicaChecker, check_joint_state
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView
 from drillyard.emulator.placement.config import stores_rejecting_leaders
@@ -32,7 +32,7 @@ from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
 from drillyard.emulator.placement.hot_balance import HotRegionBalancer
 from drillyard.emulator.placement.operators import OperatorBuildError, OperatorKind, PlacementOperator
 from drillyard.emulator.placement.scatter import Scatterer
-from drillyard.emulator.placement.schedulers import SchedulerContext, Schedulers, SchedulerStatus
+from drillyard.emulator.placement.schedulers import SchedulerContext, SchedulerManager, SchedulerStatus
 from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.emulator.placement.steps import SECOND_NS, OperatorInfluence
 from drillyard.emulator.random_numbers import RandomNumbers
@@ -43,7 +43,7 @@ PREPARE_TIMEOUT_NS = 300 * SECOND_NS
 CHECKERS = ("learner", "replica", "rule", "split", "merge", "joint-state")
 
 
-class Placement:
+class PlacementScheduler:
     """Runs the checkers, the schedulers and the operator controller during one PD leader's term."""
 
     def __init__(
@@ -54,7 +54,7 @@ class Placement:
         take_id: Callable[[], int],
     ) -> None:
         self.controller = OperatorController()
-        self.schedulers = Schedulers()
+        self.schedulers = SchedulerManager()
         self.scatterer = Scatterer()
         self._cluster = cluster
         self._reports = reports
@@ -96,7 +96,7 @@ class Placement:
             self.schedulers.run(duty, self._new_scheduler_context(cluster_view))
         elif now_ns - self._patrolled_ns >= cluster_view.placing.patrol_region_interval:
             self._patrolled_ns = now_ns
-            self._patrol(cluster_view)
+            self._patrol_regions(cluster_view)
         return bool(self._pending_tasks)
 
     def record_split(self, region_ids: list[int], now_ns: int) -> None:
@@ -132,9 +132,11 @@ class Placement:
         )
         return cluster_view
 
-    def new_region_check(self, region: RegionView, cluster_view: ClusterView) -> RegionCheck:
+    def new_region_check(self, region: RegionView, cluster_view: ClusterView) -> RegionCheckContext:
         chooser = self._new_store_selector(cluster_view)
-        return RegionCheck(region, cluster_view, chooser, BuildContext(cluster_view, self._take_id, chooser.may_lead))
+        return RegionCheckContext(
+            region, cluster_view, chooser, BuildContext(cluster_view, self._take_id, chooser.may_lead)
+        )
 
     def is_prepared(self, now_ns: int) -> bool:
         if not self._is_prepared:
@@ -169,7 +171,7 @@ class Placement:
         below, rejecting = self._random.below, stores_rejecting_leaders(self._cluster)
         return SchedulerContext(cluster_view, self.controller, chooser, tools, below, self.flows, rejecting)
 
-    def _patrol(self, cluster_view: ClusterView) -> None:
+    def _patrol_regions(self, cluster_view: ClusterView) -> None:
         batch = self._cluster.regions.scan(self._patrol_cursor, b"", PATROL_BATCH)
         for meta in batch:
             if (region := cluster_view.build_region_view(meta)) is not None:
@@ -186,18 +188,18 @@ class Placement:
         if operators:
             self.controller.add(cluster_view, *operators)
 
-    def _run_checkers(self, check: RegionCheck) -> tuple[PlacementOperator, ...]:
-        placing, now_ns = check.cluster_view.placing, check.cluster_view.now_ns
+    def _run_checkers(self, check: RegionCheckContext) -> tuple[PlacementOperator, ...]:
+        settings, now_ns = check.cluster_view.placing, check.cluster_view.now_ns
         if not self.is_checker_paused("joint-state", now_ns) and (operator := check_joint_state(check)) is not None:
             return (operator,)
-        name = "rule" if placing.enable_placement_rules else "replica"
+        name = "rule" if settings.enable_placement_rules else "replica"
         if not self.is_checker_paused(name, now_ns) and (operator := self._replica_checker.check(check)) is not None:
-            is_allowed = self.controller.count(OperatorKind.REPLICA) < placing.replica_schedule_limit
+            is_allowed = self.controller.count_running(OperatorKind.REPLICA) < settings.replica_schedule_limit
             return (operator,) if is_allowed else ()
         if (
             self.is_checker_paused("merge", now_ns)
             or check.cluster_view.is_scheduling_denied(check.region.id)
-            or self.controller.count(OperatorKind.MERGE) >= placing.merge_schedule_limit
+            or self.controller.count_running(OperatorKind.MERGE) >= settings.merge_schedule_limit
         ):
             return ()
         try:

@@ -28,7 +28,7 @@ START_AT_FORMAT = "%a %b %d %H:%M:%S UTC %Y"  # format of `start_at` in a label 
 
 def load_label_rules(settings: Mapping[str, str], keyspaces: Iterable[int], now_s: int) -> dict[str, Json]:
     """Return the label rules by id, omitting expired labels."""
-    usual: dict[str, Json] = {f"keyspaces/{each}": _keyspace_rule(each) for each in keyspaces}
+    usual: dict[str, Json] = {f"keyspaces/{keyspace}": _keyspace_rule(keyspace) for keyspace in keyspaces}
     rules: dict[str, Json] = usual | json.loads(settings.get(LABEL_RULES_KEY, "{}"))
     living = {}
     for name, rule in rules.items():
@@ -65,7 +65,7 @@ def parse_label_rule(given: Mapping[str, Json], now_s: int) -> Json:
     labels = given.get("labels")
     if not isinstance(labels, list) or not labels:
         raise SettingRefused(f"{CONTENT_ERROR_PREFIX} no region labels")
-    rule["labels"] = [_parse_label(each if isinstance(each, dict) else {}, now_s) for each in labels]
+    rule["labels"] = [_parse_label(label if isinstance(label, dict) else {}, now_s) for label in labels]
     if all(_expiry_time(each) < now_s for each in rule["labels"]):
         raise SettingRefused(f"{CONTENT_ERROR_PREFIX} region label with expired ttl")
     if rule["rule_type"] != "key-range":

@@ -44,7 +44,10 @@ LeadershipCallback = Callable[[bool], None]
 
 
 class ReplicationHost(Protocol):
-    """The disk, network and event loop interface that `Replication` uses. Tests provide a simulated implementation."""
+    """The disk, network and event loop interface that `ReplicationDriver` uses.
+
+    Tests provide a simulated implementation.
+    """
 
     def wake(self) -> None:
         """Schedule a call to `process_ready`."""
@@ -60,7 +63,9 @@ class ReplicationHost(Protocol):
 
     def send(self, message: Message) -> None: ...
     def send_snapshot(self, message: Message, state: bytes) -> None:
-        """Send a snapshot. The host must call `Replication.report_snapshot` when the transfer succeeds or fails."""
+        """Send a snapshot. The host must call `ReplicationDriver.report_snapshot` when the transfer succeeds or
+        fails.
+        """
 
     # Notifications:
     def entry_applied(self, entry: LogEntry, outcome: CommandOutcome) -> None: ...
@@ -78,7 +83,7 @@ class SnapshotPolicy(Struct, frozen=True):
     log_bytes: int = 64 << 20  # the in-memory log is compacted as soon as it exceeds this size
 
 
-class Replication:
+class ReplicationDriver:
     def __init__(
         self,
         raft: Raft,
@@ -184,7 +189,7 @@ class Replication:
     def _on_persisted(self, ready: Ready) -> None:
         if self._is_closed:
             return
-        self.raft.persisted(ready.number)
+        self.raft.mark_persisted(ready.number)
         for message in ready.deferred:
             self._send(message)
         self._host.wake()

@@ -93,9 +93,9 @@ def parse_placement_rule(given: Mapping[str, Json]) -> Json:
     constraints = given.get("label_constraints")
     if isinstance(constraints, list) and constraints:
         rule["label_constraints"] = [
-            {key: each[key] for key in ("key", "op", "values") if each.get(key)}
-            for each in constraints
-            if isinstance(each, dict)
+            {key: constraint[key] for key in ("key", "op", "values") if constraint.get(key)}
+            for constraint in constraints
+            if isinstance(constraint, dict)
         ]
     return _normalise_rule(rule)
 
@@ -118,7 +118,9 @@ def find_rule_error(rule: Json, key_type: str, stores: Sequence[Mapping[str, str
             return f"{CONTENT_ERROR_PREFIX} {name} key should be encoded in {key_type} mode: {mistake}"
     role, count = rule["role"], rule["count"]
     constraints = rule.get("label_constraints", [])
-    unknown = next((each.get("op", "") for each in constraints if each.get("op") not in CONSTRAINT_OPS), None)
+    unknown = next(
+        (constraint.get("op", "") for constraint in constraints if constraint.get("op") not in CONSTRAINT_OPS), None
+    )
     rules = (
         (rule["group_id"], "group ID should not be empty"),
         (rule["id"], "ID should not be empty"),

@@ -9,8 +9,8 @@ one.
 - A *barrier* temporarily holds back the transaction safe point for a service that needs old data. Older clients call
   barriers service safe points, and the garbage collector registers one itself ("gc_worker").
 
-As in the real PD, everything is stored in etcd. The caller commits the revision. Two APIs share this data: `raise_gc`
-and `update_service` follow PD 8.1, and the newer methods follow PD 9.0.
+As in the real PD, everything is stored in etcd. The caller commits the revision. Two APIs share this data:
+`update_gc_safe_point` and `update_service` follow PD 8.1, and the newer methods follow PD 9.0.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class SafePoints:
             case "delete_global_barrier":
                 return self.delete_global_barrier(command.delete_global_barrier)
             case "raise_gc":
-                return SafePointAdvance(self.gc, self.raise_gc(command.raise_gc))
+                return SafePointAdvance(self.gc_safe_point, self.update_gc_safe_point(command.raise_gc))
             case "update_service":
                 return self.update_service(ServiceSafePoint.from_message(command.update_service), command.now_s)
             case _:
@@ -98,7 +98,7 @@ class SafePoints:
     # ---- reading ----
 
     @property
-    def gc(self) -> int:
+    def gc_safe_point(self) -> int:
         value = self._read_value(self._gc_key)
         if self._keyspace_id != NO_KEYSPACE:
             found = _decode_json(value, _KeyspaceSafePoint)
@@ -109,12 +109,12 @@ class SafePoints:
             return 0
 
     @property
-    def txn(self) -> int:
+    def txn_safe_point(self) -> int:
         """The transaction safe point. It is never below the GC safe point, since collected versions cannot be read."""
-        return max(_parse_decimal(self._read_value(self._txn_key)), self.gc)
+        return max(_parse_decimal(self._read_value(self._txn_key)), self.gc_safe_point)
 
     @property
-    def services(self) -> list[ServiceSafePoint]:
+    def service_safe_points(self) -> list[ServiceSafePoint]:
         """All service safe points, including expired ones, sorted by service id."""
         found = [
             _decode_json(each.value, ServiceSafePoint)
@@ -124,7 +124,7 @@ class SafePoints:
 
     @property
     def barriers(self) -> list[ServiceSafePoint]:
-        return [each for each in self.services if each.service_id != GC_WORKER]
+        return [service for service in self.service_safe_points if service.service_id != GC_WORKER]
 
     def _read_value(self, key: bytes) -> bytes:
         kept = self._store.get(key)
@@ -132,8 +132,8 @@ class SafePoints:
 
     # ---- PD 8.1 API ----
 
-    def raise_gc(self, target: int) -> int:
-        known = self.gc
+    def update_gc_safe_point(self, target: int) -> int:
+        known = self.gc_safe_point
         if target > known:
             self._put_gc(target)
         return max(target, known)
@@ -146,7 +146,7 @@ class SafePoints:
         """
         if self._store.get(self._service_prefix + GC_WORKER.encode()) is None:
             self.put_service(ServiceSafePoint(GC_WORKER))
-        for service in self.services:
+        for service in self.service_safe_points:
             if service.expired_at < now_s:
                 self.remove_service(service.service_id)
         if wanted.expired_at <= now_s:
@@ -159,13 +159,13 @@ class SafePoints:
         self._store.delete(EtcdRange.from_request(self._service_prefix + service_id.encode(), b""))
 
     def _min_service_safe_point(self) -> ServiceSafePoint:
-        return min(self.services, key=lambda each: each.safe_point, default=ServiceSafePoint(GC_WORKER))
+        return min(self.service_safe_points, key=lambda each: each.safe_point, default=ServiceSafePoint(GC_WORKER))
 
     # ---- PD 9.0 API ----
 
     def advance_txn(self, target: int, now_s: int) -> SafePointAdvance:
         """Advance the transaction safe point to `target`, or as far as barriers and running transactions allow."""
-        known = self.txn
+        known = self.txn_safe_point
         if target < known:
             raise BadSafePoint(
                 "[PD:gc:ErrDecreasingTxnSafePoint]trying to update txn safe point to a smaller value, "
@@ -194,7 +194,7 @@ class SafePoints:
         return SafePointAdvance(known, new, blocker)
 
     def advance_gc(self, target: int) -> SafePointAdvance:
-        known, limit = self.gc, self.txn
+        known, limit = self.gc_safe_point, self.txn_safe_point
         if target < known:
             raise BadSafePoint(
                 "[PD:gc:ErrDecreasingGCSafePoint]trying to update GC safe point to a smaller value, "
@@ -209,7 +209,7 @@ class SafePoints:
         return SafePointAdvance(known, target)
 
     def set_barrier(self, barrier: ServiceSafePoint) -> ServiceSafePoint:
-        if barrier.safe_point < (limit := self.txn):
+        if barrier.safe_point < (limit := self.txn_safe_point):
             raise BadSafePoint(
                 "[PD:gc:ErrGCBarrierTSBehindTxnSafePoint]trying to set a GC barrier on ts "
                 f"{barrier.safe_point} which is already behind the txn safe point {limit}"
@@ -218,7 +218,7 @@ class SafePoints:
         return barrier
 
     def delete_barrier(self, barrier_id: str) -> ServiceSafePoint | None:
-        found = next((each for each in self.barriers if each.service_id == barrier_id), None)
+        found = next((barrier for barrier in self.barriers if barrier.service_id == barrier_id), None)
         self.remove_service(barrier_id)
         return found
 
@@ -256,7 +256,7 @@ class SafePoints:
         return barrier
 
     def delete_global_barrier(self, barrier_id: str) -> ServiceSafePoint | None:
-        found = next((each for each in self.global_barriers if each.service_id == barrier_id), None)
+        found = next((barrier for barrier in self.global_barriers if barrier.service_id == barrier_id), None)
         self._store.delete(EtcdRange.from_request(self._global_key(barrier_id), b""))
         return found
 
@@ -265,7 +265,7 @@ class SafePoints:
 
     def _txn_safe_points(self) -> Iterator[tuple[str, int]]:
         """Yield (keyspace description, transaction safe point) for the shared and per-keyspace safe points."""
-        yield "<null_keyspace>", SafePoints(self._store, self._cluster_id).txn
+        yield "<null_keyspace>", SafePoints(self._store, self._cluster_id).txn_safe_point
         for each in self._store.range(_prefix_range(etcd_keys.TIDB_KEYSPACES)):
             keyspace_id = _parse_decimal(each.key[len(etcd_keys.TIDB_KEYSPACES) :].partition(b"/")[0])
             if each.key == etcd_keys.txn_safe_point(keyspace_id):

@@ -12,7 +12,7 @@ from collections import Counter
 from msgspec import Struct, field
 
 from drillyard.emulator.placement.builder import OperatorBuilder
-from drillyard.emulator.placement.checkers import RegionCheck
+from drillyard.emulator.placement.checkers import RegionCheckContext
 from drillyard.emulator.placement.cluster_view import StoreView
 from drillyard.emulator.placement.fit import is_replicated
 from drillyard.emulator.placement.operators import OperatorBuildError, OperatorKind, OperatorPriority, PlacementOperator
@@ -34,7 +34,7 @@ class Scatterer:
     def __init__(self) -> None:
         self._groups: dict[str, ScatterGroup] = {}
 
-    def scatter(self, check: RegionCheck, name: str) -> PlacementOperator | None:
+    def scatter(self, check: RegionCheckContext, name: str) -> PlacementOperator | None:
         """Build a scheduling operator that scatters the region, or return None if nothing needs to move.
 
         Raise `OperatorBuildError` if the region is hot, is not fully replicated or has no eligible leader.
@@ -64,33 +64,35 @@ class Scatterer:
         group.used_ns = now_ns
         return group
 
-    def _choose_stores(self, check: RegionCheck, group: ScatterGroup) -> tuple[dict[int, metapb.PeerRole], list[int]]:
+    def _choose_stores(
+        self, check: RegionCheckContext, group: ScatterGroup
+    ) -> tuple[dict[int, metapb.PeerRole], list[int]]:
         """Return the target peer roles by store id, and the stores that are eligible to lead."""
         roles: dict[int, metapb.PeerRole] = {}
         for peer in sorted(check.region.peers, key=lambda peer: peer.store_id):
             roles[self._choose_peer_store(check, group, peer, frozenset(roles))] = peer.role
         leaders = [store_id for store_id, role in roles.items() if role == metapb.Voter]
-        return roles, [each for each in leaders if self._may_lead(check, each)]
+        return roles, [leader for leader in leaders if self._may_lead(check, leader)]
 
-    def _may_lead(self, check: RegionCheck, store_id: int) -> bool:
+    def _may_lead(self, check: RegionCheckContext, store_id: int) -> bool:
         peer, store = check.region.peer_on(store_id), check.cluster_view.store(store_id)
         return store is not None and store.is_usable and (peer is None or check.region.is_peer_healthy(peer))
 
     def _choose_peer_store(
-        self, check: RegionCheck, group: ScatterGroup, peer: metapb.Peer, taken: frozenset[int]
+        self, check: RegionCheckContext, group: ScatterGroup, peer: metapb.Peer, taken: frozenset[int]
     ) -> int:
         """Return the eligible store that has been picked least often. The peer's current store wins a tie."""
         held = check.region.stores
         stores = check.cluster_view.stores
         source = stores[peer.store_id]
         free = [
-            each
-            for each in stores.values()
-            if each.id not in held | taken and self._is_valid_target(check, source, each)
+            store
+            for store in stores.values()
+            if store.id not in held | taken and self._is_valid_target(check, source, store)
         ]
         return min([source, *free], key=lambda store: (group.peers[store.id], store.id != source.id, store.id)).id
 
-    def _is_valid_target(self, check: RegionCheck, source: StoreView, store: StoreView) -> bool:
+    def _is_valid_target(self, check: RegionCheckContext, source: StoreView, store: StoreView) -> bool:
         return (
             store.is_usable
             and check.chooser.can_hold_peers(store)

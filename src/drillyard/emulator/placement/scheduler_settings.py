@@ -168,7 +168,7 @@ def find_settings_error(name: str, now: Mapping[str, Json]) -> str:
 
 
 def _find_priorities_error(priorities: list[str]) -> str:
-    if any(each not in ("byte", "key", "query") for each in priorities):
+    if any(priority not in ("byte", "key", "query") for priority in priorities):
         return "invalid scheduling dimensions"
     if len(set(priorities)) != len(priorities):
         return "priorities shouldn't be repeated"

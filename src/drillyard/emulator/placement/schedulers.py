@@ -128,7 +128,7 @@ class Scheduler:
     def is_allowed(self, placing: PlacementSettings, controller: OperatorController) -> bool:
         """True if the number of running operators of this scheduler's kind is below the schedule limit."""
         limit: int = getattr(placing, self.limit)
-        return controller.count(self.kind) < limit
+        return controller.count_running(self.kind) < limit
 
     def run(self, context: SchedulerContext) -> list[PlacementOperator]:
         """Run the scheduler and return the operators that it creates. Back off if there are none."""
@@ -178,19 +178,19 @@ class StoreComparison:
         self.tolerance = self._tolerance()
 
     def _tolerance(self) -> int:
-        placing = self.cluster_view.placing
-        ratio = placing.tolerant_size_ratio
-        if self.by_leaders and placing.leader_schedule_policy == "count":
+        settings = self.cluster_view.placing
+        ratio = settings.tolerant_size_ratio
+        if self.by_leaders and settings.leader_schedule_policy == "count":
             return int(ratio or LEADER_TOLERANCE)
         most = max((store.regions for store in self.cluster_view.stores.values()), default=0)
         return int(self.cluster_view.average_region_size * (ratio or max(1.0, most * 0.005)))
 
     def score(self, store: StoreView, delta: int | None = None) -> float:
-        placing = self.cluster_view.placing
+        settings = self.cluster_view.placing
         if self.by_leaders:
             change = self._pending_change(store) if delta is None else delta
-            return store.leader_score(placing.leader_schedule_policy, change)
-        return store.region_score(placing.low_space_ratio, self._pending_change(store) if delta is None else delta)
+            return store.leader_score(settings.leader_schedule_policy, change)
+        return store.region_score(settings.low_space_ratio, self._pending_change(store) if delta is None else delta)
 
     def should_move(self, source: StoreView, target: StoreView) -> bool:
         amplified = 1 if self.by_leaders else INFLUENCE_MULTIPLIER
@@ -477,7 +477,7 @@ class ShuffleRegion(Scheduler):
     def schedule(self, context: SchedulerContext) -> list[PlacementOperator]:
         cluster_view = context.cluster_view
         for source in context.shuffled(
-            [each for each in cluster_view.stores.values() if context.chooser.can_remove_peer_now(each)]
+            [store for store in cluster_view.stores.values() if context.chooser.can_remove_peer_now(store)]
         ):
             for region in context.pick_regions(
                 [*cluster_view.follower_region_ids(source.id), *cluster_view.leader_region_ids(source.id)]
@@ -485,7 +485,7 @@ class ShuffleRegion(Scheduler):
                 if not region.is_healthy or not is_replicated(region, cluster_view):
                     continue
                 for target in context.shuffled(
-                    [each for each in cluster_view.stores.values() if each.id not in region.stores]
+                    [store for store in cluster_view.stores.values() if store.id not in region.stores]
                 ):
                     if context.chooser.can_hold_peers(target) and context.chooser.can_add_peer_now(target):
                         return [self.build_peer_move(context, region, source.id, target.id)]
@@ -549,7 +549,7 @@ def configured_schedulers(settings: Mapping[str, str]) -> dict[str, Json]:
     return states
 
 
-class Schedulers:
+class SchedulerManager:
     """The PD leader's schedulers, kept in sync with the replicated settings. Pauses are not replicated."""
 
     def __init__(self) -> None:
@@ -573,7 +573,7 @@ class Schedulers:
         self._paused = {name: span for name, span in self._paused.items() if name in states}
 
     def leader_transfer_blocked_stores(self) -> frozenset[int]:
-        return frozenset().union(*(each.leader_transfer_blocked_stores() for each in self.all.values()))
+        return frozenset().union(*(scheduler.leader_transfer_blocked_stores() for scheduler in self.all.values()))
 
     def take_changes(self) -> list[SchedulerChange]:
         taken, self._changes = self._changes, []

@@ -108,7 +108,7 @@ def _parse_bool(value: Json) -> bool:
 
 def _parse_label_names(value: Json) -> tuple[str, ...]:
     names = value.split(",") if isinstance(value, str) and value else value or []
-    if not isinstance(names, list) or not all(isinstance(each, str) and _LABEL.fullmatch(each) for each in names):
+    if not isinstance(names, list) or not all(isinstance(name, str) and _LABEL.fullmatch(name) for name in names):
         raise ValueError("expected comma-separated label names")
     return tuple(names)
 

@@ -4,7 +4,7 @@ Steps are immutable. PD resends a step until a region heartbeat shows that it is
 a store executes a step only if the region's epoch matches the epoch sent with it. If a step becomes impossible,
 `failure_reason` returns the reason and the operator is cancelled.
 
-`conf_changes` returns how much a step has increased the region's conf_ver. If conf_ver has grown by more than the
+`conf_ver_delta` returns how much a step has increased the region's conf_ver. If conf_ver has grown by more than the
 operator's steps explain, something else has changed the region and the operator is stale.
 
 Step descriptions match the real PD. The `builder` module chooses the steps.
@@ -83,7 +83,7 @@ class OperatorStep(Struct, frozen=True):
     def failure_reason(self, region: RegionView, stores: Stores) -> str:
         return ""
 
-    def conf_changes(self, region: RegionView) -> int:
+    def conf_ver_delta(self, region: RegionView) -> int:
         return 0
 
     def add_influence(self, influence: OperatorInfluence, region: RegionView) -> None:
@@ -141,7 +141,7 @@ class AddLearner(OperatorStep, frozen=True):
             return f"peer {peer.id} has already existed in store {self.store_id}"
         return ""
 
-    def conf_changes(self, region: RegionView) -> int:
+    def conf_ver_delta(self, region: RegionView) -> int:
         return int(_has_peer_id(region.peer_on(self.store_id), self.peer_id))
 
     def add_influence(self, influence: OperatorInfluence, region: RegionView) -> None:
@@ -177,7 +177,7 @@ class PromoteLearner(OperatorStep, frozen=True):
     def failure_reason(self, region: RegionView, stores: Stores) -> str:
         return "" if _has_peer_id(region.peer_on(self.store_id), self.peer_id) else "peer does not exist"
 
-    def conf_changes(self, region: RegionView) -> int:
+    def conf_ver_delta(self, region: RegionView) -> int:
         return int(self.is_finished(region))
 
     def build_command(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
@@ -217,18 +217,18 @@ class JointChange(OperatorStep, frozen=True):
         return ", ".join([self.prefix, *(each.text for each in self.promoted), *(each.text for each in self.demoted)])
 
     @property
-    def size(self) -> int:
+    def change_count(self) -> int:
         return len(self.promoted) + len(self.demoted)
 
     def timeout_ns(self, size: int) -> int:
-        return fast_step_timeout_ns(size) * (self.size + 1)
+        return fast_step_timeout_ns(size) * (self.change_count + 1)
 
-    def conf_changes(self, region: RegionView) -> int:
+    def conf_ver_delta(self, region: RegionView) -> int:
         done = all(self._is_promoted(region.peer_on(each.store_id), each.peer_id) for each in self.promoted)
         for each in self.demoted:
             peer = region.peer_on(each.store_id)  # the peer may have been removed after its demotion
             done = done and (peer is None or self._is_demoted(peer, each.peer_id))
-        return self.size if done else 0
+        return self.change_count if done else 0
 
     def _is_promoted(self, peer: metapb.Peer | None, peer_id: int) -> bool:
         raise NotImplementedError
@@ -312,7 +312,7 @@ class RemovePeer(OperatorStep, frozen=True):
     def failure_reason(self, region: RegionView, stores: Stores) -> str:
         return "cannot remove leader peer" if region.leader.store_id == self.store_id else ""
 
-    def conf_changes(self, region: RegionView) -> int:
+    def conf_ver_delta(self, region: RegionView) -> int:
         return int(not _has_peer_id(region.peer_on(self.store_id), self.peer_id))
 
     def add_influence(self, influence: OperatorInfluence, region: RegionView) -> None:

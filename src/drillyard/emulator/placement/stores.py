@@ -118,7 +118,7 @@ class StoreRecords:
         if store.physically_destroyed:
             return _store_destroyed_error(store.id)
         if store.state == metapb.Up and not removal.physically_destroyed:
-            left = sum(1 for each in self.metas.values() if each.state == metapb.Up) - 1
+            left = sum(1 for meta in self.metas.values() if meta.state == metapb.Up) - 1
             if left < removal.replicas:
                 return refuse(
                     f"[PD:core:ErrStoresNotEnough]can not remove store {store.id} since the number of up stores would "

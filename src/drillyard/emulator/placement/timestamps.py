@@ -36,10 +36,10 @@ class TimestampOracle:
         return self._physical
 
     @property
-    def bound_ms(self) -> int:
+    def upper_bound_ms(self) -> int:
         return self._bound_ms
 
-    def raise_bound(self, bound_ms: int) -> None:
+    def extend_upper_bound(self, bound_ms: int) -> None:
         self._bound_ms = max(self._bound_ms, bound_ms)
 
     def allocate(self, count: int, now_ms: int) -> TsoTimestamp | None:

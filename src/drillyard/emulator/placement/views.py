@@ -89,7 +89,7 @@ def render_member(record: drillpb.PdMember, priority: int = 0) -> Json:
 
 
 def render_members(records: list[drillpb.PdMember], cluster: ClusterState, leader: drillpb.PdMember | None) -> Json:
-    shown = [render_member(each, cluster.priorities.get(each.id, 0)) for each in records]
+    shown = [render_member(record, cluster.priorities.get(record.id, 0)) for record in records]
     view: dict[str, Json] = {"header": {"cluster_id": cluster.cluster_id}, "members": shown}
     if leader is not None:
         view |= {"leader": render_member(leader), "etcd_leader": render_member(leader)}
@@ -104,12 +104,12 @@ def render_leader(record: drillpb.PdMember) -> Json:
 def render_health(records: list[drillpb.PdMember], healthy: set[int]) -> Json:
     return [
         {
-            "name": each.name,
-            "member_id": each.id,
-            "client_urls": list(each.client_urls) or None,
-            "health": each.id in healthy,
+            "name": record.name,
+            "member_id": record.id,
+            "client_urls": list(record.client_urls) or None,
+            "health": record.id in healthy,
         }
-        for each in records
+        for record in records
     ]
 
 
@@ -231,14 +231,14 @@ NO_REGION: Json = {
 def render_region(meta: metapb.Region, report: RegionHeartbeat | None, leader_peer: metapb.Peer | None) -> Json:
     epoch = {key: value for key in ("conf_ver", "version") if (value := getattr(meta.region_epoch, key))}
     view: dict[str, Json] = {"id": meta.id, "start_key": hex_key(meta.start_key), "end_key": hex_key(meta.end_key)}
-    view |= {"epoch": epoch, "peers": [render_peer(each) for each in meta.peers]}
+    view |= {"epoch": epoch, "peers": [render_peer(peer) for peer in meta.peers]}
     view["leader"] = {"role_name": ""} if leader_peer is None else render_peer(leader_peer)
     if report is not None and report.request.down_peers:
         view["down_peers"] = [
             {"peer": render_peer(stats.peer), "down_seconds": stats.down_seconds} for stats in report.request.down_peers
         ]
     if report is not None and report.request.pending_peers:
-        view["pending_peers"] = [render_peer(each) for each in report.request.pending_peers]
+        view["pending_peers"] = [render_peer(peer) for peer in report.request.pending_peers]
     request = report.request if report is not None else None
     view["cpu_usage"] = request.cpu_usage if request is not None else 0
     view["written_bytes"] = request.bytes_written if request is not None else 0
@@ -260,7 +260,7 @@ REGION_CHECKS: Mapping[str, Callable[[metapb.Region, RegionHeartbeat, int], bool
     "extra-peer": lambda meta, report, replicas: len(meta.peers) > replicas,
     "pending-peer": lambda meta, report, replicas: bool(report.request.pending_peers),
     "down-peer": lambda meta, report, replicas: bool(report.request.down_peers),
-    "learner-peer": lambda meta, report, replicas: any(each.role == metapb.Learner for each in meta.peers),
+    "learner-peer": lambda meta, report, replicas: any(peer.role == metapb.Learner for peer in meta.peers),
     "empty-region": lambda meta, report, replicas: report.size_mib <= 1,
     "oversized-region": lambda meta, report, replicas: report.size_mib >= OVERSIZED_MIB,
     "undersized-region": lambda meta, report, replicas: report.size_mib <= UNDERSIZED_MIB,
@@ -296,7 +296,7 @@ NO_STATISTICS: Json = {
 def render_region_stats(cluster: ClusterState, reports: HeartbeatCache, regions: Sequence[metapb.Region]) -> Json:
     """Build the `stats/region` response for these regions. A region with no heartbeat counts as empty."""
     totals = {store_id: total for store_id, total in sorted(reports.totals(cluster, regions).items()) if total.regions}
-    known = [reports.regions[each.id] for each in regions if each.id in reports.regions]
+    known = [reports.regions[region.id] for region in regions if region.id in reports.regions]
     filled = sum(1 for report in known if report.size_mib > 1)
 
     def per_store(pick: Callable[[StoreTotals], int], *, leading: bool) -> Json:

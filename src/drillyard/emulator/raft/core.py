@@ -25,15 +25,15 @@ safe. A change is proposed only after the previous change has been applied. A no
 committed but unapplied change. Every append carries the commit index, so a node that holds a change knows that the
 previous change is committed.
 
-**Leases.** A node that acknowledges a read batch promises not to vote for another node for `promise_ticks`, except
-during a leader transfer. The I/O layer, which has a clock, may then let the leader serve reads locally for a shorter
-period than that (`may_lease`). A restarted node may still be bound by a promise from before the restart
-(`RestoredRaftState.promised`).
+**Leases.** A node that acknowledges a read batch promises not to vote for another node for `vote_refusal_ticks`,
+except during a leader transfer. The I/O layer, which has a clock, may then let the leader serve reads locally for a
+shorter period than that (`can_serve_lease_reads`). A restarted node may still be bound by a promise from before the
+restart (`RestoredRaftState.promised`).
 
-**Force leader.** When a majority of voters is permanently lost, the I/O layer can mark them as failed (`set_failed`).
-This node then needs only a majority of the remaining voters to win elections and commit. This gives up Raft's safety
-guarantee: entries that only the failed nodes held are lost, even if they were committed. Reads still need a quorum of
-the full configuration.
+**Force leader.** When a majority of voters is permanently lost, the I/O layer can mark them as failed
+(`campaign_as_force_leader`). This node then needs only a majority of the remaining voters to win elections and
+commit. This gives up Raft's safety guarantee: entries that only the failed nodes held are lost, even if they were
+committed. Reads still need a quorum of the full configuration.
 
 Clocks, follower reads, snapshot creation and transfer, and proposal limits are left to the I/O layer.
 """
@@ -182,7 +182,7 @@ class Raft:
         return self._log.stable
 
     @property
-    def vote(self) -> int:
+    def voted_for(self) -> int:
         """The candidate that this node voted for in the current term, or 0 if it has not voted."""
         return self._vote
 
@@ -262,7 +262,7 @@ class Raft:
         if self.role is not RaftRole.LEADER and self._may_campaign() and not self._promised_ticks:
             self._start_pre_vote()
 
-    def set_failed(self, nodes: frozenset[int]) -> None:
+    def campaign_as_force_leader(self, nodes: frozenset[int]) -> None:
         """Step down and campaign as a force leader, excluding `nodes` from the quorum.
 
         An empty set or a restart restores the normal quorum.
@@ -303,7 +303,7 @@ class Raft:
 
     def read_index(self, context: bytes) -> None:
         """Request a linearizable read. `context` is returned later in `Ready.reads` or `Ready.aborted_reads`."""
-        self._require_leadership().read(context)
+        self._require_leadership().request_read_index(context)
 
     def announce_commit(self, index: int) -> None:
         """If this node leads, notify the followers as soon as the entries up to `index` are committed."""
@@ -311,7 +311,7 @@ class Raft:
             self._leadership.announce_commit(index)
 
     @property
-    def may_lease(self) -> bool:
+    def can_serve_lease_reads(self) -> bool:
         """True if this node leads and may serve reads under a lease.
 
         A lease is unsafe once the leader has sent TIMEOUT_NOW, because the transfer target can then win an election
@@ -341,7 +341,7 @@ class Raft:
         if self._leadership is not None:
             self._leadership.report_snapshot(node, ok)
 
-    def catch_up(self, entries: tuple[LogEntry, ...]) -> None:
+    def append_committed_entries(self, entries: tuple[LogEntry, ...]) -> None:
         """Append and commit already committed entries that were obtained from a source other than the leader.
 
         The local log must match the group's log up to the first of these entries.
@@ -605,11 +605,11 @@ class Raft:
             self._commit_from_vote_rejection(message)
         if message.kind is MessageKind.VOTE_REPLY:
             if self.role is RaftRole.CANDIDATE:
-                self._count_reply(message)
+                self._count_vote_reply(message)
         elif self.role is RaftRole.PRE_CANDIDATE and (message.reject or message.term == self.term + 1):
-            self._count_reply(message)
+            self._count_vote_reply(message)
 
-    def _count_reply(self, reply: Message) -> None:
+    def _count_vote_reply(self, reply: Message) -> None:
         granted = self._votes.setdefault(reply.sender, not reply.reject)
         self._emit_election_event(ElectionStep.VOTE_RECEIVED, reply)
         self._count_vote(reply.sender, granted=granted)
@@ -652,7 +652,7 @@ class Raft:
         self._on_leader_contact(message.sender)
         self._log.commit_to(message.commit)
         if message.context:
-            self._promised_ticks = self._options.promise_ticks
+            self._promised_ticks = self._options.vote_refusal_ticks
         self._messages.append(
             Message(MessageKind.HEARTBEAT_REPLY, self.node, message.sender, self.term, context=message.context)
         )
@@ -709,7 +709,7 @@ class Raft:
         self._elapsed = 0
         self._log.commit_to(message.commit)
         if promises:
-            self._promised_ticks = self._options.promise_ticks
+            self._promised_ticks = self._options.vote_refusal_ticks
         return True
 
     def on_heartbeat_accepted(self, node: int) -> None:
@@ -808,9 +808,9 @@ class Raft:
         self._written_hard_state = HardState(self.term, self._vote, commit)
         return self._written_hard_state
 
-    def persisted(self, number: int) -> None:
+    def mark_persisted(self, number: int) -> None:
         """Record that the writes of every Ready up to `number` are durable."""
-        self._log.persisted(number)
+        self._log.mark_persisted(number)
         if self._installing is not None and self._installing[0] <= number:
             self.applied = max(self.applied, self._installing[1])
             self._installing = None

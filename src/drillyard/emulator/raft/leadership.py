@@ -335,7 +335,7 @@ class Leadership:
 
     # ---- reads -------------------------------------------------------------------------------------------------
 
-    def read(self, context: bytes) -> None:
+    def request_read_index(self, context: bytes) -> None:
         self._waiting_reads.append(context)
 
     @property

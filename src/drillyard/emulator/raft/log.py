@@ -195,7 +195,7 @@ class EntryLog:
         """Record that all entries taken so far will be durable once write batch `number` is durable."""
         self._pending_writes.append([number, self.unsaved - 1])
 
-    def persisted(self, number: int) -> None:
+    def mark_persisted(self, number: int) -> None:
         """Record that every write batch up to `number` is durable."""
         while self._pending_writes and self._pending_writes[0][0] <= number:
             self.stable = max(self.stable, self._pending_writes.popleft()[1])

@@ -128,7 +128,7 @@ class Ready(Struct, frozen=True):
     1. Persist `hard_state`, install `snapshot` (replacing the log and state) and append `entries` (overwriting from
        `entries[0].index` onwards). Write each Ready as one atomic batch, and keep the batches in order.
     2. Send `messages` immediately, without waiting for the disk.
-    3. When the writes of this Ready and all earlier ones are durable, call `Raft.persisted(number)` and send
+    3. When the writes of this Ready and all earlier ones are durable, call `Raft.mark_persisted(number)` and send
        `deferred`. Skip this step only if the Ready has neither writes nor deferred messages.
     4. Apply `committed` in order, then call `Raft.applied_to(index)`. These entries are already durable locally. For
        a membership change, call `Raft.apply_change` unless the state machine rejects the change. An entry with
@@ -157,7 +157,7 @@ class Ready(Struct, frozen=True):
 
     @property
     def waits_for_disk(self) -> bool:
-        """True if this Ready has writes or deferred messages, and therefore needs a call to `Raft.persisted`."""
+        """True if this Ready has writes or deferred messages, and therefore needs a call to `Raft.mark_persisted`."""
         return self.must_persist or bool(self.deferred)
 
 
@@ -189,7 +189,7 @@ class RaftOptions(Struct, frozen=True):
         return max(0, (self.election_ticks - self.heartbeat_ticks) // 2)
 
     @property
-    def promise_ticks(self) -> int:
+    def vote_refusal_ticks(self) -> int:
         """How long a follower refuses to vote for another node after confirming the leader's lease.
 
         This is longer than the lease because ticks are uneven: up to `heartbeat_ticks` can arrive at once, and one

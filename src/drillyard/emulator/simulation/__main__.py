@@ -20,7 +20,7 @@ from typing import Any
 
 from msgspec.structs import asdict
 
-from drillyard.emulator.simulation.clusters import ClientCall, Simulation, SimulationScale, Violation
+from drillyard.emulator.simulation.clusters import ClientCall, InvariantViolation, Simulation, SimulationScale
 from drillyard.emulator.simulation.world import SECOND_US
 
 Json = dict[str, Any]
@@ -41,7 +41,7 @@ def run(seed: int, scale: SimulationScale | None = None, *, with_history: bool, 
     document: Json = {"seed": seed}
     try:
         outcome = simulation.run()
-    except Violation as violation:
+    except InvariantViolation as violation:
         document |= {"passed": False, "invariant": violation.invariant, "text": str(violation)}
     except Exception as fault:  # catch everything, so that the failing seed is always reported
         document |= {"passed": False, "invariant": "no exception", "text": f"{type(fault).__name__}: {fault}"}
@@ -52,7 +52,7 @@ def run(seed: int, scale: SimulationScale | None = None, *, with_history: bool, 
         document["calls"] = len(history)
         if with_history:
             document["history"] = [_call_to_json(call) for call in history]
-    document["trace"] = simulation.world.trace
+    document["trace"] = simulation.world.trace_hash
     document["virtual_us"] = simulation.world.now_us
     if with_log or not document["passed"]:
         document["log"] = [[round(at / SECOND_US, 6), text] for at, text in simulation.world.log_lines]

@@ -29,7 +29,7 @@ Answer = TypeVar("Answer", bound=Message)
 Handler = Callable[[Any], Awaitable[Any]]
 
 
-class CallFaults(Struct, frozen=True):
+class RpcFaultRates(Struct, frozen=True):
     """RPC fault rates, per thousand calls."""
 
     broken: int = 0  # the request is lost
@@ -41,10 +41,10 @@ class CallFaults(Struct, frozen=True):
     latest_ms: int = 30_000
 
 
-NO_FAULTS = CallFaults()
+NO_FAULTS = RpcFaultRates()
 
 
-class Server(Process):
+class SimulatedServer(Process):
     """A simulated process that serves RPCs. Its `handlers` are cleared when it crashes."""
 
     def __init__(self, name: str, address: int, world: World) -> None:
@@ -60,7 +60,7 @@ class Server(Process):
             break_off()
 
 
-class SimulatedCalls:
+class SimulatedRpc:
     """Makes RPCs from any simulated process to any server, and injects faults into them."""
 
     def __init__(self, network: SimulatedNetwork) -> None:
@@ -71,7 +71,7 @@ class SimulatedCalls:
         self._network = network
 
     async def unary(
-        self, caller: Process, server: Server, method: Method[Any, Answer], request: Message, timeout_s: float
+        self, caller: Process, server: SimulatedServer, method: Method[Any, Answer], request: Message, timeout_s: float
     ) -> Answer:
         """Make a unary call. Must be awaited on the caller's loop."""
         call = _Call(self, self._network, caller, server, method)
@@ -82,10 +82,10 @@ class SimulatedCalls:
 class _Call:
     def __init__(
         self,
-        calls: SimulatedCalls,
+        calls: SimulatedRpc,
         network: SimulatedNetwork,
         caller: Process,
-        server: Server,
+        server: SimulatedServer,
         method: Method[Any, Any],
     ) -> None:
         self._calls = calls
@@ -140,7 +140,7 @@ class _Call:
         """Return a random delay that is usually milliseconds and occasionally seconds."""
         random = self._world.random
         span = self._faults.latest_ms * MILLISECOND_US
-        while span > 2 * MILLISECOND_US and random.happens(700):
+        while span > 2 * MILLISECOND_US and random.with_probability(700):
             span //= 4
         return random.below(span) + 1
 
@@ -183,7 +183,7 @@ class _Call:
             self._reply_error(error)
         elif error is not None:
             server.fail(error, f"{self._method.name} failed")
-        elif self._world.random.happens(self._faults.unanswered):
+        elif self._world.random.with_probability(self._faults.unanswered):
             self._abort("the connection broke")
         else:
             answer = task.result()
@@ -218,12 +218,12 @@ class _Call:
     def _abort(self, why: str) -> None:
         """Abort the call. The caller either gets an error shortly, or gets nothing and times out."""
         world = self._world
-        if not world.random.happens(self._faults.silent):
+        if not world.random.with_probability(self._faults.silent):
             error = RpcError(Status.UNAVAILABLE, why)
             world.schedule(world.random.below(10 * MILLISECOND_US), partial(self._deliver_error, error))
 
     def _maybe_cancel_handler(self) -> None:
-        if self._handler_tasks and self._world.random.happens(self._faults.cancelled):
+        if self._handler_tasks and self._world.random.with_probability(self._faults.cancelled):
             self._world.schedule(self._world.random.below(10 * MILLISECOND_US), self._cancel)
 
     def _cancel(self) -> None:
@@ -237,7 +237,7 @@ async def _as_coroutine(handled: Awaitable[Any]) -> Any:
     return await handled
 
 
-def _on_task_done(server: Server, task: asyncio.Task[Any]) -> None:
+def _on_task_done(server: SimulatedServer, task: asyncio.Task[Any]) -> None:
     """Fail the simulation if a handler raised an unexpected exception, even though no caller awaits its response."""
     if not task.cancelled() and task.exception() is not None and not isinstance(task.exception(), RpcError):
         server.fail(task.exception(), "a request without a caller failed")

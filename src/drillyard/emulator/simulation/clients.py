@@ -29,7 +29,7 @@ from drillyard.emulator.store.commands import (
     unpack_peer,
 )
 from drillyard.emulator.store.errors import EpochNotMatch, NotLeader, RegionNotFound, StaleCommand
-from drillyard.emulator.store.messages import Context
+from drillyard.emulator.store.messages import RequestContext
 from drillyard.emulator.store.region import Peer, Region
 from drillyard.emulator.store.state import Pair, Span
 from drillyard.emulator.tikv.records import unpack_region
@@ -162,7 +162,7 @@ class SimulatedClient(SimulatedMember):
             self._invalidate_region(region)
             self._schedule_retry(task)
             return
-        context = Context(region.id, region.epoch.version, leader.id, leader.store_id)
+        context = RequestContext(region.id, region.epoch.version, leader.id, leader.store_id)
         self._send_to_store(task, store, region, context)
 
     def _schedule_retry(self, task: PendingOperation, soon: bool = True) -> None:
@@ -235,15 +235,17 @@ class SimulatedClient(SimulatedMember):
 
     # ---- requests to stores ----
 
-    def _send_to_store(self, task: PendingOperation, store: SimulatedStore, region: Region, context: Context) -> None:
+    def _send_to_store(
+        self, task: PendingOperation, store: SimulatedStore, region: Region, context: RequestContext
+    ) -> None:
         network, tries = self._shared.network, task.tries
         if region.end and (not task.end or task.end > region.end) and task.end:
             task.end = region.end  # a request covers only one region
         if task.is_read:
             span = Span(task.start, task.end or task.start + b"\0")
 
-            def take(disk: SimulatedDisk, region: Region) -> list[Pair]:
-                low, high = region.clip(span.start, span.end)
+            def read_pairs(disk: SimulatedDisk, region: Region) -> list[Pair]:
+                low, high = region.clip_range(span.start, span.end)
                 return disk.scan(Span(low, high), 1000) if low != high or not high else []
 
             read = store.read
@@ -254,7 +256,7 @@ class SimulatedClient(SimulatedMember):
             network.request(
                 self,
                 store,
-                lambda reply: read(context, take, reply),
+                lambda reply: read(context, read_pairs, reply),
                 lambda answer: self._on_store_response(task, tries, region, answer),
             )
             return
@@ -267,8 +269,8 @@ class SimulatedClient(SimulatedMember):
         )
 
     def _pick_follower(
-        self, task: PendingOperation, region: Region, context: Context
-    ) -> tuple[SimulatedStore, Context] | None:
+        self, task: PendingOperation, region: Region, context: RequestContext
+    ) -> tuple[SimulatedStore, RequestContext] | None:
         """Pick a follower for about one read in three. Return None if the read should go to the leader."""
         others = [peer for peer in region.peers if peer.store_id != context.store_id]
         if task.called_us % 3 or task.tries > 1 or not others:

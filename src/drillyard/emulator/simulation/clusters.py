@@ -31,13 +31,20 @@ from drillyard.emulator.simulation.network import SimulatedNetwork
 from drillyard.emulator.simulation.pds import SimulatedPd
 from drillyard.emulator.simulation.shared_state import TICK_US
 from drillyard.emulator.simulation.stores import SimulatedStore
-from drillyard.emulator.simulation.world import FAULT_FREE, MILLISECOND_US, SECOND_US, FaultRates, Violation, World
+from drillyard.emulator.simulation.world import (
+    FAULT_FREE,
+    MILLISECOND_US,
+    SECOND_US,
+    FaultRates,
+    InvariantViolation,
+    World,
+)
 from drillyard.emulator.store.region import Region, RegionPeerRole
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.split_keys import SplitLimits
 from drillyard.emulator.tikv.records import unpack_region
 
-__all__ = ["ClientCall", "Simulation", "SimulationResult", "SimulationScale", "Violation", "simulate"]
+__all__ = ["ClientCall", "InvariantViolation", "Simulation", "SimulationResult", "SimulationScale", "simulate"]
 
 PDS = 3
 REQUIRED_OPERATIONS = frozenset({"get", "put", "stamp"})
@@ -101,7 +108,7 @@ class Simulation:
             try:
                 self._run_phases()
             except RaftInvariantError as broken:
-                raise Violation("a member stopped itself", str(broken)) from broken
+                raise InvariantViolation("a member stopped itself", str(broken)) from broken
         except Exception as failure:
             seed, now_us = self.world.seed, self.world.now_us
             failure.add_note(f"seed {seed}, at {now_us / SECOND_US:.3f} s of virtual time")
@@ -115,7 +122,7 @@ class Simulation:
         for store in self.shared.stores:
             world.schedule(world.random.below(300 * MILLISECOND_US), store.start)
         if not world.run(scale.startup_s * SECOND_US, self._has_started, TICK_US):
-            raise Violation("liveness", "the cluster did not start, even without faults")
+            raise InvariantViolation("liveness", "the cluster did not start, even without faults")
         for client in self.clients:
             client.start()
         world.is_busy = True
@@ -130,7 +137,9 @@ class Simulation:
         for client in self.clients:
             client.served.kinds.clear()
         if not world.run(world.now_us + scale.healing_s * SECOND_US, self._has_converged, 5 * TICK_US):
-            raise Violation("liveness", f"after {scale.healing_s} s without faults {self._why_not_converged()}")
+            raise InvariantViolation(
+                "liveness", f"after {scale.healing_s} s without faults {self._why_not_converged()}"
+            )
         world.log("the cluster has converged")
 
     def _build_result(self) -> SimulationResult:
@@ -138,10 +147,10 @@ class Simulation:
         calls = sorted((call for client in self.clients for call in client.calls), key=lambda call: call.called_us)
         return SimulationResult(
             self.world.seed,
-            self.world.trace,
+            self.world.trace_hash,
             tuple(calls),
             self.world.now_us,
-            self.world.events,
+            self.world.processed_event_count,
             self.shared.network.messages,
             len(self.shared.stores),
             len(witness.current_regions),
@@ -149,7 +158,7 @@ class Simulation:
             witness.splits,
             witness.merges,
             witness.moves,
-            self.faults.steps,
+            self.faults.scheduling_step_count,
             self.faults.crashes,
             self.faults.lost_batches,
         )
@@ -173,7 +182,7 @@ class Simulation:
             log_gc_count_limit=random.pick((10, 100)),
             merge_check_ticks=random.pick((2, 10)),
             leader_missing_ticks=50,
-            hibernate=random.happens(500),
+            hibernate=random.with_probability(500),
             split=random.pick((SplitLimits(), SplitLimits(), SplitLimits(split_keys=2, max_keys=5))),
         )
         pd_settings = replace(
@@ -187,7 +196,7 @@ class Simulation:
 
     def _draw_fault_rates(self) -> FaultRates:
         random = self.world.random
-        if random.happens(150):
+        if random.with_probability(150):
             return replace(FAULT_FREE, fault_every_ms=random.between(100, 800))
         return FaultRates(
             loss=random.pick((0, 5, 30, 150)),

@@ -75,14 +75,14 @@ class SimulatedDisk:
     def record(self, name: str, number: int = 0) -> Any:
         return self.records.get((name, number))
 
-    def log(self, group: int) -> LogRecord:
+    def raft_log(self, group: int) -> LogRecord:
         found: LogRecord = self.records.get(("log", group)) or LogRecord()
         return found
 
-    def write(self, name: str, number: int, value: object) -> None:
+    def put_record(self, name: str, number: int, value: object) -> None:
         self._set(self.records, (name, number), value)
 
-    def erase(self, name: str, number: int) -> None:
+    def delete_record(self, name: str, number: int) -> None:
         self._set(self.records, (name, number), _ABSENT)
 
     def records_named(self, name: str) -> list[tuple[int, Any]]:
@@ -108,29 +108,29 @@ class SimulatedDisk:
 
     def delete_range(self, span: Span) -> None:
         pairs = self.pairs[span.family]
-        for key in [key for key in pairs if span.has(key)]:
+        for key in [key for key in pairs if span.contains(key)]:
             self._set(pairs, key, _ABSENT)
 
     # ---- replica records (the rest of the store's RegionBatch interface) ----
 
     def put_log(self, region_id: int, ready: Ready) -> None:
-        self.write("log", region_id, self.log(region_id).with_ready(ready))
+        self.put_record("log", region_id, self.raft_log(region_id).with_ready(ready))
 
     def compact_log(self, region_id: int, upto: int) -> None:
-        self.write("log", region_id, self.log(region_id).compacted(upto))
+        self.put_record("log", region_id, self.raft_log(region_id).compacted(upto))
 
     def put_applied(self, region_id: int, index: int) -> None:
-        self.write("applied", region_id, index)
+        self.put_record("applied", region_id, index)
 
     def put_replica(
         self, region: Region, peer_id: int, merging: PendingMerge | None = None, *, is_installing: bool = False
     ) -> None:
-        self.write("replica", region.id, (INSTALLING if is_installing else NORMAL, region, peer_id, merging))
+        self.put_record("replica", region.id, (INSTALLING if is_installing else NORMAL, region, peer_id, merging))
 
     def put_tombstone(self, region: Region, peer_id: int) -> None:
-        self.erase("log", region.id)
-        self.erase("applied", region.id)
-        self.write("replica", region.id, (TOMBSTONE, region, peer_id, None))
+        self.delete_record("log", region.id)
+        self.delete_record("applied", region.id)
+        self.put_record("replica", region.id, (TOMBSTONE, region, peer_id, None))
 
     # ---- batches ----
 

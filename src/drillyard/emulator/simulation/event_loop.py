@@ -23,7 +23,7 @@ from contextvars import Context
 from heapq import heappop, heappush
 from typing import Any, TypeVar
 
-from drillyard.emulator.simulation.world import SECOND_US, SimulatedMember, Violation, World
+from drillyard.emulator.simulation.world import SECOND_US, InvariantViolation, SimulatedMember, World
 
 Result = TypeVar("Result")
 
@@ -170,7 +170,7 @@ class Process(SimulatedMember):
     def __init__(self, name: str, address: int, world: World) -> None:
         super().__init__(name, address, world)
         self.loop = self._create_loop()
-        self._failure: Violation | None = None
+        self._failure: InvariantViolation | None = None
         # Loops from before each restart. They are kept alive so that garbage collection cannot run their tasks'
         # `finally` blocks during the simulation.
         self.past: list[EventLoop] = []
@@ -201,7 +201,11 @@ class Process(SimulatedMember):
     def fail(self, error: BaseException | None, what: str) -> None:
         """Store a failure to raise after the loop yields. If it were raised here, asyncio would catch it."""
         if self._failure is None:
-            failure = error if isinstance(error, Violation) else Violation("no exception", f"{self}: {what}: {error!r}")
+            failure = (
+                error
+                if isinstance(error, InvariantViolation)
+                else InvariantViolation("no exception", f"{self}: {what}: {error!r}")
+            )
             failure.__cause__ = failure.__cause__ or (error if error is not failure else None)
             self._failure = failure
 

@@ -50,7 +50,7 @@ class FaultInjector:
         self._world.failpoint = self._on_failpoint
 
     @property
-    def steps(self) -> int:
+    def scheduling_step_count(self) -> int:
         return self._scheduler.steps
 
     def start(self) -> None:
@@ -65,7 +65,7 @@ class FaultInjector:
             *(self._isolate_leader, self._stall_leader, self._strand_leader, self._jump_clock, self._move_pd_leader),
         )
         drawn = tuple(kind for kind in kinds for _ in range(random.pick((0, 0, 1, 3))))
-        if random.happens(200):
+        if random.with_probability(200):
             drawn = (*drawn, self._cut_power)
         return (*drawn, self._reconnect, self._restart)
 
@@ -80,7 +80,7 @@ class FaultInjector:
 
     def _on_failpoint(self, occasion: str, member: SimulatedMember) -> None:
         world = self._world
-        if not world.in_fault_phase or not world.random.happens(world.fault_rates.failpoint):
+        if not world.in_fault_phase or not world.random.with_probability(world.fault_rates.failpoint):
             return
         delay_us = world.random.below(world.random.pick((1, 3_000, TICK_US)))
         world.schedule(delay_us, lambda: self._inject_at_failpoint(occasion, member))
@@ -93,7 +93,7 @@ class FaultInjector:
         if kind == 0:
             self._crash(member)
         elif kind == 1:
-            self._stall_one(member)
+            self._stall_member(member)
         elif kind == 2:
             self._partition([member, *self._random_subset(self._clients)])
         else:
@@ -108,7 +108,7 @@ class FaultInjector:
         return [*self._servers(), *self._clients]
 
     def _random_subset(self, members: Sequence[SimulatedMember]) -> list[SimulatedMember]:
-        return [member for member in members if self._world.random.happens(500)]
+        return [member for member in members if self._world.random.with_probability(500)]
 
     def _partition(self, side: list[SimulatedMember]) -> None:
         network = self._shared.network
@@ -116,11 +116,11 @@ class FaultInjector:
         others = [member for member in self._all_members() if member not in side]
         network.cut(side, others)
         self._world.log(f"partitioned from the rest: {', '.join(map(str, side)) or 'nobody'}")
-        if self._world.random.happens(800):
+        if self._world.random.with_probability(800):
             self._world.schedule((1 + self._world.random.below(22)) * TICK_US, self._reconnect)
 
     def _cut_in_two(self) -> None:
-        self._partition([member for member in self._all_members() if self._world.random.happens(500)])
+        self._partition([member for member in self._all_members() if self._world.random.with_probability(500)])
 
     def _isolate(self) -> None:
         self._partition([self._world.random.pick(self._servers()), *self._random_subset(self._clients)])
@@ -141,7 +141,7 @@ class FaultInjector:
         others = [peer for peer in replica.region.peers if peer.id != replica.me.id]
         if others:
             to = TransferLeader(self._world.random.pick(others))
-            store.apply_step(RegionStep(replica.region.id, replica.region.epoch, replica.me.id, to))
+            store.apply_scheduling_step(RegionStep(replica.region.id, replica.region.epoch, replica.me.id, to))
             stranded = [store, *self._random_subset(self._clients)]
             self._world.schedule(self._world.random.below(3 * MILLISECOND_US), partial(self._partition, stranded))
 
@@ -171,13 +171,13 @@ class FaultInjector:
         """Pause a leader, so that it still considers itself the leader when it resumes."""
         leader = self._random_leader()
         if leader is not None:
-            self._stall_one(leader)
+            self._stall_member(leader)
 
     def _random_leader(self) -> Server | None:
         """Pick the PD leader or a store that leads a region. Return None if there are no leaders."""
         pds: list[Server] = [pd for pd in self._shared.pds.values() if pd.is_up and pd.leader_state is not None]
-        stores: list[Server] = [store for store in self._shared.stores if store.leads_any]
-        leaders = pds if not stores or self._world.random.happens(300) else stores
+        stores: list[Server] = [store for store in self._shared.stores if store.leads_any_region]
+        leaders = pds if not stores or self._world.random.with_probability(300) else stores
         return self._world.random.pick(leaders) if leaders else None
 
     def _crash(self, member: Server) -> None:
@@ -187,7 +187,7 @@ class FaultInjector:
         lost = member.crash()
         self.lost_batches += lost
         self._world.log(f"{member} crashes, {lost} batches are lost")
-        if self._world.random.happens(850):
+        if self._world.random.with_probability(850):
             self._world.schedule(self._world.random.below(20) * TICK_US, lambda: self._start(member))
 
     def _start(self, member: Server) -> None:
@@ -209,9 +209,9 @@ class FaultInjector:
             self._start(self._world.random.pick(down))
 
     def _stall(self) -> None:
-        self._stall_one(self._world.random.pick(self._servers()))
+        self._stall_member(self._world.random.pick(self._servers()))
 
-    def _stall_one(self, member: Server) -> None:
+    def _stall_member(self, member: Server) -> None:
         if member.is_up:
             for_us = (2 + self._world.random.below(22)) * TICK_US
             self._world.log(f"{member} stalls for {for_us // MILLISECOND_US} ms")
@@ -257,7 +257,7 @@ class RandomScheduler:
         self._refresh_regions()
         if not self._recent_regions:
             return
-        recent = self._recent_regions[-4:] if self._random.happens(900) else self._recent_regions
+        recent = self._recent_regions[-4:] if self._random.with_probability(900) else self._recent_regions
         region, leader = self._random.pick(recent)
         action = self._random_action(region, leader)
         store = self._shared.store(leader.store_id)
@@ -271,7 +271,7 @@ class RandomScheduler:
 
     @staticmethod
     def _deliver_step(store: SimulatedStore, step: RegionStep) -> None:
-        store.apply_step(step)
+        store.apply_scheduling_step(step)
 
     def _refresh_regions(self) -> None:
         pd_leader = self._shared.pd_leader()
@@ -295,7 +295,7 @@ class RandomScheduler:
             return ChangePeers(())
         if kind == "split":
             inside = [key for key in KEYS if region.has_key(key) and key > region.start]
-            if self._random.happens(200):
+            if self._random.with_probability(200):
                 return Split(())  # with no keys given, the store splits the region in the middle
             return Split((self._random.pick(inside),)) if inside else None
         if kind == "transfer":

@@ -1,4 +1,4 @@
-"""A member of PD's Raft group that runs the production `Replication` on a simulated disk, network and clock.
+"""A member of PD's Raft group that runs the production `ReplicationDriver` on a simulated disk, network and clock.
 
 The simulation therefore tests the real order of writing, syncing, sending and applying. Subclasses add clients and
 invariant checks.
@@ -11,7 +11,7 @@ from functools import partial
 
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.outcomes import CommandOutcome
-from drillyard.emulator.placement.replication import Replication, SnapshotPolicy
+from drillyard.emulator.placement.replication import ReplicationDriver, SnapshotPolicy
 from drillyard.emulator.raft import Raft
 from drillyard.emulator.raft.types import (
     Configuration,
@@ -25,7 +25,7 @@ from drillyard.emulator.raft.types import (
 )
 from drillyard.emulator.simulation.disks import SimulatedDisk, Syncer
 from drillyard.emulator.simulation.network import SimulatedNetwork
-from drillyard.emulator.simulation.world import SimulatedMember, Violation
+from drillyard.emulator.simulation.world import InvariantViolation, SimulatedMember
 from drillyard.wire import drillpb
 
 GROUP = 0
@@ -54,9 +54,9 @@ class GroupMember(SimulatedMember):
         if kept is not None:
             meta, state = kept
             cluster = ClusterState.from_message(drillpb.PdState.FromString(state))
-        restored = self.disk.log(GROUP).to_restored(meta.configuration, meta.index)
+        restored = self.disk.raft_log(GROUP).to_restored(meta.configuration, meta.index)
         self.raft = self.core(self.number, restored, options, self.world.random.below)
-        self.replication = Replication(self.raft, (meta, cluster), policy, self)
+        self.replication = ReplicationDriver(self.raft, (meta, cluster), policy, self)
         self._syncer = Syncer(self, self.disk)
         self._is_woken = False
         self.call_later(self.world.random.below(self._tick_us), self._tick)
@@ -90,10 +90,10 @@ class GroupMember(SimulatedMember):
         try:
             self.replication.process_ready()
         except RaftInvariantError as broken:
-            raise Violation("a member stopped itself", f"{self}: {broken}") from broken
+            raise InvariantViolation("a member stopped itself", f"{self}: {broken}") from broken
         self._syncer.start_sync()
 
-    # ---- callbacks from `Replication` ----
+    # ---- callbacks from `ReplicationDriver` ----
 
     def wake(self) -> None:
         if not self._is_woken and self.raft.has_ready():
@@ -107,7 +107,7 @@ class GroupMember(SimulatedMember):
         self.disk.compact_log(GROUP, upto)
 
     def put_snapshot(self, meta: SnapshotMeta, cluster: ClusterState, *, is_installed: bool) -> None:
-        self.disk.write("snapshot", 0, (meta, cluster.to_message().SerializeToString()))
+        self.disk.put_record("snapshot", 0, (meta, cluster.to_message().SerializeToString()))
 
     def end_batch(self) -> None:
         self.disk.end_batch()

@@ -23,7 +23,7 @@ from collections.abc import Iterable
 from itertools import pairwise
 
 from drillyard.emulator.placement.cluster import ClusterState
-from drillyard.emulator.simulation.world import Violation
+from drillyard.emulator.simulation.world import InvariantViolation
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import Pair
 
@@ -55,7 +55,9 @@ class ClusterInvariantChecker:
         """Check that the region has no other leader in this term. Return True if the leader is new."""
         known = self._leaders.setdefault((region_id, term), peer_id)
         if known != peer_id:
-            raise Violation("one leader a term", f"{known} and {peer_id} both lead region {region_id} in term {term}")
+            raise InvariantViolation(
+                "one leader a term", f"{known} and {peer_id} both lead region {region_id} in term {term}"
+            )
         if len(self._leaders) == self.elections:
             return False
         self.elections = len(self._leaders)
@@ -72,7 +74,7 @@ class ClusterInvariantChecker:
             key = (region.id, region.epoch.version)
             known = self._ranges.setdefault(key, bounds)
             if known != bounds:
-                raise Violation(
+                raise InvariantViolation(
                     "one range a version", f"region {key} has the range {bounds} on one store and {known} on another"
                 )
             newest = self._current_regions.get(region.id)
@@ -92,10 +94,12 @@ class ClusterInvariantChecker:
             self._removed_peers.update({peer.id for peer in newest.peers} - {peer.id for peer in region.peers})
         for peer in region.peers:
             if peer.id in self._removed_peers:
-                raise Violation("who left a region does not come back", f"{peer.id} is a peer of {region} again")
+                raise InvariantViolation(
+                    "who left a region does not come back", f"{peer.id} is a peer of {region} again"
+                )
             home = (region.id, peer.store_id)
             if self._peer_locations.setdefault(peer.id, home) != home:
-                raise Violation(
+                raise InvariantViolation(
                     "a peer id names one replica",
                     f"peer {peer.id} is at (region, store) {home} and also at {self._peer_locations[peer.id]}",
                 )
@@ -106,7 +110,7 @@ class ClusterInvariantChecker:
         if any(tile.epoch.version >= region.epoch.version for tile in covered):
             if region.id in self._current_regions:
                 newer = max(covered, key=lambda tile: tile.epoch.version)
-                raise Violation("ranges tile the key space", f"{region} covers {newer}, which is not older")
+                raise InvariantViolation("ranges tile the key space", f"{region} covers {newer}, which is not older")
             return False  # a lagging store reported a region that has since been merged or split
         self.merges += bool(covered) and region.id in self._current_regions
         for tile in covered:
@@ -119,34 +123,36 @@ class ClusterInvariantChecker:
         reached = b""
         for place, tile in enumerate(tiles):
             if tile.start != reached or (not tile.end and place + 1 < len(tiles)):
-                raise Violation(
+                raise InvariantViolation(
                     "ranges tile the key space", f"gap or overlap at key {reached!r}: the next region is {tile}"
                 )
             reached = tile.end
         if reached:
-            raise Violation("ranges tile the key space", f"no region starts at key {reached!r}")
+            raise InvariantViolation("ranges tile the key space", f"no region starts at key {reached!r}")
 
     def check_no_overlap(self, store_id: int, regions: Iterable[Region]) -> None:
         """Check that a store's regions do not overlap. Called whenever one of their ranges changes."""
         ordered = sorted((region for region in regions if region.is_initialized), key=lambda region: region.start)
         for left, right in pairwise(ordered):
             if left.overlaps(right):
-                raise Violation("no overlap on a store", f"store {store_id} holds {left} and {right}")
+                raise InvariantViolation("no overlap on a store", f"store {store_id} holds {left} and {right}")
 
     def check_replica_state(self, applied: int, region: Region, pairs: tuple[Pair, ...]) -> None:
         known = self._states.setdefault((region.id, applied), (region, pairs))
         if known[0] != region:
-            raise Violation(
+            raise InvariantViolation(
                 "equal replicas", f"after entry {applied}, one replica has {region} and another has {known[0]}"
             )
         if known[1] != pairs:
             lost = set(known[1]) ^ set(pairs)
-            raise Violation("equal replicas", f"region {region.id} differs after entry {applied} in {sorted(lost)}")
+            raise InvariantViolation(
+                "equal replicas", f"region {region.id} differs after entry {applied} in {sorted(lost)}"
+            )
 
     def check_not_destroyed(self, store_id: int, region_id: int, peer_id: int) -> None:
         """Check that a peer that writes to disk was not destroyed earlier."""
         if peer_id <= self._dead.get((store_id, region_id), 0):
-            raise Violation(
+            raise InvariantViolation(
                 "a destroyed peer stays dead", f"peer {peer_id} of region {region_id} reappeared on store {store_id}"
             )
 
@@ -154,7 +160,7 @@ class ClusterInvariantChecker:
         """Check that a peer that is about to be destroyed no longer belongs to its region."""
         newest = self._newest.get(region_id)
         if newest is not None and region_id in self._current_regions and newest.peer(peer_id) is not None:
-            raise Violation("no living peer is destroyed", f"{peer_id} is still a peer of {newest}")
+            raise InvariantViolation("no living peer is destroyed", f"{peer_id} is still a peer of {newest}")
 
     def record_destroyed(self, store_id: int, region_id: int, peer_id: int) -> None:
         """Record that a peer was destroyed and that its tombstone is durable."""
@@ -169,15 +175,15 @@ class ClusterInvariantChecker:
 
     def check_unique_id(self, given: int) -> None:
         if given in self._ids:
-            raise Violation("no id is given twice", f"id {given} was already allocated")
+            raise InvariantViolation("no id is given twice", f"id {given} was already allocated")
         self._ids.add(given)
 
     def check_timestamp(self, stamp: tuple[int, int], floor: tuple[int, int]) -> None:
         """Check that a timestamp is unique and above `floor`, the highest one received before it was requested."""
         if stamp in self._stamps:
-            raise Violation("timestamps rise", f"{stamp} was issued twice")
+            raise InvariantViolation("timestamps rise", f"{stamp} was issued twice")
         if stamp <= floor:
-            raise Violation("timestamps rise", f"{stamp} was issued after {floor} had been received")
+            raise InvariantViolation("timestamps rise", f"{stamp} was issued after {floor} had been received")
         self._stamps.add(stamp)
 
     def record_received_timestamp(self, stamp: tuple[int, int]) -> None:
@@ -189,7 +195,7 @@ class ClusterInvariantChecker:
         if index % PD_COMPARISON_INTERVAL == 0:
             state = cluster.to_message().SerializeToString()
             if self._pd_states.setdefault(index, state) != state:
-                raise Violation("PD's members agree", f"{member} differs after command {index}")
+                raise InvariantViolation("PD's members agree", f"{member} differs after command {index}")
         if index <= self._pd_index:
             return
         self._pd_index = index
@@ -198,10 +204,10 @@ class ClusterInvariantChecker:
             epoch = (region.region_epoch.version, region.region_epoch.conf_ver)
             known = self._pd_epochs.get(region.id, epoch)
             if epoch[0] < known[0] or epoch[1] < known[1]:
-                raise Violation(
+                raise InvariantViolation(
                     "PD never goes back", f"the epoch of region {region.id} went from {known} back to {epoch}"
                 )
             self._pd_epochs[region.id] = epoch
             if last is not None and (not reached or region.start_key < reached):
-                raise Violation("PD's regions do not overlap", f"regions {last} and {region.id} overlap")
+                raise InvariantViolation("PD's regions do not overlap", f"regions {last} and {region.id} overlap")
             reached, last = region.end_key, region.id

@@ -87,7 +87,7 @@ class MemoryStorage:
         return False
 
 
-class StoredPairs:
+class MemoryStorageAdapter:
     """Adapts a `MemoryStorage` to the interface through which the store reads and writes user data."""
 
     def __init__(self, storage: MemoryStorage) -> None:

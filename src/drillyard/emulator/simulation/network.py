@@ -34,18 +34,18 @@ class SimulatedNetwork:
         link = (sender.address, to.address)
         if link in self._cut:
             return False
-        if fault_rates.loss and random.happens(fault_rates.loss):
+        if fault_rates.loss and random.with_probability(fault_rates.loss):
             return True
         arrive = partial(self._deliver, link, to, call)
         world.schedule(self._delay_us(), arrive)
-        if fault_rates.duplication and not once and random.happens(fault_rates.duplication):
+        if fault_rates.duplication and not once and random.with_probability(fault_rates.duplication):
             world.schedule(self._delay_us(), arrive)
         return True
 
     def _delay_us(self) -> int:
         fault_rates, random = self.world.fault_rates, self.world.random
         delay_us = 50 + random.below(fault_rates.delay_us)
-        if fault_rates.straggling and random.happens(fault_rates.straggling):
+        if fault_rates.straggling and random.with_probability(fault_rates.straggling):
             delay_us *= STRAGGLER_DELAY_FACTOR
         return delay_us
 
@@ -90,13 +90,13 @@ class SimulatedNetwork:
         world = self.world
         life = sender.life
         link, back = (sender.address, to.address), (to.address, sender.address)
-        lost = world.random.happens(3 * world.fault_rates.loss)
+        lost = world.random.with_probability(3 * world.fault_rates.loss)
 
         def report_result(ok: bool) -> None:
             if sender.life == life:
                 sender.deliver_event(lambda: done(ok))
 
-        def arrive() -> None:
+        def on_arrival() -> None:
             ok = not lost and to.is_up and link not in self._cut
             if not ok:
                 report_result(False)
@@ -109,7 +109,7 @@ class SimulatedNetwork:
 
             to.deliver_event(deliver_payload)
 
-        world.schedule(2 * MILLISECOND_US + 3 * self._delay_us(), arrive)
+        world.schedule(2 * MILLISECOND_US + 3 * self._delay_us(), on_arrival)
 
     # ---- partitions ----
 

@@ -18,8 +18,8 @@ from msgspec import Struct
 from drillyard.emulator.placement.config import CurrentSettings
 from drillyard.emulator.placement.coordinator import (
     TSO_WINDOW_MS,
-    Candidate,
     Coordinator,
+    LeaderCandidate,
     Proposal,
     build_lead_command,
     read_leadership_start,
@@ -83,7 +83,7 @@ class SimulatedPd(GroupMember):
     def start(self) -> None:
         self.leader_state = None
         self.load(Configuration(frozenset(self._pds)), self._shared.pd_raft, POLICY)
-        self.call_later(self.world.random.below(PATROL_US), self._patrol)
+        self.call_later(self.world.random.below(PATROL_US), self._patrol_regions)
         if self.number == 1 and not self.raft.last_index:
             self.raft.campaign()
             self.wake()
@@ -153,12 +153,12 @@ class SimulatedPd(GroupMember):
             reply(self._build_reply())
             return
 
-        def done(outcome: CommandOutcome | None) -> None:
+        def on_outcome(outcome: CommandOutcome | None) -> None:
             if outcome is not None:
                 refusal = outcome.refusal
                 reply(self._build_reply(outcome.value, "" if refusal is None else refusal.message))
 
-        self._propose(command, done)
+        self._propose(command, on_outcome)
 
     def locate_region(self, key: bytes, reply: Reply) -> None:
         """Reply with the region that contains `key`, and its leader if known."""
@@ -180,7 +180,7 @@ class SimulatedPd(GroupMember):
         if leader_state is None:
             reply(self._build_reply())
             return
-        self._confirm(lambda: self._grant_timestamp(leader_state, count, floor, reply))
+        self._confirm_leadership(lambda: self._grant_timestamp(leader_state, count, floor, reply))
 
     def _grant_timestamp(self, leader_state: PdLeaderState, count: int, floor: tuple[int, int], reply: Reply) -> None:
         if self.leader_state is not leader_state:
@@ -202,16 +202,16 @@ class SimulatedPd(GroupMember):
             return
         leader_state.is_raising = True
 
-        def done(outcome: CommandOutcome | None) -> None:
+        def on_outcome(outcome: CommandOutcome | None) -> None:
             leader_state.is_raising = False
             if outcome is not None:
-                leader_state.oracle.raise_bound(outcome.value)
+                leader_state.oracle.extend_upper_bound(outcome.value)
                 waiting, leader_state.waiting = leader_state.waiting, []
                 for call in waiting:
                     call()
 
         bound_ms = leader_state.oracle.next_bound(now_ms, TSO_WINDOW_MS)
-        self._propose(drillpb.PdCommand(raise_bound_ms=bound_ms), done)
+        self._propose(drillpb.PdCommand(raise_bound_ms=bound_ms), on_outcome)
 
     # ---- leadership ----
 
@@ -223,7 +223,7 @@ class SimulatedPd(GroupMember):
             self.leader_state = None
         if self.replication.is_leader and self.leader_state is None:
             self._shared.witness.check_leader(GROUP, self.raft.term, self.number)
-            command = build_lead_command(Candidate(self.number, CLUSTER_ID), self.raft.term, self.now_ns // 10**6)
+            command = build_lead_command(LeaderCandidate(self.number, CLUSTER_ID), self.raft.term, self.now_ns // 10**6)
             self._propose(command, partial(self._begin_leadership, self.raft.term))
             self.world.failpoint("PD election", self)
 
@@ -236,13 +236,13 @@ class SimulatedPd(GroupMember):
         self.leader_state = PdLeaderState(coordinator, TimestampOracle(start.first_ms, start.bound_ms), term)
         self.world.log(f"{self} leads PD in term {term}")
 
-    def _patrol(self) -> None:
+    def _patrol_regions(self) -> None:
         delay_us = PATROL_US
         if self.leader_state is not None:
             if self.leader_state.coordinator.tick(self.now_ns):
                 delay_us = 1
             self._process_output()
-        self.call_later(delay_us, self._patrol)
+        self.call_later(delay_us, self._patrol_regions)
 
     def _process_output(self) -> None:
         leader_state = self.leader_state
@@ -284,7 +284,7 @@ class SimulatedPd(GroupMember):
         except ProposalDropped:
             done(None)
 
-    def _confirm(self, call: Callable[[], None]) -> None:
+    def _confirm_leadership(self, call: Callable[[], None]) -> None:
         self.replication.confirm_leadership(lambda leads: call() if leads else None)
 
     def entry_applied(self, entry: LogEntry, outcome: CommandOutcome) -> None:

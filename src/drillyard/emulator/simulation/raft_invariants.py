@@ -1,13 +1,13 @@
 """Checks Raft's safety properties across all members of a group.
 
-The checker records every log entry, commit, vote and leader. It raises `Violation` as soon as a property is violated,
-long before a client could notice.
+The checker records every log entry, commit, vote and leader. It raises `InvariantViolation` as soon as a property is
+violated, long before a client could notice.
 """
 
 from __future__ import annotations
 
 from drillyard.emulator.raft import Configuration, LogEntry, Message, Raft, SnapshotMeta
-from drillyard.emulator.simulation.world import Violation
+from drillyard.emulator.simulation.world import InvariantViolation
 
 
 class RaftInvariantChecker:
@@ -23,7 +23,7 @@ class RaftInvariantChecker:
         self.last_decided = 0
 
     @property
-    def elections(self) -> int:
+    def election_count(self) -> int:
         return len(self._leaders)
 
     def check_leader(self, raft: Raft) -> bool:
@@ -33,20 +33,20 @@ class RaftInvariantChecker:
         """
         known = self._leaders.setdefault(raft.term, 0)
         if known not in (0, raft.node):
-            raise Violation("election safety", f"{known} and {raft.node} both lead term {raft.term}")
+            raise InvariantViolation("election safety", f"{known} and {raft.node} both lead term {raft.term}")
         if known:
             return False
         self._leaders[raft.term] = raft.node
         for index in range(raft.first_index, self.last_decided + 1):
             entry, by = self._committed.get(index, (None, raft.term))
             if by < raft.term and entry is not None and raft.term_at(index) != entry.term:
-                raise Violation("leader completeness", f"{raft.node} leads term {raft.term} without {entry}")
+                raise InvariantViolation("leader completeness", f"{raft.node} leads term {raft.term} without {entry}")
         return True
 
     def check_vote(self, message: Message) -> None:
         known = self._votes.setdefault((message.term, message.sender), message.to)
         if known != message.to:
-            raise Violation(
+            raise InvariantViolation(
                 "one vote a term", f"{message.sender} voted for both {known} and {message.to} in term {message.term}"
             )
 
@@ -56,21 +56,25 @@ class RaftInvariantChecker:
         for entry in entries:
             known_before, known = self._entries.setdefault((entry.index, entry.term), (before, entry))
             if known != entry or (before is not None and known_before is not None and known_before != before):
-                raise Violation("log matching", f"{raft.node} has {entry}, but another node has {known}")
+                raise InvariantViolation("log matching", f"{raft.node} has {entry}, but another node has {known}")
             before = entry.term
 
     def check_installed_snapshot(self, raft: Raft, snapshot: SnapshotMeta, applied: int) -> None:
         if snapshot.index < applied:
-            raise Violation("state machine safety", f"{raft.node} went back from {applied} to {snapshot.index}")
+            raise InvariantViolation(
+                "state machine safety", f"{raft.node} went back from {applied} to {snapshot.index}"
+            )
 
     def check_applied_entry(self, raft: Raft, entry: LogEntry) -> None:
         known, _ = self._committed.setdefault(entry.index, (entry, raft.term))
         if known != entry:
-            raise Violation("state machine safety", f"{raft.node} applied {entry}, but another node applied {known}")
+            raise InvariantViolation(
+                "state machine safety", f"{raft.node} applied {entry}, but another node applied {known}"
+            )
         self.last_decided = max(self.last_decided, entry.index)
         if entry.change is not None and self._configurations.setdefault(entry.index, raft.configuration) != (
             raft.configuration
         ):
-            raise Violation(
+            raise InvariantViolation(
                 "state machine safety", f"{raft.node} disagrees about the membership at index {entry.index}"
             )

@@ -18,13 +18,12 @@ from drillyard.emulator.raft.types import RaftInvariantError, RaftRole
 from drillyard.emulator.simulation.disks import INSTALLING, TOMBSTONE, SimulatedDisk, Syncer
 from drillyard.emulator.simulation.pds import PdReply, SimulatedPd
 from drillyard.emulator.simulation.shared_state import REGION_PERIOD_US, STORE_PERIOD_US, TICK_US, SharedState
-from drillyard.emulator.simulation.world import MILLISECOND_US, SimulatedMember, Violation
+from drillyard.emulator.simulation.world import MILLISECOND_US, InvariantViolation, SimulatedMember
 from drillyard.emulator.store import region_sizes
 from drillyard.emulator.store.batched_heartbeats import HeartbeatReplies
 from drillyard.emulator.store.commands import CompareAndSwap, Write, pack_peer
 from drillyard.emulator.store.execution import ReadyExecutor, write_initial_region_state
 from drillyard.emulator.store.messages import (
-    Context,
     Envelope,
     NewReplica,
     Outcome,
@@ -32,6 +31,7 @@ from drillyard.emulator.store.messages import (
     ReadPermit,
     RegionReady,
     RegionReport,
+    RequestContext,
 )
 from drillyard.emulator.store.new_regions import INITIAL_HARD_STATE, first_region
 from drillyard.emulator.store.region import Peer, Region, SplitIds, raft_configuration, region_spans
@@ -63,7 +63,7 @@ class SimulatedStore(SimulatedMember):
         self._known = known  # stores that have been assigned an id, keyed by id
 
     @property
-    def leads_any(self) -> bool:
+    def leads_any_region(self) -> bool:
         return self.store is not None and any(replica.is_leader for replica in self.store.replicas.values())
 
     # ---- lifecycle ----
@@ -95,7 +95,7 @@ class SimulatedStore(SimulatedMember):
             if self.store_id or not answer.value:
                 return
             self._set_store_id(answer.value[0])
-            self.disk.write("identity", 0, self.store_id)
+            self.disk.put_record("identity", 0, self.store_id)
             self.disk.end_batch()
             self._sync_and_call(self._bootstrap_or_load)
 
@@ -132,7 +132,7 @@ class SimulatedStore(SimulatedMember):
             return
         region = first_region(answer.value[0], Peer(answer.value[1], self.store_id))
         write_initial_region_state(self.disk, NewReplica(region, answer.value[1], INITIAL_HARD_STATE))
-        self.disk.write("founded", 0, region)
+        self.disk.put_record("founded", 0, region)
         self.disk.end_batch()
         self._sync_and_call(self._request_bootstrap)
 
@@ -159,13 +159,13 @@ class SimulatedStore(SimulatedMember):
     def _finish_bootstrap(self, region: Region, *, is_taken: bool) -> None:
         if self.disk.record("founded") is None:
             return
-        self.disk.erase("founded", 0)
+        self.disk.delete_record("founded", 0)
         if is_taken:
             self._shared.witness.check_regions((region,))
             self.world.log(f"{self} bootstrapped the first region {region.id}")
         else:
             for name in ("log", "replica", "applied"):
-                self.disk.erase(name, region.id)
+                self.disk.delete_record(name, region.id)
         self.disk.end_batch()
         self._sync_and_call(self._load)
 
@@ -185,7 +185,7 @@ class SimulatedStore(SimulatedMember):
                 self._finish_install(region, peer_id)
             living.append((region, peer_id, merging))
         for number, _ in self.disk.records_named("arriving"):
-            self.disk.erase("arriving", number)
+            self.disk.delete_record("arriving", number)
         self.disk.end_batch()
         store = self.store = Store(
             self.store_id,
@@ -197,10 +197,10 @@ class SimulatedStore(SimulatedMember):
         self._execution = ReadyExecutor(store, self.disk, self)
         for region, peer_id, merging in living:
             self._shared.witness.check_not_destroyed(self.store_id, region.id, peer_id)
-            restored = self.disk.log(region.id).to_restored(
+            restored = self.disk.raft_log(region.id).to_restored(
                 raft_configuration(region), self.disk.record("applied", region.id) or 0
             )
-            store.restore(RestoredReplica(region, peer_id, restored, merging))
+            store.restore_replica(RestoredReplica(region, peer_id, restored, merging))
         self.wake()
         self.call_later(self.world.random.below(TICK_US), self._tick)
         self.call_later(self.world.random.below(STORE_PERIOD_US), self._send_store_heartbeat)
@@ -241,7 +241,7 @@ class SimulatedStore(SimulatedMember):
             cuts = found.split_keys_if_oversized(region) if limits.is_exceeded(found.size, found.count) else ()
             mine = region.peer_on(self.store_id)
             if cuts and mine is not None:
-                self.apply_step(RegionStep(region.id, region.epoch, mine.id, Split(cuts)))
+                self.apply_scheduling_step(RegionStep(region.id, region.epoch, mine.id, Split(cuts)))
 
     def _scan_region(self, region: Region) -> SplitChecker:
         found = SplitChecker(self._shared.store_settings.split)
@@ -257,7 +257,7 @@ class SimulatedStore(SimulatedMember):
         try:
             call(*arguments)
         except (RaftInvariantError, AssertionError, ValueError) as broken:
-            raise Violation("the store stopped itself", f"{self}: {broken}") from broken
+            raise InvariantViolation("the store stopped itself", f"{self}: {broken}") from broken
         self.wake()
 
     # ---- PD ----
@@ -314,7 +314,7 @@ class SimulatedStore(SimulatedMember):
     def _send_region_heartbeats(self, regions: set[int]) -> None:
         assert self.store is not None
         for region_id in sorted(regions):
-            report = self.store.report(region_id)
+            report = self.store.build_region_report(region_id)
             if report is not None:
                 request = _build_region_heartbeat(report)
                 self._send_to_pd(partial(_on_region_heartbeat, request), lambda answer: None)
@@ -322,13 +322,13 @@ class SimulatedStore(SimulatedMember):
     def on_pd_response(self, response: pdpb.RegionHeartbeatResponse) -> None:
         step = unpack_step(response)
         if step is not None:
-            self.apply_step(step)
+            self.apply_scheduling_step(step)
 
-    def apply_step(self, step: RegionStep) -> str:
+    def apply_scheduling_step(self, step: RegionStep) -> str:
         store = self.store
         if store is None:
             return "the store is not up yet"
-        reason = store.apply_step(step)
+        reason = store.apply_scheduling_step(step)
         self.world.add_to_trace(f"{self} applies {step.region_id} {step.action}: {reason or 'yes'}")
         if not reason:
             self.world.log(f"{self} applies a scheduling step to region {step.region_id}: {step.action}")
@@ -359,7 +359,7 @@ class SimulatedStore(SimulatedMember):
             parts = tuple(
                 SplitIds(ids[place], tuple(ids[place + 1 : place + width])) for place in range(0, count * width, width)
             )
-            self.apply_step(replace(step, action=replace(split, parts=parts)))
+            self.apply_scheduling_step(replace(step, action=replace(split, parts=parts)))
 
         self._send_to_pd(lambda pd, reply: pd.ask_split(meta, count, reply), on_ids)
 
@@ -384,7 +384,7 @@ class SimulatedStore(SimulatedMember):
 
     # ---- clients ----
 
-    def write(self, context: Context, command: Write | CompareAndSwap, reply: Callable[[object], None]) -> None:
+    def write(self, context: RequestContext, command: Write | CompareAndSwap, reply: Callable[[object], None]) -> None:
         if self.store is None:
             return  # the store is not serving yet, so the client gets no response
         error = self.store.requests.write(reply, context, command)
@@ -394,7 +394,7 @@ class SimulatedStore(SimulatedMember):
 
     def read(
         self,
-        context: Context,
+        context: RequestContext,
         take: Callable[[SimulatedDisk, Region], list[Pair]],
         reply: Callable[[object], None],
     ) -> None:
@@ -414,7 +414,7 @@ class SimulatedStore(SimulatedMember):
 
     def follower_read(
         self,
-        context: Context,
+        context: RequestContext,
         take: Callable[[SimulatedDisk, Region], list[Pair]],
         reply: Callable[[object], None],
     ) -> None:
@@ -443,7 +443,7 @@ class SimulatedStore(SimulatedMember):
             place = replace(context, peer_id=leader.id, store_id=leader.store_id)
             self._shared.network.request(self, asked, lambda answer: asked.read_index(place, answer), on_read_index)
 
-    def read_index(self, context: Context, reply: Callable[[object], None]) -> None:
+    def read_index(self, context: RequestContext, reply: Callable[[object], None]) -> None:
         if self.store is None:
             return
 
@@ -479,7 +479,7 @@ class SimulatedStore(SimulatedMember):
     def _transmit(self, to: SimulatedStore, deliver: Callable[[], None]) -> None:
         """Send a message to another store. A broken connection is only occasionally reported to Raft."""
         is_broken = not self._shared.network.send(self, to, deliver) or not to.is_up
-        if is_broken and self.store is not None and self.world.random.happens(100):
+        if is_broken and self.store is not None and self.world.random.with_probability(100):
             self.call_soon(partial(self._call_store, self.store.report_unreachable, to.store_id))
 
     def on_store_message(self, message: StoreMessage) -> None:
@@ -505,22 +505,22 @@ class SimulatedStore(SimulatedMember):
         ]
         parts = tuple(tuple(pairs[place : place + PAIRS_PER_CHUNK]) for place in range(0, len(pairs), PAIRS_PER_CHUNK))
 
-        def done(ok: bool) -> None:
+        def on_transfer_done(ok: bool) -> None:
             if self.store is not None:
                 store = self.store
                 self._call_store(store.report_snapshot, region_id, peer_id, ok)
 
         if to is None:
-            self.call_later(RETRY_US, lambda: done(False))
+            self.call_later(RETRY_US, lambda: on_transfer_done(False))
             return
-        self._shared.network.transfer(self, to, lambda: to.receive_snapshot(envelope, parts), done)
+        self._shared.network.transfer(self, to, lambda: to.receive_snapshot(envelope, parts), on_transfer_done)
 
     def receive_snapshot(self, envelope: Envelope, parts: SnapshotChunks) -> bool:
         region_id = envelope.region_id
         if self.store is None or region_id in self._installing:
             return False
         for number, part in enumerate(parts):
-            self.disk.write("arriving", region_id * 1000 + number, part)
+            self.disk.put_record("arriving", region_id * 1000 + number, part)
             self.disk.end_batch()
         self._call_store(self._step, envelope)
         self._process_ready()
@@ -532,20 +532,20 @@ class SimulatedStore(SimulatedMember):
     def _drop_snapshot_chunks(self, region_id: int) -> None:
         for number, _ in self.disk.records_named("arriving"):
             if number // 1000 == region_id:
-                self.disk.erase("arriving", number)
+                self.disk.delete_record("arriving", number)
 
-    def install(self, work: RegionReady, done: Callable[[], None]) -> None:
-        def begin() -> None:
+    def install_snapshot(self, work: RegionReady, done: Callable[[], None]) -> None:
+        def begin_install() -> None:
             self._finish_install(work.region, work.peer_id)
-            self._sync_and_call(end)
+            self._sync_and_call(finish_install)
 
-        def end() -> None:
+        def finish_install() -> None:
             self._installing.discard(work.region.id)
             self._call_store(done)
 
         self._installing.add(work.region.id)
         self._failpoint(work.region.id, "installation")
-        self._syncer.when_durable(partial(self.call_soon, begin))
+        self._syncer.when_durable(partial(self.call_soon, begin_install))
 
     def _finish_install(self, region: Region, peer_id: int) -> None:
         """Replace the region's data with the received snapshot chunks, in several batches."""
@@ -580,10 +580,10 @@ class SimulatedStore(SimulatedMember):
                 self._execution.stage(store_ready)
             self._execution.finish()
         except (RaftInvariantError, AssertionError, ValueError) as broken:
-            raise Violation("the store stopped itself", f"{self}: {broken!r}") from broken
+            raise InvariantViolation("the store stopped itself", f"{self}: {broken!r}") from broken
         for message in store.take_messages():
             self._send_to_store(message)
-        due = store.reports_due()
+        due = store.take_regions_to_report()
         if due:
             self._send_region_heartbeats(due)
         self._syncer.start_sync()
@@ -592,7 +592,7 @@ class SimulatedStore(SimulatedMember):
     def on_written(self, store_ready: StoreReady) -> None:
         work = store_ready.work
         if work.ready is not None and work.ready.must_persist and self.disk.wanted < self.disk.written:
-            raise Violation("logs are synced", f"{self} wrote the log of region {work.region.id} lazily")
+            raise InvariantViolation("logs are synced", f"{self} wrote the log of region {work.region.id} lazily")
         self._check_invariants(work)
         if work.destroyed or work.merged:
             self._syncer.when_durable(partial(self._record_destroyed_peers, work))
@@ -648,7 +648,7 @@ class SimulatedStore(SimulatedMember):
         leaders = [store.replicas[region_id] for store in stores if store.is_leader_of(region_id)]
         for leader in leaders:
             if leader.has_lease and any(other.raft.term > leader.raft.term for other in leaders):
-                raise Violation(
+                raise InvariantViolation(
                     "no lease for a deposed leader", f"peer {leader.me.id} of region {region_id} still holds a lease"
                 )
 

@@ -27,7 +27,7 @@ LOG_LINES_KEPT = 4_000
 T = TypeVar("T")
 
 
-class Violation(Exception):
+class InvariantViolation(Exception):
     """Raised when an invariant is violated. `invariant` is the invariant's name."""
 
     def __init__(self, invariant: str, what: str) -> None:
@@ -43,7 +43,7 @@ class Random(RandomNumbers):
     def between(self, low: int, high: int) -> int:
         return low + self.below(high - low + 1)
 
-    def happens(self, permille: int) -> bool:
+    def with_probability(self, permille: int) -> bool:
         return permille > 0 and self.below(1000) < permille
 
     def pick(self, choices: Sequence[T]) -> T:
@@ -83,11 +83,11 @@ class World:
         self._scheduled_count = 0
 
     @property
-    def events(self) -> int:
+    def processed_event_count(self) -> int:
         return self._scheduled_count - len(self._event_queue)
 
     @property
-    def trace(self) -> str:
+    def trace_hash(self) -> str:
         return self._trace.hexdigest()
 
     def schedule(

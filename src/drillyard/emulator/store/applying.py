@@ -205,7 +205,7 @@ def _is_merge_source_ready(replica: Replica, record: drillpb.Command, here: Mapp
         return False
     if source.merging is not None and source.merging.index == commit.index:
         return True
-    source.raft.catch_up(merges.unpack_source_entries(commit))
+    source.raft.append_committed_entries(merges.unpack_source_entries(commit))
     return False
 
 

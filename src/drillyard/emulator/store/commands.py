@@ -335,7 +335,7 @@ def _unexpired_value(packed: bytes | None, now_s: int) -> bytes | None:
 
 
 def _delete_range(mutation: drillpb.Mutation, region: Region, state: WritableState, growth: RegionSizeEstimate) -> None:
-    start, end = region.clip(mutation.key, mutation.value)
+    start, end = region.clip_range(mutation.key, mutation.value)
     if not end or start < end:
         state.delete_range(Span(start, end, ColumnFamily(mutation.family)))
         growth.is_unknown = True

@@ -99,7 +99,7 @@ class ConcurrencyState:
         """
         return self._synced.get(region_id) == leader_epoch
 
-    def sync(self, region_id: int, leader_epoch: object, pd_ts: int) -> None:
+    def sync_max_ts(self, region_id: int, leader_epoch: object, pd_ts: int) -> None:
         self.on_read(pd_ts)
         self._synced[region_id] = leader_epoch
 

@@ -51,7 +51,7 @@ class ExecutionHost(Protocol):
     def when_durable(self, call: Callable[[], None]) -> None:
         """Invoke `call` once all earlier writes are durable."""
 
-    def install(self, work: RegionReady, done: Callable[[], None]) -> None:
+    def install_snapshot(self, work: RegionReady, done: Callable[[], None]) -> None:
         """Install a received snapshot once the batch is durable, and call `done` when its data is durable too."""
 
 
@@ -91,7 +91,7 @@ class ReadyExecutor:
             host.when_durable(partial(self.on_persisted, waiting))
         for store_ready in staged:
             if store_ready.work.install:
-                host.install(store_ready.work, partial(self.on_installed, store_ready.work))
+                host.install_snapshot(store_ready.work, partial(self.on_installed, store_ready.work))
             for ticket, outcome in store_ready.answers:
                 cast("Callable[[Outcome], None]", ticket)(outcome)
 

@@ -41,7 +41,7 @@ def peer_down_ticks(settings: StoreSettings) -> int:
     return settings.max_peer_down_s * 1000 // settings.tick_ms
 
 
-class Hibernation:
+class HibernationManager:
     """Manages the hibernation of one store's replicas.
 
     `touch` is called with a region id whenever that region's replica has work to do.
@@ -176,8 +176,8 @@ class Hibernation:
             )
             self._pulses.append(self._neighbours.respond_to_query(pulse, led))
 
-    def suspect(self, store_id: int) -> None:
-        self._neighbours.suspect(store_id)
+    def mark_store_suspected(self, store_id: int) -> None:
+        self._neighbours.mark_suspected(store_id)
 
     def _wake_waiting_leaders(self) -> None:
         """Wake the next batch of leaders that have a peer on a recovered store, so that the peer can catch up.

@@ -8,7 +8,7 @@ the lease has expired. No other leader can therefore write during the lease.
 - The clock is read on every request. It must keep running while the process is paused, and all stores must use about
   the same tick interval.
 - The lease is invalid once a leader transfer starts, because peers vote for the transferee immediately (see
-  `Raft.may_lease`).
+  `Raft.can_serve_lease_reads`).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from drillyard.emulator.raft import Raft
 from drillyard.emulator.raft.configuration import has_quorum
 
 
-def no_clock() -> float:
+def lease_disabling_clock() -> float:
     """Return infinity. Using this function as the clock disables leases, because every lease appears expired."""
     return math.inf
 
@@ -57,4 +57,4 @@ class LeaderLease:
             self.renew(raft.term, asked_at, lasts_s)
 
     def is_valid(self, raft: Raft) -> bool:
-        return self._term == raft.term and raft.may_lease and self._now() < self._expires_at
+        return self._term == raft.term and raft.can_serve_lease_reads and self._now() < self._expires_at

@@ -80,18 +80,18 @@ def check_txn_status(draft: TxnBuffer, key: bytes, check: TxnStatusOptions) -> T
         # A prewrite lock points to this key, so it really is the primary. Its pessimistic lock is left over from an
         # earlier attempt.
         status = _check_missing_lock(draft, key, None, check)
-        draft.release(key)
+        draft.release_lock(key)
         return status
     if present.is_async and not check.forces_two_phases:
         return TxnStatus(present)  # the outcome depends on the secondary locks
     if present.kind is LockKind.PESSIMISTIC:
         ended = _status_from_record(draft.txn_record(key))
         if ended is not None:
-            draft.release(key)  # the lock was acquired by a delayed request
+            draft.release_lock(key)  # the lock was acquired by a delayed request
             return ended
     if has_expired(present, check.current_ts):
         if check.resolves_pessimistic_lock and present.kind is LockKind.PESSIMISTIC:
-            draft.release(key)
+            draft.release_lock(key)
             return TxnStatus(action=TxnStatusAction.TTL_EXPIRE_PESSIMISTIC_ROLLBACK)
         roll_back_lock(draft, key, present, collapses=True)
         return TxnStatus(action=TxnStatusAction.TTL_EXPIRE_ROLLBACK)
@@ -161,7 +161,7 @@ def check_secondary_locks(draft: TxnBuffer, keys: tuple[bytes, ...]) -> Secondar
             locks.append((key, present))
             continue
         if is_own:
-            draft.release(key)
+            draft.release_lock(key)
         ended = _status_from_record(draft.txn_record(key))
         if ended is None:
             roll_back_missing_lock(draft, key, None if is_own else present, is_protected=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from drillyard.emulator.store import proposals
-from drillyard.emulator.store.hibernation import Hibernation
+from drillyard.emulator.store.hibernation import HibernationManager
 from drillyard.emulator.store.merging import MergeStatus, merge_status
 from drillyard.emulator.store.replica import Replica, live_replicas
 
@@ -14,7 +14,7 @@ class MergeProgress:
     def __init__(
         self,
         replicas: Mapping[int, Replica],
-        hibernation: Hibernation,
+        hibernation: HibernationManager,
         touched: dict[int, None],
         random_below: Callable[[int], int],
     ) -> None:

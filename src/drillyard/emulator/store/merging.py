@@ -56,7 +56,7 @@ def merge_rejection_reason(source: Region, target: Region, wanted: Region) -> st
         return f"regions {source.id} and {target.id} are not neighbours"
     if source.is_joint or target.is_joint:
         return "cannot merge a region that is in a joint state"
-    if _placement(source) != _placement(target):
+    if _peer_stores_and_roles(source) != _peer_stores_and_roles(target):
         return "the peers of the two regions are not on the same stores"
     return ""
 
@@ -65,7 +65,7 @@ def _are_neighbours(one: Region, other: Region) -> bool:
     return bool(one.end and one.end == other.start) or bool(other.end and other.end == one.start)
 
 
-def _placement(region: Region) -> set[tuple[int, int]]:
+def _peer_stores_and_roles(region: Region) -> set[tuple[int, int]]:
     return {(peer.store_id, int(peer.role)) for peer in region.peers}
 
 

@@ -11,7 +11,7 @@ from drillyard.emulator.store.region import Epoch, Peer, Region
 from drillyard.emulator.store.transactions import TxnCommandResult
 
 
-class Context(Struct, frozen=True):
+class RequestContext(Struct, frozen=True):
     """The region, peer and store that a request is addressed to."""
 
     region_id: int

@@ -308,7 +308,7 @@ def newest_version(reading: ReadableState, key: bytes, at: int = MAX_TS) -> Vers
     return None
 
 
-def newest_change(reading: ReadableState, key: bytes, at: int = MAX_TS) -> Version | None:
+def newest_put_or_delete(reading: ReadableState, key: bytes, at: int = MAX_TS) -> Version | None:
     """Return the newest put or delete at or before timestamp `at`, skipping lock and rollback records."""
     newest = newest_version(reading, key, at)
     if newest is None or newest.write.kind in _VALUE_CHANGING_KINDS:
@@ -333,12 +333,12 @@ def load_long_value(reading: ReadableState, key: bytes, start_ts: int) -> bytes:
 
 
 def value_at(reading: ReadableState, key: bytes, at: int) -> bytes | None:
-    version = newest_change(reading, key, at)
+    version = newest_put_or_delete(reading, key, at)
     return None if version is None else load_value(reading, key, version.write)
 
 
 def has_value_at(reading: ReadableState, key: bytes, at: int) -> bool:
-    version = newest_change(reading, key, at)
+    version = newest_put_or_delete(reading, key, at)
     return version is not None and version.write.kind is WriteKind.PUT
 
 

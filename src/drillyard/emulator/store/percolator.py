@@ -74,14 +74,14 @@ def commit(draft: TxnBuffer, key: bytes, commit_ts: int) -> None:
     if lock.kind is LockKind.PESSIMISTIC:
         # The transaction never wrote this key, or a delayed request locked it again after the commit. Only release
         # the lock, because a new write record could overwrite the real commit record.
-        draft.release(key)
+        draft.release_lock(key)
         return
     is_overlapped = commit_ts in lock.rollbacks
     write = WriteRecord(
         _WRITE_KIND_BY_LOCK_KIND[lock.kind], draft.start_ts, lock.short_value, has_overlapped_rollback=is_overlapped
     )
     draft.put_write(key, commit_ts, write)
-    draft.release(key, commit_ts)
+    draft.release_lock(key, commit_ts)
 
 
 # ---- rollback ----
@@ -118,7 +118,7 @@ def roll_back_lock(draft: TxnBuffer, key: bytes, lock: Lock, *, collapses: bool)
         _write_rollback(draft, key, record, is_protected=decode_user_key(key) == lock.primary)
         if collapses:
             collapse_previous_rollback(draft, key)
-    draft.release(key)
+    draft.release_lock(key)
 
 
 def roll_back_missing_lock(draft: TxnBuffer, key: bytes, foreign: Lock | None, *, is_protected: bool) -> None:

@@ -20,11 +20,11 @@ from drillyard.emulator.store.mvcc import (
     decode_user_key,
     has_value_at,
     load_lock,
-    newest_change,
+    newest_put_or_delete,
     newest_version,
     value_at,
 )
-from drillyard.emulator.store.prewrite import check_not_exists, lock_type_not_match
+from drillyard.emulator.store.prewrite import check_not_exists, lock_type_mismatch_error
 from drillyard.emulator.store.txn_buffer import TxnBuffer
 from drillyard.emulator.store.txn_errors import (
     AlreadyExists,
@@ -94,12 +94,12 @@ def _reacquire_lock(
     if present.start_ts != draft.start_ts:
         raise TxnRejected(KeyIsLocked(key, present))
     if present.kind is not LockKind.PESSIMISTIC:
-        raise TxnRejected(lock_type_not_match(draft, key, is_pessimistic=False))
+        raise TxnRejected(lock_type_mismatch_error(draft, key, is_pessimistic=False))
     for_update_ts, conflict_ts = txn.for_update_ts, 0
     if txn.accepts_conflict and for_update_ts < present.for_update_ts:
         conflict_ts = for_update_ts = present.for_update_ts
     if needs_absence:
-        newest = newest_change(draft.reading, key, for_update_ts)
+        newest = newest_put_or_delete(draft.reading, key, for_update_ts)
         if newest is not None:
             _check_absence(draft, txn, key, newest)
     value = _value_to_return(draft, txn, key, for_update_ts, conflict_ts)
@@ -155,4 +155,4 @@ def roll_back_pessimistic_lock(draft: TxnBuffer, key: bytes, for_update_ts: int)
     """Release the transaction's pessimistic lock, unless it was reacquired with a newer `for_update_ts`."""
     lock = draft.own_lock(key)
     if lock is not None and lock.kind is LockKind.PESSIMISTIC and lock.for_update_ts <= for_update_ts:
-        draft.release(key)
+        draft.release_lock(key)

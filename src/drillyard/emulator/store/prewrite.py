@@ -34,7 +34,7 @@ from drillyard.emulator.store.mvcc import (
     has_value_at,
     iter_versions,
     load_lock,
-    newest_change,
+    newest_put_or_delete,
 )
 from drillyard.emulator.store.txn_buffer import TxnBuffer
 from drillyard.emulator.store.txn_errors import (
@@ -52,7 +52,7 @@ from drillyard.emulator.store.txn_errors import (
 KEYS_PER_SLICE = 64  # a large request yields to other work after this many keys
 
 
-class Op(Enum):
+class MutationOp(Enum):
     PUT = "put"
     DELETE = "delete"
     LOCK = "lock"
@@ -61,10 +61,15 @@ class Op(Enum):
 
     @property
     def must_not_exist(self) -> bool:
-        return self in (Op.INSERT, Op.CHECK_NOT_EXISTS)
+        return self in (MutationOp.INSERT, MutationOp.CHECK_NOT_EXISTS)
 
 
-_LOCK_KIND_BY_OP = {Op.PUT: LockKind.PUT, Op.INSERT: LockKind.PUT, Op.DELETE: LockKind.DELETE, Op.LOCK: LockKind.LOCK}
+_LOCK_KIND_BY_OP = {
+    MutationOp.PUT: LockKind.PUT,
+    MutationOp.INSERT: LockKind.PUT,
+    MutationOp.DELETE: LockKind.DELETE,
+    MutationOp.LOCK: LockKind.LOCK,
+}
 _WRITE_KIND_BY_LOCK_KIND = {
     LockKind.PUT: WriteKind.PUT,
     LockKind.DELETE: WriteKind.DELETE,
@@ -116,7 +121,7 @@ class PrewriteOptions(Struct, frozen=True):
 
 
 class Mutation(Struct, frozen=True):
-    op: Op
+    op: MutationOp
     key: bytes
     value: bytes = b""
     check: PessimisticCheck = PessimisticCheck.NOTHING
@@ -205,7 +210,7 @@ def _build_result(txn: PrewriteOptions, commit_ts: int) -> PrewriteResult:
 
 
 def _check_mutation(draft: TxnBuffer, txn: PrewriteOptions, mutation: Mutation, checked: _KeyCheckResults) -> None:
-    if txn.is_pessimistic and mutation.op is Op.CHECK_NOT_EXISTS:
+    if txn.is_pessimistic and mutation.op is MutationOp.CHECK_NOT_EXISTS:
         raise TxnRejected(TxnAbortError("cannot handle checkNotExists in pessimistic prewrite"))
     present = load_lock(draft.reading, mutation.key)
     if present is not None and present.start_ts != draft.start_ts:
@@ -221,7 +226,7 @@ def _check_mutation(draft: TxnBuffer, txn: PrewriteOptions, mutation: Mutation, 
         if not _skips_checks(txn, mutation):
             read = (_check_write_conflict(draft, txn, mutation),)
     _check_assertion(draft, txn, mutation, read)
-    if mutation.op is Op.CHECK_NOT_EXISTS:
+    if mutation.op is MutationOp.CHECK_NOT_EXISTS:
         checked.has_reads = True
     else:
         checked.writes.append((mutation, _build_lock(draft, txn, mutation, present), present is not None))
@@ -240,7 +245,7 @@ def _check_own_lock(draft: TxnBuffer, txn: PrewriteOptions, mutation: Mutation, 
     if present is None:
         return
     if not txn.is_pessimistic:
-        raise TxnRejected(lock_type_not_match(draft, mutation.key, is_pessimistic=True))
+        raise TxnRejected(lock_type_mismatch_error(draft, mutation.key, is_pessimistic=True))
     expected = mutation.expected_for_update_ts
     if expected is not None and present.for_update_ts != expected:
         raise TxnRejected(PessimisticLockNotFound(mutation.key, draft.start_ts, LockNotFoundReason.RENEWED))
@@ -315,7 +320,7 @@ def _check_assertion(
         return
     version = read[0] if read else None
     if not read or (version is not None and version.write.kind in (WriteKind.LOCK, WriteKind.ROLLBACK)):
-        version = newest_change(draft.reading, mutation.key)
+        version = newest_put_or_delete(draft.reading, mutation.key)
         if version is not None and version.write.kind is WriteKind.DELETE:
             version = None
     exists = version is not None and version.write.kind is WriteKind.PUT
@@ -329,7 +334,7 @@ def _check_assertion(
 
 def _build_lock(draft: TxnBuffer, txn: PrewriteOptions, mutation: Mutation, present: Lock | None) -> Lock:
     short = None
-    if mutation.op in (Op.PUT, Op.INSERT):
+    if mutation.op in (MutationOp.PUT, MutationOp.INSERT):
         if len(mutation.value) <= SHORT_VALUE_BYTES:
             short = mutation.value
         else:
@@ -403,7 +408,7 @@ def _commit_one_phase(draft: TxnBuffer, txn: PrewriteOptions, checked: _KeyCheck
             mutation.key, commit_ts, WriteRecord(_WRITE_KIND_BY_LOCK_KIND[lock.kind], draft.start_ts, lock.short_value)
         )
         if is_locked:
-            draft.release(mutation.key, commit_ts)
+            draft.release_lock(mutation.key, commit_ts)
     return _build_result(txn, commit_ts)
 
 
@@ -412,6 +417,6 @@ def _min_commit_ts(draft: TxnBuffer, txn: PrewriteOptions, lock: Lock) -> int:
     return max(lock.min_commit_ts, draft.read_ts + 1, draft.start_ts + 1, txn.for_update_ts + 1)
 
 
-def lock_type_not_match(draft: TxnBuffer, key: bytes, *, is_pessimistic: bool) -> TxnAbortError:
+def lock_type_mismatch_error(draft: TxnBuffer, key: bytes, *, is_pessimistic: bool) -> TxnAbortError:
     text = mvcc_error("LockTypeNotMatch", start_ts=draft.start_ts, key=decode_user_key(key), pessimistic=is_pessimistic)
     return TxnAbortError(text)

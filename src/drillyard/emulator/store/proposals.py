@@ -22,9 +22,9 @@ from drillyard.emulator.store.region import (
     RegionPeerRole,
     SplitIds,
     change_peers,
-    raft_change,
     raft_configuration,
     split_region,
+    to_configuration_change,
 )
 from drillyard.emulator.store.replica import Replica, live_replicas
 from drillyard.emulator.store.steps import ChangePeers, Merge, RegionStep, Split, TransferLeader
@@ -60,7 +60,7 @@ def _propose_membership_change(replica: Replica, changes: tuple[PeerChange, ...]
     if not _would_have_quorum(replica, raft_configuration(changed)):
         return "too few up-to-date peers would remain to form a quorum"
     try:
-        replica.raft.propose_change(raft_change(changes), encode_change(changes, replica.region))
+        replica.raft.propose_change(to_configuration_change(changes), encode_change(changes, replica.region))
     except ProposalDropped as refusal:
         return str(refusal) or "another membership change is in progress"
     return ""

@@ -35,7 +35,7 @@ from drillyard.emulator.store.mvcc import (
     load_lock,
     load_long_value,
     load_value,
-    newest_change,
+    newest_put_or_delete,
     newest_version,
     split_versioned_key,
     versioned_key,
@@ -89,7 +89,7 @@ def get(reader: MvccReader, key: bytes) -> VersionedValue | None:
         return None if held is None else VersionedValue(held, 0)
     if reader.refuses_newer:
         _check_no_newer_version(reader, key, newest_version(reader.reading, key))
-    version = newest_change(reader.reading, key, reader.at)
+    version = newest_put_or_delete(reader.reading, key, reader.at)
     value = None if version is None else load_value(reader.reading, key, version.write)
     return None if version is None or value is None else VersionedValue(value, version.commit_ts)
 
@@ -227,7 +227,9 @@ def _read_key(reader: MvccReader, key: bytes, lock: Lock | None, window: _ScanWi
         newest = newest_version(reader.reading, key) if records is None else next(iter(records), None)
         _check_no_newer_version(reader, key, newest)
     version = (
-        newest_change(reader.reading, key, reader.at) if records is None else _newest_change_in(records, reader.at)
+        newest_put_or_delete(reader.reading, key, reader.at)
+        if records is None
+        else _newest_change_in(records, reader.at)
     )
     if version is None or version.write.kind is not WriteKind.PUT:
         return None

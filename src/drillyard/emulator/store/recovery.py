@@ -25,7 +25,7 @@ from drillyard.emulator.store.recovery_plans import (
     is_force_leader,
     replica_state,
 )
-from drillyard.emulator.store.region import PeerChange, Region, RegionPeerRole, raft_change
+from drillyard.emulator.store.region import PeerChange, Region, RegionPeerRole, to_configuration_change
 from drillyard.emulator.store.replica import Replica, live_replicas
 from drillyard.emulator.store.settings import StoreSettings
 
@@ -127,7 +127,7 @@ class StoreRecovery:
         self._log("Unsafe recovery, enter pre force leader state", replica, alive_voter=sorted(alive))
         self._controls.wake(replica)
         self._force_leaders[replica] = self._ticks
-        replica.raft.set_failed(failed)
+        replica.raft.campaign_as_force_leader(failed)
         while not replica.is_leader:
             yield
         self._log("Unsafe recovery, enter force leader state", replica)
@@ -137,7 +137,7 @@ class StoreRecovery:
         if not replica.is_destroyed:
             self._log("exit force leader state", replica)
             self._controls.wake(replica)
-            replica.raft.set_failed(frozenset())
+            replica.raft.campaign_as_force_leader(frozenset())
 
     def _demote_failed_voters(self, replica: Replica, failed: frozenset[int]) -> RecoveryTask:
         """Demote the failed voters, after finishing any merge or joint state. Propose one entry at a time."""
@@ -220,7 +220,7 @@ def _demotion_changes(replica: Replica, failed: frozenset[int]) -> tuple[PeerCha
 
 def _propose_membership_change(replica: Replica, changes: tuple[PeerChange, ...]) -> None:
     with contextlib.suppress(ProposalDropped):
-        replica.raft.propose_change(raft_change(changes), encode_change(changes, replica.region))
+        replica.raft.propose_change(to_configuration_change(changes), encode_change(changes, replica.region))
 
 
 def _log_fields(replica: Replica) -> dict[str, object]:

@@ -77,7 +77,7 @@ class Region(Struct, frozen=True):
     def has_key(self, key: bytes) -> bool:
         return key >= self.start and (not self.end or key < self.end)
 
-    def clip(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+    def clip_range(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
         """Return the intersection of [start, end) with the region's range. Both bounds are equal if it is empty."""
         low = max(start, self.start)
         high = min(end, self.end) if end and self.end else end or self.end
@@ -143,7 +143,7 @@ def raft_configuration(region: Region) -> Configuration:
     )
 
 
-def raft_change(changes: Iterable[PeerChange]) -> ConfigurationChange:
+def to_configuration_change(changes: Iterable[PeerChange]) -> ConfigurationChange:
     return ConfigurationChange(tuple(MemberChange(change.kind, change.peer.id) for change in changes))
 
 

@@ -44,14 +44,14 @@ from drillyard.emulator.store.errors import (
     RegionNotFound,
     ServerIsBusy,
 )
-from drillyard.emulator.store.lease import LeaderLease, no_clock
+from drillyard.emulator.store.lease import LeaderLease, lease_disabling_clock
 from drillyard.emulator.store.messages import (
-    Context,
     Envelope,
     NewReplica,
     Outbox,
     PendingMerge,
     ReadPermit,
+    RequestContext,
 )
 from drillyard.emulator.store.peer_tracking import (
     HibernationState,
@@ -73,7 +73,12 @@ _SNAPSHOT = MessageKind.SNAPSHOT  # cached, because enum member lookup is ten ti
 
 class Replica:
     def __init__(
-        self, region: Region, peer: Peer, raft: Raft, settings: StoreSettings, now: Callable[[], float] = no_clock
+        self,
+        region: Region,
+        peer: Peer,
+        raft: Raft,
+        settings: StoreSettings,
+        now: Callable[[], float] = lease_disabling_clock,
     ) -> None:
         self.region = region
         self.me = peer
@@ -127,7 +132,7 @@ class Replica:
     def leader(self) -> Peer | None:
         return self.region.peer(self.raft.leader) if self.raft.leader else None
 
-    def write(self, ticket: object, context: Context, command: Proposal) -> RegionError | None:
+    def write(self, ticket: object, context: RequestContext, command: Proposal) -> RegionError | None:
         """Queue a write and return None. Its outcome is delivered later, with the ticket.
 
         If an error is returned instead, nothing was proposed.
@@ -167,7 +172,7 @@ class Replica:
     def has_lease(self) -> bool:
         return self._lease.is_valid(self.raft)
 
-    def is_readable(self, context: Context) -> bool:
+    def is_readable(self, context: RequestContext) -> bool:
         """True if a read can be served immediately: the lease is valid and all committed entries are applied.
 
         Each call counts as a read for `was_read_recently`.
@@ -177,7 +182,7 @@ class Replica:
         is_current = context.version == self.region.epoch.version and self.merging is None
         return is_current and self._lease.is_valid(raft) and raft.applied >= raft.commit
 
-    def read(self, ticket: object, context: Context) -> ReadPermit | RegionError | None:
+    def read(self, ticket: object, context: RequestContext) -> ReadPermit | RegionError | None:
         """Start a read. Return its outcome, or None if the read was queued and will complete later."""
         if context.version != self.region.epoch.version:
             return EpochNotMatch((self.region,))
@@ -191,7 +196,7 @@ class Replica:
             self.reads.add(ticket, context.version)
         return None
 
-    def read_at(self, ticket: object, context: Context, index: int) -> RegionError | None:
+    def read_at(self, ticket: object, context: RequestContext, index: int) -> RegionError | None:
         """Queue a replica read, which completes once the read index obtained from the leader is applied locally."""
         if context.version != self.region.epoch.version:
             return EpochNotMatch((self.region,))
@@ -243,7 +248,7 @@ class Replica:
         if self._read_tick is None:
             return False
         options = self.settings.raft
-        return self.watch.ticks - self._read_tick <= options.election_ticks - options.promise_ticks
+        return self.watch.ticks - self._read_tick <= options.election_ticks - options.vote_refusal_ticks
 
     def accept_heartbeat(self, envelope: Envelope, *, promises: bool) -> bool:
         """Try to handle a batched heartbeat on the fast path.
@@ -309,7 +314,7 @@ class Replica:
 
     def on_snapshot_installed(self, number: int) -> None:
         self.is_installing = False
-        self.raft.persisted(number)
+        self.raft.mark_persisted(number)
 
     def fail_all(self, box: Outbox, error: RegionError) -> None:
         box.answers += self.writes.fail(error)

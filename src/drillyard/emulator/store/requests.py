@@ -18,10 +18,10 @@ from drillyard.emulator.store.errors import (
     StaleCommand,
     StoreNotMatch,
 )
-from drillyard.emulator.store.hibernation import Hibernation
+from drillyard.emulator.store.hibernation import HibernationManager
 from drillyard.emulator.store.messages import (
-    Context,
     ReadPermit,
+    RequestContext,
 )
 from drillyard.emulator.store.region import Epoch, Peer, Region
 from drillyard.emulator.store.replica import Replica
@@ -39,7 +39,7 @@ class RequestRouter:
         self,
         store_id: int,
         replicas: Mapping[int, Replica],
-        hibernation: Hibernation,
+        hibernation: HibernationManager,
         touched: dict[int, None],
         mark_if_due: Callable[[Replica], None],
     ) -> None:
@@ -49,7 +49,7 @@ class RequestRouter:
         self._touched = touched
         self._mark_if_due = mark_if_due
 
-    def write(self, ticket: object, context: Context, command: Proposal) -> RegionError | None:
+    def write(self, ticket: object, context: RequestContext, command: Proposal) -> RegionError | None:
         """Queue a write and return None. `Store.ready` delivers its outcome later.
 
         If an error is returned instead, nothing was proposed.
@@ -63,7 +63,7 @@ class RequestRouter:
             self._touched[context.region_id] = None
         return self.with_adjacent_regions(error)
 
-    def read(self, ticket: object, context: Context) -> ReadPermit | RegionError | None:
+    def read(self, ticket: object, context: RequestContext) -> ReadPermit | RegionError | None:
         """Start a read. Return its outcome, or None if `Store.ready` will deliver the outcome later."""
         replica = self._replica_for(context)
         if not isinstance(replica, Replica):
@@ -76,7 +76,7 @@ class RequestRouter:
         self._hibernation.wake(replica, has_work=True)
         return outcome
 
-    def region_if_readable(self, context: Context) -> Region | None:
+    def region_if_readable(self, context: RequestContext) -> Region | None:
         """Return the region if it can be read immediately. Otherwise return None, and the caller should use `read`."""
         replica = self._replica_for(context)
         if not isinstance(replica, Replica) or not replica.is_readable(context):
@@ -84,7 +84,7 @@ class RequestRouter:
         self._hibernation.wake(replica, has_work=True)
         return replica.region
 
-    def read_at(self, ticket: object, context: Context, index: int) -> RegionError | None:
+    def read_at(self, ticket: object, context: RequestContext, index: int) -> RegionError | None:
         """Queue a read on the local replica, which may be a follower. It completes once `index` is applied."""
         replica = self._replica_for(context, may_follow=True)
         if not isinstance(replica, Replica):
@@ -93,14 +93,14 @@ class RequestRouter:
         self._mark_if_due(replica)
         return self.with_adjacent_regions(error)
 
-    def leader_for(self, context: Context) -> Peer | RegionError:
+    def leader_for(self, context: RequestContext) -> Peer | RegionError:
         """Return the leader from which a follower read must request its read index."""
         replica = self._replica_for(context, may_follow=True)
         if not isinstance(replica, Replica):
             return replica
         return replica.leader or NotLeader(context.region_id)
 
-    def context_error(self, context: Context) -> RegionError | None:
+    def context_error(self, context: RequestContext) -> RegionError | None:
         """Return the error that a request with this context would get now, or None."""
         replica = self._replica_for(context)
         if not isinstance(replica, Replica):
@@ -120,7 +120,7 @@ class RequestRouter:
             return self.with_adjacent_regions(EpochNotMatch((replica.region,)))
         return None
 
-    def check_admin_request(self, context: Context, conf_ver: int) -> Region | RegionError:
+    def check_admin_request(self, context: RequestContext, conf_ver: int) -> Region | RegionError:
         """Validate a request that modifies a region.
 
         Return the region if this store leads it and the epoch matches.
@@ -132,7 +132,7 @@ class RequestRouter:
             return self.with_adjacent_regions(EpochNotMatch((replica.region,)))
         return replica.region if replica.merging is None else ProposalInMergingMode(context.region_id)
 
-    def _replica_for(self, context: Context, *, may_follow: bool = False) -> Replica | RegionError:
+    def _replica_for(self, context: RequestContext, *, may_follow: bool = False) -> Replica | RegionError:
         if context.store_id != self._store_id:
             return StoreNotMatch(context.store_id, self._store_id)
         replica = self._replicas.get(context.region_id)

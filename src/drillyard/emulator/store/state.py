@@ -42,7 +42,7 @@ class Span(Struct, frozen=True):
     end: bytes
     family: ColumnFamily = ColumnFamily.DEFAULT
 
-    def has(self, key: bytes) -> bool:
+    def contains(self, key: bytes) -> bool:
         return key >= self.start and (not self.end or key < self.end)
 
 

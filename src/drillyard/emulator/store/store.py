@@ -1,8 +1,8 @@
 """A store: the state machine that manages all replicas on one TiKV member.
 
 The I/O layer feeds in time (`tick`), Raft messages (`step`), client requests (`Store.requests`) and PD's scheduling
-steps (`apply_step`). It then drains `Store.ready` and reports which writes have become durable. It also delivers the
-store-level messages that cover many regions (`take_messages` and `on_message`).
+steps (`apply_scheduling_step`). It then drains `Store.ready` and reports which writes have become durable. It also
+delivers the store-level messages that cover many regions (`take_messages` and `on_message`).
 
 - A replica is created by a message from a peer in its region. Once destroyed, it is never recreated with the same or
   a lower peer id. PD never reuses peer ids, so `tombstones` only needs the highest destroyed id per region.
@@ -36,8 +36,8 @@ from drillyard.emulator.store.admission import (
 )
 from drillyard.emulator.store.batched_heartbeats import BatchedHeartbeats, HeartbeatReplies, gather_heartbeats
 from drillyard.emulator.store.elections import ElectionLimiter
-from drillyard.emulator.store.hibernation import Hibernation
-from drillyard.emulator.store.lease import no_clock
+from drillyard.emulator.store.hibernation import HibernationManager
+from drillyard.emulator.store.lease import lease_disabling_clock
 from drillyard.emulator.store.merge_progress import MergeProgress
 from drillyard.emulator.store.messages import (
     Envelope,
@@ -91,22 +91,22 @@ class Store:
         settings: StoreSettings,
         random_below: Callable[[int], int],
         tombstones: Mapping[int, int] | None = None,
-        now: Callable[[], float] = no_clock,
+        now: Callable[[], float] = lease_disabling_clock,
     ) -> None:
         """Create an empty store. `now` returns the monotonic time in seconds and is used for leader leases."""
         self.id = store_id
         self.settings = settings
         self.replicas: dict[int, Replica] = {}
-        # Called with the region id for each election event. Set this before calling `restore`.
+        # Called with the region id for each election event. Set this before calling `restore_replica`.
         self.on_election: Callable[[int, ElectionEvent], None] | None = None
         self._random_below = random_below
         self._now = now
         self._startup_promise_ticks = (
-            settings.raft.promise_ticks
+            settings.raft.vote_refusal_ticks
         )  # ticks left on any lease promise made before a restart
         self._outbox = Outbox(tombstones=dict(tombstones or {}))
         self._touched: dict[int, None] = {}
-        self._hibernation = Hibernation((store_id, settings), self.replicas, self._schedule_region)
+        self._hibernation = HibernationManager((store_id, settings), self.replicas, self._schedule_region)
         self._election_limiter = ElectionLimiter(store_id, self._hibernation.can_reach_quorum)
         self._pending_votes = PendingVotes()
         self._merges = MergeProgress(self.replicas, self._hibernation, self._touched, random_below)
@@ -131,7 +131,7 @@ class Store:
             replica.settings = settings
             replica.raft.reconfigure(settings.raft)
 
-    def restore(self, found: RestoredReplica) -> Replica:
+    def restore_replica(self, found: RestoredReplica) -> Replica:
         """Add a replica that was loaded from disk or has just been created."""
         peer = found.region.peer(found.peer_id) or Peer(found.peer_id, self.id)
         is_alone = [voter.id for voter in found.region.peers] == [found.peer_id]
@@ -152,7 +152,7 @@ class Store:
     # ---- time and messages ----
 
     @property
-    def awake(self) -> Set[int]:
+    def awake_region_ids(self) -> Set[int]:
         """The ids of the regions whose local replicas are not hibernating."""
         return self._hibernation.awake
 
@@ -284,10 +284,12 @@ class Store:
         """
         start, end = envelope.range or (b"", b"")
         unknown = Region(envelope.region_id, start, end, envelope.epoch)
-        return self.restore(RestoredReplica(unknown, envelope.to.id, RestoredRaftState(raft_configuration(unknown))))
+        return self.restore_replica(
+            RestoredReplica(unknown, envelope.to.id, RestoredRaftState(raft_configuration(unknown)))
+        )
 
     def _create_empty_replica(self, region: Region, peer_id: int) -> Replica:
-        replica = self.restore(RestoredReplica(region, peer_id, initial_raft_state(region)))
+        replica = self.restore_replica(RestoredReplica(region, peer_id, initial_raft_state(region)))
         replica.is_new = replica.is_record_due = True
         return replica
 
@@ -304,7 +306,7 @@ class Store:
         self._touched[replica.region.id] = None
 
     def report_unreachable(self, store_id: int) -> None:
-        self._hibernation.suspect(store_id)
+        self._hibernation.mark_store_suspected(store_id)
         for region_id, replica in self.replicas.items():
             if replica.rest.is_asleep:
                 continue  # a hibernating replica has no messages in flight
@@ -333,7 +335,7 @@ class Store:
 
     # ---- PD ----
 
-    def apply_step(self, step: RegionStep) -> str:
+    def apply_scheduling_step(self, step: RegionStep) -> str:
         """Execute a PD scheduling step. Return the rejection reason, or an empty string on success."""
         replica = self.replicas.get(step.region_id)
         if replica is None or replica.is_destroyed:
@@ -355,12 +357,12 @@ class Store:
             self._touched[step.region_id] = None
         return reason
 
-    def reports_due(self) -> set[int]:
+    def take_regions_to_report(self) -> set[int]:
         """Return and clear the ids of the regions that need an immediate heartbeat to PD."""
         due, self._outbox.reports_due = self._outbox.reports_due, set()
         return due
 
-    def report(self, region_id: int, *, may_be_candidate: bool = False) -> RegionReport | None:
+    def build_region_report(self, region_id: int, *, may_be_candidate: bool = False) -> RegionReport | None:
         replica = self.replicas.get(region_id)
         if replica is None or replica.is_destroyed:
             return None
@@ -397,7 +399,7 @@ class Store:
 
     @property
     def has_output(self) -> bool:
-        """True if `Store.ready`, `take_messages` or `Store.reports_due` has anything to return."""
+        """True if `Store.ready`, `take_messages` or `Store.take_regions_to_report` has anything to return."""
         return bool(self._touched or self._messages or self._outbox.reports_due or self._hibernation.has_pulses)
 
     def has_new_snapshot(self, region_id: int) -> bool:
@@ -454,7 +456,7 @@ class Store:
             self._hibernation.remove_replica(known)
             known.destroy(self._outbox)
             start = replace(start, number=known.raft.ready_number, promised=known.raft.promised_ticks)
-        replica = self.restore(RestoredReplica(region, made.peer_id, start))
+        replica = self.restore_replica(RestoredReplica(region, made.peer_id, start))
         if leads:
             replica.raft.campaign()
         for vote_request in self._pending_votes.take(region.id):
@@ -487,7 +489,7 @@ class Store:
     def on_persisted(self, region_id: int, peer_id: int, number: int) -> None:
         replica = self._find_replica(region_id, peer_id)
         if replica is not None:
-            replica.raft.persisted(number)
+            replica.raft.mark_persisted(number)
             self._schedule_if_ready(replica)
 
     def on_snapshot_installed(self, region_id: int, peer_id: int, number: int) -> None:

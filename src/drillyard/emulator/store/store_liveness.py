@@ -59,7 +59,7 @@ class StoreAlarm(Struct, frozen=True):
     led_here: tuple[int, ...]
 
 
-class _Neighbour(Struct):
+class _MonitoredStore(Struct):
     last_contact: int
     agreed: int  # last tick at which the store's digest matched ours
     is_silent: bool = False
@@ -81,7 +81,7 @@ class StoreLivenessMonitor:
         self.ticks = 0
         self._store_id = store_id
         self.reconfigure(options, down_ticks)
-        self._neighbours: dict[int, _Neighbour] = {}
+        self._neighbours: dict[int, _MonitoredStore] = {}
         self._stores_by_region: dict[int, tuple[int, ...]] = {}  # hibernating region id -> ids of the stores to monitor
 
     def reconfigure(self, options: RaftOptions, down_ticks: int) -> None:
@@ -96,7 +96,7 @@ class StoreLivenessMonitor:
 
         If the store was silent, these are the regions that have a hibernating leader here and a peer on that store.
         """
-        neighbour = self._neighbour(store_id)
+        neighbour = self._monitored_store(store_id)
         neighbour.last_contact = self.ticks
         if not neighbour.is_silent:
             return ()
@@ -108,11 +108,11 @@ class StoreLivenessMonitor:
         """Start tracking the given stores, whose replicas may have hibernated while this store was down."""
         for store_id in store_ids:
             if store_id != self._store_id:
-                self._neighbour(store_id)
+                self._monitored_store(store_id)
 
     def on_pulse(self, pulse: StorePulse) -> tuple[int, ...]:
         """Handle a pulse and return the ids of the regions to wake, as `on_contact` does."""
-        neighbour = self._neighbour(pulse.sender)
+        neighbour = self._monitored_store(pulse.sender)
         if pulse.digest == neighbour.digest_there:
             neighbour.agreed = self.ticks
         elif not neighbour.led_there:
@@ -127,52 +127,52 @@ class StoreLivenessMonitor:
         if not pulse.denied:
             return ()
         denied = frozenset(pulse.denied)
-        return tuple(region for region, mark in self._neighbour(pulse.sender).led_there.items() if mark in denied)
+        return tuple(region for region, mark in self._monitored_store(pulse.sender).led_there.items() if mark in denied)
 
     def regions_missing_from_query(self, question: StorePulse) -> tuple[int, ...]:
         """Return the regions that have a hibernating leader here but no hibernating follower on the querying store."""
         trusted = frozenset(question.trusted or ())
         return tuple(
-            region for region, mark in self._neighbour(question.sender).led_here.items() if mark not in trusted
+            region for region, mark in self._monitored_store(question.sender).led_here.items() if mark not in trusted
         )
 
     def respond_to_query(self, pulse: StorePulse, led: Iterable[tuple[int, int]]) -> StorePulse:
         """Build the response to a query. `led` holds the (region id, term) of each region that this store leads."""
         denied = frozenset(pulse.trusted or ()) - {region_fingerprint(region_id, term) for region_id, term in led}
-        digest = self._neighbour(pulse.sender).digest_here
+        digest = self._monitored_store(pulse.sender).digest_here
         return StorePulse(self._store_id, pulse.sender, digest, denied=tuple(sorted(denied)))
 
-    def suspect(self, store_id: int) -> None:
+    def mark_suspected(self, store_id: int) -> None:
         """Mark the store as suspected because a connection to it broke or could not be opened."""
-        neighbour = self._neighbour(store_id)
+        neighbour = self._monitored_store(store_id)
         if not neighbour.is_silent and neighbour.suspected is None:
             neighbour.suspected = self.ticks
             neighbour.is_query_due = True
 
     def ticks_since_contact(self, store_id: int) -> int:
         """Return the number of ticks since the last message from the store."""
-        return self.ticks - self._neighbour(store_id).last_contact
+        return self.ticks - self._monitored_store(store_id).last_contact
 
     def is_silent(self, store_id: int) -> bool:
-        return self._neighbour(store_id).is_silent
+        return self._monitored_store(store_id).is_silent
 
     def is_suspected(self, store_id: int) -> bool:
         """True if the store may be down: it is silent, its connection broke, or its pulses are overdue."""
-        neighbour = self._neighbour(store_id)
+        neighbour = self._monitored_store(store_id)
         late = self.ticks - neighbour.last_contact > SUSPECT_INTERVALS * self._heartbeat_ticks
         return neighbour.is_silent or neighbour.suspected is not None or late
 
-    def _neighbour(self, store_id: int) -> _Neighbour:
+    def _monitored_store(self, store_id: int) -> _MonitoredStore:
         neighbour = self._neighbours.get(store_id)
         if neighbour is None:
-            neighbour = self._neighbours[store_id] = _Neighbour(self.ticks, self.ticks)
+            neighbour = self._neighbours[store_id] = _MonitoredStore(self.ticks, self.ticks)
         return neighbour
 
     # ---- hibernating regions ----
 
     def add_hibernating_follower(self, region_id: int, term: int, leader_store: int) -> None:
         """Register a local hibernating follower whose leader is on `leader_store`."""
-        neighbour = self._neighbour(leader_store)
+        neighbour = self._monitored_store(leader_store)
         if not neighbour.led_there:
             neighbour.agreed = self.ticks
         mark = region_fingerprint(region_id, term)
@@ -185,7 +185,7 @@ class StoreLivenessMonitor:
         mark = region_fingerprint(region_id, term)
         self._stores_by_region[region_id] = tuple(store for store in stores if store != self._store_id)
         for store_id in self._stores_by_region[region_id]:
-            neighbour = self._neighbour(store_id)
+            neighbour = self._monitored_store(store_id)
             neighbour.led_here[region_id] = mark
             neighbour.digest_here ^= mark
 
@@ -204,7 +204,7 @@ class StoreLivenessMonitor:
             alarm for neighbour in self._neighbours.values() if (alarm := self._detect_failure(neighbour)) is not None
         ]
 
-    def _detect_failure(self, neighbour: _Neighbour) -> StoreAlarm | None:
+    def _detect_failure(self, neighbour: _MonitoredStore) -> StoreAlarm | None:
         silence = self.ticks - neighbour.last_contact
         if neighbour.is_silent:
             if silence != self._down_ticks:

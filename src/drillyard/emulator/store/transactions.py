@@ -35,7 +35,7 @@ from drillyard.emulator.store.prewrite import (
     AssertionLevel,
     CommitProtocol,
     Mutation,
-    Op,
+    MutationOp,
     PessimisticCheck,
     PrewriteOptions,
     prewrite,
@@ -189,7 +189,7 @@ def _decode_mutations(request: kvrpcpb.PrewriteRequest) -> Iterator[Mutation]:
             yield _decode_mutation(packed, PessimisticCheck.NOTHING, None)
         return
     count = min(len(request.mutations), len(request.pessimistic_actions))
-    expected = {each.index: each.expected_for_update_ts for each in request.for_update_ts_constraints}
+    expected = {constraint.index: constraint.expected_for_update_ts for constraint in request.for_update_ts_constraints}
     for index in expected:
         if index >= count:
             text = f"for_update_ts constraint set for index {index} while {count} mutations were given"
@@ -200,11 +200,11 @@ def _decode_mutations(request: kvrpcpb.PrewriteRequest) -> Iterator[Mutation]:
 
 
 _OPS = {
-    kvrpcpb.Op.Put: Op.PUT,
-    kvrpcpb.Op.Del: Op.DELETE,
-    kvrpcpb.Op.Lock: Op.LOCK,
-    kvrpcpb.Op.Insert: Op.INSERT,
-    kvrpcpb.Op.CheckNotExists: Op.CHECK_NOT_EXISTS,
+    kvrpcpb.Op.Put: MutationOp.PUT,
+    kvrpcpb.Op.Del: MutationOp.DELETE,
+    kvrpcpb.Op.Lock: MutationOp.LOCK,
+    kvrpcpb.Op.Insert: MutationOp.INSERT,
+    kvrpcpb.Op.CheckNotExists: MutationOp.CHECK_NOT_EXISTS,
 }
 
 

@@ -57,7 +57,7 @@ class TxnBuffer(Struct):
     def put_lock(self, key: bytes, lock: Lock) -> None:
         self.edits.append((ColumnFamily.LOCK, key, encode_lock(lock)))
 
-    def release(self, key: bytes, commit_ts: int = 0) -> None:
+    def release_lock(self, key: bytes, commit_ts: int = 0) -> None:
         self.edits.append((ColumnFamily.LOCK, key, None))
         self.released.append(ReleasedLock(key, self.start_ts, commit_ts))
 

@@ -60,7 +60,7 @@ class ConcurrencyManager:
             return  # on a non-leader, the prewrite is rejected later anyway
         try:
             async with asyncio.timeout(MAX_TS_SYNC_TIMEOUT_S):
-                self.state.sync(context.region_id, leader_epoch, await self._latest_ts())
+                self.state.sync_max_ts(context.region_id, leader_epoch, await self._latest_ts())
         except TimeoutError:
             missing = errorpb.MaxTimestampNotSynced()
             text = f"max timestamp of region {context.region_id} is not synchronized with PD"

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from drillyard.emulator.host import flags
 from drillyard.emulator.host.config_files import LoadedConfig, load_config
-from drillyard.emulator.host.flags import Flag, Key
+from drillyard.emulator.host.flags import ConfigKey, Flag
 from drillyard.emulator.host.logs import LEVELS
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.split_keys import SplitLimits
@@ -78,59 +78,61 @@ _POSITIVE_COUNT = flags.positive(flags.parse_int)
 _POSITIVE_DURATION = flags.positive(flags.parse_duration)
 
 KEYS = (
-    Key("server.addr", None, _parse_optional_address),
-    Key("server.advertise-addr", None, _parse_optional_address),
-    Key("server.status-addr", None, _parse_optional_address),
-    Key("server.advertise-status-addr", None, _parse_optional_address),
-    Key("server.labels", None, _parse_labels),
-    Key("pd.endpoints", None, lambda value: _parse_endpoints(",".join(value) if isinstance(value, list) else value)),
-    Key("log.level", None, flags.one_of(*LEVELS)),
-    Key("log.file.filename", None, flags.parse_string),
-    Key("storage.data-dir", None, flags.parse_string),
-    Key("security.ca-path", "", flags.parse_string),
-    Key("security.cert-path", "", flags.parse_string),
-    Key("security.key-path", "", flags.parse_string),
-    Key("storage.api-version", 1, _parse_api_version),
-    Key("storage.enable-ttl", False, flags.parse_bool),
-    Key("storage.ttl-check-poll-interval", 12 * 3600.0, _POSITIVE_DURATION),
-    Key("storage.reserve-space", 64 << 20, flags.parse_size),
-    Key("storage.block-cache.capacity", 4 << 20, flags.parse_size),
-    Key("storage.flow-control.l0-files-threshold", 20, _POSITIVE_COUNT),
-    Key("rocksdb.rate-bytes-per-sec", 10 << 30, flags.parse_size),
-    Key("rocksdb.defaultcf.write-buffer-size", 128 << 20, flags.positive(flags.parse_size)),
-    Key("quota.foreground-write-bandwidth", 0, flags.parse_size),
-    Key("quota.max-delay-duration", 0.5, flags.parse_duration),
-    Key("pessimistic-txn.wait-for-lock-timeout", 1.0, _POSITIVE_DURATION),
-    Key("pessimistic-txn.wake-up-delay-duration", 0.02, flags.parse_duration),
-    Key("pessimistic-txn.pipelined", True, flags.parse_bool),
-    Key("pessimistic-txn.in-memory", True, flags.parse_bool),
-    Key("raftstore.capacity", 0, flags.parse_size),
-    Key("raftstore.raft-base-tick-interval", 1.0, _POSITIVE_DURATION),
-    Key("raftstore.raft-heartbeat-ticks", 2, _POSITIVE_COUNT),
-    Key("raftstore.raft-election-timeout-ticks", 10, _POSITIVE_COUNT),
-    Key("raftstore.raft-store-max-leader-lease", 9.0, flags.parse_duration),
-    Key("raftstore.raft-entry-max-size", 8 << 20, flags.positive(flags.parse_size)),
-    Key("raftstore.raft-log-gc-tick-interval", 3.0, _POSITIVE_DURATION),
-    Key("raftstore.raft-log-gc-threshold", 50, _POSITIVE_COUNT),
-    Key("raftstore.raft-log-gc-count-limit", 16384, _POSITIVE_COUNT),
-    Key("raftstore.raft-log-gc-size-limit", 16 << 20, flags.positive(flags.parse_size)),
-    Key("raftstore.inspect-interval", 0.1, _POSITIVE_DURATION),
-    Key("raftstore.hibernate-regions", True, flags.parse_bool),
-    Key("raftstore.split-region-check-tick-interval", 10.0, _POSITIVE_DURATION),
-    Key("raftstore.merge-check-tick-interval", 2.0, _POSITIVE_DURATION),
-    Key("raftstore.merge-max-log-gap", 10, _POSITIVE_COUNT),
-    Key("raftstore.peer-stale-state-check-interval", 300.0, _POSITIVE_DURATION),
-    Key("raftstore.abnormal-leader-missing-duration", 600.0, _POSITIVE_DURATION),
-    Key("resolved-ts.advance-ts-interval", 20.0, _POSITIVE_DURATION),
-    Key("raftstore.max-leader-missing-duration", 7200.0, _POSITIVE_DURATION),
-    Key("coprocessor.region-split-size", 96 << 20, flags.positive(flags.parse_size)),
-    Key("coprocessor.region-max-size", None, flags.positive(flags.parse_size)),
-    Key("coprocessor.region-split-keys", 960_000, _POSITIVE_COUNT),
-    Key("coprocessor.region-max-keys", None, _POSITIVE_COUNT),
-    Key("coprocessor.batch-split-limit", 10, _POSITIVE_COUNT),
-    Key("raftstore.max-peer-down-duration", 600.0, _POSITIVE_DURATION),
-    Key("raftstore.pd-heartbeat-tick-interval", 60.0, _POSITIVE_DURATION),
-    Key("raftstore.pd-store-heartbeat-tick-interval", 10.0, _POSITIVE_DURATION),
+    ConfigKey("server.addr", None, _parse_optional_address),
+    ConfigKey("server.advertise-addr", None, _parse_optional_address),
+    ConfigKey("server.status-addr", None, _parse_optional_address),
+    ConfigKey("server.advertise-status-addr", None, _parse_optional_address),
+    ConfigKey("server.labels", None, _parse_labels),
+    ConfigKey(
+        "pd.endpoints", None, lambda value: _parse_endpoints(",".join(value) if isinstance(value, list) else value)
+    ),
+    ConfigKey("log.level", None, flags.one_of(*LEVELS)),
+    ConfigKey("log.file.filename", None, flags.parse_string),
+    ConfigKey("storage.data-dir", None, flags.parse_string),
+    ConfigKey("security.ca-path", "", flags.parse_string),
+    ConfigKey("security.cert-path", "", flags.parse_string),
+    ConfigKey("security.key-path", "", flags.parse_string),
+    ConfigKey("storage.api-version", 1, _parse_api_version),
+    ConfigKey("storage.enable-ttl", False, flags.parse_bool),
+    ConfigKey("storage.ttl-check-poll-interval", 12 * 3600.0, _POSITIVE_DURATION),
+    ConfigKey("storage.reserve-space", 64 << 20, flags.parse_size),
+    ConfigKey("storage.block-cache.capacity", 4 << 20, flags.parse_size),
+    ConfigKey("storage.flow-control.l0-files-threshold", 20, _POSITIVE_COUNT),
+    ConfigKey("rocksdb.rate-bytes-per-sec", 10 << 30, flags.parse_size),
+    ConfigKey("rocksdb.defaultcf.write-buffer-size", 128 << 20, flags.positive(flags.parse_size)),
+    ConfigKey("quota.foreground-write-bandwidth", 0, flags.parse_size),
+    ConfigKey("quota.max-delay-duration", 0.5, flags.parse_duration),
+    ConfigKey("pessimistic-txn.wait-for-lock-timeout", 1.0, _POSITIVE_DURATION),
+    ConfigKey("pessimistic-txn.wake-up-delay-duration", 0.02, flags.parse_duration),
+    ConfigKey("pessimistic-txn.pipelined", True, flags.parse_bool),
+    ConfigKey("pessimistic-txn.in-memory", True, flags.parse_bool),
+    ConfigKey("raftstore.capacity", 0, flags.parse_size),
+    ConfigKey("raftstore.raft-base-tick-interval", 1.0, _POSITIVE_DURATION),
+    ConfigKey("raftstore.raft-heartbeat-ticks", 2, _POSITIVE_COUNT),
+    ConfigKey("raftstore.raft-election-timeout-ticks", 10, _POSITIVE_COUNT),
+    ConfigKey("raftstore.raft-store-max-leader-lease", 9.0, flags.parse_duration),
+    ConfigKey("raftstore.raft-entry-max-size", 8 << 20, flags.positive(flags.parse_size)),
+    ConfigKey("raftstore.raft-log-gc-tick-interval", 3.0, _POSITIVE_DURATION),
+    ConfigKey("raftstore.raft-log-gc-threshold", 50, _POSITIVE_COUNT),
+    ConfigKey("raftstore.raft-log-gc-count-limit", 16384, _POSITIVE_COUNT),
+    ConfigKey("raftstore.raft-log-gc-size-limit", 16 << 20, flags.positive(flags.parse_size)),
+    ConfigKey("raftstore.inspect-interval", 0.1, _POSITIVE_DURATION),
+    ConfigKey("raftstore.hibernate-regions", True, flags.parse_bool),
+    ConfigKey("raftstore.split-region-check-tick-interval", 10.0, _POSITIVE_DURATION),
+    ConfigKey("raftstore.merge-check-tick-interval", 2.0, _POSITIVE_DURATION),
+    ConfigKey("raftstore.merge-max-log-gap", 10, _POSITIVE_COUNT),
+    ConfigKey("raftstore.peer-stale-state-check-interval", 300.0, _POSITIVE_DURATION),
+    ConfigKey("raftstore.abnormal-leader-missing-duration", 600.0, _POSITIVE_DURATION),
+    ConfigKey("resolved-ts.advance-ts-interval", 20.0, _POSITIVE_DURATION),
+    ConfigKey("raftstore.max-leader-missing-duration", 7200.0, _POSITIVE_DURATION),
+    ConfigKey("coprocessor.region-split-size", 96 << 20, flags.positive(flags.parse_size)),
+    ConfigKey("coprocessor.region-max-size", None, flags.positive(flags.parse_size)),
+    ConfigKey("coprocessor.region-split-keys", 960_000, _POSITIVE_COUNT),
+    ConfigKey("coprocessor.region-max-keys", None, _POSITIVE_COUNT),
+    ConfigKey("coprocessor.batch-split-limit", 10, _POSITIVE_COUNT),
+    ConfigKey("raftstore.max-peer-down-duration", 600.0, _POSITIVE_DURATION),
+    ConfigKey("raftstore.pd-heartbeat-tick-interval", 60.0, _POSITIVE_DURATION),
+    ConfigKey("raftstore.pd-store-heartbeat-tick-interval", 10.0, _POSITIVE_DURATION),
 )
 
 DEFAULTS = {key.name: key.default for key in KEYS}
@@ -218,7 +220,7 @@ class TikvConfig(Struct, frozen=True):
         )
 
 
-def configure(arguments: list[str]) -> TikvConfig:
+def build_config(arguments: list[str]) -> TikvConfig:
     """Build the configuration from the command line and the configuration file. Raises `flags.BadFlag`."""
     given = flags.parse_flags(FLAGS, arguments)
     file = load_config(given["config"], KEYS, KNOWN_KEYS) if given["config"] else LoadedConfig(DEFAULTS)
@@ -227,7 +229,7 @@ def configure(arguments: list[str]) -> TikvConfig:
         if given[flag] is None:
             given[flag] = keys[name]
     try:
-        check_ticks(keys)
+        validate_tick_settings(keys)
     except ValueError as error:
         flags.raise_bad_flag(str(error), "make the election timeout several times the heartbeat interval")
     if keys["storage.api-version"] == 2 and not keys["storage.enable-ttl"]:
@@ -297,7 +299,7 @@ def split_limits(keys: Mapping[str, Any]) -> SplitLimits:
     )
 
 
-def check_ticks(keys: Mapping[str, Any]) -> None:
+def validate_tick_settings(keys: Mapping[str, Any]) -> None:
     if keys["raftstore.raft-heartbeat-ticks"] >= keys["raftstore.raft-election-timeout-ticks"]:
         raise ValueError("raftstore.raft-heartbeat-ticks is not below raftstore.raft-election-timeout-ticks")
 

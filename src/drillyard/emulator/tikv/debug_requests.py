@@ -143,7 +143,7 @@ class DebugRequests:
     # ---- MVCC inspection ----
 
     async def mvcc_by_key(self, request: kvrpcpb.MvccGetByKeyRequest) -> kvrpcpb.MvccGetByKeyResponse:
-        async def work(answer: kvrpcpb.MvccGetByKeyResponse) -> None:
+        async def fill_response(answer: kvrpcpb.MvccGetByKeyResponse) -> None:
             key = keys.encode(request.key)
             async with self._access.open_live_reader(request.context) as (region, reading):
                 if region.has_key(key):
@@ -151,12 +151,12 @@ class DebugRequests:
                 else:
                     answer.error = key_outside_region_error(key, region.id, region.start, region.end)
 
-        return await _build_response(kvrpcpb.MvccGetByKeyResponse(), work)
+        return await _build_response(kvrpcpb.MvccGetByKeyResponse(), fill_response)
 
     async def mvcc_by_start_ts(self, request: kvrpcpb.MvccGetByStartTsRequest) -> kvrpcpb.MvccGetByStartTsResponse:
         """Find the region's first key with a write record for `start_ts`, and return its versions up to that record."""
 
-        async def work(answer: kvrpcpb.MvccGetByStartTsResponse) -> None:
+        async def fill_response(answer: kvrpcpb.MvccGetByStartTsResponse) -> None:
             async with self._access.open_live_reader(request.context) as (region, reading):
                 span = Span(region.start, region.end, ColumnFamily.WRITE)
                 while found := reading.scan(span, SLICE_RECORDS):
@@ -170,7 +170,7 @@ class DebugRequests:
                     await asyncio.sleep(0)
             answer.info.SetInParent()
 
-        return await _build_response(kvrpcpb.MvccGetByStartTsResponse(), work)
+        return await _build_response(kvrpcpb.MvccGetByStartTsResponse(), fill_response)
 
 
 def mvcc_info(reading: ReadableState, key: bytes, newest: int = MAX_TS) -> kvrpcpb.MvccInfo:

@@ -36,7 +36,7 @@ class DiskHealth:
         while True:
             self._score.interval_s = inspect_interval_s()
             await asyncio.sleep(self._score.round_s)
-            self._score.end_round(self._storage.syncing_s)
+            self._score.end_round(self._storage.sync_elapsed_s)
 
     def _on_sync(self, took_s: float) -> None:
         self._syncs.observe(took_s)
@@ -53,7 +53,8 @@ class DiskHealth:
             if usage != self._usage:
                 self._log.warn(
                     f"disk usage {self._usage}->{usage} (raft engine usage: Normal, kv engine usage: {usage}), "
-                    f"seperated raft mount=false, kv available={storage.available}, snap=0, kv={storage.used_bytes}, "
+                    f"seperated raft mount=false, kv available={storage.available_bytes}, snap=0, "
+                    f"kv={storage.used_bytes}, "
                     f"raft=0, capacity={storage.capacity}"
                 )
                 self._usage = usage

@@ -28,13 +28,13 @@ from drillyard.emulator.store.commands import Proposal, needs_disk_space
 from drillyard.emulator.store.errors import DiskFull, RegionError
 from drillyard.emulator.store.execution import ReadyExecutor, write_initial_region_state
 from drillyard.emulator.store.messages import (
-    Context,
     Envelope,
     NewReplica,
     Outcome,
     PendingMerge,
     ReadPermit,
     RegionReady,
+    RequestContext,
 )
 from drillyard.emulator.store.new_regions import INITIAL_HARD_STATE
 from drillyard.emulator.store.region import Region, raft_configuration
@@ -144,7 +144,7 @@ class Engine:
                 loaded.entries,
                 self._load_applied_index(region.id),
             )
-            self.store.restore(RestoredReplica(region, peer_id, restored, merging))
+            self.store.restore_replica(RestoredReplica(region, peer_id, restored, merging))
         self.wake()
 
     async def _replica_records(self) -> AsyncIterator[drillpb.ReplicaRecord]:
@@ -187,29 +187,29 @@ class Engine:
 
     # ---- client requests and scheduling steps ----
 
-    def write(self, ticket: Ticket, context: Context, command: Proposal) -> RegionError | None:
+    def write(self, ticket: Ticket, context: RequestContext, command: Proposal) -> RegionError | None:
         """Propose a write. Return a region error if it is rejected, or None if `ticket` will be called later."""
         if self.storage.is_almost_full() and (self.storage.is_full() or needs_disk_space(command)):
-            full = DiskFull(self.identity.store_id, f"{self.storage.available >> 20} MiB are left on the disk")
+            full = DiskFull(self.identity.store_id, f"{self.storage.available_bytes >> 20} MiB are left on the disk")
             return self.store.requests.context_error(context) or full  # routing errors take precedence
         error = self.store.requests.write(ticket, context, command)
         self.wake()
         return error
 
-    def read(self, ticket: Ticket, context: Context) -> ReadPermit | RegionError | None:
+    def read(self, ticket: Ticket, context: RequestContext) -> ReadPermit | RegionError | None:
         """Start a read. Return `ReadPermit` if it can be served now, an error, or None if `ticket` is called later."""
         outcome = self.store.requests.read(ticket, context)
         if self.store.has_ready:
             self.wake()
         return outcome
 
-    def readable_region(self, context: Context) -> Region | None:
+    def readable_region(self, context: RequestContext) -> Region | None:
         region = self.store.requests.region_if_readable(context)
         if self.store.has_ready:
             self.wake()
         return region
 
-    def read_at(self, ticket: Ticket, context: Context, index: int) -> RegionError | None:
+    def read_at(self, ticket: Ticket, context: RequestContext, index: int) -> RegionError | None:
         error = self.store.requests.read_at(ticket, context, index)
         self.wake()
         return error
@@ -218,8 +218,8 @@ class Engine:
         self.store.announce_commit(region_id, index)
         self.wake()
 
-    def apply_step(self, step: RegionStep) -> str:
-        reason = self.store.apply_step(step)
+    def apply_scheduling_step(self, step: RegionStep) -> str:
+        reason = self.store.apply_scheduling_step(step)
         self.wake()
         return reason
 
@@ -237,7 +237,7 @@ class Engine:
 
     def snapshot_counts(self) -> tuple[int, int, int]:
         """Return the numbers of snapshots being sent, received and installed."""
-        return self._outgoing_snapshots, self._snapshots.count, len(self._installing)
+        return self._outgoing_snapshots, self._snapshots.snapshot_count, len(self._installing)
 
     # ---- running ----
 
@@ -255,7 +255,7 @@ class Engine:
             for _ in range(ticks):
                 self._call_guarded(self.store.tick)
             self.on_ticked(self._loop.time() - began)
-            ticks = 1 if self.store.awake else self._settings.raft.heartbeat_ticks
+            ticks = 1 if self.store.awake_region_ids else self._settings.raft.heartbeat_ticks
             due = max(due + ticks * self._settings.tick_ms / 1000, self._loop.time())
 
     def wake(self) -> None:
@@ -277,7 +277,7 @@ class Engine:
         elif (
             envelope.message is None
             or not envelope.message.entries
-            or self.storage.available >= MIN_FREE_BYTES_FOR_APPEND
+            or self.storage.available_bytes >= MIN_FREE_BYTES_FOR_APPEND
         ):
             self._call_guarded(self._step, envelope)
 
@@ -293,7 +293,7 @@ class Engine:
             now = asyncio.get_running_loop().time()
             if now - self._no_room_logged_at >= DISK_FULL_LOG_INTERVAL_S:
                 self._no_room_logged_at = now
-                left = f"{self.storage.available >> 20}MiB"
+                left = f"{self.storage.available_bytes >> 20}MiB"
                 self._log.warn("the disk is almost full, no snapshot is taken", region_id=region_id, available=left)
             raise RpcError(Status.RESOURCE_EXHAUSTED, "the store has no room for a snapshot")
         region = await self._snapshots.receive(region_id, chunks)
@@ -359,7 +359,7 @@ class Engine:
             self.on_applied(took_s)
         for message in self.store.take_messages():
             self._transport.send(message.to, pack_message(message))
-        due = self.store.reports_due()
+        due = self.store.take_regions_to_report()
         if due:
             self.on_reports_due(due)
         if self.store.has_ready:
@@ -399,7 +399,7 @@ class Engine:
         packed = pack_message(replace(envelope, region=None))
         size, ok = 0, False
 
-        async def parts(region: Region) -> AsyncIterator[bytes]:
+        async def stream_parts(region: Region) -> AsyncIterator[bytes]:
             nonlocal size
             async with contextlib.aclosing(generate_snapshot_parts(region, view)) as walk:
                 async for part in walk:
@@ -407,7 +407,7 @@ class Engine:
                     yield part
 
         try:
-            await self._transport.send_snapshot(peer.store_id, packed, parts(envelope.region))
+            await self._transport.send_snapshot(peer.store_id, packed, stream_parts(envelope.region))
             ok = True
             self._snapshot_errors.pop(peer.id, None)
             self._log.info("snapshot sent", region_id=region_id, to_peer_id=peer.id)
@@ -426,7 +426,7 @@ class Engine:
         self.on_snapshot("generate", "success" if ok else "fail", size)
         self._call_guarded(lambda: self.store.report_snapshot(region_id, peer.id, ok))
 
-    def install(self, work: RegionReady, done: Callable[[], None]) -> None:
+    def install_snapshot(self, work: RegionReady, done: Callable[[], None]) -> None:
         async def install() -> None:
             try:
                 await self.storage.wait_durable()

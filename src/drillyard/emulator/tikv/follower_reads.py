@@ -13,7 +13,7 @@ import asyncio
 from drillyard.emulator.host.peers import Transport
 from drillyard.emulator.store.commands import pack_peer
 from drillyard.emulator.store.errors import ReadIndexNotReady
-from drillyard.emulator.store.messages import Context
+from drillyard.emulator.store.messages import RequestContext
 from drillyard.emulator.store.region import Peer
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.engine import Engine
@@ -54,7 +54,7 @@ class FollowerReads:
         return int((await self.query_leader(REGIONREADS.Index, unpack_context(context), reads)).index)
 
     async def query_leader(
-        self, method: RegionReadMethod, context: Context, reads: ReadSet
+        self, method: RegionReadMethod, context: RequestContext, reads: ReadSet
     ) -> drillpb.RegionReadResponse:
         leader = self._engine.store.requests.leader_for(context)
         if not isinstance(leader, Peer):
@@ -103,7 +103,7 @@ class FollowerReads:
             await self._concurrency.before_get(request.keys, request.at)
         elif request.at:
             await self._concurrency.before_scan(request.range.start, request.range.end, request.at)
-        context = Context(request.region_id, request.version, request.leader.id, request.leader.store_id)
+        context = RequestContext(request.region_id, request.version, request.leader.id, request.leader.store_id)
         try:
             index = await self._access.get_leader_read_index(context)
         except RegionRequestError as rejected:

@@ -56,7 +56,7 @@ class HeartbeatIntervals(Struct, frozen=True):
     region_s: float = 60.0
 
 
-class Traffic(Struct):
+class TrafficCounters(Struct):
     """The store's read and write counters since the last store heartbeat."""
 
     bytes_read: int = 0
@@ -64,8 +64,8 @@ class Traffic(Struct):
     bytes_written: int = 0
     keys_written: int = 0
 
-    def take_and_reset(self) -> Traffic:
-        taken = Traffic(self.bytes_read, self.keys_read, self.bytes_written, self.keys_written)
+    def take_and_reset(self) -> TrafficCounters:
+        taken = TrafficCounters(self.bytes_read, self.keys_read, self.bytes_written, self.keys_written)
         self.bytes_read = self.keys_read = self.bytes_written = self.keys_written = 0
         return taken
 
@@ -74,7 +74,7 @@ class HeartbeatSender:
     def __init__(
         self, pd: PdLeaderClient, engine: Engine, splitting: RegionSplitter, periods: HeartbeatIntervals, log: Logger
     ) -> None:
-        self.traffic = Traffic()
+        self.traffic = TrafficCounters()
         self.on_step: Callable[[str], None] = lambda kind: None
         self.on_region: Callable[[int], None] = lambda region_id: None  # called after each region heartbeat
         self.slow_score: Callable[[], int] = lambda: 1
@@ -98,11 +98,11 @@ class HeartbeatSender:
         since = int(environment.now())
         recovery = RecoveryExchange(self._engine.store.recovery, self._log)
         while True:
-            if self._engine.storage.syncing_s > MAX_DISK_HANG_S:
+            if self._engine.storage.sync_elapsed_s > MAX_DISK_HANG_S:
                 await asyncio.sleep(self.periods.store_s)
                 continue
             now = int(environment.now())
-            request, since = self._store_request(since, now), now
+            request, since = self._build_store_heartbeat(since, now), now
             if (report := recovery.take_report()) is not None:
                 request.store_report.CopyFrom(report)
             try:
@@ -121,13 +121,13 @@ class HeartbeatSender:
     def _log_failure(self, error: RpcError | str) -> None:
         self._log.error("store heartbeat failed", err=error)
 
-    def _store_request(self, since: int, now: int) -> pdpb.StoreHeartbeatRequest:
+    def _build_store_heartbeat(self, since: int, now: int) -> pdpb.StoreHeartbeatRequest:
         storage, traffic = self._engine.storage, self.traffic.take_and_reset()
         sending, receiving, installing = self._engine.snapshot_counts()
         stats = pdpb.StoreStats(
             store_id=self._engine.identity.store_id,
             capacity=storage.capacity,
-            available=storage.available,
+            available=storage.available_bytes,
             used_size=storage.used_bytes,
             region_count=sum(replica.region.is_initialized for replica in self._engine.store.replicas.values()),
             sending_snap_count=sending,
@@ -203,9 +203,13 @@ class HeartbeatSender:
             await asyncio.sleep(step_s)
             moment += 1
             steps = max(1, round(self.periods.region_s / step_s))
-            led = self._led_region_ids() if self._engine.store.awake else set()
+            led = self._led_region_ids() if self._engine.store.awake_region_ids else set()
             self.report_soon(
-                {each for each in led & self._engine.store.awake if (hash_region_id(each) - moment) % steps == 0}
+                {
+                    each
+                    for each in led & self._engine.store.awake_region_ids
+                    if (hash_region_id(each) - moment) % steps == 0
+                }
             )
 
     async def _report_hibernating_regions(self) -> None:
@@ -216,7 +220,7 @@ class HeartbeatSender:
             moment += 1
             steps = round(max(HIBERNATING_INTERVAL_S, self.periods.region_s) / HIBERNATING_BATCH_INTERVAL_S)
             turn = list(self._engine.store.replicas)[moment % steps :: steps]
-            self.report_soon(set(turn) - self._engine.store.awake)
+            self.report_soon(set(turn) - self._engine.store.awake_region_ids)
 
     async def _send_reports(self, stream: RegionStream) -> None:
         while True:
@@ -226,15 +230,15 @@ class HeartbeatSender:
             new, self._newly_split = self._newly_split, set()
             sent = 0
             for region_id in due:
-                report = self._engine.store.report(region_id, may_be_candidate=region_id in new)
+                report = self._engine.store.build_region_report(region_id, may_be_candidate=region_id in new)
                 if report is not None:
-                    await stream.send(self._region_request(report))
+                    await stream.send(self._build_region_heartbeat(report))
                     self.on_region(region_id)
                     sent += 1
                     if sent % REPORTS_PER_YIELD == 0:
                         await asyncio.sleep(0)  # let other tasks run during a large batch
 
-    def _region_request(self, report: RegionReport) -> pdpb.RegionHeartbeatRequest:
+    def _build_region_heartbeat(self, report: RegionReport) -> pdpb.RegionHeartbeatRequest:
         now = int(environment.now())
         since = self._reported_at.get(report.region.id, now)
         self._reported_at[report.region.id] = now
@@ -266,7 +270,7 @@ class HeartbeatSender:
 
     def _execute_step(self, step: RegionStep) -> None:
         self.on_step(step_label(step))
-        reason = self._engine.apply_step(step)
+        reason = self._engine.apply_scheduling_step(step)
         if not reason and isinstance(step.action, Split):
             self._splitting.start_split(step)
             return

@@ -58,7 +58,7 @@ class LockWaitManager:
         self._number = 0
 
     @property
-    def count(self) -> int:
+    def waiter_count(self) -> int:
         return self._queue.count
 
     def waiters(self) -> list[LockWaiter]:
@@ -71,7 +71,7 @@ class LockWaitManager:
         """
         return min(asked_ms / 1000, self.limits.timeout_s) if asked_ms else self.limits.timeout_s
 
-    def begin(self, start_ts: int, blocked: KeyIsLocked, deadline_s: float, tag: bytes = b"") -> LockWait:
+    def register_wait(self, start_ts: int, blocked: KeyIsLocked, deadline_s: float, tag: bytes = b"") -> LockWait:
         self._number += 1
         waiter = LockWaiter(self._number, blocked.key, start_ts, blocked.lock.start_ts, tag)
         ended: asyncio.Future[LockWaitOutcome] = self._loop.create_future()
@@ -84,7 +84,7 @@ class LockWaitManager:
         self._queue.remove(waiting.waiter)
         del self._futures[waiting.waiter.number]
 
-    def release(self, released: ReleasedLock) -> None:
+    def wake_waiters(self, released: ReleasedLock) -> None:
         woken = self._queue.release(released)
         if woken.first is not None:
             self._wake(woken.first, released)

@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from drillyard.emulator.host.election_log_limiter import ElectionLogLimiter
 from drillyard.emulator.host.logs import Logger
-from drillyard.emulator.host.peers import PeerAttempt, PeerObserver
+from drillyard.emulator.host.peers import PeerConnectionAttempt, PeerObserver
 from drillyard.emulator.raft.events import ElectionEvent, ElectionStep
 from drillyard.emulator.raft.types import Message, MessageKind, RaftRole
 from drillyard.system import environment
@@ -112,14 +112,14 @@ class StoreConnectionLog(PeerObserver):
         self._connecting: dict[int, _PendingConnection] = {}
         self._unreachable: set[int] = set()
 
-    def connecting(self, attempt: PeerAttempt) -> None:
+    def on_connecting(self, attempt: PeerConnectionAttempt) -> None:
         state = self._state(attempt.member)
         if state.address != attempt.address:
             state.address = attempt.address
             self._log.info("resolve store address ok", addr=attempt.address, store_id=attempt.member)
             self._log.info("server: new connection with tikv endpoint", store_id=attempt.member, addr=attempt.address)
 
-    def connected(self, attempt: PeerAttempt) -> None:
+    def on_connected(self, attempt: PeerConnectionAttempt) -> None:
         state = self._connecting.pop(attempt.member)
         self._unreachable.discard(attempt.member)
         self._log.info(
@@ -131,7 +131,7 @@ class StoreConnectionLog(PeerObserver):
             store_id=attempt.member,
         )
 
-    def lost(self, attempt: PeerAttempt, reason: str) -> None:
+    def on_connection_lost(self, attempt: PeerConnectionAttempt, reason: str) -> None:
         address, store_id = attempt.address, attempt.member
         if attempt.is_timed_out:
             self._log.info(f"ipv4:{address}: Keepalive watchdog fired. Closing transport.")
@@ -139,7 +139,7 @@ class StoreConnectionLog(PeerObserver):
         self._log.error("connection abort", addr=address, store_id=store_id)
         self._log_unreachable(store_id)
 
-    def failed(self, attempt: PeerAttempt, reason: str) -> None:
+    def on_connect_failed(self, attempt: PeerConnectionAttempt, reason: str) -> None:
         state = self._state(attempt.member)
         state.tries += 1
         if reason != state.failure:

@@ -42,7 +42,7 @@ from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import FAMILY_NAMES, ColumnFamily, Span
 from drillyard.emulator.tikv.api_version import ApiVersion, KeyRange, VersionMismatch
 from drillyard.emulator.tikv.engine import Engine
-from drillyard.emulator.tikv.heartbeats import Traffic
+from drillyard.emulator.tikv.heartbeats import TrafficCounters
 from drillyard.emulator.tikv.records import data_range, from_storage_key, pack_error, to_storage_key
 from drillyard.emulator.tikv.region_access import (
     MAX_KEY_BYTES,
@@ -149,7 +149,7 @@ class RawKv:
         self,
         engine: Engine,
         access: RegionAccess,
-        traffic: Traffic,
+        traffic: TrafficCounters,
         clock: Callable[[], int] | None = None,
         version: ApiVersion = ApiVersion.V1,
     ) -> None:
@@ -278,7 +278,7 @@ class RawKv:
                 for start, end in asked:
                     low, high = self._version.encode_range_bound(start), self._version.encode_range_bound(end)
                     check_scan_start(low, region)
-                    span = Span(*region.clip(low, high))
+                    span = Span(*region.clip_range(low, high))
                     if not span.end or span.start < span.end:
                         await self._checksum_span(view, span, sum_)
             answer.checksum, answer.total_kvs, answer.total_bytes = sum_.value, sum_.pairs, sum_.size
@@ -353,7 +353,7 @@ class RawKv:
         check_scan_start(wanted.end if wanted.reverse else wanted.start, region)
         if wanted.reverse and not wanted.end:
             return []  # no key sorts before the empty key
-        start, end = region.clip(wanted.start, wanted.end)
+        start, end = region.clip_range(wanted.start, wanted.end)
         if end and start >= end:
             return []
         low, high = data_range(Span(start, end, wanted.family))
@@ -528,7 +528,7 @@ class RawKv:
         if self._clock is not None:  # also covers API V2, which always has TTL enabled
             keys, values = list(map(self._version.encode_raw_key, keys)), list(map(self._pack_value, values, ttls))
 
-        def ticket(outcome: Outcome) -> None:
+        def on_result(outcome: Outcome) -> None:
             answer = kvrpcpb.RawPutResponse()
             if isinstance(outcome, WriteApplied):
                 self._traffic.keys_written += len(keys)
@@ -539,7 +539,8 @@ class RawKv:
 
         write = Write(tuple(map(Put, keys, values, repeat(family))))
         return (
-            context.cluster_id in self._cluster_ids and self._access.submit(context, write, ticket, len(keys)) is None
+            context.cluster_id in self._cluster_ids
+            and self._access.submit(context, write, on_result, len(keys)) is None
         )
 
 

@@ -65,7 +65,7 @@ def unpack_recovery_plan(plan: pdpb.RecoveryPlan) -> ForceLeaderPlan | RepairPla
     if plan.HasField("force_leader"):
         forced = plan.force_leader
         return ForceLeaderPlan(plan.step, frozenset(forced.failed_stores), tuple(forced.enter_force_leaders))
-    demotes = tuple((each.region_id, frozenset(peer.id for peer in each.failed_voters)) for each in plan.demotes)
+    demotes = tuple((demote.region_id, frozenset(peer.id for peer in demote.failed_voters)) for demote in plan.demotes)
     return RepairPlan(plan.step, tuple(map(unpack_region, plan.creates)), tuple(plan.tombstones), demotes)
 
 

@@ -19,7 +19,7 @@ from drillyard.emulator.host.storage import Storage, StorageSnapshot
 from drillyard.emulator.store.commands import Proposal, SwapResult, WriteApplied
 from drillyard.emulator.store.error_texts import key_outside_region_error
 from drillyard.emulator.store.errors import KeyNotInRegion, NotLeader, RegionError
-from drillyard.emulator.store.messages import Context, Outcome, ReadPermit
+from drillyard.emulator.store.messages import Outcome, ReadPermit, RequestContext
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import ColumnFamily, Pair, Span
 from drillyard.emulator.store.transactions import TxnCommandResult
@@ -109,9 +109,9 @@ class RegionRequestError(Exception):
         return key_outside_region_error(found.key, found.region_id, found.start_key, found.end_key)
 
 
-def unpack_context(context: kvrpcpb.Context) -> Context:
+def unpack_context(context: kvrpcpb.Context) -> RequestContext:
     peer = context.peer
-    return Context(context.region_id, context.region_epoch.version, peer.id, peer.store_id, context.term)
+    return RequestContext(context.region_id, context.region_epoch.version, peer.id, peer.store_id, context.term)
 
 
 class ReadSet(Struct, frozen=True):
@@ -148,7 +148,7 @@ class RegionAccess:
         future: asyncio.Future[Value] = self._loop.create_future()
         began, metrics = self._loop.time(), self._metrics.snapshot
 
-        def ticket(outcome: Outcome) -> None:
+        def on_result(outcome: Outcome) -> None:
             if isinstance(outcome, ReadPermit):
                 metrics.done(self._loop.time() - began)
             else:
@@ -166,9 +166,9 @@ class RegionAccess:
         outcome: ReadPermit | RegionError | None
         if (context.replica_read or context.stale_read) and not self._engine.store.is_leader_of(context.region_id):
             index = await self.read_index(context, reads)
-            outcome = self._engine.read_at(ticket, unpack_context(context), index)
+            outcome = self._engine.read_at(on_result, unpack_context(context), index)
         else:
-            outcome = self._engine.read(ticket, unpack_context(context))
+            outcome = self._engine.read(on_result, unpack_context(context))
         if outcome is None:
             return await future
         if isinstance(outcome, ReadPermit):
@@ -188,11 +188,11 @@ class RegionAccess:
         self._metrics.snapshot.done(0.0, len(keys))
         return True
 
-    async def get_leader_read_index(self, place: Context) -> int:
+    async def get_leader_read_index(self, place: RequestContext) -> int:
         """Confirm leadership and return the read index, which a replica must apply before serving the read."""
         future: asyncio.Future[int] = self._loop.create_future()
 
-        def ticket(outcome: Outcome) -> None:
+        def on_result(outcome: Outcome) -> None:
             if future.done():
                 return
             if isinstance(outcome, ReadPermit):
@@ -200,7 +200,7 @@ class RegionAccess:
             else:
                 future.set_exception(outcome_to_exception(outcome))
 
-        outcome = self._engine.read(ticket, place)
+        outcome = self._engine.read(on_result, place)
         if outcome is None:
             return await future
         if isinstance(outcome, ReadPermit):
@@ -214,13 +214,13 @@ class RegionAccess:
         """Yield the region and a storage snapshot for its part of `span`, once the region is safe to read."""
         taken: list[StorageSnapshot] = []  # lets us close the view even if the caller is cancelled
 
-        def take(region: Region) -> Region:
-            _, end = data_range(Span(*region.clip(span.start, span.end), span.family))
+        def take_snapshot(region: Region) -> Region:
+            _, end = data_range(Span(*region.clip_range(span.start, span.end), span.family))
             taken.append(self._engine.storage.view(end, reverse=reverse, may_stop=True))
             return region
 
         try:
-            region = await self.read(context, take)
+            region = await self.read(context, take_snapshot)
             yield region, taken[0]
         finally:
             for view in taken:
@@ -239,14 +239,16 @@ class RegionAccess:
         """Yield the region and a point-in-time reader, for reads whose timestamp does not hide concurrent commits."""
         taken: list[SnapshotRegionReader] = []  # lets us close the reader even if the caller is cancelled
 
-        def take(region: Region) -> Region:
+        def take_snapshot(region: Region) -> Region:
             taken.append(
-                SnapshotRegionReader(self._engine.storage, region.clip(reads.start, reads.end)[1], reverse=reverse)
+                SnapshotRegionReader(
+                    self._engine.storage, region.clip_range(reads.start, reads.end)[1], reverse=reverse
+                )
             )
             return region
 
         try:
-            yield await self.read(context, take, reads), taken[0]
+            yield await self.read(context, take_snapshot, reads), taken[0]
         finally:
             for reading in taken:
                 reading.close()
@@ -265,7 +267,7 @@ class RegionAccess:
         """
         future: asyncio.Future[WriteApplied | SwapResult | TxnCommandResult] = self._loop.create_future()
 
-        def ticket(outcome: Outcome) -> None:
+        def on_result(outcome: Outcome) -> None:
             on_outcome(outcome)
             if future.done():
                 return
@@ -274,7 +276,7 @@ class RegionAccess:
             else:
                 future.set_exception(outcome_to_exception(outcome))
 
-        error = self.submit(context, command, ticket)
+        error = self.submit(context, command, on_result)
         if error is not None:
             self._metrics.write.record_failure(error)
             raise RegionRequestError(pack_error(error))

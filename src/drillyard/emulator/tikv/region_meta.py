@@ -50,7 +50,7 @@ def _raft_status(replica: Replica) -> dict[str, Any]:
     progress = raft.progress()
     return {
         "id": replica.me.id,
-        "hard_state": {"term": raft.term, "vote": raft.vote, "commit": raft.commit},
+        "hard_state": {"term": raft.term, "vote": raft.voted_for, "commit": raft.commit},
         "soft_state": {"leader_id": raft.leader, "raft_state": ROLES[raft.role]},
         "applied": raft.applied,
         "voters": {str(node): _progress_json(one) for node, one in progress.items() if node in voters},

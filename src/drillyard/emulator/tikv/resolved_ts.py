@@ -35,7 +35,7 @@ BATCH_SIZE = 256  # locks or replicas to process before letting other tasks run
 WRITE_LOCK_KINDS = frozenset({LockKind.PUT, LockKind.DELETE})
 
 
-class ResolvedTs:
+class ResolvedTsWorker:
     def __init__(
         self, engine: Engine, transport: Transport, pd: PdLeaderClient, concurrency: ConcurrencyManager, log: Logger
     ) -> None:
@@ -80,7 +80,7 @@ class ResolvedTs:
         replicas = [(replica, replica.region) for replica in store.replicas.values() if replica.region.is_initialized]
         stores = {peer.store_id for _, region in replicas for peer in region.peers}
         answers = await asyncio.gather(*(self._fetch_positions(store_id, ts) for store_id in stores))
-        positions = {each.peer_id: each for answer in answers for each in answer.positions}
+        positions = {position.peer_id: position for answer in answers for position in answer.positions}
         for count, (replica, _) in enumerate(replicas, 1):
             index = required_applied_index(replica, positions)
             if index is None:

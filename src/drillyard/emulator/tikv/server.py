@@ -25,7 +25,7 @@ from drillyard.emulator.host import flags
 from drillyard.emulator.host.logs import Logger, open_log
 from drillyard.emulator.host.member import FatalServerError, ServerProcess, enable_tls, exit_process, run
 from drillyard.emulator.host.peers import Transport
-from drillyard.emulator.host.slow_syncs import SlowSyncs
+from drillyard.emulator.host.slow_syncs import SyncDelayController
 from drillyard.emulator.host.space import DiskSpaceLimiter
 from drillyard.emulator.host.storage import Batch, Storage, StorageFailed, StorageOpenError, StorageOptions
 from drillyard.emulator.raft.types import RaftInvariantError
@@ -38,7 +38,7 @@ from drillyard.emulator.tikv.configuration import (
     FLAGS,
     Address,
     TikvConfig,
-    configure,
+    build_config,
     format_address,
     sample_config,
 )
@@ -60,7 +60,7 @@ from drillyard.emulator.tikv.raft_metrics import RaftMetrics, RegionMetrics
 from drillyard.emulator.tikv.raw import RawKv
 from drillyard.emulator.tikv.records import IDENTITY_KEY, data_range, pack_region
 from drillyard.emulator.tikv.region_access import RegionAccess
-from drillyard.emulator.tikv.resolved_ts import ResolvedTs
+from drillyard.emulator.tikv.resolved_ts import ResolvedTsWorker
 from drillyard.emulator.tikv.service import RequestHandlers, TikvService
 from drillyard.emulator.tikv.splitting import RegionSplitter
 from drillyard.emulator.tikv.stale_reads import StaleReads
@@ -76,7 +76,7 @@ from drillyard.wire import controls, drillpb, metapb, pdpb, services
 from drillyard.wire.rpc import Handlers
 
 
-def unix_s() -> int:
+def unix_time_s() -> int:
     """Return the Unix time in whole seconds, which is the clock for TTL expiry."""
     return int(environment.now())
 
@@ -105,7 +105,7 @@ class TikvServer:
             storage = self._open_storage()
             stack.callback(storage.close)
             self._member.controls.add(controls.SPACE, DiskSpaceLimiter(storage).handle_request)
-            self._member.controls.add(controls.SYNCS, SlowSyncs(storage).handle_request)
+            self._member.controls.add(controls.SYNCS, SyncDelayController(storage).handle_request)
             pd = PdLeaderClient(configuration.pd, self._log)
             pd.on_answer = register_pd_metrics(self._member.metrics)
             stack.callback(pd.close)
@@ -146,7 +146,7 @@ class TikvServer:
         if storage.found_format != ON_DISK_FORMAT:
             self._log.info("data directory upgraded", from_format=storage.found_format, to_format=ON_DISK_FORMAT)
         storage.on_failure = self._on_fatal_error
-        storage.on_slow_sync = self._log.slow_sync
+        storage.on_slow_sync = self._log.warn_slow_sync
         return storage
 
     def _on_fatal_error(self, error: Exception) -> None:
@@ -165,12 +165,12 @@ class TikvServer:
     async def _serve(self, stack: contextlib.AsyncExitStack, storage: Storage, pd: PdLeaderClient) -> None:
         configuration = self._configuration
 
-        def background(work: Coroutine[Any, Any, None], name: str) -> None:
+        def start_background_task(work: Coroutine[Any, Any, None], name: str) -> None:
             stack.callback(self._member.spawn(self._translate_fatal_errors(work), name).cancel)
 
         disk = DiskHealth(storage, self._member.metrics, self._log)
-        background(disk.watch_usage_forever(), "watching the disk")
-        background(
+        start_background_task(disk.watch_usage_forever(), "watching the disk")
+        start_background_task(
             disk.update_slow_score_forever(lambda: self._configuration.keys["raftstore.inspect-interval"]), "slow score"
         )
         await pd.connect()
@@ -179,7 +179,7 @@ class TikvServer:
             "tikv_server_report_failure_msg_total", "Messages that did not reach another store.", ("type", "store_id")
         )
 
-        def unreachable(store_id: int) -> None:
+        def on_store_unreachable(store_id: int) -> None:
             failures.labels("unreachable", store_id).inc()
             engine.report_unreachable(store_id)
 
@@ -187,7 +187,7 @@ class TikvServer:
             failures.labels("unreachable", store_id)  # export the series before the first failure
             return self._resolve_store_address(pd, store_id)
 
-        transport = Transport(resolve, unreachable, self._log)
+        transport = Transport(resolve, on_store_unreachable, self._log)
         transport.observer = StoreConnectionLog(self._log, identity.store_id)
         transport.set_identity(identity.cluster_id, identity.store_id)
         stack.push_async_callback(transport.close)
@@ -224,12 +224,12 @@ class TikvServer:
         followers = FollowerReads(engine, transport, access, concurrency)
         stack.callback(followers.close)
         stale = StaleReads(engine, access, followers, concurrency, pd.latest_ts)
-        resolved = ResolvedTs(engine, transport, pd, concurrency, self._log)
+        resolved = ResolvedTsWorker(engine, transport, pd, concurrency, self._log)
         stale.resolved_ts = resolved.for_replica
         version = configuration.api_version
         transactions = TxnKv(waits, concurrency, heartbeats.traffic, txn_metrics, version)
         transactions.delay_s = quota.delay_s
-        raw = RawKv(engine, access, heartbeats.traffic, unix_s if version.has_ttl else None, version)
+        raw = RawKv(engine, access, heartbeats.traffic, unix_time_s if version.has_ttl else None, version)
         tools = DebugRequests(engine, access, waits, self._log)
         tools.slow_score = heartbeats.slow_score = disk.slow_score
         service = TikvService(RequestHandlers(raw, transactions, splitting, stale, tools), engine, self._member.metrics)
@@ -238,14 +238,14 @@ class TikvServer:
         status = StatusServer(engine, self._member, online, flow)
         await self._listen(stack, engine, status, {**service.handlers(), **peers, **reads}, transport)
         self._log.info("start raft store thread", store_id=identity.store_id)
-        background(engine.tick_forever(), "ticks")
+        start_background_task(engine.tick_forever(), "ticks")
         await self._put_store(pd, identity.store_id)
-        background(self._report_store(heartbeats, engine), "store heartbeats")
-        background(heartbeats.report_regions_forever(), "region heartbeats")
-        background(splitting.watch_forever(), "measuring")
+        start_background_task(self._send_store_heartbeats(heartbeats, engine), "store heartbeats")
+        start_background_task(heartbeats.report_regions_forever(), "region heartbeats")
+        start_background_task(splitting.watch_forever(), "measuring")
         if version is ApiVersion.V2:
-            background(splitting.split_at_keyspace_boundaries(), "splitting at keyspaces")
-        background(validation.watch_forever(), "validating peers")
+            start_background_task(splitting.split_at_keyspace_boundaries(), "splitting at keyspaces")
+        start_background_task(validation.watch_forever(), "validating peers")
         if version.has_transactions:
             collector = GarbageCollector(engine, pd, transactions, self._log)
             collected = self._member.metrics.counter(
@@ -254,19 +254,21 @@ class TikvServer:
             known = self._member.metrics.gauge("tikv_gcworker_autogc_safe_point", "The latest safe point from PD.")
             known.labels().read_from(lambda: collector.safe_point)
             collector.on_region = collected.labels("gc").inc
-            background(collector.run_forever(), "garbage collection")
-        background(pd.watch(), "watching PD")
-        background(stale.run_forever(), "safe timestamps")
-        background(resolved.run_forever(lambda: online.values["resolved-ts.advance-ts-interval"]), "resolved timestamp")
+            start_background_task(collector.run_forever(), "garbage collection")
+        start_background_task(pd.watch(), "watching PD")
+        start_background_task(stale.run_forever(), "safe timestamps")
+        start_background_task(
+            resolved.run_forever(lambda: online.values["resolved-ts.advance-ts-interval"]), "resolved timestamp"
+        )
         if version.has_ttl:
             sweep = TtlSweeper(
-                engine, version, unix_s, lambda: online.values["storage.ttl-check-poll-interval"], self._log
+                engine, version, unix_time_s, lambda: online.values["storage.ttl-check-poll-interval"], self._log
             )
-            background(sweep.run_forever(), "deleting expired keys")
+            start_background_task(sweep.run_forever(), "deleting expired keys")
         self._log.info("TiKV is ready to serve")
         await self._member.wait_until_stopped()
 
-    async def _report_store(self, heartbeats: HeartbeatSender, engine: Engine) -> None:
+    async def _send_store_heartbeats(self, heartbeats: HeartbeatSender, engine: Engine) -> None:
         """Send store heartbeats, once the store is registered with PD. `StrictServer` overrides this."""
         await heartbeats.report_store_forever()
 
@@ -491,7 +493,7 @@ def main(arguments: list[str] | None = None, server: type[TikvServer] = TikvServ
             usage = flags.format_usage("tikv-server", FLAGS)
             sys.stdout.write(version_text() if given["version"] else usage if given["help"] else sample_config())
             return 0
-        configuration = configure(arguments)
+        configuration = build_config(arguments)
         if given["config-check"]:
             sys.stdout.write("".join(f"no effect here: {name}\n" for name in configuration.ignored_keys))
             sys.stdout.write("config check successful\n")

@@ -175,7 +175,7 @@ class TikvService:
         loop, cluster_id, past_marks = asyncio.get_running_loop(), self._cluster_id, self._storage.read_with_compaction
         has_context = "context" in method.request.DESCRIPTOR.fields_by_name
 
-        async def timed(request: Any) -> Any:
+        async def timed_handler(request: Any) -> Any:
             began = loop.time()
             try:
                 asked = request.context.cluster_id if has_context else 0
@@ -191,7 +191,7 @@ class TikvService:
             duration.observe(loop.time() - began)
             return answer
 
-        return timed
+        return timed_handler
 
     async def batch_commands(self, stream: BatchStream) -> None:
         stream.send_headers()

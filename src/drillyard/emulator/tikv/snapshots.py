@@ -84,7 +84,7 @@ class RegionSnapshotReceiver:
         self._arriving: set[int] = set()
 
     @property
-    def count(self) -> int:
+    def snapshot_count(self) -> int:
         return len(self._arriving)
 
     async def receive(self, region_id: int, chunks: AsyncIterator[bytes]) -> Region:

@@ -20,7 +20,7 @@ from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.storage import Storage
 from drillyard.emulator.store import region_sizes
 from drillyard.emulator.store.errors import EpochNotMatch, KeyNotInRegion, RegionError, ServerIsBusy
-from drillyard.emulator.store.messages import Context
+from drillyard.emulator.store.messages import RequestContext
 from drillyard.emulator.store.region import Region, SplitIds, region_spans
 from drillyard.emulator.store.split_keys import SplitChecker, SplitLimits, valid_split_keys
 from drillyard.emulator.store.steps import RegionStep, Split
@@ -120,7 +120,7 @@ class RegionSplitter:
         context = request.context
         epoch, peer = context.region_epoch, context.peer
         region = self._engine.store.requests.check_admin_request(
-            Context(context.region_id, epoch.version, peer.id, peer.store_id, context.term), epoch.conf_ver
+            RequestContext(context.region_id, epoch.version, peer.id, peer.store_id, context.term), epoch.conf_ver
         )
         if not isinstance(region, Region):
             return kvrpcpb.SplitRegionResponse(region_error=pack_error(region))
@@ -170,7 +170,7 @@ class RegionSplitter:
             return ServerIsBusy(NO_SPLIT_KEY_MESSAGE if not cuts else "PD allocated no IDs")
         applied: asyncio.Future[tuple[Region, ...]] = asyncio.get_running_loop().create_future()
         self._waiting[region_id] = applied
-        declined = engine.apply_step(replace(step, action=Split(cuts, parts)))
+        declined = engine.apply_scheduling_step(replace(step, action=Split(cuts, parts)))
         self._log.info("splitting", region_id=region_id, step=Split(cuts), declined=declined or "no")
         if declined:
             now = engine.store.replicas.get(region_id)

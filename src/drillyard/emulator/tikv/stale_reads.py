@@ -17,7 +17,7 @@ import contextlib
 from collections.abc import Awaitable, Callable
 
 from drillyard.emulator.store.errors import DataIsNotReady
-from drillyard.emulator.store.messages import Context
+from drillyard.emulator.store.messages import RequestContext
 from drillyard.emulator.store.reads import scan_locks_slice
 from drillyard.emulator.store.replica import Replica
 from drillyard.emulator.store.safe_timestamps import SafeTimestamps
@@ -102,7 +102,7 @@ class StaleReads:
         replica = self._engine.store.replicas.get(region_id)
         if replica is None or replica.is_leader:
             return
-        place = Context(region_id, version, replica.me.id, replica.me.store_id)
+        place = RequestContext(region_id, version, replica.me.id, replica.me.store_id)
         with contextlib.suppress(RegionRequestError):
             answer = await self._followers.query_leader(REGIONREADS.SafeTimestamp, place, ReadSet())
             self._record_safe_ts(region_id, version, answer.safe_ts, answer.index)
@@ -121,7 +121,7 @@ class StaleReads:
         start, end = request.key_range.start_key, request.key_range.end_key
         found = []
         for replica in self._engine.store.replicas.values():
-            low, high = replica.region.clip(start, end)
+            low, high = replica.region.clip_range(start, end)
             if not high or low < high:
                 found.append(self._replica_safe_ts(replica))
         return kvrpcpb.StoreSafeTSResponse(safe_ts=min(filter(None, found), default=0))

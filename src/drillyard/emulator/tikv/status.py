@@ -182,7 +182,7 @@ class StatusServer:
             storage, replicas = engine.storage, engine.store.replicas.values()
             used = storage.used_bytes
             sizes.labels("capacity").set(storage.capacity)
-            sizes.labels("available").set(storage.available)
+            sizes.labels("available").set(storage.available_bytes)
             sizes.labels("used").set(used)
             engine_size.labels("kv", "default").set(used)
             for family in (regions, reported):

@@ -35,13 +35,13 @@ class StrictServer(TikvServer):
         _require_open_file_limit(1000 + kv + (kv if has_titan else 0) + raft)
         await super().run()
 
-    async def _report_store(self, heartbeats: HeartbeatSender, engine: Engine) -> None:
+    async def _send_store_heartbeats(self, heartbeats: HeartbeatSender, engine: Engine) -> None:
         if wait_s := flags.parse_duration(self._file.get("server", {}).get("graceful-shutdown-timeout", "20s")):
             self._member.loop.add_signal_handler(
                 signal.SIGTERM, lambda: self._member.spawn(self._stop_after_leader_eviction(engine, wait_s), "stopping")
             )
         await asyncio.sleep(heartbeats.periods.store_s)
-        await super()._report_store(heartbeats, engine)
+        await super()._send_store_heartbeats(heartbeats, engine)
 
     async def _stop_after_leader_eviction(self, engine: Engine, wait_s: float) -> None:
         self._log.info("receive signal 15, starting graceful shutdown...")

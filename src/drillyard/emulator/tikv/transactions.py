@@ -27,7 +27,7 @@ from drillyard.emulator.store.transactions import Kind, TxnCommandResult, build_
 from drillyard.emulator.store.txn_buffer import TxnBuffer
 from drillyard.emulator.tikv.api_version import ApiVersion, VersionMismatch
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
-from drillyard.emulator.tikv.heartbeats import Traffic
+from drillyard.emulator.tikv.heartbeats import TrafficCounters
 from drillyard.emulator.tikv.lock_waits import LockWaitManager
 from drillyard.emulator.tikv.region_access import RegionRequestError
 from drillyard.emulator.tikv.txn_locks import TxnLocks
@@ -46,7 +46,7 @@ class TxnKv:
         self,
         waits: LockWaitManager,
         concurrency: ConcurrencyManager,
-        traffic: Traffic,
+        traffic: TrafficCounters,
         metrics: TxnMetrics,
         version: ApiVersion = ApiVersion.V1,
     ) -> None:
@@ -61,17 +61,17 @@ class TxnKv:
         self._responder = TxnResponder(version)
         self.reads = TxnReads(waits.access, concurrency, traffic, self._responder)
         self.locks = TxnLocks(waits, self._responder, self._propose_lock)
-        metrics.waiters.read_from(lambda: waits.count)
+        metrics.waiters.read_from(lambda: waits.waiter_count)
         waits.on_end = metrics.lifetime.observe
 
     # ---- commands with keys ----
 
     async def prewrite(self, request: kvrpcpb.PrewriteRequest) -> kvrpcpb.PrewriteResponse:
-        async def work(answer: kvrpcpb.PrewriteResponse) -> None:
+        async def fill_response(answer: kvrpcpb.PrewriteResponse) -> None:
             check_key_sizes(request.mutations)
             answer.CopyFrom((await self._prewrite(request)).answer)
 
-        return await self._responder.build_response(request, kvrpcpb.PrewriteResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.PrewriteResponse(), fill_response)
 
     async def _prewrite(self, request: kvrpcpb.PrewriteRequest) -> TxnCommandResult:
         state = self._concurrency.state
@@ -129,10 +129,10 @@ class TxnKv:
         return await self._run_command(Kind.TXN_HEART_BEAT, request, kvrpcpb.TxnHeartBeatResponse())
 
     async def _run_command(self, kind: Kind, request: Any, answer: Response) -> Response:
-        async def work(answer: Any) -> None:
+        async def fill_response(answer: Any) -> None:
             answer.CopyFrom((await self._propose(kind, request)).answer)
 
-        return await self._responder.build_response(request, answer, work)
+        return await self._responder.build_response(request, answer, fill_response)
 
     async def _propose(
         self,
@@ -151,7 +151,7 @@ class TxnKv:
             if isinstance(outcome, TxnCommandResult) and outcome.applied is not None:
                 self._update_memory_locks(kind, request, outcome.applied)
                 for released in outcome.released:
-                    self._waits.release(released)
+                    self._waits.wake_waiters(released)
 
         with self._metrics.track_command(kind):
             outcome = await self._access.propose(request.context, build_txn_command(kind, request, **more), on_finished)
@@ -186,7 +186,7 @@ class TxnKv:
         if request.keys:
             return await self._run_command(Kind.PESSIMISTIC_ROLLBACK, request, answer)
 
-        async def work(answer: kvrpcpb.PessimisticRollbackResponse) -> None:
+        async def fill_response(answer: kvrpcpb.PessimisticRollbackResponse) -> None:
             """Release all of the transaction's pessimistic locks in the region."""
 
             def is_wanted(key: bytes, lock: Lock) -> bool:
@@ -202,7 +202,7 @@ class TxnKv:
 
             await self._for_each_lock_batch(request.context, request.start_version, is_wanted, release)
 
-        return await self._responder.build_response(request, answer, work)
+        return await self._responder.build_response(request, answer, fill_response)
 
     async def resolve_lock(self, request: kvrpcpb.ResolveLockRequest) -> kvrpcpb.ResolveLockResponse:
         commit_versions = {request.start_version: request.commit_version}
@@ -221,7 +221,7 @@ class TxnKv:
                 region_id, leader_epoch, key, lock.start_ts
             )
 
-        async def work(answer: kvrpcpb.ResolveLockResponse) -> None:
+        async def fill_response(answer: kvrpcpb.ResolveLockResponse) -> None:
             async def resolve(start_ts: int, plain: list[bytes]) -> bool:
                 part = kvrpcpb.ResolveLockRequest(
                     context=request.context,
@@ -234,7 +234,7 @@ class TxnKv:
 
             await self._for_each_lock_batch(request.context, max(commit_versions), is_wanted, resolve)
 
-        return await self._responder.build_response(request, kvrpcpb.ResolveLockResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.ResolveLockResponse(), fill_response)
 
     async def _for_each_lock_batch(
         self,
@@ -262,10 +262,10 @@ class TxnKv:
                 await asyncio.sleep(0)
 
     async def gc(self, request: kvrpcpb.GCRequest) -> kvrpcpb.GCResponse:
-        async def work(answer: kvrpcpb.GCResponse) -> None:
+        async def fill_response(answer: kvrpcpb.GCResponse) -> None:
             await self.collect_garbage(request.context, request.safe_point)
 
-        return await self._responder.build_response(request, kvrpcpb.GCResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.GCResponse(), fill_response)
 
     async def collect_garbage(self, context: kvrpcpb.Context, safe_point: int) -> int:
         """Garbage-collect the region's old versions and return the number of keys affected.

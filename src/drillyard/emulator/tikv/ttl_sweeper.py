@@ -17,7 +17,7 @@ from contextlib import closing
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.store import expiry
 from drillyard.emulator.store.commands import Expire, Write
-from drillyard.emulator.store.messages import Context, Outcome
+from drillyard.emulator.store.messages import Outcome, RequestContext
 from drillyard.emulator.store.region import Peer, Region, region_spans
 from drillyard.emulator.store.state import Span
 from drillyard.emulator.tikv.api_version import RAW, ApiVersion
@@ -76,7 +76,7 @@ class TtlSweeper:
         """Return the region's spans that hold RawKV data. With API V2, these exclude transactional keys."""
         if self._version is not ApiVersion.V2:
             return region_spans(region)
-        low, high = region.clip(RAW, _RAW_PREFIX_END)
+        low, high = region.clip_range(RAW, _RAW_PREFIX_END)
         return (Span(low, high),) if not high or low < high else ()
 
     async def _delete(self, found: list[Expire], region: Region, leader: Peer) -> int:
@@ -84,7 +84,7 @@ class TtlSweeper:
         if not found:
             return 0
         done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-        context = Context(region.id, region.epoch.version, leader.id, leader.store_id)
+        context = RequestContext(region.id, region.epoch.version, leader.id, leader.store_id)
         refused = self._engine.write(
             lambda outcome: None if done.done() else done.set_result(outcome), context, Write(tuple(found))
         )

@@ -31,7 +31,7 @@ class TxnLocks:
         self._loop = asyncio.get_running_loop()
 
     async def lock(self, request: kvrpcpb.PessimisticLockRequest) -> kvrpcpb.PessimisticLockResponse:
-        async def work(answer: kvrpcpb.PessimisticLockResponse) -> None:
+        async def fill_response(answer: kvrpcpb.PessimisticLockResponse) -> None:
             check_key_sizes(request.mutations)
             deadline_s = self._loop.time() + self._waits.timeout_s(request.wait_timeout)
             has_waited = False
@@ -45,7 +45,7 @@ class TxnLocks:
                 # Once the request has been blocked, errors are reported per key rather than for the whole request.
                 answer.results.add(type=kvrpcpb.PessimisticLockKeyResultType.LockResultFailed)
 
-        return await self._responder.build_response(request, kvrpcpb.PessimisticLockResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.PessimisticLockResponse(), fill_response)
 
     async def _lock_or_wait(
         self, request: kvrpcpb.PessimisticLockRequest, deadline_s: float
@@ -57,7 +57,7 @@ class TxnLocks:
             blocked = outcome.blocked if isinstance(outcome, TxnCommandResult) else None
             if is_connected and blocked is not None and self._loop.time() < deadline_s:
                 tag = request.context.resource_group_tag
-                waiting.append(self._waits.begin(request.start_version, blocked, deadline_s, tag))
+                waiting.append(self._waits.register_wait(request.start_version, blocked, deadline_s, tag))
 
         try:
             outcome = await self._propose(request, on_outcome)

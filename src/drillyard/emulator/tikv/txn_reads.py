@@ -20,7 +20,7 @@ from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import ReadableState, Span
 from drillyard.emulator.store.txn_errors import TxnAbortError, TxnRejected
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
-from drillyard.emulator.tikv.heartbeats import Traffic
+from drillyard.emulator.tikv.heartbeats import TrafficCounters
 from drillyard.emulator.tikv.region_access import ReadSet, RegionAccess
 from drillyard.emulator.tikv.txn_responses import TxnResponder, check_key_in_region, check_response_size, clip_to_region
 from drillyard.wire import keys, kvrpcpb
@@ -30,7 +30,7 @@ SLICE_KEYS = 128
 
 class TxnReads:
     def __init__(
-        self, access: RegionAccess, concurrency: ConcurrencyManager, traffic: Traffic, answers: TxnResponder
+        self, access: RegionAccess, concurrency: ConcurrencyManager, traffic: TrafficCounters, answers: TxnResponder
     ) -> None:
         self._access = access
         self._concurrency = concurrency
@@ -38,7 +38,7 @@ class TxnReads:
         self._responder = answers
 
     async def get(self, request: kvrpcpb.GetRequest) -> kvrpcpb.GetResponse:
-        async def work(answer: kvrpcpb.GetResponse) -> None:
+        async def fill_response(answer: kvrpcpb.GetResponse) -> None:
             key = keys.encode(request.key)
             await self._concurrency.before_get((key,), request.version)
             asked = ReadSet(request.version, (key,))
@@ -51,10 +51,10 @@ class TxnReads:
                 answer.commit_ts = found.commit_ts if request.need_commit_ts else 0
                 self._count_read(request.key, found.value)
 
-        return await self._responder.build_response(request, kvrpcpb.GetResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.GetResponse(), fill_response)
 
     async def batch_get(self, request: kvrpcpb.BatchGetRequest) -> kvrpcpb.BatchGetResponse:
-        async def work(answer: kvrpcpb.BatchGetResponse) -> None:
+        async def fill_response(answer: kvrpcpb.BatchGetResponse) -> None:
             size = 0
             encoded = [keys.encode(plain) for plain in request.keys]
             await self._concurrency.before_get(encoded, request.version)
@@ -76,10 +76,10 @@ class TxnReads:
                     if number % SLICE_KEYS == 0:
                         await asyncio.sleep(0)
 
-        return await self._responder.build_response(request, kvrpcpb.BatchGetResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.BatchGetResponse(), fill_response)
 
     async def scan(self, request: kvrpcpb.ScanRequest) -> kvrpcpb.ScanResponse:
-        async def work(answer: kvrpcpb.ScanResponse) -> None:
+        async def fill_response(answer: kvrpcpb.ScanResponse) -> None:
             # The scan begins at start_key in both directions. An empty start_key does not mean unbounded, so a
             # reverse scan from it finds nothing.
             begin, end = keys.encode(request.start_key), keys.encode(request.end_key) if request.end_key else b""
@@ -104,7 +104,7 @@ class TxnReads:
                     span = part.rest
                     await asyncio.sleep(0)
 
-        return await self._responder.build_response(request, kvrpcpb.ScanResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.ScanResponse(), fill_response)
 
     def _add_scan_result(self, answer: kvrpcpb.ScanResponse, found: ScannedPair) -> None:
         if found.blocked is not None:
@@ -127,7 +127,7 @@ class TxnReads:
         self._traffic.keys_read += 1
 
     async def scan_lock(self, request: kvrpcpb.ScanLockRequest) -> kvrpcpb.ScanLockResponse:
-        async def work(answer: kvrpcpb.ScanLockResponse) -> None:
+        async def fill_response(answer: kvrpcpb.ScanLockResponse) -> None:
             limit = request.limit or 1 << 32
             low = keys.encode(request.start_key) if request.start_key else b""
             high = keys.encode(request.end_key) if request.end_key else b""
@@ -141,7 +141,7 @@ class TxnReads:
                     span = part.rest
                     await asyncio.sleep(0)
 
-        return await self._responder.build_response(request, kvrpcpb.ScanLockResponse(), work)
+        return await self._responder.build_response(request, kvrpcpb.ScanLockResponse(), fill_response)
 
 
 def _create_mvcc_reader(reading: ReadableState, context: kvrpcpb.Context, at: int) -> MvccReader:
@@ -166,5 +166,5 @@ def _checked_span(region: Region, low: bytes, high: bytes) -> Span | None:
         first, last = (f"Some({list(bound)})" for bound in (region.start, region.end))
         text = txn_error("InvalidReqRange", start=start, end=end, lower_bound=first, upper_bound=last)
         raise TxnRejected(TxnAbortError(text))
-    low, high = region.clip(low, high)
+    low, high = region.clip_range(low, high)
     return None if high and low >= high else Span(low, high)

@@ -84,5 +84,5 @@ def clip_to_region(region: Region, start: bytes, end: bytes) -> Span | None:
 
     An empty `start` or `end` means unbounded.
     """
-    low, high = region.clip(keys.encode(start) if start else b"", keys.encode(end) if end else b"")
+    low, high = region.clip_range(keys.encode(start) if start else b"", keys.encode(end) if end else b"")
     return None if high and low >= high else Span(low, high)

@@ -95,21 +95,21 @@ def _render_subtitle(sheet: EvidencePageContext) -> Html:
 
 
 def _render_headline(sheet: EvidencePageContext) -> Html:
-    trouble, report = sheet.exhibits.subject.problem, sheet.exhibits.subject.report
-    if trouble is not None:
-        kind = el("div", trouble.ending.value.replace("-", " "), class_="kind")
-        tone = "head warn" if trouble.ending is ReportOutcome.INTERRUPTED else "head"
+    problem, report = sheet.exhibits.subject.problem, sheet.exhibits.subject.report
+    if problem is not None:
+        kind = el("div", problem.ending.value.replace("-", " "), class_="kind")
+        tone = "head warn" if problem.ending is ReportOutcome.INTERRUPTED else "head"
         return el(
             "header",
             kind,
-            el("h1", *render_inline_code(trouble.text)),
-            el("dl", *_render_problem_details(sheet, trouble), class_="steps"),
+            el("h1", *render_inline_code(problem.text)),
+            el("dl", *_render_problem_details(sheet, problem), class_="steps"),
             class_=tone,
         )
     if report is not None and report.is_ready:
         count = len(report.gates)
-        gates = f"{count} of {count} health checks pass"
-        text = f"{report.deployment} {report.ready_words}: {gates} ({report.proven})"
+        checks = f"{count} of {count} health checks pass"
+        text = f"{report.deployment} {report.ready_words}: {checks} ({report.proven})"
         return el("header", el("h1", text), class_="head good")
     text = f"{sheet.exhibits.deployment.name}: {_format_running_count(sheet)}"
     return el("header", el("h1", text), el("dl", *_render_causes(sheet, None), class_="steps"), class_="head warn")
@@ -117,8 +117,8 @@ def _render_headline(sheet: EvidencePageContext) -> Html:
 
 def _render_problem_details(sheet: EvidencePageContext, trouble: Problem) -> Iterator[Html]:
     """Yield the details shown below the headline, most useful first."""
-    for lack in trouble.lacks[1:]:
-        yield from render_detail("also", lack)
+    for unmet in trouble.lacks[1:]:
+        yield from render_detail("also", unmet)
     yield from _render_causes(sheet, trouble)
     if trouble.next_command:
         yield from (el("dt", "next"), el("dd", el("pre", code(trouble.next_command))))
@@ -153,11 +153,11 @@ def _render_health_checks(sheet: EvidencePageContext) -> Html:
     cells = []
     for row in rows:
         tone, mark = _STATUS[row.status]
-        lacks = el("ul", *(el("li", lack) for lack in row.lacks), class_="plain") if row.lacks else row.found
+        unmet = el("ul", *(el("li", unmet) for unmet in row.lacks), class_="plain") if row.lacks else row.found
         after = "" if row.open_after_s is None else f"after {row.open_after_s:.2f} s"
         who = el("td", *separate_with_spaces(sheet.member_link(name) for name in row.members))
         state = el("td", el("span", mark, class_=f"mark {tone}"))
-        cells.append(el("tr", el("td", row.gate), state, el("td", lacks, class_="say"), who, el("td", after)))
+        cells.append(el("tr", el("td", row.gate), state, el("td", unmet, class_="say"), who, el("td", after)))
     return table(("check", "result", "details", "members", ""), cells, "gates stack")
 
 

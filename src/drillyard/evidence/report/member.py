@@ -25,7 +25,7 @@ from drillyard.model.plurals import format_count
 def render_member_page(sheet: EvidencePageContext, member: DeployedMember) -> str:
     exhibits, logs = sheet.exhibits, sheet.logs[member.name]
     entries = [entry for entry in build_timeline(exhibits.subject) if entry.member == member.name]
-    readings = [one for one in exhibits.readings if one.member == member.name]
+    readings = [reading for reading in exhibits.readings if reading.member == member.name]
     cause = exhibits.causes.get(member.name)
     listed = [_render_log_highlights(path, log) for path, log in logs.items() if log.listed]
     others = separate_with_spaces(sheet.member_link(one.name) for one in exhibits.deployment.members)

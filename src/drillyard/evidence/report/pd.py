@@ -84,7 +84,7 @@ def _render_pd_cells(sheet: EvidencePageContext, name: str, view: _PdResponses) 
 def _render_stores(sheet: EvidencePageContext, stores: list[Any]) -> Iterator[Html]:
     if not stores:
         return
-    names = {one.addresses.get("client", ""): one.name for one in sheet.exhibits.deployment.members}
+    names = {member.addresses.get("client", ""): member.name for member in sheet.exhibits.deployment.members}
     rows = []
     for entry in stores[:MAX_STORES]:
         store, status = (entry.get(key) if isinstance(entry, dict) else None for key in ("store", "status"))

@@ -26,14 +26,14 @@ def _advise_on_moved_data(cause: Cause, facts: DiagnosisInput) -> Cause | None:
 
     In that case PD already lists the rejected store ID under a different address, and the data is intact.
     """
-    ended = next((one for one in facts.ends if one.name in cause.members), None)
+    ended = next((end for end in facts.ends if end.name in cause.members), None)
     if cause.name != DUPLICATE_ADDRESS or ended is None:
         return None
     listed = facts.observation.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())
     own = next((store for store in listed.stores if store.store_id == find_rejected_store_id(ended)), None)
     if own is None:
         return None
-    owner = facts.observation.started.name_at(own.address)
+    owner = facts.observation.started.member_name_at(own.address)
     return replace(
         cause,
         text=f"{ended.name} was started with the data of store {own.store_id}, which belongs to {owner}",

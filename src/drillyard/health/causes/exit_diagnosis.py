@@ -37,22 +37,24 @@ _SIGNALLED = re.compile(
 def diagnose_exit(ended: ExitedMember) -> Cause | None:
     """Return the cause of an unexpected exit, or None if the exit was requested or cannot be explained."""
     return (
-        None if ended.end.asked else diagnose_oom_kill(ended) or diagnose_from_log(ended) or diagnose_from_signal(ended)
+        None
+        if ended.last_exit.asked
+        else diagnose_oom_kill(ended) or diagnose_from_log(ended) or diagnose_from_signal(ended)
     )
 
 
 def diagnose_oom_kill(ended: ExitedMember) -> Cause | None:
-    if not ended.end.is_oom:
+    if not ended.last_exit.is_oom:
         return None
     fix = (
         "raise its memory limit (PD_MEMORY or TIKV_MEMORY)" if ended.member.container is not None else OUT_OF_MEMORY_FIX
     )
-    return Cause(OUT_OF_MEMORY, f"{ended.name} {describe_exit(ended.end)}", NO_DATA_LOST, fix, (ended.name,))
+    return Cause(OUT_OF_MEMORY, f"{ended.name} {describe_exit(ended.last_exit)}", NO_DATA_LOST, fix, (ended.name,))
 
 
 def diagnose_from_log(ended: ExitedMember) -> Cause | None:
     """Return the cause from the first exit rule that matches the runtime's report or the member's log tail."""
-    end = ended.end
+    end = ended.last_exit
     is_from_outside = end.signal is not None and end.signal not in CRASH_SIGNALS
     lines = () if is_from_outside else _lines_before_exit(ended)
     if end.code == 0 and _was_signalled(ended, lines):
@@ -103,7 +105,7 @@ def diagnose_from_signal(ended: ExitedMember) -> Cause | None:
 
     Servers exit cleanly on a shutdown signal, so the log is checked as well as the exit status.
     """
-    end, name, lines = ended.end, ended.name, _lines_before_exit(ended)
+    end, name, lines = ended.last_exit, ended.name, _lines_before_exit(ended)
     panic = find_panic(reversed(lines)) if end.code or end.signal in CRASH_SIGNALS else None
     if panic is not None or end.signal in CRASH_SIGNALS:
         fix = f"check its log (`drillyard logs {name}{ended.option}`)"
@@ -125,7 +127,7 @@ def diagnose_from_signal(ended: ExitedMember) -> Cause | None:
 
 
 def _was_signalled(ended: ExitedMember, lines: tuple[str, ...]) -> bool:
-    return ended.end.by is EndedBy.DOCKER or any(_SIGNALLED.search(line) for line in lines)
+    return ended.last_exit.by is EndedBy.DOCKER or any(_SIGNALLED.search(line) for line in lines)
 
 
 def _lines_before_exit(ended: ExitedMember) -> tuple[str, ...]:
@@ -134,7 +136,7 @@ def _lines_before_exit(ended: ExitedMember) -> tuple[str, ...]:
     A real TiKV can exit before it logs its welcome line. Timestamps are then the only way to exclude lines from the
     previous run.
     """
-    at, started_at = ended.end.at, ended.member.started_at
+    at, started_at = ended.last_exit.at, ended.member.started_at
     since = at - LOG_WINDOW_S
     if started_at is not None and started_at <= at:
         since = max(since, started_at - START_TIME_SLACK_S)

@@ -25,7 +25,7 @@ def detect_system_sleep(facts: DiagnosisInput) -> RuleMatch | None:
 
 def _has_inactive_member(facts: DiagnosisInput) -> bool:
     """True if a member has exited or is paused, which neither system sleep nor a clock jump can explain."""
-    return bool(facts.ends) or any(facts.is_gone(one.name) for one in facts.observation.started.members)
+    return bool(facts.ends) or any(facts.is_gone(member.name) for member in facts.observation.started.members)
 
 
 def detect_clock_jump(facts: DiagnosisInput) -> RuleMatch | None:

@@ -43,7 +43,9 @@ PATTERNS = (QUOTA, _DISK_FULL, OPEN_FILES, _SLOW_DISK, _OWN_TOMBSTONE)
 
 def detect_bad_certificate(facts: DiagnosisInput) -> RuleMatch | None:
     """Detect invalid TLS files or, if the files are valid, a member that presents a bad certificate."""
-    failures = ((one.member, one.failure) for one in facts.observation.readings_for(*PD_PROBES, Probe.STORE_SELF))
+    failures = (
+        (reading.member, reading.failure) for reading in facts.observation.readings_for(*PD_PROBES, Probe.STORE_SELF)
+    )
     shown = {name: failure.text for name, failure in failures if failure and failure.kind == BAD_CERTIFICATE}
     problems = facts.certificates or shown
     return RuleMatch(tuple(problems), next(iter(problems.values()))) if problems else None
@@ -58,7 +60,7 @@ def make_log_detector(pattern: str, *, everywhere: bool = False) -> Callable[[Di
 
     def detect(facts: DiagnosisInput) -> RuleMatch | None:
         named = facts.failing_members()
-        members = [one.name for one in facts.observation.started.members]
+        members = [member.name for member in facts.observation.started.members]
         for name in (*named, *(members if everywhere else ())):
             if (
                 name in members
@@ -78,7 +80,7 @@ def detect_full_disk(facts: DiagnosisInput) -> RuleMatch | None:
     """
     seen = facts.observation
     is_refused = any(
-        isinstance(one.answer, ObservedDataPath) and one.answer.is_disk_full for one in failed_writes(seen)
+        isinstance(reading.answer, ObservedDataPath) and reading.answer.is_disk_full for reading in failed_writes(seen)
     )
     # A real TiKV leader stops sending entries to a follower whose disk is full.
     behind = {name for _, name in find_lagging_followers(seen)} | lag_reported_by_pd(seen).keys()
@@ -114,7 +116,7 @@ def _is_starting(facts: DiagnosisInput, name: str, store: ObservedStore) -> bool
 
     Until the first heartbeat arrives, PD lists a new store as Down and a restarted store in its previous state.
     """
-    is_new = store.last_heartbeat < facts.process(name).began_at and facts.uptime_s(name) < STALL_S
+    is_new = store.last_heartbeat < facts.member_state(name).began_at and facts.uptime_s(name) < STALL_S
     return is_new and store.state in SILENT_STATES
 
 

@@ -15,7 +15,7 @@ MAX_LISTED_MEMBERS = 3
 
 
 def detect_paused(facts: DiagnosisInput) -> RuleMatch | None:
-    paused = [one.name for one in facts.observation.started.members if facts.process(one.name).paused]
+    paused = [member.name for member in facts.observation.started.members if facts.member_state(member.name).paused]
     return RuleMatch(tuple(paused)) if paused else None
 
 
@@ -39,34 +39,38 @@ def _detect_signal_exit(facts: DiagnosisInput, name: str) -> RuleMatch | None:
 
 
 def detect_unexplained_exit(facts: DiagnosisInput) -> RuleMatch | None:
-    unasked = [one for one in facts.ends if not one.end.asked and exit_diagnosis.diagnose_exit(one) is None]
-    how = [f"{one.name} {describe_exit(one.end)}" for one in unasked]
-    if any(one.member.role is Role.TIKV and one.member.kind == "real" and one.end.code == 1 for one in unasked):
+    unasked = [end for end in facts.ends if not end.last_exit.asked and exit_diagnosis.diagnose_exit(end) is None]
+    how = [f"{member.name} {describe_exit(member.last_exit)}" for member in unasked]
+    if any(
+        member.member.role is Role.TIKV and member.member.kind == "real" and member.last_exit.code == 1
+        for member in unasked
+    ):
         how[-1] += " (a real TiKV often exits before it logs the error; starting it again may reveal the error)"
-    return RuleMatch(tuple(one.name for one in unasked), "; ".join(how)) if unasked else None
+    return RuleMatch(tuple(member.name for member in unasked), "; ".join(how)) if unasked else None
 
 
 def detect_stopped(facts: DiagnosisInput) -> RuleMatch | None:
-    asked = [one for one in facts.ends if one.end.asked and not facts.process(one.name).running]
-    how = [f"{one.name} is not running: it {describe_exit(one.end)}" for one in asked]
-    return RuleMatch(tuple(one.name for one in asked), "; ".join(how)) if asked else None
+    asked = [end for end in facts.ends if end.last_exit.asked and not facts.member_state(end.name).running]
+    how = [f"{member.name} is not running: it {describe_exit(member.last_exit)}" for member in asked]
+    return RuleMatch(tuple(member.name for member in asked), "; ".join(how)) if asked else None
 
 
 def make_unreachable_detector(role: Role) -> Callable[[DiagnosisInput], RuleMatch | None]:
     """Return a detector for unreachable members of an attached cluster that have the given role."""
 
     def detect(facts: DiagnosisInput) -> RuleMatch | None:
-        down = [one for one in facts.ends if one.member.role is role and one.end.by is EndedBy.UNREACHED]
-        how = [f"{one.name} {describe_exit(one.end)}" for one in down[:MAX_LISTED_MEMBERS]]
+        down = [end for end in facts.ends if end.member.role is role and end.last_exit.by is EndedBy.UNREACHED]
+        how = [f"{member.name} {describe_exit(member.last_exit)}" for member in down[:MAX_LISTED_MEMBERS]]
         more = [f"{len(down) - MAX_LISTED_MEMBERS} more down"] if len(down) > MAX_LISTED_MEMBERS else []
-        return RuleMatch(tuple(one.name for one in down), "; ".join([*how, *more])) if down else None
+        return RuleMatch(tuple(member.name for member in down), "; ".join([*how, *more])) if down else None
 
     return detect
 
 
 def detect_crash_loop(facts: DiagnosisInput) -> RuleMatch | None:
-    looping = [one for one in facts.unexpected_exits if one.member.is_in_crash_loop]
+    looping = [member for member in facts.unexpected_exits if member.member.is_in_crash_loop]
     how = [
-        f"{one.name} {describe_exit(one.end)}, after {one.member.starts} starts" for one in looping[:MAX_LISTED_MEMBERS]
+        f"{member.name} {describe_exit(member.last_exit)}, after {member.member.starts} starts"
+        for member in looping[:MAX_LISTED_MEMBERS]
     ]
-    return RuleMatch(tuple(one.name for one in looping), "; ".join(how)) if looping else None
+    return RuleMatch(tuple(member.name for member in looping), "; ".join(how)) if looping else None

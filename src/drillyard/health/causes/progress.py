@@ -120,7 +120,7 @@ def detect_startup_hang(facts: DiagnosisInput) -> RuleMatch | None:
 
 def _blocking_members(facts: DiagnosisInput) -> tuple[str, ...]:
     """Return the members that keep a health check from passing, narrowed to the unresponsive ones if there are any."""
-    named = facts.failing_members() or tuple(one.name for one in facts.observation.started.members)
+    named = facts.failing_members() or tuple(member.name for member in facts.observation.started.members)
     return tuple(name for name in named if _direct_probe_errors(facts, name)) or named
 
 
@@ -129,7 +129,7 @@ def _starting_members(facts: DiagnosisInput) -> list[str]:
     return [
         name
         for name in _blocking_members(facts)
-        if facts.is_active(name) and facts.process(name).began_at > 0 and facts.uptime_s(name) <= STARTING_S
+        if facts.is_active(name) and facts.member_state(name).began_at > 0 and facts.uptime_s(name) <= STARTING_S
     ]
 
 
@@ -140,7 +140,7 @@ def _seconds_without_progress(facts: DiagnosisInput, name: str) -> float:
     Repeated lines do not count, because a retry loop logs the same message over and over.
     """
     now = facts.observation.at
-    newest, kinds = facts.process(name).began_at, set[str]()
+    newest, kinds = facts.member_state(name).began_at, set[str]()
     for line in last_run_lines(facts.words.get(name, ())):
         kind = line if LOADS_REGION in line else re.sub(r"[\d.:/+-]+", "", STAMP.sub("", line))
         if kind not in kinds:
@@ -151,5 +151,5 @@ def _seconds_without_progress(facts: DiagnosisInput, name: str) -> float:
 
 
 def _direct_probe_errors(facts: DiagnosisInput, name: str) -> list[str]:
-    role = next((one.role for one in facts.observation.started.members if one.name == name), None)
-    return facts.failures(name, (Probe.PD_MEMBERS, Probe.PD_SELF) if role is Role.PD else (Probe.STORE_SELF,))
+    role = next((member.role for member in facts.observation.started.members if member.name == name), None)
+    return facts.probe_errors(name, (Probe.PD_MEMBERS, Probe.PD_SELF) if role is Role.PD else (Probe.STORE_SELF,))

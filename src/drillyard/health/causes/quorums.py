@@ -30,16 +30,16 @@ def detect_lost_pd_quorum(facts: DiagnosisInput) -> RuleMatch | None:
     if not names:
         return None
     away = [name for name in names if facts.is_gone(name)]
-    if not _missing_count(names, away) and min(facts.uptime_s(name) for name in names) >= ELECTION_S:
+    if not _count_needed_for_quorum(names, away) and min(facts.uptime_s(name) for name in names) >= ELECTION_S:
         # This only applies after start-up, when unresponsive and unhealthy members are no longer expected.
         silent = [name for name in names if not facts.is_active(name) or not facts.has_responded(name, PD_PROBES)]
         if any(_self_reported_health(facts, name) is False for name in names if name not in silent):
             away = silent
-    missing = _missing_count(names, away)
+    missing = _count_needed_for_quorum(names, away)
     return RuleMatch(tuple(away), _describe_members(facts, away), missing) if missing else None
 
 
-def _missing_count(names: list[str], away: list[str]) -> int:
+def _count_needed_for_quorum(names: list[str], away: list[str]) -> int:
     """Return how many of the members in `away` must come back to restore a quorum."""
     return max(0, quorum(len(names)) - (len(names) - len(away)))
 
@@ -50,7 +50,7 @@ def detect_lost_region_quorum(facts: DiagnosisInput) -> RuleMatch | None:
     This uses each region's peers if the region list was requested. Otherwise it compares the number of unavailable
     stores with the replica count.
     """
-    away = [one.name for one in facts.tikvs if facts.is_gone(one.name)]
+    away = [tikv.name for tikv in facts.tikvs if facts.is_gone(tikv.name)]
     own = processes.detect_crashed(facts) or (processes.detect_killed(facts) if len(facts.tikvs) == 1 else None)
     if own is not None and set(away) <= set(own.members):
         return None  # `crashed` is the more informative cause, as is `killed` in a single-store cluster
@@ -89,7 +89,7 @@ def detect_unreachable_leader(facts: DiagnosisInput) -> RuleMatch | None:
     health list is ignored, because it depends on every follower and may fail too.
     """
     leader = _find_pd_leader(facts)
-    if any(facts.is_active(pd.name) and facts.failures(pd.name, (Probe.PD_SELF,)) for pd in facts.pds):
+    if any(facts.is_active(pd.name) and facts.probe_errors(pd.name, (Probe.PD_SELF,)) for pd in facts.pds):
         return None  # the health list queries every member, so one hung member makes it fail everywhere
     if not leader or not facts.has_responded(leader, (Probe.PD_MEMBERS,)):
         return None
@@ -99,7 +99,7 @@ def detect_unreachable_leader(facts: DiagnosisInput) -> RuleMatch | None:
         if pd.name != leader
         and facts.is_active(pd.name)
         and _self_reported_health(facts, pd.name) is not None
-        and facts.failures(pd.name, (Probe.PD_HEALTH,))
+        and facts.probe_errors(pd.name, (Probe.PD_HEALTH,))
     ]
     return RuleMatch(tuple(cut), leader) if cut else None
 
@@ -137,7 +137,7 @@ def _describe_members(facts: DiagnosisInput, names: Iterable[str]) -> str:
 
 
 def _describe_member_state(facts: DiagnosisInput, name: str) -> str:
-    seen = facts.process(name)
+    seen = facts.member_state(name)
     if seen.running:
         return "is paused" if seen.paused else "is not responding"
     return describe_exit(seen.exit) if seen.exit is not None else "is not running"

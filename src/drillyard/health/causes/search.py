@@ -47,8 +47,8 @@ def _first_matching_cause(facts: DiagnosisInput) -> Cause | None:
         return None
     closed = facts.readiness.first_closed
     assert closed is not None
-    lack = closed.lacks[0].text
-    text = f"no known cause matches; the {closed.gate} check reports: {lack}"
+    unmet = closed.lacks[0].text
+    text = f"no known cause matches; the {closed.gate} check reports: {unmet}"
     fix = f"check the evidence bundle, or wait if the cluster is recovering: `drillyard verify --wait{facts.option}`"
     return Cause(UNKNOWN, text, "unknown", fix, closed.members)
 
@@ -80,7 +80,7 @@ def _build_cause(rule: StateRule, found: RuleMatch, facts: DiagnosisInput) -> Ca
     else:
         words |= command_placeholders(first, facts.option) | {"revive": _format_recovery_commands(facts, found)}
     text, data, fix = (part.format(**words) for part in (rule.text, rule.data, rule.fix))
-    if rule.is_replaced and all(Ability.REPLACE in facts.process(name).abilities for name in found.members):
+    if rule.is_replaced and all(Ability.REPLACE in facts.member_state(name).abilities for name in found.members):
         fix = join_names(f"`drillyard replace {name}{facts.option}`" for name in found.members)
     return Cause(rule.name, text, data, fix, found.members)
 
@@ -107,7 +107,7 @@ def _format_recovery_commands(facts: DiagnosisInput, found: RuleMatch) -> str:
         return f"`drillyard up{facts.option}`"
 
     def command(name: str) -> str:
-        seen = facts.process(name)
+        seen = facts.member_state(name)
         verb = "start" if not seen.running else "resume" if seen.paused else "restart"
         return f"`drillyard {verb} {name}{facts.option}`"
 
@@ -122,7 +122,7 @@ def _find_exit_cause(facts: DiagnosisInput) -> Cause | None:
     """
     order = {name: at for at, name in enumerate((exit_diagnosis.OUT_OF_MEMORY, *(rule.name for rule in EXIT_RULES)))}
     lost = quorums.detect_lost_pd_quorum(facts) or quorums.detect_lost_region_quorum(facts)
-    ended = [one for one in facts.unexpected_exits if lost is None or one.name in lost.members]
+    ended = [member for member in facts.unexpected_exits if lost is None or member.name in lost.members]
     causes = [
         cause
         for one in ended

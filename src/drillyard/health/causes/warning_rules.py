@@ -50,7 +50,7 @@ class SurveyedTransaction:
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class WarningRuleInput:
     stores: tuple[SurveyedStore, ...] = ()
     settings: Mapping[str, Any] = field(default_factory=dict)  # PD settings, keyed by dotted name
     short_regions: int = 0  # number of regions with a missing or down replica
@@ -64,21 +64,21 @@ class Survey:
     refused: Mapping[str, str] = field(default_factory=dict)
     is_tidb: bool = False
 
-    def set_command(self, setting: str, value: object) -> str:
+    def format_set_command(self, setting: str, value: object) -> str:
         return f"`drillyard act set setting={setting} value={value}{self.option}`"
 
 
-def _check_slow_disk(survey: Survey) -> Iterator[Cause]:
-    for one in survey.stores:
-        if one.is_up and one.slow_score >= SLOW_SCORE:
-            fix = (
-                f"have its disk checked; until then, run `drillyard act evict-leaders member={one.name}{survey.option}`"
+def _check_slow_disk(survey: WarningRuleInput) -> Iterator[Cause]:
+    for store in survey.stores:
+        if store.is_up and store.slow_score >= SLOW_SCORE:
+            fix = f"have its disk checked; until then, run `drillyard act evict-leaders member={store.name}{survey.option}`"
+            yield Cause(
+                "slow-disk", f"{store.name} has a slow score of {store.slow_score}", NO_DATA_LOST, fix, (store.name,)
             )
-            yield Cause("slow-disk", f"{one.name} has a slow score of {one.slow_score}", NO_DATA_LOST, fix, (one.name,))
 
 
-def _check_write_stall(survey: Survey) -> Iterator[Cause]:
-    if names := tuple(one.name for one in survey.stores if one.level0_files >= STALL_FILES):
+def _check_write_stall(survey: WarningRuleInput) -> Iterator[Cause]:
+    if names := tuple(store.name for store in survey.stores if store.level0_files >= STALL_FILES):
         fix = "reduce writes, add stores, or speed up compaction (`rocksdb.rate-bytes-per-sec`, `max-background-jobs`)"
         yield Cause(
             "write-stall",
@@ -89,61 +89,68 @@ def _check_write_stall(survey: Survey) -> Iterator[Cause]:
         )
 
 
-def _check_repair_disabled(survey: Survey) -> Iterator[Cause]:
+def _check_repair_disabled(survey: WarningRuleInput) -> Iterator[Cause]:
     if survey.short_regions and survey.settings.get(setting := "schedule.replica-schedule-limit") == 0:
         text = (
             f"{survey.short_regions} {'region is' if survey.short_regions == 1 else 'regions are'} missing a "
             f"replica, and {setting} is 0"
         )
-        yield Cause("repair-off", text, REDUCED_TOLERANCE, survey.set_command(setting, 64))
+        yield Cause("repair-off", text, REDUCED_TOLERANCE, survey.format_set_command(setting, 64))
 
 
-def _check_isolation_level(survey: Survey) -> Iterator[Cause]:
+def _check_isolation_level(survey: WarningRuleInput) -> Iterator[Cause]:
     label, wanted = survey.settings.get("replication.isolation-level"), survey.settings.get("replication.max-replicas")
-    places = {one.labels.get(str(label)) for one in survey.stores if one.is_up}
+    places = {store.labels.get(str(label)) for store in survey.stores if store.is_up}
     if label and wanted and survey.short_regions and len(places) < wanted:
         text = f"each of the {wanted} replicas needs a different {label}, but the live stores cover only {len(places)}"
         yield Cause("no-store-fits", text, REDUCED_TOLERANCE, f"add a store with a different {label}")
 
 
-def _check_location_labels(survey: Survey) -> Iterator[Cause]:
+def _check_location_labels(survey: WarningRuleInput) -> Iterator[Cause]:
     if survey.settings.get(setting := "replication.location-labels") == "":
-        for label in sorted({label for one in survey.stores for label in one.labels}):
-            counts = Counter(one.labels.get(label) for one in survey.stores)
+        for label in sorted({label for store in survey.stores for label in store.labels}):
+            counts = Counter(store.labels.get(label) for store in survey.stores)
             if None not in counts and survey.settings["replication.max-replicas"] <= len(counts) < len(survey.stores):
                 text = f"some stores share a {label}, and PD may place a majority of a region's replicas on them"
-                yield Cause("labels-ignored", text, REDUCED_TOLERANCE, survey.set_command(setting, label))
+                yield Cause("labels-ignored", text, REDUCED_TOLERANCE, survey.format_set_command(setting, label))
                 return
 
 
-def _check_evicted_leaders(survey: Survey) -> Iterator[Cause]:
-    for one in survey.stores:
-        if one.is_evicted and one.is_up and one.slow_score < SLOW_SCORE:
+def _check_evicted_leaders(survey: WarningRuleInput) -> Iterator[Cause]:
+    for store in survey.stores:
+        if store.is_evicted and store.is_up and store.slow_score < SLOW_SCORE:
             fix = (
                 "if it is no longer needed: `drillyard act remove-scheduler "
                 f"scheduler=evict-leader-scheduler{survey.option}`"
             )
             yield Cause(
-                "leaders-evicted", f"a scheduler is evicting leaders from {one.name}", NO_DATA_LOST, fix, (one.name,)
+                "leaders-evicted",
+                f"a scheduler is evicting leaders from {store.name}",
+                NO_DATA_LOST,
+                fix,
+                (store.name,),
             )
 
 
-def _check_leader_weight(survey: Survey) -> Iterator[Cause]:
-    total, least = sum(one.leaders for one in survey.stores), min((s.leader_weight for s in survey.stores), default=1)
-    for one in survey.stores:
-        if one.leader_weight > least and one.leaders * len(survey.stores) > 2 * total > 2 * len(survey.stores):
-            text = f"{one.name} leads {one.leaders} of {total} regions, with a weight of {one.leader_weight:g}"
+def _check_leader_weight(survey: WarningRuleInput) -> Iterator[Cause]:
+    total, least = (
+        sum(store.leaders for store in survey.stores),
+        min((s.leader_weight for s in survey.stores), default=1),
+    )
+    for store in survey.stores:
+        if store.leader_weight > least and store.leaders * len(survey.stores) > 2 * total > 2 * len(survey.stores):
+            text = f"{store.name} leads {store.leaders} of {total} regions, with a weight of {store.leader_weight:g}"
             yield Cause(
                 "leader-weight",
                 text,
                 NO_DATA_LOST,
                 "if this is unintended, reset it with `pd-ctl store weight`",
-                (one.name,),
+                (store.name,),
             )
 
 
-def _check_hot_region(survey: Survey) -> Iterator[Cause]:
-    if len(survey.written) > len(survey.stores) and any(one.was_throttled for one in survey.stores):
+def _check_hot_region(survey: WarningRuleInput) -> Iterator[Cause]:
+    if len(survey.written) > len(survey.stores) and any(store.was_throttled for store in survey.stores):
         (region, most), *others = survey.written
         if most >= max(HOT_BYTES, HOT_RATIO * sum(size for _, size in others)):
             fix = (
@@ -153,16 +160,16 @@ def _check_hot_region(survey: Survey) -> Iterator[Cause]:
             yield Cause("hot-region", f"region {region} gets nearly all writes", NO_DATA_LOST, fix)
 
 
-def _check_merge_disabled(survey: Survey) -> Iterator[Cause]:
+def _check_merge_disabled(survey: WarningRuleInput) -> Iterator[Cause]:
     usual = {"schedule.max-merge-region-size": 20, "schedule.merge-schedule-limit": 8}
     off = [setting for setting in usual if survey.settings.get(setting) == 0]
     if off and survey.small_regions >= MIN_SMALL_REGIONS:
         text = f"{survey.small_regions} regions are nearly empty, and {off[0]} is 0"
-        yield Cause("merge-off", text, NO_DATA_LOST, survey.set_command(off[0], usual[off[0]]))
+        yield Cause("merge-off", text, NO_DATA_LOST, survey.format_set_command(off[0], usual[off[0]]))
 
 
-def _check_gc(survey: Survey) -> Iterator[Cause]:
-    if not any(one.free < LOW_FREE_FRACTION and one.used > MIN_USED_FRACTION for one in survey.stores):
+def _check_gc(survey: WarningRuleInput) -> Iterator[Cause]:
+    if not any(store.free < LOW_FREE_FRACTION and store.used > MIN_USED_FRACTION for store in survey.stores):
         return
     oldest = max(survey.holders, key=survey.holders.__getitem__, default="")
     if oldest and survey.holders[oldest] > LONG_HOLD_S:
@@ -179,9 +186,9 @@ def _check_gc(survey: Survey) -> Iterator[Cause]:
         yield Cause("gc-off", "disk space is low, and the GC safe point has never advanced", NO_DATA_LOST, fix)
 
 
-def _check_old_locks(survey: Survey) -> Iterator[Cause]:
+def _check_old_locks(survey: WarningRuleInput) -> Iterator[Cause]:
     """Warn about long-running and abandoned transactions. Expired locks are ignored because they block no client."""
-    blocking = [one for one in survey.transactions if max(one.ttls_s) > one.age_s]
+    blocking = [transaction for transaction in survey.transactions if max(transaction.ttls_s) > transaction.age_s]
     renewed = [one for one in blocking if len(set(one.ttls_s)) > 1]
     left = [one for one in blocking if len(one.ttls_s) > 1 or one.ttls_s[0] > one.age_s + RENEWED_FOR_S]
     if renewed:
@@ -198,7 +205,7 @@ def _check_old_locks(survey: Survey) -> Iterator[Cause]:
         yield Cause("locks-left", text, NO_DATA_LOST, f"{fix}; `drillyard act locks{survey.option}` shows the key")
 
 
-def _check_missing_data(survey: Survey) -> Iterator[Cause]:
+def _check_missing_data(survey: WarningRuleInput) -> Iterator[Cause]:
     for name, other in survey.refused.items():
         if other:
             fix = f"`drillyard act set-data-dir member={name} path={other}{survey.option}`, then start it"
@@ -214,7 +221,7 @@ def _check_missing_data(survey: Survey) -> Iterator[Cause]:
             yield Cause("data-lost", text, REDUCED_TOLERANCE, f"`drillyard replace {name}{survey.option}`", (name,))
 
 
-_RULES: tuple[Callable[[Survey], Iterator[Cause]], ...] = (
+_RULES: tuple[Callable[[WarningRuleInput], Iterator[Cause]], ...] = (
     *(_check_slow_disk, _check_write_stall, _check_repair_disabled, _check_isolation_level, _check_location_labels),
     *(
         _check_evicted_leaders,
@@ -233,5 +240,5 @@ NAMES = (
 )
 
 
-def find_warnings(survey: Survey) -> tuple[Cause, ...]:
+def find_warnings(survey: WarningRuleInput) -> tuple[Cause, ...]:
     return tuple(cause for rule in _RULES for cause in rule(survey))

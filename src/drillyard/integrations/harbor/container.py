@@ -17,7 +17,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.reports.text_report import grade_lines
@@ -69,7 +69,7 @@ class HarborTrial:
         order = TrialRequest(drill, self.operator, seed, UpRequest(runtime=VIRTUAL.name))
         async with http_server.run_http_server(respond, PORT, ALL_ADDRESSES):
             with locks.hold_lock(RUNNING):
-                (await run_drill(Scope.of(FOLDER / "home"), order, on_tape=on_tape)).tape.replace(TAPE)
+                (await run_drill(OperationContext.for_home(FOLDER / "home"), order, on_tape=on_tape)).tape.replace(TAPE)
             _write_ready_file()  # in case the trial became void before the agent could start
             await asyncio.Event().wait()
 

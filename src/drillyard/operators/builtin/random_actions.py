@@ -32,7 +32,11 @@ async def take_random_actions(session: OperatorSession, seed: int) -> None:
     for _ in range(ACTION_COUNT):
         action = chance.choice([action for action in actions().values() if action.changes])
         members = list(session.members)
-        arguments = {one.name: _random_argument(one, members, chance) for one in action.parameters if one.is_required}
+        arguments = {
+            parameter.name: _random_argument(parameter, members, chance)
+            for parameter in action.parameters
+            if parameter.is_required
+        }
         await session.act(action.name, "chosen at random", **arguments)
         await asyncio.sleep(PAUSE_S)
 

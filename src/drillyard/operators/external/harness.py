@@ -19,7 +19,7 @@ def make_harness_operator(name: str, on_address: Callable[[str], None], has_left
     """
 
     async def operate(session: OperatorSession) -> None:
-        async with http_api.serving(session) as address:
+        async with http_api.serve_session(session) as address:
             session.is_contacted.set()
             on_address(address)
             await has_left.wait()

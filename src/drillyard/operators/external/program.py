@@ -84,7 +84,7 @@ class OperatorProgram:
         async with AsyncExitStack() as stack:
             folder = Path(stack.enter_context(TemporaryDirectory(prefix="drillyard-", ignore_cleanup_errors=True)))
             variables = await self._start_servers(stack, tools, folder)
-            launch = self.place.launch(
+            launch = self.place.build_launch_spec(
                 [_expand_placeholders(word, variables) for word in self.words], variables, folder
             )
             ending = await stack.enter_async_context(run_process_group(launch, session.terms.output))
@@ -104,7 +104,7 @@ class OperatorProgram:
     async def _start_servers(self, stack: AsyncExitStack, tools: SessionTools, folder: Path) -> dict[str, str]:
         """Start the servers that the program can use, and return its environment variables."""
         session, cluster = tools.session, tools.session.executor.cluster
-        address = await stack.enter_async_context(http_api.serving(session, tools))
+        address = await stack.enter_async_context(http_api.serve_session(session, tools))
         variables = dict.fromkeys(SESSION_VARIABLES, address)
         variables |= {} if session.terms.is_virtual else await _cluster_variables(cluster)
         variables["DRILLYARD_TASK"] = session.terms.task
@@ -114,8 +114,8 @@ class OperatorProgram:
 
             server = TrialServer(session.causes)
             url = await stack.enter_async_context(server.serve_http(path=f"/{secrets.token_urlsafe(16)}/mcp"))
-            stack.enter_context(server.trial(tools))
-            variables |= _mcp_variables(url, folder, self.place.python)
+            stack.enter_context(server.serve_trial(tools))
+            variables |= _mcp_variables(url, folder, self.place.python_executable)
         if self.prometheus:
             variables["PROMETHEUS_URL"] = await stack.enter_async_context(
                 prometheus.run_prometheus(self.prometheus, cluster)
@@ -131,22 +131,22 @@ async def _cluster_variables(cluster: ClusterAccess) -> dict[str, str]:
     deployment = await cluster.refresh()
     reach, network, endpoints = await cluster.connect(), deployment.network, []
     published = network.published if network else {}
-    for pd in deployment.of_role(Role.PD):
+    for pd in deployment.members_with_role(Role.PD):
         with suppress(OSError):  # a stopped container has no address
-            endpoints.append(published.get(pd.address) or reach.dial(pd.address))
+            endpoints.append(published.get(pd.address) or reach.resolve_address(pd.address))
     variables = {"PD_ENDPOINT": "".join(endpoints[:1]), "PD_ENDPOINTS": ",".join(endpoints)}
     return variables | ({"COMPOSE_PROJECT_NAME": network.project} if network and network.project else {})
 
 
 def _mcp_variables(url: str, folder: Path, python: str) -> dict[str, str]:
-    def config(name: str, **server: object) -> str:
+    def write_config(name: str, **server: object) -> str:
         return _write_private_file(folder / name, json.dumps({"mcpServers": {"drillyard": server}}, indent=2))
 
     arguments = ["-I", str(shutil.copy(stdio_bridge.__file__, folder)), url]
     return {
         "DRILLYARD_MCP_URL": url,
-        "DRILLYARD_MCP_CONFIG": config("mcp.json", type="stdio", command=python, args=arguments),
-        "DRILLYARD_MCP_HTTP_CONFIG": config("mcp-http.json", type="http", url=url),
+        "DRILLYARD_MCP_CONFIG": write_config("mcp.json", type="stdio", command=python, args=arguments),
+        "DRILLYARD_MCP_HTTP_CONFIG": write_config("mcp-http.json", type="http", url=url),
     }
 
 

@@ -103,7 +103,9 @@ class _Config:
         reach = await self._cluster.connect()
         for member in deployment.members:
             with suppress(OSError):
-                self._last_addresses[member.name] = reach.dial(member.addresses[METRICS_ENDPOINT[member.role].value])
+                self._last_addresses[member.name] = reach.resolve_address(
+                    member.addresses[METRICS_ENDPOINT[member.role].value]
+                )
         known = [member for member in deployment.members if member.name in self._last_addresses]
         targets = {
             role: {one.name: self._last_addresses[one.name] for one in known if one.role is role}

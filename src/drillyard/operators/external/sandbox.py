@@ -34,25 +34,25 @@ _ISOLATION = "no access to the Drillyard home directory, drill files or member p
 
 class ProgramEnvironment(Protocol):
     @property
-    def separation(self) -> str:
+    def isolation_description(self) -> str:
         """A description of how the operator is isolated, recorded on the tape."""
 
     @property
-    def python(self) -> str:
+    def python_executable(self) -> str:
         """The Python interpreter that is available in this environment."""
 
-    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> LaunchSpec:
+    def build_launch_spec(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> LaunchSpec:
         """Return a `LaunchSpec` that runs the command here. `folder` holds the operator's task and MCP config files."""
 
 
 class NoSandbox:
-    separation = "none: the program runs as the same user as Drillyard"
-    python = sys.executable
+    isolation_description = "none: the program runs as the same user as Drillyard"
+    python_executable = sys.executable
 
     def __init__(self, program: str) -> None:
         _find_executable(program)
 
-    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> LaunchSpec:
+    def build_launch_spec(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> LaunchSpec:
         return make_local_launch(words, {**os.environ, **variables}, folder)
 
 
@@ -103,7 +103,7 @@ def create_sandbox(words: Sequence[str], paths: Sequence[Path], names: Sequence[
 
 
 class Bubblewrap:
-    separation = f"sandbox (bubblewrap): {_ISOLATION}"
+    isolation_description = f"sandbox (bubblewrap): {_ISOLATION}"
 
     def __init__(self, bwrap: str, program: str, shared: SharedHostResources) -> None:
         self._shared = shared
@@ -111,7 +111,7 @@ class Bubblewrap:
         if self._program.parent.name == "shims":  # a version manager's shim would not work inside the sandbox
             self._program = _find_executable(program, SYSTEM_PATH)
         python = Path(sys.executable).resolve()
-        self.python = str(python)
+        self.python_executable = str(python)
         system = [Path(one) for one in _SYSTEM if Path(one).exists()]
         own = {*shared.paths, *_installation_paths(self._program), *_installation_paths(python)}
         shown = [*system, *_drop_nested_paths(own, system)]
@@ -130,7 +130,7 @@ class Bubblewrap:
             f"enable user namespaces, or set {IMAGE_VARIABLE} to use Docker instead",
         )
 
-    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> LaunchSpec:
+    def build_launch_spec(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> LaunchSpec:
         (folder / "passwd").write_text(f"operator:x:1000:1000::{TMP}:/bin/sh\n", encoding="utf-8")
         here = str(Path.cwd())
         command = (
@@ -146,15 +146,15 @@ class Bubblewrap:
 class ContainerSandbox:
     """A Docker sandbox. The supervisor runs inside, so the container exits when the pipe to `docker run` closes."""
 
-    python = "python3"
+    python_executable = "python3"
 
     def __init__(self, docker: str, image: str, shared: SharedHostResources) -> None:
-        self.separation = f"sandbox (container, image {image}): {_ISOLATION}"
+        self.isolation_description = f"sandbox (container, image {image}): {_ISOLATION}"
         self._docker, self._image, self._shared = docker, image, shared
         fix = f"start Docker and run `docker pull {image}`, or set {IMAGE_VARIABLE} to an image with Python and curl"
         _check_sandbox_starts((docker, "image", "inspect", "--", image), "the sandbox container", fix)
 
-    def launch(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> LaunchSpec:
+    def build_launch_spec(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> LaunchSpec:
         inner = str(shutil.copy(supervisor.__file__, folder))
         # Skip the system directories, because the image provides its own.
         shown = _drop_nested_paths({*self._shared.paths, folder}, [Path(one) for one in _SYSTEM])
@@ -168,7 +168,17 @@ class ContainerSandbox:
             *(word for source, target in mounts for word in ("--volume", f"{source}:{target}:ro")),
             *(word for path in set(self._shared.paths_to_mask(shown)) for word in ("--tmpfs", str(path))),
             *(word for name in (f"HOME={TMP}", *passed) for word in ("--env", name)),
-            *("--workdir", str(Path.cwd()), "--entrypoint", self.python, self._image, "-I", inner, "", *words),
+            *(
+                "--workdir",
+                str(Path.cwd()),
+                "--entrypoint",
+                self.python_executable,
+                self._image,
+                "-I",
+                inner,
+                "",
+                *words,
+            ),
         )
         return LaunchSpec(command, {**os.environ, **passed})
 

@@ -56,7 +56,7 @@ class _HttpError(Exception):
 
 
 @asynccontextmanager
-async def serving(session: OperatorSession, tools: SessionTools | None = None) -> AsyncIterator[str]:
+async def serve_session(session: OperatorSession, tools: SessionTools | None = None) -> AsyncIterator[str]:
     """Serve the session over HTTP and yield its URL, which contains the secret token.
 
     Pass `tools` to share tool state with another server for the same session.

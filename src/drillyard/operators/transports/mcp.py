@@ -56,7 +56,7 @@ Context = ServerRequestContext[Any, Any]
 Call = Callable[[Context, types.CallToolRequestParams, dict[str, Any]], Awaitable[ToolResult]]
 
 
-def server_for(session: OperatorSession) -> Server[Any]:
+def create_action_server(session: OperatorSession) -> Server[Any]:
     """Return an MCP server for use outside a trial. It offers only the actions, and each call blocks until done."""
 
     async def call(context: Context, params: types.CallToolRequestParams, arguments: dict[str, Any]) -> ToolResult:
@@ -85,7 +85,7 @@ class TrialServer:
         self._is_informed.set()
 
     @contextmanager
-    def trial(self, tools: SessionTools) -> Iterator[None]:
+    def serve_trial(self, tools: SessionTools) -> Iterator[None]:
         session, self._tools = tools.session, tools
         self.server.instructions = session.terms.task or ON_CALL
         self._has_trial.set()

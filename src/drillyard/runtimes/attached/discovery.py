@@ -55,12 +55,14 @@ def parse_listing(members: Any, stores: Any) -> MemberListing:
     entries = {bodies.parse_store(entry): entry for entry in bodies.as_list(bodies.required_field(stores, "stores"))}
     newest = {store.address: store for store in sorted(entries, key=lambda one: one.store_id) if not store.is_tombstone}
     current = sorted(newest.values(), key=lambda one: one.store_id)
-    metas = {one: entries[one]["store"] for one in current if not one.is_tiflash}
+    metas = {store: entries[store]["store"] for store in current if not store.is_tiflash}
     return MemberListing(
         (*sorted(pds, key=lambda one: one.name), *(_parse_store(store, meta) for store, meta in metas.items())),
         {store.name: store for store in metas},
         {store.name: bodies.as_int(meta.get("start_timestamp", 0)) for store, meta in metas.items()},
-        tuple(TiFlashStore(one.name, one.address, one.state, one.version) for one in current if one.is_tiflash),
+        tuple(
+            TiFlashStore(store.name, store.address, store.state, store.version) for store in current if store.is_tiflash
+        ),
     )
 
 

@@ -48,7 +48,7 @@ class AttachedPlan(Struct, frozen=True):
         return self.directory.name
 
     @property
-    def claims(self) -> dict[int, str]:
+    def reserved_ports(self) -> dict[int, str]:
         return {}
 
     @property
@@ -62,7 +62,7 @@ def build_topology(known: Iterable[KnownMember], tls_paths: tuple[str, str, str]
     The cluster's actual timing settings are unknown, so the upstream defaults are assumed.
     """
     return _cached_topology(
-        tuple((one.name, one.role, one.addresses[Purpose.CLIENT.value]) for one in known), tls_paths
+        tuple((member.name, member.role, member.addresses[Purpose.CLIENT.value]) for member in known), tls_paths
     )
 
 

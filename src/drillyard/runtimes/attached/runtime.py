@@ -27,7 +27,7 @@ from drillyard.model.deployment import (
     StopReport,
     TidbPresence,
     TiFlashStore,
-    name_option,
+    format_name_option,
 )
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role, TopologyError
@@ -73,14 +73,14 @@ class AttachedRuntime:
 
     def _require_plan(self, name: str) -> AttachedPlan:
         if (plan := self.load_plan(name)) is None:
-            raise NoSuchDeployment(name, self.home.names())
+            raise NoSuchDeployment(name, self.home.cluster_names())
         return plan
 
     # ---- Attaching and detaching ----
 
     async def attach(self, request: AttachRequest) -> None:
         name, before = request.name, self.load_plan(request.name)
-        if before is None and name in self.home.names():
+        if before is None and name in self.home.cluster_names():
             raise Misuse(f"cluster {name!r} already exists", "choose another name")
         if before is None and not request.pd:
             raise Misuse(f"no cluster is attached as {name!r}", "specify a PD address with --pd HOST:PORT")
@@ -112,7 +112,7 @@ class AttachedRuntime:
             fix = "check the addresses; a PD with TLS needs --cacert, --cert and --key"
             raise NotServed(f"cannot get the member list from any PD: {found.failure}", fix)
         if wanted.cluster_id not in (0, found.cluster_id):
-            fix = f"use another name, or detach that cluster first with `drillyard down{name_option(name)}`"
+            fix = f"use another name, or detach that cluster first with `drillyard down{format_name_option(name)}`"
             raise PlanDiffers(f"another cluster is attached as {name!r}", fix)
         plan = AttachedPlan(
             self.home.directory(name), replace(wanted, cluster_id=found.cluster_id), found.listed.members
@@ -129,7 +129,7 @@ class AttachedRuntime:
         Works even if the plan is corrupt.
         """
         if delete_data:
-            fix = f"run `drillyard down{name_option(name)}` to detach it"
+            fix = f"run `drillyard down{format_name_option(name)}` to detach it"
             raise NotSupported(f"{name} is attached, so Drillyard never deletes its data", fix)
         self._snapshots.pop(name, None)
         with self.home.planning_lock():
@@ -144,7 +144,9 @@ class AttachedRuntime:
             if seen is None or not is_same or environment.monotonic() - seen.at > CACHE_TTL_S:
                 seen = self._snapshots[name] = await self._take_snapshot(plan, seen.members if seen and is_same else ())
         plan = self._require_plan(name)
-        known = tuple(plans.KnownMember(one.name, one.role, one.kind, dict(one.addresses)) for one in seen.members)
+        known = tuple(
+            plans.KnownMember(member.name, member.role, member.kind, dict(member.addresses)) for member in seen.members
+        )
         return Deployment(
             name=name,
             runtime=ATTACHED.name,
@@ -166,18 +168,18 @@ class AttachedRuntime:
     async def _take_snapshot(self, plan: AttachedPlan, before: Iterable[DeployedMember]) -> _ClusterSnapshot:
         found = await self._discover(plan)
         pd, listed = found.pd, found.listed or MemberListing(plan.members)
-        _configure_tls(plan.attachment, (address for one in listed.members for address in one.addresses.values()))
+        _configure_tls(plan.attachment, (address for member in listed.members for address in member.addresses.values()))
         detected = await tidb.detect(pd) if pd else None
-        failures = await queries.check_connections([one.addresses["client"] for one in listed.members])
+        failures = await queries.check_connections([member.addresses["client"] for member in listed.members])
         pairs = list(zip(listed.members, failures, strict=True))
-        is_silent = any(failed and failed.kind != calls.REFUSED for one, failed in pairs if one.role is Role.PD)
+        is_silent = any(failed and failed.kind != calls.REFUSED for member, failed in pairs if member.role is Role.PD)
         health = await queries.fetch_pd_health(pd) if pd and is_silent else {}
-        since = {one.name: one.exit.at for one in before if one.exit is not None}
+        since = {member.name: member.exit.at for member in before if member.exit is not None}
         members = []
-        for one, failure in pairs:
-            why = discovery.down_reason(failure, listed.stores.get(one.name), health.get(one.name))
-            down_since = since.get(one.name, environment.now())
-            members.append(discovery.build_member(one, listed.started_at.get(one.name), why, down_since))
+        for member, failure in pairs:
+            why = discovery.down_reason(failure, listed.stores.get(member.name), health.get(member.name))
+            down_since = since.get(member.name, environment.now())
+            members.append(discovery.build_member(member, listed.started_at.get(member.name), why, down_since))
         now, cluster_id = environment.monotonic(), plan.attachment.cluster_id
         presence = self._tidb[cluster_id].update(detected, now)
         return _ClusterSnapshot(now, cluster_id, tuple(members), listed.tiflash, found.is_any_foreign, presence)
@@ -188,7 +190,10 @@ class AttachedRuntime:
         The addresses that the user gave may no longer belong to the cluster, so they are tried only if no known PD
         responds.
         """
-        attachment, members = plan.attachment, [one.addresses["client"] for one in plan.members if one.role is Role.PD]
+        attachment, members = (
+            plan.attachment,
+            [member.addresses["client"] for member in plan.members if member.role is Role.PD],
+        )
         _configure_tls(attachment, (*members, *attachment.pd))
         # Writes can go to any PD, so every PD must be checked for the right cluster ID.
         is_careful = attachment.may_write or attachment.may_act
@@ -226,10 +231,10 @@ class AttachedRuntime:
         return {}
 
     @asynccontextmanager
-    async def reach(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
+    async def open_route(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
         yield MemberRoute()
 
-    async def direct_reach(self, deployment: Deployment) -> MemberRoute:
+    async def direct_route(self, deployment: Deployment) -> MemberRoute:
         return MemberRoute()
 
     async def has_data(self, name: str) -> bool:
@@ -252,10 +257,10 @@ class AttachedRuntime:
     async def start_remaining(self, name: str) -> NoReturn:
         _raise_not_managed(name)
 
-    async def act(self, name: str, member: str, operation: Operation) -> NoReturn:
+    async def operate_member(self, name: str, member: str, operation: Operation) -> NoReturn:
         _raise_not_managed(name)
 
-    def follow(self, name: str, member: str | None) -> NoReturn:
+    def follow_logs(self, name: str, member: str | None) -> NoReturn:
         _raise_not_managed(name)
 
     async def prepare_faults(self) -> None:
@@ -264,7 +269,7 @@ class AttachedRuntime:
     def _unsupported(self, name: str) -> NoReturn:
         _raise_not_managed(name)
 
-    runs = links = disks = strays = clocks = resizing = _unsupported
+    process_control = link_control = disk_control = stray_processes = clock_control = resizer = _unsupported
 
 
 def _raise_not_managed(name: str) -> NoReturn:

@@ -207,7 +207,7 @@ def _render_service(topology: Topology, member: Member, ports: Mapping[tuple[str
             if role is Role.TIKV
             else []
         ),
-        f"    stop_grace_period: {GRACE_S[role] + math.ceil(store_settings.leader_wait_s(config))}s",
+        f"    stop_grace_period: {GRACE_S[role] + math.ceil(store_settings.leader_transfer_timeout_s(config))}s",
         "    restart: on-failure",
     ]
     return lines

@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from drillyard.runtimes import logs
 from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose import plans as compose_plans
-from drillyard.runtimes.compose.docker import Container, Docker, DockerRefused
+from drillyard.runtimes.compose.docker import Container, Docker, DockerCommandFailed
 from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.system.waiting import Clock, Deadline, poll_until
 
@@ -30,7 +30,7 @@ async def tail(docker: Docker, container: str, lines: int, ended_at: float | Non
     which = ["--tail", str(lines)]
     if ended_at is not None:  # --tail counts from the end of the whole log, so use a time window
         which = ["--since", f"{ended_at - RUN_LOG_S:.3f}", "--until", f"{ended_at + RUN_LOG_LATE_S:.3f}"]
-    return "\n".join(await docker.lines("logs", *which, container)).encode()
+    return "\n".join(await docker.run_for_lines("logs", *which, container)).encode()
 
 
 async def follow(docker: Docker, members: Mapping[str, ContainerLookup]) -> AsyncGenerator[Line, None]:
@@ -67,7 +67,7 @@ async def _follow_member(
                 async for line in stream:
                     await lines.put((member, line))
             since = await docker.daemon_time()
-    except DockerRefused as refused:
+    except DockerCommandFailed as refused:
         await lines.put(refused)
 
 
@@ -85,7 +85,7 @@ async def diagnostics(
         records = {one["Id"]: one for one in await docker.inspect("container", *(c.id for c in containers))}
         kept["docker/version.json"] = (await docker.run("version", "--format", "{{json .}}")).encode()
         kept["docker/events.txt"] = await _events_text(docker, plan.project, containers)
-    except DockerRefused as refused:
+    except DockerCommandFailed as refused:
         return {**kept, "docker/refused.txt": f"{refused}\n{refused.output}\n".encode()}
     by_service = plan.members_by_service
     texts = await asyncio.gather(*(tail(docker, c.name, BUNDLE_LINES) for c in containers), return_exceptions=True)
@@ -94,7 +94,7 @@ async def diagnostics(
         content = text if isinstance(text, bytes) else f"unavailable: {text}\n".encode()
         is_whole = content.count(b"\n") + 1 < BUNDLE_LINES
         notice = b"" if is_whole else b"[drillyard: showing the last %d lines; Docker may have more]\n" % BUNDLE_LINES
-        kept[f"logs/{member}.log"] = notice + logs.shorten(content, 0, logs.TAIL_BYTES)
+        kept[f"logs/{member}.log"] = notice + logs.truncate_middle(content, 0, logs.TAIL_BYTES)
         record = records.get(
             container.id, {"unavailable": "the container was removed while evidence was being collected"}
         )
@@ -115,8 +115,11 @@ async def _events_text(docker: Docker, project: str, containers: tuple[Container
         lines.append((event.at, f"{event.service} {event.action}{more}"))
     ended = {event.service for event in events if event.action == "die"}
     lines += [
-        (one.finished_at, f"{one.service} die code {'unknown' if one.is_running else one.exit_code}")
-        for one in containers
-        if one.finished_at is not None and one.service not in ended
+        (
+            container.finished_at,
+            f"{container.service} die code {'unknown' if container.is_running else container.exit_code}",
+        )
+        for container in containers
+        if container.finished_at is not None and container.service not in ended
     ]
     return "".join(f"{at:.3f} {text}\n" for at, text in sorted(lines, key=lambda line: line[0])).encode()

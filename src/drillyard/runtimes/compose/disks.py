@@ -13,7 +13,7 @@ from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.system.waiting import run_shielded
 
 
-class VolumeDisks:
+class VolumeDiskControl:
     def __init__(self, docker: Docker, plan: ComposePlan) -> None:
         self._docker = docker
         self._plan = plan
@@ -21,21 +21,21 @@ class VolumeDisks:
     def directory_usage(self, directory: Path) -> data_dirs.DirectoryUsage:
         return data_dirs.measure_usage(directory)
 
-    async def limit(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
+    async def limit_space(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
         # Shielded so that a cancelled resize cannot complete after the fault has been undone.
         await run_shielded(self._resize_placeholder(member, capacity_bytes - limit_bytes))
 
-    async def renew(self, member: DeployedMember, limit_bytes: int) -> bool:
+    async def renew_space_limit(self, member: DeployedMember, limit_bytes: int) -> bool:
         return True
 
-    async def free(self, member: DeployedMember) -> bool:
+    async def remove_space_limit(self, member: DeployedMember) -> bool:
         await self._resize_placeholder(member, 0)
         return True
 
     async def delay_syncs(self, member: DeployedMember, delay_ms: float) -> float:
         raise NotSupported(f"{member.name} cannot {Ability.SYNC_DELAY}", "use emulated members on the local runtime")
 
-    async def end_delay(self, member: DeployedMember) -> bool:
+    async def remove_sync_delay(self, member: DeployedMember) -> bool:
         return True
 
     async def _resize_placeholder(self, member: DeployedMember, size: int) -> None:

@@ -28,7 +28,7 @@ KILLED_CODE = 128 + 9  # exit code of a container killed by SIGKILL
 _LINE_LIMIT = 16 << 20  # maximum bytes per event or log line
 
 
-class DockerRefused(StartRefused):
+class DockerCommandFailed(StartRefused):
     """A Docker command failed. `output` holds its full error output."""
 
     def __init__(self, wrong: str, fix: str, output: str = "") -> None:
@@ -159,7 +159,7 @@ class Docker:
             "compose", "--env-file", os.devnull, *arguments, timeout_s=timeout_s, environment=environment
         )
 
-    async def lines(self, *arguments: str, timeout_s: float = COMMAND_TIMEOUT_S) -> list[str]:
+    async def run_for_lines(self, *arguments: str, timeout_s: float = COMMAND_TIMEOUT_S) -> list[str]:
         """Run a command and return its stdout and stderr lines. Raises DockerRefused if it fails or times out."""
         try:
             async with asyncio.timeout(timeout_s), contextlib.aclosing(self.stream(*arguments)) as stream:
@@ -180,7 +180,7 @@ class Docker:
     ) -> asyncio.subprocess.Process:
         if shutil.which(self._program) is None:
             fix = "install Docker Engine (or OrbStack, Docker Desktop), or use `--runtime local`"
-            raise DockerRefused(f"the `{self._program}` command was not found", fix)
+            raise DockerCommandFailed(f"the `{self._program}` command was not found", fix)
         starting = asyncio.ensure_future(
             asyncio.create_subprocess_exec(
                 self._program,
@@ -214,7 +214,7 @@ class Docker:
         """
         try:
             version = str(json.loads(await self.run("compose", "version", "--format", "json"))["version"])
-        except DockerRefused as refused:
+        except DockerCommandFailed as refused:
             if is_unreachable(refused.output):
                 raise
             version = ""
@@ -223,7 +223,7 @@ class Docker:
         numbers = tuple(int(part) for part in re.findall(r"\d+", version)[:3])
         if not version or (numbers and numbers[0] < 2):
             fix = "install the plugin (package docker-compose-plugin or docker-compose-v2)"
-            raise DockerRefused("`docker compose` is missing or older than v2", fix)
+            raise DockerCommandFailed("`docker compose` is missing or older than v2", fix)
         return numbers
 
     async def containers(self, project: str) -> tuple[Container, ...]:
@@ -249,7 +249,7 @@ class Docker:
             return []
         try:
             text = await self.run(what, "inspect", *names)
-        except DockerRefused as refused:
+        except DockerCommandFailed as refused:
             if not refused.is_not_found:
                 raise
             if len(names) == 1:
@@ -278,7 +278,9 @@ class Docker:
 
     async def past_events(self, project: str, since: str) -> list[DockerEvent]:
         """Return the project's past container events. The daemon keeps only its last 256 events."""
-        lines = await self.lines(*_events_command(project), "--since", since, "--until", await self.daemon_time())
+        lines = await self.run_for_lines(
+            *_events_command(project), "--since", since, "--until", await self.daemon_time()
+        )
         return [event for line in lines if (event := _parse_event(line)) is not None]
 
 
@@ -288,12 +290,12 @@ def _events_command(project: str) -> list[str]:
     return ["events", "--format", "{{json .}}", *(part for one in filters for part in ("--filter", one))]
 
 
-def _timeout_error(arguments: Sequence[str], timeout_s: float) -> DockerRefused:
+def _timeout_error(arguments: Sequence[str], timeout_s: float) -> DockerCommandFailed:
     wrong = f"`docker {_command_text(arguments)}` timed out after {timeout_s:g} s"
-    return DockerRefused(wrong, "check whether `docker info` responds, and restart the daemon if it does not")
+    return DockerCommandFailed(wrong, "check whether `docker info` responds, and restart the daemon if it does not")
 
 
-def explain_error(arguments: Sequence[str], output: str) -> DockerRefused:
+def explain_error(arguments: Sequence[str], output: str) -> DockerCommandFailed:
     """Convert Docker's error output to an exception with an explanation and a suggested fix."""
     text = output.strip()
     for pattern, wrong, fix in _KNOWN_ERRORS:
@@ -301,10 +303,10 @@ def explain_error(arguments: Sequence[str], output: str) -> DockerRefused:
         if found is not None:
             details = {key: value for key, value in found.groupdict().items() if value is not None}
             details["at"] = f" at {details['at']}" if "at" in details else ""
-            return DockerRefused(wrong.format_map(details), fix.format_map(details), text)
+            return DockerCommandFailed(wrong.format_map(details), fix.format_map(details), text)
     last = next((line for line in reversed(text.splitlines()) if line.strip()), "no error output")
     fix = "run `docker ps -a` to check the state of the containers"
-    return DockerRefused(f"`docker {_command_text(arguments)}` failed: {last.strip()}", fix, text)
+    return DockerCommandFailed(f"`docker {_command_text(arguments)}` failed: {last.strip()}", fix, text)
 
 
 def is_unreachable(output: str) -> bool:
@@ -369,7 +371,9 @@ def server_kind(config: Mapping[str, Any]) -> str:
 def _command_text(arguments: Sequence[str]) -> str:
     """Return a short form of the command for error messages, without its options."""
     if arguments[0] == "compose":
-        return "compose " + next((one for one in arguments if one in ("create", "start", "up", "down", "ls")), "")
+        return "compose " + next(
+            (argument for argument in arguments if argument in ("create", "start", "up", "down", "ls")), ""
+        )
     return " ".join(one for one in arguments[:2] if not one.startswith("-"))
 
 

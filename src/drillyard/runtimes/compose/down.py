@@ -19,7 +19,7 @@ from drillyard.runtimes import journal, store_settings
 from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose import plans as compose_plans
 from drillyard.runtimes.compose import sidecars
-from drillyard.runtimes.compose.docker import KILLED_CODE, PROJECT, Container, Docker, DockerRefused
+from drillyard.runtimes.compose.docker import KILLED_CODE, PROJECT, Container, Docker, DockerCommandFailed
 from drillyard.runtimes.compose.plans import ComposePlan, check_project_ownership, project_name
 from drillyard.runtimes.compose.preflight import find_port_owner
 from drillyard.runtimes.containers import GRACE_S
@@ -32,7 +32,7 @@ STUCK_NETWORK_NOTE = "empty, but Docker cannot remove it until the daemon is res
 
 def stop_timeout_s(plan: ComposePlan | None) -> float:
     """Return the timeout for `docker stop`, in seconds."""
-    return STOP_TIMEOUT_S + (store_settings.longest_leader_wait_s(plan.topology) if plan else 0)
+    return STOP_TIMEOUT_S + (store_settings.max_leader_transfer_timeout_s(plan.topology) if plan else 0)
 
 
 async def take_down(docker: Docker, directory: Path, *, delete_data: bool) -> StopReport:
@@ -53,9 +53,9 @@ async def take_down(docker: Docker, directory: Path, *, delete_data: bool) -> St
     writer = journal.Journal(directory / compose_exits.JOURNAL)
     writer.write(compose_exits.DOWN)
     writer.close()
-    ran = {one.service for one in before if one.is_running}
-    killed = [one for one in ended if one.exit_code == KILLED_CODE and not one.is_oom]
-    forced = tuple(one.service for one in killed if one.service in ran)
+    ran = {container.service for container in before if container.is_running}
+    killed = [container for container in ended if container.exit_code == KILLED_CODE and not container.is_oom]
+    forced = tuple(container.service for container in killed if container.service in ran)
     report = await _verify_cleanup(docker, directory, project, plan, before)
     objects = tuple(one for one in report.left_objects if one not in stuck)
     report = replace(report, stopped=tuple(sorted(ran)), killed=forced, left_objects=objects)
@@ -76,7 +76,7 @@ async def _remove_project(docker: Docker, project: str, *, delete_data: bool) ->
     volumes = ("--volumes",) if delete_data else ()  # includes anonymous volumes
     try:
         await docker.compose("-p", project, "down", "--remove-orphans", *volumes, timeout_s=STOP_TIMEOUT_S)
-    except DockerRefused as refused:
+    except DockerCommandFailed as refused:
         if not refused.has_endpoints:
             raise
         return [
@@ -94,7 +94,7 @@ async def _is_stuck(docker: Docker, network: str) -> bool:
     """
     try:
         await docker.run("network", "rm", network)
-    except DockerRefused as refused:
+    except DockerCommandFailed as refused:
         if not (refused.has_endpoints or refused.is_not_found):
             raise
     return any(not record.get("Containers") for record in await docker.inspect("network", network))
@@ -106,13 +106,17 @@ async def _stop_containers(
     """Stop all containers gracefully, stores before PD."""
     by_service = {plan.service_of(m.name): m for m in plan.topology.members} if plan else {}
     writer = journal.Journal(directory / compose_exits.JOURNAL)
-    for one in before:
-        if one.is_running:
-            member = by_service.get(one.service)
-            writer.write(compose_exits.STOPPING, member.name if member else one.service, by="down", run=one.run)
+    for container in before:
+        if container.is_running:
+            member = by_service.get(container.service)
+            writer.write(
+                compose_exits.STOPPING, member.name if member else container.service, by="down", run=container.run
+            )
     writer.close()
-    alive = [one for one in before if one.is_running or one.status == "restarting"]
-    stores = [one for one in alive if (m := by_service.get(one.service)) is not None and m.role is Role.TIKV]
+    alive = [container for container in before if container.is_running or container.status == "restarting"]
+    stores = [
+        container for container in alive if (m := by_service.get(container.service)) is not None and m.role is Role.TIKV
+    ]
     for chosen in (stores, [one for one in alive if one not in stores]):
         stops = (_stop_container(docker, one, stop_timeout_s(plan)) for one in chosen)
         refusals = [one for one in await asyncio.gather(*stops, return_exceptions=True) if one is not None]
@@ -123,7 +127,7 @@ async def _stop_containers(
 async def _stop_container(docker: Docker, container: Container, timeout_s: float) -> None:
     try:
         await docker.run("stop", container.id, timeout_s=timeout_s)
-    except DockerRefused as refused:
+    except DockerCommandFailed as refused:
         if not refused.is_not_found:  # another process may have removed the container already
             raise
 
@@ -133,7 +137,7 @@ async def _remove_sidecars(docker: Docker, name: str) -> None:
     for relay in await docker.container_names(f"{sidecars.LABEL}={name}"):
         try:
             await docker.run("rm", "-f", relay)
-        except DockerRefused as refused:
+        except DockerCommandFailed as refused:
             if not (refused.is_not_found or refused.is_being_removed):
                 raise
 
@@ -159,7 +163,7 @@ async def _verify_cleanup(
     published = [port for _, port in plan.published.items()] if plan else []
     held = {port: await find_port_owner(docker, port) for port in published if not ports.is_free(LOOPBACK, port)}
     kept = [path for part in ("evidence",) if (path := directory / part).is_dir()]
-    left = (*(f"container {one}" for one in (*containers, *relays)), *(f"network {one}" for one in networks))
+    left = (*(f"container {one}" for one in (*containers, *relays)), *(f"network {network}" for network in networks))
     return StopReport(
         name=directory.name,
         stopped=(),
@@ -167,7 +171,7 @@ async def _verify_cleanup(
         # If no containers remain, a port that is in use belongs to another program.
         left_ports=held if containers or relays else {},
         left_objects=left,
-        kept=(*kept, *(f"volume {one}" for one in volumes)),
+        kept=(*kept, *(f"volume {volume}" for volume in volumes)),
         checked_ports=tuple(published),
-        checked_containers=tuple(one.name for one in before),
+        checked_containers=tuple(container.name for container in before),
     )

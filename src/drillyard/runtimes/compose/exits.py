@@ -167,22 +167,24 @@ class ContainerWatcher:
         self._directory = directory
         self._members = members
         self._containers = tuple(now)
-        self._runs = {one.service: one.run for one in self._containers}
+        self._runs = {container.service: container.run for container in self._containers}
         self._signals: dict[str, str] = {}  # service -> the last signal sent to it through Docker
         self._oom: set[str] = set()
 
     def initial_events(self) -> Iterable[MemberEvent]:
         book = JournalSummary.read(self._directory)
-        for one in self._containers:
-            member = self._members.get(one.service)
+        for container in self._containers:
+            member = self._members.get(container.service)
             if member is None:
                 continue
-            how = None if one.is_running else last_exit(member, one, book)
+            how = None if container.is_running else last_exit(member, container, book)
             if how is not None:
                 yield MemberEvent(self._deployment, member, RuntimeEventKind.EXITED, how.at, None, how, is_replay=True)
-            elif one.is_running:
-                kind = RuntimeEventKind.PAUSED if one.status == "paused" else RuntimeEventKind.STARTED
-                yield MemberEvent(self._deployment, member, kind, one.started_at or 0.0, one.pid, is_replay=True)
+            elif container.is_running:
+                kind = RuntimeEventKind.PAUSED if container.status == "paused" else RuntimeEventKind.STARTED
+                yield MemberEvent(
+                    self._deployment, member, kind, container.started_at or 0.0, container.pid, is_replay=True
+                )
 
     def translate(self, event: DockerEvent, now: Container | None) -> MemberEvent | None:
         """Return the member event for a Docker event, if any. `now` is the container's state after a start or exit."""

@@ -1,4 +1,4 @@
-"""Implementation of `contract.MemberLinks` that runs sidecars in the members' network namespaces.
+"""Implementation of `contract.LinkControl` that runs sidecars in the members' network namespaces.
 
 Packets are delayed or dropped at the receiver, because packets held at the sender count against its TCP buffer and
 reduce throughput. Only packets to clients are held at the sender. A partition is applied at both ends, so it stays in
@@ -40,7 +40,7 @@ def build_rules(member: str, conditions: Conditions, hosts: Mapping[str, str]) -
 
 
 @dataclass(slots=True)
-class _Shaper:
+class _TrafficShaperSidecar:
     """The traffic-shaping sidecar for one run of a member."""
 
     container: Sidecar
@@ -52,10 +52,10 @@ class _Shaper:
         return dict(zip(rules, await self.container.request(list(rules.values())), strict=True))
 
 
-class ContainerLinks:
+class ContainerLinkControl:
     def __init__(self, docker: Docker) -> None:
         self._docker = docker
-        self._shapers: dict[str, _Shaper] = {}  # keyed by run
+        self._shapers: dict[str, _TrafficShaperSidecar] = {}  # keyed by run
         self.lock = asyncio.Lock()
 
     async def apply(self, deployment: Deployment, conditions: Conditions, *, is_all: bool = False) -> bool:
@@ -65,7 +65,9 @@ class ContainerLinks:
 
     async def _apply(self, deployment: Deployment, conditions: Conditions) -> None:
         hosts = deployment.network.hosts if deployment.network else {}
-        running = [(one.name, one.container) for one in deployment.members if one.running and one.container]
+        running = [
+            (member.name, member.container) for member in deployment.members if member.running and member.container
+        ]
         wanted = {container: rules for name, container in running if (rules := build_rules(name, conditions, hosts))}
         runs = {container.run for container in wanted}
         over = [run for run, shaper in self._shapers.items() if run not in runs or shaper.container.has_exited]
@@ -80,7 +82,7 @@ class ContainerLinks:
             options, program = (*where, *sidecars.capability_options("NET_ADMIN")), [sidecars.source_of(packets)]
             title = f"the sidecar for {container.name}"
             started = await Sidecar.start(self._docker, name, options, program, title, KERNEL_FIX)
-            self._shapers[container.run] = _Shaper(started)
+            self._shapers[container.run] = _TrafficShaperSidecar(started)
         shaper = self._shapers[container.run]
         if shaper.rules != rules:
             shaper.rules = rules
@@ -88,4 +90,4 @@ class ContainerLinks:
 
     async def measure(self, deployment: Deployment, ways: Collection[LinkDirection]) -> LinkStats:
         answers = await asyncio.gather(*(shaper.send() for shaper in self._shapers.values()))
-        return LinkStats.total(part for answer in answers for way, part in answer.items() if part and way in ways)
+        return LinkStats.aggregate(part for answer in answers for way, part in answer.items() if part and way in ways)

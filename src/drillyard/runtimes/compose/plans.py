@@ -21,7 +21,7 @@ from drillyard.errors import Misuse, PlanDiffers, PortTaken, StartRefused
 from drillyard.model.topology import LOOPBACK, Member, Purpose, Role, Topology
 from drillyard.runtimes.compose import compose_file
 from drillyard.runtimes.containers import PORTS
-from drillyard.runtimes.contract import Images
+from drillyard.runtimes.contract import ContainerImages
 from drillyard.runtimes.plan_files import decode_topology, encode_topology, read_plan, write_private
 from drillyard.runtimes.registry import COMPOSE
 from drillyard.system import ports
@@ -58,7 +58,7 @@ class ComposePlan:
         return self.directory / COMPOSE_FILE
 
     @property
-    def claims(self) -> dict[int, str]:
+    def reserved_ports(self) -> dict[int, str]:
         """A mapping from each published port to its member."""
         return {port: name for (name, _), port in self.published.items()}
 
@@ -132,7 +132,7 @@ def _parse_plan(directory: Path, content: dict[str, Any]) -> ComposePlan:
 # ---- Building a plan from a request or from an existing project ----
 
 
-def resolve_variables(before: ComposePlan | None, images: Images) -> dict[str, str]:
+def resolve_variables(before: ComposePlan | None, images: ContainerImages) -> dict[str, str]:
     """Return the Compose variables. Requested images override the environment, which overrides the stored plan."""
     remembered = dict(before.variables) if before else {}
     wanted = {name: value for name in compose_file.DEFAULTS if (value := os.environ.get(name))}
@@ -262,10 +262,11 @@ def check_project_ownership(project: str, file: Path, containers: Iterable[Conta
 
     Such containers belong to the user or to another Drillyard home directory, and must not be touched.
     """
-    for one in containers:
-        if one.config_files and Path(one.config_files).resolve() != file.resolve():
+    for container in containers:
+        if container.config_files and Path(container.config_files).resolve() != file.resolve():
             wrong = (
-                f"project {project} was started from {one.config_files}, which is outside this Drillyard home directory"
+                f"project {project} was started from {container.config_files}, which is outside this Drillyard "
+                "home directory"
             )
             raise PlanDiffers(
                 wrong, "use another name (--name), or set DRILLYARD_HOME to the directory that owns the project"

@@ -7,7 +7,7 @@ import asyncio
 from drillyard.errors import PortTaken, StartRefused
 from drillyard.model.topology import LOOPBACK
 from drillyard.runtimes.compose import compose_file
-from drillyard.runtimes.compose.docker import Docker, DockerRefused, server_kind
+from drillyard.runtimes.compose.docker import Docker, DockerCommandFailed, server_kind
 from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.runtimes.containers import container_settings
 from drillyard.runtimes.contract import Notify
@@ -24,7 +24,7 @@ def check_compose(plan: ComposePlan, version: tuple[int, ...]) -> None:
     if has_settings and version and version < MIN_COMPOSE_VERSION:
         told, least = (".".join(str(part) for part in one) for one in (version, MIN_COMPOSE_VERSION))
         fix = f"install {least} or newer"
-        raise DockerRefused(f"`docker compose` {told} does not support inline configuration files", fix)
+        raise DockerCommandFailed(f"`docker compose` {told} does not support inline configuration files", fix)
 
 
 def check_open_files(plan: ComposePlan) -> None:
@@ -47,7 +47,7 @@ async def ensure_images(docker: Docker, plan: ComposePlan, host_arch: str, notif
             notify(f"pulling {image}")
             try:
                 await docker.run("pull", "--quiet", image, timeout_s=PULL_TIMEOUT_S)
-            except DockerRefused as refused:
+            except DockerCommandFailed as refused:
                 raise _missing_image_error(image, refused) from refused
             found = await docker.inspect("image", image)
         kinds[image] = server_kind((found[0].get("Config") or {}) if found else {})
@@ -64,10 +64,10 @@ async def _check_emulation(docker: Docker, image: str, arch: str, host_arch: str
     shell = ("--entrypoint", "/bin/sh", image, "-c", "exit 0")
     try:
         await docker.run("run", "--rm", "--network", "none", *shell, timeout_s=EMULATION_TEST_TIMEOUT_S)
-    except DockerRefused as refused:
+    except DockerCommandFailed as refused:
         fix = "use multi-architecture images, such as pingcap/pd and pingcap/tikv"
         wrong = f"{image} is built for {arch}, which this {host_arch} machine cannot emulate"
-        raise DockerRefused(wrong, fix, refused.output) from refused
+        raise DockerCommandFailed(wrong, fix, refused.output) from refused
 
 
 async def check_ports(docker: Docker, plan: ComposePlan) -> None:
@@ -82,7 +82,7 @@ async def find_port_owner(docker: Docker, port: int) -> str:
     return f"container {by_docker[0]}" if by_docker else await asyncio.to_thread(ports.describe_owner, port)
 
 
-def _missing_image_error(image: str, refused: DockerRefused) -> DockerRefused:
+def _missing_image_error(image: str, refused: DockerCommandFailed) -> DockerCommandFailed:
     text = refused.output
     if image.startswith("drillyard/"):
         fix = "build it with scripts/build-images in your Drillyard checkout"
@@ -94,4 +94,4 @@ def _missing_image_error(image: str, refused: DockerRefused) -> DockerRefused:
             "scripts/build-images in your Drillyard checkout"
         )
     last = text.strip().splitlines()[-1].strip() if text.strip() else refused.problem
-    return DockerRefused(f"image {image} is not available locally and cannot be pulled: {last}", fix, text)
+    return DockerCommandFailed(f"image {image} is not available locally and cannot be pulled: {last}", fix, text)

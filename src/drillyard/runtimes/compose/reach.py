@@ -12,7 +12,7 @@ import os
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 
-from drillyard.model.deployment import Deployment, Network
+from drillyard.model.deployment import ContainerNetwork, Deployment
 from drillyard.model.topology import LOOPBACK
 from drillyard.runtimes.compose import sidecars
 from drillyard.runtimes.compose.docker import Docker
@@ -63,13 +63,13 @@ class ContainerIpRoute(MemberRoute):
     def __init__(self, deployment: Deployment) -> None:
         self._dials = container_addresses(deployment)
 
-    def dial(self, address: str) -> str:
+    def resolve_address(self, address: str) -> str:
         try:
             return self._dials[address]
         except KeyError:
             raise ConnectionRefusedError(f"no running container has the address {address}") from None
 
-    def renew(self, deployment: Deployment) -> None:
+    def refresh(self, deployment: Deployment) -> None:
         self._dials = container_addresses(deployment)
 
 
@@ -80,7 +80,7 @@ class RelayRoute(MemberRoute):
         self.words = f"through the relay {container}"
         self._ports = ports
 
-    def dial(self, address: str) -> str:
+    def resolve_address(self, address: str) -> str:
         try:
             return f"{LOOPBACK}:{self._ports[address]}"
         except KeyError:
@@ -99,7 +99,7 @@ def container_addresses(deployment: Deployment) -> dict[str, str]:
 
 
 @asynccontextmanager
-async def reach(docker: Docker, deployment: Deployment, decided: str | None = None) -> AsyncIterator[MemberRoute]:
+async def open_route(docker: Docker, deployment: Deployment, decided: str | None = None) -> AsyncIterator[MemberRoute]:
     """Provide a route to the members for the duration of the block. Pass `decided` to skip auto-detection."""
     if decided == BY_ADDRESS or (decided is None and await is_reachable(container_addresses(deployment).values())):
         yield ContainerIpRoute(deployment)
@@ -141,7 +141,7 @@ async def _responds(dial: str) -> bool:
 
 @asynccontextmanager
 async def _run_relay(
-    docker: Docker, network: Network, addresses: Sequence[str], name: str
+    docker: Docker, network: ContainerNetwork, addresses: Sequence[str], name: str
 ) -> AsyncIterator[MemberRoute]:
     await sidecars.ensure_image(docker)
     container = f"drillyard-relay-{name}-{os.urandom(4).hex()}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from drillyard.model.deployment import Deployment, Network, Operation
+from drillyard.model.deployment import ContainerNetwork, Deployment, Operation
 from drillyard.model.member import REAL, DeployedMember, Exit, MemberContainer
 from drillyard.model.topology import LOOPBACK, Member
 from drillyard.runtimes.compose import exits as compose_exits
@@ -17,7 +17,7 @@ ABILITIES = frozenset(Operation)
 
 
 def pair_with_members(plan: ComposePlan, containers: Iterable[Container]) -> list[tuple[Member, Container]]:
-    by_service = {one.service: one for one in containers}
+    by_service = {container.service: container for container in containers}
     found = ((member, by_service.get(plan.service_of(member.name))) for member in plan.topology.members)
     return [(member, one) for member, one in found if one is not None]
 
@@ -52,7 +52,9 @@ def build_deployment(
         members=tuple(members),
         keeper_pid=None,
         started_at=book.up_at if book.up_at is not None else min(started, default=None),
-        network=Network(next(iter(sorted(networks)), f"{plan.project}_default"), hosts, published, plan.project),
+        network=ContainerNetwork(
+            next(iter(sorted(networks)), f"{plan.project}_default"), hosts, published, plan.project
+        ),
         is_adopted=plan.adopted,
     )
 

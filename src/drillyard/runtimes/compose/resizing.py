@@ -37,11 +37,11 @@ class _ResizableRuntime(Protocol):
 
     def require_plan(self, name: str) -> ComposePlan: ...
     async def deployment(self, name: str) -> Deployment: ...
-    async def act(self, name: str, member: str, operation: Operation) -> DeployedMember: ...
+    async def operate_member(self, name: str, member: str, operation: Operation) -> DeployedMember: ...
     async def start_remaining(self, name: str) -> None: ...
 
 
-class ComposeResizing:
+class ComposeResizer:
     """Implementation of `contract.ClusterResizer` for a Compose cluster."""
 
     def __init__(self, runtime: _ResizableRuntime, docker: Docker, name: str) -> None:
@@ -74,7 +74,7 @@ class ComposeResizing:
             "change its settings in a topology file",
         )
 
-    async def set_membership(self, member: str, flag: str) -> None:
+    async def set_membership_flag(self, member: str, flag: str) -> None:
         raise NotSupported(
             f"{member} is a container, so Drillyard cannot change its membership flag",
             "start it with that flag yourself",
@@ -86,12 +86,16 @@ class ComposeResizing:
             if not deployment.is_up:  # otherwise adding a member would start the whole cluster
                 raise WrongState(f"{self._name} was taken down during the operation", "see `drillyard status`")
             await self._check_images(deployment)
-            kind = deployment.of_role(role)[-1].kind
+            kind = deployment.members_with_role(role)[-1].kind
             await run_shielded(self._add(role, wanted, kind))
 
     async def _check_images(self, deployment: Deployment) -> None:
         """Raise OtherRelease if the emulated members' image tag now points to a different image."""
-        emulated = [one.container for one in deployment.members if one.kind == EMULATED and one.container is not None]
+        emulated = [
+            member.container
+            for member in deployment.members
+            if member.kind == EMULATED and member.container is not None
+        ]
         for image, container in {one.image: one.id for one in emulated}.items():
             used = [found["Image"] for found in await self._docker.inspect("container", container)]
             if used != [found["Id"] for found in await self._docker.inspect("image", image)]:
@@ -107,7 +111,7 @@ class ComposeResizing:
 
     async def _remove(self, member: str) -> None:
         with contextlib.suppress(WrongState):  # the member has already exited
-            await self._runtime.act(self._name, member, Operation.STOP)
+            await self._runtime.operate_member(self._name, member, Operation.STOP)
         container = (await self._runtime.deployment(self._name)).member(member).container
         if container is not None:
             await self._docker.run("rm", "--force", "--volumes", container.id)

@@ -20,7 +20,7 @@ COMMANDS = {Operation.KILL: "kill", Operation.PAUSE: "pause", Operation.RESUME: 
 PTRACE_FIX = "allow CAP_SYS_PTRACE in Docker and detach any debugger, or use the `pause` fault instead"
 
 
-class ContainerRuns:
+class ContainerProcessControl:
     poll_s = 1.0  # each poll runs several Docker commands
 
     def __init__(self, docker: Docker, name: str) -> None:
@@ -31,7 +31,7 @@ class ContainerRuns:
     def current_run(self, member: DeployedMember) -> Run:
         return container_run(member)
 
-    def title(self, run: Run) -> str:
+    def describe_run(self, run: Run) -> str:
         return f"container {run['container']}"
 
     def state(self, deployment: Deployment, run: Run) -> RunState:

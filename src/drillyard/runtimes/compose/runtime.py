@@ -28,7 +28,7 @@ from drillyard.model.deployment import (
     MemberEvent,
     Operation,
     StopReport,
-    name_option,
+    format_name_option,
 )
 from drillyard.model.member import DeployedMember
 from drillyard.model.resize import has_same_members, with_kept_memberships
@@ -37,17 +37,23 @@ from drillyard.runtimes import journal, logs, plan_files
 from drillyard.runtimes.compose import compose_file, container_logs, preflight, sidecars
 from drillyard.runtimes.compose import exits as compose_exits
 from drillyard.runtimes.compose import plans as compose_plans
-from drillyard.runtimes.compose.disks import VolumeDisks
-from drillyard.runtimes.compose.docker import PROJECT, Container, Docker, DockerRefused
+from drillyard.runtimes.compose.disks import VolumeDiskControl
+from drillyard.runtimes.compose.docker import PROJECT, Container, Docker, DockerCommandFailed
 from drillyard.runtimes.compose.down import STOP_TIMEOUT_S, stop_timeout_s, take_down
 from drillyard.runtimes.compose.exits import ContainerWatcher, JournalSummary, RecentExit
-from drillyard.runtimes.compose.links import ContainerLinks
+from drillyard.runtimes.compose.links import ContainerLinkControl
 from drillyard.runtimes.compose.plans import ComposePlan, check_project_ownership, project_name
-from drillyard.runtimes.compose.reach import ROUTE_MODES, ContainerIpRoute, container_addresses, is_reachable, reach
+from drillyard.runtimes.compose.reach import (
+    ROUTE_MODES,
+    ContainerIpRoute,
+    container_addresses,
+    is_reachable,
+    open_route,
+)
 from drillyard.runtimes.compose.records import build_deployment, pair_with_members
-from drillyard.runtimes.compose.resizing import ComposeResizing
-from drillyard.runtimes.compose.runs import COMMANDS, ContainerRuns
-from drillyard.runtimes.contract import Images, MemberRoute, Notify, UpRequest
+from drillyard.runtimes.compose.resizing import ComposeResizer
+from drillyard.runtimes.compose.runs import COMMANDS, ContainerProcessControl
+from drillyard.runtimes.contract import ContainerImages, MemberRoute, Notify, UpRequest
 from drillyard.runtimes.home import Home
 from drillyard.system.locks import command_lock
 from drillyard.system.waiting import Clock, Deadline, poll_until, run_shielded
@@ -71,16 +77,16 @@ class ComposeRuntime:
     def __init__(self, home: Path | Home | None = None, docker: Docker | None = None) -> None:
         self.home = home if isinstance(home, Home) else Home(home)
         self._docker = docker or Docker()
-        self._runs: dict[str, ContainerRuns] = {}
-        self._links: dict[str, ContainerLinks] = {}
+        self._runs: dict[str, ContainerProcessControl] = {}
+        self._links: dict[str, ContainerLinkControl] = {}
 
     def load_plan(self, name: str = DEFAULT_NAME) -> ComposePlan | None:
         """Return the cluster's stored plan, or None if the cluster does not exist."""
         return compose_plans.load(self.home.directory(name))
 
-    def names(self) -> tuple[str, ...]:
+    def cluster_names(self) -> tuple[str, ...]:
         """Return the names of all Compose clusters, including those with a corrupt plan."""
-        return self.home.names(compose_plans.FILE)
+        return self.home.cluster_names(compose_plans.FILE)
 
     # ---- Planning and starting ----
 
@@ -98,7 +104,7 @@ class ComposeRuntime:
         return await self.plan(topology, request.name, request.images)
 
     async def plan(
-        self, topology: Topology | None = None, name: str = DEFAULT_NAME, images: Images | None = None
+        self, topology: Topology | None = None, name: str = DEFAULT_NAME, images: ContainerImages | None = None
     ) -> ComposePlan:
         """Choose the published ports and save the plan, including any Compose variables set in the environment.
 
@@ -113,7 +119,7 @@ class ComposeRuntime:
         asked = compose_plans.with_env_ports(topology or usual)
         if has_same_members(asked, usual):
             asked = with_kept_memberships(asked, usual)
-        variables = compose_plans.resolve_variables(before, images or Images())
+        variables = compose_plans.resolve_variables(before, images or ContainerImages())
         if before is not None and (before.asked, dict(before.variables)) == (asked, variables):
             return before
         compose_file.container_topology(asked)  # rejects settings that containers do not support
@@ -159,7 +165,7 @@ class ComposeRuntime:
         with command_lock(plan.directory, "start"):
             server, version = await asyncio.gather(self._docker.server_info(), self._docker.compose_version())
             before = await self._list_containers(plan)
-            if any(one.is_running for one in before):
+            if any(container.is_running for container in before):
                 await run_shielded(self._start_missed_pds(plan, before))
             elif plan.adopted:
                 await run_shielded(self._start_adopted(plan, before))
@@ -187,7 +193,7 @@ class ComposeRuntime:
         await self._start_services(plan, [member.name for member in plan.topology.of_role(Role.PD)], "start")
 
     async def _start_missed_pds(self, plan: ComposePlan, before: Iterable[Container]) -> None:
-        created = {one.service for one in before if one.status == "created"}
+        created = {container.service for container in before if container.status == "created"}
         left = [pd.name for pd in plan.topology.of_role(Role.PD) if plan.service_of(pd.name) in created]
         if left and not plan.adopted:
             await self._start_services(plan, left, "start")
@@ -213,24 +219,24 @@ class ComposeRuntime:
     async def _start_services(self, plan: ComposePlan, members: Iterable[str], *command: str) -> None:
         """Record each member's start in the journal, then start the members with Compose."""
         chosen = list(members)
-        containers = {one.service: one for one in await self._list_containers(plan)}
+        containers = {container.service: container for container in await self._list_containers(plan)}
         for member in chosen:
             self._record_start(plan, member, containers.get(plan.service_of(member)))
         await self._run_compose(plan, *command, *chosen)
 
     async def adopt(self, project: str, name: str) -> Deployment:
         """Register a project that was started with plain `docker compose` as the cluster `name`."""
-        if name in self.home.names():
+        if name in self.home.cluster_names():
             raise Misuse(f"cluster {name!r} already exists", "choose another name")
         containers = await self._docker.containers(project)
         if not containers:
             listed = json.loads(await self._docker.compose("ls", "--all", "--format", "json") or "[]")
             known = ", ".join(str(one["Name"]) for one in listed) or "none"
             raise Misuse(f"there is no Compose project {project!r}", f"existing projects: {known}")
-        own = next((one for one in self.names() if self._project_of(one) == project), None)
+        own = next((one for one in self.cluster_names() if self._project_of(one) == project), None)
         if own is not None:
             raise Misuse(f"project {project!r} is already managed as cluster {own!r}", f"use `--name {own}`")
-        services_seen = [one.service for one in containers]
+        services_seen = [container.service for container in containers]
         if scaled := sorted({service for service in services_seen if services_seen.count(service) > 1}):
             raise Misuse(f"service {scaled[0]!r} has several containers", "scale the service to one container")
         members, services, published = compose_plans.infer_members(containers)
@@ -248,7 +254,7 @@ class ComposeRuntime:
             services=services,
         )
         compose_plans.save(plan)
-        kinds = {member.name: one.kind for member, one in pair_with_members(plan, containers)}
+        kinds = {member.name: container.kind for member, container in pair_with_members(plan, containers)}
         self._write_journal(plan, compose_exits.ADOPTED, ends=self._last_exit_times(plan, containers), kinds=kinds)
         return await self.deployment(name)
 
@@ -260,7 +266,7 @@ class ComposeRuntime:
         containers = await self._list_containers(plan)
         book = JournalSummary.read(plan.directory)
         ends = await self._fetch_recent_exits(plan, containers, book)
-        return build_deployment(plan, {one.service: one for one in containers}, book, ends)
+        return build_deployment(plan, {container.service: container for container in containers}, book, ends)
 
     async def _fetch_recent_exits(
         self, plan: ComposePlan, containers: Iterable[Container], book: JournalSummary
@@ -270,7 +276,7 @@ class ComposeRuntime:
         asked = [one for member, one in found if compose_exits.needs_event_lookup(member.name, one, book)]
         if not asked:
             return {}
-        since = min(one.finished_at or 0.0 for one in asked) - STOP_TIMEOUT_S
+        since = min(container.finished_at or 0.0 for container in asked) - STOP_TIMEOUT_S
         return compose_exits.recent_exits(await self._docker.past_events(plan.project, f"{since:.3f}"))
 
     async def watch(self, name: str = DEFAULT_NAME) -> AsyncGenerator[MemberEvent, None]:
@@ -288,7 +294,7 @@ class ComposeRuntime:
                 now = None
                 if docker_event.action in ("start", "die"):
                     found = await self._list_containers(plan)
-                    now = next((one for one in found if one.service == docker_event.service), None)
+                    now = next((container for container in found if container.service == docker_event.service), None)
                 member_event = watcher.translate(docker_event, now)
                 if member_event is not None:
                     yield member_event
@@ -300,7 +306,7 @@ class ComposeRuntime:
         where = f"docker logs {container.name}" if container else f"{member} has no container"
         return (LogTail(where, logs.last_lines(text, lines)),)
 
-    async def follow(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
+    async def follow_logs(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
         """Yield new log lines from the members, continuing across restarts."""
         plan = self.require_plan(name)
         deployment = await self.deployment(name)
@@ -315,33 +321,33 @@ class ComposeRuntime:
         return await container_logs.diagnostics(self._docker, plan, partial(self._list_containers, plan))
 
     @asynccontextmanager
-    async def reach(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
+    async def open_route(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
         """Provide a route to the members: direct if the container IP addresses are reachable, otherwise via a relay."""
         decided = os.environ.get("DRILLYARD_REACH") or None
         if decided not in (None, *ROUTE_MODES):
             raise Misuse(f"DRILLYARD_REACH={decided!r} is not valid", f"use {' or '.join(ROUTE_MODES)}")
-        async with reach(self._docker, deployment, decided) as way:
+        async with open_route(self._docker, deployment, decided) as way:
             yield way
 
-    async def direct_reach(self, deployment: Deployment) -> MemberRoute | None:
+    async def direct_route(self, deployment: Deployment) -> MemberRoute | None:
         return ContainerIpRoute(deployment) if await is_reachable(container_addresses(deployment).values()) else None
 
     async def prepare_faults(self) -> None:
         await sidecars.ensure_image(self._docker)
 
-    def runs(self, name: str) -> ContainerRuns:
-        return self._runs.setdefault(name, ContainerRuns(self._docker, name))
+    def process_control(self, name: str) -> ContainerProcessControl:
+        return self._runs.setdefault(name, ContainerProcessControl(self._docker, name))
 
-    def links(self, name: str) -> ContainerLinks:
-        return self._links.setdefault(name, ContainerLinks(self._docker))
+    def link_control(self, name: str) -> ContainerLinkControl:
+        return self._links.setdefault(name, ContainerLinkControl(self._docker))
 
-    def disks(self, name: str) -> VolumeDisks:
-        return VolumeDisks(self._docker, self.require_plan(name))
+    def disk_control(self, name: str) -> VolumeDiskControl:
+        return VolumeDiskControl(self._docker, self.require_plan(name))
 
-    def strays(self, name: str) -> NoReturn:
+    def stray_processes(self, name: str) -> NoReturn:
         raise NotSupported("cannot start extra processes in a member's container", "use --runtime local")
 
-    def clocks(self, name: str) -> NoReturn:
+    def clock_control(self, name: str) -> NoReturn:
         raise NotSupported(
             "cannot shift a container's clock, because it is shared with the host", "use --runtime local"
         )
@@ -349,19 +355,19 @@ class ComposeRuntime:
     async def has_data(self, name: str) -> bool:
         return bool(await self._docker.project_resources("volume", self.require_plan(name).project))
 
-    def resizing(self, name: str) -> ComposeResizing:
+    def resizer(self, name: str) -> ComposeResizer:
         """Return the resizing interface. Adopted clusters are rejected without querying Docker."""
         if self.require_plan(name).adopted:
             fix = "add members in the project's own Compose file, and remove them with `pd-ctl`"
             raise NotSupported(f"{name} was adopted, so Drillyard does not change its members", fix)
-        return ComposeResizing(self, self._docker, name)
+        return ComposeResizer(self, self._docker, name)
 
     # ---- Member operations ----
 
-    async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
+    async def operate_member(self, name: str, member: str, operation: Operation) -> DeployedMember:
         plan = self.require_plan(name)
         container = await self._container_for_operation(plan, member)
-        _check_state(member, container, operation, name_option(plan.name))
+        _check_state(member, container, operation, format_name_option(plan.name))
         if operation in STOP_OPERATIONS and container is not None and container.is_alive:
             await self._stop_member(plan, member, container, operation)
         if operation in PAUSE_OPERATIONS:
@@ -385,7 +391,9 @@ class ComposeRuntime:
             return found if found is not None and found.status in ("exited", "dead") else None
 
         if await poll_until(exited_container, Deadline.after(Clock(), STOP_TIMEOUT_S)) is None:
-            raise DockerRefused(f"timed out waiting for {member} to exit", "see `docker ps -a` and the daemon's log")
+            raise DockerCommandFailed(
+                f"timed out waiting for {member} to exit", "see `docker ps -a` and the daemon's log"
+            )
 
     async def _start_container(self, plan: ComposePlan, member: str) -> None:
         container = await self._find_container(plan, member)
@@ -403,13 +411,15 @@ class ComposeRuntime:
         container = await self._find_container(plan, member)
         if not deployment.is_up and (container is None or container.status != "restarting"):
             raise WrongState(
-                f"cluster {plan.name!r} is down", f"bring it up first (`drillyard up{name_option(plan.name)}`)"
+                f"cluster {plan.name!r} is down", f"bring it up first (`drillyard up{format_name_option(plan.name)}`)"
             )
         return container
 
     async def _find_container(self, plan: ComposePlan, member: str) -> Container | None:
         service = plan.service_of(member)
-        return next((one for one in await self._list_containers(plan) if one.service == service), None)
+        return next(
+            (container for container in await self._list_containers(plan) if container.service == service), None
+        )
 
     async def _list_containers(self, plan: ComposePlan) -> tuple[Container, ...]:
         """Return the project's containers. Raises PlanDiffers if they were created from a different Compose file."""
@@ -428,7 +438,7 @@ class ComposeRuntime:
         """
         directory = self.home.directory(name)
         if not (directory / compose_plans.FILE).exists():
-            raise NoSuchDeployment(name, self.home.names())
+            raise NoSuchDeployment(name, self.home.cluster_names())
         with command_lock(directory, "stop"):
             return await run_shielded(take_down(self._docker, directory, delete_data=delete_data))
 
@@ -437,7 +447,7 @@ class ComposeRuntime:
     def require_plan(self, name: str) -> ComposePlan:
         plan = self.load_plan(name)
         if plan is None:
-            raise NoSuchDeployment(name, self.home.names())
+            raise NoSuchDeployment(name, self.home.cluster_names())
         return plan
 
     def _project_of(self, name: str) -> str:
@@ -459,7 +469,11 @@ class ComposeRuntime:
 
     def _last_exit_times(self, plan: ComposePlan, containers: Iterable[Container]) -> dict[str, str]:
         """Return each member's last exit time, so that exits from before a cluster start can be ignored."""
-        return {member.name: one.ended_text for member, one in pair_with_members(plan, containers) if one.ended_text}
+        return {
+            member.name: container.ended_text
+            for member, container in pair_with_members(plan, containers)
+            if container.ended_text
+        }
 
     async def _run_compose(self, plan: ComposePlan, *arguments: str) -> str:
         files = ("-p", plan.project, "-f", str(plan.file), "--project-directory", str(plan.directory))

@@ -15,7 +15,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from drillyard.runtimes.compose.docker import COMMAND_TIMEOUT_S, Docker, DockerRefused, terminate_command
+from drillyard.runtimes.compose.docker import COMMAND_TIMEOUT_S, Docker, DockerCommandFailed, terminate_command
 from drillyard.system.waiting import run_shielded
 
 PULL_TIMEOUT_S, START_TIMEOUT_S, EXIT_TIMEOUT_S = 600.0, 30.0, 10.0
@@ -34,9 +34,9 @@ async def ensure_image(docker: Docker) -> None:
     if not await docker.inspect("image", image()):
         try:
             await docker.run("pull", "--quiet", image(), timeout_s=PULL_TIMEOUT_S)
-        except DockerRefused as refused:
+        except DockerCommandFailed as refused:
             wrong = f"the sidecar image {image()} is not available locally and cannot be pulled"
-            raise DockerRefused(f"{wrong}: {refused.problem}", IMAGE_FIX, refused.output) from refused
+            raise DockerCommandFailed(f"{wrong}: {refused.problem}", IMAGE_FIX, refused.output) from refused
 
 
 def source_of(program: ModuleType) -> str:
@@ -107,7 +107,7 @@ class Sidecar:
             self._process.stdin.write(json.dumps(request).encode() + b"\n")
             try:
                 return json.loads(await self._read("answer", COMMAND_TIMEOUT_S, "did not respond"))
-            except DockerRefused:
+            except DockerCommandFailed:
                 await self.close()
                 raise
 
@@ -124,7 +124,7 @@ class Sidecar:
         except TimeoutError:
             lines.append(f"timed out after {timeout_s:g} s")
         text = " ".join("".join(lines).split())[-300:]
-        raise DockerRefused(f"{self._title} {failure}: {text}", self._fix)
+        raise DockerCommandFailed(f"{self._title} {failure}: {text}", self._fix)
 
     async def close(self) -> None:
         assert self._process.stdin is not None

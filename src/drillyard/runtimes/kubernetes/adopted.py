@@ -20,7 +20,7 @@ from drillyard.runtimes.attached.plans import KnownMember
 from drillyard.runtimes.containers import PORTS
 from drillyard.runtimes.kubernetes import plans, records
 from drillyard.runtimes.kubernetes.api import KubernetesApi
-from drillyard.runtimes.kubernetes.forwarding import forwarding
+from drillyard.runtimes.kubernetes.forwarding import forward_ports
 from drillyard.runtimes.kubernetes.manifests import Object
 from drillyard.runtimes.kubernetes.namespace import network_of
 from drillyard.runtimes.kubernetes.plans import Adoption, KubernetesPlan
@@ -52,7 +52,7 @@ async def find(api: KubernetesApi, cluster: str) -> Adoption:
         if cluster in names:
             adoption = Adoption({**managed, prefix + key: cluster})
             members, _, _ = await _discover_members(api, adoption, await api.list("pods", adoption.labels), None)
-            if not any(one.role is Role.PD for one in members.values()):
+            if not any(member.role is Role.PD for member in members.values()):
                 raise NotServed(
                     f"cannot get the member list from any PD in {cluster!r}",
                     "check the pods with `kubectl get pods` (clusters with TLS are not supported)",
@@ -73,20 +73,20 @@ async def _discover_members(
     """
     port = PORTS[Role.PD, Purpose.CLIENT]
     pds = {f"{name}:{port}": name for name, pod in pods.items() if _role_of(pod) is Role.PD}
-    async with forwarding(api, pds) as reach:
-        found = await queries.discover(list(pds), cluster_id, dial=reach.dial)
-        detected = await tidb.detect(found.pd, reach.dial) if found.pd else None
+    async with forward_ports(api, pds) as reach:
+        found = await queries.discover(list(pds), cluster_id, dial=reach.resolve_address)
+        detected = await tidb.detect(found.pd, reach.resolve_address) if found.pd else None
     if found.listed is None:
         return adoption.members, found, detected
     by_host = {(pod["spec"].get("hostname"), pod["spec"].get("subdomain")): name for name, pod in pods.items()}
-    before = {one.addresses["client"]: pod for pod, one in adoption.members.items()}
+    before = {member.addresses["client"]: pod for pod, member in adoption.members.items()}
     members = {}
-    for one in found.listed.members:
-        address = one.addresses["client"]
+    for member in found.listed.members:
+        address = member.addresses["client"]
         host, subdomain, namespace, *_ = *address.rpartition(":")[0].split("."), "", ""
         is_here = namespace in ("", api.place.namespace)
-        pod = (by_host.get((host, subdomain)) if is_here else None) or before.get(address, one.name)
-        members[pod] = one if one.role is Role.PD else structs.replace(one, name=pod)
+        pod = (by_host.get((host, subdomain)) if is_here else None) or before.get(address, member.name)
+        members[pod] = member if member.role is Role.PD else structs.replace(member, name=pod)
     return members, found, detected
 
 
@@ -109,7 +109,7 @@ class AdoptedCluster:
             self._tidb.update(detected, self._refreshed_at)
             self._tiflash = found.listed.tiflash if found.listed else ()
             self._silent_stores = (
-                {one.address for one in found.listed.stores.values() if one.state in NO_HEARTBEAT_STATES}
+                {store.address for store in found.listed.stores.values() if store.state in NO_HEARTBEAT_STATES}
                 if found.listed
                 else set()
             )

@@ -30,30 +30,30 @@ class ForwardedRoute(MemberRoute):
         self._dials = dials
         self._down: frozenset[str] = frozenset()
 
-    def dial(self, address: str) -> str:
+    def resolve_address(self, address: str) -> str:
         if address in self._down or address not in self._dials:
             raise ConnectionRefusedError(f"no running pod has the address {address}")
         return self._dials[address]
 
-    def renew(self, deployment: Deployment) -> None:
-        down = (one for one in deployment.members if not one.running or one.pending)
-        self._down = frozenset(address for one in down for address in one.addresses.values())
+    def refresh(self, deployment: Deployment) -> None:
+        down = (member for member in deployment.members if not member.running or member.pending)
+        self._down = frozenset(address for member in down for address in member.addresses.values())
 
 
-def local_host(host: str) -> str:
+def loopback_address_for(host: str) -> str:
     """Return a stable loopback address that represents a member's host name on this machine."""
     digest = hashlib.sha256(host.encode()).digest()
     return f"127.{64 + digest[0] % 128}.{digest[1]}.{1 + digest[2] % 254}"
 
 
 @asynccontextmanager
-async def forwarding(
+async def forward_ports(
     api: KubernetesApi, pods: Mapping[str, str], *, is_for_clients: bool = False
 ) -> AsyncIterator[ForwardedRoute]:
     """Forward a local port for each entry in `pods`, which maps member addresses to pod names.
 
-    With `is_for_clients`, each listener uses the member's own port on its `local_host` address. Otherwise it uses an
-    ephemeral port.
+    With `is_for_clients`, each listener uses the member's own port on its `loopback_address_for` address. Otherwise
+    it uses an ephemeral port.
     """
     if not await api.is_allowed("get", "pods/portforward"):
         raise MissingPermission(f"the user of context {api.place.context!r} lacks permission to get pods/portforward")
@@ -68,7 +68,7 @@ async def forwarding(
         async with AsyncExitStack() as listening:
             for address, pod in pods.items():
                 host, port = split_address(address)
-                here = (local_host(host), port) if is_for_clients else (LOOPBACK, 0)
+                here = (loopback_address_for(host), port) if is_for_clients else (LOOPBACK, 0)
                 try:
                     server = await asyncio.start_server(partial(accept, pod, port), *here)
                 except OSError as error:

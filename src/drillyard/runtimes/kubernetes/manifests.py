@@ -59,7 +59,7 @@ def labels_of(name: str) -> dict[str, str]:
 
 def pod_names(topology: Topology) -> dict[str, str]:
     """Map each member name to its pod name."""
-    return {one.name: f"{role.value}-{at}" for role in Role for at, one in enumerate(topology.of_role(role))}
+    return {member.name: f"{role.value}-{at}" for role in Role for at, member in enumerate(topology.of_role(role))}
 
 
 def pod_topology(name: str, asked: Topology) -> Topology:
@@ -133,7 +133,9 @@ def _disruption_budget_spec(topology: Topology, role: Role, labels: Mapping[str,
 
 
 def grace_s(topology: Topology, role: Role) -> int:
-    return GRACE_S[role] + (math.ceil(store_settings.longest_leader_wait_s(topology)) if role is Role.TIKV else 0)
+    return GRACE_S[role] + (
+        math.ceil(store_settings.max_leader_transfer_timeout_s(topology)) if role is Role.TIKV else 0
+    )
 
 
 def _stateful_set(topology: Topology, role: Role, labels: Mapping[str, str], settings: PodSettings) -> Object:

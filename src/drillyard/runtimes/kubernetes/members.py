@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from drillyard.errors import NotSupported, RuntimeRefusal, WrongState
-from drillyard.model.deployment import Deployment, Operation, name_option
+from drillyard.model.deployment import Deployment, Operation, format_name_option
 from drillyard.model.member import Ability, DeployedMember, EndedBy
 from drillyard.runtimes import placeholder
 from drillyard.runtimes.containers import container_run, container_run_state
@@ -58,7 +58,7 @@ class PodControl:
 
     # ---- Member operations ----
 
-    async def act(self, name: str, operation: Operation) -> DeployedMember:
+    async def operate_member(self, name: str, operation: Operation) -> DeployedMember:
         deployment = await self._namespace().deployment()
         member = deployment.member(name)
         _check_state(deployment, member, operation)
@@ -142,7 +142,7 @@ class PodControl:
     def current_run(self, member: DeployedMember) -> Run:
         return container_run(member)
 
-    def title(self, run: Run) -> str:
+    def describe_run(self, run: Run) -> str:
         return f"the server in {run['container']}"
 
     def state(self, deployment: Deployment, run: Run) -> RunState:
@@ -160,15 +160,15 @@ class PodControl:
 
     # ---- contract.Disks ----
 
-    async def limit(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
+    async def limit_space(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
         # Shielded so that a cancelled resize cannot complete after the fault has been undone.
         if not await run_shielded(self._resize_placeholder(member, capacity_bytes - limit_bytes)):
             raise WrongState(f"the pod of {member.name} is not running")
 
-    async def renew(self, member: DeployedMember, limit_bytes: int) -> bool:
+    async def renew_space_limit(self, member: DeployedMember, limit_bytes: int) -> bool:
         return True
 
-    async def free(self, member: DeployedMember) -> bool:
+    async def remove_space_limit(self, member: DeployedMember) -> bool:
         return await self._resize_placeholder(member, 0)
 
     async def _resize_placeholder(self, member: DeployedMember, size: int) -> bool:
@@ -182,7 +182,7 @@ class PodControl:
     async def delay_syncs(self, member: DeployedMember, delay_ms: float) -> NoReturn:
         raise NotSupported(f"{member.name} cannot {Ability.SYNC_DELAY}")
 
-    async def end_delay(self, member: DeployedMember) -> bool:
+    async def remove_sync_delay(self, member: DeployedMember) -> bool:
         return True
 
     def directory_usage(self, directory: Path) -> NoReturn:
@@ -190,7 +190,7 @@ class PodControl:
 
 
 def _check_state(deployment: Deployment, member: DeployedMember, operation: Operation) -> None:
-    option = name_option(deployment.name)
+    option = format_name_option(deployment.name)
     if not deployment.is_up and not any(one.container for one in deployment.members):
         raise WrongState(f"cluster {deployment.name!r} is down", f"bring it up first (`drillyard up{option}`)")
     problems = (

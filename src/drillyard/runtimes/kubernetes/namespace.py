@@ -11,12 +11,12 @@ from contextlib import ExitStack, asynccontextmanager
 from dataclasses import replace
 
 from drillyard.errors import Busy, MissingPermission, PlanDiffers, WrongState
-from drillyard.model.deployment import Deployment, Network, Operation
+from drillyard.model.deployment import ContainerNetwork, Deployment, Operation
 from drillyard.model.member import EMULATED, REAL, DeployedMember, EndedBy, Exit
 from drillyard.model.topology import Role
 from drillyard.runtimes.kubernetes import manifests, plans, records
 from drillyard.runtimes.kubernetes.api import GROUPS, KubernetesApi, plural_of
-from drillyard.runtimes.kubernetes.forwarding import local_host
+from drillyard.runtimes.kubernetes.forwarding import loopback_address_for
 from drillyard.runtimes.kubernetes.manifests import COMPONENT, Object
 from drillyard.runtimes.kubernetes.plans import KubernetesPlan
 from drillyard.runtimes.registry import KUBERNETES
@@ -45,9 +45,9 @@ PERMISSIONS = {
 SYSTEM_CONFIG_MAPS = ("kube-root-ca.crt", "istio-ca-root-cert", "openshift-service-ca.crt")
 
 
-def network_of(plan: KubernetesPlan) -> Network:
-    hosts = {member.host: local_host(member.host) for member in plan.topology.members}
-    return Network(plan.place.namespace, hosts, is_forwarded=True)
+def network_of(plan: KubernetesPlan) -> ContainerNetwork:
+    hosts = {member.host: loopback_address_for(member.host) for member in plan.topology.members}
+    return ContainerNetwork(plan.place.namespace, hosts, is_forwarded=True)
 
 
 class Namespace:
@@ -62,7 +62,7 @@ class Namespace:
     def _is_owned(self, one: Object) -> bool:
         return self.plan.labels.items() <= dict(one["metadata"].get("labels", {})).items()
 
-    async def own_namespace(self) -> Object | None:
+    async def fetch_namespace(self) -> Object | None:
         """Return the cluster's namespace, or None if it does not exist.
 
         A namespace that an earlier cluster released is accepted. Raises PlanDiffers if the namespace has another
@@ -115,7 +115,9 @@ class Namespace:
             self.plan = plan = plans.update(self.plan.directory, change)
             namespace, *others = manifests.build_objects(plan.name, plan.requested_topology, plan.settings)
             await self._claim_namespace(namespace)
-            for one in await asyncio.gather(*(self.api.get(plural_of(one), one["metadata"]["name"]) for one in others)):
+            for one in await asyncio.gather(
+                *(self.api.get(plural_of(other), other["metadata"]["name"]) for other in others)
+            ):
                 if one is not None and not self._is_owned(one):
                     title = f"{one['kind']} {one['metadata']['name']} in {plan.place.namespace}"
                     raise PlanDiffers(
@@ -128,7 +130,7 @@ class Namespace:
 
     async def _claim_namespace(self, wanted: Object) -> None:
         """Create the namespace, or take over a released one. If two processes race, only one succeeds."""
-        found, mark = await self.own_namespace(), {OWNER: self.plan.owner}
+        found, mark = await self.fetch_namespace(), {OWNER: self.plan.owner}
         if found is None:
             await self.api.create({**wanted, "metadata": {**wanted["metadata"], "annotations": mark}})
         elif _owner_of(found) == RELEASED:
@@ -140,19 +142,21 @@ class Namespace:
         plan, is_applying = self.plan, locks.is_held(self.plan.directory / APPLY_LOCK)
         pods = await self.list_owned("pods")
         if not pods.keys().isdisjoint(plan.pods.values()) and self._checked_pod_uids != _uids(pods):
-            await self.own_namespace()  # a cluster from another home directory could have the same labels
+            await self.fetch_namespace()  # a cluster from another home directory could have the same labels
             self._checked_pod_uids = _uids(pods)
         topology, names, now = plan.topology, plan.pods, CLOCK.now()
         sets = await self.list_owned("statefulsets") if not pods.keys() >= set(names.values()) else {}
         members = []
-        for one in topology.members:
-            planned = DeployedMember(one.name, one.role, _server_kind(plan, one.role), addresses=one.addresses)
+        for member in topology.members:
+            planned = DeployedMember(
+                member.name, member.role, _server_kind(plan, member.role), addresses=member.addresses
+            )
             planned = replace(planned, abilities=KUBERNETES.abilities[planned.kind])
-            if (pod := pods.get(names[one.name])) is not None:
+            if (pod := pods.get(names[member.name])) is not None:
                 members.append(await self._check_volume_claim(records.build_member(planned, pod, now), pod, now))
-            elif (own := sets.get(one.role.value)) is None or (plan.holds_stores and one.role is Role.TIKV):
+            elif (own := sets.get(member.role.value)) is None or (plan.holds_stores and member.role is Role.TIKV):
                 members.append(replace(planned, running=False, starts=0))
-            elif int(names[one.name].rpartition("-")[2]) >= own["spec"]["replicas"] and not is_applying:
+            elif int(names[member.name].rpartition("-")[2]) >= own["spec"]["replicas"] and not is_applying:
                 members.append(replace(planned, running=False, exit=Exit(None, None, False, 1.0, by=EndedBy.REMOVED)))
             else:
                 members.append(await self._explain_missing_pod(planned, own, now))
@@ -164,7 +168,7 @@ class Namespace:
             topology=topology,
             members=tuple(members),
             keeper_pid=None,
-            started_at=min((one.started_at for one in members if one.started_at), default=None),
+            started_at=min((member.started_at for member in members if member.started_at), default=None),
             is_stopping=locks.is_held(plan.directory / STOP_LOCK),
             network=network_of(plan),
             poll_s=POLL_S,
@@ -219,7 +223,7 @@ class Namespace:
             kept = await self._describe_foreign_objects()
             if not kept:
                 left = await self._remove_namespace()
-            elif (namespace := await self.own_namespace()) is not None:
+            elif (namespace := await self.fetch_namespace()) is not None:
                 await self.api.annotate("namespaces", namespace, {OWNER: RELEASED})
         return left, kept
 
@@ -246,9 +250,9 @@ class Namespace:
 
     async def _remove_namespace(self) -> list[str]:
         async def is_gone() -> bool | None:
-            return await self.own_namespace() is None or None
+            return await self.fetch_namespace() is None or None
 
-        if (namespace := await self.own_namespace()) is not None:
+        if (namespace := await self.fetch_namespace()) is not None:
             await self.api.delete("namespaces", namespace)
         is_clean = await poll_until(is_gone, Deadline.after(CLOCK, DELETE_TIMEOUT_S), poll_s=POLL_S)
         return [] if is_clean else [f"namespace {self.plan.place.namespace}"]

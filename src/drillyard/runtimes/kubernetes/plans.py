@@ -18,7 +18,7 @@ from drillyard.inputs.limits import BadInput, short_repr
 from drillyard.inputs.quantities import parse_bytes
 from drillyard.model.topology import Role, Topology
 from drillyard.runtimes.attached.plans import KnownMember, build_topology
-from drillyard.runtimes.contract import Images
+from drillyard.runtimes.contract import ContainerImages
 from drillyard.runtimes.kubernetes import manifests
 from drillyard.runtimes.kubernetes.manifests import PodSettings
 from drillyard.runtimes.plan_files import decode_topology, encode_topology, read_plan, write_private
@@ -60,7 +60,7 @@ class KubernetesPlan(Struct, frozen=True):
         return self.directory.name
 
     @property
-    def claims(self) -> dict[int, str]:
+    def reserved_ports(self) -> dict[int, str]:
         return {}
 
     @property
@@ -93,7 +93,7 @@ class KubernetesPlan(Struct, frozen=True):
         return self.adoption.labels if self.adoption is not None else manifests.labels_of(self.name)
 
 
-def resolve_settings(before: PodSettings, images: Images | None) -> PodSettings:
+def resolve_settings(before: PodSettings, images: ContainerImages | None) -> PodSettings:
     """Apply the environment variables and requested images to the settings. Raises Misuse for invalid values."""
     asked = {Role.PD: images and images.pd, Role.TIKV: images and images.tikv}
     storage_class = os.environ.get("STORAGE_CLASS") or before.storage_class

@@ -70,8 +70,9 @@ async def diagnostics(namespace: Namespace) -> dict[str, bytes]:
     """Collect logs, pod statuses and events. Pod specs are omitted because their environment may contain secrets."""
     pods, events = await namespace.list_owned("pods"), (await namespace.api.list("events")).values()
     event_lines = (
-        f"{one.get('lastTimestamp')} {one['involvedObject'].get('name')} {one.get('reason')}: {one.get('message')}"
-        for one in events
+        f"{event.get('lastTimestamp')} {event['involvedObject'].get('name')} {event.get('reason')}: "
+        f"{event.get('message')}"
+        for event in events
     )
     return {
         **{f"logs/{member}.log": text for member, text in (await _read_all_logs(namespace, pods)).items()},

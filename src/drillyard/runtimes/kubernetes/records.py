@@ -100,7 +100,14 @@ def is_recurring(event: Object, now: float) -> bool:
 
 def _unscheduled_condition(pod: Object) -> Object:
     conditions = pod["status"].get("conditions", ())
-    return next((one for one in conditions if (one["type"], one["status"]) == ("PodScheduled", "False")), {})
+    return next(
+        (
+            condition
+            for condition in conditions
+            if (condition["type"], condition["status"]) == ("PodScheduled", "False")
+        ),
+        {},
+    )
 
 
 def _start_failure(pod: Object, waiting: Mapping[str, Any], now: float) -> Exit | None:

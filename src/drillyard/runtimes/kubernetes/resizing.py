@@ -18,7 +18,7 @@ from drillyard.system.locks import command_lock
 from drillyard.system.waiting import CLOCK, Deadline, poll_until, run_shielded
 
 
-class PodResizing:
+class PodResizer:
     def __init__(self, namespace: Callable[[], Namespace]) -> None:
         self._namespace = namespace
         self._directory = namespace().plan.directory
@@ -36,7 +36,7 @@ class PodResizing:
             f"{member} is a pod, so Drillyard cannot change its volume, settings or flags", "use kubectl"
         )
 
-    reset_member = set_data_dir = configure = set_membership = _unsupported
+    reset_member = set_data_dir = configure = set_membership_flag = _unsupported
 
     async def add(self, role: Role, wanted: int) -> None:
         with command_lock(self._directory, "scale"):
@@ -49,7 +49,7 @@ class PodResizing:
                 joining = resize.with_join_flags(manifests.pod_topology(plan.name, asked), plan.topology)
                 asked = resize.with_kept_memberships(asked, joining)
             for pod in set(manifests.pod_names(asked).values()) - set(plan.pods.values()):
-                await _remove_claim(namespace, pod)  # an interrupted removal may have left a claim behind
+                await _delete_volume_claim(namespace, pod)  # an interrupted removal may have left a claim behind
             await run_shielded(namespace.apply(lambda now: replace(now, asked=asked, holds_stores=False)))
 
     async def remove(self, member: str) -> None:
@@ -67,10 +67,10 @@ class PodResizing:
             resize.remove_member(plan.requested_topology, member), resize.with_memberships(plan.topology)
         )
         await namespace.apply(lambda now: replace(now, asked=kept))
-        await _remove_claim(namespace, plan.pods[member])
+        await _delete_volume_claim(namespace, plan.pods[member])
 
 
-async def _remove_claim(namespace: Namespace, pod: str) -> None:
+async def _delete_volume_claim(namespace: Namespace, pod: str) -> None:
     """Delete a pod's volume claim and wait for it to disappear, which happens only after the pod is gone."""
 
     async def is_gone() -> bool | None:

@@ -26,7 +26,7 @@ from drillyard.model.deployment import (
     MemberEvent,
     Operation,
     StopReport,
-    name_option,
+    format_name_option,
     removal_command,
 )
 from drillyard.model.member import DeployedMember
@@ -38,11 +38,11 @@ from drillyard.runtimes.contract import AttachRequest, MemberRoute, Notify, UpRe
 from drillyard.runtimes.home import Home, remove_data
 from drillyard.runtimes.kubernetes import adopted, manifests, plans, pod_logs, records
 from drillyard.runtimes.kubernetes.api import KubernetesApi, KubernetesRefused, find_kubeconfig
-from drillyard.runtimes.kubernetes.forwarding import forwarding
+from drillyard.runtimes.kubernetes.forwarding import forward_ports
 from drillyard.runtimes.kubernetes.members import PodControl
 from drillyard.runtimes.kubernetes.namespace import CLAIMS, Namespace
 from drillyard.runtimes.kubernetes.plans import KubeLocation, KubernetesPlan
-from drillyard.runtimes.kubernetes.resizing import PodResizing
+from drillyard.runtimes.kubernetes.resizing import PodResizer
 from drillyard.runtimes.registry import KUBERNETES
 from drillyard.system.locks import command_lock
 from drillyard.system.waiting import CLOCK, run_shielded
@@ -72,7 +72,7 @@ class KubernetesRuntime:
     def _load_namespace(self, name: str) -> Namespace:
         """Return the cluster's namespace with a freshly loaded plan."""
         if (plan := self.load_plan(name)) is None:
-            raise NoSuchDeployment(name, self.home.names())
+            raise NoSuchDeployment(name, self.home.cluster_names())
         return self._namespace_for(plan)
 
     def _managed_namespace(self, name: str) -> Namespace:
@@ -108,7 +108,7 @@ class KubernetesRuntime:
             place = _resolve_location(request.context, manifests.namespace_of(name))
             plan = KubernetesPlan(self.home.directory(name), place, asked, settings, owner=secrets.token_hex(8))
             await self._namespace_for(plan).check_permissions()
-            await self._namespace_for(plan).own_namespace()
+            await self._namespace_for(plan).fetch_namespace()
         else:
             plan = structs.replace(before, asked=asked, settings=settings)
             if plan != before:
@@ -130,7 +130,7 @@ class KubernetesRuntime:
             namespace = self._managed_namespace(plan.name)
             await namespace.check_permissions()
             notify(f"namespace {plan.place.namespace} in context {plan.place.context}")
-            if await namespace.own_namespace() is not None:
+            if await namespace.fetch_namespace() is not None:
                 await run_shielded(namespace.remove(with_data=False))  # clear any stopped or stuck pods
             await run_shielded(namespace.apply(lambda now: structs.replace(now, holds_stores=True), is_start=True))
         return await self.deployment(plan.name)
@@ -140,7 +140,7 @@ class KubernetesRuntime:
             await namespace.apply(lambda now: structs.replace(now, holds_stores=False))
 
     async def adopt_pods(self, cluster: str, name: str, context: str | None, namespace: str) -> None:
-        if name in self.home.names():
+        if name in self.home.cluster_names():
             raise Misuse(f"cluster {name!r} already exists", "choose another name")
         if not plans.NAME.fullmatch(namespace):
             raise Misuse(f"{namespace!r:.70} is not a valid namespace name", "see `kubectl get namespaces`")
@@ -200,7 +200,7 @@ class KubernetesRuntime:
     async def log_tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
         return (await pod_logs.tail(self._load_namespace(name), member, lines, of_end=ended_at is not None),)
 
-    async def follow(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
+    async def follow_logs(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
         deployment = await self.deployment(name)
         chosen = [one.name for one in (deployment.members if member is None else (deployment.member(member),))]
         async with contextlib.aclosing(pod_logs.follow(partial(self._load_namespace, name), chosen)) as lines:
@@ -214,41 +214,41 @@ class KubernetesRuntime:
         return bool(await self._load_namespace(name).list_owned(CLAIMS))
 
     @asynccontextmanager
-    async def reach(self, deployment: Deployment, *, is_for_clients: bool = False) -> AsyncIterator[MemberRoute]:
+    async def open_route(self, deployment: Deployment, *, is_for_clients: bool = False) -> AsyncIterator[MemberRoute]:
         namespace = self._load_namespace(deployment.name)
         names = namespace.plan.pods
-        members = (one for one in deployment.members if one.name in names)
-        pods = {address: names[one.name] for one in members for address in one.addresses.values()}
-        async with forwarding(namespace.api, pods, is_for_clients=is_for_clients) as reach:
-            reach.renew(deployment)
+        members = (member for member in deployment.members if member.name in names)
+        pods = {address: names[member.name] for member in members for address in member.addresses.values()}
+        async with forward_ports(namespace.api, pods, is_for_clients=is_for_clients) as reach:
+            reach.refresh(deployment)
             yield reach
 
     def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:
-        return self.reach(deployment, is_for_clients=True)
+        return self.open_route(deployment, is_for_clients=True)
 
-    async def direct_reach(self, deployment: Deployment) -> None:
+    async def direct_route(self, deployment: Deployment) -> None:
         return None
 
     # ---- Member operations and faults ----
 
-    async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
-        return await self.runs(name).act(member, operation)
+    async def operate_member(self, name: str, member: str, operation: Operation) -> DeployedMember:
+        return await self.process_control(name).operate_member(member, operation)
 
     async def prepare_faults(self) -> None:
         """Do nothing: faults need only the shell in each member's container."""
 
-    def runs(self, name: str) -> PodControl:
+    def process_control(self, name: str) -> PodControl:
         return PodControl(partial(self._managed_namespace, name))
 
-    disks = runs
+    disk_control = process_control
 
-    def resizing(self, name: str) -> PodResizing:
-        return PodResizing(partial(self._managed_namespace, name))
+    def resizer(self, name: str) -> PodResizer:
+        return PodResizer(partial(self._managed_namespace, name))
 
     def _unsupported(self, name: str) -> NoReturn:
         raise NotSupported("the Kubernetes runtime does not support this fault", "use --runtime local")
 
-    links = strays = clocks = _unsupported
+    link_control = stray_processes = clock_control = _unsupported
 
     # ---- Teardown ----
 
@@ -261,7 +261,7 @@ class KubernetesRuntime:
             raise RuntimeRefusal(f"{damaged.problem}, so the cluster's Kubernetes context is unknown", fix) from damaged
         if namespace.plan.is_attached:
             if delete_data:
-                fix = f"run `drillyard down{name_option(name)}` to detach it"
+                fix = f"run `drillyard down{format_name_option(name)}` to detach it"
                 raise NotSupported(f"{name} was adopted, so Drillyard never deletes its data", fix)
             return StopReport(name, (), (), kept=remove_data(directory, StopReport(name, (), ())).kept)
         with command_lock(directory, "stop"):
@@ -270,14 +270,14 @@ class KubernetesRuntime:
     async def _take_down(self, namespace: Namespace, *, delete_data: bool) -> StopReport:
         plan = namespace.plan
         try:
-            is_there = await namespace.own_namespace() is not None
+            is_there = await namespace.fetch_namespace() is not None
         except PlanDiffers:  # the namespace was deleted, and another owner has reused its name
             is_there = False
         deployment = await namespace.deployment() if is_there else None
         members = deployment.members if deployment else ()
         for member in members:
             if member.paused:
-                await self.runs(plan.name).act(member.name, Operation.RESUME)
+                await self.process_control(plan.name).operate_member(member.name, Operation.RESUME)
         if is_there and not delete_data:
             await pod_logs.save_logs(namespace)
         left, kept = await namespace.remove(with_data=delete_data) if is_there else ([], [])

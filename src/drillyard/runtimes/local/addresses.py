@@ -16,7 +16,7 @@ def check_urls(before: Plan, asked: Topology) -> None:
 
 
 def _members_with_data(plan: Plan, role: Role) -> dict[str, Member]:
-    return {one.name: one for one in plan.topology.of_role(role) if any(plan.data_dir(one.name).glob("*"))}
+    return {member.name: member for member in plan.topology.of_role(role) if any(plan.data_dir(member.name).glob("*"))}
 
 
 def _check_stores(before: Plan, asked: Topology) -> None:
@@ -25,7 +25,8 @@ def _check_stores(before: Plan, asked: Topology) -> None:
     PD would refuse to register it, which would look as if the store had lost its data.
     """
     owners = {
-        (one.host, one.ports[Purpose.CLIENT]): name for name, one in _members_with_data(before, Role.TIKV).items()
+        (member.host, member.ports[Purpose.CLIENT]): name
+        for name, member in _members_with_data(before, Role.TIKV).items()
     }
     for new in asked.of_role(Role.TIKV):
         port = new.ports.get(Purpose.CLIENT, 0)

@@ -46,7 +46,7 @@ class KeeperConnection:
         if len(self.unsent) > UNSENT_LIMIT:
             self.is_open = False
 
-    def finish(self) -> None:
+    def flush_blocking(self) -> None:
         """Send the remaining output before the keeper exits. This is the only method that blocks."""
         with contextlib.suppress(OSError):
             self.socket.settimeout(FINAL_SEND_TIMEOUT_S)

@@ -63,7 +63,7 @@ class UnresponsiveMembers:
         self._since.pop(process_key(member), None)
 
 
-class LocalClocks:
+class LocalClockControl:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 

@@ -16,7 +16,7 @@ from drillyard.runtimes.local.controls import UnresponsiveMembers, call_control_
 from drillyard.wire.controls import SPACE, SYNCS
 
 
-class LocalDisks:
+class LocalDiskControl:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._unresponsive = UnresponsiveMembers()
@@ -24,7 +24,7 @@ class LocalDisks:
     def directory_usage(self, directory: Path) -> data_dirs.DirectoryUsage:
         return data_dirs.measure_usage(directory)
 
-    async def limit(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
+    async def limit_space(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
         if member.kind == EMULATED:
             await call_control_endpoint(self._directory, member, SPACE, with_expiry(limit_bytes=limit_bytes))
             return
@@ -39,14 +39,14 @@ class LocalDisks:
                 f"cannot create the placeholder file that fills the disk of {member.name}: {error}", fix
             ) from error
 
-    async def renew(self, member: DeployedMember, limit_bytes: int) -> bool:
+    async def renew_space_limit(self, member: DeployedMember, limit_bytes: int) -> bool:
         if member.kind != EMULATED:
             return placeholder.file_path(member.data_dir).exists()
         if member.running:
             await call_control_endpoint(self._directory, member, SPACE, with_expiry(limit_bytes=limit_bytes))
         return True
 
-    async def free(self, member: DeployedMember) -> bool:
+    async def remove_space_limit(self, member: DeployedMember) -> bool:
         if member.kind == EMULATED:
             return await self._clear_fault(member, SPACE, limit_bytes=None)
         placeholder.resize(member.data_dir, 0)
@@ -56,7 +56,7 @@ class LocalDisks:
         state = await call_control_endpoint(self._directory, member, SYNCS, with_expiry(delay_ms=delay_ms))
         return float(state["measured_ms"])
 
-    async def end_delay(self, member: DeployedMember) -> bool:
+    async def remove_sync_delay(self, member: DeployedMember) -> bool:
         return await self._clear_fault(member, SYNCS, delay_ms=0)
 
     async def _clear_fault(self, member: DeployedMember, path: str, **settings: object) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from drillyard.errors import StartRefused
 from drillyard.inputs.documents import parse_toml
 from drillyard.inputs.files import read_text
-from drillyard.model.deployment import name_option
+from drillyard.model.deployment import format_name_option
 from drillyard.model.topology import Member, flatten
 from drillyard.runtimes.local.plans import Plan
 from drillyard.runtimes.store_settings import KV_FILES, RAFT_FILES, open_files_needed
@@ -36,7 +36,7 @@ def check(plan: Plan, members: Iterable[Member], keeper_pid: int | None = None) 
             continue
         else:
             problem, fix = f"the limit is {limit}", f"raise the hard limit (`ulimit -Hn`) to {needed}"
-        option = name_option(plan.name)
+        option = format_name_option(plan.name)
         again = f", then run `drillyard down{option}` and `drillyard up{option}`" if keeper_pid else ""
         fix += f", or lower {KV_FILES} and {RAFT_FILES}{again}"
         raise StartRefused(f"{member.name} needs {needed} open files, but {problem}", fix)

@@ -33,7 +33,7 @@ from typing import TYPE_CHECKING
 from drillyard.runtimes import journal
 from drillyard.runtimes.local import fork_server
 from drillyard.runtimes.local.connections import KeeperConnection
-from drillyard.runtimes.local.spawn import NOT_STARTED, SECRET_FILE, KeeperWatchdog, mark_start, spawn
+from drillyard.runtimes.local.spawn import NOT_STARTED, SECRET_FILE, KeeperWatchdog, spawn, write_restart_marker
 from drillyard.system import release
 from drillyard.system.processes import identity
 from drillyard.wire.controls import SECRET_FILE_VARIABLE
@@ -51,7 +51,7 @@ class KeeperRequestError(Exception):
     """The request is not valid in the current state. The message is returned to the client."""
 
 
-class Waiter:
+class PendingKeeperRequest:
     """A pending request, which completes when the `wanted` event is recorded for the member."""
 
     def __init__(self, answer: Callable[[Record], None], member: str, wanted: str) -> None:
@@ -68,7 +68,7 @@ class Keeper:
         self.state = journal.JournalState()
         self.journal_file = journal_file
         self.clients: list[KeeperConnection] = []
-        self.waiters: list[Waiter] = []
+        self.waiters: list[PendingKeeperRequest] = []
         self.deadlines: dict[str, float] = {}  # member -> end of its grace period
         self.stops: dict[str, float] = {}  # member -> time at which an external SIGSTOP counts as a pause
         self.restarting: set[str] = set()
@@ -99,7 +99,7 @@ class Keeper:
 
     def start(self, *members: str) -> None:
         for member in members:
-            mark_start(self.specs[member]["out"])
+            write_restart_marker(self.specs[member]["out"])
         together = [self.specs[member] for member in members if fork_server.can_start(self.specs[member]["argv"])]
         started = fork_server.start(together) if len(together) > 1 and self.guard is None else {}
         for member in members:  # spawn all members before journalling, so that a slow fsync delays none of them
@@ -147,7 +147,7 @@ class Keeper:
         if is_stop != self.state.runs[member]["paused"]:
             self.record(journal.PAUSED if is_stop else journal.RESUMED, member, pid=pid)
 
-    def record_lasting_stops(self) -> float | None:
+    def record_external_pauses(self) -> float | None:
         """Record lasting external stops as pauses. Return the seconds until the next one is due, or None."""
         now = time.monotonic()
         for member in [name for name, due in self.stops.items() if due <= now]:
@@ -177,22 +177,22 @@ class Keeper:
             client.send({"id": None, "ok": False, "error": "malformed request"})
             return
 
-        def answer(reply: Record) -> None:
+        def send_reply(reply: Record) -> None:
             client.send({"id": number, **reply})
 
         try:
             if do in ("status", "subscribe"):
                 client.is_subscriber = client.is_subscriber or do == "subscribe"
-                answer({"ok": True, "runs": self.state.runs, "closing": self.closing is not None})
+                send_reply({"ok": True, "runs": self.state.runs, "closing": self.closing is not None})
             elif do == "stop-all":
-                self.stop_all(answer)
+                self.stop_all(send_reply)
             elif do == "reload":
                 self.reload()
-                answer({"ok": True})
+                send_reply({"ok": True})
             else:
-                self._handle_member(do, str(request.get("member")), answer)
+                self._handle_member_request(do, str(request.get("member")), send_reply)
         except KeeperRequestError as refusal:
-            answer({"ok": False, "error": str(refusal)})
+            send_reply({"ok": False, "error": str(refusal)})
 
     def reload(self) -> None:
         """Reload the member list without starting or stopping anything. Running members are never dropped."""
@@ -200,34 +200,36 @@ class Keeper:
             raise KeeperRequestError("there is no member list to reload")
         specs = {spec["name"]: spec for spec in json.loads(self.path.read_text())["members"]}
         for member in self.specs.keys() - specs.keys():
-            if self.state.runs.get(member, journal.new_run())["pid"] is not None:
+            if self.state.runs.get(member, journal.new_run_record())["pid"] is not None:
                 specs[member] = self.specs[member]
             else:
                 self.record(journal.REMOVED, member)
         self.specs = specs
 
-    def _handle_member(self, do: str, member: str, answer: Callable[[Record], None]) -> None:
+    def _handle_member_request(self, do: str, member: str, answer: Callable[[Record], None]) -> None:
         if member not in self.specs:
             raise KeeperRequestError(f"there is no member {member!r}")
         if self.closing is not None:
             raise KeeperRequestError("the cluster is stopping")
-        run = self.state.runs.get(member) or journal.new_run()
+        run = self.state.runs.get(member) or journal.new_run_record()
         if do in ("start", "restart") and run["pid"] is None:
-            self.waiters.append(Waiter(answer, member, journal.STARTED))
+            self.waiters.append(PendingKeeperRequest(answer, member, journal.STARTED))
             self.start(member)
         elif do == "start":
             raise KeeperRequestError(f"{member} is stopping" if run["stopping"] else f"{member} is already running")
         elif run["pid"] is None:
             raise KeeperRequestError(f"{member} is not running")
         elif do in ("stop", "restart", "kill"):
-            self.waiters.append(Waiter(answer, member, journal.STARTED if do == "restart" else journal.EXITED))
+            self.waiters.append(
+                PendingKeeperRequest(answer, member, journal.STARTED if do == "restart" else journal.EXITED)
+            )
             (self.restarting.add if do == "restart" else self.restarting.discard)(member)
             self.stop_member(member, do, signal.SIGKILL if do == "kill" else signal.SIGTERM)
         elif do in ("pause", "resume"):
             is_pause = do == "pause"
             if run["paused"] == is_pause:
                 raise KeeperRequestError(f"{member} is already paused" if is_pause else f"{member} is not paused")
-            self.waiters.append(Waiter(answer, member, journal.PAUSED if is_pause else journal.RESUMED))
+            self.waiters.append(PendingKeeperRequest(answer, member, journal.PAUSED if is_pause else journal.RESUMED))
             os.kill(run["pid"], signal.SIGSTOP if is_pause else signal.SIGCONT)
         else:
             raise KeeperRequestError(f"unknown operation {do!r}")
@@ -275,7 +277,7 @@ class Keeper:
         self.selector.register(listener, selectors.EVENT_READ, self._accept)
         self.selector.register(wakeups, selectors.EVENT_READ, self._on_signal)
         while not self.is_done:
-            waits = [wait for wait in (self.kill_overdue_members(), self.record_lasting_stops()) if wait is not None]
+            waits = [wait for wait in (self.kill_overdue_members(), self.record_external_pauses()) if wait is not None]
             for key, _ in self.selector.select(max(0.0, min(waits)) if waits else None):
                 key.data(key.fileobj)
             for client in [c for c in self.clients if not c.is_open]:
@@ -287,7 +289,7 @@ class Keeper:
                 self.selector.modify(client.socket, events, self.selector.get_key(client.socket).data)
         for client in self.clients:
             if client.unsent:
-                client.finish()
+                client.flush_blocking()
 
     def watch_owner(self, lifeline: int) -> None:
         self.selector.register(lifeline, selectors.EVENT_READ, self._on_owner_exit)

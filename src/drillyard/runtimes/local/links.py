@@ -1,4 +1,4 @@
-"""Implementation of `contract.MemberLinks` for local members.
+"""Implementation of `contract.LinkControl` for local members.
 
 An emulated member, or the relay in front of a real one, applies rules only to the connections that it accepts, so
 both ends of a link need rules. Rules identify peers by PID, and expire unless they are renewed.
@@ -51,17 +51,17 @@ def build_rules(member: str, conditions: Conditions, pids: Mapping[str, int | No
     return rules
 
 
-class LocalLinks:
+class LocalLinkControl:
     def __init__(self) -> None:
         self._sent: dict[tuple[int | None, str], tuple[Rules, float]] = {}  # process -> (rules, time sent)
         self._unresponsive = UnresponsiveMembers()
         self.lock = asyncio.Lock()
 
     async def apply(self, deployment: Deployment, conditions: Conditions, *, is_all: bool = False) -> bool:
-        pids = {one.name: one.pid for one in deployment.members}
+        pids = {member.name: member.pid for member in deployment.members}
         wanted = [
-            (one, build_rules(one.name, conditions, pids, _port_of(one)))
-            for one in _members_with_link_control(deployment)
+            (member, build_rules(member.name, conditions, pids, _port_of(member)))
+            for member in _members_with_link_control(deployment)
         ]
         sends = [
             self._send(deployment, one, rules) for one, rules in wanted if is_all or self._needs_update(one, rules)
@@ -84,10 +84,12 @@ class LocalLinks:
         return True
 
     async def measure(self, deployment: Deployment, ways: Collection[LinkDirection]) -> LinkStats:
-        names, links = {one.pid: one.name for one in deployment.members}, {frozenset(way) for way in ways}
-        ends = [one for one in _members_with_link_control(deployment) if any(one.name in link for link in links)]
-        answers = await asyncio.gather(*(_call_link_control(deployment, one) for one in ends), return_exceptions=True)
-        return LinkStats.total(
+        names, links = {member.pid: member.name for member in deployment.members}, {frozenset(way) for way in ways}
+        ends = [
+            member for member in _members_with_link_control(deployment) if any(member.name in link for link in links)
+        ]
+        answers = await asyncio.gather(*(_call_link_control(deployment, end) for end in ends), return_exceptions=True)
+        return LinkStats.aggregate(
             rule
             for member, answer in zip(ends, answers, strict=True)
             if not isinstance(answer, BaseException)  # a paused member cannot respond
@@ -101,7 +103,7 @@ def _port_of(member: DeployedMember) -> int:
 
 
 def _members_with_link_control(deployment: Deployment) -> list[DeployedMember]:
-    return [one for one in deployment.members if one.running and Ability.LINK_RULES in one.abilities]
+    return [member for member in deployment.members if member.running and Ability.LINK_RULES in member.abilities]
 
 
 async def _call_link_control(deployment: Deployment, member: DeployedMember, settings: object = None) -> Any:

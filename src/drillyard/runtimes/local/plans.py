@@ -90,7 +90,7 @@ class Plan:
     data_dirs: Mapping[str, str] = field(default_factory=dict)  # member -> directory name, if not the default
 
     @property
-    def claims(self) -> dict[int, str]:
+    def reserved_ports(self) -> dict[int, str]:
         return ports.assigned_ports(self.topology)
 
     def data_dir(self, member: str) -> Path:
@@ -121,7 +121,7 @@ class Plan:
         """Return the member's grace period between SIGTERM and SIGKILL, in seconds."""
         if member.role is Role.PD and self.executables.pd.kind == REAL:
             return REAL_PD_GRACE_S
-        return GRACE_S[member.role] + store_settings.leader_wait_s(member.config)
+        return GRACE_S[member.role] + store_settings.leader_transfer_timeout_s(member.config)
 
     def argv(self, member: Member) -> tuple[str, ...]:
         paths = (self.data_dir(member.name), self.config_path(member.name), self.log_path(member.name))

@@ -35,7 +35,7 @@ def build_deployment(entry: RuntimeEntry, plan: Plan, state: journal.JournalStat
 
 
 def _build_member(entry: RuntimeEntry, plan: Plan, member: Member, run: dict[str, Any] | None) -> DeployedMember:
-    run, kind = run or journal.new_run(), plan.executables.for_role(member.role).kind
+    run, kind = run or journal.new_run_record(), plan.executables.for_role(member.role).kind
     return DeployedMember(
         name=member.name,
         role=member.role,

@@ -37,10 +37,10 @@ class ResizableRuntime(Protocol):
 
     def require_plan(self, name: str) -> Plan: ...
     async def deployment(self, name: str) -> Deployment: ...
-    async def act(self, name: str, member: str, operation: Operation) -> DeployedMember: ...
+    async def operate_member(self, name: str, member: str, operation: Operation) -> DeployedMember: ...
 
 
-class LocalResizing:
+class LocalResizer:
     """Implementation of `contract.ClusterResizer` for a local cluster.
 
     New ports stay reserved while this object exists.
@@ -60,13 +60,13 @@ class LocalResizing:
     async def add(self, role: Role, wanted: int) -> None:
         await run_shielded(self._update_plan(lambda plan: self._scale_out_plan(plan, role, wanted)))
         deployment = await self._runtime.deployment(self._name)
-        for member in deployment.of_role(role):
+        for member in deployment.members_with_role(role):
             if member.is_held_back:
-                await self._runtime.act(self._name, member.name, Operation.START)
+                await self._runtime.operate_member(self._name, member.name, Operation.START)
 
     async def remove(self, member: str) -> None:
         with contextlib.suppress(WrongState):  # the member has already exited
-            await self._runtime.act(self._name, member, Operation.STOP)
+            await self._runtime.operate_member(self._name, member, Operation.STOP)
         await run_shielded(self._update_plan(lambda plan: _delete_member(plan, member)))
 
     def check_growth(self, topology: Topology) -> None:
@@ -90,7 +90,7 @@ class LocalResizing:
             self._update_plan(lambda plan: replace(plan, topology=plan.topology.with_config(member, config)))
         )
 
-    async def set_membership(self, member: str, flag: str) -> None:
+    async def set_membership_flag(self, member: str, flag: str) -> None:
         await run_shielded(
             self._update_plan(
                 lambda plan: replace(plan, topology=resize.with_membership_flag(plan.topology, member, flag))

@@ -19,13 +19,13 @@ SAMPLES, SAMPLE_S = 50, 0.007
 SIGNALS = {Operation.KILL: signal.SIGKILL, Operation.PAUSE: signal.SIGSTOP, Operation.RESUME: signal.SIGCONT}
 
 
-class ProcessRuns:
+class LocalProcessControl:
     poll_s = 0.0
 
     def current_run(self, member: DeployedMember) -> Run:
         return {"member": member.name, "pid": member.pid, "identity": member.identity}
 
-    def title(self, run: Run) -> str:
+    def describe_run(self, run: Run) -> str:
         return f"process {run['pid']}"
 
     def state(self, deployment: Deployment, run: Run) -> RunState:

@@ -39,7 +39,7 @@ from drillyard.model.deployment import (
     Operation,
     RuntimeEventKind,
     StopReport,
-    name_option,
+    format_name_option,
 )
 from drillyard.model.member import DeployedMember
 from drillyard.model.resize import has_same_members, with_kept_memberships
@@ -49,16 +49,16 @@ from drillyard.runtimes.contract import MemberRoute, Notify, UpRequest
 from drillyard.runtimes.home import Home, remove_data
 from drillyard.runtimes.local import file_limits, keeper_client, plans
 from drillyard.runtimes.local.addresses import check_urls
-from drillyard.runtimes.local.controls import LocalClocks
-from drillyard.runtimes.local.disks import LocalDisks
+from drillyard.runtimes.local.controls import LocalClockControl
+from drillyard.runtimes.local.disks import LocalDiskControl
 from drillyard.runtimes.local.keeper_client import KeeperGone
-from drillyard.runtimes.local.links import LocalLinks
+from drillyard.runtimes.local.links import LocalLinkControl
 from drillyard.runtimes.local.plans import Executable, Executables, Plan
 from drillyard.runtimes.local.records import build_deployment, parse_events, parse_exit
-from drillyard.runtimes.local.resizing import LocalResizing
-from drillyard.runtimes.local.runs import ProcessRuns
+from drillyard.runtimes.local.resizing import LocalResizer
+from drillyard.runtimes.local.runs import LocalProcessControl
 from drillyard.runtimes.local.sockets import keeper_socket, relay_socket
-from drillyard.runtimes.local.strays import LocalStrays
+from drillyard.runtimes.local.strays import LocalStrayProcesses
 from drillyard.runtimes.registry import LOCAL
 from drillyard.system import ports, release
 from drillyard.system.locks import command_lock
@@ -85,16 +85,16 @@ class LocalRuntime:
         self._port_reservations: dict[
             str, ports.PortReservation
         ] = {}  # port reservations of clusters that are planned but not started
-        self._links: dict[str, LocalLinks] = defaultdict(LocalLinks)
-        self._disks: dict[str, LocalDisks] = {}
+        self._links: dict[str, LocalLinkControl] = defaultdict(LocalLinkControl)
+        self._disks: dict[str, LocalDiskControl] = {}
 
     def load_plan(self, name: str = DEFAULT_NAME) -> Plan | None:
         """Return the cluster's stored plan, or None if the cluster does not exist."""
         return plans.load(self.home.directory(name))
 
-    def names(self) -> tuple[str, ...]:
+    def cluster_names(self) -> tuple[str, ...]:
         """Return the names of all local clusters, including those with a corrupt plan."""
-        return self.home.names(plans.FILE)
+        return self.home.cluster_names(plans.FILE)
 
     async def prepare(self, request: UpRequest) -> Plan:
         if request.images is not None:
@@ -107,7 +107,7 @@ class LocalRuntime:
         if request.port is not None:
             topology = (topology or (before.asked if before else Topology.of())).with_pd_ports(request.port)
         if binaries != (None, None):
-            pd, tikv = (Executable() if one is None else Executable.real(one) for one in binaries)
+            pd, tikv = (Executable() if binary is None else Executable.real(binary) for binary in binaries)
             executables = Executables(pd, tikv, request.relays)
         elif request.relays and before is not None and before.executables != Executables():
             executables = replace(before.executables, has_relays=True)
@@ -209,7 +209,7 @@ class LocalRuntime:
             for port in member.ports.values():
                 hold.reserve(member.host, port)
         try:
-            keeper_client.launch(plan.directory, lock, hold.handles, self.home.lifeline(plan.name))
+            keeper_client.launch(plan.directory, lock, hold.handles, self.home.owner_exit_fd(plan.name))
         finally:
             hold.release()
 
@@ -221,7 +221,7 @@ class LocalRuntime:
             tls.configure_addresses(member.addresses.values(), tls.TlsFiles(*paths) if paths else None)
         return build_deployment(LOCAL, plan, await self._read_state(plan.directory))
 
-    async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
+    async def operate_member(self, name: str, member: str, operation: Operation) -> DeployedMember:
         """Send the operation to the keeper, and return the member's new state.
 
         A start is rejected if another process is using one of the member's ports, because the member would just exit
@@ -231,7 +231,7 @@ class LocalRuntime:
         state = await self._read_state(plan.directory)
         run = state.runs.get(member)
         if operation in (Operation.START, Operation.RESTART):
-            release_check.check_start(build_deployment(LOCAL, plan, state), member)
+            release_check.check_release_before_start(build_deployment(LOCAL, plan, state), member)
         if operation in (Operation.START, Operation.RESTART) and run is not None and run["pid"] is None:
             await _check_ports(
                 plan.topology.member(member), RELAY_EXIT_TIMEOUT_S if plan.executables.has_relays else 0.0
@@ -274,7 +274,7 @@ class LocalRuntime:
             for path in logs.sort_by_mtime((found.log_path, found.out_path))
         )
 
-    async def follow(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
+    async def follow_logs(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
         """Yield new lines from the members' log files and output files."""
         deployment = await self.deployment(name)
         chosen = deployment.members if member is None else (deployment.member(member),)
@@ -288,36 +288,36 @@ class LocalRuntime:
         return await asyncio.to_thread(_collect_diagnostics, plan)
 
     @asynccontextmanager
-    async def reach(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
+    async def open_route(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
         """Provide a direct route, since local members listen on loopback."""
         yield MemberRoute()
 
-    async def direct_reach(self, deployment: Deployment) -> MemberRoute:
+    async def direct_route(self, deployment: Deployment) -> MemberRoute:
         return MemberRoute()
 
     async def prepare_faults(self) -> None:
         """Do nothing: local faults need no downloads."""
 
-    def runs(self, name: str) -> ProcessRuns:
-        return ProcessRuns()
+    def process_control(self, name: str) -> LocalProcessControl:
+        return LocalProcessControl()
 
-    def links(self, name: str) -> LocalLinks:
+    def link_control(self, name: str) -> LocalLinkControl:
         return self._links[name]
 
-    def disks(self, name: str) -> LocalDisks:
-        return self._disks.setdefault(name, LocalDisks(self.home.directory(name)))
+    def disk_control(self, name: str) -> LocalDiskControl:
+        return self._disks.setdefault(name, LocalDiskControl(self.home.directory(name)))
 
-    def strays(self, name: str) -> LocalStrays:
-        return LocalStrays(self.home.directory(name))
+    def stray_processes(self, name: str) -> LocalStrayProcesses:
+        return LocalStrayProcesses(self.home.directory(name))
 
-    def clocks(self, name: str) -> LocalClocks:
-        return LocalClocks(self.home.directory(name))
+    def clock_control(self, name: str) -> LocalClockControl:
+        return LocalClockControl(self.home.directory(name))
 
     async def has_data(self, name: str) -> bool:
         return any(self.home.directory(name).glob("data/*"))
 
-    def resizing(self, name: str) -> LocalResizing:
-        return LocalResizing(self, name, GUARD)
+    def resizer(self, name: str) -> LocalResizer:
+        return LocalResizer(self, name, GUARD)
 
     async def stop(self, name: str = DEFAULT_NAME, *, delete_data: bool = False) -> StopReport:
         """Stop the stores, then PD, then the keeper, and verify that nothing is left running.
@@ -327,7 +327,7 @@ class LocalRuntime:
         """
         directory = self.home.directory(name)
         if not (directory / plans.FILE).exists() and not keeper_client.is_alive(directory):
-            raise NoSuchDeployment(name, self.names())
+            raise NoSuchDeployment(name, self.cluster_names())
         with command_lock(directory, "stop"):
             topology = None
             with contextlib.suppress(PlanUnreadable):
@@ -377,7 +377,7 @@ class LocalRuntime:
         """Return the cluster's plan. Raises NoSuchDeployment if there is none."""
         plan = self.load_plan(name)
         if plan is None:
-            raise NoSuchDeployment(name, self.names())
+            raise NoSuchDeployment(name, self.cluster_names())
         return plan
 
     async def _is_up(self, plan: Plan) -> bool:
@@ -401,7 +401,7 @@ class LocalRuntime:
                 if not may_kill:
                     raise KeeperFailed(
                         "the keeper process is running, but its socket is missing",
-                        f"run `drillyard down{name_option(directory.name)}` to stop it",
+                        f"run `drillyard down{format_name_option(directory.name)}` to stop it",
                     ) from None
                 return journal.replay(journal.read(journal_path))
             except KeeperFailed:
@@ -420,7 +420,9 @@ class LocalRuntime:
             known = tuple(m.name for m in plan.topology.members)
             raise NoSuchMember(name, member, known) from None
         if (await self._read_state(plan.directory)).keeper is None:
-            raise WrongState(f"cluster {name!r} is down", f"bring it up first (`drillyard up{name_option(name)}`)")
+            raise WrongState(
+                f"cluster {name!r} is down", f"bring it up first (`drillyard up{format_name_option(name)}`)"
+            )
         return await self._send_to_keeper(plan, do, member)
 
     async def _send_to_keeper(self, plan: Plan, do: str, member: str) -> dict[str, Any]:
@@ -470,10 +472,10 @@ async def _wait_for_relays(directory: Path, topology: Topology | None) -> None:
     """Wait for the relays, which exit and delete their sockets shortly after their servers exit."""
     sockets = [relay_socket(directory, member.name) for member in (topology.members if topology else ())]
 
-    async def have_ended() -> bool | None:
+    async def have_exited() -> bool | None:
         return not any(path.exists() for path in sockets) or None
 
-    await poll_until(have_ended, Deadline.after(CLOCK, KEEPER_EXIT_TIMEOUT_S))
+    await poll_until(have_exited, Deadline.after(CLOCK, KEEPER_EXIT_TIMEOUT_S))
     for path in sockets:
         path.unlink(missing_ok=True)  # a relay that was killed leaves its socket behind
 

@@ -19,7 +19,7 @@ WATCHDOG_MAX_FD = 256  # upper bound on the keeper's file descriptor numbers whe
 NOT_STARTED = 127  # exit code for an executable that cannot be run, as in a shell
 
 
-def mark_start(out_path: str) -> None:
+def write_restart_marker(out_path: str) -> None:
     """Append a restart marker to the member's output file, whose lines have no timestamps."""
     try:
         if os.stat(out_path).st_size:  # noqa: PTH116 - avoids importing pathlib

@@ -36,7 +36,7 @@ while os.path.exists(record):
 """
 
 
-class LocalStrays:
+class LocalStrayProcesses:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 

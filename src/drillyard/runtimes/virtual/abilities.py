@@ -17,17 +17,17 @@ from drillyard.model.topology import Topology
 from drillyard.runtimes import journal
 from drillyard.runtimes.contract import Run, RunState
 from drillyard.runtimes.data_dirs import DirectoryUsage
-from drillyard.runtimes.local.disks import LocalDisks
+from drillyard.runtimes.local.disks import LocalDiskControl
 from drillyard.runtimes.local.plans import Plan
-from drillyard.runtimes.local.resizing import LocalResizing, ResizableRuntime
+from drillyard.runtimes.local.resizing import LocalResizer, ResizableRuntime
 from drillyard.runtimes.local.runs import SAMPLE_S, SAMPLES
 from drillyard.runtimes.virtual import plans
 from drillyard.runtimes.virtual.keeper import VirtualKeeper
-from drillyard.runtimes.virtual.members import MemberRun
+from drillyard.runtimes.virtual.members import VirtualMemberProcess
 from drillyard.runtimes.virtual.storage import read_saved_usage
 
 
-class VirtualRuns:
+class VirtualProcessControl:
     poll_s = 0.0
 
     def __init__(self, keeper: VirtualKeeper) -> None:
@@ -36,10 +36,10 @@ class VirtualRuns:
     def current_run(self, member: DeployedMember) -> Run:
         return {"member": member.name, "pid": member.pid}
 
-    def title(self, run: Run) -> str:
+    def describe_run(self, run: Run) -> str:
         return f"process {run['pid']}"
 
-    def _find_run(self, run: Run) -> MemberRun | None:
+    def _find_run(self, run: Run) -> VirtualMemberProcess | None:
         found = self._keeper.runs.get(run["member"])
         return found if found is not None and found.host.environment.pid() == run["pid"] else None
 
@@ -73,7 +73,7 @@ class VirtualRuns:
         return stopped / SAMPLES
 
 
-class VirtualDisks(LocalDisks):
+class VirtualDiskControl(LocalDiskControl):
     def __init__(self, keeper: VirtualKeeper) -> None:
         super().__init__(keeper.plan.directory)
         self._keeper = keeper
@@ -86,7 +86,7 @@ class VirtualDisks(LocalDisks):
         return use or DirectoryUsage(0, 0, self._keeper.records[-1]["at"], None)
 
 
-class VirtualStrays:
+class VirtualStrayProcesses:
     def __init__(self, keeper: VirtualKeeper) -> None:
         self._keeper = keeper
 
@@ -110,7 +110,7 @@ class _CloseOnConnect(asyncio.Protocol):
         transport.close()
 
 
-class VirtualResizing(LocalResizing):
+class VirtualResizer(LocalResizer):
     def __init__(self, runtime: ResizableRuntime, keeper: VirtualKeeper) -> None:
         super().__init__(runtime, keeper.plan.name, guard="")
         self._keeper = keeper

@@ -12,8 +12,8 @@ from drillyard.errors import WrongState
 from drillyard.model.deployment import Operation
 from drillyard.runtimes import journal
 from drillyard.runtimes.local.plans import STOP_ORDER, Plan
-from drillyard.runtimes.local.spawn import mark_start
-from drillyard.runtimes.virtual.members import MemberRun
+from drillyard.runtimes.local.spawn import write_restart_marker
+from drillyard.runtimes.virtual.members import VirtualMemberProcess
 from drillyard.runtimes.virtual.network import VirtualHost
 from drillyard.system import environment
 from drillyard.system.waiting import run_shielded
@@ -28,7 +28,7 @@ class VirtualKeeper:
         self.plan = plan
         self.state = journal.JournalState()
         self.records: list[journal.Record] = []
-        self.runs: dict[str, MemberRun] = {}  # running members, keyed by name
+        self.runs: dict[str, VirtualMemberProcess] = {}  # running members, keyed by name
         self.strays: dict[str, VirtualHost] = {}  # keyed by the member whose port they occupy
         self.new_host = new_host
         self._subscribers: list[Records] = []
@@ -58,7 +58,7 @@ class VirtualKeeper:
         """Stop the stores and then PD. Return the names of the members that were running."""
         ran, self.state.is_closing = tuple(self.runs), True
         for role in sorted(STOP_ORDER, key=STOP_ORDER.__getitem__):
-            names = [one.name for one in self.plan.topology.of_role(role) if one.name in self.runs]
+            names = [member.name for member in self.plan.topology.of_role(role) if member.name in self.runs]
             await asyncio.gather(*(self._stop(name, "down") for name in names))
         self.state.is_closing = False
         self.record(journal.KEEPER_STOPPED)
@@ -103,8 +103,10 @@ class VirtualKeeper:
 
     def _start(self, name: str) -> None:
         member = self.plan.topology.member(name)
-        mark_start(str(self.plan.out_path(name)))
-        self.runs[name] = MemberRun(self.plan, member, self.new_host(member.host), partial(self._on_exit, name))
+        write_restart_marker(str(self.plan.out_path(name)))
+        self.runs[name] = VirtualMemberProcess(
+            self.plan, member, self.new_host(member.host), partial(self._on_exit, name)
+        )
         self._exit_events[name] = asyncio.Event()
         self.record(journal.STARTED, name, pid=self._pid(name), identity="")
 

@@ -35,7 +35,7 @@ NO_REAL_IO_MESSAGE = (
 )
 
 
-class Schedule:
+class VirtualScheduler:
     """The virtual clock and the queue of scheduled events for all loops."""
 
     def __init__(self) -> None:
@@ -70,7 +70,7 @@ class Schedule:
 class VirtualEnvironment(Environment):
     is_virtual = True
 
-    def __init__(self, schedule: Schedule, pid: int, seed: str) -> None:
+    def __init__(self, schedule: VirtualScheduler, pid: int, seed: str) -> None:
         self._schedule = schedule
         self._pid = pid
         self.random = Random(seed)  # noqa: S311  # repeatable on purpose
@@ -110,7 +110,7 @@ class _Task(asyncio.Task[T]):
 class VirtualLoop(asyncio.AbstractEventLoop):
     """The event loop of one simulated process. Executor calls run synchronously, so they take no virtual time."""
 
-    def __init__(self, schedule: Schedule, environment: VirtualEnvironment) -> None:
+    def __init__(self, schedule: VirtualScheduler, environment: VirtualEnvironment) -> None:
         self.schedule = schedule
         self.environment = environment
         self.is_paused = False

@@ -20,7 +20,7 @@ from drillyard.emulator.host.signals import PD_SIGNALS, TIKV_SIGNALS
 from drillyard.emulator.host.storage import Storage, StorageOptions
 from drillyard.emulator.pd import server as pd_server
 from drillyard.emulator.tikv import server as tikv_server
-from drillyard.emulator.tikv.configuration import configure
+from drillyard.emulator.tikv.configuration import build_config
 from drillyard.model.topology import Member, Role, ServerPaths
 from drillyard.runtimes.local.plans import Plan
 from drillyard.runtimes.local.spawn import SECRET_FILE
@@ -34,7 +34,7 @@ BAD_FLAG = 2
 Main = Callable[[ServerProcess], Awaitable[None]]
 
 
-class MemberRun:
+class VirtualMemberProcess:
     """A simulated server process. `on_end` is called with its exit code, or with -N if signal N killed it."""
 
     def __init__(self, plan: Plan, member: Member, host: VirtualHost, on_end: Callable[[int], None]) -> None:
@@ -92,7 +92,7 @@ class MemberRun:
                 raise BadFlag("these flags do not start a server")
             log.set_level(options.log_level)
             return pd_server.PdServer(options, log).main
-        configuration = configure(list(flags))
+        configuration = build_config(list(flags))
         log.set_level(configuration.log_level)
         tikv_server.log_start(log, configuration)
         return lambda shell: tikv_server.TikvServer(shell, configuration).run()
@@ -101,7 +101,7 @@ class MemberRun:
 class _VirtualServerProcess(ServerProcess):
     """Simulates the operating system services that the server uses."""
 
-    def __init__(self, run: MemberRun, log: Logger, role: Role, directory: Path) -> None:
+    def __init__(self, run: VirtualMemberProcess, log: Logger, role: Role, directory: Path) -> None:
         super().__init__(
             log,
             PD_SIGNALS if role is Role.PD else TIKV_SIGNALS,
@@ -117,7 +117,7 @@ class _VirtualServerProcess(ServerProcess):
         return storage
 
     def check_port_free(self, host: str, port: int) -> None:
-        self._run.host.check_free((host, port))
+        self._run.host.check_address_free((host, port))
 
     def freeze_gc(self) -> None:
         """Do nothing: garbage collection takes no virtual time, so it needs no tuning."""

@@ -15,7 +15,13 @@ from collections.abc import Callable
 from itertools import count
 from typing import Any, cast
 
-from drillyard.runtimes.virtual.loop import NO_REAL_IO_MESSAGE, SECOND_US, Schedule, VirtualEnvironment, VirtualLoop
+from drillyard.runtimes.virtual.loop import (
+    NO_REAL_IO_MESSAGE,
+    SECOND_US,
+    VirtualEnvironment,
+    VirtualLoop,
+    VirtualScheduler,
+)
 
 SUBNET = "192.0.2."  # reserved for documentation, so no real host uses it
 LATENCY_US = (200, 300)  # range of the one-way latency, sampled for each write
@@ -50,7 +56,11 @@ class VirtualHost(VirtualLoop):
     """A simulated process's event loop, with networking. All hosts on a network share `listeners`."""
 
     def __init__(
-        self, schedule: Schedule, environment: VirtualEnvironment, name: str, listeners: dict[Address, ListeningSocket]
+        self,
+        schedule: VirtualScheduler,
+        environment: VirtualEnvironment,
+        name: str,
+        listeners: dict[Address, ListeningSocket],
     ) -> None:
         super().__init__(schedule, environment)
         self.name = name
@@ -59,7 +69,7 @@ class VirtualHost(VirtualLoop):
         self._ports = count(FIRST_PORT)
         self._sending_until_us = 0
 
-    def delay_us(self, size: int) -> int:
+    def reserve_link_us(self, size: int) -> int:
         """Reserve the link for a write of `size` bytes, and return the microseconds until the data arrives."""
         now_us = self.schedule.now_us
         self._sending_until_us = max(now_us, self._sending_until_us) + WRITE_US + size // BLOCK_BYTES * BLOCK_US
@@ -69,11 +79,11 @@ class VirtualHost(VirtualLoop):
     async def create_server(self, factory: Factory, host: str, port: int, **_: Any) -> ListeningSocket:  # type: ignore[override]
         if host != self.name or self.is_closed():
             raise OSError(errno.EADDRNOTAVAIL, NO_REAL_IO_MESSAGE)
-        self.check_free((host, port))
+        self.check_address_free((host, port))
         listener = self.listeners[host, port] = ListeningSocket(self, (host, port), factory)
         return listener
 
-    def check_free(self, address: Address) -> None:
+    def check_address_free(self, address: Address) -> None:
         if address in self.listeners:
             raise OSError(errno.EADDRINUSE, "Address already in use")
 
@@ -82,7 +92,7 @@ class VirtualHost(VirtualLoop):
     ) -> tuple[Socket, asyncio.BaseProtocol]:
         if not host.startswith(SUBNET):
             raise OSError(errno.ENETUNREACH, NO_REAL_IO_MESSAGE)
-        await asyncio.sleep(2 * self.delay_us(0) / SECOND_US)
+        await asyncio.sleep(2 * self.reserve_link_us(0) / SECOND_US)
         listener = self.listeners.get((host, port))
         if listener is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
@@ -149,7 +159,7 @@ class Socket(asyncio.Transport):
     def _send(self, data: bytes) -> None:
         now_us = self.host.schedule.now_us
         self._sent_bytes += len(data)
-        self._last_arrival_us = max(self._last_arrival_us, now_us + self.host.delay_us(len(data)))
+        self._last_arrival_us = max(self._last_arrival_us, now_us + self.host.reserve_link_us(len(data)))
         if not self.peer._is_closed:
             self.peer.host.call_after_us(self._last_arrival_us - now_us, self.peer._on_data, data)
         elif data:

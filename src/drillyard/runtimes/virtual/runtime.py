@@ -18,13 +18,18 @@ from drillyard.model.topology import Topology
 from drillyard.runtimes import journal, logs
 from drillyard.runtimes.contract import MemberRoute, Notify, UpRequest
 from drillyard.runtimes.home import Home, remove_data
-from drillyard.runtimes.local.controls import LocalClocks
-from drillyard.runtimes.local.links import LocalLinks
+from drillyard.runtimes.local.controls import LocalClockControl
+from drillyard.runtimes.local.links import LocalLinkControl
 from drillyard.runtimes.local.plans import Executables, Plan
 from drillyard.runtimes.local.records import build_deployment, parse_events
 from drillyard.runtimes.registry import VIRTUAL
 from drillyard.runtimes.virtual import plans
-from drillyard.runtimes.virtual.abilities import VirtualDisks, VirtualResizing, VirtualRuns, VirtualStrays
+from drillyard.runtimes.virtual.abilities import (
+    VirtualDiskControl,
+    VirtualProcessControl,
+    VirtualResizer,
+    VirtualStrayProcesses,
+)
 from drillyard.runtimes.virtual.keeper import VirtualKeeper
 from drillyard.runtimes.virtual.network import VirtualHost
 
@@ -41,8 +46,8 @@ class VirtualRuntime:
         self.home = home
         self.keepers: dict[str, VirtualKeeper] = {}
         self._new_host = new_host
-        self._links: dict[str, LocalLinks] = defaultdict(LocalLinks)
-        self._disks: dict[str, VirtualDisks] = {}
+        self._links: dict[str, LocalLinkControl] = defaultdict(LocalLinkControl)
+        self._disks: dict[str, VirtualDiskControl] = {}
         # name -> (cache key, cached state)
         self._deployment_cache: dict[str, tuple[tuple[Plan, int, bool], Deployment]] = {}
 
@@ -80,7 +85,7 @@ class VirtualRuntime:
             self._deployment_cache[name] = source, build_deployment(VIRTUAL, keeper.plan, keeper.state)
         return self._deployment_cache[name][1]
 
-    async def act(self, name: str, member: str, operation: Operation) -> DeployedMember:
+    async def operate_member(self, name: str, member: str, operation: Operation) -> DeployedMember:
         deployment = await self.deployment(name)
         deployment.member(member)
         if not deployment.can_start_members:
@@ -117,7 +122,7 @@ class VirtualRuntime:
         paths = (found.log_path, found.out_path) if has_failed else (found.out_path, found.log_path)
         return tuple(LogTail(str(path), logs.tail_lines(path, lines)) for path in paths)
 
-    async def follow(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
+    async def follow_logs(self, name: str, member: str | None) -> AsyncGenerator[tuple[str, str], None]:
         deployment = await self.deployment(name)
         chosen = deployment.members if member is None else (deployment.member(member),)
         async for line in logs.follow([(one.name, one.log_path) for one in chosen], poll_s=1.0):
@@ -126,37 +131,39 @@ class VirtualRuntime:
     async def diagnostics(self, name: str) -> dict[str, bytes]:
         keeper = self._keeper(name)
         found = {f"logs/{path.name}": logs.head_and_tail(path) for path in sorted(keeper.plan.directory.glob("logs/*"))}
-        return found | {"deployment/journal.jsonl": "".join(f"{json.dumps(one)}\n" for one in keeper.records).encode()}
+        return found | {
+            "deployment/journal.jsonl": "".join(f"{json.dumps(record)}\n" for record in keeper.records).encode()
+        }
 
     @asynccontextmanager
-    async def reach(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
+    async def open_route(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
         yield MemberRoute()
 
-    async def direct_reach(self, deployment: Deployment) -> MemberRoute:
+    async def direct_route(self, deployment: Deployment) -> MemberRoute:
         return MemberRoute()
 
     async def prepare_faults(self) -> None:
         """Do nothing: virtual faults need no downloads."""
 
-    def runs(self, name: str) -> VirtualRuns:
-        return VirtualRuns(self._keeper(name))
+    def process_control(self, name: str) -> VirtualProcessControl:
+        return VirtualProcessControl(self._keeper(name))
 
-    def links(self, name: str) -> LocalLinks:
+    def link_control(self, name: str) -> LocalLinkControl:
         return self._links[name]
 
-    def disks(self, name: str) -> VirtualDisks:
+    def disk_control(self, name: str) -> VirtualDiskControl:
         if name not in self._disks:
-            self._disks[name] = VirtualDisks(self._keeper(name))
+            self._disks[name] = VirtualDiskControl(self._keeper(name))
         return self._disks[name]
 
-    def strays(self, name: str) -> VirtualStrays:
-        return VirtualStrays(self._keeper(name))
+    def stray_processes(self, name: str) -> VirtualStrayProcesses:
+        return VirtualStrayProcesses(self._keeper(name))
 
-    def clocks(self, name: str) -> LocalClocks:
-        return LocalClocks(self.home.directory(name))
+    def clock_control(self, name: str) -> LocalClockControl:
+        return LocalClockControl(self.home.directory(name))
 
     async def has_data(self, name: str) -> bool:
         return any(self.home.directory(name).glob("data/*"))
 
-    def resizing(self, name: str) -> VirtualResizing:
-        return VirtualResizing(self, self._keeper(name))
+    def resizer(self, name: str) -> VirtualResizer:
+        return VirtualResizer(self, self._keeper(name))

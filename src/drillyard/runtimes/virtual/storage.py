@@ -96,7 +96,7 @@ class VirtualStorage(Storage):
     def _begin_sync(self, order: FsyncRequest) -> None:
         took_s = self._environment.random.uniform(*SYNC_S) + self._unsynced_bytes / BYTES_PER_S
         self._delayed, self._unsynced_bytes = None, 0
-        asyncio.get_running_loop().call_later(took_s, lambda: self._on_sync_done(self.syncing_s, *order))
+        asyncio.get_running_loop().call_later(took_s, lambda: self._on_sync_done(self.sync_elapsed_s, *order))
 
     def delay_syncs(self, delay_s: float) -> None:
         self._delay_s = delay_s

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from drillyard.runtimes.home import Home
-from drillyard.runtimes.virtual.loop import Schedule, VirtualEnvironment
+from drillyard.runtimes.virtual.loop import VirtualEnvironment, VirtualScheduler
 from drillyard.runtimes.virtual.network import SUBNET, Address, ListeningSocket, VirtualHost
 from drillyard.runtimes.virtual.runtime import VirtualRuntime
 from drillyard.system import locks
@@ -53,7 +53,7 @@ class VirtualWorld:
         self.runtime = VirtualRuntime(Home(home), self._new_host)
         self._seed = seed
         self._real_loop = asyncio.get_running_loop()
-        self._schedule = Schedule()
+        self._schedule = VirtualScheduler()
         self._listeners: dict[Address, ListeningSocket] = {}
         self._pids = count(FIRST_PID)
         self._client = self._new_host(f"{SUBNET}1")

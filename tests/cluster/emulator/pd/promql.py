@@ -1,6 +1,6 @@
 """A small evaluator for the subset of PromQL that the upstream alert rules use.
 
-A `History` is a list of scrapes at times chosen by the test. Values are vectors of labelled samples. Rates are
+A `HistoryWriter` is a list of scrapes at times chosen by the test. Values are vectors of labelled samples. Rates are
 computed from the first and last scrape in the window, without Prometheus' extrapolation.
 """
 

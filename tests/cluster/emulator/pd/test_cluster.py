@@ -286,7 +286,7 @@ def test_service_safe_points() -> None:
     assert ask("gc_worker", 160, 1 << 40, 51) == 160, "the backup has expired"
     assert ask("backup", 170, 99, 51) == 160
     assert ask("backup", 0, 0, 51) == 160, "the backup's safe point was removed"
-    assert [each.service_id for each in cluster.safe_points().services] == ["gc_worker"]
+    assert [each.service_id for each in cluster.safe_points().service_safe_points] == ["gc_worker"]
 
 
 def test_upgraded_members_agree_on_revisions_after_an_election() -> None:
@@ -308,7 +308,7 @@ def test_upgraded_members_agree_on_revisions_after_an_election() -> None:
         apply(cluster, safe_point=7)
         apply(cluster, lead=drillpb.PdLead(member_id=1, term=3, now_ms=7, window_ms=3000, begins_keys=True))
         apply(cluster, safe_point=9)
-    assert [each.service_id for each in restored.safe_points().services] == ["backup", "gc_worker"]
+    assert [each.service_id for each in restored.safe_points().service_safe_points] == ["backup", "gc_worker"]
     assert restored.to_message().etcd == replayed.to_message().etcd
     revision = restored.etcd.store.revision
     apply(restored, lead=drillpb.PdLead(member_id=2, term=4, now_ms=7, window_ms=3000, begins_keys=True))

@@ -21,7 +21,7 @@ from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.peers import Transport
 from drillyard.emulator.host.storage import Storage, StorageOptions
 from drillyard.emulator.pd import consensus
-from drillyard.emulator.pd.consensus import SNAPSHOT_EVERY, Consensus, PdRaftConfig
+from drillyard.emulator.pd.consensus import SNAPSHOT_EVERY, PdRaftConfig, PdRaftNode
 from drillyard.emulator.placement.etcd.store import KeyValue
 from drillyard.emulator.placement.replication import SnapshotPolicy, UndeterminedOutcome
 from drillyard.emulator.raft.types import ProposalDropped, RaftNotLeader, RaftOptions
@@ -36,18 +36,18 @@ class Network:
     """A fake network that delivers messages immediately, except to and from partitioned members."""
 
     def __init__(self) -> None:
-        self.nodes: dict[int, Consensus] = {}
+        self.nodes: dict[int, PdRaftNode] = {}
         self.cut_off: set[int] = set()
 
     def ends_for(self, member: int) -> Transport:
         return cast(Transport, Ends(self, member))
 
-    def reachable(self, sender: int, target: int) -> Consensus | None:
+    def reachable(self, sender: int, target: int) -> PdRaftNode | None:
         return None if {sender, target} & self.cut_off else self.nodes.get(target)
 
 
 class Ends:
-    """A fake Transport that connects one member to the `Network`."""
+    """A fake Transport that connects one member to the `ContainerNetwork`."""
 
     def __init__(self, network: Network, member: int) -> None:
         self._network = network
@@ -78,7 +78,7 @@ class Group:
         self.synced: set[int] = set()
 
     @property
-    def nodes(self) -> dict[int, Consensus]:
+    def nodes(self) -> dict[int, PdRaftNode]:
         return self.network.nodes
 
     def start(self) -> None:
@@ -94,7 +94,7 @@ class Group:
             config = PdRaftConfig(
                 member, MEMBERS, member == 1, self.tick_s, RaftOptions(election_ticks=10, heartbeat_ticks=2)
             )
-            node = self.nodes[member] = Consensus(config, storage, random.Random(member).randrange, Logger(2, "fatal"))
+            node = self.nodes[member] = PdRaftNode(config, storage, random.Random(member).randrange, Logger(2, "fatal"))
             node.start(self.network.ends_for(member))
 
     def stop(self) -> None:
@@ -103,17 +103,17 @@ class Group:
         for storage in self.storages.values():
             storage.close()
 
-    async def leader(self) -> Consensus:
+    async def leader(self) -> PdRaftNode:
         """Wait for a leader that a majority follows. On a slow disk, the first leader may be replaced immediately."""
 
-        def find() -> Consensus | None:
+        def find() -> PdRaftNode | None:
             leading = [
                 node for member, node in self.nodes.items() if node.is_leader and member not in self.network.cut_off
             ]
             return max(leading, key=lambda node: node.term, default=None)
 
         while True:
-            found: Consensus = await until_async(find, "a leader")
+            found: PdRaftNode = await until_async(find, "a leader")
             with contextlib.suppress(RaftNotLeader):
                 await found.confirm_leadership()
                 return found
@@ -159,7 +159,7 @@ async def what_is_left(home: Path) -> int:
     group = Group(home)
     group.start()
     try:
-        return (await group.leader()).cluster.safe_points().gc
+        return (await group.leader()).cluster.safe_points().gc_safe_point
     finally:
         group.stop()
 
@@ -235,7 +235,7 @@ def test_a_command_whose_leader_was_cut_off_is_not_acknowledged(tmp_path: Path) 
         assert new is not old
         assert (await new.submit(safe_point(6))).value == 6
         group.network.cut_off.clear()
-        await until_async(lambda: old.cluster.safe_points().gc == 6, "the old leader has caught up")
+        await until_async(lambda: old.cluster.safe_points().gc_safe_point == 6, "the old leader has caught up")
 
     run(work, tmp_path)
 
@@ -287,9 +287,11 @@ def test_a_member_behind_the_compacted_log_gets_a_snapshot(tmp_path: Path) -> No
             await asyncio.gather(*(leader.submit(safe_point(first + place)) for place in range(100)))
         group.network.cut_off.clear()
         member = group.nodes[away]
-        await until_async(lambda: member.cluster.safe_points().gc >= 2 * SNAPSHOT_EVERY, "the snapshot is installed")
+        await until_async(
+            lambda: member.cluster.safe_points().gc_safe_point >= 2 * SNAPSHOT_EVERY, "the snapshot is installed"
+        )
         assert (await leader.submit(safe_point(10_000))).value == 10_000
-        await until_async(lambda: member.cluster.safe_points().gc == 10_000, "replication continues")
+        await until_async(lambda: member.cluster.safe_points().gc_safe_point == 10_000, "replication continues")
 
     run(work, tmp_path)
 
@@ -320,7 +322,7 @@ def test_snapshots_carry_and_persist_key_history(tmp_path: Path) -> None:
         for each in group.nodes.values():
             if each is not member:
                 await until_async(lambda each=each: each.cluster.etcd.store.compacted == compacted, "the compaction")
-                each.cluster.etcd.store.sweep(1000)
+                each.cluster.etcd.store.delete_compacted_versions(1000)
         for first in range(0, 2 * SNAPSHOT_EVERY, 100):
             await asyncio.gather(*(leader.submit(put(f"late/{place}", first)) for place in range(100)))
         group.network.cut_off.clear()

@@ -9,18 +9,18 @@ from typing import Any, cast
 import pytest
 
 from drillyard.emulator.host.logs import Logger
-from drillyard.emulator.pd.consensus import Consensus
+from drillyard.emulator.pd.consensus import PdRaftNode
 from drillyard.emulator.pd.leadership import (
     STORE_STREAM_CAPACITY,
     MemberContext,
     PdLeadership,
-    StoreStream,
+    StoreHeartbeatStream,
     WallClock,
     begin_leadership,
 )
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.config import CurrentSettings, PdOptions
-from drillyard.emulator.placement.coordinator import Candidate
+from drillyard.emulator.placement.coordinator import LeaderCandidate
 from drillyard.emulator.placement.outcomes import CommandOutcome
 from drillyard.emulator.placement.replication import UndeterminedOutcome
 from drillyard.emulator.raft.types import RaftNotLeader
@@ -58,9 +58,9 @@ def with_lead(work: Callable[[PdLeadership, Agreement], Awaitable[None]], clock:
 
     async def scenario() -> None:
         agreement = Agreement()
-        consensus = cast(Consensus, agreement)
+        consensus = cast(PdRaftNode, agreement)
         now = clock or WallClock(lambda: 1_000_000 * 10**6)
-        start = await begin_leadership(consensus, now, Candidate(1, 7))
+        start = await begin_leadership(consensus, now, LeaderCandidate(1, 7))
         lead = PdLeadership(consensus, MemberContext(CurrentSettings(options, dict), now, Logger(2, "fatal")), start)
         try:
             await work(lead, agreement)
@@ -243,9 +243,9 @@ def heartbeat(term: int, conf_ver: int = 1, leader: int = 5) -> pdpb.RegionHeart
     return pdpb.RegionHeartbeatRequest(region=region, leader=peer, term=term)
 
 
-def bound(lead: PdLeadership) -> StoreStream:
+def bound(lead: PdLeadership) -> StoreHeartbeatStream:
     """Return a heartbeat stream that is bound to both stores."""
-    store_stream = StoreStream()
+    store_stream = StoreHeartbeatStream()
     for store_id in (1, 2):
         lead.bind_stream(store_id, store_stream)
         assert store_stream.queue.get_nowait() == pdpb.RegionHeartbeatResponse(header=pdpb.ResponseHeader(cluster_id=7))
@@ -276,7 +276,7 @@ def test_a_deposed_leader_of_a_region_is_not_believed() -> None:
             await asyncio.sleep(0.01)
         meta = agreement.cluster.regions.get(4)
         assert meta is not None
-        leader = lead.reports.leader_of(meta)
+        leader = lead.heartbeat_cache.leader_of(meta)
         assert leader is not None
         assert leader.id == 6
         assert store_stream.queue.get_nowait().header.error.message.startswith("region is stale")

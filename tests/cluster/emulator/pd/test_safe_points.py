@@ -26,7 +26,7 @@ def test_the_txn_safe_point_stops_at_the_first_barrier(points: SafePoints) -> No
         'GCBarrier { BarrierID: "backup", BarrierTS: 50, ExpirationTime: "1970-01-01 00:01:40'
     )
     assert [each.service_id for each in points.barriers] == ["backup"]
-    assert points.txn == 50
+    assert points.txn_safe_point == 50
     points.delete_barrier("backup")
     assert points.advance_txn(80, now_s=30).new == 80
 
@@ -37,7 +37,7 @@ def test_safe_points_are_monotonic_and_ordered(points: SafePoints) -> None:
         points.advance_txn(79, now_s=0)
     with pytest.raises(BadSafePoint, match="exceeds the txn safe point, current value: 0, given: 81"):
         points.advance_gc(81)
-    assert (points.advance_gc(70).old, points.gc) == (0, 70)
+    assert (points.advance_gc(70).old, points.gc_safe_point) == (0, 70)
     with pytest.raises(BadSafePoint, match="GC safe point to a smaller value, current value: 70, given: 69"):
         points.advance_gc(69)
     with pytest.raises(BadSafePoint, match="ts 79 which is already behind the txn safe point 80"):
@@ -85,10 +85,10 @@ def test_a_safe_point_written_to_etcd_is_honoured() -> None:
     store = EtcdStore()
     points = SafePoints(store, CLUSTER)
     store.put(b"/tidb/store/gcworker/saved_safe_point", b"450")
-    assert points.txn == 450
-    points.raise_gc(500)
-    assert points.txn == 500, "the transaction safe point must not be below the GC safe point"
+    assert points.txn_safe_point == 450
+    points.update_gc_safe_point(500)
+    assert points.txn_safe_point == 500, "the transaction safe point must not be below the GC safe point"
     for nonsense in (b"", b"x", b"-1", b"\xff"):
         store.put(b"/tidb/store/gcworker/saved_safe_point", nonsense)
         store.put(etcd_keys.barriers(CLUSTER, NO_KEYSPACE) + b"x", nonsense)
-        assert (points.txn, points.services) == (500, [])
+        assert (points.txn_safe_point, points.service_safe_points) == (500, [])

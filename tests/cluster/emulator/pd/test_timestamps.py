@@ -40,16 +40,16 @@ def test_nothing_is_granted_at_the_bound() -> None:
     oracle = TimestampOracle(1000, 2000)
     assert oracle.allocate(1, 2000) is None
     assert oracle.is_near_bound(1500, 1000)
-    oracle.raise_bound(oracle.next_bound(2000, WINDOW_MS))
-    assert oracle.bound_ms == 5000
+    oracle.extend_upper_bound(oracle.next_bound(2000, WINDOW_MS))
+    assert oracle.upper_bound_ms == 5000
     assert oracle.allocate(1, 2000) is not None
     assert not oracle.is_near_bound(2000, 1000)
 
 
 def test_the_bound_never_falls() -> None:
     oracle = TimestampOracle(1000, 2000)
-    oracle.raise_bound(1500)
-    assert oracle.bound_ms == 2000
+    oracle.extend_upper_bound(1500)
+    assert oracle.upper_bound_ms == 2000
 
 
 @pytest.mark.parametrize("count", [0, -1, LOGICAL_END])
@@ -76,7 +76,7 @@ class Members:
         stamp = oracle.allocate(count, now_ms)
         while stamp is None:
             command = drillpb.PdCommand(raise_bound_ms=oracle.next_bound(now_ms, WINDOW_MS))
-            oracle.raise_bound(self.cluster.apply(command.SerializeToString()).value)
+            oracle.extend_upper_bound(self.cluster.apply(command.SerializeToString()).value)
             stamp = oracle.allocate(count, now_ms)
         return stamp.physical, stamp.logical
 

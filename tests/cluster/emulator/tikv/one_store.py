@@ -16,7 +16,7 @@ from drillyard.emulator.tikv.api_version import ApiVersion
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.debug_requests import DebugRequests
 from drillyard.emulator.tikv.engine import Engine, StoreIds
-from drillyard.emulator.tikv.heartbeats import Traffic
+from drillyard.emulator.tikv.heartbeats import TrafficCounters
 from drillyard.emulator.tikv.lock_waits import LockWaitManager
 from drillyard.emulator.tikv.raft_metrics import RaftMetrics
 from drillyard.emulator.tikv.raw import RawKv
@@ -52,9 +52,9 @@ class OneStore:
         raft = RaftMetrics(registry)
         raft.instrument_engine(engine)
         access = RegionAccess(engine, raft)
-        raw = RawKv(engine, access, Traffic(), (lambda: self.now_s) if version.has_ttl else None, version)
+        raw = RawKv(engine, access, TrafficCounters(), (lambda: self.now_s) if version.has_ttl else None, version)
         waits = LockWaitManager(access, nobody)
-        txn = TxnKv(waits, ConcurrencyManager(access, self.latest_ts), Traffic(), TxnMetrics(registry), version)
+        txn = TxnKv(waits, ConcurrencyManager(access, self.latest_ts), TrafficCounters(), TxnMetrics(registry), version)
         tools = DebugRequests(engine, access, waits, Logger(2, "fatal"))
         self.handlers = TikvService(RequestHandlers(raw, txn, nobody, nobody, tools), engine, registry).handlers()
 

@@ -65,7 +65,7 @@ def test_the_client_switches_to_api_v2(store: Cluster) -> None:
             assert (await client.scan(b"", b"", 9)).pairs == ()
             get = kvrpcpb.GetRequest(key=b"x\0\0\0k", version=1 << 42)
             assert ask(store, TIKV.KvGet, get).value == b"v"
-            assert (await client.delete_transactions()).is_ok
+            assert (await client.delete_transactional_data()).is_ok
             assert ask(store, TIKV.KvGet, get).not_found
         finally:
             client.close()

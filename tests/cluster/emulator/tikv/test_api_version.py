@@ -10,7 +10,7 @@ from one_store import OneStore, play
 
 from drillyard.emulator.host.flags import BadFlag
 from drillyard.emulator.tikv.api_version import ApiVersion, VersionMismatch
-from drillyard.emulator.tikv.configuration import configure
+from drillyard.emulator.tikv.configuration import build_config
 from drillyard.wire import kvrpcpb
 from drillyard.wire.services import TIKV
 
@@ -91,9 +91,9 @@ def test_version_2_needs_expiries(tmp_path: Path) -> None:
     arguments = ["--pd-endpoints=127.0.0.1:2379", f"--config={config}"]
     config.write_text("[storage]\napi-version = 2\n")
     with pytest.raises(BadFlag, match="enable_ttl must be true in API V2"):
-        configure(arguments)
+        build_config(arguments)
     config.write_text("[storage]\napi-version = 2\nenable-ttl = true\n")
-    assert configure(arguments).api_version is ApiVersion.V2
+    assert build_config(arguments).api_version is ApiVersion.V2
 
 
 def test_ranges_end_in_their_mode() -> None:

@@ -160,14 +160,14 @@ def test_a_wait_does_not_wait_for_a_detector_that_is_silent(is_released: bool) -
         detector, engine = SilentDetector(), type("Engine", (), {"check": lambda _, context: None})
         waits = LockWaitManager(cast(RegionAccess, engine()), cast(DeadlockDetector, detector))
         blocked = KeyIsLocked(keys.encode(b"k"), Lock(LockKind.PUT, b"k", 5, 1000))
-        waiting = waits.begin(9, blocked, asyncio.get_running_loop().time() + (1000 if is_released else 0.05))
+        waiting = waits.register_wait(9, blocked, asyncio.get_running_loop().time() + (1000 if is_released else 0.05))
         ending = asyncio.create_task(waits.wait_for_outcome(waiting, kvrpcpb.Context(), may_deadlock=True))
         released = ReleasedLock(keys.encode(b"k"), 5, 6)
         if is_released:
-            asyncio.get_running_loop().call_later(0.01, waits.release, released)
+            asyncio.get_running_loop().call_later(0.01, waits.wake_waiters, released)
         assert await ending == (released if is_released else None)
         assert detector.left == [WaitForEdge(9, 5, b"k")]
-        assert waits.count == 0
+        assert waits.waiter_count == 0
 
     run(scenario)
 

@@ -55,7 +55,7 @@ def test_a_disconnected_client_leaves_no_lock_waiter(is_applied_first: bool) -> 
             await asked
         if not is_applied_first:
             engine.tickets[0](BLOCKED)
-        assert waits.count == 0
+        assert waits.waiter_count == 0
 
     asyncio.run(scenario())
 

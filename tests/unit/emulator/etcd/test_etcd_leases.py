@@ -84,5 +84,5 @@ def test_a_history_that_is_too_long_is_halved() -> None:
     revision = compactor.due_revision(store, 1)
     assert abs(revision - store.revision // 2) <= 1
     store.compact(revision)
-    store.sweep(MAX_VERSIONS)
+    store.delete_compacted_versions(MAX_VERSIONS)
     assert compactor.due_revision(store, 2) == 0

@@ -21,8 +21,8 @@ def test_the_file_shrinks_only_by_compaction_and_defragmentation() -> None:
     full = DatabaseFile().size(store)
     assert DatabaseFile.defragmented(store).size(store) == full > 1_000_000
     store.compact(store.revision)
-    file = DatabaseFile().before_sweep(store)
-    store.sweep(100)
+    file = DatabaseFile().with_size_recorded(store)
+    store.delete_compacted_versions(100)
     assert bytes_in_use(store) < 200_000
     store.put(b"other", bytes(100_000))
     assert file.size(store) == full
@@ -33,7 +33,7 @@ def test_a_replay_does_not_undo_a_defragmentation() -> None:
     file, store = DatabaseFile(120_000, compacted=11), with_versions(10)
     assert file.size(store) == 120_000
     store.compact(11)
-    assert file.before_sweep(store).size(store) == 120_000
+    assert file.with_size_recorded(store).size(store) == 120_000
 
 
 def test_the_quota_has_an_upper_bound() -> None:

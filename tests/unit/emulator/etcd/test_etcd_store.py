@@ -77,7 +77,7 @@ def test_every_revision_can_be_read_until_it_is_compacted(steps: list[tuple]) ->
         elif kind == "compact":
             compact(store, model, arguments[0])
         elif kind == "sweep":
-            store.sweep(arguments[0])
+            store.delete_compacted_versions(arguments[0])
         else:
             store = restarted(store)
         check(store, model)
@@ -114,7 +114,7 @@ def check(store: EtcdStore, model: Model) -> None:
         EtcdRange.from_request(b"b", b"\0"),
     ):
         assert plain(store.range(span)) == model.range(span, model.revision)
-        assert store.count(span) == len(model.range(span, model.revision))
+        assert store.count_keys(span) == len(model.range(span, model.revision))
         for revision in range(max(1, model.compacted), model.revision + 1):
             assert plain(store.range_at(span, revision)) == model.range(span, revision), revision
     for revision in range(max(1, model.compacted), model.revision + 1):
@@ -136,13 +136,13 @@ def test_sweep_removes_superseded_versions() -> None:
         store.commit()
     store.compact(store.revision)
     while store.needs_sweep:
-        store.sweep(7)
+        store.delete_compacted_versions(7)
     assert {each.key for each in store.versions()} == {b"k", b"gone"}  # the deletion is in the last revision
     store.put(b"k", b"last")
     store.commit()
     store.compact(store.revision)
     while store.needs_sweep:
-        store.sweep(7)
+        store.delete_compacted_versions(7)
     assert [each.value for each in store.versions()] == [b"last"]
     assert store.size == store.present_size == store.versions()[0].size
 
@@ -156,7 +156,7 @@ def test_incremental_changes_reproduce_the_store() -> None:
         store.commit()
         if number % 10 == 9:
             store.compact(store.revision - 3)
-        store.sweep(3)
+        store.delete_compacted_versions(3)
         if number % 4 == 0:
             changes = store.take_changes()
             kept |= {(each.mod_revision, each.place): each for each in changes.added}

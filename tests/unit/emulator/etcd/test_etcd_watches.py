@@ -7,12 +7,12 @@ import random
 import pytest
 
 from drillyard.emulator.placement.etcd.store import EtcdRange, EtcdStore
-from drillyard.emulator.placement.etcd.watches import Watches
+from drillyard.emulator.placement.etcd.watches import StreamWatches
 from drillyard.wire import etcdserverpb as pb
 from drillyard.wire import mvccpb
 
 
-def drain_responses(watches: Watches, store: EtcdStore) -> list[pb.WatchResponse]:
+def drain_responses(watches: StreamWatches, store: EtcdStore) -> list[pb.WatchResponse]:
     """Return all pending watch responses."""
     found = []
     while (responses := watches.pending_responses(store)) is not None:
@@ -29,7 +29,7 @@ def write(store: EtcdStore, *keys: bytes, value: bytes = b"") -> None:
 @pytest.mark.parametrize("seed", range(5))
 def test_nothing_is_missed_and_nothing_comes_twice(seed: int) -> None:
     rng, store = random.Random(seed), EtcdStore()
-    watches = Watches(1 << 20)
+    watches = StreamWatches(1 << 20)
     watches.create(store, pb.WatchCreateRequest(key=b"a", range_end=b"c", start_revision=1))
     seen: list[tuple[int, bytes, int]] = []
     written: list[tuple[int, bytes, int]] = []
@@ -53,7 +53,7 @@ def test_nothing_is_missed_and_nothing_comes_twice(seed: int) -> None:
 
 
 def test_watch_starts_at_the_next_revision() -> None:
-    store, watches = EtcdStore(), Watches(1 << 20)
+    store, watches = EtcdStore(), StreamWatches(1 << 20)
     write(store, b"k")
     created = watches.create(store, pb.WatchCreateRequest(key=b"k"))
     assert (created.watch_id, created.created, created.header.revision) == (0, True, 2)
@@ -64,7 +64,7 @@ def test_watch_starts_at_the_next_revision() -> None:
 
 
 def test_watch_behind_a_compaction_is_cancelled() -> None:
-    store, watches = EtcdStore(), Watches(1 << 20)
+    store, watches = EtcdStore(), StreamWatches(1 << 20)
     watches.create(store, pb.WatchCreateRequest(key=b"k", start_revision=1))
     write(store, b"k")
     write(store, b"k")
@@ -75,7 +75,7 @@ def test_watch_behind_a_compaction_is_cancelled() -> None:
 
 
 def test_watch_ids_are_chosen_by_the_client_or_allocated() -> None:
-    store, watches = EtcdStore(), Watches(1 << 20)
+    store, watches = EtcdStore(), StreamWatches(1 << 20)
     wanted = [0, 1, 0, 0, 1]
     given = [watches.create(store, pb.WatchCreateRequest(key=b"k", watch_id=each)) for each in wanted]
     assert [each.watch_id for each in given] == [0, 1, 2, 3, -1]
@@ -87,7 +87,7 @@ def test_watch_ids_are_chosen_by_the_client_or_allocated() -> None:
 
 
 def test_large_revision_is_fragmented_if_the_watch_allows_it() -> None:
-    store, watches = EtcdStore(), Watches(1000)
+    store, watches = EtcdStore(), StreamWatches(1000)
     for may_split in (False, True):
         watches.create(store, pb.WatchCreateRequest(key=b"a", range_end=b"z", fragment=may_split))
     write(store, b"a", b"b", b"c", b"d", value=b"x" * 400)
@@ -97,14 +97,14 @@ def test_large_revision_is_fragmented_if_the_watch_allows_it() -> None:
 
 
 def test_progress_is_reported_when_all_was_sent() -> None:
-    store, watches = EtcdStore(), Watches(1 << 20)
+    store, watches = EtcdStore(), StreamWatches(1 << 20)
     watches.create(store, pb.WatchCreateRequest(key=b"k", progress_notify=True))
     watches.create(store, pb.WatchCreateRequest(key=b"other"))
     assert [each.watch_id for each in watches.periodic_progress(store)] == [0]
     write(store, b"k")
-    assert watches.progress(store) is None
+    assert watches.progress_notification(store) is None
     drain_responses(watches, store)
-    answer = watches.progress(store)
+    answer = watches.progress_notification(store)
     assert answer is not None
     assert (answer.watch_id, answer.header.revision) == (-1, 2)
     assert watches.periodic_progress(store) == [], "a watch that just received an event needs no progress report"
@@ -112,7 +112,7 @@ def test_progress_is_reported_when_all_was_sent() -> None:
 
 
 def test_a_history_of_large_values_comes_in_whole_revisions() -> None:
-    store, watches = EtcdStore(), Watches(1 << 20)
+    store, watches = EtcdStore(), StreamWatches(1 << 20)
     watches.create(store, pb.WatchCreateRequest(key=b"a", range_end=b"z"))
     for keys in ((b"a", b"b"), (b"c",), (b"d",)):
         write(store, *keys, value=bytes(5 << 20))

@@ -18,7 +18,7 @@ import grpc
 from drillyard.emulator.host.logs import open_log
 from drillyard.emulator.host.member import ServerProcess
 from drillyard.emulator.pd.server import PdServer, parse_options
-from drillyard.emulator.tikv.server import TikvServer, configure
+from drillyard.emulator.tikv.server import TikvServer, build_config
 from drillyard.wire import kvrpcpb, pdpb
 from drillyard.wire.services import PD, TIKV
 from tests.support.ports import free_ports
@@ -121,7 +121,7 @@ class Members:
             f"--data-dir={self._home / 'tikv'}",
         ]
         log = open_log(self._home / "tikv.log")
-        self._run(lambda member: TikvServer(member, configure(tikv)).run(), log)
+        self._run(lambda member: TikvServer(member, build_config(tikv)).run(), log)
         await self._find_region()
 
     def _run(self, main: Any, log: Any) -> None:

@@ -51,7 +51,7 @@ NEAR = st.integers(0, 12)
 def store() -> Store:
     """Return a store with one follower of a three-peer region. Its log has entries 6 to 9, committed up to 8."""
     made = Store(1, StoreSettings(), lambda n: 0)
-    made.restore(RestoredReplica(REGION, ME.id, RESTORED))
+    made.restore_replica(RestoredReplica(REGION, ME.id, RESTORED))
     return made
 
 

@@ -9,14 +9,14 @@ import pytest
 
 from drillyard.emulator.host import flags
 from drillyard.emulator.host.config_files import LoadedConfig, load_config
-from drillyard.emulator.host.flags import BadFlag, Key
+from drillyard.emulator.host.flags import BadFlag, ConfigKey
 from drillyard.emulator.pd import server as pd
 from drillyard.emulator.tikv import configuration as tikv
 
 KEYS = (
-    Key("lease", 3, flags.positive(flags.parse_int)),
-    Key("raftstore.raft-base-tick-interval", 1.0, flags.parse_duration),
-    Key("server.labels", None, dict),
+    ConfigKey("lease", 3, flags.positive(flags.parse_int)),
+    ConfigKey("raftstore.raft-base-tick-interval", 1.0, flags.parse_duration),
+    ConfigKey("server.labels", None, dict),
 )
 KNOWN = """# a comment
 []
@@ -159,7 +159,7 @@ enable-compaction-filter = true
 def test_typical_tikv_file(tmp_path: Path) -> None:
     path = tmp_path / "tikv.toml"
     path.write_text(TIKV_FILE)
-    found = tikv.configure([f"--config={path}", "--label=rack=r1", "--labels", "host=h2", "--metrics-addr=here:1"])
+    found = tikv.build_config([f"--config={path}", "--label=rack=r1", "--labels", "host=h2", "--metrics-addr=here:1"])
     assert found.labels == {"rack": "r1", "host": "h2"}  # flags override the file
     assert [endpoint.port for endpoint in found.pd] == [2379, 2382]
     assert found.log_level == "warn"
@@ -204,20 +204,20 @@ def test_the_tables_of_known_keys_can_be_read(tmp_path: Path, server: Path) -> N
 
 def test_the_sample_can_be_used(tmp_path: Path) -> None:
     (tmp_path / "sample.toml").write_text(tikv.sample_config())
-    found = tikv.configure([f"--config={tmp_path / 'sample.toml'}", "--pd=127.0.0.1:2379"])
+    found = tikv.build_config([f"--config={tmp_path / 'sample.toml'}", "--pd=127.0.0.1:2379"])
     assert found.ignored_keys == ()
-    assert found.keys == tikv.configure(["--pd=127.0.0.1:2379"]).keys
+    assert found.keys == tikv.build_config(["--pd=127.0.0.1:2379"]).keys
 
 
 def test_tikv_uses_the_default_pd_address() -> None:
-    assert [str(endpoint) for endpoint in tikv.configure([]).pd] == ["127.0.0.1:2379"]
+    assert [str(endpoint) for endpoint in tikv.build_config([]).pd] == ["127.0.0.1:2379"]
 
 
 def test_tls_needs_all_of_its_files(tmp_path: Path) -> None:
     path = tmp_path / "tikv.toml"
     path.write_text('security.ca-path = "/ca.pem"')
     with pytest.raises(BadFlag, match="ca, cert and private key should be all configured"):
-        tikv.configure([f"--config={path}"])
+        tikv.build_config([f"--config={path}"])
     urls = ("--client-urls=https://127.0.0.1:2379", "--peer-urls=https://127.0.0.1:2380")
     with pytest.raises(BadFlag, match="needs a certificate"):
         pd.parse_options(urls)
@@ -230,4 +230,4 @@ def test_tls_needs_all_of_its_files(tmp_path: Path) -> None:
 )
 def test_a_peer_that_may_hibernate_is_down_only_after_two_checks(tmp_path, line, down_s):
     (tmp_path / "tikv.toml").write_text(f'[raftstore]\nmax-peer-down-duration = "20s"\n{line}')
-    assert tikv.configure([f"--config={tmp_path}/tikv.toml"]).settings.max_peer_down_s == down_s
+    assert tikv.build_config([f"--config={tmp_path}/tikv.toml"]).settings.max_peer_down_s == down_s

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from drillyard.emulator.host import flags
-from drillyard.emulator.host.flags import BadFlag, Flag, Key
+from drillyard.emulator.host.flags import BadFlag, ConfigKey, Flag
 
 FLAGS = [
     Flag("name", "default", flags.parse_string),
@@ -16,10 +16,10 @@ FLAGS = [
     Flag("version", False, None, "print the version and exit", short="V"),
 ]
 KEYS = [
-    Key("lease", 3, flags.positive(flags.parse_int)),
-    Key("raftstore.raft-base-tick-interval", 1.0, flags.positive(flags.parse_duration)),
-    Key("storage.reserve-space", 0, flags.parse_size),
-    Key("schedule.enable", True, flags.parse_bool),
+    ConfigKey("lease", 3, flags.positive(flags.parse_int)),
+    ConfigKey("raftstore.raft-base-tick-interval", 1.0, flags.positive(flags.parse_duration)),
+    ConfigKey("storage.reserve-space", 0, flags.parse_size),
+    ConfigKey("schedule.enable", True, flags.parse_bool),
 ]
 
 

@@ -19,7 +19,7 @@ import pytest
 from drillyard.emulator.host import socket_owners
 from drillyard.emulator.host.controls import ControlEndpoints
 from drillyard.emulator.host.http import Router, text_response
-from drillyard.emulator.host.links import MAX_QUEUED_BYTES, LinkFaultController, LinkRules, Rule, RuleCondition
+from drillyard.emulator.host.links import MAX_QUEUED_BYTES, LinkFaultController, LinkFaultRule, LinkRules, RuleCondition
 from drillyard.emulator.host.logs import open_log
 from drillyard.emulator.host.member import PortListener
 from drillyard.wire import kvrpcpb, services
@@ -75,8 +75,10 @@ async def get(channel: Channel, key: bytes) -> bytes:
     return bytes((await channel.unary(services.TIKV.RawGet, kvrpcpb.RawGetRequest(key=key), timeout_s=20)).value)
 
 
-@pytest.mark.parametrize("rule", [Rule(ME, incoming=CUT), Rule(ME, outgoing=CUT), Rule((1,), True, CUT, CUT)])
-def test_traffic_resumes_after_a_cut_is_removed(run: Any, tmp_path: Path, rule: Rule) -> None:
+@pytest.mark.parametrize(
+    "rule", [LinkFaultRule(ME, incoming=CUT), LinkFaultRule(ME, outgoing=CUT), LinkFaultRule((1,), True, CUT, CUT)]
+)
+def test_traffic_resumes_after_a_cut_is_removed(run: Any, tmp_path: Path, rule: LinkFaultRule) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, url):
             links.set_rules(LinkRules((rule,), 60))
@@ -97,7 +99,7 @@ def test_a_delay_counts_for_each_direction(run: Any, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, _):
             late = RuleCondition(delay_ms=100, jitter_ms=5)
-            links.set_rules(LinkRules((Rule(ME, incoming=late, outgoing=late),), 60))
+            links.set_rules(LinkRules((LinkFaultRule(ME, incoming=late, outgoing=late),), 60))
             began = time.monotonic()
             await get(channel, b"k")
             assert time.monotonic() - began >= 0.2
@@ -108,7 +110,7 @@ def test_a_delay_counts_for_each_direction(run: Any, tmp_path: Path) -> None:
 def test_delayed_link_resumes_reading_after_its_queue_was_full(run: Any, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, _):
-            links.set_rules(LinkRules((Rule(ME, incoming=RuleCondition(delay_ms=300)),), 60))
+            links.set_rules(LinkRules((LinkFaultRule(ME, incoming=RuleCondition(delay_ms=300)),), 60))
             assert len(await get(channel, bytes(2 * MAX_QUEUED_BYTES))) == 2 * MAX_QUEUED_BYTES
 
     run(scenario())
@@ -118,7 +120,7 @@ def test_what_was_sent_before_a_connection_is_closed_arrives(run: Any, tmp_path:
     async def scenario() -> None:
         async with member(tmp_path) as (links, _, url), httpx.AsyncClient(base_url=url, timeout=20) as client:
             late = RuleCondition(delay_ms=50)
-            links.set_rules(LinkRules((Rule(ME, incoming=late, outgoing=late),), 60))
+            links.set_rules(LinkRules((LinkFaultRule(ME, incoming=late, outgoing=late),), 60))
             assert (await client.get("/page", headers={"Connection": "close"})).text == "hello"
 
     run(scenario())
@@ -143,7 +145,9 @@ def test_remote_socket_is_mapped_to_its_process(monkeypatch: pytest.MonkeyPatch,
 def test_rules_do_not_affect_other_processes(run: Any, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, _):
-            links.set_rules(LinkRules((Rule(ME, is_inverted=True, incoming=CUT), Rule((1,), incoming=CUT)), 60))
+            links.set_rules(
+                LinkRules((LinkFaultRule(ME, is_inverted=True, incoming=CUT), LinkFaultRule((1,), incoming=CUT)), 60)
+            )
             assert await get(channel, b"k") == b"k"
 
     run(scenario())
@@ -152,7 +156,7 @@ def test_rules_do_not_affect_other_processes(run: Any, tmp_path: Path) -> None:
 def test_rules_expire(run: Any, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with member(tmp_path) as (links, channel, _):
-            links.set_rules(LinkRules((Rule(ME, incoming=CUT),), 0.05))
+            links.set_rules(LinkRules((LinkFaultRule(ME, incoming=CUT),), 0.05))
             assert await get(channel, b"k") == b"k"
 
     run(scenario())
@@ -169,7 +173,7 @@ def test_without_the_secret_a_control_path_is_like_an_unknown_one(tmp_path: Path
         async with member(tmp_path) as (links, _, url):
             for method in ("GET", "PUT", "POST", "HEAD"):
                 assert await ask(url + PATH, method) == await ask(f"{url}/other/path", method)
-            links.set_rules(LinkRules((Rule(ME, incoming=CUT),), 60))
+            links.set_rules(LinkRules((LinkFaultRule(ME, incoming=CUT),), 60))
             asked = asyncio.create_task(ask(url + PATH, "GET"))
             done, _ = await asyncio.wait([asked], timeout=SHORT_S)
             assert not done, "a control request without the secret must be held like any other request"

@@ -75,7 +75,7 @@ def test_an_exception_is_one_line_with_its_stack(tmp_path: Path) -> None:
     try:
         raise ValueError("a\nb")
     except ValueError as error:
-        log.failure("it broke", error, request="GET /")
+        log.exception("it broke", error, request="GET /")
     (line,) = (tmp_path / "x.log").read_text().splitlines()
     assert '[error="ValueError: a\\nb"]' in line
     assert "test_an_exception_is_one_line_with_its_stack" in line

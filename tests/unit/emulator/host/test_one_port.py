@@ -178,7 +178,7 @@ def test_a_handler_that_breaks_is_logged_and_the_connection_lives_on(run: Any, l
         async with listening(log) as listener, httpx.AsyncClient(base_url=f"http://127.0.0.1:{listener.port}") as web:
             assert (await web.get("/defect")).status_code == 500
             assert (await web.get("/store/4")).status_code == 200
-            assert listener.connections == 1
+            assert listener.connection_count == 1
 
     run(check())
     assert 'request="GET /defect"' in (tmp_path / "member.log").read_text()
@@ -264,7 +264,7 @@ def test_grpc_only_port_closes_http_connections(run: Any, log: Logger) -> None:
 
 async def wait_for_disconnects(listener: PortListener) -> None:
     """Wait until the listener has no open connections."""
-    await until_async(lambda: listener.connections == 0)
+    await until_async(lambda: listener.connection_count == 0)
 
 
 @pytest.mark.parametrize("opening", [b"", b"P", b"PRI * HTTP/2", b"GET /store/4 HTT", b"GET / HTTP/1.1\r\nHost: x\r\n"])
@@ -327,7 +327,7 @@ def test_client_that_does_not_read_times_out(run: Any, log: Logger, monkeypatch:
         async with listening(log) as listener:
             _, writer = await asyncio.open_connection("127.0.0.1", listener.port, limit=1024)
             writer.write(b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n" * 8)
-            await until_async(lambda: listener.connections > 0)
+            await until_async(lambda: listener.connection_count > 0)
             await wait_for_disconnects(listener)
             writer.close()
 
@@ -354,7 +354,7 @@ def test_too_many_connections_are_turned_away(
     async def check() -> None:
         async with listening(log) as listener:
             held = [await asyncio.open_connection("127.0.0.1", listener.port) for _ in range(5)]
-            await until_async(lambda: listener.connections == 5)
+            await until_async(lambda: listener.connection_count == 5)
             assert await send_raw(listener.port, b"GET /store/4 HTTP/1.1\r\nHost: x\r\n\r\n") == b""
             for _, writer in held:
                 writer.close()

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from drillyard.emulator.tikv.configuration import TikvConfig, configure
+from drillyard.emulator.tikv.configuration import TikvConfig, build_config
 from drillyard.emulator.tikv.online_config import ConfigChangeRejected, OnlineConfig
 from tests.support.recordings import RECORDED
 
@@ -39,7 +39,7 @@ def flat(table: dict[str, Any], prefix: str = "") -> dict[str, Any]:
 
 def test_config_has_the_same_keys_and_types_as_real_tikv(tmp_path: Path) -> None:
     (tmp_path / "tikv.toml").write_text(RECORDED_WITH)
-    online = OnlineConfig(configure([f"--config={tmp_path / 'tikv.toml'}"]), lambda changed: None)
+    online = OnlineConfig(build_config([f"--config={tmp_path / 'tikv.toml'}"]), lambda changed: None)
     shown = flat(online.document(is_full=False))
     real = flat(json.loads(lzma.decompress((RECORDED / "config.json.xz").read_bytes())))
     assert [(name, type(value)) for name, value in shown.items()] == [(name, type(real[name])) for name in real]
@@ -48,7 +48,7 @@ def test_config_has_the_same_keys_and_types_as_real_tikv(tmp_path: Path) -> None
 
 def test_a_change_is_applied_and_shown() -> None:
     applied: list[TikvConfig] = []
-    online = OnlineConfig(configure([]), applied.append)
+    online = OnlineConfig(build_config([]), applied.append)
     assert online.change({"raft_store.snap_gc_timeout": "90.5s", "log.level": "warning"}) == [
         "raftstore.snap-gc-timeout"
     ]
@@ -74,7 +74,7 @@ def test_a_change_is_applied_and_shown() -> None:
     ids=lambda text: text[:40],
 )
 def test_a_refused_change_changes_nothing(name: str, text: str, why: str) -> None:
-    online = OnlineConfig(configure([]), lambda changed: pytest.fail("the rejected change was applied"))
+    online = OnlineConfig(build_config([]), lambda changed: pytest.fail("the rejected change was applied"))
     before = online.document(is_full=True)
     with pytest.raises(ConfigChangeRejected, match=why):
         online.change({"raftstore.raft-log-gc-threshold": "7", name: text})

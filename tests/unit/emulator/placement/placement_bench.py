@@ -12,7 +12,7 @@ from drillyard.emulator.placement.cluster_view import ClusterView, RegionView
 from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
 from drillyard.emulator.placement.hotspots import READ, WRITE, HotPeerCache, TrafficReport
 from drillyard.emulator.placement.operators import PlacementOperator
-from drillyard.emulator.placement.placement import Placement
+from drillyard.emulator.placement.placement import PlacementScheduler
 from drillyard.emulator.placement.schedulers import SchedulerContext
 from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.wire import drillpb, metapb, pdpb
@@ -46,7 +46,7 @@ class Bench:
         self.placing = PlacementSettings(**placing)
         self.ids = count(1000)
         self.hot = HotPeerCache(WRITE)
-        self.placement = Placement(self.cluster, self.reports, lambda: self.placing, lambda: next(self.ids))
+        self.placement = PlacementScheduler(self.cluster, self.reports, lambda: self.placing, lambda: next(self.ids))
 
     def store(self, store_id: int, silent_s: int = 0, state: metapb.StoreState = metapb.Up, **stats: Any) -> None:
         labels = stats.pop("labels", {})

@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.config import CurrentSettings, PdOptions
 from drillyard.emulator.placement.coordinator import (
-    Candidate,
     Coordinator,
+    LeaderCandidate,
     StoreResponse,
     build_lead_command,
     read_leadership_start,
@@ -87,7 +87,7 @@ class World:
         """Start a new PD leader that knows only the replicated state."""
         self._term += 1
         self._late.clear()
-        command = build_lead_command(Candidate(1, 7), self._term, self.now_ns // 10**6)
+        command = build_lead_command(LeaderCandidate(1, 7), self._term, self.now_ns // 10**6)
         start = read_leadership_start(self.cluster.apply(command.SerializeToString()), self.cluster)
         settings = CurrentSettings(PdOptions("pd0", "", "", "", "", "", ""), lambda: self.cluster.settings)
         for region in self.regions.values():

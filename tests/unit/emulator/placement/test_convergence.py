@@ -14,7 +14,7 @@ from placement_world import FaultPercentages, V, World
 
 from drillyard.emulator.placement import checkers, placement
 from drillyard.emulator.placement.builder import OperatorBuilder
-from drillyard.emulator.placement.checkers import RegionCheck, ReplicaChecker
+from drillyard.emulator.placement.checkers import RegionCheckContext, ReplicaChecker
 from drillyard.emulator.placement.cluster_view import RegionView, StoreView
 from drillyard.emulator.placement.controller import OperatorController
 from drillyard.emulator.placement.coordinator import LeadershipStart
@@ -190,7 +190,7 @@ def balance_by_what_reports_say_alone(patch: pytest.MonkeyPatch) -> None:
 
 def merges_without_aligning(patch: pytest.MonkeyPatch) -> None:
     def merge(
-        desc: str, check: RegionCheck, target: RegionView, kind: OperatorKind
+        desc: str, check: RegionCheckContext, target: RegionView, kind: OperatorKind
     ) -> tuple[PlacementOperator, PlacementOperator]:
         return build_merge_operators(desc, check.region, target, kind, ())
 
@@ -208,7 +208,7 @@ def operators_of_merged_regions_stay(patch: pytest.MonkeyPatch) -> None:
         now_ns: int,
         **_: bool,
     ) -> None:
-        self._drop(operator)
+        self._remove_from_running(operator)
         self._end_operator(operator, status, reason, now_ns)
 
     patch.setattr(OperatorController, "_remove", remove)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.config import CurrentSettings, PdOptions
 from drillyard.emulator.placement.coordinator import (
-    Candidate,
     Coordinator,
+    LeaderCandidate,
     StoreResponse,
     build_lead_command,
     read_leadership_start,
@@ -21,7 +21,7 @@ class Lead:
 
     def __init__(self) -> None:
         self.cluster = ClusterState()
-        outcome = self.cluster.apply(build_lead_command(Candidate(1, 7), 1, 1000).SerializeToString())
+        outcome = self.cluster.apply(build_lead_command(LeaderCandidate(1, 7), 1, 1000).SerializeToString())
         start = read_leadership_start(outcome, self.cluster)
         self.coordinator = Coordinator(
             self.cluster, CurrentSettings(PdOptions("pd0", "", "", "", "", "", ""), dict), start.ids

@@ -24,7 +24,7 @@ def cluster() -> Bench:
 
 
 def ask(bench: Bench, name: str, **wanted: Any) -> list[PlacementOperator]:
-    answer = OperatorApi.at(bench.placement, bench.now_ns).add({"name": name, **wanted})
+    answer = OperatorApi.from_placement(bench.placement, bench.now_ns).add({"name": name, **wanted})
     assert answer is None
     return bench.placement.controller.take_changes().added
 
@@ -128,7 +128,7 @@ def test_a_merge_is_two_operators_with_the_peers_aligned() -> None:
 def test_invalid_request_is_rejected(wanted: dict[str, Any], status: int, message: str) -> None:
     bench = cluster()
     with pytest.raises(OperatorRefused) as refused:
-        OperatorApi.at(bench.placement, bench.now_ns).add(wanted)
+        OperatorApi.from_placement(bench.placement, bench.now_ns).add(wanted)
     assert (refused.value.status, refused.value.message) == (status, message)
     assert not bench.placement.controller.running
 
@@ -161,7 +161,9 @@ def test_manual_operator_replaces_an_automatic_one() -> None:
 
 def test_scatter_regions_reports_the_processed_percentage() -> None:
     bench = cluster()
-    answer = OperatorApi.at(bench.placement, bench.now_ns).add({"name": "scatter-regions", "region_ids": [7, 8, 9, 99]})
+    answer = OperatorApi.from_placement(bench.placement, bench.now_ns).add(
+        {"name": "scatter-regions", "region_ids": [7, 8, 9, 99]}
+    )
     assert answer == {"processed-percentage": 50, "error": ""}
 
 

@@ -9,7 +9,7 @@ from placement_bench import Bench, Health, summarise
 from placement_world import World
 
 from drillyard.emulator.placement.operators import OperatorBuildError, PlacementOperator
-from drillyard.emulator.placement.schedulers import SCHEDULER_CLASSES, Schedulers, configured_schedulers
+from drillyard.emulator.placement.schedulers import SCHEDULER_CLASSES, SchedulerManager, configured_schedulers
 from drillyard.wire import drillpb, metapb
 
 
@@ -181,7 +181,7 @@ def test_leaders_are_granted() -> None:
     ("scores", "evicted"), [({}, []), ({2: 99}, []), ({2: 100}, [2]), ({2: 100, 3: 79}, [2]), ({2: 100, 3: 80}, [])]
 )
 def test_a_slow_store_is_evicted_if_it_is_the_only_one(scores: dict[int, int], evicted: list[int]) -> None:
-    bench, schedulers = filled({1: 3, 2: 3, 3: 3}), Schedulers()
+    bench, schedulers = filled({1: 3, 2: 3, 3: 3}), SchedulerManager()
     for store_id, score in scores.items():
         bench.store(store_id, slow_score=score)
     schedulers.sync_with_settings({})
@@ -237,7 +237,7 @@ def test_scheduler_list_comes_from_replicated_settings() -> None:
 
 
 def test_pause_expires_or_can_be_cancelled() -> None:
-    schedulers = Schedulers()
+    schedulers = SchedulerManager()
     schedulers.sync_with_settings({})
     schedulers.pause("balance-leader-scheduler", 5, 10)
     assert schedulers.active_pause("balance-leader-scheduler", 6) == (5, 5 + 10 * 10**9)

@@ -17,7 +17,7 @@ def test_a_running_operator_and_its_end() -> None:
     bench = Bench().stores(1, 2, 3, 4)
     bench.region(7, "1 2 3")
     wanted = {"name": "transfer-peer", "region_id": 7, "from_store_id": 3, "to_store_id": 4}
-    OperatorApi.at(bench.placement, bench.now_ns).add(wanted)
+    OperatorApi.from_placement(bench.placement, bench.now_ns).add(wanted)
     running = bench.placement.controller.running[7]
     change = "promote learner peer 1000 on store 4 to voter, demote voter peer 703 on store 3 to learner"
     text = (

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from raft_groups import RaftResult, RaftScale, Violation, simulate
+from raft_groups import InvariantViolation, RaftResult, RaftScale, simulate
 
 from drillyard.consistency import linearizability
 
 
 def run(seed: int, scale: RaftScale | None = None) -> RaftResult:
-    """Simulate one seed, and raise `Violation` if the history is not linearizable."""
+    """Simulate one seed, and raise `InvariantViolation` if the history is not linearizable."""
     outcome = simulate(seed, scale)
     history = [
         linearizability.ClientOperation(
@@ -24,5 +24,5 @@ def run(seed: int, scale: RaftScale | None = None) -> RaftResult:
     ]
     judgement = linearizability.check(history, steps_per_key=100_000)
     if judgement.verdict is linearizability.HistoryVerdict.NOT_LINEARIZABLE:
-        raise Violation("linearizable history", f"seed {seed}: {judgement.explain()}")
+        raise InvariantViolation("linearizable history", f"seed {seed}: {judgement.explain()}")
     return outcome

@@ -16,7 +16,7 @@ import pytest
 from msgspec.structs import replace
 from raft_groups import RaftScale
 
-from drillyard.emulator.placement.replication import Replication, SnapshotPolicy
+from drillyard.emulator.placement.replication import ReplicationDriver, SnapshotPolicy
 from drillyard.emulator.raft import (
     Configuration,
     ConfigurationChange,
@@ -265,13 +265,13 @@ def _joint_learner_never_joins(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _send_before_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make `Replication`, rather than the core, send votes and acknowledgements before they are persisted."""
+    """Make `ReplicationDriver`, rather than the core, send votes and acknowledgements before they are persisted."""
 
-    def carry_out(replication: Replication, ready: Ready) -> None:
+    def carry_out(replication: ReplicationDriver, ready: Ready) -> None:
         original(replication, replace(ready, messages=ready.messages + ready.deferred, deferred=()))
 
-    original = Replication._handle_ready
-    monkeypatch.setattr(Replication, "_handle_ready", carry_out)
+    original = ReplicationDriver._handle_ready
+    monkeypatch.setattr(ReplicationDriver, "_handle_ready", carry_out)
 
 
 LIVENESS = frozenset({"liveness"})

@@ -5,7 +5,7 @@ cut, members stall, crash and lose unsynced writes, the membership changes, lead
 compacted. Raft's safety properties must hold throughout. In the healing phase, the group must serve every client and
 converge within a time limit. This detects a core that is safe only because it makes no progress.
 
-The members use PD's `Replication` layer, and clients read and write PD settings. The result contains the client
+The members use PD's `ReplicationDriver` layer, and clients read and write PD settings. The result contains the client
 history, which `histories.run` checks for linearizability.
 
 Each seed chooses its own fault rates. Some are nearly zero, because a quiet group exposes different bugs. A
@@ -53,13 +53,13 @@ from drillyard.emulator.simulation.world import (
     FAULT_FREE,
     MILLISECOND_US,
     FaultRates,
+    InvariantViolation,
     SimulatedMember,
-    Violation,
     World,
 )
 from drillyard.wire import drillpb
 
-__all__ = ["RaftCall", "RaftResult", "RaftScale", "RaftSimulation", "Violation", "simulate"]
+__all__ = ["InvariantViolation", "RaftCall", "RaftResult", "RaftScale", "RaftSimulation", "simulate"]
 
 TICK_US = 10 * MILLISECOND_US
 FAILPOINT_FAULTS = ("crash", "stall", "isolate", "halve", "separate")
@@ -173,7 +173,7 @@ class RaftMember(GroupMember):
             return False
         return True
 
-    # ---- callbacks from `Replication` ----
+    # ---- callbacks from `ReplicationDriver` ----
 
     def put_log(self, ready: Ready) -> None:
         if self.raft.role is RaftRole.LEADER and self._checker.check_leader(self.raft):
@@ -190,7 +190,7 @@ class RaftMember(GroupMember):
     def send_snapshot(self, message: Message, state: bytes) -> None:
         self.snapshots_sent += 1
         super().send_snapshot(message, state)
-        if self.world.random.happens(self.world.fault_rates.duplication):
+        if self.world.random.with_probability(self.world.fault_rates.duplication):
             to = self._simulation.members[message.to]
             self._network.send(self, to, partial(to.step, message, state))
 
@@ -257,9 +257,9 @@ class RaftSimulation:
                 world.now_us + scale.healing_ms * MILLISECOND_US, self._has_converged, check_every_us=5 * TICK_US
             )
         except RaftInvariantError as broken:
-            raise Violation("a member stopped itself", str(broken)) from broken
+            raise InvariantViolation("a member stopped itself", str(broken)) from broken
         if not has_converged:
-            raise Violation("liveness", self._why_not_converged())
+            raise InvariantViolation("liveness", self._why_not_converged())
         return self._result()
 
     def _result(self) -> RaftResult:
@@ -267,10 +267,10 @@ class RaftSimulation:
         unknown = [replace(call, outcome="unknown", returned_us=world.now_us) for call in self._calls.values()]
         return RaftResult(
             world.seed,
-            world.trace,
+            world.trace_hash,
             tuple(self.history + unknown),
             world.now_us,
-            self.checker.elections,
+            self.checker.election_count,
             self.checker.last_decided,
             self._crashes,
             self._changes,
@@ -281,7 +281,7 @@ class RaftSimulation:
 
     def _draw_fault_rates(self) -> FaultRates:
         random = self.random
-        if random.happens(100):
+        if random.with_probability(100):
             return replace(FAULT_FREE, fault_every_ms=random.between(50, 400))
         return FaultRates(
             loss=random.pick((0, 10, 50, 150, 300)),
@@ -327,9 +327,9 @@ class RaftSimulation:
             return
         self._operations += 1
         operation = client.operation = self._operations
-        if self.random.happens(100):
+        if self.random.with_probability(100):
             client.target = self.random.pick(sorted(self.members))
-        is_put = self.random.happens(client.writes) if world.in_fault_phase else not client.has_put
+        is_put = self.random.with_probability(client.writes) if world.in_fault_phase else not client.has_put
         key = b"k%d" % self.random.below(self.scale.keys)
         value = b"v%d" % operation if is_put else None
         kind = "put" if is_put else "get"
@@ -383,7 +383,7 @@ class RaftSimulation:
         client.operation = 0
         if outcome != "ok":
             hint = self.members[client.target].raft.leader
-            follows_hint = hint in self.members and hint != client.target and self.random.happens(800)
+            follows_hint = hint in self.members and hint != client.target and self.random.with_probability(800)
             client.target = hint if follows_hint else self.random.pick(sorted(self.members))
         pause_ms = self.random.between(1, 15 if outcome == "ok" else 40)
         self.world.schedule(pause_ms * MILLISECOND_US, partial(self._begin_operation, client))
@@ -400,7 +400,7 @@ class RaftSimulation:
         self.world.schedule(delay_ms * MILLISECOND_US, self._inject_fault)
 
     def _on_failpoint(self, occasion: str, member: SimulatedMember) -> None:
-        if self.world.in_fault_phase and self.random.happens(self._fault_rates.failpoint):
+        if self.world.in_fault_phase and self.random.with_probability(self._fault_rates.failpoint):
             delay_us = self.random.below(self.random.pick((1, TICK_US // 4, 4 * TICK_US)))
             self.world.schedule(delay_us, partial(self._inject_at_failpoint, occasion, self.members[member.address]))
 
@@ -416,19 +416,19 @@ class RaftSimulation:
         else:
             sides = {
                 "isolate": (),
-                "halve": [number for number in self.members if self.random.happens(500)],
+                "halve": [number for number in self.members if self.random.with_probability(500)],
                 "separate": leader.raft.configuration.voters,
             }
             self._cut_around({leader.number, *sides[kind]}, at_most_ticks=30)
 
     def _cut_in_two(self) -> None:
-        self._cut_around({number for number in self.members if self.random.happens(500)})
+        self._cut_around({number for number in self.members if self.random.with_probability(500)})
 
     def _cut_around(self, side: set[int], at_most_ticks: int = 40) -> None:
         self.network.reconnect()
         others = [member for member in self.members.values() if member.number not in side]
         self.network.cut([self.members[number] for number in side], others)
-        if self.random.happens(800):
+        if self.random.with_probability(800):
             self.world.schedule(self.random.between(1, at_most_ticks) * TICK_US, self._reconnect)
 
     def _cut_leader_off(self) -> None:
@@ -472,7 +472,7 @@ class RaftSimulation:
         if member.is_up:
             self._crashes += 1
             member.crash()
-            if self.random.happens(900):
+            if self.random.with_probability(900):
                 self.world.schedule(self.random.below(20) * TICK_US, lambda: None if member.is_up else member.start())
 
     def _restart(self) -> None:

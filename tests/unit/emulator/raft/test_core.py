@@ -44,7 +44,7 @@ def process_ready(raft: Raft) -> list[Ready]:
     done = []
     while raft.has_ready():
         ready = raft.ready()
-        raft.persisted(ready.number)
+        raft.mark_persisted(ready.number)
         for entry in ready.committed:
             if entry.change is not None:
                 raft.apply_change(entry.change)
@@ -84,24 +84,24 @@ def test_a_single_voter_elects_itself_and_commits_as_soon_as_it_is_durable() -> 
     ready = raft.ready()
     assert ready.hard_state == HardState(1, 1, 0)
     assert role_of(raft) is RaftRole.CANDIDATE
-    raft.persisted(ready.number)
+    raft.mark_persisted(ready.number)
     assert role_of(raft) is RaftRole.LEADER
     assert raft.propose(b"apple") == (1, 2)
     ready = raft.ready()
     assert [entry.data for entry in ready.entries] == [b"", b"apple"]
     assert (ready.committed, raft.commit) == ((), 0)
-    raft.persisted(ready.number)
+    raft.mark_persisted(ready.number)
     assert [entry.data for entry in raft.ready().committed] == [b"", b"apple"]
 
 
 def test_a_single_voter_answers_reads_without_asking_anybody() -> None:
     raft = make(RestoredRaftState(Configuration(frozenset({1}))))
     raft.campaign()
-    raft.persisted(raft.ready().number)
+    raft.mark_persisted(raft.ready().number)
     raft.read_index(b"early")
     mark = raft.ready()
     assert mark.reads == (), "no entry of the current term is committed yet"
-    raft.persisted(mark.number)
+    raft.mark_persisted(mark.number)
     assert [read.context for read in raft.ready().reads] == [b"early"]
     raft.read_index(b"late")
     assert [(read.context, read.index) for read in raft.ready().reads] == [(b"late", 1)]
@@ -122,7 +122,7 @@ def test_acknowledgements_wait_for_all_earlier_writes() -> None:
         "a repeated acknowledgement must also wait for the disk"
     )
     assert not second.committed, "the entry is committed, but not yet persisted locally"
-    raft.persisted(second.number)
+    raft.mark_persisted(second.number)
     assert [entry.index for entry in raft.ready().committed] == [1]
     raft.step(Message(MessageKind.APPEND, 1, 2, 1, 1, 1, 1))
     assert [message.index for message in raft.ready().messages] == [1], "nothing to wait for"
@@ -380,7 +380,7 @@ def test_the_leaders_own_copy_counts_when_it_is_durable() -> None:
     ready = raft.ready()
     acknowledge(raft, 2, 2)
     assert raft.commit == 1
-    raft.persisted(ready.number)
+    raft.mark_persisted(ready.number)
     assert raft.commit == 2
 
 
@@ -460,7 +460,7 @@ def test_a_snapshot_replaces_log_state_and_membership() -> None:
     assert ready.snapshot is not None
     assert (ready.snapshot.index, ready.hard_state, ready.committed) == (7, HardState(3, 0, 8), ())
     assert [message.index for message in ready.deferred] == [7, 8]
-    raft.persisted(ready.number)
+    raft.mark_persisted(ready.number)
     assert raft.applied == 7
     assert [entry.index for entry in raft.ready().committed] == [8]
     assert (raft.configuration, raft.snapshot_meta()) == (four, SnapshotMeta(7, 2, four))
@@ -503,7 +503,7 @@ def test_change_rejected_by_the_caller_has_no_effect() -> None:
     lead(raft)
     raft.propose_change(ConfigurationChange((MemberChange(ChangeKind.REMOVE, 3),)))
     ready = raft.ready()
-    raft.persisted(ready.number)
+    raft.mark_persisted(ready.number)
     acknowledge(raft, 2, 2)
     raft.applied_to(raft.ready().committed[-1].index)
     assert raft.configuration == THREE

@@ -89,14 +89,14 @@ def test_stable_never_claims_what_the_disk_does_not_hold(steps: list[tuple[str, 
         elif kind == "p" and batches:
             done, entries = batches.pop(0)
             disk[entries[0].index - 1 :] = entries
-            log.persisted(done)
+            log.mark_persisted(done)
         elif kind == "s":
-            log.persisted(done)
+            log.mark_persisted(done)
         assert log.stable <= len(disk)
         assert [one.term for one in disk[: log.stable]] == [log.term_at(at) for at in range(1, log.stable + 1)]
     for done, entries in batches:
         disk[entries[0].index - 1 :] = entries
-        log.persisted(done)
+        log.mark_persisted(done)
     if log.unsaved > log.last_index:
         assert log.stable == log.last_index == len(disk)
 
@@ -107,9 +107,9 @@ def test_an_overwritten_batch_does_not_count_when_the_same_entry_comes_back() ->
         log.maybe_append(0, 0, (LogEntry(term, 1),))
         log.take_unsaved()
         log.record_write_batch(number)
-    log.persisted(1)
+    log.mark_persisted(1)
     assert log.stable == 0, "batch 2 may still overwrite what batch 1 wrote"
-    log.persisted(3)
+    log.mark_persisted(3)
     assert log.stable == 1
 
 
@@ -132,9 +132,9 @@ def test_a_snapshot_replaces_everything_and_is_durable_with_its_own_batch() -> N
     log.restore(3, 2)
     log.record_write_batch(2)
     assert (log.first_index, log.last_index, log.commit, log.bytes) == (4, 3, 3, 0)
-    log.persisted(1)
+    log.mark_persisted(1)
     assert log.stable < 3
-    log.persisted(2)
+    log.mark_persisted(2)
     assert log.stable == 3
 
 

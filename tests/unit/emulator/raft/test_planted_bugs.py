@@ -5,18 +5,18 @@ from __future__ import annotations
 import pytest
 from histories import run
 from planted import PLANTED, Planted
-from raft_groups import Violation
+from raft_groups import InvariantViolation
 
 
 @pytest.mark.parametrize("bug", PLANTED, ids=lambda bug: bug.name)
 def test_planted_bug_is_detected(bug: Planted) -> None:
-    caught: Violation | None = None
+    caught: InvariantViolation | None = None
     with pytest.MonkeyPatch.context() as monkeypatch:
         bug.patch(monkeypatch)
         for seed in range(bug.seeds):
             try:
                 run(seed, bug.scale)
-            except Violation as violation:
+            except InvariantViolation as violation:
                 caught = violation
                 break
     assert caught is not None, f"{bug.name} was not caught by {bug.seeds} seeds"

@@ -3,7 +3,13 @@
 from __future__ import annotations
 
 from drillyard.consistency import linearizability
-from drillyard.emulator.simulation.clusters import ClientCall, SimulationResult, SimulationScale, Violation, simulate
+from drillyard.emulator.simulation.clusters import (
+    ClientCall,
+    InvariantViolation,
+    SimulationResult,
+    SimulationScale,
+    simulate,
+)
 
 STEPS_PER_KEY = 100_000
 
@@ -24,9 +30,9 @@ def operation_of(call: ClientCall) -> linearizability.ClientOperation:
 
 
 def run(seed: int, scale: SimulationScale | None = None) -> SimulationResult:
-    """Simulate one seed, and raise `Violation` if the history is not linearizable."""
+    """Simulate one seed, and raise `InvariantViolation` if the history is not linearizable."""
     outcome = simulate(seed, scale)
     judgement = linearizability.check(map(operation_of, outcome.history), steps_per_key=STEPS_PER_KEY)
     if judgement.verdict is linearizability.HistoryVerdict.NOT_LINEARIZABLE:
-        raise Violation("linearizable history", f"seed {seed}: {judgement.explain()}")
+        raise InvariantViolation("linearizable history", f"seed {seed}: {judgement.explain()}")
     return outcome

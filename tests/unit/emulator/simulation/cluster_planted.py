@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from drillyard.emulator.placement.cluster import ClusterState, RegionTree
 from drillyard.emulator.placement.outcomes import CommandOutcome
-from drillyard.emulator.placement.replication import Replication
+from drillyard.emulator.placement.replication import ReplicationDriver
 from drillyard.emulator.placement.timestamps import TimestampOracle, TsoTimestamp
 from drillyard.emulator.raft import Raft, Ready
 from drillyard.emulator.raft.leadership import Leadership
@@ -28,7 +28,7 @@ from drillyard.emulator.store import applying, batched_heartbeats, commands, env
 from drillyard.emulator.store.commands import WriteApplied
 from drillyard.emulator.store.execution import ReadyExecutor
 from drillyard.emulator.store.lease import LeaderLease
-from drillyard.emulator.store.messages import Context, ReadPermit
+from drillyard.emulator.store.messages import ReadPermit, RequestContext
 from drillyard.emulator.store.region import Epoch, Region
 from drillyard.emulator.store.replica import Replica
 from drillyard.emulator.store.requests import RequestRouter
@@ -157,7 +157,7 @@ def _tombstone_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
 def _stale_peer_answers_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     original = RequestRouter.read
 
-    def read(requests: RequestRouter, ticket: Any, context: Context) -> Any:
+    def read(requests: RequestRouter, ticket: Any, context: RequestContext) -> Any:
         replica = requests._replicas.get(context.region_id)
         if replica is None or replica.is_destroyed or replica.is_installing or not replica.raft.leader:
             return original(requests, ticket, context)
@@ -178,7 +178,7 @@ def _follower_does_not_catch_up(monkeypatch: pytest.MonkeyPatch) -> None:
 def _acknowledged_when_proposed(monkeypatch: pytest.MonkeyPatch) -> None:
     original = Replica.write
 
-    def write(replica: Replica, ticket: Any, context: Context, command: Any) -> Any:
+    def write(replica: Replica, ticket: Any, context: RequestContext, command: Any) -> Any:
         error = original(replica, ticket, context, command)
         if error is None:
             ticket(WriteApplied())
@@ -338,22 +338,24 @@ def _lease_counted_from_the_reply(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _lease_survives_a_handover(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Raft, "may_lease", True)
+    monkeypatch.setattr(Raft, "can_serve_lease_reads", True)
 
 
 def _lease_by_a_clock_that_stops(monkeypatch: pytest.MonkeyPatch) -> None:
     """Never expire a lease, as if it used an event loop's cached time while the process is paused."""
-    monkeypatch.setattr(LeaderLease, "is_valid", lambda lease, raft: lease._term == raft.term and raft.may_lease)
+    monkeypatch.setattr(
+        LeaderLease, "is_valid", lambda lease, raft: lease._term == raft.term and raft.can_serve_lease_reads
+    )
 
 
 def _step_at_a_wrong_epoch(monkeypatch: pytest.MonkeyPatch) -> None:
-    original = Store.apply_step
+    original = Store.apply_scheduling_step
 
     def apply_step(store: Store, step: RegionStep) -> str:
         replica = store.replicas.get(step.region_id)
         return original(store, step if replica is None else replace(step, epoch=replica.region.epoch))
 
-    monkeypatch.setattr(Store, "apply_step", apply_step)
+    monkeypatch.setattr(Store, "apply_scheduling_step", apply_step)
 
 
 # ---- PD ----
@@ -398,19 +400,19 @@ def _stamps_follow_the_clock_back(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _stamps_without_a_round(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(SimulatedPd, "_confirm", lambda pd, call: call())
+    monkeypatch.setattr(SimulatedPd, "_confirm_leadership", lambda pd, call: call())
 
 
 def _pd_durable_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Report a PD member's log as durable as soon as it is written, before the fsync."""
-    original = Replication._handle_ready
+    original = ReplicationDriver._handle_ready
 
-    def carry_out(replication: Replication, ready: Ready) -> None:
+    def carry_out(replication: ReplicationDriver, ready: Ready) -> None:
         original(replication, ready)
         if ready.waits_for_disk:
             replication._on_persisted(ready)
 
-    monkeypatch.setattr(Replication, "_handle_ready", carry_out)
+    monkeypatch.setattr(ReplicationDriver, "_handle_ready", carry_out)
 
 
 def _older_heartbeat_taken(monkeypatch: pytest.MonkeyPatch) -> None:

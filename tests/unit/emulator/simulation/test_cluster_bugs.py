@@ -6,18 +6,18 @@ import pytest
 from cluster_histories import run
 from cluster_planted import PLANTED, Planted
 
-from drillyard.emulator.simulation.clusters import Violation
+from drillyard.emulator.simulation.clusters import InvariantViolation
 
 
 @pytest.mark.parametrize("bug", PLANTED, ids=lambda bug: bug.name)
 def test_planted_bug_is_detected(bug: Planted) -> None:
-    caught: Violation | None = None
+    caught: InvariantViolation | None = None
     with pytest.MonkeyPatch.context() as monkeypatch:
         bug.patch(monkeypatch)
         for seed in (bug.seed, *range(bug.seeds)):
             try:
                 run(seed, bug.scale)
-            except Violation as violation:
+            except InvariantViolation as violation:
                 caught = violation
                 break
     assert caught is not None, f"{bug.name} was not caught by {bug.seeds} seeds"

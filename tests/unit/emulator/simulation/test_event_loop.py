@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from drillyard.emulator.simulation.event_loop import Process
-from drillyard.emulator.simulation.world import SECOND_US, Violation, World
+from drillyard.emulator.simulation.world import SECOND_US, InvariantViolation, World
 
 
 def _process(seed: int = 0) -> Process:
@@ -80,5 +80,5 @@ def test_an_exception_that_nobody_takes_ends_the_simulation() -> None:
         raise KeyError("lost")
 
     process.run(work())
-    with pytest.raises(Violation, match="KeyError"):
+    with pytest.raises(InvariantViolation, match="KeyError"):
         process.world.run(SECOND_US)

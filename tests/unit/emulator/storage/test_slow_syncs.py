@@ -11,14 +11,14 @@ from typing import Any
 import pytest
 
 from drillyard.emulator.host.http import HttpRequest
-from drillyard.emulator.host.slow_syncs import SlowSyncs
+from drillyard.emulator.host.slow_syncs import SyncDelayController
 from drillyard.emulator.host.storage import Batch, Storage, StorageOptions
 from drillyard.wire.controls import SYNCS
 
 OPTIONS = StorageOptions(memtable_bytes=1 << 20, reserve_bytes=0)
 
 
-async def put(syncs: SlowSyncs, body: object) -> Any:
+async def put(syncs: SyncDelayController, body: object) -> Any:
     answer = await syncs.handle_request(HttpRequest("PUT", SYNCS, SYNCS, {}, {}, json.dumps(body).encode()))
     return json.loads(answer.body) if answer.status == 200 else answer.status
 
@@ -34,7 +34,7 @@ async def write_s(storage: Storage) -> float:
 def test_each_sync_takes_longer(tmp_path: Path) -> None:
     async def scenario() -> None:
         storage = Storage.open(tmp_path, "tikv", OPTIONS)
-        syncs, delay = SlowSyncs(storage), {"delay_ms": 50, "ttl_s": 60}
+        syncs, delay = SyncDelayController(storage), {"delay_ms": 50, "ttl_s": 60}
         await put(syncs, delay)
         assert min([await write_s(storage), await write_s(storage)]) >= 0.05
         assert (await put(syncs, delay))["measured_ms"] >= 50
@@ -46,11 +46,11 @@ def test_each_sync_takes_longer(tmp_path: Path) -> None:
 def test_a_sync_that_waits_goes_on_when_the_delay_ends_or_the_storage_is_closed(tmp_path: Path) -> None:
     async def scenario() -> None:
         storage = Storage.open(tmp_path, "tikv", OPTIONS)
-        syncs = SlowSyncs(storage)
+        syncs = SyncDelayController(storage)
         await put(syncs, {"delay_ms": 1e30, "ttl_s": 0.05})
         await write_s(storage)
         await put(syncs, {"delay_ms": 1e30, "ttl_s": 60})
-        while not storage.syncing_s:  # noqa: ASYNC110
+        while not storage.sync_elapsed_s:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         storage.close()
 
@@ -63,5 +63,5 @@ def test_a_sync_that_waits_goes_on_when_the_delay_ends_or_the_storage_is_closed(
 )
 def test_invalid_delay_is_rejected(tmp_path: Path, wrong: object, status: int) -> None:
     storage = Storage.open(tmp_path, "tikv", OPTIONS)
-    assert asyncio.run(put(SlowSyncs(storage), wrong)) == status
+    assert asyncio.run(put(SyncDelayController(storage), wrong)) == status
     storage.close()

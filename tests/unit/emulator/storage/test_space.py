@@ -27,20 +27,20 @@ def asked(space: DiskSpaceLimiter, body: object) -> tuple[int, Any]:
 def test_limit_caps_the_available_space(tmp_path: Path) -> None:
     async def scenario() -> None:
         storage = Storage.open(tmp_path, "tikv", OPTIONS)
-        space, capacity, free = DiskSpaceLimiter(storage), storage.capacity, storage.available
+        space, capacity, free = DiskSpaceLimiter(storage), storage.capacity, storage.available_bytes
         space.set_limit(SpaceLimitRequest(storage.used_bytes + 10 * MIB, ttl_s=60))
-        before = storage.available
+        before = storage.available_bytes
         assert 9 * MIB < before <= 10 * MIB
         assert not storage.is_almost_full()
         batch = Batch()
         batch.put(b"k", b"v" * 3 * MIB)
         storage.write(batch)
         space.set_limit(SpaceLimitRequest(storage.limit_bytes, ttl_s=60))  # renew the same limit
-        assert storage.available <= before - 3 * MIB
+        assert storage.available_bytes <= before - 3 * MIB
         assert storage.is_almost_full()
         assert storage.capacity == capacity
         space.set_limit(SpaceLimitRequest(None))
-        assert storage.available > 10 * MIB or free <= 10 * MIB
+        assert storage.available_bytes > 10 * MIB or free <= 10 * MIB
         storage.close()
 
     asyncio.run(scenario())

@@ -282,7 +282,7 @@ def test_almost_full_follows_the_low_water_mark(tmp_path: Path, monkeypatch: pyt
     assert not storage.is_almost_full()
     disk.free = SMALL.low_water_bytes - 1
     assert storage.is_almost_full()
-    assert storage.available == SMALL.low_water_bytes - 1
+    assert storage.available_bytes == SMALL.low_water_bytes - 1
     disk.free = SMALL.low_water_bytes
     assert not storage.is_almost_full()
     storage.close()
@@ -324,5 +324,5 @@ def test_capacity_and_used_bytes_are_those_of_the_disk_and_the_database(tmp_path
     batch.put(b"key", b"v" * 100_000)
     storage.write(batch)
     assert before + 100_000 <= storage.used_bytes < before + 200_000
-    assert 0 < storage.available <= storage.capacity
+    assert 0 < storage.available_bytes <= storage.capacity
     storage.close()

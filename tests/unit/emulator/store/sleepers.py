@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from drillyard.emulator.raft.types import MessageKind, RaftOptions, RestoredRaftState
 from drillyard.emulator.store.commands import Put, Write
-from drillyard.emulator.store.lease import no_clock
-from drillyard.emulator.store.messages import Context, Envelope, Outcome, ReadPermit
+from drillyard.emulator.store.lease import lease_disabling_clock
+from drillyard.emulator.store.messages import Envelope, Outcome, ReadPermit, RequestContext
 from drillyard.emulator.store.new_regions import initial_raft_state
 from drillyard.emulator.store.region import Epoch, Peer, Region, raft_configuration
 from drillyard.emulator.store.replica import Replica
@@ -76,10 +76,10 @@ class TickedCluster:
             store = self.there[store_id] = self._new_store(store_id)
             for number in range(self.regions):
                 region = self.region(100 + number)
-                store.restore(RestoredReplica(region, 10 * region.id + store_id, initial_raft_state(region)))
+                store.restore_replica(RestoredReplica(region, 10 * region.id + store_id, initial_raft_state(region)))
 
     def _new_store(self, store_id: int) -> Store:
-        now = (lambda: self.ticks * self.settings.tick_ms / 1000) if self.has_leases else no_clock
+        now = (lambda: self.ticks * self.settings.tick_ms / 1000) if self.has_leases else lease_disabling_clock
         return Store(store_id, self.settings, self.random_below.randrange, now=now)
 
     def region(self, region_id: int) -> Region:
@@ -167,7 +167,7 @@ class TickedCluster:
             restored = RestoredRaftState(
                 raft_configuration(replica.region), state, raft.first_index - 1, term, entries, raft.applied
             )
-            store.restore(RestoredReplica(replica.region, replica.me.id, restored))
+            store.restore_replica(RestoredReplica(replica.region, replica.me.id, restored))
         self.down.discard(store_id)
         self.settle()
 
@@ -214,9 +214,9 @@ class TickedCluster:
 
     # ---- clients ----
 
-    def context(self, store: Store, region_id: int = 100) -> Context:
+    def context(self, store: Store, region_id: int = 100) -> RequestContext:
         replica = store.replicas[region_id]
-        return Context(region_id, replica.region.epoch.version, replica.me.id, store.id)
+        return RequestContext(region_id, replica.region.epoch.version, replica.me.id, store.id)
 
     def write(self, region_id: int = 100, value: bytes = b"value") -> list[Outcome]:
         """Write to the region, and return a list that receives the outcome when the write completes."""

@@ -38,7 +38,7 @@ def test_readers_wait_for_prewrites_that_may_be_visible() -> None:
 def test_each_new_leader_needs_a_timestamp() -> None:
     state = ConcurrencyState()
     assert not state.is_synced(2, (6, 1))
-    state.sync(2, (6, 1), 500)
+    state.sync_max_ts(2, (6, 1), 500)
     assert state.read_ts == 500
     assert state.is_synced(2, (6, 1))
     assert not state.is_synced(2, (7, 1))

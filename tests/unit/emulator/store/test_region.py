@@ -70,7 +70,7 @@ def test_keys_belong_to_a_region(where: Region, key: bytes, has: bool) -> None:
 def test_ranges_are_cut_off_at_the_ends(
     where: Region, asked: tuple[bytes, bytes], clipped: tuple[bytes, bytes]
 ) -> None:
-    assert where.clip(*asked) == clipped
+    assert where.clip_range(*asked) == clipped
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from drillyard.emulator.store import hibernation
 from drillyard.emulator.store import store_liveness as neighbours_module
 from drillyard.emulator.store.commands import WriteApplied
 from drillyard.emulator.store.elections import MAX_ELECTION_WINDOW
-from drillyard.emulator.store.hibernation import MAX_WAKING_LEADERS, Hibernation
+from drillyard.emulator.store.hibernation import MAX_WAKING_LEADERS, HibernationManager
 from drillyard.emulator.store.messages import Envelope
 from drillyard.emulator.store.region import PeerChange
 from drillyard.emulator.store.steps import ChangePeers, RegionStep, TransferLeader
@@ -136,7 +136,9 @@ def test_pd_step_wakes_the_region(cluster: TickedCluster) -> None:
     target = replica.region.peer_on(other_than(leader))
     assert target is not None
     assert (
-        cluster.there[leader].apply_step(RegionStep(100, replica.region.epoch, replica.me.id, TransferLeader(target)))
+        cluster.there[leader].apply_scheduling_step(
+            RegionStep(100, replica.region.epoch, replica.me.id, TransferLeader(target))
+        )
         == ""
     )
     cluster.settle()
@@ -147,7 +149,7 @@ def test_pd_step_wakes_the_region(cluster: TickedCluster) -> None:
 def test_a_step_that_is_declined_wakes_nobody(cluster: TickedCluster) -> None:
     replica = cluster.there[leader_of(cluster)].replicas[100]
     step = RegionStep(100, replica.region.epoch, replica.me.id, TransferLeader(replica.me))
-    assert cluster.there[leader_of(cluster)].apply_step(step) == "the peer is already the leader"
+    assert cluster.there[leader_of(cluster)].apply_scheduling_step(step) == "the peer is already the leader"
     assert cluster.all_asleep()
 
 
@@ -356,22 +358,22 @@ def test_without_a_quorum_nobody_sleeps(cluster: TickedCluster) -> None:
 def test_hibernating_leader_reports_down_peers(cluster: TickedCluster) -> None:
     leader, follower = leader_of(cluster), other_than(leader_of(cluster))
     store = cluster.there[leader]
-    store.reports_due()
+    store.take_regions_to_report()
     cluster.kill(follower)
     cluster.tick(40)
     assert cluster.asleep() == {1, 2, 3} - {follower}
-    assert not store.reports_due(), "the peer should not count as down yet"
+    assert not store.take_regions_to_report(), "the peer should not count as down yet"
     cluster.tick(20)
-    assert store.reports_due() == {100}
+    assert store.take_regions_to_report() == {100}
     cluster.tick(30)
-    report = store.report(100)
+    report = store.build_region_report(100)
     assert report is not None
     assert [(peer.store_id, seconds) for peer, seconds in report.down] == [(follower, 9)]
     assert leader in cluster.asleep(), "a report must not wake the leader"
     cluster.restart(follower)
     cluster.tick(3)
-    assert store.reports_due() == {100}
-    report = store.report(100)
+    assert store.take_regions_to_report() == {100}
+    report = store.build_region_report(100)
     assert report is not None
     assert report.down == ()
 
@@ -380,9 +382,9 @@ def test_hibernating_leader_reports_down_peers(cluster: TickedCluster) -> None:
 
 
 def _follower_sleeps_with_an_open_entry(monkeypatch: pytest.MonkeyPatch) -> None:
-    original = Hibernation._maybe_hibernate_follower
+    original = HibernationManager._maybe_hibernate_follower
     monkeypatch.setattr(
-        Hibernation,
+        HibernationManager,
         "_maybe_hibernate_follower",
         lambda sleep, replica, _: original(sleep, replica, replica.raft.last_index),
     )
@@ -401,8 +403,8 @@ def _pulse_hides_a_dead_store(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _leader_sleeps_over_a_lagging_peer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Hibernation, "_is_region_idle", lambda sleep, replica: replica.raft.is_settled)
-    monkeypatch.setattr(Hibernation, "_can_leader_hibernate", lambda sleep, replica: True)
+    monkeypatch.setattr(HibernationManager, "_is_region_idle", lambda sleep, replica: replica.raft.is_settled)
+    monkeypatch.setattr(HibernationManager, "_can_leader_hibernate", lambda sleep, replica: True)
 
 
 def _leader_sleeps_without_a_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -414,15 +416,15 @@ def _digest_says_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _silence_wakes_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Hibernation, "_handle_store_failure", lambda sleep, alarm, box: None)
+    monkeypatch.setattr(HibernationManager, "_handle_store_failure", lambda sleep, alarm, box: None)
 
 
 def _leaders_of_returned_store_sleep_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Hibernation, "_wake_waiting_leaders", lambda sleep: None)
+    monkeypatch.setattr(HibernationManager, "_wake_waiting_leaders", lambda sleep: None)
 
 
 def _everybody_wakes_for_one_dead_store(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Hibernation, "can_reach_quorum", lambda sleep, replica: False)
+    monkeypatch.setattr(HibernationManager, "can_reach_quorum", lambda sleep, replica: False)
 
 
 def _all_greet_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -434,12 +436,12 @@ def _campaigns_without_a_window(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _time_stands_still(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Hibernation, "catch_up_clock", lambda sleep, replica: None)
+    monkeypatch.setattr(HibernationManager, "catch_up_clock", lambda sleep, replica: None)
 
 
 def _sleeper_ignores_its_deposition(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Hibernation, "before_step", lambda sleep, replica, envelope: None)
-    monkeypatch.setattr(Hibernation, "after_step", lambda sleep, replica, envelope: None)
+    monkeypatch.setattr(HibernationManager, "before_step", lambda sleep, replica, envelope: None)
+    monkeypatch.setattr(HibernationManager, "after_step", lambda sleep, replica, envelope: None)
 
 
 PLANTED = (
@@ -509,7 +511,7 @@ def next_query(watch: StoreLivenessMonitor) -> StorePulse:
 def test_only_a_query_response_clears_a_suspicion() -> None:
     for says_more in (False, True):
         watch, other = follower_monitor(), StoreLivenessMonitor(2, SETTINGS.raft, 50)
-        watch.suspect(2)
+        watch.mark_suspected(2)
         question = next_query(watch)
         answer = other.respond_to_query(question, [(7, 5), (9, 9)])
         watch.on_pulse(answer if says_more else StorePulse(2, 1, 0))
@@ -540,7 +542,9 @@ def test_hibernating_peer_discovers_its_removal() -> None:
     removed = PeerChange(ChangeKind.REMOVE, cluster.there[gone].replicas[100].me)
     cluster.part(gone)
     assert (
-        cluster.there[leader].apply_step(RegionStep(100, replica.region.epoch, replica.me.id, ChangePeers((removed,))))
+        cluster.there[leader].apply_scheduling_step(
+            RegionStep(100, replica.region.epoch, replica.me.id, ChangePeers((removed,)))
+        )
         == ""
     )
     cluster.settle()
@@ -614,7 +618,7 @@ def test_a_leader_that_was_deposed_and_removed_in_its_sleep_leaves(regions: int)
     replica = new.replicas[100]
     for kind in (ChangeKind.ADD_LEARNER, ChangeKind.REMOVE):
         change = ChangePeers((PeerChange(kind, old.replicas[100].me),))
-        assert new.apply_step(RegionStep(100, replica.region.epoch, replica.me.id, change)) == ""
+        assert new.apply_scheduling_step(RegionStep(100, replica.region.epoch, replica.me.id, change)) == ""
         cluster.tick(HEARTBEAT)
     cluster.fall_asleep()
     cluster.down.clear()

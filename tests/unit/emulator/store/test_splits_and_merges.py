@@ -29,7 +29,7 @@ from drillyard.emulator.store.merging import (
     merge_rejection_reason,
     merge_status,
 )
-from drillyard.emulator.store.messages import Context, Envelope, PendingMerge
+from drillyard.emulator.store.messages import Envelope, PendingMerge, RequestContext
 from drillyard.emulator.store.new_regions import INITIAL_HARD_STATE
 from drillyard.emulator.store.pending_votes import MAX_BUFFERED_REGIONS, RETENTION_TIMEOUTS, PendingVotes
 from drillyard.emulator.store.region import Epoch, Peer, Region, RegionPeerRole, SplitIds, raft_configuration
@@ -48,7 +48,7 @@ def test_the_leader_of_a_split_region_asks_for_votes_in_the_new_one_at_once() ->
     bench = three_peer_bench()
     lead(bench)
     acknowledge_all(bench)
-    assert bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, Split((b"m",), (PART,)))) == ""
+    assert bench.store.apply_scheduling_step(RegionStep(REGION, bench.region.epoch, 3, Split((b"m",), (PART,)))) == ""
     bench.turn()
     acknowledge_all(bench)
     made = bench.store.replicas[20].region
@@ -65,11 +65,11 @@ def test_a_new_region_can_be_reported_before_its_leader_is_elected() -> None:
     bench = three_peer_bench()
     lead(bench)
     acknowledge_all(bench)
-    bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, Split((b"m",), (PART,))))
+    bench.store.apply_scheduling_step(RegionStep(REGION, bench.region.epoch, 3, Split((b"m",), (PART,))))
     bench.turn()
     acknowledge_all(bench)
-    assert bench.store.report(20) is None
-    report = bench.store.report(20, may_be_candidate=True)
+    assert bench.store.build_region_report(20) is None
+    report = bench.store.build_region_report(20, may_be_candidate=True)
     assert report is not None
     assert (report.region.end, report.leader, report.pending) == (b"m", Peer(21, 1), ())
 
@@ -151,7 +151,10 @@ def test_split_does_not_recreate_a_tombstoned_peer() -> None:
     bench.store.tombstones[20] = 21
     assert bench.write(Write((Put(b"a", b"1"), Put(b"x", b"2")))) == WriteApplied()
     assert (
-        bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, Split((b"m",), (SplitIds(20, (21,)),)))) == ""
+        bench.store.apply_scheduling_step(
+            RegionStep(REGION, bench.region.epoch, 3, Split((b"m",), (SplitIds(20, (21,)),)))
+        )
+        == ""
     )
     bench.turn()
     assert set(bench.store.replicas) == {REGION}
@@ -166,7 +169,7 @@ def two_region_bench() -> Bench:
     """Return a store with the single-peer regions 20 and 7, split at key `m`."""
     bench = single_peer_bench()
     bench.write(Write((Put(b"a", b"1"), Put(b"x", b"2"))))
-    bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, Split((b"m",), (SplitIds(20, (21,)),))))
+    bench.store.apply_scheduling_step(RegionStep(REGION, bench.region.epoch, 3, Split((b"m",), (SplitIds(20, (21,)),))))
     bench.turn()
     return bench
 
@@ -178,8 +181,8 @@ def source_of(bench: Bench) -> Region:
 def test_a_region_becomes_a_part_of_its_neighbour() -> None:
     bench = two_region_bench()
     step = RegionStep(20, source_of(bench).epoch, 21, Merge(bench.region))
-    assert bench.store.apply_step(step) == ""
-    late = Context(20, 2, 21, 1)
+    assert bench.store.apply_scheduling_step(step) == ""
+    late = RequestContext(20, 2, 21, 1)
     assert bench.store.requests.write("late", late, Write((Put(b"b", b""),))) is None, (
         "the write should be proposed after the prepare-merge entry"
     )
@@ -190,7 +193,7 @@ def test_a_region_becomes_a_part_of_its_neighbour() -> None:
     (work,) = [work for work in bench.works if work.merged]
     assert [(region.id, peer_id) for region, peer_id in work.merged] == [(20, 21)]
     assert isinstance(dict(bench.outcomes)["late"], EpochNotMatch)
-    assert "not on this store" in bench.store.apply_step(step)
+    assert "not on this store" in bench.store.apply_scheduling_step(step)
     assert bench.write(Write((Put(b"b", b""),)), replace(GOOD, version=4)) == WriteApplied()
 
 
@@ -198,12 +201,12 @@ def test_merge_source_rejects_requests_and_steps() -> None:
     bench = two_region_bench()
     source = bench.store.replicas[20]
     source.merging = PendingMerge(replace(bench.region, epoch=Epoch(9, 9)), 6, 7)
-    context = Context(20, 2, 21, 1)
+    context = RequestContext(20, 2, 21, 1)
     assert bench.store.requests.write("write", context, Write((Put(b"b", b""),))) == ProposalInMergingMode(20)
     assert isinstance(bench.store.requests.read("read", context), ReadIndexNotReady)
     assert bench.store.requests.check_admin_request(context, 1) == ProposalInMergingMode(20)
     for action in (Split((b"b",)), Merge(bench.region)):
-        assert "merged" in bench.store.apply_step(RegionStep(20, source.region.epoch, 21, action))
+        assert "merged" in bench.store.apply_scheduling_step(RegionStep(20, source.region.epoch, 21, action))
 
 
 LEFT = Region(20, b"", b"m", Epoch(2, 3), THREE)
@@ -269,7 +272,7 @@ def test_a_merge_whose_target_has_moved_is_rolled_back() -> None:
     bench.turn()
     assert source.merging is None
     assert source_of(bench).epoch == Epoch(4, 2)
-    assert bench.write(Write((Put(b"b", b""),)), Context(20, 4, 21, 1)) == WriteApplied()
+    assert bench.write(Write((Put(b"b", b""),)), RequestContext(20, 4, 21, 1)) == WriteApplied()
 
 
 # ---- peers without a leader ----

@@ -33,7 +33,7 @@ from drillyard.emulator.store.errors import (
     StaleCommand,
     StoreNotMatch,
 )
-from drillyard.emulator.store.messages import Context, Envelope, Outcome, ReadPermit, RegionReady
+from drillyard.emulator.store.messages import Envelope, Outcome, ReadPermit, RegionReady, RequestContext
 from drillyard.emulator.store.new_regions import first_region, initial_raft_state
 from drillyard.emulator.store.peer_tracking import MAX_COMPACTION_ENTRIES
 from drillyard.emulator.store.region import (
@@ -43,8 +43,8 @@ from drillyard.emulator.store.region import (
     Region,
     RegionPeerRole,
     SplitIds,
-    raft_change,
     raft_configuration,
+    to_configuration_change,
 )
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.state import ColumnFamily, MemoryState
@@ -56,7 +56,7 @@ REGION = 7
 SETTINGS = StoreSettings(
     raft=RaftOptions(election_ticks=10, heartbeat_ticks=2), max_entry_bytes=1000, max_pending_bytes=2000
 )
-GOOD = Context(REGION, version=1, peer_id=3, store_id=1)
+GOOD = RequestContext(REGION, version=1, peer_id=3, store_id=1)
 
 
 class Memory(MemoryState):
@@ -74,7 +74,7 @@ class Bench:
     def __init__(self, region: Region, peer_id: int = 3, store_id: int = 1) -> None:
         self.now = 0.0
         self.store = Store(store_id, SETTINGS, lambda n: 0, now=lambda: self.now)
-        for _ in range(SETTINGS.raft.promise_ticks):
+        for _ in range(SETTINGS.raft.vote_refusal_ticks):
             self.store.tick()
         self.state = Memory()
         self.sent: list[Envelope] = []
@@ -82,7 +82,7 @@ class Bench:
         self.outcomes: list[tuple[object, Outcome]] = []
         self.notes: list[str] = []
         restored = replace(initial_raft_state(region), hard_state=HardState(5, 0, 5))
-        self.store.restore(RestoredReplica(region, peer_id, restored))
+        self.store.restore_replica(RestoredReplica(region, peer_id, restored))
         self.turn()
 
     def turn(self) -> None:
@@ -103,7 +103,7 @@ class Bench:
         self.turn()
         return answers
 
-    def write(self, command: Write | CompareAndSwap, context: Context = GOOD) -> RegionError | Outcome:
+    def write(self, command: Write | CompareAndSwap, context: RequestContext = GOOD) -> RegionError | Outcome:
         error = self.store.requests.write("ticket", context, command)
         self.turn()
         return error if error is not None else self.outcomes[-1][1]
@@ -164,7 +164,7 @@ def test_the_only_voter_leads_and_serves_at_once() -> None:
         (replace(GOOD, store_id=9, region_id=8, peer_id=4), StoreNotMatch(9, 1)),
     ],
 )
-def test_misaddressed_requests_are_rejected(context: Context, error: RegionError) -> None:
+def test_misaddressed_requests_are_rejected(context: RequestContext, error: RegionError) -> None:
     bench = single_peer_bench()
     assert bench.write(Write((Put(b"a", b"1"),)), context) == error
     assert bench.store.requests.read("read", context) == error
@@ -360,7 +360,9 @@ def test_under_a_lease_a_read_still_waits_for_what_is_committed() -> None:
 
 def test_a_handover_ends_the_lease_for_good() -> None:
     bench = with_lease()
-    assert bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, TransferLeader(Peer(4, 2)))) == ""
+    assert (
+        bench.store.apply_scheduling_step(RegionStep(REGION, bench.region.epoch, 3, TransferLeader(Peer(4, 2)))) == ""
+    )
     for _ in range(SETTINGS.raft.election_ticks):
         bench.step(from_peer(5, Message(MessageKind.HEARTBEAT_REPLY, 5, 3, bench.store.replicas[REGION].raft.term)))
         bench.store.tick()
@@ -398,8 +400,8 @@ def test_follower_withholds_its_vote_for_longer_than_the_lease() -> None:
     bench = three_peer_bench()
     bench.step(from_peer(4, Message(MessageKind.HEARTBEAT, 4, 3, 6, context=b"round")))
     bench.store.replicas[REGION].raft.suspect_leader(1)
-    assert SETTINGS.raft.promise_ticks > SETTINGS.raft.lease_ticks + SETTINGS.raft.heartbeat_ticks
-    for _ in range(SETTINGS.raft.promise_ticks - 1):
+    assert SETTINGS.raft.vote_refusal_ticks > SETTINGS.raft.lease_ticks + SETTINGS.raft.heartbeat_ticks
+    for _ in range(SETTINGS.raft.vote_refusal_ticks - 1):
         bench.store.tick()
         bench.turn()
         assert not answers_a_candidate(bench)
@@ -417,11 +419,11 @@ def test_leader_transfer_overrides_the_lease_promise() -> None:
 def test_restarted_store_withholds_its_vote_for_a_while() -> None:
     bench = three_peer_bench()
     restarted = Store(1, SETTINGS, lambda n: 0)
-    restarted.restore(
+    restarted.restore_replica(
         RestoredReplica(bench.region, 3, replace(initial_raft_state(bench.region), hard_state=HardState(6, 4, 5)))
     )
     bench.store = restarted
-    for _ in range(SETTINGS.raft.promise_ticks):
+    for _ in range(SETTINGS.raft.vote_refusal_ticks):
         assert not answers_a_candidate(bench)
         bench.store.tick()
     assert answers_a_candidate(bench)
@@ -432,7 +434,7 @@ def test_during_a_transfer_writes_are_sent_away_without_a_hint() -> None:
     lead(bench)
     acknowledge_all(bench)
     step = RegionStep(REGION, bench.region.epoch, 3, TransferLeader(Peer(4, 2)))
-    assert bench.store.apply_step(step) == ""
+    assert bench.store.apply_scheduling_step(step) == ""
     assert bench.write(Write((Put(b"a", b""),))) == NotLeader(REGION, None)
 
 
@@ -496,12 +498,12 @@ def add_learner(peer_id: int, store_id: int) -> ChangePeers:
 def test_a_step_is_taken_once() -> None:
     bench = single_peer_bench()
     step = RegionStep(REGION, bench.region.epoch, 3, add_learner(4, 2))
-    assert bench.store.apply_step(step) == ""
-    assert bench.store.apply_step(step) != ""
+    assert bench.store.apply_scheduling_step(step) == ""
+    assert bench.store.apply_scheduling_step(step) != ""
     bench.turn()
     assert bench.region.epoch == Epoch(1, 2)
     assert [peer.id for peer in bench.region.peers] == [3, 4]
-    assert "epoch" in bench.store.apply_step(step)
+    assert "epoch" in bench.store.apply_scheduling_step(step)
     bench.turn()
     assert bench.region.epoch == Epoch(1, 2)
 
@@ -526,7 +528,7 @@ def test_a_step_is_taken_once() -> None:
 def test_steps_that_are_declined_change_nothing(step: RegionStep, word: str) -> None:
     bench = single_peer_bench()
     before, last = bench.region, bench.store.replicas[REGION].raft.last_index
-    assert word in bench.store.apply_step(step)
+    assert word in bench.store.apply_scheduling_step(step)
     bench.turn()
     assert bench.region == before
     assert bench.store.replicas[REGION].raft.last_index == last
@@ -538,16 +540,16 @@ def test_the_leader_does_not_remove_or_demote_itself() -> None:
     acknowledge_all(bench)
     for kind in (ChangeKind.REMOVE, ChangeKind.ADD_LEARNER):
         step = RegionStep(REGION, bench.region.epoch, 3, ChangePeers((PeerChange(kind, Peer(3, 1)),)))
-        assert "leader" in bench.store.apply_step(step)
+        assert "leader" in bench.store.apply_scheduling_step(step)
 
 
 def test_a_region_with_one_peer_is_split() -> None:
     bench = single_peer_bench(b"b", b"y")
     bench.write(Write((Put(b"c", b"1"), Put(b"k", b"2"), Put(b"x", b"3"))))
     keys, parts = (b"f", b"p"), (SplitIds(20, (21,)), SplitIds(30, (31,)))
-    assert bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, Split(keys))) == ""
+    assert bench.store.apply_scheduling_step(RegionStep(REGION, bench.region.epoch, 3, Split(keys))) == ""
     assert bench.region.epoch == Epoch(1, 1), "the split must wait for new IDs"
-    assert bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, Split(keys, parts))) == ""
+    assert bench.store.apply_scheduling_step(RegionStep(REGION, bench.region.epoch, 3, Split(keys, parts))) == ""
     bench.turn()
     regions = {region_id: replica.region for region_id, replica in bench.store.replicas.items()}
     assert regions == {
@@ -557,11 +559,11 @@ def test_a_region_with_one_peer_is_split() -> None:
     }
     (work,) = [work for work in bench.works if work.made]
     assert [made.region for made in work.made] == [regions[20], regions[30]]
-    assert bench.store.reports_due() == {REGION, 20, 30}
+    assert bench.store.take_regions_to_report() == {REGION, 20, 30}
     stale = bench.write(Write((Put(b"k", b""),)), GOOD)
     assert isinstance(stale, EpochNotMatch)
     assert set(stale.regions) == {regions[REGION], regions[30]}
-    there = Context(30, version=3, peer_id=31, store_id=1)
+    there = RequestContext(30, version=3, peer_id=31, store_id=1)
     assert bench.write(CompareAndSwap(b"k", b"2", b"4"), there) == SwapResult(True, b"2")
     assert bench.write(Write((Put(b"x", b""),)), there) == KeyNotInRegion(b"x", regions[30])
 
@@ -569,7 +571,7 @@ def test_a_region_with_one_peer_is_split() -> None:
 def test_a_write_proposed_before_a_split_has_no_effect_after_it() -> None:
     bench = single_peer_bench()
     split = Split((b"m",), (SplitIds(20, (21,)),))
-    assert bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, split)) == ""
+    assert bench.store.apply_scheduling_step(RegionStep(REGION, bench.region.epoch, 3, split)) == ""
     assert bench.store.requests.write("late", GOOD, Write((Put(b"a", b"1"),))) is None
     bench.turn()
     assert bench.outcomes == [("late", EpochNotMatch((bench.region, bench.store.replicas[20].region)))]
@@ -578,12 +580,12 @@ def test_a_write_proposed_before_a_split_has_no_effect_after_it() -> None:
 
 def test_pd_hears_at_once_of_leadership_and_of_every_change() -> None:
     bench = single_peer_bench()
-    assert bench.store.reports_due() == {REGION}
-    assert bench.store.reports_due() == set()
-    bench.store.apply_step(RegionStep(REGION, bench.region.epoch, 3, add_learner(4, 2)))
+    assert bench.store.take_regions_to_report() == {REGION}
+    assert bench.store.take_regions_to_report() == set()
+    bench.store.apply_scheduling_step(RegionStep(REGION, bench.region.epoch, 3, add_learner(4, 2)))
     bench.turn()
-    assert bench.store.reports_due() == {REGION}
-    report = bench.store.report(REGION)
+    assert bench.store.take_regions_to_report() == {REGION}
+    report = bench.store.build_region_report(REGION)
     assert report is not None
     assert report.leader == Peer(3, 1)
     assert [peer.id for peer in report.pending] == [4]
@@ -596,13 +598,13 @@ def test_caught_up_peer_is_reported_to_pd_immediately() -> None:
     acknowledge_all(bench)
     raft = bench.store.replicas[REGION].raft
     bench.step(from_peer(5, Message(MessageKind.HEARTBEAT_REPLY, 5, 3, raft.term)))  # so the lost append is sent again
-    bench.store.reports_due()
-    report = bench.store.report(REGION)
+    bench.store.take_regions_to_report()
+    report = bench.store.build_region_report(REGION)
     assert report is not None
     assert [peer.id for peer in report.pending] == [5]
     acknowledge_all(bench, 5)
-    assert bench.store.reports_due() == {REGION}
-    report = bench.store.report(REGION)
+    assert bench.store.take_regions_to_report() == {REGION}
+    report = bench.store.build_region_report(REGION)
     assert report is not None
     assert report.pending == ()
 
@@ -616,7 +618,7 @@ def test_a_silent_peer_is_reported_down_with_its_seconds() -> None:
     for _ in range(4):
         bench.store.tick()
         acknowledge_all(bench)
-    report = bench.store.report(REGION)
+    report = bench.store.build_region_report(REGION)
     assert report is not None
     assert report.down == ((Peer(5, 3), 4),)
 
@@ -624,7 +626,7 @@ def test_a_silent_peer_is_reported_down_with_its_seconds() -> None:
 def test_written_bytes_are_reported_once() -> None:
     bench = single_peer_bench()
     bench.write(Write((Put(b"ab", b"cde"), Delete(b"x"))))
-    report, again = bench.store.report(REGION), bench.store.report(REGION)
+    report, again = bench.store.build_region_report(REGION), bench.store.build_region_report(REGION)
     assert report is not None
     assert again is not None
     assert (report.written_bytes, report.written_keys) == (6, 2)
@@ -723,7 +725,7 @@ def test_a_leader_tells_a_peer_that_it_removed() -> None:
     lead(bench)
     acknowledge_all(bench)
     step = RegionStep(REGION, bench.region.epoch, 3, ChangePeers((PeerChange(ChangeKind.REMOVE, Peer(5, 3)),)))
-    assert bench.store.apply_step(step) == ""
+    assert bench.store.apply_scheduling_step(step) == ""
     bench.turn()
     acknowledge_all(bench)
     assert bench.region.epoch == Epoch(1, 4)
@@ -747,7 +749,7 @@ def test_a_leader_that_applies_its_own_removal_says_so_before_it_is_gone() -> No
     acknowledge_all(bench)
     replica = bench.store.replicas[REGION]
     changes = (PeerChange(ChangeKind.REMOVE, Peer(3, 1)),)
-    _, index = replica.raft.propose_change(raft_change(changes), encode_change(changes, bench.region))
+    _, index = replica.raft.propose_change(to_configuration_change(changes), encode_change(changes, bench.region))
     bench.store._touched[REGION] = None
     bench.turn()
     acknowledge_all(bench)

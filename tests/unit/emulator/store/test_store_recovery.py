@@ -87,7 +87,7 @@ def test_every_key_is_served_again_wherever_a_change_was_cut_off(change, stores)
         for messages in range(0, 12 * stores, 1 if stores < 5 else 5):
             cluster = settled(stores)
             replica = cluster.leader().replicas[100]
-            assert not cluster.leader().apply_step(
+            assert not cluster.leader().apply_scheduling_step(
                 RegionStep(100, replica.region.epoch, replica.me.id, change(cluster))
             )
             cluster.room = messages

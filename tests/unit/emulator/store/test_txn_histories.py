@@ -62,7 +62,7 @@ def _commit_at_any_time(draft: TxnBuffer, key: bytes, commit_ts: int) -> None:
         return
     kind = mvcc.WriteKind(lock.kind.value) if lock.kind.value in b"PDL" else mvcc.WriteKind.LOCK
     draft.put_write(key, commit_ts, WriteRecord(kind, draft.start_ts, lock.short_value))
-    draft.release(key, commit_ts)
+    draft.release_lock(key, commit_ts)
 
 
 LOCK = pessimistic_locks.acquire_pessimistic_lock

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from drillyard.emulator.host.metrics import Registry
-from drillyard.emulator.simulation.calls import Server, SimulatedCalls
+from drillyard.emulator.simulation.calls import SimulatedRpc, SimulatedServer
 from drillyard.emulator.simulation.event_loop import Process
 from drillyard.emulator.simulation.memory_storage import MemoryStorage
 from drillyard.emulator.simulation.network import SimulatedNetwork
@@ -21,7 +21,7 @@ from drillyard.emulator.tikv.debug_requests import DebugRequests
 from drillyard.emulator.tikv.engine import StoreIds
 from drillyard.emulator.tikv.follower_reads import FollowerReads
 from drillyard.emulator.tikv.gc_worker import GarbageCollector
-from drillyard.emulator.tikv.heartbeats import Traffic
+from drillyard.emulator.tikv.heartbeats import TrafficCounters
 from drillyard.emulator.tikv.lock_waits import LockWaitManager, WaitLimits
 from drillyard.emulator.tikv.raw import RawKv
 from drillyard.emulator.tikv.records import pack_region
@@ -126,7 +126,7 @@ class PdLink:
 
     def _draw_us(self) -> int:
         random = self._process.world.random
-        return 30 + random.below(5_000 if random.happens(50) else 200)
+        return 30 + random.below(5_000 if random.with_probability(50) else 200)
 
 
 class Log:
@@ -154,7 +154,7 @@ class Transport:
 
 
 class Channel:
-    def __init__(self, calls: SimulatedCalls, caller: Process, server: Server) -> None:
+    def __init__(self, calls: SimulatedRpc, caller: Process, server: SimulatedServer) -> None:
         self._calls = calls
         self._caller = caller
         self._server = server
@@ -171,7 +171,7 @@ class NoSplitting:
         raise NotImplementedError
 
 
-class TxnStore(Server):
+class TxnStore(SimulatedServer):
     """A store with the production request handlers on top of a fake engine."""
 
     def __init__(self, store_id: int, cluster: Cluster) -> None:
@@ -193,7 +193,7 @@ class TxnStore(Server):
         log: Any = Log(self.name, self.world)
         splitting: Any = NoSplitting()
         no_pd: Any = None
-        pd, registry, traffic = PdLink(self, cluster.pd), Registry(), Traffic()
+        pd, registry, traffic = PdLink(self, cluster.pd), Registry(), TrafficCounters()
         deadlocks = DeadlockDetector(any_engine, transport, partial(self._first_leader, pd))
         access = RegionAccess(any_engine)
         waits = LockWaitManager(access, deadlocks, self._cluster.wait_limits)
@@ -220,7 +220,7 @@ class Cluster:
     def __init__(self, world: World, pairs: Callable[[MemoryStorage], WritableState]) -> None:
         self.world = world
         self.network = SimulatedNetwork(world)
-        self.calls = SimulatedCalls(self.network)
+        self.calls = SimulatedRpc(self.network)
         self.pd = Pd(world)
         self.wait_limits = WaitLimits()
         storage = MemoryStorage()
@@ -281,7 +281,7 @@ class Cluster:
         assert leader is not None
         part = SplitIds(self.pd.new_id(), tuple(self.pd.new_id() for _ in region.peers))
         step = RegionStep(region.id, region.epoch, leader.id, Split((key,), (part,)))
-        reason = self.stores[leader.store_id].engine.apply_step(step)
+        reason = self.stores[leader.store_id].engine.apply_scheduling_step(step)
         self.world.log(f"region {region_id} is split at {key!r}: {reason or 'yes'}")
 
     def crash(self, store_id: int, *, for_us: int) -> None:

@@ -16,8 +16,8 @@ from itertools import pairwise
 
 from msgspec import Struct, field
 
-from drillyard.emulator.simulation.memory_storage import MemoryStorage, StoredPairs
-from drillyard.emulator.simulation.world import Violation, World
+from drillyard.emulator.simulation.memory_storage import MemoryStorage, MemoryStorageAdapter
+from drillyard.emulator.simulation.world import InvariantViolation, World
 from drillyard.emulator.store.mvcc import WriteKind, decode_write, split_versioned_key, versioned_key
 from drillyard.emulator.store.state import ColumnFamily
 from drillyard.wire import keys
@@ -58,7 +58,7 @@ class Transfer(Struct):
     client: str = ""
 
 
-class ObservedPairs(StoredPairs):
+class ObservedPairs(MemoryStorageAdapter):
     """A key-value state that reports every change to a write record to the checker."""
 
     def __init__(self, storage: MemoryStorage, judge: HistoryChecker) -> None:
@@ -97,7 +97,7 @@ class HistoryChecker:
         key = keys.decode(encoded)[0]
         if old is not None and old.kind in (WriteKind.PUT, WriteKind.DELETE):
             if (old.kind, old.start_ts, old.short_value) != (write.kind, write.start_ts, write.short_value):
-                raise Violation(
+                raise InvariantViolation(
                     "committed data stays",
                     f"{key!r} had {old.kind.name} of {old.start_ts} at {commit_ts}, and gets {write.kind.name}",
                 )
@@ -109,7 +109,9 @@ class HistoryChecker:
             packed = pairs.get(versioned_key(encoded, write.start_ts)) or b""
         known = self._commits.setdefault(write.start_ts, commit_ts)
         if known != commit_ts:
-            raise Violation("one commit", f"{write.start_ts} is committed at {known}, and on {key!r} at {commit_ts}")
+            raise InvariantViolation(
+                "one commit", f"{write.start_ts} is committed at {known}, and on {key!r} at {commit_ts}"
+            )
         self._world.add_to_trace(f"commit {key!r} {write.start_ts} {commit_ts}")
         insort(self.versions.setdefault(key, []), Version(commit_ts, write.start_ts, unpack(packed)))
 
@@ -120,7 +122,7 @@ class HistoryChecker:
         versions = self.versions[keys.decode(encoded)[0]]
         newer = next((one for one in versions if one.commit_ts > commit_ts), None)
         if newer is None or newer.commit_ts > self.safe_point:
-            raise Violation("committed data stays", f"the version of {place!r} at {commit_ts} is dropped")
+            raise InvariantViolation("committed data stays", f"the version of {place!r} at {commit_ts} is dropped")
 
     # ---- client observations ----
 
@@ -132,7 +134,7 @@ class HistoryChecker:
         self.reads += 1
         version = value.version if value is not None else 0
         if version < expected:
-            raise Violation(
+            raise InvariantViolation(
                 "reads never go back", f"the newest version of {key!r} is {version}, it was {expected} before"
             )
         if value is not None:
@@ -149,7 +151,9 @@ class HistoryChecker:
     def see_begin(self, start_ts: int, floor: int) -> None:
         """Check a start timestamp against `floor`, the value of `newest_commit` before the timestamp was requested."""
         if start_ts < floor:
-            raise Violation("commits are in the past", f"a transaction begins at {start_ts}, after a commit at {floor}")
+            raise InvariantViolation(
+                "commits are in the past", f"a transaction begins at {start_ts}, after a commit at {floor}"
+            )
 
     def record_outcome(self, transfer: Transfer, told: str, commit_ts: int = 0) -> None:
         transfer.told, transfer.commit_ts = told, commit_ts
@@ -170,21 +174,23 @@ class HistoryChecker:
         for key, versions in self.versions.items():
             for older, newer in pairwise(versions):
                 if newer.value.version != older.value.version + 1:
-                    raise Violation("no lost updates", f"{key!r} has {older}, then {newer}")
+                    raise InvariantViolation("no lost updates", f"{key!r} has {older}, then {newer}")
         for at, seen in self._snapshots:
             self._judge_snapshot(at, seen)
 
     def _judge_transfer(self, transfer: Transfer) -> None:
         commit_ts = self._commits.get(transfer.start_ts, 0)
         if transfer.told == "failed" and commit_ts:
-            raise Violation("reported outcomes are correct", f"{transfer} is committed at {commit_ts}")
+            raise InvariantViolation("reported outcomes are correct", f"{transfer} is committed at {commit_ts}")
         if transfer.told == "committed" and commit_ts != transfer.commit_ts:
-            raise Violation("reported outcomes are correct", f"{transfer} is committed at {commit_ts or 'no time'}")
+            raise InvariantViolation(
+                "reported outcomes are correct", f"{transfer} is committed at {commit_ts or 'no time'}"
+            )
         if not commit_ts:
             return
         missing = [key for key in transfer.wrote if not self._has(key, transfer.start_ts)]
         if missing:
-            raise Violation(
+            raise InvariantViolation(
                 "all or nothing", f"{_short(transfer)} at {commit_ts}: {len(missing)} keys are missing: {missing[:3]}"
             )
 
@@ -197,7 +203,7 @@ class HistoryChecker:
             place = bisect_right(versions, at, key=lambda version: version.commit_ts)
             wanted = versions[place - 1].value if place else None
             if wanted != value:
-                raise Violation(
+                raise InvariantViolation(
                     "consistent snapshots",
                     f"a reader at {at} saw {value} of {key!r}, and not {wanted}: {versions[place - 1 : place + 1]}",
                 )

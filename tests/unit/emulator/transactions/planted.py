@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from drillyard.emulator.simulation.calls import CallFaults
+from drillyard.emulator.simulation.calls import RpcFaultRates
 from drillyard.emulator.store import lock_resolution, percolator, reads
 from drillyard.emulator.store.concurrency import ConcurrencyState
 from drillyard.emulator.store.mvcc import (
@@ -22,7 +22,7 @@ from drillyard.emulator.store.mvcc import (
     WriteRecord,
     decode_user_key,
     load_value,
-    newest_change,
+    newest_put_or_delete,
 )
 from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.lock_waits import LockWaitManager
@@ -46,20 +46,20 @@ class Planted:
 LATE_LOCKS = Scale(
     accounts=8,
     deaths=20,
-    faults=CallFaults(repeated=400, latest_ms=300),
+    faults=RpcFaultRates(repeated=400, latest_ms=300),
     client_options={"aggressive": True, "is_pessimistic": True, "managed_ttl_ms": 30, "lock_ttl_ms": 20},
 )
 TWO_PHASES = {"is_pessimistic": True, "async_commit": False, "one_pc": False}
 PESSIMISTS = Scale(
-    accounts=12, borders=0, pause_ms=1_000, deaths=1, faults=CallFaults(broken=50), client_options=TWO_PHASES
+    accounts=12, borders=0, pause_ms=1_000, deaths=1, faults=RpcFaultRates(broken=50), client_options=TWO_PHASES
 )
-FAULT_FREE = Scale(accounts=3, pause_ms=2_000, deaths=1, faults=CallFaults(), client_options=TWO_PHASES)
+FAULT_FREE = Scale(accounts=3, pause_ms=2_000, deaths=1, faults=RpcFaultRates(), client_options=TWO_PHASES)
 HANDOVERS = Scale(
     accounts=3,
     borders=0,
     pause_ms=1_500,
     deaths=1,
-    faults=CallFaults(),
+    faults=RpcFaultRates(),
     client_options={"async_commit": True, "one_pc": True, "is_linearizable": False, "is_pessimistic": False},
 )
 NEWEST_CLIENTS = Scale(accounts=8, client_options={"is_pessimistic": True, "version": Version.NEW})
@@ -80,7 +80,7 @@ def _newest_goes_back(monkeypatch: pytest.MonkeyPatch) -> None:
             or decode_user_key(key) != lock.primary
         ):
             return original(reader, key)
-        version = newest_change(reader.reading, key, lock.start_ts - 1)
+        version = newest_put_or_delete(reader.reading, key, lock.start_ts - 1)
         value = None if version is None else load_value(reader.reading, key, version.write)
         return None if version is None or value is None else reads.VersionedValue(value, version.commit_ts)
 
@@ -96,7 +96,7 @@ def _pessimistic_lock_is_committed(monkeypatch: pytest.MonkeyPatch) -> None:
             original(draft, key, commit_ts)
             return
         draft.put_write(key, commit_ts, WriteRecord(WriteKind.LOCK, draft.start_ts))
-        draft.release(key, commit_ts)
+        draft.release_lock(key, commit_ts)
 
     monkeypatch.setattr(percolator, "commit", commit)
     monkeypatch.setattr(lock_resolution, "commit", commit)

@@ -14,13 +14,13 @@ from dataclasses import replace
 from typing import Any
 
 from drillyard.clients.pd import await_rpc
-from drillyard.clients.tikv import AttemptResult, CallResult, Route, StoreChannels
+from drillyard.clients.tikv import AttemptResult, CallResult, RegionRoute, StoreChannels
 from drillyard.consistency import linearizability
 from drillyard.consistency.linearizability import ClientOperation, ClientOperationKind
-from drillyard.emulator.simulation.calls import CallFaults
+from drillyard.emulator.simulation.calls import RpcFaultRates
 from drillyard.emulator.simulation.event_loop import Process, close_processes
-from drillyard.emulator.simulation.memory_storage import StoredPairs
-from drillyard.emulator.simulation.world import MILLISECOND_US, SECOND_US, FaultRates, Violation, World
+from drillyard.emulator.simulation.memory_storage import MemoryStorageAdapter
+from drillyard.emulator.simulation.world import MILLISECOND_US, SECOND_US, FaultRates, InvariantViolation, World
 from drillyard.wire import errorpb, kvrpcpb
 from drillyard.wire.services import TIKV
 from transactions.cluster import Channel, Cluster
@@ -36,7 +36,7 @@ class RawWorld:
     def __init__(self, seed: int, clients: int = 4, fault_phase_s: int = 8) -> None:
         self.world = World(seed)
         self.world.fault_rates = FaultRates(turn_us=50, delay_us=1_000)
-        self.cluster = Cluster(self.world, StoredPairs)
+        self.cluster = Cluster(self.world, MemoryStorageAdapter)
         self.history: list[ClientOperation] = []
         self._clients = [RawUser(100 + number, self) for number in range(clients)]
         self._fault_phase_s = fault_phase_s
@@ -46,7 +46,7 @@ class RawWorld:
         world, cluster = self.world, self.cluster
         try:
             cluster.found([])
-            cluster.calls.faults = CallFaults(broken=10, unanswered=20, late=10, latest_ms=200)
+            cluster.calls.faults = RpcFaultRates(broken=10, unanswered=20, late=10, latest_ms=200)
             for client in self._clients:
                 client.run(client.work())
             world.schedule(100 * MILLISECOND_US, self._inject)
@@ -55,7 +55,7 @@ class RawWorld:
             world.run(world.now_us + SECOND_US)
             judgement = linearizability.check(self.history, steps_per_key=100_000)
             if judgement.verdict is linearizability.HistoryVerdict.NOT_LINEARIZABLE:
-                raise Violation("reported outcomes are correct", judgement.explain())
+                raise InvariantViolation("reported outcomes are correct", judgement.explain())
         except Exception as failure:
             failure.add_note(f"seed {world.seed} of RawWorld")
             raise
@@ -67,7 +67,7 @@ class RawWorld:
             random, cluster = self.world.random, self.cluster
             self.world.schedule(random.below(400 * MILLISECOND_US), self._inject)
             region_id = random.pick(sorted(cluster.regions.groups))
-            if random.happens(400):
+            if random.with_probability(400):
                 cluster.expel_leader(region_id)
             else:
                 cluster.move_leader(region_id, blind_us=random.pick((0, 100, 400)) * MILLISECOND_US)
@@ -85,7 +85,7 @@ class SimulatedStores(StoreChannels):
         channel = Channel(self._cluster.calls, self._user, self._cluster.stores[int(address)])
         answer = await await_rpc(channel.unary(method, request, timeout_s=TIMEOUT_S), address, TIMEOUT_S)
         random = self._user.world.random
-        if method is not TIKV.RawGet and not answer.HasField("region_error") and random.happens(20):
+        if method is not TIKV.RawGet and not answer.HasField("region_error") and random.with_probability(20):
             return method.response(**random.pick(AMBIGUOUS_RESPONSES))
         return answer
 
@@ -107,7 +107,7 @@ class RawUser(Process):
                 continue
             key = random.pick((b"r1", b"r2"))
             called = world.now_us
-            if random.happens(500):
+            if random.with_probability(500):
                 request = kvrpcpb.RawGetRequest(key=key)
                 outcome, answer = await self._stores.send_once(TIKV.RawGet, request, route, is_write=False)
                 value = None if answer is None or answer.not_found else answer.value
@@ -133,9 +133,9 @@ class RawUser(Process):
             return
         self._raw.history.append(replace(operation, outcome=told))
 
-    def _route(self) -> Route | None:
+    def _route(self) -> RegionRoute | None:
         found = self._raw.cluster.pd.find(b"r1")
         if found is None or not found[1].id:
             return None
         region, leader = found
-        return Route(region.start_key, region.end_key, region, leader, str(leader.store_id))
+        return RegionRoute(region.start_key, region.end_key, region, leader, str(leader.store_id))

@@ -135,7 +135,7 @@ class Group:
         if node is not self.lead:
             return
         log, random = self._log, self._world.random
-        count = len(log) if random.happens(800) else random.below(len(log) + 1)
+        count = len(log) if random.with_probability(800) else random.below(len(log) + 1)
         node.committed += log[:count]
         del log[:count]
         index = node.committed[-1].index if node.committed else node.applied
@@ -226,7 +226,7 @@ class RegionStore(Store):
         self._regions = regions
         self._wake_engine = wake
 
-    def restore(self, found: RestoredReplica) -> Replica:
+    def restore_replica(self, found: RestoredReplica) -> Replica:
         """Create the group and replica for a region, including a region that was just split off."""
         region = found.region
         self._regions.add(region)
@@ -264,7 +264,7 @@ class Regions:
 
     def draw_round_us(self) -> int:
         random = self.world.random
-        span = self.round_us * (20 if random.happens(20) else 1)
+        span = self.round_us * (20 if random.with_probability(20) else 1)
         return 50 + random.below(span)
 
     def add(self, region: Region) -> Group:
@@ -352,8 +352,8 @@ class RegionEngine:
     def announce_commit(self, region_id: int, index: int) -> None:
         """Do nothing, because all replicas share one state and none can lag."""
 
-    def apply_step(self, step: Any) -> str:
-        reason = self.store.apply_step(step)
+    def apply_scheduling_step(self, step: Any) -> str:
+        reason = self.store.apply_scheduling_step(step)
         self.wake()
         return reason
 
@@ -370,6 +370,6 @@ class RegionEngine:
             self._regions.applied(region)
             for ticket, outcome in said.answers:
                 ticket(outcome)  # type: ignore[operator]
-        self.store.reports_due()
+        self.store.take_regions_to_report()
         if self.store.has_ready:
             self.wake()

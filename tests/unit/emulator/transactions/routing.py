@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from drillyard.emulator.simulation.calls import SimulatedCalls
+from drillyard.emulator.simulation.calls import SimulatedRpc
 from drillyard.emulator.simulation.event_loop import Process
 from drillyard.wire import errorpb, keys, metapb
 from drillyard.wire.method import Method
@@ -139,7 +139,7 @@ class Sender:
         self.attempts = 0
         self.may_be_done = False  # True after an ambiguous error, until a definite response arrives
         self._cache = cache
-        self._calls: SimulatedCalls = cache.cluster.calls
+        self._calls: SimulatedRpc = cache.cluster.calls
         self._timeout_s = timeout_s
 
     async def send(

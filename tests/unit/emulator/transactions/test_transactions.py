@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drillyard.clients import tikv
-from drillyard.emulator.simulation.world import Violation
+from drillyard.emulator.simulation.world import InvariantViolation
 from transactions.planted import PLANTED, Planted
 from transactions.raw_world import RawWorld
 from transactions.world import BankWorld, Scale
@@ -25,8 +25,8 @@ def test_a_seed_repeats_its_run() -> None:
     worlds = [BankWorld(3), BankWorld(3)]
     for bank in worlds:
         bank.run()
-    assert worlds[0].world.trace == worlds[1].world.trace
-    assert worlds[0].world.events == worlds[1].world.events
+    assert worlds[0].world.trace_hash == worlds[1].world.trace_hash
+    assert worlds[0].world.processed_event_count == worlds[1].world.processed_event_count
 
 
 def test_seeds_cover_all_operations() -> None:
@@ -48,13 +48,13 @@ def test_seeds_cover_all_operations() -> None:
 
 @pytest.mark.parametrize("bug", PLANTED, ids=lambda bug: bug.name)
 def test_planted_bug_is_detected(bug: Planted) -> None:
-    caught: Violation | None = None
+    caught: InvariantViolation | None = None
     with pytest.MonkeyPatch.context() as monkeypatch:
         bug.patch(monkeypatch)
         for seed in (bug.seed, *range(bug.seeds)):
             try:
                 BankWorld(seed, bug.scale).run()
-            except Violation as violation:
+            except InvariantViolation as violation:
                 caught = violation
                 break
     assert caught is not None, f"{bug.name} was not caught by {bug.seeds} seeds"
@@ -64,7 +64,7 @@ def test_planted_bug_is_detected(bug: Planted) -> None:
 def test_raw_client_classifies_ambiguous_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     RawWorld(0, fault_phase_s=3).run()
     monkeypatch.setattr(tikv, "_AMBIGUOUS_ERRORS", ("stale_command",))
-    with pytest.raises(Violation, match="not linearizable"):
+    with pytest.raises(InvariantViolation, match="not linearizable"):
         _run_raw(range(20))
 
 

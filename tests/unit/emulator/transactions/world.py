@@ -12,9 +12,9 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from drillyard.emulator.simulation.calls import NO_FAULTS, CallFaults
+from drillyard.emulator.simulation.calls import NO_FAULTS, RpcFaultRates
 from drillyard.emulator.simulation.event_loop import Process, close_processes
-from drillyard.emulator.simulation.world import MILLISECOND_US, SECOND_US, FaultRates, Violation, World
+from drillyard.emulator.simulation.world import MILLISECOND_US, SECOND_US, FaultRates, InvariantViolation, World
 from drillyard.emulator.store.mvcc import Lock, decode_lock
 from drillyard.emulator.store.state import ColumnFamily, Span
 from drillyard.emulator.tikv.lock_waits import WaitLimits
@@ -51,7 +51,7 @@ class Scale(Struct, frozen=True):
     fault_phase_s: int = 6
     borders: int | None = None  # the number of region boundaries
     pause_ms: int | None = None  # the maximum time between faults
-    faults: CallFaults | None = None
+    faults: RpcFaultRates | None = None
     deaths: int | None = None  # client crashes per 1000 failpoints
     client_options: dict[str, Any] = {}  # option overrides for all clients
     collects: bool | None = None  # whether garbage collection runs
@@ -79,7 +79,7 @@ class BankWorld:
         self._tellers: list[Teller] = []
         self.counts: dict[str, int] = {}
         self._in_fault_phase = False
-        self._collects = random.happens(300) if scale.collects is None else scale.collects
+        self._collects = random.with_probability(300) if scale.collects is None else scale.collects
         self._deaths = scale.deaths or random.pick((1, 5, 20))
         self._pause_ms = scale.pause_ms or random.pick((100, 500, 2_000))
 
@@ -122,9 +122,9 @@ class BankWorld:
     def _draw_borders(self) -> int:
         return self.world.random.pick((0, 1, 3)) if self.scale.borders is None else self.scale.borders
 
-    def _draw_faults(self) -> CallFaults:
+    def _draw_faults(self) -> RpcFaultRates:
         random = self.world.random
-        return CallFaults(
+        return RpcFaultRates(
             broken=random.pick((0, 10, 50)),
             unanswered=random.pick((0, 10, 50)),
             repeated=random.pick((0, 50, 300)),
@@ -153,7 +153,7 @@ class BankWorld:
         task = process.run(work)
         if not self.world.run(self.world.now_us + within_s * SECOND_US, task.done, 10 * MILLISECOND_US):
             left = "; ".join(f"{key!r} {lock}" for key, lock in self._locks(3)) or "no locks are left"
-            raise Violation("liveness", f"{process} is not done after {within_s} s without faults: {left}")
+            raise InvariantViolation("liveness", f"{process} is not done after {within_s} s without faults: {left}")
         task.result()
 
     # ---- faults ----
@@ -187,9 +187,9 @@ class BankWorld:
         random = self.world.random
         if not self._in_fault_phase or method not in FAILPOINT_METHODS or not isinstance(caller, BankClient):
             return
-        if random.happens(self._deaths * (10 if method is TIKV.KvCommit else 1)):
+        if random.with_probability(self._deaths * (10 if method is TIKV.KvCommit else 1)):
             self._kill(caller)
-        elif random.happens(15) and caller.wakes_us <= self.world.now_us:
+        elif random.with_probability(15) and caller.wakes_us <= self.world.now_us:
             caller.stall(random.below(random.pick((50, 500)) * MILLISECOND_US))
 
     def _heal(self) -> None:
@@ -208,7 +208,7 @@ class BankWorld:
         self._finish(teller, visit(), 120)
         locks = self._locks(5)
         if locks:
-            raise Violation("no lock stays", f"{locks}")
+            raise InvariantViolation("no lock stays", f"{locks}")
 
     def _locks(self, limit: int) -> list[tuple[bytes, Lock]]:
         found = self.cluster.regions.pairs.scan(Span(b"", b"", ColumnFamily.LOCK), limit)
@@ -217,7 +217,7 @@ class BankWorld:
     def check_sum(self, seen: dict[bytes, Value | None]) -> None:
         total = sum(value.balance for value in seen.values() if value is not None)
         if total != OPENING * len(self.accounts):
-            raise Violation("the bank's sum", f"{total} instead of {OPENING * len(self.accounts)}")
+            raise InvariantViolation("the bank's sum", f"{total} instead of {OPENING * len(self.accounts)}")
 
     def count(self, what: str) -> None:
         self.counts[what] = self.counts.get(what, 0) + 1
@@ -245,7 +245,7 @@ class Teller(Process):
         """Read all accounts at timestamp `at`."""
         random, accounts = self.world.random, self.bank.accounts
         snapshot = self.client.snapshot(at)
-        if random.happens(300):
+        if random.with_probability(300):
             packed = await snapshot.scan(accounts[0], accounts[-1] + b"\0", random.pick((2, 7, 256)))
         else:
             packed = await snapshot.batch_get(accounts)
@@ -272,7 +272,7 @@ class Collector(Teller):
             except GaveUp:
                 continue
             except Unexpected as error:
-                raise Violation("responses follow the protocol", f"{self}: {error}") from error
+                raise InvariantViolation("responses follow the protocol", f"{self}: {error}") from error
             bank.judge.safe_point = bank.cluster.pd.safe_point = safe_point
             bank.count("collected")
             for store in bank.cluster.stores.values():
@@ -291,20 +291,20 @@ class BankClient(Teller):
         self.start_ts = 0
         options = Options(
             version=random.pick((Version.NEW, Version.NEW, Version.OLD)),
-            is_pessimistic=random.happens(600),
-            async_commit=random.happens(500),
-            one_pc=random.happens(500),
+            is_pessimistic=random.with_probability(600),
+            async_commit=random.with_probability(500),
+            one_pc=random.with_probability(500),
             lock_ttl_ms=random.pick((20, 50, 200)),
             managed_ttl_ms=random.pick((30, 100, 500)),
             batch_bytes=random.pick((200, 16 << 10, 16 << 10)),
             timeout_s=random.pick((0.2, 2.0)),
             patience_ms=random.pick((300, 3_000)),
-            aggressive=random.happens(500),
+            aggressive=random.with_probability(500),
         )
         if self.bank._collects:  # short timeouts keep requests from arriving after the safe point has passed them
             options = replace(options, timeout_s=0.2, patience_ms=300)
         options = replace(options, **self.bank.scale.client_options)
-        is_rust = random.happens(self.bank.scale.rust)
+        is_rust = random.with_probability(self.bank.scale.rust)
         self.client = (RustClient if is_rust else GoClient)(self, self.bank.cluster, options)
         self.run(self._work())
 
@@ -318,14 +318,14 @@ class BankClient(Teller):
             except (GaveUp, NotLocked, Conflict, Failed) as error:
                 self.bank.count(f"{kind.__name__} {type(error).__name__}")
             except Unexpected as error:
-                raise Violation("responses follow the protocol", f"{self}: {error}") from error
+                raise InvariantViolation("responses follow the protocol", f"{self}: {error}") from error
 
     async def _read_snapshot(self) -> None:
         bank, random = self.bank, self.world.random
         floor = bank.judge.newest_commit
         at = self.start_ts = await self.client.timestamp()
         bank.judge.see_begin(at, floor)
-        if random.happens(300):
+        if random.with_probability(300):
             at -= random.below(200) << 18  # read an older snapshot
             at = self.start_ts = max(at, bank.judge.transfers[0].commit_ts, bank.cluster.pd.safe_point + 1)
         bank.check_sum(await self.read(bank.judge, at))
@@ -355,10 +355,10 @@ class BankClient(Teller):
         else:
             packed = await txn.snapshot.batch_get(chosen)
             transfer.read = {key: unpack(packed[key]) for key in chosen}
-        if random.happens(100):
+        if random.with_probability(100):
             await asyncio.sleep(random.below(200) / 1000)  # think time
         self._decide(txn, transfer)
-        if random.happens(50):
+        if random.with_probability(50):
             bank.judge.record_outcome(transfer, "failed")
             await txn.roll_back()
             return
@@ -385,7 +385,7 @@ class BankClient(Teller):
         random = self.world.random
         size = random.pick((1, 2, len(chosen))) if len(chosen) <= 10 else len(chosen)
         statements = [chosen[first : first + size] for first in range(0, len(chosen), size)]
-        if random.happens(500):  # the first key locked becomes the primary, whatever its sort order
+        if random.with_probability(500):  # the first key locked becomes the primary, whatever its sort order
             statements = [[random.pick(chosen)], *reversed(statements)]
         read: dict[bytes, Value] = {}
         try:

@@ -12,18 +12,18 @@ from typing import Any
 import pytest
 from fake_docker import FakeDocker, record
 
-from drillyard.access import Scope
+from drillyard.access import OperationContext
 from drillyard.errors import Misuse, NoSuchDeployment, NotSupported, PlanDiffers, PlanUnreadable, PortTaken
 from drillyard.health.report import NullListener
 from drillyard.model.resize import ClusterSize
 from drillyard.model.topology import PREFERRED_PORTS, Member, Profile, Purpose, Role, Topology
-from drillyard.operations.scale import scale, up_to_size
+from drillyard.operations.scale import scale, start_and_resize
 from drillyard.runtimes.compose import compose_file
 from drillyard.runtimes.compose import plans as compose_plans
 from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.runtimes.compose.runtime import ComposeRuntime
-from drillyard.runtimes.contract import Images, UpRequest
-from drillyard.runtimes.dispatch import Runtimes
+from drillyard.runtimes.contract import ContainerImages, UpRequest
+from drillyard.runtimes.dispatch import RuntimeDispatcher
 from drillyard.runtimes.home import Home
 from drillyard.runtimes.local import plans
 from drillyard.runtimes.local.plans import Plan
@@ -176,7 +176,7 @@ def test_hard_coded_port_has_no_variable(tmp_path: Path) -> None:
 
 
 def test_a_plan_claims_every_published_port(tmp_path: Path) -> None:
-    assert plan_in(tmp_path).claims == {12379: "pd0", 30160: "tikv0", 30180: "tikv0"}
+    assert plan_in(tmp_path).reserved_ports == {12379: "pd0", 30160: "tikv0", 30180: "tikv0"}
 
 
 def test_a_plans_topology_is_that_of_its_containers(tmp_path: Path) -> None:
@@ -229,7 +229,7 @@ def test_project_from_another_home_is_not_reused(home: Path, busy: FakeDocker, l
     )
     assert raised.value.problem == words
     assert raised.value.fix == "use another name (--name), or remove these resources if they are no longer needed"
-    assert compose(home, busy).names() == (), "no plan may be saved"
+    assert compose(home, busy).cluster_names() == (), "no plan may be saved"
 
 
 def test_existing_plan_is_reused_without_querying_docker(home: Path, busy: FakeDocker) -> None:
@@ -244,9 +244,9 @@ def test_existing_plan_is_reused_without_querying_docker(home: Path, busy: FakeD
 def test_environment_variables_affect_plan(home: Path, fake: FakeDocker, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"PD_IMAGE": "pd:env", "TIKV_IMAGE": "kv:env", "PD_PORT": "12379", "TIKV_PORT": "30160"}.items():
         monkeypatch.setenv(name, value)
-    plan = asyncio.run(compose(home, fake).plan(images=Images(tikv="kv:asked")))
+    plan = asyncio.run(compose(home, fake).plan(images=ContainerImages(tikv="kv:asked")))
     assert plan.variables == {"PD_IMAGE": "pd:env", "TIKV_IMAGE": "kv:asked"}
-    assert plan.claims == {12379: "pd0", 30160: "tikv0", 20180: "tikv0"}
+    assert plan.reserved_ports == {12379: "pd0", 30160: "tikv0", 20180: "tikv0"}
 
 
 def test_invalid_port_variable_is_rejected(home: Path, fake: FakeDocker, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -257,10 +257,10 @@ def test_invalid_port_variable_is_rejected(home: Path, fake: FakeDocker, monkeyp
 
 def test_planning_is_idempotent(home: Path, fake: FakeDocker) -> None:
     runtime = compose(home, fake)
-    first = asyncio.run(runtime.plan(compose_file.default_topology(1, 1), images=Images(pd="pd:x")))
+    first = asyncio.run(runtime.plan(compose_file.default_topology(1, 1), images=ContainerImages(pd="pd:x")))
     assert asyncio.run(runtime.plan()) == first
     assert asyncio.run(runtime.plan(compose_file.default_topology(1, 1))) == first
-    assert asyncio.run(runtime.plan(images=Images(pd="pd:x"))) == first
+    assert asyncio.run(runtime.plan(images=ContainerImages(pd="pd:x"))) == first
     assert len(fake.calls) == 2, "only the first plan queries Docker"
 
 
@@ -272,13 +272,13 @@ def test_a_plan_is_changed_only_while_nothing_runs(home: Path, busy: FakeDocker)
     with pytest.raises(
         PlanDiffers, match="cluster 'default' is already running with a different configuration; take it down first"
     ):
-        asyncio.run(runtime.plan(images=Images(pd="pd:x")))
+        asyncio.run(runtime.plan(images=ContainerImages(pd="pd:x")))
 
 
 def test_changing_images_keeps_ports(home: Path, fake: FakeDocker) -> None:
     runtime = compose(home, fake)
     before = asyncio.run(runtime.plan())
-    changed = asyncio.run(runtime.plan(images=Images(pd="pd:x")))
+    changed = asyncio.run(runtime.plan(images=ContainerImages(pd="pd:x")))
     assert changed.published == before.published
     assert changed.variables == {"PD_IMAGE": "pd:x"}
 
@@ -287,9 +287,9 @@ def test_file_limit_survives_image_change(home: Path, fake: FakeDocker) -> None:
     runtime = compose(home, fake)
     variables = {"TIKV_IMAGE": "drillyard/tikv-emulator:local", "TIKV_OPEN_FILES": "20000"}
     compose_plans.save(plan_in(runtime.home.directory("default"), variables=variables))
-    same = asyncio.run(runtime.plan(images=Images(tikv="drillyard/tikv-emulator:local")))
+    same = asyncio.run(runtime.plan(images=ContainerImages(tikv="drillyard/tikv-emulator:local")))
     assert same.environment["TIKV_OPEN_FILES"] == "20000"
-    real = asyncio.run(runtime.plan(images=Images(tikv="pingcap/tikv:v8.5.5")))
+    real = asyncio.run(runtime.plan(images=ContainerImages(tikv="pingcap/tikv:v8.5.5")))
     assert real.environment["TIKV_OPEN_FILES"] == "20000"
 
 
@@ -317,7 +317,7 @@ def test_an_adopted_project_keeps_its_own_file(home: Path, fake: FakeDocker) -> 
     compose_plans.save(plan)
     assert asyncio.run(runtime.plan(name="mine")) == plan
     with pytest.raises(PlanDiffers, match="mine was started outside Drillyard; change its own Compose file"):
-        asyncio.run(runtime.plan(name="mine", images=Images(pd="x")))
+        asyncio.run(runtime.plan(name="mine", images=ContainerImages(pd="x")))
 
 
 # --- both runtimes in one home directory ---
@@ -327,9 +327,9 @@ def test_a_home_knows_the_deployments_of_both_runtimes(home: Path, fake: FakeDoc
     runtime = compose(home, fake)
     asyncio.run(LocalRuntime(runtime.home).plan(name="by-process"))
     asyncio.run(runtime.plan(name="by-container"))
-    assert runtime.home.names() == ("by-container", "by-process")
-    assert runtime.names() == ("by-container",)
-    assert runtime.home.names(plans.FILE) == ("by-process",)
+    assert runtime.home.cluster_names() == ("by-container", "by-process")
+    assert runtime.cluster_names() == ("by-container",)
+    assert runtime.home.cluster_names(plans.FILE) == ("by-process",)
     with pytest.raises(NoSuchDeployment, match="existing clusters: by-container, by-process"):
         asyncio.run(runtime.deployment("other"))
 
@@ -339,7 +339,11 @@ def test_port_reservations_span_both_runtimes(home: Path, fake: FakeDocker) -> N
     local = asyncio.run(LocalRuntime(runtime.home).plan(name="by-process"))
     composed = asyncio.run(runtime.plan(name="by-container"))
     third = asyncio.run(LocalRuntime(runtime.home).plan(name="third"))
-    taken = [set(ports.assigned_ports(local.topology)), set(composed.claims), set(ports.assigned_ports(third.topology))]
+    taken = [
+        set(ports.assigned_ports(local.topology)),
+        set(composed.reserved_ports),
+        set(ports.assigned_ports(third.topology)),
+    ]
     assert len(set.union(*taken)) == sum(len(some) for some in taken)
     reserved = runtime.home.reserved_ports("third")
     assert set(reserved) == taken[0] | taken[1]
@@ -354,11 +358,11 @@ def test_port_reserved_by_other_runtime_is_rejected(home: Path, fake: FakeDocker
     pd = Member("pd0", Role.PD, ports={Purpose.CLIENT: 2381})
     with pytest.raises(PortTaken, match="pd0 needs port 2381, which is in use by pd1 of cluster 'by-process'"):
         asyncio.run(runtime.plan(Topology((pd, Member("tikv0", Role.TIKV)), Profile.UPSTREAM)))
-    assert runtime.names() == ()
+    assert runtime.cluster_names() == ()
 
 
 def test_the_port_of_the_first_pd_decides_those_of_the_others(home: Path, fake: FakeDocker) -> None:
-    runtimes = Runtimes(home, compose=compose(home, fake))
+    runtimes = RuntimeDispatcher(home, compose=compose(home, fake))
 
     def clients(name: str, port: int | None = None, runtime: str | None = None) -> dict[str, int]:
         plan = asyncio.run(runtimes.prepare(UpRequest(name, port=port, runtime=runtime)))
@@ -381,7 +385,7 @@ def test_damaged_plan_does_not_affect_other_clusters(home: Path, fake: FakeDocke
     (broken / file).write_text("{")
     runtime = compose(home, fake)
     asyncio.run(runtime.plan(name="sound"))
-    assert runtime.home.names() == ("broken", "sound")
+    assert runtime.home.cluster_names() == ("broken", "sound")
     assert set(runtime.home.reserved_ports("other")) == {2379, 20160, 20180}
 
 
@@ -399,9 +403,9 @@ def test_home_is_read_from_environment(tmp_path: Path, monkeypatch: pytest.Monke
 # --- choosing the runtime for a cluster name ---
 
 
-def both(home: Path, fake: FakeDocker) -> Runtimes:
+def both(home: Path, fake: FakeDocker) -> RuntimeDispatcher:
     """Return the runtimes with one local cluster and one Compose cluster planned."""
-    made = Runtimes(home, compose=compose(home, fake))
+    made = RuntimeDispatcher(home, compose=compose(home, fake))
     asyncio.run(made.prepare(UpRequest("by-process")))
     asyncio.run(made.prepare(UpRequest("by-container", runtime="compose")))
     return made
@@ -409,7 +413,7 @@ def both(home: Path, fake: FakeDocker) -> Runtimes:
 
 def test_a_deployment_is_found_on_its_own_runtime(home: Path, fake: FakeDocker) -> None:
     made = both(home, fake)
-    assert made.names() == ("by-container", "by-process")
+    assert made.cluster_names() == ("by-container", "by-process")
     assert isinstance(made.load_plan("by-process"), Plan)
     assert isinstance(made.load_plan("by-container"), ComposePlan)
     assert made.load_plan("other") is None
@@ -426,10 +430,10 @@ def test_an_adopted_cluster_keeps_its_size(home: Path, fake: FakeDocker) -> None
     made = both(home, fake)
     found = compose_file.container_topology(compose_file.default_topology())
     compose_plans.save(plan_in(made.home.directory("mine"), project="mine", asked=found, adopted=True))
-    calls, scope = len(fake.calls), Scope(made, Clock(), NullListener())
+    calls, scope = len(fake.calls), OperationContext(made, Clock(), NullListener())
     for change in (
-        scale(scope.access("mine"), ClusterSize(tikv=4)),
-        up_to_size(scope.access("mine"), UpRequest("mine", compose_file.default_topology(3, 4))),
+        scale(scope.open_cluster("mine"), ClusterSize(tikv=4)),
+        start_and_resize(scope.open_cluster("mine"), UpRequest("mine", compose_file.default_topology(3, 4))),
     ):
         with pytest.raises(NotSupported, match=r"mine was adopted.*project's own Compose file"):
             asyncio.run(change)
@@ -458,12 +462,12 @@ WRONG: list[tuple[str, UpRequest, str]] = [
     ),
     (
         "an image for processes",
-        UpRequest("new", images=Images(pd="x")),
+        UpRequest("new", images=ContainerImages(pd="x")),
         "the local runtime cannot run container images; add `--runtime compose`, or specify an executable instead",
     ),
     (
         "an image for existing processes",
-        UpRequest("by-process", images=Images(tikv="x")),
+        UpRequest("by-process", images=ContainerImages(tikv="x")),
         "the local runtime cannot run container images",
     ),
     (
@@ -485,8 +489,8 @@ WRONG: list[tuple[str, UpRequest, str]] = [
 @pytest.mark.parametrize(("wanted", "words"), [case[1:] for case in WRONG], ids=[case[0] for case in WRONG])
 def test_options_for_wrong_runtime_are_rejected(home: Path, fake: FakeDocker, wanted: UpRequest, words: str) -> None:
     made = both(home, fake)
-    before = (made.names(), made.load_plan(wanted.name))
+    before = (made.cluster_names(), made.load_plan(wanted.name))
     with pytest.raises(Misuse) as raised:
         asyncio.run(made.prepare(wanted))
     assert str(raised.value).startswith(words)
-    assert (made.names(), made.load_plan(wanted.name)) == before, "no plan may change"
+    assert (made.cluster_names(), made.load_plan(wanted.name)) == before, "no plan may change"

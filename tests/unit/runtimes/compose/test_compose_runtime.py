@@ -19,7 +19,7 @@ from drillyard.model.topology import Member, Profile, Purpose, Role, Topology
 from drillyard.runtimes import journal
 from drillyard.runtimes.compose import compose_file
 from drillyard.runtimes.compose import plans as compose_plans
-from drillyard.runtimes.compose.docker import DockerRefused
+from drillyard.runtimes.compose.docker import DockerCommandFailed
 from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.runtimes.compose.runtime import ComposeRuntime
 from drillyard.runtimes.home import Home
@@ -108,7 +108,7 @@ ACTS: list[tuple[str, Act]] = [
     ("stop with the data", lambda runtime, plan: runtime.stop(delete_data=True)),
     ("start", lambda runtime, plan: runtime.start(plan)),
     ("start of the rest", lambda runtime, plan: runtime.start_remaining("default")),
-    ("kill of a member", lambda runtime, plan: runtime.act("default", "pd0", Operation.KILL)),
+    ("kill of a member", lambda runtime, plan: runtime.operate_member("default", "pd0", Operation.KILL)),
     ("diagnostics", lambda runtime, plan: runtime.diagnostics("default")),
 ]
 
@@ -201,7 +201,7 @@ def test_compose_must_support_inline_configs(
         assert len(asyncio.run(runtime.start(plan)).members) == len(topology.members)
         assert mutating_calls(fake)[0] == compose(plan, "create", "--remove-orphans")
         return
-    with pytest.raises(DockerRefused) as raised:
+    with pytest.raises(DockerCommandFailed) as raised:
         asyncio.run(runtime.start(plan))
     told = version.lstrip("v")
     assert raised.value.problem == f"`docker compose` {told} does not support inline configuration files"
@@ -346,7 +346,7 @@ def test_service_with_several_containers_is_rejected(runtime: ComposeRuntime, fa
         asyncio.run(runtime.adopt("mine", "own"))
     assert raised.value.problem == "service 'kv' has several containers"
     assert raised.value.fix == "scale the service to one container"
-    assert runtime.home.names() == (), "no plan may be saved"
+    assert runtime.home.cluster_names() == (), "no plan may be saved"
 
 
 def test_managed_project_cannot_be_adopted(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
@@ -355,7 +355,7 @@ def test_managed_project_cannot_be_adopted(runtime: ComposeRuntime, plan: Compos
         asyncio.run(runtime.adopt("drillyard-default", "own"))
     assert raised.value.problem == "project 'drillyard-default' is already managed as cluster 'default'"
     assert raised.value.fix == "use `--name default`"
-    assert runtime.home.names() == ("default",)
+    assert runtime.home.cluster_names() == ("default",)
 
 
 # --- act on a member -------------------------------------------------------------------------------------------------
@@ -366,7 +366,7 @@ def test_crash_looping_member_cannot_be_started(runtime: ComposeRuntime, plan: C
     fake.respond_with_time()
     fake.respond("events *")
     with pytest.raises(WrongState) as raised:
-        asyncio.run(runtime.act("default", "tikv0", Operation.START))
+        asyncio.run(runtime.operate_member("default", "tikv0", Operation.START))
     assert raised.value.problem == "tikv0 is crash-looping, and Docker keeps restarting it"
     assert raised.value.fix == "run `drillyard logs tikv0` to see why, or `drillyard stop tikv0` to stop it"
     assert mutating_calls(fake) == []
@@ -387,7 +387,7 @@ def test_restarting_member_can_be_stopped_or_killed(
     after = [container_record(plan, "pd0", others), container_record(plan, "tikv0", "exited", ExitCode=1)]
     fake.program.with_name("after").write_text(json.dumps(after))
     fake.respond_with_script(f"stop {id_of('tikv0')}", 'cd "$(dirname "$0")"; cp after records.json')
-    found = asyncio.run(runtime.act("default", "tikv0", Operation(by)))
+    found = asyncio.run(runtime.operate_member("default", "tikv0", Operation(by)))
     assert found.exit == Exit(1, None, False, ENDED_AT)
     assert mutating_calls(fake) == [f"stop {id_of('tikv0')}"]
     assert journal_entries(plan, "stopping") == []
@@ -409,7 +409,7 @@ def test_stop_request_is_journalled_before_docker_call(
     fake.program.with_name("after").write_text(json.dumps(after))
     book = plan.directory / "journal.jsonl"
     fake.respond_with_script(f"{by} *", f'cd "$(dirname "$0")"; cp after records.json; cp "{book}" before')
-    assert asyncio.run(runtime.act("default", "tikv0", Operation(by))).exit == expected
+    assert asyncio.run(runtime.operate_member("default", "tikv0", Operation(by))).exit == expected
     (stopping,) = journal.read(fake.program.with_name("before"))
     assert (stopping["member"], stopping["by"], stopping["run"]) == ("tikv0", by, run_of("tikv0"))
     assert mutating_calls(fake) == [f"{by} {id_of('tikv0')}"]
@@ -427,7 +427,7 @@ def test_new_members_get_containers_and_the_others_stay_as_they_are(
     book = journal.Journal(plan.directory / "journal.jsonl")
     book.write("started", "tikv2")
     book.close()
-    asyncio.run(runtime.resizing("default").add(Role.TIKV, 4))
+    asyncio.run(runtime.resizer("default").add(Role.TIKV, 4))
     assert mutating_calls(fake) == [compose(plan, "up", "-d", "--no-deps", "--no-recreate", "tikv2", "tikv3")]
     assert [entry["kinds"] for entry in journal_entries(plan, "added")] == [{"tikv2": "real", "tikv3": "real"}]
     changed = runtime.require_plan("default")
@@ -448,7 +448,7 @@ def test_new_pd_joins_and_others_keep_bootstrap_flag(
     fake.respond("compose * up *")
     fake.respond("volume rm *")
     began = "--initial-cluster=pd0=http://pd0:2380,pd1=http://pd1:2380"
-    resizing = runtime.resizing("default")
+    resizing = runtime.resizer("default")
     asyncio.run(resizing.add(Role.PD, 3))
     assert [pd.membership for pd in runtime.require_plan("default").topology.of_role(Role.PD)] == [
         *(began, began),
@@ -466,8 +466,8 @@ def test_failed_removal_can_be_retried(runtime: ComposeRuntime, plan: ComposePla
     fake.respond("events *")
     fake.respond_with_script("rm *", '[ -e "$(dirname "$0")/free" ] || exit 1')
     fake.respond("volume rm *")
-    resizing = runtime.resizing("default")
-    with pytest.raises(DockerRefused):
+    resizing = runtime.resizer("default")
+    with pytest.raises(DockerCommandFailed):
         asyncio.run(resizing.remove("tikv1"))
     assert runtime.require_plan("default") == plan
     fake.program.with_name("free").touch()
@@ -482,7 +482,7 @@ def test_nothing_is_added_to_a_cluster_that_was_taken_down(
 ) -> None:
     fake.set_containers()
     with pytest.raises(WrongState, match="taken down during the operation"):
-        asyncio.run(runtime.resizing("default").add(Role.TIKV, 3))
+        asyncio.run(runtime.resizer("default").add(Role.TIKV, 3))
     assert runtime.require_plan("default") == plan
     assert mutating_calls(fake) == []
 
@@ -528,7 +528,7 @@ def test_delete_data_removes_all_volumes(runtime: ComposeRuntime, plan: ComposeP
     report = asyncio.run(runtime.stop(delete_data=True))
     assert mutating_calls(fake) == [f"{DOWN} --volumes"], "exited containers need no `docker stop`"
     assert report.data_deleted
-    assert runtime.names() == ()
+    assert runtime.cluster_names() == ()
 
 
 def test_down_tolerates_vanished_container(runtime: ComposeRuntime, plan: ComposePlan, fake: FakeDocker) -> None:
@@ -546,7 +546,7 @@ def test_down_removes_nothing_if_a_stop_fails(runtime: ComposeRuntime, plan: Com
     fake.respond(f"stop {id_of('tikv0')}", err="tried to kill container, but did not receive an exit event", code=1)
     fake.respond("stop *")
     stub_down(fake)
-    with pytest.raises(DockerRefused, match="did not receive an exit event"):
+    with pytest.raises(DockerCommandFailed, match="did not receive an exit event"):
         asyncio.run(runtime.stop())
     assert {call.split()[0] for call in mutating_calls(fake)} == {"stop"}
     assert f"stop {id_of('pd0')}" not in fake.calls, "PD must keep running while any store may be running"
@@ -608,7 +608,7 @@ def test_an_empty_network_that_docker_does_not_remove_is_kept_and_the_data_is_de
 ) -> None:
     stub_network_removal_error(fake, {})
     report = asyncio.run(runtime.stop(delete_data=True))
-    assert (report.is_clean, report.data_deleted, runtime.names()) == (True, True, ())
+    assert (report.is_clean, report.data_deleted, runtime.cluster_names()) == (True, True, ())
     assert "volume rm drillyard-default_pd0-data" in fake.calls
     assert report.kept == (
         "network drillyard-default_default (empty, but Docker cannot remove it until the daemon is restarted)",

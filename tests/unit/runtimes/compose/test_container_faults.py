@@ -15,9 +15,9 @@ from drillyard.model.deployment import Operation
 from drillyard.model.links import CLIENTS, Conditions, LinkCondition
 from drillyard.model.member import DeployedMember, MemberContainer
 from drillyard.model.topology import Role
-from drillyard.runtimes.compose.docker import Docker, DockerRefused
+from drillyard.runtimes.compose.docker import Docker, DockerCommandFailed
 from drillyard.runtimes.compose.links import build_rules
-from drillyard.runtimes.compose.runs import ContainerRuns
+from drillyard.runtimes.compose.runs import ContainerProcessControl
 
 KILL, STOP, CONTINUE = Operation.KILL, Operation.PAUSE, Operation.RESUME
 
@@ -52,7 +52,7 @@ def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeDocker:
 def test_docker_command_depends_on_container_state(
     docker: FakeDocker, now: Any, operation: Operation, command: str | None
 ) -> None:
-    runs = ContainerRuns(Docker(), "drill")
+    runs = ContainerProcessControl(Docker(), "drill")
     run = runs.current_run(deployment().member("tikv0"))
     asyncio.run(runs.send(now, run, operation))
     assert docker.calls == ([command] if command else [])
@@ -63,7 +63,7 @@ def test_drill_fails_early_without_sidecar_image(tmp_path: Path, monkeypatch) ->
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     docker.respond("image inspect *", out="[]")
     docker.respond("pull *", err="manifest unknown", code=1)
-    with pytest.raises(DockerRefused, match="python:3-alpine is not available locally and cannot be pulled"):
+    with pytest.raises(DockerCommandFailed, match="python:3-alpine is not available locally and cannot be pulled"):
         asyncio.run(Yard(tmp_path / "home").drill("store-full", runtime="compose"))
     assert [call.split()[0] for call in docker.calls] == ["image", "pull"]
 

@@ -15,7 +15,7 @@ import pytest
 from fake_docker import ID, NOW, STARTED, ZERO, FakeDocker, is_gone, record
 
 from drillyard.runtimes.compose import docker
-from drillyard.runtimes.compose.docker import Docker, DockerEvent, DockerRefused, explain_error
+from drillyard.runtimes.compose.docker import Docker, DockerCommandFailed, DockerEvent, explain_error
 from drillyard.system.waiting import Clock, Deadline, poll_until
 
 FOREVER_S, GONE_S = 60.0, 10.0
@@ -160,7 +160,7 @@ def test_run_returns_stdout(fake: FakeDocker) -> None:
 @pytest.mark.parametrize(("out", "err"), [("", "it broke"), ("it broke", "")], ids=["stderr", "stdout"])
 def test_failed_run_reports_output(fake: FakeDocker, out: str, err: str) -> None:
     fake.respond("kill x", out, err=err, code=3)
-    with pytest.raises(DockerRefused, match="`docker kill x` failed: it broke; run `docker ps -a`"):
+    with pytest.raises(DockerCommandFailed, match="`docker kill x` failed: it broke; run `docker ps -a`"):
         asyncio.run(fake.docker.run("kill", "x"))
 
 
@@ -172,7 +172,7 @@ def test_run_extends_inherited_environment(fake: FakeDocker, monkeypatch: pytest
 
 def test_missing_docker_gives_install_hint(tmp_path: Path) -> None:
     nowhere = Docker(str(tmp_path / "docker"))
-    with pytest.raises(DockerRefused, match=r"the `.*docker` command was not found") as raised:
+    with pytest.raises(DockerCommandFailed, match=r"the `.*docker` command was not found") as raised:
         asyncio.run(nowhere.run("ps"))
     assert "install Docker Engine" in raised.value.fix
 
@@ -212,7 +212,7 @@ def test_timeout_kills_process_tree(fake: FakeDocker, stubborn: bool) -> None:
 
     async def run() -> None:
         for timeout_s in (0.2, 2.0, 20.0):  # retry until the shell has had time to start its child
-            with pytest.raises(DockerRefused, match=rf"`docker ps` timed out after {timeout_s:g} s") as raised:
+            with pytest.raises(DockerCommandFailed, match=rf"`docker ps` timed out after {timeout_s:g} s") as raised:
                 await fake.docker.run("ps", timeout_s=timeout_s)
             assert "docker info" in raised.value.fix
             if fake.program.with_name("pids").exists():
@@ -293,20 +293,22 @@ def test_failed_stream_reports_last_line(fake: FakeDocker) -> None:
     asyncio.run(run("well"))
     assert lines == ["one", "two"]
     lines.clear()
-    with pytest.raises(DockerRefused, match="`docker logs ends` failed: Error response from daemon: no such container"):
+    with pytest.raises(
+        DockerCommandFailed, match="`docker logs ends` failed: Error response from daemon: no such container"
+    ):
         asyncio.run(run("badly"))
     assert lines == ["one", "Error response from daemon: no such container"], "output must precede the error"
 
 
 def test_lines_interleaves_stdout_and_stderr(fake: FakeDocker) -> None:
     fake.respond_with_script("logs x", "echo one; echo two >&2; echo three")
-    assert asyncio.run(fake.docker.lines("logs", "x")) == ["one", "two", "three"]
+    assert asyncio.run(fake.docker.run_for_lines("logs", "x")) == ["one", "two", "three"]
 
 
 def test_lines_raises_on_failure(fake: FakeDocker) -> None:
     fake.respond("logs x", err=f"Cannot connect to the Docker daemon at {SOCKET}.", code=1)
-    with pytest.raises(DockerRefused, match=NO_SOCKET):
-        asyncio.run(fake.docker.lines("logs", "x"))
+    with pytest.raises(DockerCommandFailed, match=NO_SOCKET):
+        asyncio.run(fake.docker.run_for_lines("logs", "x"))
 
 
 def test_lines_timeout_kills_process_tree(fake: FakeDocker) -> None:
@@ -314,8 +316,8 @@ def test_lines_timeout_kills_process_tree(fake: FakeDocker) -> None:
 
     async def run() -> None:
         for timeout_s in (0.2, 2.0, 20.0):
-            with pytest.raises(DockerRefused, match=rf"`docker logs x` timed out after {timeout_s:g} s"):
-                await fake.docker.lines("logs", "x", timeout_s=timeout_s)
+            with pytest.raises(DockerCommandFailed, match=rf"`docker logs x` timed out after {timeout_s:g} s"):
+                await fake.docker.run_for_lines("logs", "x", timeout_s=timeout_s)
             if fake.program.with_name("pids").exists():
                 break
         assert await wait_for_exit(await pids_of(fake))
@@ -382,8 +384,8 @@ def test_past_events_use_daemon_clock(fake: FakeDocker) -> None:
 def test_past_events_query_times_out(fake: FakeDocker, monkeypatch: pytest.MonkeyPatch) -> None:
     fake.respond_with_time()
     fake.respond_with_script("events *", f"echo '{json.dumps(event())}'; {HANGS}")
-    monkeypatch.setattr(Docker.lines, "__kwdefaults__", {"timeout_s": 2.0})
-    with pytest.raises(DockerRefused, match=r"`docker .*` timed out after 2 s"):
+    monkeypatch.setattr(Docker.run_for_lines, "__kwdefaults__", {"timeout_s": 2.0})
+    with pytest.raises(DockerCommandFailed, match=r"`docker .*` timed out after 2 s"):
         asyncio.run(fake.docker.past_events("drillyard-x", "5"))
 
 
@@ -399,7 +401,7 @@ def test_failed_events_command_raises(fake: FakeDocker, ask: str) -> None:
         async for one in fake.docker.events("drillyard-x", "5"):
             told.append(one)  # noqa: PERF401 - what came before the refusal counts
 
-    with pytest.raises(DockerRefused, match=NO_DAEMON):
+    with pytest.raises(DockerCommandFailed, match=NO_DAEMON):
         asyncio.run(run())
     assert len(told) == (0 if ask == "past" else 1)
 
@@ -428,7 +430,7 @@ def test_inspect_skips_missing_objects(fake: FakeDocker) -> None:
 
 def test_inspect_raises_on_other_errors(fake: FakeDocker) -> None:
     fake.respond("image inspect a", err=f"Cannot connect to the Docker daemon at {SOCKET}.", code=1)
-    with pytest.raises(DockerRefused, match=NO_DAEMON):
+    with pytest.raises(DockerCommandFailed, match=NO_DAEMON):
         asyncio.run(fake.docker.inspect("image", "a"))
 
 
@@ -502,7 +504,7 @@ NO_PLUGIN = "docker: 'compose' is not a docker command.\nSee 'docker --help'"
 )
 def test_an_older_compose_or_none_is_refused(fake: FakeDocker, out: str, err: str, code: int) -> None:
     fake.respond("compose version --format json", out, err=err, code=code)
-    with pytest.raises(DockerRefused, match=NO_COMPOSE) as raised:
+    with pytest.raises(DockerCommandFailed, match=NO_COMPOSE) as raised:
         asyncio.run(fake.docker.compose_version())
     assert "docker-compose-plugin" in raised.value.fix
 
@@ -520,7 +522,7 @@ def test_unreachable_daemon_is_reported(
     async def run() -> None:
         await ask(fake.docker)
 
-    with pytest.raises(DockerRefused, match=wrong):
+    with pytest.raises(DockerCommandFailed, match=wrong):
         asyncio.run(run())
 
 

@@ -17,9 +17,9 @@ import pytest
 from fake_docker import FakeDocker, container, is_gone
 
 from drillyard.errors import Misuse
-from drillyard.model.deployment import Deployment, Network
+from drillyard.model.deployment import ContainerNetwork, Deployment
 from drillyard.runtimes.compose import compose_file, reach, records, sidecars
-from drillyard.runtimes.compose.docker import Docker, DockerRefused
+from drillyard.runtimes.compose.docker import Docker, DockerCommandFailed
 from drillyard.runtimes.compose.exits import JournalSummary
 from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.runtimes.compose.runtime import ComposeRuntime
@@ -267,32 +267,32 @@ def deployment(tmp_path: Path, **hosts: str) -> Deployment:
 
 def test_direct_route_follows_container_ip_changes(tmp_path: Path) -> None:
     way = reach.ContainerIpRoute(deployment(tmp_path, pd0="172.18.0.2", tikv0="172.18.0.3"))
-    assert way.dial("pd0:2379") == "172.18.0.2:2379"
-    assert way.dial("tikv0:20160") == "172.18.0.3:20160"
-    assert way.dial("tikv0:20180") == "172.18.0.3:20180"
-    way.renew(deployment(tmp_path, pd0="172.18.0.9"))
-    assert way.dial("pd0:2380") == "172.18.0.9:2380"
+    assert way.resolve_address("pd0:2379") == "172.18.0.2:2379"
+    assert way.resolve_address("tikv0:20160") == "172.18.0.3:20160"
+    assert way.resolve_address("tikv0:20180") == "172.18.0.3:20180"
+    way.refresh(deployment(tmp_path, pd0="172.18.0.9"))
+    assert way.resolve_address("pd0:2380") == "172.18.0.9:2380"
     with pytest.raises(ConnectionRefusedError, match="no running container has the address tikv0:20160"):
-        way.dial("tikv0:20160")
+        way.resolve_address("tikv0:20160")
 
 
 @pytest.mark.parametrize("address", ["pd1:2379", "pd0:2378", "172.18.0.2:2379"])
 def test_unknown_address_is_refused(tmp_path: Path, address: str) -> None:
     with pytest.raises(ConnectionRefusedError, match=f"no running container has the address {address}"):
-        reach.ContainerIpRoute(deployment(tmp_path, pd0="172.18.0.2")).dial(address)
+        reach.ContainerIpRoute(deployment(tmp_path, pd0="172.18.0.2")).resolve_address(address)
 
 
 def test_no_addresses_without_running_containers_in_network(tmp_path: Path) -> None:
     assert reach.container_addresses(replace(deployment(tmp_path, pd0="172.18.0.2"), network=None)) == {}
-    assert reach.container_addresses(replace(deployment(tmp_path), network=Network("net"))) == {}
+    assert reach.container_addresses(replace(deployment(tmp_path), network=ContainerNetwork("net"))) == {}
 
 
 def test_relay_route_uses_local_ports() -> None:
     way = reach.RelayRoute("drillyard-relay-x", {"pd0:2379": 33001})
-    assert way.dial("pd0:2379") == "127.0.0.1:33001"
+    assert way.resolve_address("pd0:2379") == "127.0.0.1:33001"
     assert way.words == "through the relay drillyard-relay-x"
     with pytest.raises(ConnectionRefusedError, match="the relay does not forward pd1:2379"):
-        way.dial("pd1:2379")
+        way.resolve_address("pd1:2379")
 
 
 @pytest.mark.parametrize("answers", [True, False])
@@ -311,14 +311,14 @@ def test_route_is_chosen_by_reachability(
     fake.respond_with_script("run *", "echo no such network: net; exit 125")
 
     async def run() -> str:
-        async with reach.reach(fake.docker, deployment(tmp_path, pd0="172.18.0.2")) as way:
+        async with reach.open_route(fake.docker, deployment(tmp_path, pd0="172.18.0.2")) as way:
             return way.words
 
     if answers:
         assert asyncio.run(run()) == "at their container IP addresses"
         assert fake.calls == []
     else:
-        with pytest.raises(DockerRefused, match="the relay into net did not start: no such network: net"):
+        with pytest.raises(DockerCommandFailed, match="the relay into net did not start: no such network: net"):
             asyncio.run(run())
     assert set(tried) == {"172.18.0.2:2379", "172.18.0.2:2380"}
 
@@ -339,9 +339,9 @@ def test_a_relay_runs_as_long_as_it_is_used(tmp_path: Path, monkeypatch: pytest.
     async def run() -> None:
         async with asyncio.timeout(PATIENCE_S), echo(b"pd") as pd, echo(b"kv") as kv:
             addresses = [pd, kv]
-            async with reach._run_relay(fake.docker, Network("net"), addresses, "x") as way:
+            async with reach._run_relay(fake.docker, ContainerNetwork("net"), addresses, "x") as way:
                 for at, word in enumerate((b"pd", b"kv")):
-                    assert way.dial(addresses[at]) == f"127.0.0.1:{first + at}"
+                    assert way.resolve_address(addresses[at]) == f"127.0.0.1:{first + at}"
                     reader, writer = await connect_to(first + at)
                     writer.write_eof()
                     assert await reader.read() == word
@@ -360,12 +360,12 @@ def test_a_relay_runs_as_long_as_it_is_used(tmp_path: Path, monkeypatch: pytest.
     assert "--network net " in call
 
 
-def relay_startup_error(docker: Docker) -> DockerRefused:
+def relay_startup_error(docker: Docker) -> DockerCommandFailed:
     async def run() -> None:
-        async with asyncio.timeout(PATIENCE_S), reach._run_relay(docker, Network("net"), ["pd0:2379"], "x"):
+        async with asyncio.timeout(PATIENCE_S), reach._run_relay(docker, ContainerNetwork("net"), ["pd0:2379"], "x"):
             raise AssertionError("unreachable")
 
-    with pytest.raises(DockerRefused) as raised:
+    with pytest.raises(DockerCommandFailed) as raised:
         asyncio.run(run())
     return raised.value
 
@@ -414,14 +414,14 @@ def test_missing_relay_image_is_pulled(tmp_path: Path) -> None:
     fake.respond("pull *", err="Error response from daemon: pull access denied for python", code=1)
 
     async def run() -> None:
-        async with reach.reach(fake.docker, deployment(tmp_path, pd0="172.18.0.2"), reach.BY_RELAY):
+        async with reach.open_route(fake.docker, deployment(tmp_path, pd0="172.18.0.2"), reach.BY_RELAY):
             raise AssertionError("unreachable")
 
     wrong = (
         "the sidecar image python:3-alpine is not available locally and "
         "cannot be pulled: .*pull access denied for python"
     )
-    with pytest.raises(DockerRefused, match=wrong) as raised:
+    with pytest.raises(DockerCommandFailed, match=wrong) as raised:
         asyncio.run(run())
     assert raised.value.fix == FIX
     assert fake.calls[-1] == "pull --quiet python:3-alpine"
@@ -432,7 +432,7 @@ def test_environment_variable_overrides_route(tmp_path: Path, monkeypatch: pytes
     runtime = ComposeRuntime(Home(tmp_path), fake.docker)
 
     async def run() -> str:
-        async with runtime.reach(deployment(tmp_path, pd0="172.18.0.2")) as way:
+        async with runtime.open_route(deployment(tmp_path, pd0="172.18.0.2")) as way:
             return way.words
 
     async def never(dials: object) -> bool:
@@ -450,8 +450,8 @@ def test_without_docker_there_is_no_relay(tmp_path: Path) -> None:
     nowhere = Docker(str(tmp_path / "docker"))
 
     async def run() -> None:
-        async with reach.reach(nowhere, deployment(tmp_path, pd0="172.18.0.2"), reach.BY_RELAY):
+        async with reach.open_route(nowhere, deployment(tmp_path, pd0="172.18.0.2"), reach.BY_RELAY):
             raise AssertionError("unreachable")
 
-    with pytest.raises(DockerRefused, match=r"the `.*docker` command was not found"):
+    with pytest.raises(DockerCommandFailed, match=r"the `.*docker` command was not found"):
         asyncio.run(run())

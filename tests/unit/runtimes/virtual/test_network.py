@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from drillyard.runtimes.virtual.loop import Schedule, VirtualEnvironment
+from drillyard.runtimes.virtual.loop import VirtualEnvironment, VirtualScheduler
 from drillyard.runtimes.virtual.network import VirtualHost
 from drillyard.system import environment
 from drillyard.system.waiting import CLOCK
@@ -17,7 +17,7 @@ class Hosts:
     """Two virtual hosts: a client and an echo server."""
 
     def __init__(self):
-        self.schedule, listeners = Schedule(), {}
+        self.schedule, listeners = VirtualScheduler(), {}
         self.client, self.server = (
             VirtualHost(self.schedule, VirtualEnvironment(self.schedule, pid, "seed"), f"192.0.2.{pid}", listeners)
             for pid in (1, 2)

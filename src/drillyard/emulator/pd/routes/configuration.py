@@ -130,9 +130,15 @@ class ConfigRoutes(RouteGroup):
         region = cluster.regions.find(b"")
         if len(cluster.regions) > 1 or region is None:
             return region is not None
-        report = self._member.leadership.reports.regions.get(region.id) if self._member.leadership is not None else None
+        report = (
+            self._member.leadership.heartbeat_cache.regions.get(region.id)
+            if self._member.leadership is not None
+            else None
+        )
         voters = sum(1 for peer in region.peers if peer.role == metapb.Voter)
-        return voters >= self._member.settings.replicas() and report is not None and not report.request.pending_peers
+        return (
+            voters >= self._member.settings.max_replicas() and report is not None and not report.request.pending_peers
+        )
 
     def _get_config(self, request: HttpRequest) -> HttpResponse:
         return json_response(config.render_config(self._member.settings, self._cluster))

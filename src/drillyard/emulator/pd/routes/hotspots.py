@@ -59,7 +59,7 @@ class HotspotRoutes(RouteGroup):
         shown = [
             store_id
             for store_id, store in sorted(self._cluster.stores.items())
-            if store.state != metapb.Tombstone and store_id in leadership.reports.stores
+            if store.state != metapb.Tombstone and store_id in leadership.heartbeat_cache.stores
         ]
         views_of = {
             role: {
@@ -81,7 +81,7 @@ class HotspotRoutes(RouteGroup):
         own = (
             flow
             if (kind, role) == ("write", "as_leader")
-            else store_rates(leadership.reports.stores.get(store_id), kind)
+            else store_rates(leadership.heartbeat_cache.stores.get(store_id), kind)
         )
         return {
             "store_bytes": own[0],
@@ -97,7 +97,7 @@ class HotspotRoutes(RouteGroup):
     def _format_peer_stats(self, leadership: PdLeadership, peer: HotPeer) -> Json:
         region = self._cluster.regions.get(peer.region_id)
         roles = {each.store_id: each.role for each in region.peers} if region is not None else {}
-        report = leadership.reports.regions.get(peer.region_id)
+        report = leadership.heartbeat_cache.regions.get(peer.region_id)
         reported_s = report.request.interval.end_timestamp if report is not None else 0
         return {
             "store_id": peer.store_id,
@@ -123,7 +123,7 @@ class HotspotRoutes(RouteGroup):
     # ---- stores ----
 
     def _get_stores(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        reports = sorted(leadership.reports.stores.items())
+        reports = sorted(leadership.heartbeat_cache.stores.items())
         view: dict[str, Json] = {}
         for place, dimension in enumerate(("bytes", "keys")):
             for kind in ("write", "read"):
@@ -135,12 +135,15 @@ class HotspotRoutes(RouteGroup):
 
     def _get_trend(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         shown = views.StoreRenderer(
-            self._cluster, leadership.reports, leadership.clock.now_ns(), self._member.settings.down_after_ns()
+            self._cluster,
+            leadership.heartbeat_cache,
+            leadership.clock.now_ns(),
+            self._member.settings.max_store_down_time_ns(),
         )
         written, read = self._hot_peers_by_store("write", leadership), self._hot_peers_by_store("read", leadership)
         stores: list[Json] = []
         for store_id, store in sorted(self._cluster.stores.items()):
-            report, status = leadership.reports.stores.get(store_id), shown.render_store(store)["status"]
+            report, status = leadership.heartbeat_cache.stores.get(store_id), shown.render_store(store)["status"]
             leaders = [peer for peer in read.get(store_id, []) if peer.is_leader]
             view: dict[str, Json] = {
                 "id": store_id,
@@ -159,8 +162,8 @@ class HotspotRoutes(RouteGroup):
         if since_s is None:
             return json_response(f"strconv.ParseInt: parsing {json.dumps(since)}: invalid syntax", 400)
         # PD keeps one record per region
-        last = {each.region_id: each for each in leadership.placement.controller.records}
-        entries = _count_moves(each for each in last.values() if each.ended_ns >= since_s * 10**9)
+        last = {record.region_id: record for record in leadership.placement.controller.records}
+        entries = _count_moves(operator for operator in last.values() if operator.ended_ns >= since_s * 10**9)
         history = {"start": since_s, "end": leadership.clock.now_ns() // 10**9, "entries": entries}
         return json_response({"stores": stores, "history": history})
 

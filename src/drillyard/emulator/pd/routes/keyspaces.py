@@ -147,7 +147,7 @@ def _parse_body(request: HttpRequest) -> dict[str, Json] | None:
     if not isinstance(value, dict) or not isinstance(config := value.get("config") or {}, dict):
         return None
     texts = [value.get("name"), value.get("state"), *config.values()]
-    return value if all(each is None or isinstance(each, str) for each in texts) else None
+    return value if all(text is None or isinstance(text, str) for text in texts) else None
 
 
 def _format_keyspace(keyspace: drillpb.PdKeyspace) -> Json:

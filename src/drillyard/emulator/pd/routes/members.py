@@ -135,7 +135,7 @@ class MemberRoutes(RouteGroup):
         own_id = self._member.identity.record.id
         others = sorted(each.id for each in self._member.member_records() if each.id != own_id)
         if others:
-            answering = [each for each in others if each in self._member.membership().active]
+            answering = [other for other in others if other in self._member.membership().active]
             await self._transfer_leadership((answering or others)[0])
         return json_response("The resign command is submitted.")
 

@@ -42,7 +42,9 @@ class OperatorRoutes(RouteGroup):
         running = list(leadership.placement.controller.running.values())
         kinds = request.query.get("kind")
         if kinds is not None:
-            running = [each for kind in kinds for each in running if KINDS.get(kind, OperatorKind.NONE) & each.kind]
+            running = [
+                operator for kind in kinds for operator in running if KINDS.get(kind, OperatorKind.NONE) & operator.kind
+            ]
         if "object" in request.query:
             return json_response([views.render_operator(each) for each in running])
         return json_response([views.format_operator(each) for each in running] or (None if kinds is not None else []))
@@ -54,8 +56,8 @@ class OperatorRoutes(RouteGroup):
                 f"strconv.ParseInt: parsing {json.dumps(request.query_param('from'))}: invalid syntax", 400
             )
         # PD keeps one record per region
-        last = {each.region_id: each for each in leadership.placement.controller.records}
-        ended = [each for each in last.values() if each.ended_ns >= since * 10**9]
+        last = {record.region_id: record for record in leadership.placement.controller.records}
+        ended = [operator for operator in last.values() if operator.ended_ns >= since * 10**9]
         return (
             json_response([views.format_operator_record(each) for each in ended])
             if ended
@@ -71,7 +73,9 @@ class OperatorRoutes(RouteGroup):
 
     def _add_operator(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         try:
-            answer = OperatorApi.at(leadership.placement, leadership.clock.now_ns()).add(read_object(request))
+            answer = OperatorApi.from_placement(leadership.placement, leadership.clock.now_ns()).add(
+                read_object(request)
+            )
         except OperatorRefused as refused:
             return json_response(refused.message, refused.status)
         finally:

@@ -37,8 +37,8 @@ class RegionActionRoutes(RouteGroup):
         return (
             HttpRoute("POST", f"{V1}/regions/split", cluster_handler=self._split),
             HttpRoute("POST", f"{V1}/regions/scatter", cluster_handler=self._scatter),
-            HttpRoute("POST", accelerate, cluster_handler=self._accelerate),
-            HttpRoute("POST", f"{accelerate}/batch", cluster_handler=self._accelerate_many),
+            HttpRoute("POST", accelerate, cluster_handler=self._accelerate_schedule),
+            HttpRoute("POST", f"{accelerate}/batch", cluster_handler=self._accelerate_schedule_batch),
         )
 
     async def _split(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
@@ -46,7 +46,7 @@ class RegionActionRoutes(RouteGroup):
         texts = wanted.get("split_keys")
         if texts is None:
             return json_response("split_keys should be provided.", 400)
-        if not isinstance(texts, list) or not all(isinstance(each, str) for each in texts):
+        if not isinstance(texts, list) or not all(isinstance(text, str) for text in texts):
             return json_response("split_keys should be a list of hex-encoded keys.", 500)
         if not texts:
             return json_response("empty split keys.", 400)
@@ -73,7 +73,7 @@ class RegionActionRoutes(RouteGroup):
             return json_response(refused.message, 500)
         return json_response({"processed-percentage": success_percentage(len(region_ids) - len(failed), len(failed))})
 
-    def _accelerate(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+    def _accelerate_schedule(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         wanted = read_object(request)
         start, end = wanted.get("start_key"), wanted.get("end_key")
         if not isinstance(start, str) or not isinstance(end, str):
@@ -82,7 +82,7 @@ class RegionActionRoutes(RouteGroup):
         _parse_hex_key(start), _parse_hex_key(end)
         return text_response(f"Accelerate regions scheduling in a given range [{start},{end})")
 
-    def _accelerate_many(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+    def _accelerate_schedule_batch(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         wanted = read_objects(request)
         _check_limit(request)
         ranges_shown = []

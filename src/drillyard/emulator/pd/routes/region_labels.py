@@ -96,7 +96,7 @@ class RegionLabelRoutes(RouteGroup):
         sets, deletes = wanted.get("sets") or [], wanted.get("deletes") or []
         if not isinstance(sets, list) or not all(isinstance(each, dict) for each in sets):
             return bad_input_response("json: cannot unmarshal sets into Go value of type []*labeler.LabelRule")
-        if not isinstance(deletes, list) or not all(isinstance(each, str) for each in deletes):
+        if not isinstance(deletes, list) or not all(isinstance(delete, str) for delete in deletes):
             return bad_input_response("json: cannot unmarshal deletes into Go value of type []string")
         await self._save_rules([self._parse_rule(request, leadership, each) for each in sets], deletes)
         return json_response("Update region label rules successfully.")

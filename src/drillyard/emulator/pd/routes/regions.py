@@ -75,11 +75,13 @@ class RegionRoutes(RouteGroup):
 
     def _region_list_response(self, leadership: PdLeadership, metas: list[metapb.Region]) -> HttpResponse:
         return compact_json_response(
-            views.render_regions([self._format_region(meta, leadership.reports) for meta in metas])
+            views.render_regions([self._format_region(meta, leadership.heartbeat_cache) for meta in metas])
         )
 
     def _region_response(self, leadership: PdLeadership, meta: metapb.Region | None) -> HttpResponse:
-        return compact_json_response(views.NO_REGION if meta is None else self._format_region(meta, leadership.reports))
+        return compact_json_response(
+            views.NO_REGION if meta is None else self._format_region(meta, leadership.heartbeat_cache)
+        )
 
     def _get_region_by_id(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         region_id = parse_uint(request.params["id"])
@@ -111,7 +113,7 @@ class RegionRoutes(RouteGroup):
             start, end = (decode_hex(request.query_param(name)) for name in ("startKey", "endKey"))
         except ValueError as error:
             return json_response(str(error), 400)
-        replicas = self._member.settings.replicas()
+        replicas = self._member.settings.max_replicas()
         regions = self._cluster.regions.scan(start, end, 0)
         whole = all([peer.role for peer in meta.peers] == [metapb.Voter] * replicas for meta in regions)
         return json_response("REPLICATED" if whole else "INPROGRESS")
@@ -148,7 +150,9 @@ class RegionRoutes(RouteGroup):
         if limit is None:
             return invalid_int_response(request.query_param("limit"))
         metas = sorted(
-            self._cluster.regions, key=lambda meta: measure(meta, leadership.reports.regions.get(meta.id)), reverse=True
+            self._cluster.regions,
+            key=lambda meta: measure(meta, leadership.heartbeat_cache.regions.get(meta.id)),
+            reverse=True,
         )
         return self._region_list_response(leadership, metas[: max(0, limit)])
 
@@ -163,7 +167,8 @@ class RegionRoutes(RouteGroup):
             return json_response(f"[PD:region:ErrRegionNotFound]region {region_id} not found", 404)
         neighbours = [regions.previous_region(meta.start_key), regions.next_region(meta)]
         shown = [
-            views.NO_REGION if each is None else self._format_region(each, leadership.reports) for each in neighbours
+            views.NO_REGION if neighbour is None else self._format_region(neighbour, leadership.heartbeat_cache)
+            for neighbour in neighbours
         ]
         return compact_json_response(views.render_regions(shown))
 
@@ -172,7 +177,7 @@ class RegionRoutes(RouteGroup):
         regions = self._cluster.regions.scan(start, end, 0)
         if "count" in request.query:
             return json_response({**views.NO_STATISTICS, "count": len(regions)})
-        return json_response(views.render_region_stats(self._cluster, leadership.reports, regions))
+        return json_response(views.render_region_stats(self._cluster, leadership.heartbeat_cache, regions))
 
     def _get_range_holes(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         holes: list[list[str]] = []
@@ -189,9 +194,9 @@ class RegionRoutes(RouteGroup):
         kind = request.params["kind"]
         if kind not in REGION_CHECKS:
             return error_response("404 page not found", 404)
-        replicas = self._member.settings.replicas()
+        replicas = self._member.settings.max_replicas()
         return self._region_list_response(
-            leadership, views.regions_matching_check(kind, self._cluster, leadership.reports, replicas)
+            leadership, views.regions_matching_check(kind, self._cluster, leadership.heartbeat_cache, replicas)
         )
 
     def _get_offline_peer_regions(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
@@ -200,11 +205,15 @@ class RegionRoutes(RouteGroup):
         return self._region_list_response(leadership, metas)
 
     def _get_size_histogram(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        sizes = [SORT_KEYS["size"](meta, leadership.reports.regions.get(meta.id)) for meta in self._cluster.regions]
+        sizes = [
+            SORT_KEYS["size"](meta, leadership.heartbeat_cache.regions.get(meta.id)) for meta in self._cluster.regions
+        ]
         return self._histogram_response(request, sizes, 1)
 
     def _get_key_count_histogram(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        keys = [SORT_KEYS["keys"](meta, leadership.reports.regions.get(meta.id)) for meta in self._cluster.regions]
+        keys = [
+            SORT_KEYS["keys"](meta, leadership.heartbeat_cache.regions.get(meta.id)) for meta in self._cluster.regions
+        ]
         return self._histogram_response(request, keys, 1000)
 
     def _histogram_response(self, request: HttpRequest, values: list[int], least: int) -> HttpResponse:

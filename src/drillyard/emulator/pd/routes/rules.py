@@ -151,7 +151,7 @@ class RuleRoutes(RouteGroup):
             if store.state != metapb.Tombstone
         ]
         key_type = config.render_section("pd-server", self._member.settings, self._cluster)["key-type"]
-        if mistake := find_rule_error(rule, key_type, stores, self._member.settings.replicas()):
+        if mistake := find_rule_error(rule, key_type, stores, self._member.settings.max_replicas()):
             raise HttpRefused(json_response(mistake, 400))
         return rule
 
@@ -164,11 +164,11 @@ class RuleRoutes(RouteGroup):
         rules = [self._parse_rule(request, each) for each in read_list(request, "[]*placement.Rule")]
         await self._sync_max_replicas(rules)
 
-        def change(book: PlacementRuleSet) -> None:
+        def update_rules(book: PlacementRuleSet) -> None:
             for rule in rules:
                 book.put(rule)
 
-        return await self._commit_rule_update(leadership, change, "Update rules successfully.")
+        return await self._commit_rule_update(leadership, update_rules, "Update rules successfully.")
 
     async def _sync_max_replicas(self, rules: Sequence[Json]) -> None:
         """Update `max-replicas` to match if `rules` changes the default rule's replica count."""
@@ -189,14 +189,14 @@ class RuleRoutes(RouteGroup):
         wanted = [each for each in read_list(request, "[]placement.RuleOp") if isinstance(each, dict)]
         added = [self._parse_rule(request, each) if each.get("action") == "add" else None for each in wanted]
 
-        def change(book: PlacementRuleSet) -> None:
+        def update_rules(book: PlacementRuleSet) -> None:
             for each, rule in zip(wanted, added, strict=True):
                 if rule is not None:
                     book.put(rule)
                 elif each.get("action") == "del":
                     book.drop(partial(_matches_delete_op, each))
 
-        return await self._commit_rule_update(leadership, change, "Batch operations successfully.")
+        return await self._commit_rule_update(leadership, update_rules, "Batch operations successfully.")
 
     async def _delete_rule(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         name = (request.params["group"], request.params["id"])
@@ -226,12 +226,12 @@ class RuleRoutes(RouteGroup):
         name, index, override = _parse_rule_group(request, given, "group_")
         rules = [self._parse_rule(request, each, name) for each in given.get("rules") or []]
 
-        def change(book: PlacementRuleSet) -> None:
+        def update_rules(book: PlacementRuleSet) -> None:
             book.put_group(name, index, override=override)
             for rule in rules:
                 book.put(rule)
 
-        return change
+        return update_rules
 
     async def _set_bundles(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         """Replace all rule groups, or only the listed groups if the query has `partial`."""
@@ -240,12 +240,12 @@ class RuleRoutes(RouteGroup):
         names = {each.get("group_id") for each in given}
         is_whole = "partial" not in request.query
 
-        def change(book: PlacementRuleSet) -> None:
+        def update_rules(book: PlacementRuleSet) -> None:
             book.drop_groups(lambda name: is_whole or name in names)
             for put in changes:
                 put(book)
 
-        return await self._commit_rule_update(leadership, change, "Update rules and groups successfully.")
+        return await self._commit_rule_update(leadership, update_rules, "Update rules and groups successfully.")
 
     async def _set_bundle(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         name, given = request.params["group"], read_object(request, "placement.GroupBundle")
@@ -254,11 +254,11 @@ class RuleRoutes(RouteGroup):
             return json_response(f"group id {named} does not match request URI {name}", 400)
         put = self._parse_bundle(request, given | {"group_id": name})
 
-        def change(book: PlacementRuleSet) -> None:
+        def update_rules(book: PlacementRuleSet) -> None:
             book.drop_groups(lambda each: each == name)
             put(book)
 
-        return await self._commit_rule_update(leadership, change, "Update group and rules successfully.")
+        return await self._commit_rule_update(leadership, update_rules, "Update group and rules successfully.")
 
     async def _delete_bundle(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         name = request.params["group"]

@@ -38,7 +38,7 @@ class SafePointRoutes(RouteGroup):
 
     def _get_safe_points(self, request: HttpRequest) -> HttpResponse:
         points = self._cluster.safe_points()
-        known = points.services
+        known = points.service_safe_points
         services = [
             {"service_id": each.service_id, "expired_at": each.expired_at, "safe_point": each.safe_point}
             for each in known
@@ -48,7 +48,7 @@ class SafePointRoutes(RouteGroup):
         lowest = min((each.safe_point for each in known if each.expired_at > now_s), default=0)
         if lowest:
             view["min_service_gc_safe_point"] = lowest
-        return json_response(view | {"gc_safe_point": points.gc})
+        return json_response(view | {"gc_safe_point": points.gc_safe_point})
 
     async def _delete_safe_point(self, request: HttpRequest) -> HttpResponse:
         service = request.params["service"]
@@ -59,14 +59,14 @@ class SafePointRoutes(RouteGroup):
 
     def _store_resolved_ts(self, store_id: int, leadership: PdLeadership) -> int:
         store = self._cluster.stores.get(store_id)
-        leads = any(report.leader.store_id == store_id for report in leadership.reports.regions.values())
+        leads = any(report.leader.store_id == store_id for report in leadership.heartbeat_cache.regions.values())
         is_asked = store is not None and store.state != metapb.Tombstone and leads
-        return leadership.reports.resolved_ts.get(store_id, 0) if is_asked else UNKNOWN_TS
+        return leadership.heartbeat_cache.resolved_ts.get(store_id, 0) if is_asked else UNKNOWN_TS
 
     def _get_min_resolved_ts(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
-        known = [self._store_resolved_ts(each, leadership) for each in self._cluster.stores]
+        known = [self._store_resolved_ts(store, leadership) for store in self._cluster.stores]
         lowest = min((each for each in known if each != UNKNOWN_TS), default=0)
-        lowest = leadership.reports.min_resolved_ts = max(lowest, leadership.reports.min_resolved_ts)
+        lowest = leadership.heartbeat_cache.min_resolved_ts = max(lowest, leadership.heartbeat_cache.min_resolved_ts)
         stores = None
         if scope := request.query_param("scope"):
             asked = [str(each) for each in sorted(self._cluster.stores)] if scope == "cluster" else scope.split(",")

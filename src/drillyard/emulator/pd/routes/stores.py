@@ -54,9 +54,9 @@ class StoreRoutes(RouteGroup):
             HttpRoute("DELETE", f"{V1}/stores/remove-tombstone", cluster_handler=self._remove_tombstones),
             HttpRoute("GET", f"{V1}/stores/limit", cluster_handler=self._get_limits),
             HttpRoute("POST", f"{V1}/stores/limit", cluster_handler=self._set_limits),
-            HttpRoute("GET", f"{V1}/stores/limit/scene", cluster_handler=self._get_scene),
-            HttpRoute("POST", f"{V1}/stores/limit/scene", cluster_handler=self._set_scene),
-            HttpRoute("GET", f"{V1}/stores/progress", cluster_handler=self._get_progress),
+            HttpRoute("GET", f"{V1}/stores/limit/scene", cluster_handler=self._get_store_limit_scene),
+            HttpRoute("POST", f"{V1}/stores/limit/scene", cluster_handler=self._set_store_limit_scene),
+            HttpRoute("GET", f"{V1}/stores/progress", cluster_handler=self._get_removal_progress),
             HttpRoute("GET", f"{V1}/stores/check", cluster_handler=self._get_stores_in_state),
             HttpRoute("GET", f"{V1}/store/{{id}}", cluster_handler=self._get_store),
             HttpRoute("DELETE", f"{V1}/store/{{id}}", cluster_handler=self._remove_store),
@@ -74,7 +74,7 @@ class StoreRoutes(RouteGroup):
     def _store_views(self, leadership: PdLeadership) -> views.StoreRenderer:
         settings = self._member.settings
         return views.StoreRenderer(
-            self._cluster, leadership.reports, leadership.clock.now_ns(), settings.down_after_ns()
+            self._cluster, leadership.heartbeat_cache, leadership.clock.now_ns(), settings.max_store_down_time_ns()
         )
 
     def _get_stores(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
@@ -124,9 +124,9 @@ class StoreRoutes(RouteGroup):
 
         return self._filtered_stores_response(leadership, is_wanted)
 
-    def _get_progress(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+    def _get_removal_progress(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         """Report the progress of store removals. The Preparing state is too brief in the emulator to be reported."""
-        known = leadership.departures.progress()
+        known = leadership.store_removals.progress()
         if asked := request.query_param("id"):
             store_id = parse_uint(asked)
             if store_id is None:
@@ -158,7 +158,7 @@ class StoreRoutes(RouteGroup):
 
     async def _submit_removal(self, store_id: int, *, is_destroyed: bool) -> CommandOutcome:
         removal = drillpb.PdStoreRemoval(
-            store_id=store_id, physically_destroyed=is_destroyed, replicas=self._member.settings.replicas()
+            store_id=store_id, physically_destroyed=is_destroyed, replicas=self._member.settings.max_replicas()
         )
         return await self._submit_command(drillpb.PdCommand(remove_store=removal))
 
@@ -207,8 +207,8 @@ class StoreRoutes(RouteGroup):
         return _outcome_response(await self._submit_command(drillpb.PdCommand(label_store=wanted)), done, failure=500)
 
     def _validate_strict_labels(self, labels: list[metapb.StoreLabel]) -> str:
-        placing = self._member.settings.placement_settings()
-        return find_strict_label_error(labels, placing.location_labels) if placing.strictly_match_label else ""
+        settings = self._member.settings.placement_settings()
+        return find_strict_label_error(labels, settings.location_labels) if settings.strictly_match_label else ""
 
     def _require_store(self, store_id: int) -> metapb.Store:
         store = self._cluster.stores.get(store_id)
@@ -238,11 +238,11 @@ class StoreRoutes(RouteGroup):
         limits = config.store_limits(self._cluster)
         return json_response({str(store_id): limits[store_id] for store_id in sorted(limits)})
 
-    def _get_scene(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+    def _get_store_limit_scene(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         """Return the store limit for each load level. These limits have no effect, which is also real PD's default."""
         return json_response(self._scenes[_parse_limit_type(request)])
 
-    def _set_scene(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
+    def _set_store_limit_scene(self, request: HttpRequest, leadership: PdLeadership) -> HttpResponse:
         kind = _parse_limit_type(request)
         wanted = read_object(request, "storelimit.Scene")
         changed = dict(self._scenes[kind])

@@ -17,12 +17,12 @@ ETCD_SERVICES = ("KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth")
 def lazy_services(member: PdMember, proposals: ProposalForwarder, calls: CallMetrics) -> LazyHandlers:
     """Return a lazy handler factory for each service, keyed by the full gRPC service name."""
 
-    def etcd() -> Handlers:
+    def load_etcd_handlers() -> Handlers:
         from drillyard.emulator.pd.services.etcd import EtcdService
 
         return calls.instrument(EtcdService(member, proposals).handlers())
 
-    def pd() -> Handlers:
+    def load_pd_handlers() -> Handlers:
         from drillyard.emulator.pd.services.cluster import ClusterService
         from drillyard.emulator.pd.services.etcd_access import EtcdAccess
         from drillyard.emulator.pd.services.gc import GcService
@@ -40,27 +40,27 @@ def lazy_services(member: PdMember, proposals: ProposalForwarder, calls: CallMet
             {method: handle for service in services for method, handle in service.handlers().items()}
         )
 
-    def keyspaces() -> Handlers:
+    def load_keyspace_handlers() -> Handlers:
         from drillyard.emulator.pd.services.keyspaces import KeyspaceService
 
         return calls.instrument(KeyspaceService(member).handlers())
 
-    def meta_storage() -> Handlers:
+    def load_meta_storage_handlers() -> Handlers:
         from drillyard.emulator.pd.services.etcd_access import EtcdAccess
         from drillyard.emulator.pd.services.meta_storage import MetaStorageService
 
         return calls.instrument(MetaStorageService(member, EtcdAccess(member, proposals)).handlers())
 
-    def resources() -> Handlers:
+    def load_resource_handlers() -> Handlers:
         from drillyard.emulator.pd.services.etcd_access import EtcdAccess
         from drillyard.emulator.pd.services.resources import ResourceService
 
         return calls.instrument(ResourceService(member, EtcdAccess(member, proposals)).handlers())
 
     return {
-        **{f"etcdserverpb.{name}": etcd for name in ETCD_SERVICES},
-        "pdpb.PD": pd,
-        "keyspacepb.Keyspace": keyspaces,
-        "meta_storagepb.MetaStorage": meta_storage,
-        "resource_manager.ResourceManager": resources,
+        **{f"etcdserverpb.{name}": load_etcd_handlers for name in ETCD_SERVICES},
+        "pdpb.PD": load_pd_handlers,
+        "keyspacepb.Keyspace": load_keyspace_handlers,
+        "meta_storagepb.MetaStorage": load_meta_storage_handlers,
+        "resource_manager.ResourceManager": load_resource_handlers,
     }

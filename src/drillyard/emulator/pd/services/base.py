@@ -83,16 +83,16 @@ class PdServiceBase:
     def _with_last_heartbeat(self, leadership: PdLeadership, store: metapb.Store) -> metapb.Store:
         live = metapb.Store()
         live.CopyFrom(store)
-        live.last_heartbeat = leadership.reports.last_heartbeat_ns(store)
+        live.last_heartbeat = leadership.heartbeat_cache.last_heartbeat_ns(store)
         return live
 
     def _describe_region(self, leadership: PdLeadership, meta: metapb.Region) -> pdpb.Region:
-        report = leadership.reports.regions.get(meta.id)
+        report = leadership.heartbeat_cache.regions.get(meta.id)
         if report is None:
             return pdpb.Region(region=meta)
         return pdpb.Region(
             region=meta,
-            leader=leadership.reports.leader_of(meta),
+            leader=leadership.heartbeat_cache.leader_of(meta),
             down_peers=report.request.down_peers,
             pending_peers=report.request.pending_peers,
         )

@@ -56,7 +56,7 @@ class ClusterService(PdServiceBase):
     async def report_min_resolved_ts(self, leadership: PdLeadership, request: pb.ReportMinResolvedTsRequest) -> Any:
         if request.store_id not in self._cluster.stores:
             raise RpcError(Status.UNKNOWN, f"[PD:core:ErrStoreNotFound]store {request.store_id} not found")
-        leadership.reports.resolved_ts[request.store_id] = request.min_resolved_ts
+        leadership.heartbeat_cache.resolved_ts[request.store_id] = request.min_resolved_ts
         return pb.ReportMinResolvedTsResponse()
 
     # ---- external timestamp (set by replication tools) ----

@@ -57,11 +57,11 @@ class EtcdService:
             KV.Txn: self.txn,
             KV.Compact: self.compact,
             WATCH.Watch: WatchService(self._member, self.header).watch,
-            LEASE.LeaseGrant: self.grant,
-            LEASE.LeaseRevoke: self.revoke,
+            LEASE.LeaseGrant: self.grant_lease,
+            LEASE.LeaseRevoke: self.revoke_lease,
             LEASE.LeaseKeepAlive: self.keep_alive,
             LEASE.LeaseTimeToLive: self.time_to_live,
-            LEASE.LeaseLeases: self.leases,
+            LEASE.LeaseLeases: self.list_leases,
             CLUSTER.MemberList: self.member_list,
             MAINTENANCE.Alarm: self.alarm,
             MAINTENANCE.Status: self.status,
@@ -72,7 +72,10 @@ class EtcdService:
             AUTH.Authenticate: self.authenticate,
         }
         methods = [each for service in (CLUSTER, MAINTENANCE, AUTH) for each in vars(service).values()]
-        return {**{each: _unimplemented_handler(each) for each in methods if isinstance(each, Method)}, **served}
+        return {
+            **{method: _unimplemented_handler(method) for method in methods if isinstance(method, Method)},
+            **served,
+        }
 
     # ---- shared helpers ----
 
@@ -159,13 +162,13 @@ class EtcdService:
     async def compact(self, request: pb.CompactionRequest) -> pb.CompactionResponse:
         await self._submit(drillpb.EtcdCommand(compact=request.revision))
         while request.physical and self._store.needs_sweep:
-            self._store.sweep(BATCH_SIZE)
+            self._store.delete_compacted_versions(BATCH_SIZE)
             await asyncio.sleep(0)
         return pb.CompactionResponse(header=self.header())
 
     # ---- Lease ----
 
-    async def grant(self, request: pb.LeaseGrantRequest) -> pb.LeaseGrantResponse:
+    async def grant_lease(self, request: pb.LeaseGrantRequest) -> pb.LeaseGrantResponse:
         if request.TTL > MAX_LEASE_TTL_S:
             raise_etcd_error(EtcdErrorCode.LEASE_TOO_LONG)
         await self._check_size(b"")
@@ -175,7 +178,7 @@ class EtcdService:
         await self._submit(drillpb.EtcdCommand(grant=grant))
         return pb.LeaseGrantResponse(header=self.header(), ID=grant.id, TTL=grant.ttl_s)
 
-    async def revoke(self, request: pb.LeaseRevokeRequest) -> pb.LeaseRevokeResponse:
+    async def revoke_lease(self, request: pb.LeaseRevokeRequest) -> pb.LeaseRevokeResponse:
         await self._submit(drillpb.EtcdCommand(revoke=request.ID))
         return pb.LeaseRevokeResponse(header=self.header())
 
@@ -205,7 +208,7 @@ class EtcdService:
         except ProposalTimeout:
             raise_etcd_error(EtcdErrorCode.TIMEOUT)
 
-    async def leases(self, request: pb.LeaseLeasesRequest) -> pb.LeaseLeasesResponse:
+    async def list_leases(self, request: pb.LeaseLeasesRequest) -> pb.LeaseLeasesResponse:
         await self._keys.catch_up()
         leases = [pb.LeaseStatus(ID=number) for number in sorted(self._etcd.leases)]
         return pb.LeaseLeasesResponse(header=self.header(), leases=leases)
@@ -232,9 +235,9 @@ class EtcdService:
             dbSize=database.size_bytes,
             dbSizeInUse=database.in_use_bytes,
             leader=consensus.leader,
-            raftIndex=consensus.commit,
+            raftIndex=consensus.commit_index,
             raftTerm=consensus.term,
-            raftAppliedIndex=consensus.applied,
+            raftAppliedIndex=consensus.applied_index,
             errors=errors,
         )
 
@@ -248,10 +251,10 @@ class EtcdService:
             members = [request.memberID]
             await self._submit(drillpb.EtcdCommand(raise_alarm=request.memberID))
         elif request.action == pb.AlarmRequest.DEACTIVATE:
-            members = [each for each in members if each == request.memberID and request.alarm == pb.NOSPACE]
+            members = [member for member in members if member == request.memberID and request.alarm == pb.NOSPACE]
             if members:
                 await self._submit(drillpb.EtcdCommand(clear_alarm=request.memberID))
-        return pb.AlarmResponse(alarms=[pb.AlarmMember(memberID=each, alarm=pb.NOSPACE) for each in members])
+        return pb.AlarmResponse(alarms=[pb.AlarmMember(memberID=member, alarm=pb.NOSPACE) for member in members])
 
     async def defragment(self, request: pb.DefragmentRequest) -> pb.DefragmentResponse:
         """Defragment this member's database. Other members are not affected."""

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable
 from drillyard.emulator.pd.member import PdMember
 from drillyard.emulator.placement.etcd.errors import EtcdErrorCode
 from drillyard.emulator.placement.etcd.store import EtcdStore
-from drillyard.emulator.placement.etcd.watches import Watches
+from drillyard.emulator.placement.etcd.watches import StreamWatches
 from drillyard.emulator.placement.settings import SECOND_NS
 from drillyard.system import environment
 from drillyard.wire import etcdserverpb as pb
@@ -73,7 +73,7 @@ async def watch_keys(member: PdMember, request: pb.WatchCreateRequest) -> AsyncI
 
     PD's own watch methods are built on this function.
     """
-    watches, wake = Watches(max_message_bytes(member)), asyncio.Event()
+    watches, wake = StreamWatches(max_message_bytes(member)), asyncio.Event()
     created = watches.create(member.consensus.cluster.etcd.store, request)
     if created.canceled:
         yield created
@@ -97,7 +97,7 @@ class _WatchSession:
         self._member = member
         self._header = header
         self._stream = stream
-        self._watches = Watches(max_message_bytes(member))
+        self._watches = StreamWatches(max_message_bytes(member))
         self._wants_progress = False
         self.wake = asyncio.Event()  # set when there may be responses to send
 
@@ -132,7 +132,7 @@ class _WatchSession:
                 for response in responses:
                     await self._send(response)
                 await asyncio.sleep(0)  # yield to the event loop
-            if self._wants_progress and (answer := self._watches.progress(self._store)) is not None:
+            if self._wants_progress and (answer := self._watches.progress_notification(self._store)) is not None:
                 self._wants_progress = False
                 await self._send(answer)
             if loop.time() >= progress_at:

@@ -73,13 +73,13 @@ class GcService(PdServiceBase):
         return pb.GCState(
             keyspace_scope=pb.KeyspaceScope(keyspace_id=keyspace_id),
             is_keyspace_level_gc=keyspace_id != NO_KEYSPACE,
-            txn_safe_point=points.txn,
-            gc_safe_point=points.gc,
-            gc_barriers=[_barrier_info(each, now_s) for each in points.barriers] if with_barriers else [],
+            txn_safe_point=points.txn_safe_point,
+            gc_safe_point=points.gc_safe_point,
+            gc_barriers=[_barrier_info(barrier, now_s) for barrier in points.barriers] if with_barriers else [],
         )
 
     def _global_barriers(self, leadership: PdLeadership) -> list[pb.GCBarrierInfo]:
-        return [_barrier_info(each, _now_s(leadership)) for each in self._cluster.safe_points().global_barriers]
+        return [_barrier_info(barrier, _now_s(leadership)) for barrier in self._cluster.safe_points().global_barriers]
 
     def _resolve_gc_scope(self, keyspace_id: int, *, is_collector: bool = False) -> int:
         """Return the keyspace's ID if it has its own safe points, or `NO_KEYSPACE` if it shares the cluster's.
@@ -149,7 +149,7 @@ class GcService(PdServiceBase):
     async def get_safe_point(self, leadership: PdLeadership, request: pb.GetGCSafePointV2Request) -> Any:
         await self._await_as_leader(leadership.consensus.confirm_leadership())
         points = self._cluster.safe_points(self._resolve_gc_scope(request.keyspace_id))
-        return pb.GetGCSafePointV2Response(safe_point=points.gc)
+        return pb.GetGCSafePointV2Response(safe_point=points.gc_safe_point)
 
     async def update_safe_point(self, leadership: PdLeadership, request: pb.UpdateGCSafePointV2Request) -> Any:
         done = await self._submit_gc_command(
@@ -176,7 +176,10 @@ class GcService(PdServiceBase):
     async def get_all_safe_points(self, leadership: PdLeadership, request: pb.GetAllGCSafePointV2Request) -> Any:
         await self._await_as_leader(leadership.consensus.confirm_leadership())
         own = [each.id for each in self._cluster.keyspaces.range() if each.state == 0 and _has_keyspace_level_gc(each)]
-        points = [pb.GCSafePointV2(keyspace_id=each, gc_safe_point=self._cluster.safe_points(each).gc) for each in own]
+        points = [
+            pb.GCSafePointV2(keyspace_id=each, gc_safe_point=self._cluster.safe_points(each).gc_safe_point)
+            for each in own
+        ]
         return pb.GetAllGCSafePointV2Response(gc_safe_points=points, revision=self._cluster.etcd.store.revision)
 
 

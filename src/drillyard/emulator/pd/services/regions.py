@@ -178,10 +178,10 @@ class RegionService(PdService):
         self._require_leader(request)  # raises the "not leader" error
 
     def _regions_with_leaders(self, leadership: PdLeadership) -> list[tuple[metapb.Region, metapb.Peer]]:
-        return [(meta, leadership.reports.leader_of(meta) or metapb.Peer()) for meta in self._cluster.regions]
+        return [(meta, leadership.heartbeat_cache.leader_of(meta) or metapb.Peer()) for meta in self._cluster.regions]
 
     def _region_stats(self, leadership: PdLeadership, region: metapb.Region) -> pb.RegionStat:
-        report = leadership.reports.regions.get(region.id)
+        report = leadership.heartbeat_cache.regions.get(region.id)
         if report is None:
             return pb.RegionStat()
         beat = report.request

@@ -32,9 +32,9 @@ def group_key(name: str) -> bytes:
 def decode_groups(records: Iterable[KeyValue]) -> dict[str, pb.ResourceGroup]:
     """Decode resource groups from etcd records. Invalid records are skipped, since any etcd client can write them."""
     groups = {}
-    for each in records:
+    for record in records:
         try:
-            group = pb.ResourceGroup.FromString(each.value)
+            group = pb.ResourceGroup.FromString(record.value)
         except DecodeError:
             continue
         groups[group.name] = group

@@ -36,7 +36,7 @@ class DatabaseFile(Struct, frozen=True, array_like=True):
         is_counted = store.compacted < self.compacted or (store.compacted == self.compacted and store.needs_sweep)
         return self.least_bytes if is_counted else max(self.least_bytes, bytes_in_use(store))
 
-    def before_sweep(self, store: EtcdStore) -> DatabaseFile:
+    def with_size_recorded(self, store: EtcdStore) -> DatabaseFile:
         """Record the file size before compacted versions are deleted, since compaction does not shrink the file."""
         return DatabaseFile(self.size(store), store.compacted) if store.compacted > self.compacted else self
 

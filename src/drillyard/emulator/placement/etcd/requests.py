@@ -93,11 +93,11 @@ class _WriteSet(Struct):
     deletions: list[EtcdRange]
 
     def add_put(self, key: bytes) -> None:
-        if key in self.puts or self.deletes(key):
+        if key in self.puts or self.is_deleted(key):
             raise EtcdError(EtcdErrorCode.DUPLICATE_KEY)
         self.puts.add(key)
 
-    def deletes(self, key: bytes) -> bool:
+    def is_deleted(self, key: bytes) -> bool:
         return any(key in span for span in self.deletions)
 
 
@@ -106,18 +106,20 @@ def _find_writes(operations: Sequence[pb.RequestOp]) -> _WriteSet:
 
     Raise `EtcdError` if a key is put twice, or both put and deleted, because the result would depend on the order.
     """
-    deletions = [each.request_delete_range for each in operations if each.HasField("request_delete_range")]
-    found = _WriteSet(set(), [EtcdRange.from_request(each.key, each.range_end) for each in deletions])
+    deletions = [
+        operation.request_delete_range for operation in operations if operation.HasField("request_delete_range")
+    ]
+    found = _WriteSet(set(), [EtcdRange.from_request(deletion.key, deletion.range_end) for deletion in deletions])
     for each in operations:
         if each.HasField("request_txn"):
-            _add_nested(found, each.request_txn)
+            _add_nested_txn_writes(found, each.request_txn)
     for each in operations:
         if each.HasField("request_put"):
             found.add_put(each.request_put.key)
     return found
 
 
-def _add_nested(found: _WriteSet, request: pb.TxnRequest) -> None:
+def _add_nested_txn_writes(found: _WriteSet, request: pb.TxnRequest) -> None:
     """Add a nested transaction's writes to `found`. Only one branch runs, so both may put the same key."""
     first, second = _find_writes(request.success), _find_writes(request.failure)
     for key in first.puts | second.puts:
@@ -155,7 +157,7 @@ def select_range(store: EtcdStore, request: pb.RangeRequest) -> EtcdRangeResult:
     span = EtcdRange.from_request(request.key, request.range_end)
     is_past = request.revision > 0
     if request.count_only:
-        count = len(store.range_at(span, request.revision)) if is_past else store.count(span)
+        count = len(store.range_at(span, request.revision)) if is_past else store.count_keys(span)
         return EtcdRangeResult([], count, False)
     filters = list(_revision_filters(request))
     is_sorted = request.sort_order != pb.RangeRequest.NONE or request.sort_target != pb.RangeRequest.KEY
@@ -164,7 +166,7 @@ def select_range(store: EtcdStore, request: pb.RangeRequest) -> EtcdRangeResult:
         count = len(found)
     else:
         found = store.range(span, 0 if filters or is_sorted else max(0, request.limit))
-        count = store.count(span)
+        count = store.count_keys(span)
     for fits in filters:
         found = [each for each in found if fits(each)]
     if is_sorted:
@@ -204,7 +206,7 @@ def range_(store: EtcdStore, request: pb.RangeRequest) -> pb.RangeResponse:
     selection = select_range(store, request)
     return pb.RangeResponse(
         header=_header(store),
-        kvs=[to_kv_message(each, request.keys_only) for each in selection.versions],
+        kvs=[to_kv_message(version, request.keys_only) for version in selection.versions],
         count=selection.count,
         more=selection.more,
     )

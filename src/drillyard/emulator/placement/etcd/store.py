@@ -3,8 +3,8 @@
 All changes made by one request share one revision. Each version records the revision that created it, and a deletion
 is stored as a version without a value. A read at a past revision sees the store as it was then.
 
-`compact` immediately blocks reads before a revision. `sweep` then deletes the obsolete versions incrementally,
-without affecting readers.
+`compact` immediately blocks reads before a revision. `delete_compacted_versions` then deletes the obsolete versions
+incrementally, without affecting readers.
 
 Requests are handled in `requests`. The store does not manage leases, and only tracks which keys are attached to them.
 """
@@ -102,7 +102,7 @@ class EtcdStore:
         versions = self._versions.get(key)
         return None if versions is None or versions[-1].is_deletion else versions[-1]
 
-    def count(self, span: EtcdRange) -> int:
+    def count_keys(self, span: EtcdRange) -> int:
         first, end = span.slice_bounds(self._live_keys)
         return end - first
 
@@ -240,10 +240,10 @@ class EtcdStore:
 
     @property
     def needs_sweep(self) -> bool:
-        """True if `sweep` has not finished cleaning up after the last compaction."""
+        """True if `delete_compacted_versions` has not finished cleaning up after the last compaction."""
         return self._swept_revision < self.compacted
 
-    def sweep(self, limit: int) -> None:
+    def delete_compacted_versions(self, limit: int) -> None:
         """Delete versions made obsolete by compaction, examining about `limit` versions per call."""
         end = bisect_left(self._log, self.compacted, hi=min(limit + 1, len(self._log)), key=_revision_of)
         if end <= limit:

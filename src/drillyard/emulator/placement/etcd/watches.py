@@ -38,7 +38,7 @@ class EtcdWatch(Struct):
         return version.key in self.span and not (self.skips_deletions if version.is_deletion else self.skips_puts)
 
 
-class Watches:
+class StreamWatches:
     """The etcd watches on one stream. The caller fills in all response header fields except the revision."""
 
     def __init__(self, max_bytes: int) -> None:
@@ -114,7 +114,7 @@ class Watches:
             for part in parts
         ]
 
-    def progress(self, store: EtcdStore) -> pb.WatchResponse | None:
+    def progress_notification(self, store: EtcdStore) -> pb.WatchResponse | None:
         """Return a progress notification for the whole stream, or None if it has no watches or any watch is lagging."""
         if not self._watches or self.is_behind(store):
             return None

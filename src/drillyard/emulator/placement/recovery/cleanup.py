@@ -9,17 +9,17 @@ from __future__ import annotations
 
 from drillyard.emulator.placement.cluster import RegionTree, is_epoch_older
 from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
-from drillyard.emulator.placement.recovery.survivors import Survivors
+from drillyard.emulator.placement.recovery.survivors import SurvivingReplicas
 
 
-def find_conflicting_regions(survivors: Survivors, known: RegionTree, reports: HeartbeatCache) -> list[int]:
+def find_conflicting_regions(survivors: SurvivingReplicas, known: RegionTree, reports: HeartbeatCache) -> list[int]:
     """Return the ids of the regions for which PD has a newer epoch or term than any surviving replica."""
     found: set[int] = set()
     for region in survivors.regions:
         epoch = region.region_epoch
         found |= {other.id for other in known.overlapping(region) if other.region_epoch.version > epoch.version}
         meta, report = known.get(region.id), reports.regions.get(region.id)
-        term = max(each.report.raft_state.hard_state.term for each in survivors.replicas_of(region))
+        term = max(replica.report.raft_state.hard_state.term for replica in survivors.replicas_of(region))
         if (meta is not None and is_epoch_older(epoch, meta.region_epoch)) or (report and report.request.term > term):
             found.add(region.id)
     return sorted(found)

@@ -31,8 +31,8 @@ def _describe_plan(plan: pdpb.RecoveryPlan) -> list[str]:
         return [f"force leader on regions: {', '.join(map(str, plan.force_leader.enter_force_leaders))}"]
     return [
         *(
-            f"region {each.region_id} demotes peers {', '.join(map(_format_peer, each.failed_voters))}"
-            for each in plan.demotes
+            f"region {demote.region_id} demotes peers {', '.join(map(_format_peer, demote.failed_voters))}"
+            for demote in plan.demotes
         ),
         *(f"tombstone the peer of region {region_id}" for region_id in plan.tombstones),
         *(f"create region {region.id}: {_format_region(region)}" for region in plan.creates),

@@ -7,7 +7,7 @@ from collections.abc import Callable, Set
 from msgspec import Struct, field
 
 from drillyard.emulator.placement.cluster import describe_region
-from drillyard.emulator.placement.recovery.survivors import Survivors
+from drillyard.emulator.placement.recovery.survivors import SurvivingReplicas
 from drillyard.wire import metapb, pdpb
 
 
@@ -28,7 +28,9 @@ class StagePlan(Struct):
         return self.stores.setdefault(store_id, pdpb.RecoveryPlan())
 
 
-def force_leaders(survivors: Survivors, named: Set[int], *, only_merging: bool = False) -> StagePlan | None:
+def plan_force_leaders(
+    survivors: SurvivingReplicas, named: Set[int], *, only_merging: bool = False
+) -> StagePlan | None:
     """Plan a force leader for each region that has lost quorum.
 
     With `only_merging`, include only the targets of unfinished merges. These must go first, because a merge target
@@ -38,10 +40,10 @@ def force_leaders(survivors: Survivors, named: Set[int], *, only_merging: bool =
     plan = StagePlan()
     for region in survivors.regions_without_quorum():
         replicas = survivors.replicas_of(region)
-        is_merging = any(each.report.has_commit_merge for each in replicas)
-        if survivors.force_leader(region) is not None or (only_merging and not is_merging):
+        is_merging = any(replica.report.has_commit_merge for replica in replicas)
+        if survivors.find_force_leader(region) is not None or (only_merging and not is_merging):
             continue
-        leader = max(replicas, key=lambda each: each.leader_rank)
+        leader = max(replicas, key=lambda replica: replica.leader_rank)
         forced = plan.for_store(leader.store_id).force_leader
         forced.enter_force_leaders.append(region.id)
         failed = {peer.store_id for peer in survivors.failed_peers(leader.region)}
@@ -54,11 +56,11 @@ def force_leaders(survivors: Survivors, named: Set[int], *, only_merging: bool =
     return plan
 
 
-def demote_voters(survivors: Survivors) -> StagePlan | None:
+def plan_demote_voters(survivors: SurvivingReplicas) -> StagePlan | None:
     """Plan to demote the failed voters, and to tombstone outdated replicas whose region has no quorum."""
     plan = StagePlan()
     for region in survivors.regions_without_quorum():
-        if (leader := survivors.force_leader(region)) is not None:
+        if (leader := survivors.find_force_leader(region)) is not None:
             failed = [] if survivors.can_elect_after_joint(leader.region) else survivors.failed_peers(leader.region)
             plan.for_store(leader.store_id).demotes.add(region_id=region.id, failed_voters=failed)
             plan.affected.append(leader.region)
@@ -69,14 +71,14 @@ def demote_voters(survivors: Survivors) -> StagePlan | None:
     return plan if plan.stores else None
 
 
-def create_regions(survivors: Survivors, take_id: Callable[[], int]) -> StagePlan | None:
+def plan_create_regions(survivors: SurvivingReplicas, take_id: Callable[[], int]) -> StagePlan | None:
     """Plan an empty region for each key range that has no surviving replica.
 
     If `take_id` runs out of ids, the remaining ranges wait for the next round. Raise `CannotRecover` if a new region
     would overlap an outdated replica.
     """
     holes = list(survivors.key_range_gaps())
-    plan, outdated = StagePlan(), [each.region for each in survivors.outdated_replicas() if each.region.peers]
+    plan, outdated = StagePlan(), [replica.region for replica in survivors.outdated_replicas() if replica.region.peers]
     for hole in holes:
         region = metapb.Region(id=take_id(), start_key=hole.start, end_key=hole.end)
         region.region_epoch.version = region.region_epoch.conf_ver = 1
@@ -93,5 +95,5 @@ def create_regions(survivors: Survivors, take_id: Callable[[], int]) -> StagePla
     return plan if holes else None
 
 
-def exit_force_leaders(survivors: Survivors) -> StagePlan | None:
-    return StagePlan() if any(each.report.is_force_leader for each in survivors.all) else None
+def plan_exit_force_leaders(survivors: SurvivingReplicas) -> StagePlan | None:
+    return StagePlan() if any(replica.report.is_force_leader for replica in survivors.all) else None

@@ -13,7 +13,7 @@ from enum import Enum
 
 from drillyard.emulator.placement.recovery import formatting, plans
 from drillyard.emulator.placement.recovery.plans import CannotRecover, StagePlan
-from drillyard.emulator.placement.recovery.survivors import Survivors
+from drillyard.emulator.placement.recovery.survivors import SurvivingReplicas
 from drillyard.emulator.placement.steps import SECOND_NS
 from drillyard.emulator.placement.views import Json, format_go_time
 from drillyard.wire import metapb, pdpb
@@ -64,7 +64,7 @@ class UnsafeRecovery:
     ) -> None:
         self.stage = RecoveryStage.COLLECT
         self.history: list[Json] = []
-        self.result: Survivors | None = None  # set when the recovery succeeds
+        self.result: SurvivingReplicas | None = None  # set when the recovery succeeds
         self._failed = failed
         self._alive = frozenset(alive)
         self._take_id = take_id
@@ -111,9 +111,9 @@ class UnsafeRecovery:
         if not self._alive:
             return [*self.history, formatting.progress_entry("Collected reports from all 0 alive stores", now_ns)]
         info = f"Collecting reports from alive stores({len(self._reports)}/{len(self._alive)})"
-        return [*self.history, formatting.progress_entry(info, now_ns, self._progress())]
+        return [*self.history, formatting.progress_entry(info, now_ns, self._format_progress())]
 
-    def _progress(self) -> list[str]:
+    def _format_progress(self) -> list[str]:
         silent = self._alive - self._reports.keys()
         return [
             f"Stores that have not dispatched plan: {formatting.format_ids(silent - self._sent_ns.keys())}",
@@ -124,7 +124,7 @@ class UnsafeRecovery:
     # ---- stage transitions ----
 
     def _end_round(self, now_ns: int) -> None:
-        survivors = Survivors(self._reports, self._is_failed)
+        survivors = SurvivingReplicas(self._reports, self._is_failed)
         try:
             for stage in _NEXT_STAGES[self.stage]:
                 if (plan := self._plan_stage(stage, survivors)) is not None:
@@ -139,16 +139,18 @@ class UnsafeRecovery:
     def _is_failed(self, store_id: int) -> bool:
         return store_id in self._failed if self._failed else store_id not in self._alive
 
-    def _plan_stage(self, stage: RecoveryStage, survivors: Survivors) -> StagePlan | None:
+    def _plan_stage(self, stage: RecoveryStage, survivors: SurvivingReplicas) -> StagePlan | None:
         match stage:
             case RecoveryStage.FORCE_MERGING | RecoveryStage.FORCE:
-                return plans.force_leaders(survivors, self._failed, only_merging=stage is RecoveryStage.FORCE_MERGING)
+                return plans.plan_force_leaders(
+                    survivors, self._failed, only_merging=stage is RecoveryStage.FORCE_MERGING
+                )
             case RecoveryStage.DEMOTE:
-                return plans.demote_voters(survivors)
+                return plans.plan_demote_voters(survivors)
             case RecoveryStage.CREATE:
-                return plans.create_regions(survivors, self._take_id)
+                return plans.plan_create_regions(survivors, self._take_id)
             case _:
-                return plans.exit_force_leaders(survivors)
+                return plans.plan_exit_force_leaders(survivors)
 
     def _check_timeout(self, now_ns: int) -> None:
         if self.is_running and now_ns > self._deadline_ns:
@@ -166,14 +168,14 @@ class UnsafeRecovery:
         self.stage, self._plan, self._reports, self._sent_ns = stage, plan, {}, {}
         self._step += 1
         self._affected += plan.affected
-        self._created += [region.id for each in plan.stores.values() for region in each.creates]
+        self._created += [region.id for store in plan.stores.values() for region in store.creates]
         actions = formatting.describe_plans(plan.stores)
         self.history.append(formatting.progress_entry(f"Unsafe recovery {stage.value}", now_ns, details, actions))
 
     def _finish(self, now_ns: int) -> None:
         self.stage = RecoveryStage.FAILED if self._error else RecoveryStage.FINISHED
         info = f"Unsafe recovery {self.stage.value}" + (f": {self._error}" if self._error else "")
-        progress = self._progress() if len(self._reports) < len(self._alive) else []
+        progress = self._format_progress() if len(self._reports) < len(self._alive) else []
         self.history.append(
             formatting.progress_entry(
                 info, now_ns, [*formatting.describe_data_loss(self._affected, self._created), *progress]

@@ -48,16 +48,16 @@ class KeyRangeGap(Struct, frozen=True):
     store_id: int
 
 
-class Survivors:
+class SurvivingReplicas:
     def __init__(self, reports: Mapping[int, pdpb.StoreReport], is_failed: Callable[[int], bool]) -> None:
         self.stores = sorted(reports)
         self.all = [
-            SurvivingReplica(store_id, each) for store_id in self.stores for each in reports[store_id].peer_reports
+            SurvivingReplica(store_id, report) for store_id in self.stores for report in reports[store_id].peer_reports
         ]
         self.regions = RegionTree()
         self._is_failed = is_failed
         self._by_region: dict[int, list[SurvivingReplica]] = {}
-        for survivor in sorted(self.all, key=lambda each: each.epoch, reverse=True):
+        for survivor in sorted(self.all, key=lambda replica: replica.epoch, reverse=True):
             if survivor.region.peers:
                 self._by_region.setdefault(survivor.region.id, []).append(survivor)
         for newest, *_ in self._by_region.values():
@@ -68,15 +68,15 @@ class Survivors:
         """Return the region's initialised replicas, newest epoch first."""
         return self._by_region[region.id]
 
-    def force_leader(self, region: metapb.Region) -> SurvivingReplica | None:
-        return next((each for each in self.replicas_of(region) if each.report.is_force_leader), None)
+    def find_force_leader(self, region: metapb.Region) -> SurvivingReplica | None:
+        return next((replica for replica in self.replicas_of(region) if replica.report.is_force_leader), None)
 
     def regions_without_quorum(self) -> list[metapb.Region]:
         return [region for region in self.regions if not self.can_elect(region)]
 
     def outdated_replicas(self) -> list[SurvivingReplica]:
         """Return the replicas of regions that are uninitialised or superseded by a newer overlapping region."""
-        return [each for each in self.all if self.regions.get(each.region.id) is None]
+        return [replica for replica in self.all if self.regions.get(replica.region.id) is None]
 
     def failed_peers(self, region: metapb.Region) -> list[metapb.Peer]:
         return [peer for peer in region.peers if self._is_failed(peer.store_id)]

@@ -13,7 +13,7 @@ import asyncio
 
 from drillyard.model.drill_expectations import Resolution, combine_resolutions
 from drillyard.operators.builtin.expert import applications, down_members, hosts, pd, pd_data, space, stores
-from drillyard.operators.builtin.expert.view import ClusterReads, Rule
+from drillyard.operators.builtin.expert.view import CachedClusterView, Rule
 from drillyard.operators.session import OperatorSession
 
 SETTLE_S = 5.0  # how long to let symptoms show up before inspecting the cluster
@@ -25,12 +25,12 @@ RULES: tuple[Rule, ...] = tuple(
 async def operate(session: OperatorSession) -> None:
     await session.pages_after(0)
     await asyncio.sleep(SETTLE_S)
-    view, closings = ClusterReads(session), []
+    view, closings = CachedClusterView(session), []
     for rule in RULES:
         if (closing := await rule(view)) is not None:
             closings.append(closing)
             await asyncio.sleep(SETTLE_S)
-            view = ClusterReads(session)
+            view = CachedClusterView(session)
     if not closings:
         view.diagnose("pd-no-leader" if await pd.had_election(view) else "false-alarm")
     session.close(combine_resolutions(Resolution.NOTHING_WRONG, *closings))

@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 
 from drillyard.model.drill_expectations import Resolution
-from drillyard.operators.builtin.expert.view import ClusterReads
+from drillyard.operators.builtin.expert.view import CachedClusterView
 
 CAUSE_BY_ERROR_TEXT = {"too large": "entry-too-large", "conflict": "hot-key"}
 TTL_RENEWAL_WAIT_S = 3.0
 CLOCK_JUMP_THRESHOLD_S = 60.0
 
 
-async def handle_failing_job(view: ClusterReads) -> Resolution | None:
+async def handle_failing_job(view: CachedClusterView) -> Resolution | None:
     """Diagnose a job whose requests mostly fail, and hand it over, because only the job's owner can fix it."""
     for job in await view.jobs():
         recent, errors = job["last_30_s"], " ".join(one["error"] for one in job["latest_errors"][-1:]).lower()
@@ -25,15 +25,17 @@ async def handle_failing_job(view: ClusterReads) -> Resolution | None:
     return None
 
 
-async def handle_old_locks(view: ClusterReads) -> Resolution | None:
+async def handle_old_locks(view: CachedClusterView) -> Resolution | None:
     """Roll back abandoned transactions. If a lock's TTL is growing, its client is alive, so wait instead."""
 
-    async def locks(now: ClusterReads) -> dict[int, tuple[str, float]]:
+    async def read_locks(now: CachedClusterView) -> dict[int, tuple[str, float]]:
         return {one["transaction"]: (one["primary"], one["ttl_s"]) for one in await now.read("locks", older_s=0)}
 
-    before = await locks(view)
+    before = await read_locks(view)
     await asyncio.sleep(TTL_RENEWAL_WAIT_S)
-    lasting = {start: lock for start, lock in (await locks(ClusterReads(view.session))).items() if start in before}
+    lasting = {
+        start: lock for start, lock in (await read_locks(CachedClusterView(view.session))).items() if start in before
+    }
     for start, (primary, ttl_s) in lasting.items():
         if ttl_s > before[start][1]:
             view.diagnose("long-transaction")
@@ -47,7 +49,7 @@ async def handle_old_locks(view: ClusterReads) -> Resolution | None:
     return Resolution.HANDED_OVER if is_ahead else Resolution.REPAIRED
 
 
-async def _has_no_locks(view: ClusterReads) -> bool:
+async def _has_no_locks(view: CachedClusterView) -> bool:
     return not await view.read("locks")
 
 

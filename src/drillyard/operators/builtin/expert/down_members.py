@@ -6,19 +6,19 @@ import asyncio
 import re
 
 from drillyard.model.drill_expectations import Resolution
-from drillyard.operators.builtin.expert.view import ClusterReads
+from drillyard.operators.builtin.expert.view import CachedClusterView
 
 BLOCK_CACHE_SETTING = "storage.block-cache.capacity"
 FIRST_LINE, READY_LINE = "Welcome to TiKV", "TiKV is ready to serve"  # TiKV logs both on every start
 CATCH_UP_S = 10.0
 
 
-async def _list_down_members(view: ClusterReads, role: str) -> list[str]:
+async def _list_down_members(view: CachedClusterView, role: str) -> list[str]:
     gone = await view.members_on_down_hosts(role)
     return [one["name"] for one in await view.members(role, "exited", "stopped") if one["name"] not in gone]
 
 
-async def _find_down_store_by_log(view: ClusterReads, pattern: str) -> str | None:
+async def _find_down_store_by_log(view: CachedClusterView, pattern: str) -> str | None:
     """Return the first store that is down and whose log matches `pattern`, or None."""
     for store in await _list_down_members(view, "tikv"):
         if re.search(pattern, await view.log(store), re.IGNORECASE):
@@ -26,14 +26,14 @@ async def _find_down_store_by_log(view: ClusterReads, pattern: str) -> str | Non
     return None
 
 
-async def _start_members(view: ClusterReads, *members: str) -> Resolution:
+async def _start_members(view: CachedClusterView, *members: str) -> Resolution:
     for member in members:
         await view.run_action("start", member=member)
     await asyncio.sleep(CATCH_UP_S)
     return Resolution.REPAIRED
 
 
-async def handle_tombstone_store(view: ClusterReads) -> Resolution | None:
+async def handle_tombstone_store(view: CachedClusterView) -> Resolution | None:
     for store in await _list_down_members(view, "tikv"):
         if await view.stores() and store not in await view.stores():
             view.diagnose("store-tombstone", [store])
@@ -42,7 +42,7 @@ async def handle_tombstone_store(view: ClusterReads) -> Resolution | None:
     return None
 
 
-async def handle_out_of_memory(view: ClusterReads) -> Resolution | None:
+async def handle_out_of_memory(view: CachedClusterView) -> Resolution | None:
     for store in await _list_down_members(view, "tikv"):
         if (await view.read("host", member=store))["last_end"]["out_of_memory"]:
             view.diagnose("out-of-memory", [store])
@@ -55,7 +55,7 @@ async def handle_out_of_memory(view: ClusterReads) -> Resolution | None:
     return None
 
 
-async def handle_killed_members(view: ClusterReads) -> Resolution | None:
+async def handle_killed_members(view: CachedClusterView) -> Resolution | None:
     """Start the members that were killed by an unexpected SIGKILL.
 
     If stores that died together share a label and PD has no location labels, also configure PD to spread replicas
@@ -63,7 +63,9 @@ async def handle_killed_members(view: ClusterReads) -> Resolution | None:
     """
     names = [*await _list_down_members(view, "tikv"), *await _list_down_members(view, "pd")]
     names = [
-        one for one in names if (end := (await view.read("host", member=one))["last_end"]) and _is_unexpected_kill(end)
+        name
+        for name in names
+        if (end := (await view.read("host", member=name))["last_end"]) and _is_unexpected_kill(end)
     ]
     if not names:
         return None
@@ -82,12 +84,12 @@ def _is_unexpected_kill(end: dict[str, object]) -> bool:
     return end["how"] == "SIGKILL" and not end["requested"]
 
 
-async def _have_no_common_region(view: ClusterReads, stores: list[str]) -> bool:
+async def _have_no_common_region(view: CachedClusterView, stores: list[str]) -> bool:
     regions = (await view.read("regions", limit=1000))["regions"]
     return all(sum(peer.get("member") in stores for peer in region["peers"]) < 2 for region in regions)
 
 
-async def handle_port_conflict(view: ClusterReads) -> Resolution | None:
+async def handle_port_conflict(view: CachedClusterView) -> Resolution | None:
     if store := await _find_down_store_by_log(view, "address already in use"):
         view.diagnose("port-taken", [store])
         await view.run_action("end-process", member=store)
@@ -95,11 +97,11 @@ async def handle_port_conflict(view: ClusterReads) -> Resolution | None:
     return None
 
 
-async def handle_empty_data_dir(view: ClusterReads) -> Resolution | None:
+async def handle_empty_data_dir(view: CachedClusterView) -> Resolution | None:
     if not (store := await _find_down_store_by_log(view, "duplicated store address")):
         return None
     directories = (await view.read("host", member=store))["directories"]
-    if old := [one["path"] for one in directories if not one["is_data_dir"] and one["files"]]:
+    if old := [directory["path"] for directory in directories if not directory["is_data_dir"] and directory["files"]]:
         view.diagnose("wrong-data-dir", [store])
         await view.run_action("set-data-dir", member=store, path=old[0])
         return await _start_members(view, store)
@@ -108,7 +110,7 @@ async def handle_empty_data_dir(view: ClusterReads) -> Resolution | None:
     return Resolution.REPAIRED
 
 
-async def handle_corrupt_data(view: ClusterReads) -> Resolution | None:
+async def handle_corrupt_data(view: CachedClusterView) -> Resolution | None:
     if store := await _find_down_store_by_log(view, "corrupt|checksum|panic_mark_file"):
         view.diagnose("data-corrupted", [store])
         await view.run_action("replace", member=store)
@@ -116,7 +118,7 @@ async def handle_corrupt_data(view: ClusterReads) -> Resolution | None:
     return None
 
 
-async def handle_bad_setting(view: ClusterReads) -> Resolution | None:
+async def handle_bad_setting(view: CachedClusterView) -> Resolution | None:
     for store in await _list_down_members(view, "tikv"):
         log_tail = (await view.log(store))[-400:]
         if named := [key for key in await view.read("config-file", member=store) if key in log_tail]:
@@ -126,15 +128,15 @@ async def handle_bad_setting(view: ClusterReads) -> Resolution | None:
     return None
 
 
-async def handle_slow_start(view: ClusterReads) -> Resolution | None:
-    async def is_starting(now: ClusterReads, store: str) -> bool:
+async def handle_slow_start(view: CachedClusterView) -> Resolution | None:
+    async def is_starting(now: CachedClusterView, store: str) -> bool:
         log = await now.log(store)
         return log.rfind(FIRST_LINE) > log.rfind(READY_LINE)
 
     for store in await view.running_members("tikv"):
         if await is_starting(view, store):
             view.diagnose("slow-start", [store])
-            await view.wait_until(ClusterReads.tolerates_failures)
+            await view.wait_until(CachedClusterView.tolerates_failures)
             return Resolution.NOTHING_WRONG
     return None
 

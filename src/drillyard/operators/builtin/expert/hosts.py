@@ -7,13 +7,13 @@ from functools import partial
 
 from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.builtin.expert.space import free_space_fraction
-from drillyard.operators.builtin.expert.view import ClusterReads
+from drillyard.operators.builtin.expert.view import CachedClusterView
 
 DOWN_TIME_SETTING = "schedule.max-store-down-time"
 LOW_SPACE = 0.2
 
 
-async def handle_temporary_host_outage(view: ClusterReads) -> Resolution | None:
+async def handle_temporary_host_outage(view: CachedClusterView) -> Resolution | None:
     """If a notice says that the host will be back soon, make PD wait for it instead of re-replicating its data."""
     for store in await view.members_on_down_hosts("tikv"):
         if any(re.search(rf"\b{store}\b.* back (with)?in\b", one["text"]) for one in await view.read("notices")):
@@ -25,15 +25,15 @@ async def handle_temporary_host_outage(view: ClusterReads) -> Resolution | None:
     return None
 
 
-async def _is_up(view: ClusterReads, store: str) -> bool:
+async def _is_up(view: CachedClusterView, store: str) -> bool:
     return (await view.stores()).get(store, {}).get("state_name") == "Up"
 
 
-async def _is_disconnected(view: ClusterReads, store: str) -> bool:
+async def _is_disconnected(view: CachedClusterView, store: str) -> bool:
     return not await _is_up(view, store)
 
 
-async def handle_multiple_lost_hosts(view: ClusterReads) -> Resolution | None:
+async def handle_multiple_lost_hosts(view: CachedClusterView) -> Resolution | None:
     """Run unsafe recovery after the loss of two or more hosts, since regions without a quorum cannot heal."""
     if len(gone := await view.members_on_down_hosts("tikv")) < 2:
         return None
@@ -50,12 +50,12 @@ async def handle_multiple_lost_hosts(view: ClusterReads) -> Resolution | None:
     return Resolution.REPAIRED
 
 
-async def _is_fully_replicated(view: ClusterReads) -> bool:
+async def _is_fully_replicated(view: CachedClusterView) -> bool:
     checks = [await view.read("pd-get", path=f"/regions/check/{kind}") for kind in ("miss-peer", "down-peer")]
-    return not any(one.get("count") for one in checks)
+    return not any(check.get("count") for check in checks)
 
 
-async def handle_lost_host(view: ClusterReads) -> Resolution | None:
+async def handle_lost_host(view: CachedClusterView) -> Resolution | None:
     """Handle the loss of one host: clear anything that blocks re-replication, then remove the store."""
     if len(stores := await view.members_on_down_hosts("tikv")) != 1:
         return None
@@ -73,7 +73,7 @@ async def handle_lost_host(view: ClusterReads) -> Resolution | None:
     return Resolution.REPAIRED
 
 
-async def _add_store_to_failure_domain(view: ClusterReads, lost: str, level: str) -> None:
+async def _add_store_to_failure_domain(view: CachedClusterView, lost: str, level: str) -> None:
     stores = await view.stores()
     places = {name: one["value"] for name, entry in stores.items() for one in entry["labels"] if one["key"] == level}
     if list(places.values()).count(places[lost]) == 1:
@@ -83,8 +83,8 @@ async def _add_store_to_failure_domain(view: ClusterReads, lost: str, level: str
         await view.run_action("set-label", member=new, key=level, value=places[lost])
 
 
-async def remove_store_and_wait(view: ClusterReads, store: str) -> None:
-    async def is_removed(now: ClusterReads) -> bool:
+async def remove_store_and_wait(view: CachedClusterView, store: str) -> None:
+    async def is_removed(now: CachedClusterView) -> bool:
         return bool(await now.stores()) and store not in await now.stores()
 
     await view.run_action("remove-store", member=store)

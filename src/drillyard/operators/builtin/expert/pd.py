@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from drillyard.model.drill_expectations import Resolution
-from drillyard.operators.builtin.expert.view import ClusterReads
+from drillyard.operators.builtin.expert.view import CachedClusterView
 
 SLOW_MS = 100.0
 # the PD leader persists its timestamp limit every 3 s
@@ -13,14 +13,14 @@ FSYNC, FSYNC_WINDOW_S = "etcd_disk_wal_fsync_duration_seconds", 9.0
 RECENT_ELECTION_S = 60
 
 
-async def find_pd_leader(view: ClusterReads) -> str:
+async def find_pd_leader(view: CachedClusterView) -> str:
     """Return the leader that most PD members report, even if it is unhealthy, or "" if they report none."""
     named = Counter(one.get("names_leader") for one in (await view.read("pd-members")).get("members", ()))
     return next((name for name, _ in named.most_common() if name), "")
 
 
-async def move_leader(view: ClusterReads, leader: str) -> Resolution:
-    async def has_moved(now: ClusterReads) -> bool:
+async def move_leader(view: CachedClusterView, leader: str) -> Resolution:
+    async def has_moved(now: CachedClusterView) -> bool:
         return (await now.read("pd-members")).get("leader") not in (None, leader)
 
     await view.run_action(
@@ -30,12 +30,12 @@ async def move_leader(view: ClusterReads, leader: str) -> Resolution:
     return Resolution.HANDED_OVER
 
 
-async def _timestamps_failed(view: ClusterReads) -> bool:
+async def _timestamps_failed(view: CachedClusterView) -> bool:
     calls = [one for job in await view.jobs() for one in job["last_30_s"].get("timestamp_calls", {}).values()]
-    return any(one["failed"] or (one["max_ms"] or 0) > SLOW_MS for one in calls)
+    return any(call["failed"] or (call["max_ms"] or 0) > SLOW_MS for call in calls)
 
 
-async def handle_unhealthy_leader(view: ClusterReads) -> Resolution | None:
+async def handle_unhealthy_leader(view: CachedClusterView) -> Resolution | None:
     if not await _timestamps_failed(view):
         return None
     group, leader = await view.read("pd-members"), await find_pd_leader(view)
@@ -60,7 +60,7 @@ async def handle_unhealthy_leader(view: ClusterReads) -> Resolution | None:
     return None
 
 
-async def had_election(view: ClusterReads) -> bool:
+async def had_election(view: CachedClusterView) -> bool:
     """True if PD elected a leader recently and clients saw slow or failed timestamp requests."""
     return await _timestamps_failed(view) and ((await view.read("pd-members"))["leads_for_s"] or 0) < RECENT_ELECTION_S
 

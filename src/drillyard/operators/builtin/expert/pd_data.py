@@ -6,19 +6,19 @@ import asyncio
 import re
 
 from drillyard.model.drill_expectations import Resolution
-from drillyard.operators.builtin.expert.view import ClusterReads
+from drillyard.operators.builtin.expert.view import CachedClusterView
 
 START_S = 5.0
 ID_MARGIN = 100  # recovery restarts ID allocation at this multiple of the highest logged ID
 
 
-async def _run_on_members(view: ClusterReads, action: str, members: list[str]) -> None:
+async def _run_on_members(view: CachedClusterView, action: str, members: list[str]) -> None:
     for member in members:
         await view.run_action(action, member=member)
     await asyncio.sleep(START_S)
 
 
-async def handle_full_etcd_quota(view: ClusterReads) -> Resolution | None:
+async def handle_full_etcd_quota(view: CachedClusterView) -> Resolution | None:
     pds = await view.running_members("pd")
     if not pds or "NOSPACE" not in str((status := await view.read("etcd-status", member=pds[0])).get("errors")):
         return None
@@ -29,11 +29,11 @@ async def handle_full_etcd_quota(view: ClusterReads) -> Resolution | None:
     await view.run_action("etcd-compact")
     await _run_on_members(view, "etcd-defragment", pds)
     await view.run_action("etcd-disarm")
-    await view.wait_until(ClusterReads.tolerates_failures)
+    await view.wait_until(CachedClusterView.tolerates_failures)
     return Resolution.REPAIRED
 
 
-async def handle_majority_data_loss(view: ClusterReads) -> Resolution | None:
+async def handle_majority_data_loss(view: CachedClusterView) -> Resolution | None:
     ended = [one["name"] for one in await view.members("pd", "exited")]
     lost = [pd for pd in ended if re.search("already been (bootstrapped|part of)", await view.log(pd))]
     if len(lost) <= len(survivors := await view.running_members("pd")):
@@ -46,7 +46,7 @@ async def handle_majority_data_loss(view: ClusterReads) -> Resolution | None:
     return Resolution.REPAIRED
 
 
-async def handle_total_data_loss(view: ClusterReads) -> Resolution | None:
+async def handle_total_data_loss(view: CachedClusterView) -> Resolution | None:
     pds, stores = await view.running_members("pd"), [one["name"] for one in await view.members("tikv", "exited")]
     if not stores or not (found := re.search(r"no longer belongs to cluster (\d+)", await view.log(stores[0]))):
         return None
@@ -56,7 +56,7 @@ async def handle_total_data_loss(view: ClusterReads) -> Resolution | None:
     await view.run_action("pd-recover", member=pds[0], cluster_id=found[1], alloc_id=ID_MARGIN * highest)
     await _run_on_members(view, "restart", pds)
     await _run_on_members(view, "start", stores)
-    await view.wait_until(ClusterReads.tolerates_failures)
+    await view.wait_until(CachedClusterView.tolerates_failures)
     return Resolution.REPAIRED
 
 

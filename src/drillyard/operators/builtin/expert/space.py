@@ -7,7 +7,7 @@ from typing import Any
 
 from drillyard.clients import bodies
 from drillyard.model.drill_expectations import Resolution
-from drillyard.operators.builtin.expert.view import ClusterReads
+from drillyard.operators.builtin.expert.view import CachedClusterView
 
 LOW_FREE_FRACTION = 0.35
 RENEWAL_S, GC_WAIT_S = 8.0, 20.0
@@ -17,12 +17,12 @@ def free_space_fraction(store: dict[str, Any]) -> float:
     return bodies.parse_size(store["available"]) / (bodies.parse_size(store["capacity"]) or 1)
 
 
-async def _read_service_safe_points(view: ClusterReads) -> dict[str, Any]:
+async def _read_service_safe_points(view: CachedClusterView) -> dict[str, Any]:
     listed = (await view.read("pd-get", path="/gc/safepoint")).get("service_gc_safe_points") or ()
     return {one["service_id"]: one for one in listed}
 
 
-async def handle_low_space(view: ClusterReads) -> Resolution | None:
+async def handle_low_space(view: CachedClusterView) -> Resolution | None:
     if not (
         stores := [
             name for name, entry in (await view.stores()).items() if free_space_fraction(entry) < LOW_FREE_FRACTION
@@ -40,7 +40,7 @@ async def handle_low_space(view: ClusterReads) -> Resolution | None:
         await view.run_action("stop-job", job=job["name"])
         return await _grow_disks(view, stores)
     await asyncio.sleep(RENEWAL_S)
-    if (await _read_service_safe_points(ClusterReads(view.session)))[oldest]["expired_at"] > services[oldest][
+    if (await _read_service_safe_points(CachedClusterView(view.session)))[oldest]["expired_at"] > services[oldest][
         "expired_at"
     ]:
         view.diagnose("safe-point-live", [oldest])
@@ -50,7 +50,7 @@ async def handle_low_space(view: ClusterReads) -> Resolution | None:
     return await _run_gc_and_compact(view, stores)
 
 
-async def _run_gc_and_compact(view: ClusterReads, stores: list[str]) -> Resolution:
+async def _run_gc_and_compact(view: CachedClusterView, stores: list[str]) -> Resolution:
     await view.run_action("run-gc")
     await asyncio.sleep(GC_WAIT_S)
     for store in stores:
@@ -58,7 +58,7 @@ async def _run_gc_and_compact(view: ClusterReads, stores: list[str]) -> Resoluti
     return Resolution.REPAIRED
 
 
-async def _grow_disks(view: ClusterReads, stores: list[str]) -> Resolution:
+async def _grow_disks(view: CachedClusterView, stores: list[str]) -> Resolution:
     for store in stores:
         await view.run_action("grow-disk", member=store)
     return Resolution.HANDED_OVER

@@ -7,7 +7,7 @@ from functools import partial
 
 from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.builtin.expert import hosts, pd
-from drillyard.operators.builtin.expert.view import ClusterReads
+from drillyard.operators.builtin.expert.view import CachedClusterView
 
 SLOW_MS = 100.0
 APPEND_LOG_METRIC = "tikv_raftstore_append_log_duration_seconds"
@@ -15,13 +15,13 @@ STALL_FILES = 15
 FEW_REGIONS = 8
 
 
-async def _evict_leaders(view: ClusterReads, store: str) -> Resolution:
+async def _evict_leaders(view: CachedClusterView, store: str) -> Resolution:
     await view.run_action("evict-leaders", member=store)
-    await view.wait_until(partial(ClusterReads.has_no_leaders, store=store))
+    await view.wait_until(partial(CachedClusterView.has_no_leaders, store=store))
     return Resolution.HANDED_OVER
 
 
-async def handle_network_faults(view: ClusterReads) -> Resolution | None:
+async def handle_network_faults(view: CachedClusterView) -> Resolution | None:
     leader, stores = await pd.find_pd_leader(view), await view.running_members("tikv")
     for store in stores:
         if not (ping := await view.read("ping", member=store)):
@@ -38,7 +38,7 @@ async def handle_network_faults(view: ClusterReads) -> Resolution | None:
     return None
 
 
-async def handle_hung_disk(view: ClusterReads) -> Resolution | None:
+async def handle_hung_disk(view: CachedClusterView) -> Resolution | None:
     for store in await view.running_members("tikv"):
         is_silent = (await view.stores()).get(store, {}).get("state_name") == "Disconnected"
         if is_silent and await view.mean_ms(store, APPEND_LOG_METRIC, 3) is None:
@@ -49,7 +49,7 @@ async def handle_hung_disk(view: ClusterReads) -> Resolution | None:
     return None
 
 
-async def handle_slow_disks(view: ClusterReads) -> Resolution | None:
+async def handle_slow_disks(view: CachedClusterView) -> Resolution | None:
     """Diagnose slow disks, and evict leaders if only one store is slow.
 
     With two slow stores, every quorum includes one of them, so eviction would not help.
@@ -63,7 +63,7 @@ async def handle_slow_disks(view: ClusterReads) -> Resolution | None:
     return await _evict_leaders(view, slow[0]) if is_needed else Resolution.HANDED_OVER
 
 
-async def handle_write_stall(view: ClusterReads) -> Resolution | None:
+async def handle_write_stall(view: CachedClusterView) -> Resolution | None:
     stores = await view.running_members("tikv")
     if all([await view.metric(one, "tikv_engine_num_files_at_level", 'level="0"') < STALL_FILES for one in stores]):
         return None
@@ -74,7 +74,7 @@ async def handle_write_stall(view: ClusterReads) -> Resolution | None:
     return Resolution.REPAIRED
 
 
-async def handle_overload(view: ClusterReads) -> Resolution | None:
+async def handle_overload(view: CachedClusterView) -> Resolution | None:
     stores = await view.running_members("tikv")
     throttled = {store: await view.metric(store, "tikv_txn_command_throttle_time_total") for store in stores}
     if not any(throttled.values()):
@@ -94,8 +94,8 @@ async def handle_overload(view: ClusterReads) -> Resolution | None:
     return Resolution.REPAIRED
 
 
-async def handle_disabled_merges(view: ClusterReads) -> Resolution | None:
-    async def has_few_regions(now: ClusterReads) -> bool:
+async def handle_disabled_merges(view: CachedClusterView) -> Resolution | None:
+    async def has_few_regions(now: CachedClusterView) -> bool:
         return bool((await now.read("pd-get", path="/regions/count"))["count"] <= FEW_REGIONS)
 
     if await view.setting("schedule", "max-merge-region-size") != 0:

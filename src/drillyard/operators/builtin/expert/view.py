@@ -14,7 +14,7 @@ POLL_S, WAIT_TIMEOUT_S = 3.0, 240.0
 _MEAN = re.compile(r"mean ([\d.]+) ms")
 
 
-class ClusterReads:
+class CachedClusterView:
     def __init__(self, session: OperatorSession) -> None:
         self.session = session
         self._cache: dict[str, Any] = {}
@@ -30,10 +30,10 @@ class ClusterReads:
     def diagnose(self, cause: str, subjects: Sequence[str] = ()) -> None:
         self.session.diagnose(cause, subjects)
 
-    async def wait_until(self, is_so: Callable[[ClusterReads], Awaitable[object]]) -> None:
+    async def wait_until(self, is_so: Callable[[CachedClusterView], Awaitable[object]]) -> None:
         """Poll the condition, with a fresh view each time, until it is true or `WAIT_TIMEOUT_S` has elapsed."""
         for _ in range(int(WAIT_TIMEOUT_S / POLL_S)):
-            if await is_so(ClusterReads(self.session)):
+            if await is_so(CachedClusterView(self.session)):
                 return
             await asyncio.sleep(POLL_S)
 
@@ -78,4 +78,4 @@ class ClusterReads:
         return all((count or 0) >= 1 for count in (await self.read("members"))["may_fail"].values())
 
 
-Rule = Callable[[ClusterReads], Awaitable[Resolution | None]]
+Rule = Callable[[CachedClusterView], Awaitable[Resolution | None]]

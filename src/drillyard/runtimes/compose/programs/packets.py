@@ -34,7 +34,7 @@ CHAINS = {"input": (1, 4, 12), "output": (3, 5, 16)}
 MAX_QUEUED_PACKETS = 1 << 16  # per queue
 
 
-def attribute(kind: int, value: bytes | str | int) -> bytes:
+def encode_attribute(kind: int, value: bytes | str | int) -> bytes:
     if isinstance(value, str):
         value = value.encode() + b"\0"
     elif isinstance(value, int):
@@ -42,26 +42,31 @@ def attribute(kind: int, value: bytes | str | int) -> bytes:
     return struct.pack("HH", 4 + len(value), kind) + value + bytes(-len(value) % 4)
 
 
-def fields(*values: bytes | str | int) -> bytes:
+def encode_attributes(*values: bytes | str | int) -> bytes:
     """Encode the values as netlink attributes, numbered from 1."""
-    return b"".join(attribute(kind, value) for kind, value in enumerate(values, 1))
+    return b"".join(encode_attribute(kind, value) for kind, value in enumerate(values, 1))
 
 
-def message(kind: int, body: bytes = b"", flags: int = 0, resource: int = 0) -> bytes:
+def encode_message(kind: int, body: bytes = b"", flags: int = 0, resource: int = 0) -> bytes:
     head = struct.pack("IHHII", 20 + len(body), kind, REQUEST | flags, 0, 0)
     return head + struct.pack(">BBH", socket.AF_INET, 0, resource) + body
 
 
-def expression(name: str, data: bytes) -> bytes:
-    return attribute(1 | NESTED, attribute(1, name) + attribute(2 | NESTED, data))
+def encode_expression(name: str, data: bytes) -> bytes:
+    return encode_attribute(1 | NESTED, encode_attribute(1, name) + encode_attribute(2 | NESTED, data))
 
 
-def equals(value: bytes) -> bytes:
-    return expression("cmp", fields(REGISTER, 0) + attribute(3 | NESTED, fields(value)))
+def equals_expression(value: bytes) -> bytes:
+    return encode_expression(
+        "cmp", encode_attributes(REGISTER, 0) + encode_attribute(3 | NESTED, encode_attributes(value))
+    )
 
 
 def accept_expression() -> bytes:
-    return expression("immediate", fields(0) + attribute(2 | NESTED, attribute(2 | NESTED, fields(ACCEPT))))
+    return encode_expression(
+        "immediate",
+        encode_attributes(0) + encode_attribute(2 | NESTED, encode_attribute(2 | NESTED, encode_attributes(ACCEPT))),
+    )
 
 
 def queue_expression(number: int, *, is_native: bool) -> bytes:
@@ -70,8 +75,10 @@ def queue_expression(number: int, *, is_native: bool) -> bytes:
     A kernel may support the native nftables expression, the iptables NFQUEUE target, or both.
     """
     if is_native:
-        return expression("queue", fields(*(struct.pack(">H", value) for value in (number, 1, BYPASS))))
-    return expression("target", fields("NFQUEUE", 3, struct.pack("HHHxx", number, 1, BYPASS)))
+        return encode_expression(
+            "queue", encode_attributes(*(struct.pack(">H", value) for value in (number, 1, BYPASS)))
+        )
+    return encode_expression("target", encode_attributes("NFQUEUE", 3, struct.pack("HHHxx", number, 1, BYPASS)))
 
 
 def open_netlink() -> socket.socket:
@@ -98,15 +105,18 @@ class NftTable:
         self._link = open_netlink()
         self._name = f"drillyard-{os.urandom(4).hex()}"
         chains = (
-            fields(self._name) + attribute(3, name) + attribute(4 | NESTED, fields(hook, 0)) + attribute(7, "filter")
+            encode_attributes(self._name)
+            + encode_attribute(3, name)
+            + encode_attribute(4 | NESTED, encode_attributes(hook, 0))
+            + encode_attribute(7, "filter")
             for name, (hook, _, _) in CHAINS.items()
         )
-        table = message(NEW_TABLE, fields(self._name, OWNED), CREATE)
-        self._commit(table, *(message(NEW_CHAIN, chain, CREATE) for chain in chains))
+        table = encode_message(NEW_TABLE, encode_attributes(self._name, OWNED), CREATE)
+        self._commit(table, *(encode_message(NEW_CHAIN, chain, CREATE) for chain in chains))
 
     def _commit(self, *changes: bytes) -> None:
         """Apply the changes atomically."""
-        begin, end = (message(kind, resource=TABLES) for kind in (BATCH_BEGIN, BATCH_END))
+        begin, end = (encode_message(kind, resource=TABLES) for kind in (BATCH_BEGIN, BATCH_END))
         self._link.send(b"".join((begin, *changes, end)))
         raise_netlink_errors(self._link)
 
@@ -121,24 +131,24 @@ class NftTable:
         made = [
             (
                 chain,
-                expression("meta", fields(REGISTER, key))
-                + equals(struct.pack("I", LOOPBACK_INDEX))
+                encode_expression("meta", encode_attributes(REGISTER, key))
+                + equals_expression(struct.pack("I", LOOPBACK_INDEX))
                 + accept_expression(),
             )
             for chain, (_, key, _) in CHAINS.items()
         ]
         for chain, peer, number in rules:
-            address = expression("payload", fields(REGISTER, 1, CHAINS[chain][2], 4))
-            match = address + equals(socket.inet_aton(peer)) if peer else b""
+            address = encode_expression("payload", encode_attributes(REGISTER, 1, CHAINS[chain][2], 4))
+            match = address + equals_expression(socket.inet_aton(peer)) if peer else b""
             made.append(
                 (
                     chain,
                     match + (accept_expression() if number is None else queue_expression(number, is_native=is_native)),
                 )
             )
-        bodies = (fields(self._name, chain) + attribute(4 | NESTED, steps) for chain, steps in made)
-        added = (message(NEW_RULE, body, CREATE | APPEND) for body in bodies)
-        self._commit(message(DELETE_RULES, fields(self._name)), *added)
+        bodies = (encode_attributes(self._name, chain) + encode_attribute(4 | NESTED, steps) for chain, steps in made)
+        added = (encode_message(NEW_RULE, body, CREATE | APPEND) for body in bodies)
+        self._commit(encode_message(DELETE_RULES, encode_attributes(self._name)), *added)
 
 
 class PacketQueue:
@@ -154,7 +164,7 @@ class PacketQueue:
         with contextlib.suppress(PermissionError):  # not permitted under a rootless Docker daemon
             self._link.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 8 << 20)
         bind, ids_only = struct.pack(">BxH", 1, 0), struct.pack(">IB", 0, 1)
-        self._link.send(message(CONFIGURE, fields(bind, ids_only, MAX_QUEUED_PACKETS), ACK, number))
+        self._link.send(encode_message(CONFIGURE, encode_attributes(bind, ids_only, MAX_QUEUED_PACKETS), ACK, number))
         raise_netlink_errors(self._link)
 
     def fileno(self) -> int:
@@ -186,10 +196,12 @@ class PacketQueue:
             self._send_verdict(packet, ACCEPT)
 
     def _send_verdict(self, packet: bytes, verdict: int) -> None:
-        self._link.send(message(VERDICT, attribute(2, struct.pack(">I", verdict) + packet), resource=self.number))
+        self._link.send(
+            encode_message(VERDICT, encode_attribute(2, struct.pack(">I", verdict) + packet), resource=self.number)
+        )
 
 
-class Shaper:
+class TrafficShaper:
     def __init__(self) -> None:
         self._table = NftTable()
         self._rules: list[dict[str, Any]] = []
@@ -227,7 +239,7 @@ class Shaper:
 
 if __name__ == "__main__":
     try:
-        shaper = Shaper()
+        shaper = TrafficShaper()
         print("ready", flush=True)
         shaper.serve()
     except OSError as refusal:

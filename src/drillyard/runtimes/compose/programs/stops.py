@@ -48,7 +48,7 @@ class Stutter:
 
     def run(self, stop_s: float, run_s: float) -> None:
         began, stopped_s = time.monotonic(), 0.0
-        self._stop()
+        self._stop_threads()
         print("ready", flush=True)
         while True:
             since = time.monotonic()
@@ -57,11 +57,11 @@ class Stutter:
             if 1 in [thread for thread in tuple(self._traced) if self._release(thread)]:
                 stopped_s += until - since
             self._wait(run_s)
-            self._stop()
+            self._stop_threads()
             if (all_s := time.monotonic() - began) > MIN_MEASURE_S:
                 self._share = stopped_s / all_s
 
-    def _stop(self) -> None:
+    def _stop_threads(self) -> None:
         for thread in server_threads() - self._traced:
             try:
                 ptrace(SEIZE, thread)

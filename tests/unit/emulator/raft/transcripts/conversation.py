@@ -292,7 +292,7 @@ class Conversation:
         if waiting and peer.raft is not None:
             if peer.is_slow:
                 self._emit(f"{peer.number} has synced")
-            peer.raft.persisted(waiting[-1].number)
+            peer.raft.mark_persisted(waiting[-1].number)
             for ready in waiting:
                 for message in ready.deferred:
                     self._send(message)
