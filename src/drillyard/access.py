@@ -179,13 +179,13 @@ class ClusterAccess:
 
     async def _api_version(self) -> object:
         """Return the stores' `storage.api-version`, or None if no queried store reports it."""
-        from drillyard.clients import bodies
+        from drillyard.clients import response_parsing
 
         for store in [member for member in self.deployment.members_with_role(Role.TIKV) if member.running][
             :MAX_STORES_QUERIED
         ]:
             with suppress(CallFailed):
-                return bodies.required_field(
+                return response_parsing.required_field(
                     (await self.ask(store, "GET", "/config")).json_or_raise(), "storage", "api-version"
                 )
         return None

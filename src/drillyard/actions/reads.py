@@ -64,12 +64,14 @@ async def pd_members(cluster: ClusterAccess) -> dict[str, Any]:
 @action(changes=False)
 async def stores(cluster: ClusterAccess) -> Any:
     """Show the stores as PD reports them, each with its member name."""
-    from drillyard.clients import bodies
+    from drillyard.clients import response_parsing
 
     found = await cluster.pd.read_from_any_member("/stores")
     names = {member.address: member.name for member in cluster.deployment.members}
-    listed = bodies.as_list(bodies.required_field(found, "stores"))
-    return found | {"stores": [{"member": names.get(bodies.parse_store(one).address)} | one for one in listed]}
+    listed = response_parsing.as_list(response_parsing.required_field(found, "stores"))
+    return found | {
+        "stores": [{"member": names.get(response_parsing.parse_store(one).address)} | one for one in listed]
+    }
 
 
 @action(changes=False)
@@ -77,10 +79,12 @@ async def regions(
     cluster: ClusterAccess, limit: Annotated[int, "maximum number of regions to show", MinValue(1)] = 20
 ) -> dict[str, Any]:
     """List regions in key order, with their leaders and peers."""
-    from drillyard.clients import bodies
+    from drillyard.clients import response_parsing
 
-    found = bodies.as_list(
-        bodies.required_field(await cluster.pd.read_from_any_member(f"/regions/key?key=&limit={limit}"), "regions")
+    found = response_parsing.as_list(
+        response_parsing.required_field(
+            await cluster.pd.read_from_any_member(f"/regions/key?key=&limit={limit}"), "regions"
+        )
     )
     names = {one["store"]["id"]: one["member"] for one in (await stores.run(cluster))["stores"]}
     for region in found:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote
 
-from drillyard.clients import bodies, calls
+from drillyard.clients import calls, response_parsing
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.pd_requests import (
     RETRY_S,
@@ -98,12 +98,12 @@ class PdApi:
         )
 
     async def _get(self, path: str, *names: str) -> Any:
-        return bodies.required_field(await self.request("GET", path), *names)
+        return response_parsing.required_field(await self.request("GET", path), *names)
 
     # ---- members ----
 
     async def cluster_id(self) -> int:
-        return bodies.as_int(await self._get("/cluster", "id"))
+        return response_parsing.as_int(await self._get("/cluster", "id"))
 
     async def health(self, own_within_s: float | None = None) -> ObservedPdHealth:
         """Return which members the leader can reach.
@@ -111,20 +111,20 @@ class PdApi:
         If `own_within_s` is set, return the queried member's own view instead, with that timeout.
         """
         headers = (("PD-Allow-follower-handle", "true"),) if own_within_s else ()
-        return bodies.parse_health(
+        return response_parsing.parse_health(
             await self._requests.send(PdRequest("GET", "/health", headers=headers, timeout_s=own_within_s))
         )
 
     async def members(self) -> tuple[PdMemberEntry, ...]:
         found = await self._get("/members")
-        listed = bodies.as_list(bodies.required_field(found, "members"))
-        leader = bodies.optional_field(found.get("leader"), "name")
+        listed = response_parsing.as_list(response_parsing.required_field(found, "members"))
+        leader = response_parsing.optional_field(found.get("leader"), "name")
         return tuple(
             PdMemberEntry(
-                name := str(bodies.optional_field(one, "name") or ""),
-                tuple(bodies.as_list(bodies.optional_field(one, "peer_urls"))),
-                str(bodies.optional_field(one, "binary_version") or ""),
-                str(bodies.optional_field(one, "git_hash") or ""),
+                name := str(response_parsing.optional_field(one, "name") or ""),
+                tuple(response_parsing.as_list(response_parsing.optional_field(one, "peer_urls"))),
+                str(response_parsing.optional_field(one, "binary_version") or ""),
+                str(response_parsing.optional_field(one, "git_hash") or ""),
                 name == leader,
             )
             for one in listed
@@ -164,7 +164,9 @@ class PdApi:
 
     async def stores(self, *, with_tombstones: bool = False) -> tuple[ObservedStore, ...]:
         path = "/stores?state=0&state=1&state=2" if with_tombstones else "/stores"
-        return tuple(bodies.parse_store(entry) for entry in bodies.as_list(await self._get(path, "stores")))
+        return tuple(
+            response_parsing.parse_store(entry) for entry in response_parsing.as_list(await self._get(path, "stores"))
+        )
 
     async def remove_store(self, store_id: int, *, is_destroyed: bool = False) -> Any:
         """Start removing a store. Set `is_destroyed` if the store and its data are permanently lost."""
@@ -172,7 +174,10 @@ class PdApi:
 
     async def is_retired(self, store_id: int) -> bool:
         """True if PD would reject the store because it was removed or declared physically destroyed."""
-        listed = (bodies.required_field(one, "store") for one in bodies.as_list(await self._get("/stores", "stores")))
+        listed = (
+            response_parsing.required_field(one, "store")
+            for one in response_parsing.as_list(await self._get("/stores", "stores"))
+        )
         return not any(one["id"] == store_id and not one.get("physically_destroyed") for one in listed)
 
     async def cancel_store_removal(self, store_id: int) -> None:
@@ -186,10 +191,10 @@ class PdApi:
 
     async def regions(self, limit: int, start: bytes = b"") -> list[Any]:
         """Return up to `limit` regions in key order. This uses `/regions/key` because `/regions` ignores the limit."""
-        return bodies.as_list(await self._get(f"/regions/key?key={quote(start)}&limit={limit}", "regions"))
+        return response_parsing.as_list(await self._get(f"/regions/key?key={quote(start)}&limit={limit}", "regions"))
 
     async def region_count(self) -> int:
-        return bodies.as_int(await self._get("/regions/count", "count"))
+        return response_parsing.as_int(await self._get("/regions/count", "count"))
 
     async def count_regions_in_check(self, kind: str, most_named: int, ignored: Collection[int] = ()) -> ObservedCount:
         """Count the regions listed by one of PD's region checks, and include the IDs of up to `most_named` of them.
@@ -200,15 +205,15 @@ class PdApi:
         """
         body = await self._requests.send(PdRequest("GET", f"/regions/check/{kind}", head_bytes=CHECK_BYTES))
         read, count = (
-            bodies.as_list(bodies.optional_field(body, "regions")),
-            bodies.as_int(bodies.required_field(body, "count")),
+            response_parsing.as_list(response_parsing.optional_field(body, "regions")),
+            response_parsing.as_int(response_parsing.required_field(body, "count")),
         )
-        counting = [one for one in read if not ignored or bodies.lagging_store_ids(one).difference(ignored)]
+        counting = [one for one in read if not ignored or response_parsing.lagging_store_ids(one).difference(ignored)]
         named = counting[:most_named]
         return ObservedCount(
             count * len(counting) // len(read) if read else count,
-            tuple(bodies.as_int(bodies.required_field(region, "id")) for region in named),
-            tuple(sorted({store_id for region in named for store_id in bodies.lagging_store_ids(region)})),
+            tuple(response_parsing.as_int(response_parsing.required_field(region, "id")) for region in named),
+            tuple(sorted({store_id for region in named for store_id in response_parsing.lagging_store_ids(region)})),
         )
 
     async def move_leader(self, region_id: int, store_id: int) -> Any:
@@ -228,7 +233,7 @@ class PdApi:
         await self.request("POST", "/config", {name: value})
 
     async def max_replicas(self) -> int:
-        return bodies.as_int(await self._get("/config/replicate", "max-replicas"))
+        return response_parsing.as_int(await self._get("/config/replicate", "max-replicas"))
 
     # ---- schedulers ----
 
@@ -237,7 +242,7 @@ class PdApi:
         found = []
         for name in await self._wait_for_schedulers():
             stores = await self._get(f"/scheduler-config/{name}/list") if name in PER_STORE_SCHEDULERS else None
-            parts = (bodies.optional_field(stores, "store-id-ranges") or {}).items()
+            parts = (response_parsing.optional_field(stores, "store-id-ranges") or {}).items()
             found += [SchedulerEntry(name, int(store), _has_ranges(ranges)) for store, ranges in parts]
             found += [] if parts else [SchedulerEntry(name)]
         return tuple(found)
@@ -247,11 +252,13 @@ class PdApi:
 
         PD 8.1 reports these stores only in its configuration.
         """
-        payload = bodies.optional_field(bodies.optional_field(await self.config(), "schedule"), "schedulers-payload")
-        settings = bodies.optional_field(payload, SLOW_EVICTION) or await self._get(
+        payload = response_parsing.optional_field(
+            response_parsing.optional_field(await self.config(), "schedule"), "schedulers-payload"
+        )
+        settings = response_parsing.optional_field(payload, SLOW_EVICTION) or await self._get(
             f"/scheduler-config/{SLOW_EVICTION}/list"
         )
-        return tuple(bodies.optional_field(settings, "evict-stores") or ())
+        return tuple(response_parsing.optional_field(settings, "evict-stores") or ())
 
     async def schedulers_named(self, name: str) -> tuple[SchedulerEntry, ...]:
         """Return the scheduler entries that `remove_scheduler` would remove for this name."""
@@ -307,8 +314,10 @@ class PdApi:
     async def _wait_for_schedulers(self) -> list[str]:
         deadline = Deadline.after(self._clock, self._loading_s)
         while True:
-            names = [str(name) for name in bodies.as_list(await self._get("/schedulers"))]
-            configured = bodies.as_list(bodies.optional_field(await self._get("/config/schedule"), "schedulers-v2"))
+            names = [str(name) for name in response_parsing.as_list(await self._get("/schedulers"))]
+            configured = response_parsing.as_list(
+                response_parsing.optional_field(await self._get("/config/schedule"), "schedulers-v2")
+            )
             # A scheduler's type is a substring of its name.
             kinds = [one["type"] for one in configured if not one["disable"]]
             if all(any(kind in name for name in names) for kind in kinds):
@@ -319,4 +328,4 @@ class PdApi:
 
 
 def _has_ranges(ranges: Any) -> bool:
-    return any(one.get("start-key") or one.get("end-key") for one in bodies.as_list(ranges))
+    return any(one.get("start-key") or one.get("end-key") for one in response_parsing.as_list(ranges))

@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from drillyard.clients import bodies, calls
+from drillyard.clients import calls, response_parsing
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import Headers, HttpClient, HttpClientResponse
 from drillyard.system.waiting import Clock, Deadline
@@ -183,7 +183,11 @@ async def _send_to_all(pds: RunningPds, request: PdRequest) -> Any:
 def _parse_response(address: str, answer: HttpClientResponse) -> Any:
     if answer.status != 200:
         raise PdHttpError(address, answer)
-    return bodies.parse_truncated_regions(answer.body.decode(errors="replace")) if answer.is_cut else answer.json()
+    return (
+        response_parsing.parse_truncated_regions(answer.body.decode(errors="replace"))
+        if answer.is_cut
+        else answer.json()
+    )
 
 
 def _is_retryable(request: PdRequest, failed: CallFailed) -> bool:

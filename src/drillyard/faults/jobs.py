@@ -108,20 +108,22 @@ async def _run_updates(cluster: ClusterAccess, fault: Fault, lines: BinaryIO) ->
 
 
 async def _run_job(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    from drillyard.load import feed
+    from drillyard.load import progress_files
 
     if cluster.cluster_id == undo["cluster_id"]:
-        path = feed.create_load_file(feed.loads_dir(cluster.home), feed.file_prefix(cluster.name), feed.SUFFIX)
+        path = progress_files.create_load_file(
+            progress_files.loads_dir(cluster.home), progress_files.file_prefix(cluster.name), progress_files.SUFFIX
+        )
         with locks.hold_lock(path), path.open("wb", buffering=0) as lines:
-            lines.write(feed.header_line(fault.target, cluster.cluster_id, cluster.clock.now()))
+            lines.write(progress_files.header_line(fault.target, cluster.cluster_id, cluster.clock.now()))
             await _run_updates(cluster, fault, lines)
     return True
 
 
 async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    from drillyard.load import feed
+    from drillyard.load import progress_files
 
-    loads = feed.read_loads(feed.loads_dir(cluster.home), cluster.name, undo["cluster_id"])
+    loads = progress_files.read_loads(progress_files.loads_dir(cluster.home), cluster.name, undo["cluster_id"])
     own = (line for load in loads if load.name == fault.target and load.is_running for line in load.lines)
     second = next((one for one in own if one["kind"] == "second" and one["operations"] + one["failed"]), None)
     return f"updates in one second: {second['operations']} succeeded, {second['failed']} failed" if second else ""

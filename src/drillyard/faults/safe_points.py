@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from drillyard.access import ClusterAccess
-from drillyard.clients import bodies
+from drillyard.clients import response_parsing
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
 from drillyard.faults.locks import validate_job_name
 
@@ -43,8 +43,8 @@ async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
 
 
 async def _find_safe_point(cluster: ClusterAccess, undo: Undo) -> Any:
-    listed = bodies.required_field(await cluster.pd.request("GET", "/gc/safepoint"), "service_gc_safe_points")
-    return next((one for one in bodies.as_list(listed or []) if one["service_id"] == undo["service"]), None)
+    listed = response_parsing.required_field(await cluster.pd.request("GET", "/gc/safepoint"), "service_gc_safe_points")
+    return next((one for one in response_parsing.as_list(listed or []) if one["service_id"] == undo["service"]), None)
 
 
 async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:

@@ -18,7 +18,7 @@ from drillyard.consistency import linearizability
 from drillyard.consistency.linearizability import ClientOperation, ClientOperationKind, Outcome
 from drillyard.load import history
 from drillyard.load.history import Entry
-from drillyard.load.registers import RegisterChecker, is_linearizable
+from drillyard.load.register_checker import RegisterChecker, is_linearizable
 
 VALUES_AT_ONCE = 500_000
 MAX_EXPLAINED_KEYS = 3  # maximum number of failing keys to explain in detail

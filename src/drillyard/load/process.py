@@ -212,7 +212,7 @@ class LoadRunner:
             )
             return BankLoad(client, self._properties, chance, log, timeout_s)
         from drillyard.clients.region_requests import ATTEMPT_TIMEOUT_S, RegionRequestSender
-        from drillyard.load.record_load import YcsbLoad
+        from drillyard.load.ycsb_load import YcsbLoad
 
         run = environment.random().getrandbits(16)
         patience_s = max(ATTEMPT_TIMEOUT_S, self._properties.record_bytes / SLOW_BYTES_PER_S)

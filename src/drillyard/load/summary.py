@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from drillyard.clients import calls
-from drillyard.load.feed import LoadProgress
+from drillyard.load.progress_files import LoadProgress
 
 RECENT_S = 30
 MINUTES = 20  # number of one-minute periods reported before the most recent `RECENT_S` seconds

@@ -14,14 +14,16 @@ from drillyard.clients.timestamps import physical_ms
 from drillyard.faults import ledger as ledgers
 from drillyard.faults.ledger import FaultEntry, FaultState, UndoneBy
 from drillyard.faults.locks import BATCH, DEFAULT_JOB_NAME, LOCK_LEFT
-from drillyard.load import feed
+from drillyard.load import progress_files
 from drillyard.load.summary import MINUTES, job_summary, summarise_load
 
 
 async def list_jobs(cluster: ClusterAccess) -> list[dict[str, Any]]:
     deployment, cluster_id = await cluster.refresh(), cluster.cluster_id
     names = {member.address: member.name for member in deployment.members}
-    loads = await asyncio.to_thread(feed.read_loads, feed.loads_dir(cluster.home), cluster.name, cluster_id)
+    loads = await asyncio.to_thread(
+        progress_files.read_loads, progress_files.loads_dir(cluster.home), cluster.name, cluster_id
+    )
     now = cluster.clock.now()
     found = [summary for load in loads if (summary := summarise_load(load, names, now))]
     if ledgers.exists(cluster.home):

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 from drillyard.access import ClusterAccess
-from drillyard.clients import bodies
+from drillyard.clients import response_parsing
 from drillyard.clients.pd_api import EVICTION
 from drillyard.clients.timestamps import physical_ms
 from drillyard.errors import DrillyardError
@@ -125,7 +125,7 @@ def _level0_files(page: str) -> int:
 
 
 def _build_survey(cluster: ClusterAccess, found: dict[str, Any]) -> WarningRuleInput:
-    entries = {bodies.parse_store(entry): entry for entry in (found["stores"] or {}).get("stores") or ()}
+    entries = {response_parsing.parse_store(entry): entry for entry in (found["stores"] or {}).get("stores") or ()}
     evicted = {one.store_id for one in found["schedulers"] or () if one.name == EVICTION}
     stores = []
     for member in cluster.deployment.members_with_role(Role.TIKV):
@@ -139,7 +139,7 @@ def _build_survey(cluster: ClusterAccess, found: dict[str, Any]) -> WarningRuleI
                     store.leader_count,
                     status.get("leader_weight", 1.0),
                     status.get("slow_score", 1),
-                    bodies.parse_size(status.get("used_size", "0B")) / (store.capacity or 1),
+                    response_parsing.parse_size(status.get("used_size", "0B")) / (store.capacity or 1),
                     store.available / store.capacity if store.capacity else 1.0,
                     store.store_id in evicted,
                     _level0_files(page := found.get(member.name) or ""),

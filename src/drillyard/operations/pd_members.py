@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from typing import Any
 
 from drillyard.access import ClusterAccess
-from drillyard.clients import bodies
+from drillyard.clients import response_parsing
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd import PdClient
 from drillyard.health.log_lines import parse_log_time
@@ -59,7 +59,9 @@ async def _query_member(cluster: ClusterAccess, pd: DeployedMember) -> dict[str,
 
     async def query_health() -> None:
         answer = await client.query_health(timeout_s=RESPONSE_TIMEOUT_S)
-        row["healthy"] = answer.status == 200 and str(bodies.required_field(answer.json(), "health")).lower() == "true"
+        row["healthy"] = (
+            answer.status == 200 and str(response_parsing.required_field(answer.json(), "health")).lower() == "true"
+        )
 
     with closing(PdClient(pd.name, pd.address, cluster.resolve_address)) as client:
         for failure in await asyncio.gather(query_leader(), query_health(), return_exceptions=True):

@@ -12,7 +12,7 @@ from typing import BinaryIO
 
 from drillyard.access import ClusterAccess
 from drillyard.errors import RuntimeRefusal, WrongState
-from drillyard.load import feed
+from drillyard.load import progress_files
 from drillyard.load.control import RunningLoad, running
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BANK
@@ -43,7 +43,7 @@ async def run_load_generator(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIte
     with _locked_load_files(cluster, plan.history) as (history, copy):
         plan = replace(plan, history=history)
         job = plan.workload if plan.workload == BANK else f"ycsb-{plan.workload}"
-        copy.write(feed.header_line(job, cluster.cluster_id, cluster.clock.now()))
+        copy.write(progress_files.header_line(job, cluster.cluster_id, cluster.clock.now()))
         await cluster.connect()
         endpoints, dials = deployment.pd_endpoints, _resolve_addresses(cluster)
         async with running(endpoints, plan, dials=dials, cluster_id=cluster.cluster_id, copy=copy) as load:
@@ -61,13 +61,15 @@ async def run_load_generator(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIte
 @contextlib.contextmanager
 def _locked_load_files(cluster: ClusterAccess, history: str | None) -> Iterator[tuple[str, BinaryIO]]:
     """Yield the history path and the open output file, locked so that no other load generator can remove them."""
-    folder, name = feed.loads_dir(cluster.home), cluster.name
+    folder, name = progress_files.loads_dir(cluster.home), cluster.name
     if history is None:
-        history = str(feed.create_load_file(folder, f"{name}-{cluster.clock.filename_timestamp()}-", ".history"))
+        history = str(
+            progress_files.create_load_file(folder, f"{name}-{cluster.clock.filename_timestamp()}-", ".history")
+        )
     with contextlib.ExitStack() as held:
         with contextlib.suppress(OSError):  # the load generator itself reports an unwritable history file
             held.enter_context(locks.hold_lock(Path(history), LOCK_S))
-        lines = feed.create_load_file(folder, feed.file_prefix(name), feed.SUFFIX)
+        lines = progress_files.create_load_file(folder, progress_files.file_prefix(name), progress_files.SUFFIX)
         with locks.hold_lock(lines), lines.open("wb", buffering=0) as copy:
             yield history, copy
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from drillyard.clients import bodies, calls
+from drillyard.clients import calls, response_parsing
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpClient
 from drillyard.clients.pd_api import PdApi
@@ -82,7 +82,7 @@ class LeaderProbe:
         writable: set[int] = set()
         for pages_left in reversed(range(MAX_PAGES)):
             for entry in page:
-                store_id = bodies.leader_store_id(entry)
+                store_id = response_parsing.leader_store_id(entry)
                 if store_id in addresses and store_id not in writable:
                     chosen[store_id] = _parse_route(entry, addresses[store_id])
                     if self._build_write(chosen[store_id]) is not None:
@@ -143,32 +143,42 @@ class LeaderProbe:
         answer = await self._statuses[name].get(f"/region/{region_id}", timeout_s=self._timeout_s)
         if answer.status != 200:
             raise CallFailed(MOVED if answer.status == 404 else calls.STATUS, f"HTTP {answer.status}: {answer.text}")
-        status = bodies.required_field(answer.json(), "raft_status")
-        if bodies.required_field(status, "soft_state", "raft_state") != "Leader":
+        status = response_parsing.required_field(answer.json(), "raft_status")
+        if response_parsing.required_field(status, "soft_state", "raft_state") != "Leader":
             raise CallFailed(MOVED, f"the store is not the leader of region {region_id}, although PD says it is")
-        return bodies.as_int(bodies.required_field(status, "hard_state", "commit")), _parse_match_indexes(status)
+        return response_parsing.as_int(
+            response_parsing.required_field(status, "hard_state", "commit")
+        ), _parse_match_indexes(status)
 
 
 def _parse_route(entry: Any, address: str) -> RegionRoute:
     """Build a route from an entry in PD's region list. `address` is the address of the region's leader."""
-    seen = bodies.parse_region(entry)
-    conf_ver, version = (bodies.as_int(bodies.required_field(entry, "epoch", name)) for name in ("conf_ver", "version"))
+    seen = response_parsing.parse_region(entry)
+    conf_ver, version = (
+        response_parsing.as_int(response_parsing.required_field(entry, "epoch", name))
+        for name in ("conf_ver", "version")
+    )
     peers = [metapb.Peer(id=peer.peer_id, store_id=peer.store_id) for peer in seen.peers]
     meta = metapb.Region(id=seen.region_id, region_epoch={"conf_ver": conf_ver, "version": version}, peers=peers)
-    leader = metapb.Peer(id=bodies.as_int(bodies.required_field(entry, "leader", "id")), store_id=seen.leader_store)
+    leader = metapb.Peer(
+        id=response_parsing.as_int(response_parsing.required_field(entry, "leader", "id")), store_id=seen.leader_store
+    )
     return RegionRoute(_parse_key(entry, "start_key"), _parse_key(entry, "end_key"), meta, leader, address)
 
 
 def _parse_key(entry: Any, name: str) -> bytes:
     try:
-        return keys.from_hex(str(bodies.required_field(entry, name)))
+        return keys.from_hex(str(response_parsing.required_field(entry, name)))
     except keys.BadKey as error:
         raise CallFailed(calls.MALFORMED, f"invalid key in the response: {error}") from error
 
 
 def _parse_match_indexes(raft_status: Any) -> dict[int, int]:
     """Return each voter's match index, keyed by peer ID."""
-    voters = bodies.required_field(raft_status, "voters")
+    voters = response_parsing.required_field(raft_status, "voters")
     if not isinstance(voters, dict) or not all(peer.isdecimal() for peer in voters):
         raise CallFailed(calls.MALFORMED, "the response does not list the voters by peer ID")
-    return {int(peer): bodies.as_int(bodies.required_field(progress, "matched")) for peer, progress in voters.items()}
+    return {
+        int(peer): response_parsing.as_int(response_parsing.required_field(progress, "matched"))
+        for peer, progress in voters.items()
+    }

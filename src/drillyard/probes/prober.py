@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from drillyard.clients import bodies, calls
+from drillyard.clients import calls, response_parsing
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpClient
 from drillyard.clients.pd import PdClient
@@ -286,7 +286,9 @@ class Prober:
         answer = await client.query_health(timeout_s=self._timeout_s)
         if answer.status == 404:
             raise CallFailed(calls.STATUS, f"{client.address} has no /health (HTTP 404)")
-        healthy = answer.status == 200 and str(bodies.required_field(answer.json(), "health")).lower() == "true"
+        healthy = (
+            answer.status == 200 and str(response_parsing.required_field(answer.json(), "health")).lower() == "true"
+        )
         return SelfReportedHealth(healthy, "" if healthy else f"HTTP {answer.status}: {answer.text}")
 
     async def _fetch_health_list(self, pd: str) -> Answer:
@@ -326,14 +328,14 @@ class Prober:
         names = seen.store_names()
         found = [
             region.region_id
-            for region in map(bodies.parse_region, await fetch_region_page(self._apis[pd]))
+            for region in map(response_parsing.parse_region, await fetch_region_page(self._apis[pd]))
             if any(peer.role is PeerRole.LEARNER and peer.store_id in names for peer in region.peers)
         ]
         return ObservedCount(len(found), tuple(found[:MAX_LISTED_REGIONS]))
 
     async def _fetch_regions(self, pd: str) -> Answer:
         self._page = await fetch_region_page(self._apis[pd])
-        regions = tuple(bodies.parse_region(entry) for entry in self._page[:REGIONS_PER_PAGE])
+        regions = tuple(response_parsing.parse_region(entry) for entry in self._page[:REGIONS_PER_PAGE])
         return ObservedRegions(regions, is_complete=len(self._page) <= REGIONS_PER_PAGE)
 
     # ---- Data path ----

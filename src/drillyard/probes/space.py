@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Mapping
 from functools import partial
 
-from drillyard.clients import bodies
+from drillyard.clients import response_parsing
 from drillyard.clients.http import HttpClient
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import (
@@ -53,8 +53,8 @@ class SpaceProbe:
         status = self._statuses[name]
         if (name, began_at) not in self._settings:
             config = await status.get_json("/config", timeout_s=self._timeout_s)
-            self._settings[name, began_at] = bodies.parse_size(
-                bodies.required_field(config, "storage", "reserve-space")
+            self._settings[name, began_at] = response_parsing.parse_size(
+                response_parsing.required_field(config, "storage", "reserve-space")
             )
         reserved = self._settings[name, began_at]
         if reserved and not store.git_hash.startswith(EMULATOR_MARK):

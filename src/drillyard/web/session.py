@@ -24,7 +24,7 @@ from drillyard.health.facts import WaitTiming
 from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.health.outage import ServiceGap
 from drillyard.health.report import ClusterStatus, Problem, ReportOutcome, TimelineEntry
-from drillyard.load.feed import LoadStatsReader, loads_dir
+from drillyard.load.progress_files import LoadStatsReader, loads_dir
 from drillyard.model.deployment import Deployment
 from drillyard.operations.explain_failure import explain
 from drillyard.operators import human

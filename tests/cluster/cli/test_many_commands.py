@@ -15,13 +15,13 @@ import pytest
 
 from drillyard.drills.run import grade_tape
 from drillyard.faults import ledger
-from drillyard.load import feed, history
+from drillyard.load import history, progress_files
 from drillyard.model.tape import IN_EFFECT, TapeEventKind
 from tests.support.shell import Shell
 from tests.support.shell import drillyard as drillyard
 from tests.support.waiting import until
 
-LOADS = feed.MAX_KEPT_FILES + 1
+LOADS = progress_files.MAX_KEPT_FILES + 1
 ROUNDS = 2
 PATIENCE_S = 400
 DRILL = """

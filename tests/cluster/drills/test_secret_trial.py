@@ -20,7 +20,7 @@ import pytest
 from drillyard.api import Yard
 from drillyard.cli import exit_codes
 from drillyard.errors import Misuse
-from drillyard.load import feed
+from drillyard.load import progress_files
 from tests.support.shell import CLI, PATIENCE_S, Shell
 from tests.support.waiting import until
 
@@ -168,7 +168,9 @@ def test_true_cause_is_hidden_until_the_trial_ends(yard: Shell, tmp_path: Path) 
         "p50_ms": None,
         "p99_ms": None,
     }
-    feed.create_load_file(yard.home / "loads", "drill.", feed.SUFFIX).write_text(json.dumps(earlier) + "\n")
+    progress_files.create_load_file(yard.home / "loads", "drill.", progress_files.SUFFIX).write_text(
+        json.dumps(earlier) + "\n"
+    )
     with ExitStack() as stack:
         trial = stack.enter_context(running(yard, "drill", "run", str(path), "--operator", "human", "--seed", SEED))
         rules = read_until(trial.stderr, "--nothing-wrong")

@@ -13,7 +13,7 @@ from drillyard.clients.region_requests import RequestEffect
 from drillyard.load.data_check import LoadVerdict
 from drillyard.load.history import HistoryWriter
 from drillyard.load.properties import WorkloadProperties
-from drillyard.load.record_load import YcsbLoad
+from drillyard.load.ycsb_load import YcsbLoad
 from drillyard.wire import kvrpcpb
 
 

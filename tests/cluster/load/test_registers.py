@@ -9,7 +9,7 @@ import pytest
 from drillyard.consistency.linearizability import ClientOperation, ClientOperationKind, HistoryVerdict, Outcome, check
 from drillyard.load import history
 from drillyard.load.history import Entry
-from drillyard.load.registers import is_linearizable
+from drillyard.load.register_checker import is_linearizable
 
 OUTCOMES = {history.WRITTEN: Outcome.OK, history.UNKNOWN: Outcome.UNKNOWN, history.FAILED: Outcome.FAILED}
 

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 
 from drillyard.clients import calls
-from drillyard.load import feed
+from drillyard.load import progress_files
 from drillyard.load.call_counts import RpcStats
 from drillyard.load.summary import summarise_load
 
@@ -27,7 +27,7 @@ def second(ago_s: int, *, is_cut: bool = False) -> list[dict]:
 
 def summary(cut: range) -> dict:
     lines = [line for ago_s in range(300, 0, -1) for line in second(ago_s, is_cut=ago_s in cut)]
-    return summarise_load(feed.LoadProgress("bank", NOW - 300, True, lines), NAMES, NOW)
+    return summarise_load(progress_files.LoadProgress("bank", NOW - 300, True, lines), NAMES, NOW)
 
 
 def test_failures_and_latencies_are_grouped_by_member() -> None:
@@ -47,11 +47,11 @@ def test_a_short_interruption_is_seen_minutes_later() -> None:
 
 def test_loads_of_other_clusters_do_not_count(tmp_path: Path) -> None:
     lines = b"".join(json.dumps(line).encode() + b"\n" for line in second(5))
-    for first in (feed.header_line("old", 1, NOW - 9), feed.header_line("new", 2, NOW - 9), b""):
-        feed.create_load_file(tmp_path, feed.file_prefix("name"), feed.SUFFIX).write_bytes(
-            first + lines + b'{"kind": "sec'
-        )
-    (load,) = feed.read_loads(tmp_path, "name", 2)
+    for first in (progress_files.header_line("old", 1, NOW - 9), progress_files.header_line("new", 2, NOW - 9), b""):
+        progress_files.create_load_file(
+            tmp_path, progress_files.file_prefix("name"), progress_files.SUFFIX
+        ).write_bytes(first + lines + b'{"kind": "sec')
+    (load,) = progress_files.read_loads(tmp_path, "name", 2)
     found = summarise_load(load, NAMES, NOW)
     assert (found["name"], found["state"], found["ended_ago_s"]) == ("new", "gone", 5)
     assert summarise_load(load, NAMES, NOW + 3600) is None

@@ -2,7 +2,7 @@
 
 import pytest
 
-from drillyard.clients import bodies, calls
+from drillyard.clients import calls, response_parsing
 from drillyard.clients.calls import CallFailed
 from drillyard.model.observation import ObservedStore, ProbeFailure
 from drillyard.runtimes.attached.discovery import down_reason, parse_listing
@@ -61,5 +61,5 @@ def test_timeout_alone_does_not_mark_member_down(kind, state, is_healthy, is_dow
 
 def test_truncated_region_list_keeps_count_and_complete_regions():
     text = '{\n "count": 9,\n "regions": [{"id": 1, "peers": [{"id": 2}]},\n {"id": 3, "peers": [{"id": 4}]}'
-    found = [bodies.parse_truncated_regions(text[:end]) for end in range(text.index("[") + 1, len(text) + 1)]
+    found = [response_parsing.parse_truncated_regions(text[:end]) for end in range(text.index("[") + 1, len(text) + 1)]
     assert {(one["count"], *(region["id"] for region in one["regions"])) for one in found} == {(9,), (9, 1), (9, 1, 3)}

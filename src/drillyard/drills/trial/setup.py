@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from drillyard.access import ClusterAccess
-from drillyard.clients import bodies
+from drillyard.clients import response_parsing
 from drillyard.clients.calls import CallFailed
 from drillyard.drills.spec.drill import Drill
 from drillyard.load.plan import LoadPlan
@@ -79,7 +79,7 @@ async def _place_regions(cluster: ClusterAccess, stores: Sequence[int], leader: 
     replicas, placed = min(await cluster.pd.max_replicas(), len(stores)), set[int]()
 
     async def is_placed() -> bool:
-        regions = [bodies.parse_region(one) for one in await _list_regions(cluster)]
+        regions = [response_parsing.parse_region(one) for one in await _list_regions(cluster)]
         for number, region in enumerate(regions):
             first = leader or stores[number % len(stores)]
             others = [store for store in (*stores, *stores)[number % len(stores) :] if store != first]

@@ -17,7 +17,7 @@ from typing import Any
 from urllib.parse import quote
 
 from drillyard.access import ClusterAccess
-from drillyard.clients import bodies
+from drillyard.clients import response_parsing
 from drillyard.clients.pd_requests import KEYSPACES, RESOURCES
 from drillyard.clients.timestamps import physical_ms
 from drillyard.drills.grading.states import ABSENT
@@ -165,10 +165,12 @@ class StateReader:
                     found[key] = str(await pd.region_count())
                 case ["region-of", place]:
                     found[key] = str(
-                        bodies.parse_region(await pd.request("GET", f"/region/key/{quote(place)}")).region_id
+                        response_parsing.parse_region(await pd.request("GET", f"/region/key/{quote(place)}")).region_id
                     )
                 case ["gc-age-min"]:
-                    safe_point = bodies.required_field(await pd.request("GET", "/gc/safepoint"), "gc_safe_point")
+                    safe_point = response_parsing.required_field(
+                        await pd.request("GET", "/gc/safepoint"), "gc_safe_point"
+                    )
                     found[key] = str(max(0, int(self._cluster.clock.now() - physical_ms(safe_point) / 1000)) // 60)
                 case ["cluster-id"]:
                     found[key] = str(self._cluster.cluster_id)
@@ -189,13 +191,16 @@ class StateReader:
         """Count the regions that have a majority of their replicas on stores with the same value for `label`."""
         pd = self._cluster.pd
         stores = (
-            one["store"] for one in bodies.as_list(bodies.required_field(await pd.request("GET", "/stores"), "stores"))
+            one["store"]
+            for one in response_parsing.as_list(
+                response_parsing.required_field(await pd.request("GET", "/stores"), "stores")
+            )
         )
         values = {
             store["id"]: own["value"] for store in stores for own in store.get("labels") or () if own["key"] == label
         }
         count = 0
-        for region in map(bodies.parse_region, await pd.regions(await pd.region_count() + 1)):
+        for region in map(response_parsing.parse_region, await pd.regions(await pd.region_count() + 1)):
             shares = Counter(values.get(peer.store_id, peer.store_id) for peer in region.peers)
             count += 2 * max(shares.values(), default=0) > len(region.peers)
         return count
@@ -203,7 +208,8 @@ class StateReader:
     async def _read_stores(self) -> Part:
         listed = await self._cluster.pd.request("GET", "/stores?state=0&state=1&state=2")
         entries = {
-            bodies.parse_store(entry): entry for entry in bodies.as_list(bodies.required_field(listed, "stores"))
+            response_parsing.parse_store(entry): entry
+            for entry in response_parsing.as_list(response_parsing.required_field(listed, "stores"))
         }
         found = {"stores-up": str(sum(store.state == "Up" for store in entries))}
         sizes = [entry["status"].get("region_size", 0) for store, entry in entries.items() if store.state == "Up"]
@@ -231,11 +237,11 @@ class StateReader:
 
     async def _read_pd_members(self) -> Part:
         listed = await self._cluster.pd.request("GET", "/members")
-        members = bodies.as_list(bodies.required_field(listed, "members"))
+        members = response_parsing.as_list(response_parsing.required_field(listed, "members"))
         found = {
             f"pd-member.{member.get('name')}": f"priority {member.get('leader_priority', 0)}" for member in members
         }
-        return found | {"pd-leader": str(bodies.optional_field(listed.get("leader"), "name") or ABSENT)}
+        return found | {"pd-leader": str(response_parsing.optional_field(listed.get("leader"), "name") or ABSENT)}
 
     async def _read_pd_config(self) -> Part:
         config = await self._cluster.pd.config()
@@ -262,20 +268,21 @@ class StateReader:
     async def _read_checkers(self) -> Part:
         pd = self._cluster.pd
         paused = {
-            name: bodies.required_field(await pd.request("GET", f"/checker/{name}"), "paused") for name in _CHECKERS
+            name: response_parsing.required_field(await pd.request("GET", f"/checker/{name}"), "paused")
+            for name in _CHECKERS
         }
         return {f"checker.{name}": "paused" if is_paused else "on" for name, is_paused in paused.items()}
 
     async def _read_rules(self) -> Part:
         pd, found = self._cluster.pd, dict[str, str]()
         if str(await pd.setting("replication.enable-placement-rules")).lower() == "true":
-            for rule in bodies.as_list(await pd.request("GET", "/config/rules")):
+            for rule in response_parsing.as_list(await pd.request("GET", "/config/rules")):
                 kept = {key: value for key, value in rule.items() if key not in ("version", "create_timestamp")}
                 found[f"rule.{rule['group_id']}.{rule['id']}"] = _to_state_value(kept)
-            for group in bodies.as_list(await pd.request("GET", "/config/rule_groups")):
+            for group in response_parsing.as_list(await pd.request("GET", "/config/rule_groups")):
                 if len(group) > 1:  # skip implicit groups, which PD lists with only an ID
                     found[f"rule-group.{group['id']}"] = _to_state_value(group)
-        for rule in bodies.as_list(await pd.request("GET", "/config/region-label/rules")):
+        for rule in response_parsing.as_list(await pd.request("GET", "/config/region-label/rules")):
             found[f"region-label.{rule['id']}"] = _to_state_value(rule)
         return found
 
@@ -291,23 +298,25 @@ class StateReader:
 
     async def _read_safe_points(self) -> Part:
         listed = await self._cluster.pd.request("GET", "/gc/safepoint")
-        services = bodies.as_list(bodies.required_field(listed, "service_gc_safe_points") or [])
+        services = response_parsing.as_list(response_parsing.required_field(listed, "service_gc_safe_points") or [])
         found = {
             f"safe-point.{service['service_id']}": _to_state_value(service["safe_point"])
             for service in services
             if service["safe_point"]
         }
-        return found | {"safe-point": _to_state_value(bodies.required_field(listed, "gc_safe_point"))}
+        return found | {"safe-point": _to_state_value(response_parsing.required_field(listed, "gc_safe_point"))}
 
     async def _read_resource_groups(self) -> Part:
         pd = self._cluster.pd
-        groups = bodies.as_list(await pd.request("GET", f"{RESOURCES}/groups"))
+        groups = response_parsing.as_list(await pd.request("GET", f"{RESOURCES}/groups"))
         settings = dict(_flatten({f"resource-group.{group['name']}": group for group in groups}))
         settings |= _flatten(await pd.request("GET", f"{RESOURCES}/controller"), "resource-controller.")
         return {key: value for key, value in settings.items() if ".state." not in key}  # skip live token counts
 
     async def _read_keyspaces(self) -> Part:
-        listed = bodies.as_list(bodies.required_field(await self._cluster.pd.request("GET", KEYSPACES), "keyspaces"))
+        listed = response_parsing.as_list(
+            response_parsing.required_field(await self._cluster.pd.request("GET", KEYSPACES), "keyspaces")
+        )
         settings = {one["name"]: {"state": one["state"], "config": one.get("config") or {}} for one in listed}
         return dict(_flatten(settings, "keyspace."))
 

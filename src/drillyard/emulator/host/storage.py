@@ -386,7 +386,7 @@ class Storage:
 
     @property
     def limit_bytes(self) -> int | None:
-        """The disk usage limit set by a full disk fault (see `emulator.host.space`), or None."""
+        """The disk usage limit set by a full disk fault (see `emulator.host.disk_space_limit`), or None."""
         return self._limit_bytes
 
     @limit_bytes.setter

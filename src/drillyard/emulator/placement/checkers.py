@@ -25,7 +25,6 @@ from msgspec import Struct
 
 from drillyard.emulator.placement.builder import BuildContext, OperatorBuilder, build_leave_joint_operator
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView
-from drillyard.emulator.placement.fit import RuleFit, StoreSelector, fit_region, is_replicated
 from drillyard.emulator.placement.operators import (
     OperatorBuildError,
     OperatorKind,
@@ -33,6 +32,7 @@ from drillyard.emulator.placement.operators import (
     PlacementOperator,
     build_merge_operators,
 )
+from drillyard.emulator.placement.rule_fit import RuleFit, StoreSelector, fit_region, is_replicated
 from drillyard.wire import keys, metapb
 
 MAX_TARGET_MIB = 500  # maximum size of a merge target

@@ -15,7 +15,6 @@ from msgspec import Struct
 from drillyard.emulator.placement.builder import OperatorBuilder
 from drillyard.emulator.placement.checkers import RegionCheckContext, plan_merge
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView
-from drillyard.emulator.placement.fit import is_replicated
 from drillyard.emulator.placement.operators import (
     OperatorBuildError,
     OperatorKind,
@@ -23,6 +22,7 @@ from drillyard.emulator.placement.operators import (
     build_split_operator,
 )
 from drillyard.emulator.placement.placement import PlacementScheduler
+from drillyard.emulator.placement.rule_fit import is_replicated
 from drillyard.emulator.placement.scatter import success_percentage
 from drillyard.wire import metapb, pdpb
 from drillyard.wire.keys import from_hex

@@ -3,7 +3,7 @@
 Read the related modules in this order:
 
 - `cluster_view` combines the replicated state and the heartbeat data into a read-only view.
-- `checkers` and `fit` repair individual regions. A region is checked on each of its heartbeats. A periodic patrol
+- `checkers` and `rule_fit` repair individual regions. A region is checked on each of its heartbeats. A periodic patrol
   also checks all regions, because a change to a store can affect them.
 - `schedulers` and `hot_balance` balance the whole cluster and run the schedulers that users add.
 - `builder`, `steps` and `operators` express a change to a region as a safe sequence of steps, called an operator.
@@ -27,10 +27,10 @@ from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView
 from drillyard.emulator.placement.config import stores_rejecting_leaders
 from drillyard.emulator.placement.controller import OperatorController
-from drillyard.emulator.placement.fit import StoreSelector
 from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
 from drillyard.emulator.placement.hot_balance import HotRegionBalancer
 from drillyard.emulator.placement.operators import OperatorBuildError, OperatorKind, PlacementOperator
+from drillyard.emulator.placement.rule_fit import StoreSelector
 from drillyard.emulator.placement.scatter import Scatterer
 from drillyard.emulator.placement.schedulers import SchedulerContext, SchedulerManager, SchedulerStatus
 from drillyard.emulator.placement.settings import PlacementSettings

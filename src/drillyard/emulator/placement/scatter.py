@@ -14,8 +14,8 @@ from msgspec import Struct, field
 from drillyard.emulator.placement.builder import OperatorBuilder
 from drillyard.emulator.placement.checkers import RegionCheckContext
 from drillyard.emulator.placement.cluster_view import StoreView
-from drillyard.emulator.placement.fit import is_replicated
 from drillyard.emulator.placement.operators import OperatorBuildError, OperatorKind, OperatorPriority, PlacementOperator
+from drillyard.emulator.placement.rule_fit import is_replicated
 from drillyard.emulator.placement.steps import SECOND_NS
 from drillyard.wire import metapb
 

@@ -22,9 +22,9 @@ from msgspec import Struct
 from drillyard.emulator.placement.builder import BuildContext, OperatorBuilder
 from drillyard.emulator.placement.cluster_view import NEW_CLUSTER_REGIONS, ClusterView, RegionView, StoreView
 from drillyard.emulator.placement.controller import OperatorController
-from drillyard.emulator.placement.fit import StoreSelector, is_replicated
 from drillyard.emulator.placement.hot_balance import AllowedMoves, HotRegionBalancer
 from drillyard.emulator.placement.operators import OperatorBuildError, OperatorKind, OperatorPriority, PlacementOperator
+from drillyard.emulator.placement.rule_fit import StoreSelector, is_replicated
 from drillyard.emulator.placement.scheduler_settings import LEADER_BATCH, settings_with_defaults
 from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.emulator.placement.steps import SECOND_NS, OperatorInfluence

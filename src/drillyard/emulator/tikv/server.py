@@ -22,11 +22,11 @@ from collections.abc import Coroutine, Sequence
 from typing import Any
 
 from drillyard.emulator.host import flags
+from drillyard.emulator.host.disk_space_limit import DiskSpaceLimiter
 from drillyard.emulator.host.logs import Logger, open_log
 from drillyard.emulator.host.member import FatalServerError, ServerProcess, enable_tls, exit_process, run
 from drillyard.emulator.host.peers import Transport
 from drillyard.emulator.host.slow_syncs import SyncDelayController
-from drillyard.emulator.host.space import DiskSpaceLimiter
 from drillyard.emulator.host.storage import Batch, Storage, StorageFailed, StorageOpenError, StorageOptions
 from drillyard.emulator.raft.types import RaftInvariantError
 from drillyard.emulator.store.new_regions import first_region

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from drillyard.clients import bodies, calls
+from drillyard.clients import calls, response_parsing
 from drillyard.clients.calls import CallFailed
 from drillyard.model.deployment import TiFlashStore
 from drillyard.model.member import EMULATED, REAL, DeployedMember, EndedBy, Exit
@@ -42,24 +42,27 @@ def is_address(text: str) -> bool:
 
 def parse_cluster_id(members: Any) -> int:
     """Return the cluster ID from PD's /members response."""
-    return bodies.as_int(bodies.required_field(members, "header", "cluster_id"))
+    return response_parsing.as_int(response_parsing.required_field(members, "header", "cluster_id"))
 
 
 def parse_listing(members: Any, stores: Any) -> MemberListing:
     """Parse PD's /members and /stores responses, skipping replaced stores and PDs that have never started."""
     pds = [
         _parse_pd(one)
-        for one in bodies.as_list(bodies.required_field(members, "members"))
-        if bodies.optional_field(one, "client_urls")
+        for one in response_parsing.as_list(response_parsing.required_field(members, "members"))
+        if response_parsing.optional_field(one, "client_urls")
     ]
-    entries = {bodies.parse_store(entry): entry for entry in bodies.as_list(bodies.required_field(stores, "stores"))}
+    entries = {
+        response_parsing.parse_store(entry): entry
+        for entry in response_parsing.as_list(response_parsing.required_field(stores, "stores"))
+    }
     newest = {store.address: store for store in sorted(entries, key=lambda one: one.store_id) if not store.is_tombstone}
     current = sorted(newest.values(), key=lambda one: one.store_id)
     metas = {store: entries[store]["store"] for store in current if not store.is_tiflash}
     return MemberListing(
         (*sorted(pds, key=lambda one: one.name), *(_parse_store(store, meta) for store, meta in metas.items())),
         {store.name: store for store in metas},
-        {store.name: bodies.as_int(meta.get("start_timestamp", 0)) for store, meta in metas.items()},
+        {store.name: response_parsing.as_int(meta.get("start_timestamp", 0)) for store, meta in metas.items()},
         tuple(
             TiFlashStore(store.name, store.address, store.state, store.version) for store in current if store.is_tiflash
         ),
@@ -68,10 +71,12 @@ def parse_listing(members: Any, stores: Any) -> MemberListing:
 
 def _parse_pd(entry: Any) -> KnownMember:
     urls = {"client": entry["client_urls"], "peer": entry.get("peer_urls")}
-    addresses = {name: calls.strip_scheme(str(bodies.as_list(listed)[0])) for name, listed in urls.items() if listed}
+    addresses = {
+        name: calls.strip_scheme(str(response_parsing.as_list(listed)[0])) for name, listed in urls.items() if listed
+    }
     return _validate_addresses(
         KnownMember(
-            safe_name(str(bodies.required_field(entry, "name"))),
+            safe_name(str(response_parsing.required_field(entry, "name"))),
             Role.PD,
             _server_kind(entry.get("git_hash")),
             addresses,

@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from drillyard.clients import bodies, calls
+from drillyard.clients import calls, response_parsing
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.pd_api import PdApi
 from drillyard.model.observation import ProbeFailure
@@ -69,7 +69,7 @@ async def _fetch_stores(address: str, dial: Dial) -> Any:
         return await _get(address, "/stores", dial)
     except CallFailed:
         if (
-            bodies.optional_field(await _get(address, "/cluster/status", dial), "raft_bootstrap_time")
+            response_parsing.optional_field(await _get(address, "/cluster/status", dial), "raft_bootstrap_time")
             in _NOT_BOOTSTRAPPED
         ):
             return NO_STORES
@@ -79,7 +79,7 @@ async def _fetch_stores(address: str, dial: Dial) -> Any:
 async def fetch_pd_health(address: str) -> dict[str, bool]:
     """Return the health of each PD member as seen by the PD leader, or an empty dict if the request fails."""
     with suppress(CallFailed):
-        return dict(bodies.parse_health(await _get(address, "/health")).healthy)
+        return dict(response_parsing.parse_health(await _get(address, "/health")).healthy)
     return {}
 
 

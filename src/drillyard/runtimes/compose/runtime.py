@@ -42,17 +42,17 @@ from drillyard.runtimes.compose.docker import PROJECT, Container, Docker, Docker
 from drillyard.runtimes.compose.down import STOP_TIMEOUT_S, stop_timeout_s, take_down
 from drillyard.runtimes.compose.exits import ContainerWatcher, JournalSummary, RecentExit
 from drillyard.runtimes.compose.links import ContainerLinkControl
-from drillyard.runtimes.compose.plans import ComposePlan, check_project_ownership, project_name
-from drillyard.runtimes.compose.reach import (
+from drillyard.runtimes.compose.member_routes import (
     ROUTE_MODES,
     ContainerIpRoute,
     container_addresses,
     is_reachable,
     open_route,
 )
+from drillyard.runtimes.compose.plans import ComposePlan, check_project_ownership, project_name
+from drillyard.runtimes.compose.process_control import COMMANDS, ContainerProcessControl
 from drillyard.runtimes.compose.records import build_deployment, pair_with_members
 from drillyard.runtimes.compose.resizing import ComposeResizer
-from drillyard.runtimes.compose.runs import COMMANDS, ContainerProcessControl
 from drillyard.runtimes.contract import ContainerImages, MemberRoute, Notify, UpRequest
 from drillyard.runtimes.home import Home
 from drillyard.system.locks import command_lock

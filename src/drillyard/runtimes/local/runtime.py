@@ -54,11 +54,11 @@ from drillyard.runtimes.local.disks import LocalDiskControl
 from drillyard.runtimes.local.keeper_client import KeeperGone
 from drillyard.runtimes.local.links import LocalLinkControl
 from drillyard.runtimes.local.plans import Executable, Executables, Plan
+from drillyard.runtimes.local.process_control import LocalProcessControl
 from drillyard.runtimes.local.records import build_deployment, parse_events, parse_exit
 from drillyard.runtimes.local.resizing import LocalResizer
-from drillyard.runtimes.local.runs import LocalProcessControl
 from drillyard.runtimes.local.sockets import keeper_socket, relay_socket
-from drillyard.runtimes.local.strays import LocalStrayProcesses
+from drillyard.runtimes.local.stray_processes import LocalStrayProcesses
 from drillyard.runtimes.registry import LOCAL
 from drillyard.system import ports, release
 from drillyard.system.locks import command_lock

@@ -24,7 +24,7 @@ from drillyard.runtimes.local.plans import Executables, Plan
 from drillyard.runtimes.local.records import build_deployment, parse_events
 from drillyard.runtimes.registry import VIRTUAL
 from drillyard.runtimes.virtual import plans
-from drillyard.runtimes.virtual.abilities import (
+from drillyard.runtimes.virtual.controls import (
     VirtualDiskControl,
     VirtualProcessControl,
     VirtualResizer,

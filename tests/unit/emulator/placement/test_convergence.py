@@ -18,8 +18,8 @@ from drillyard.emulator.placement.checkers import RegionCheckContext, ReplicaChe
 from drillyard.emulator.placement.cluster_view import RegionView, StoreView
 from drillyard.emulator.placement.controller import OperatorController
 from drillyard.emulator.placement.coordinator import LeadershipStart
-from drillyard.emulator.placement.fit import RuleFit, StoreSelector
 from drillyard.emulator.placement.operators import OperatorKind, OperatorState, PlacementOperator, build_merge_operators
+from drillyard.emulator.placement.rule_fit import RuleFit, StoreSelector
 from drillyard.emulator.placement.schedulers import StoreComparison
 from drillyard.emulator.placement.steps import AddLearner, LeaveJoint, OperatorInfluence, RemovePeer
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from drillyard.emulator.host.disk_space_limit import DiskSpaceLimiter, SpaceLimitRequest
 from drillyard.emulator.host.http import HttpRequest
-from drillyard.emulator.host.space import DiskSpaceLimiter, SpaceLimitRequest
 from drillyard.emulator.host.storage import Batch, Storage, StorageOptions
 from tests.support.waiting import until_async
 

@@ -17,7 +17,7 @@ from drillyard.model.member import DeployedMember, MemberContainer
 from drillyard.model.topology import Role
 from drillyard.runtimes.compose.docker import Docker, DockerCommandFailed
 from drillyard.runtimes.compose.links import build_rules
-from drillyard.runtimes.compose.runs import ContainerProcessControl
+from drillyard.runtimes.compose.process_control import ContainerProcessControl
 
 KILL, STOP, CONTINUE = Operation.KILL, Operation.PAUSE, Operation.RESUME
 

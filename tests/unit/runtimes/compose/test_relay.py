@@ -18,7 +18,7 @@ from fake_docker import FakeDocker, container, is_gone
 
 from drillyard.errors import Misuse
 from drillyard.model.deployment import ContainerNetwork, Deployment
-from drillyard.runtimes.compose import compose_file, reach, records, sidecars
+from drillyard.runtimes.compose import compose_file, member_routes, records, sidecars
 from drillyard.runtimes.compose.docker import Docker, DockerCommandFailed
 from drillyard.runtimes.compose.exits import JournalSummary
 from drillyard.runtimes.compose.plans import ComposePlan
@@ -82,7 +82,7 @@ async def relay(*addresses: str) -> AsyncIterator[tuple[int, asyncio.subprocess.
 
 async def spawn_relay(addresses: tuple[str, ...]) -> tuple[int, asyncio.subprocess.Process]:
     first, pipe = two_free_ports(), asyncio.subprocess.PIPE
-    program = (sys.executable, "-c", reach.RELAY_SOURCE, str(first), *addresses)
+    program = (sys.executable, "-c", member_routes.RELAY_SOURCE, str(first), *addresses)
     return first, await asyncio.create_subprocess_exec(*program, stdin=pipe, stdout=pipe)
 
 
@@ -202,9 +202,9 @@ def test_relay_exits_when_stdin_closes() -> None:
 def test_an_address_that_answers_is_reachable(nowhere: str) -> None:
     async def run() -> None:
         async with echo() as there:
-            assert await reach.is_reachable([there])
-        assert await reach.is_reachable([nowhere]), "a refused connection shows that the host is reachable"
-        assert await reach.is_reachable([]), "an empty list counts as reachable"
+            assert await member_routes.is_reachable([there])
+        assert await member_routes.is_reachable([nowhere]), "a refused connection shows that the host is reachable"
+        assert await member_routes.is_reachable([]), "an empty list counts as reachable"
 
     asyncio.run(run())
 
@@ -227,7 +227,7 @@ def test_reachability_needs_one_response(
 
     async def run() -> bool:
         monkeypatch.setattr(asyncio, "open_connection", connect)
-        return await reach.is_reachable(answers)
+        return await member_routes.is_reachable(answers)
 
     assert asyncio.run(run()) is expected
 
@@ -235,7 +235,7 @@ def test_reachability_needs_one_response(
 def test_an_address_that_hangs_is_not_waited_for_when_another_answers(
     monkeypatch: pytest.MonkeyPatch, nowhere: str
 ) -> None:
-    monkeypatch.setattr(reach, "CONNECT_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr(member_routes, "CONNECT_TIMEOUT_S", PATIENCE_S)
     real, hung = asyncio.open_connection, []
 
     async def connect(host: str, port: int) -> Streams:
@@ -249,7 +249,7 @@ def test_an_address_that_hangs_is_not_waited_for_when_another_answers(
     async def run() -> bool:
         monkeypatch.setattr(asyncio, "open_connection", connect)
         async with asyncio.timeout(PATIENCE_S / 2):
-            return await reach.is_reachable(["hangs:1", nowhere])
+            return await member_routes.is_reachable(["hangs:1", nowhere])
 
     assert asyncio.run(run())
     assert hung == ["ended"], "the hung connection attempt must be cancelled"
@@ -266,7 +266,7 @@ def deployment(tmp_path: Path, **hosts: str) -> Deployment:
 
 
 def test_direct_route_follows_container_ip_changes(tmp_path: Path) -> None:
-    way = reach.ContainerIpRoute(deployment(tmp_path, pd0="172.18.0.2", tikv0="172.18.0.3"))
+    way = member_routes.ContainerIpRoute(deployment(tmp_path, pd0="172.18.0.2", tikv0="172.18.0.3"))
     assert way.resolve_address("pd0:2379") == "172.18.0.2:2379"
     assert way.resolve_address("tikv0:20160") == "172.18.0.3:20160"
     assert way.resolve_address("tikv0:20180") == "172.18.0.3:20180"
@@ -279,16 +279,16 @@ def test_direct_route_follows_container_ip_changes(tmp_path: Path) -> None:
 @pytest.mark.parametrize("address", ["pd1:2379", "pd0:2378", "172.18.0.2:2379"])
 def test_unknown_address_is_refused(tmp_path: Path, address: str) -> None:
     with pytest.raises(ConnectionRefusedError, match=f"no running container has the address {address}"):
-        reach.ContainerIpRoute(deployment(tmp_path, pd0="172.18.0.2")).resolve_address(address)
+        member_routes.ContainerIpRoute(deployment(tmp_path, pd0="172.18.0.2")).resolve_address(address)
 
 
 def test_no_addresses_without_running_containers_in_network(tmp_path: Path) -> None:
-    assert reach.container_addresses(replace(deployment(tmp_path, pd0="172.18.0.2"), network=None)) == {}
-    assert reach.container_addresses(replace(deployment(tmp_path), network=ContainerNetwork("net"))) == {}
+    assert member_routes.container_addresses(replace(deployment(tmp_path, pd0="172.18.0.2"), network=None)) == {}
+    assert member_routes.container_addresses(replace(deployment(tmp_path), network=ContainerNetwork("net"))) == {}
 
 
 def test_relay_route_uses_local_ports() -> None:
-    way = reach.RelayRoute("drillyard-relay-x", {"pd0:2379": 33001})
+    way = member_routes.RelayRoute("drillyard-relay-x", {"pd0:2379": 33001})
     assert way.resolve_address("pd0:2379") == "127.0.0.1:33001"
     assert way.words == "through the relay drillyard-relay-x"
     with pytest.raises(ConnectionRefusedError, match="the relay does not forward pd1:2379"):
@@ -305,13 +305,13 @@ def test_route_is_chosen_by_reachability(
         tried.extend(dials)
         return answers
 
-    monkeypatch.setattr(reach, "is_reachable", is_reachable)
+    monkeypatch.setattr(member_routes, "is_reachable", is_reachable)
     fake = FakeDocker(tmp_path)
     fake.respond("image inspect *", [{"Id": "sha256:0f3c"}])
     fake.respond_with_script("run *", "echo no such network: net; exit 125")
 
     async def run() -> str:
-        async with reach.open_route(fake.docker, deployment(tmp_path, pd0="172.18.0.2")) as way:
+        async with member_routes.open_route(fake.docker, deployment(tmp_path, pd0="172.18.0.2")) as way:
             return way.words
 
     if answers:
@@ -326,7 +326,7 @@ def test_route_is_chosen_by_reachability(
 def test_a_relay_runs_as_long_as_it_is_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Run the real relay script through a fake `docker` that prints warnings first."""
     first = two_free_ports()
-    monkeypatch.setattr(reach, "FIRST_PORT", first)
+    monkeypatch.setattr(member_routes, "FIRST_PORT", first)
     monkeypatch.setenv("DRILLYARD_RELAY_IMAGE", "mine:1")
     fake = FakeDocker(tmp_path)
     fake.respond("image inspect mine:1", [{"Id": "sha256:0f3c"}])
@@ -339,7 +339,7 @@ def test_a_relay_runs_as_long_as_it_is_used(tmp_path: Path, monkeypatch: pytest.
     async def run() -> None:
         async with asyncio.timeout(PATIENCE_S), echo(b"pd") as pd, echo(b"kv") as kv:
             addresses = [pd, kv]
-            async with reach._run_relay(fake.docker, ContainerNetwork("net"), addresses, "x") as way:
+            async with member_routes._run_relay(fake.docker, ContainerNetwork("net"), addresses, "x") as way:
                 for at, word in enumerate((b"pd", b"kv")):
                     assert way.resolve_address(addresses[at]) == f"127.0.0.1:{first + at}"
                     reader, writer = await connect_to(first + at)
@@ -362,7 +362,10 @@ def test_a_relay_runs_as_long_as_it_is_used(tmp_path: Path, monkeypatch: pytest.
 
 def relay_startup_error(docker: Docker) -> DockerCommandFailed:
     async def run() -> None:
-        async with asyncio.timeout(PATIENCE_S), reach._run_relay(docker, ContainerNetwork("net"), ["pd0:2379"], "x"):
+        async with (
+            asyncio.timeout(PATIENCE_S),
+            member_routes._run_relay(docker, ContainerNetwork("net"), ["pd0:2379"], "x"),
+        ):
             raise AssertionError("unreachable")
 
     with pytest.raises(DockerCommandFailed) as raised:
@@ -414,7 +417,9 @@ def test_missing_relay_image_is_pulled(tmp_path: Path) -> None:
     fake.respond("pull *", err="Error response from daemon: pull access denied for python", code=1)
 
     async def run() -> None:
-        async with reach.open_route(fake.docker, deployment(tmp_path, pd0="172.18.0.2"), reach.BY_RELAY):
+        async with member_routes.open_route(
+            fake.docker, deployment(tmp_path, pd0="172.18.0.2"), member_routes.BY_RELAY
+        ):
             raise AssertionError("unreachable")
 
     wrong = (
@@ -438,7 +443,7 @@ def test_environment_variable_overrides_route(tmp_path: Path, monkeypatch: pytes
     async def never(dials: object) -> bool:
         raise AssertionError("reachability must not be probed")
 
-    monkeypatch.setattr(reach, "is_reachable", never)
+    monkeypatch.setattr(member_routes, "is_reachable", never)
     monkeypatch.setenv("DRILLYARD_REACH", "addresses")
     assert asyncio.run(run()) == "at their container IP addresses"
     monkeypatch.setenv("DRILLYARD_REACH", "magic")
@@ -450,7 +455,7 @@ def test_without_docker_there_is_no_relay(tmp_path: Path) -> None:
     nowhere = Docker(str(tmp_path / "docker"))
 
     async def run() -> None:
-        async with reach.open_route(nowhere, deployment(tmp_path, pd0="172.18.0.2"), reach.BY_RELAY):
+        async with member_routes.open_route(nowhere, deployment(tmp_path, pd0="172.18.0.2"), member_routes.BY_RELAY):
             raise AssertionError("unreachable")
 
     with pytest.raises(DockerCommandFailed, match=r"the `.*docker` command was not found"):

@@ -34,7 +34,7 @@ from drillyard.emulator.pd.routes.go_errors import format_regexp_error, unmarsha
 from drillyard.emulator.placement import config
 from drillyard.emulator.placement.cluster_view import RegionView
 from drillyard.emulator.placement.config_schema import GoConfigField, SettingRefused
-from drillyard.emulator.placement.fit import fit_region, isolation_score
+from drillyard.emulator.placement.rule_fit import fit_region, isolation_score
 from drillyard.emulator.placement.rules import (
     CONTENT_ERROR_PREFIX,
     GROUP,

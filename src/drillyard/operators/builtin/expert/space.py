@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from drillyard.clients import bodies
+from drillyard.clients import response_parsing
 from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.builtin.expert.view import CachedClusterView
 
@@ -14,7 +14,7 @@ RENEWAL_S, GC_WAIT_S = 8.0, 20.0
 
 
 def free_space_fraction(store: dict[str, Any]) -> float:
-    return bodies.parse_size(store["available"]) / (bodies.parse_size(store["capacity"]) or 1)
+    return response_parsing.parse_size(store["available"]) / (response_parsing.parse_size(store["capacity"]) or 1)
 
 
 async def _read_service_safe_points(view: CachedClusterView) -> dict[str, Any]:

@@ -19,8 +19,8 @@ from drillyard.runtimes.contract import Run, RunState
 from drillyard.runtimes.data_dirs import DirectoryUsage
 from drillyard.runtimes.local.disks import LocalDiskControl
 from drillyard.runtimes.local.plans import Plan
+from drillyard.runtimes.local.process_control import SAMPLE_S, SAMPLES
 from drillyard.runtimes.local.resizing import LocalResizer, ResizableRuntime
-from drillyard.runtimes.local.runs import SAMPLE_S, SAMPLES
 from drillyard.runtimes.virtual import plans
 from drillyard.runtimes.virtual.keeper import VirtualKeeper
 from drillyard.runtimes.virtual.members import VirtualMemberProcess
