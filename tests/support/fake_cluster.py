@@ -46,7 +46,7 @@ class FakeCluster(ClusterAccess):
         runtime = SimpleNamespace(
             home=SimpleNamespace(root=Path(), has_faults=False),
             deployment=self._deployment,
-            act=self._act,
+            operate_member=self._act,
             log_tails=self._tails,
         )
         super().__init__(OperationContext(runtime, Clock(), NullListener()), "fake")

@@ -204,7 +204,7 @@ class Yard:
         return found
 
     def conformance_programs(self, programs: Sequence[str] = (), duration_s: Duration = 180.0) -> tuple[str, ...]:
-        """Return the names of the programs that `run_conformance_suite` would run with these arguments."""
+        """Return the names of the programs that `conformance` would run with these arguments."""
         from drillyard.conformance.suite import SuiteOptions
 
         return SuiteOptions(tuple(programs), parse_timeout(duration_s, "duration_s")).selected_programs()

@@ -3,7 +3,7 @@
 Each Drillyard home directory has one SQLite database with three tables:
 
 - `faults` has one row per fault, with the request and all the data needed to undo it.
-- `state_changes` is an append-only log of fault state changes, with the time, the cause and any error.
+- `steps` is an append-only log of fault state changes, with the time, the cause and any error.
 - `actions` is an append-only log of operator actions, with one row before each action and one with its outcome.
 
 A fault is "open" until it has been undone. Every step is persisted before it is taken, so the open faults can be

@@ -29,7 +29,7 @@ from standins import up
 from drillyard.runtimes.local.runtime import LocalRuntime
 
 runtime = LocalRuntime()
-with runtime.home.own("a"):
+with runtime.home.own_cluster("a"):
     asyncio.run(up(runtime))
     print("up", flush=True)
     signal.pause()

@@ -121,7 +121,7 @@ def test_a_probe_that_is_left_out_is_caught(on_many_regions, monkeypatch, probe,
     async def steps(checker):
         await checker.lead_at(leader)
         checker.write_s = 6.0
-        monkeypatch.setattr(probe, "readings", nothing)
+        monkeypatch.setattr(probe, "collect_readings", nothing)
         with pytest.raises(FalseVerdict):
             await checker.prove([fault], random.Random(0), victim=leader)
 

@@ -36,9 +36,9 @@ from drillyard.operators.transports import http_api, mcp
 
 async def main():
     session = drillyard.OperatorSession(drillyard.ActionExecutor(FakeCluster()), {})
-    async with http_api.serving(session) as address, httpx.AsyncClient(trust_env=False) as http:
+    async with http_api.serve_session(session) as address, httpx.AsyncClient(trust_env=False) as http:
         print("http:", (await http.post(f"{address}act/compact-store", json={"member": "tikv1"})).json()["answer"])
-    async with Client(mcp.server_for(session)) as client:
+    async with Client(mcp.create_action_server(session)) as client:
         answer = await client.call_tool("compact_store", {"member": "tikv2", "level": 3})
         print("mcp:", json.loads(answer.content[0].text)["answer"])
 

@@ -57,6 +57,6 @@ def new_passes(job):
 def run(path, plan, attempt=new_passes, shard=(1, 1), on_attempt=lambda attempt, is_over: None, jobs=2):
     folder = CampaignFolder(path)
     with ThreadPoolExecutor(jobs) as executor, folder.lock_shard(*shard):
-        trials = CampaignRun(plan, list(plan.keys(*shard)), folder, path)
+        trials = CampaignRun(plan, list(plan.trial_keys(*shard)), folder, path)
         asyncio.run(trials.run(TrialPool(executor, attempt, jobs), on_attempt))
     return path

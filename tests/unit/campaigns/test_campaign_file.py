@@ -23,7 +23,7 @@ def test_the_smallest_file(tmp_path):
     found = read(tmp_path, SMALLEST)
     assert found.terms.runtime == "virtual"
     assert [one.name for one in found.drills] == list(catalogue.names("basics"))
-    assert len({key.id for key in found.keys(1, 1)}) == 48
+    assert len({key.id for key in found.trial_keys(1, 1)}) == 48
 
 
 def test_seeds_match_drill_run(tmp_path):
@@ -31,7 +31,7 @@ def test_seeds_match_drill_run(tmp_path):
     assert [trial_seed(one, 7) for one in found.drills] == [
         catalogue.seed_in_suite(one.name, 7) for one in found.drills
     ]
-    assert [key.round for key in found.keys(1, 1)] == [7, 7]
+    assert [key.round for key in found.trial_keys(1, 1)] == [7, 7]
 
 
 def test_custom_drill_source_is_embedded_in_plan(tmp_path):
@@ -65,8 +65,8 @@ def test_combined_drills_are_flagged(tmp_path):
 @pytest.mark.parametrize("shards", [2, 5, 100])
 def test_shards_have_each_trial_once_and_keep_pairs_together(tmp_path, shards):
     found = read(tmp_path, SMALLEST)
-    parts = [list(found.keys(shard, shards)) for shard in range(1, shards + 1)]
-    assert sorted(key.id for part in parts for key in part) == sorted(key.id for key in found.keys(1, 1))
+    parts = [list(found.trial_keys(shard, shards)) for shard in range(1, shards + 1)]
+    assert sorted(key.id for part in parts for key in part) == sorted(key.id for key in found.trial_keys(1, 1))
     assert all(len(part) == 2 * len({(key.drill, key.round) for key in part}) for part in parts)
 
 

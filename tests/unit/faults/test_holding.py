@@ -23,7 +23,7 @@ def test_failed_hold_records_the_reason(tmp_path, monkeypatch):
     functions = {"hold": refused, "effect": nothing, "undo": nothing, "is_undone": is_undone}
     monkeypatch.setitem(guard.KINDS, "stutter", replace(guard.KINDS["stutter"], effect_within_s=0.05, **functions))
     monkeypatch.setattr(guard, "LATE_S", 0.0)
-    cluster = SimpleNamespace(runs=SimpleNamespace(poll_s=0.0))
+    cluster = SimpleNamespace(process_control=SimpleNamespace(poll_s=0.0))
     monkeypatch.setattr(guard.FaultGuard, "_open_cluster", lambda self, entry: nullcontext(cluster))
     with ledger.opened(tmp_path) as book:
         number = book.intend(ledger.Intent("a", "stutter", "tikv0", {}, None, (), {}))

@@ -89,7 +89,7 @@ def test_tidb_is_detected_on_an_adopted_kubernetes_cluster(monkeypatch, tmp_path
 
     @asynccontextmanager
     async def forwarding(api, pods):
-        yield SimpleNamespace(dial=None)
+        yield SimpleNamespace(resolve_address=None)
 
     async def discover(*_, dial):
         return queries.DiscoveryResult("pd0:2379", 1, MemberListing((pd, store)))

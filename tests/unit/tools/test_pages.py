@@ -46,7 +46,8 @@ def test_every_cause_has_an_anchor_and_says_what_to_do() -> None:
     for name in VERIFY_CAUSES:
         section = re.search(rf"^## `{name}`\n.*?(?=^## |\Z)", page, re.MULTILINE | re.DOTALL)
         assert section is not None, name
-        for part in ("Recognised by", "**Message:**", "**The data:**", "**Next:**"):
+        assert re.match(r"## .*\n\n[^-\n]", section[0]), f"{name}: no description"
+        for part in ("**Example message:**", "**Effect on data:**", "**Fix:**"):
             assert part in section[0], f"{name}: {part}"
         assert "{" not in section[0].replace("{}", ""), f"{name}: something is not filled in"
     shown = [known.meaning.partition(" ")[2] for known in STATE_RULES]

@@ -133,6 +133,11 @@ def describe_missing_results(summary: CampaignSummary) -> str:
 
 def trial_settings(summary: CampaignSummary) -> list[tuple[str, str]]:
     """Return the settings under which the trials ran, as (name, value) pairs. JUnit reports use these names."""
+    isolation = [(f"isolation of {label}", value) for label, value in _isolation_by_operator(summary)]
+    return _shared_settings(summary) + isolation
+
+
+def _shared_settings(summary: CampaignSummary) -> list[tuple[str, str]]:
     results = [trial.result for trial in summary.trials if trial.result.has_tape]
     hashes = _join_distinct(result.drill_hash for result in results)
     found = [
@@ -145,24 +150,22 @@ def trial_settings(summary: CampaignSummary) -> list[tuple[str, str]]:
         ("limit of calls", _join_distinct(str(result.terms.calls) for result in results if result.terms.calls)),
         ("drillyard", _join_distinct(result.version for result in results)),
     ]
-    found += [
-        (
-            f"isolation of {label}",
-            _join_distinct(result.isolation for result in results if result.key.operator == label),
-        )
-        for label in summary.operators
-    ]
     return [(name, value) for name, value in found if value]
+
+
+def _isolation_by_operator(summary: CampaignSummary) -> Iterator[tuple[str, str]]:
+    results = [trial.result for trial in summary.trials if trial.result.has_tape]
+    for label in summary.operators:
+        if isolation := _join_distinct(result.isolation for result in results if result.key.operator == label):
+            yield label, isolation
 
 
 def labelled_trial_settings(summary: CampaignSummary) -> Iterator[tuple[str, str]]:
     """Yield the trial settings with the labels that the text and HTML reports show."""
-    for name, value in trial_settings(summary):
-        if name.startswith("isolation of "):
-            is_off = value.partition(":")[0] == "none"
-            yield f"Sandbox ({name.removeprefix('isolation of ')})", "off" if is_off else value
-        else:
-            yield _CONDITION_LABELS.get(name, name.capitalize()), value
+    for name, value in _shared_settings(summary):
+        yield _CONDITION_LABELS.get(name, name.capitalize()), value
+    for label, isolation in _isolation_by_operator(summary):
+        yield f"Sandbox ({label})", "off" if isolation.partition(":")[0] == "none" else isolation
 
 
 def describe_real_servers(terms: CampaignSettings) -> str:

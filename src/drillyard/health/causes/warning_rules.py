@@ -71,7 +71,7 @@ class WarningRuleInput:
 def _check_slow_disk(survey: WarningRuleInput) -> Iterator[Cause]:
     for store in survey.stores:
         if store.is_up and store.slow_score >= SLOW_SCORE:
-            fix = f"have its disk checked; until then, run `drillyard act evict-leaders member={store.name}{survey.option}`"
+            fix = f"check its disk; until then, run `drillyard act evict-leaders member={store.name}{survey.option}`"
             yield Cause(
                 "slow-disk", f"{store.name} has a slow score of {store.slow_score}", NO_DATA_LOST, fix, (store.name,)
             )

@@ -44,11 +44,13 @@ class Pd:
 
     def _member(self) -> PdMember:
         """Return a stub member with only the attributes that the metrics read."""
-        consensus = SimpleNamespace(is_leader=True, leader=1, term=5, applied=9, commit=9, cluster=self.cluster)
+        consensus = SimpleNamespace(
+            is_leader=True, leader=1, term=5, applied_index=9, commit_index=9, cluster=self.cluster
+        )
         leadership = SimpleNamespace(
             consensus=consensus,
-            reports=self.coordinator.reports,
-            departures=self.coordinator.departures,
+            heartbeat_cache=self.coordinator.reports,
+            store_removals=self.coordinator.departures,
             hot_peers={"write": self.coordinator.written, "read": self.coordinator.read},
             clock=SimpleNamespace(now_ns=self.now_ns, now_ms=lambda: self.now_ns() // 10**6),
             last_physical_ms=0,
@@ -57,7 +59,9 @@ class Pd:
         )
         return cast(
             PdMember,
-            SimpleNamespace(consensus=consensus, leadership=leadership, settings=self.settings, events=self.events),
+            SimpleNamespace(
+                consensus=consensus, leadership=leadership, settings=self.settings, event_counters=self.events
+            ),
         )
 
     def now_ns(self) -> int:

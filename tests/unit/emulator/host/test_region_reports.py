@@ -18,7 +18,7 @@ def test_the_parts_of_a_split_are_reported_before_they_have_leaders() -> None:
 
     async def run() -> None:
         splitting = SimpleNamespace()
-        engine = SimpleNamespace(store=SimpleNamespace(report=report))
+        engine = SimpleNamespace(store=SimpleNamespace(build_region_report=report))
         parts: list[Any] = [None, engine, splitting, HeartbeatIntervals(), None]
         heartbeats = HeartbeatSender(*parts)
         sending = asyncio.create_task(heartbeats._send_reports(cast(Any, None)))

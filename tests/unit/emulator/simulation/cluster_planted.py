@@ -215,7 +215,7 @@ def _applied_before_data(monkeypatch: pytest.MonkeyPatch) -> None:
         disk: Any = execution._batch
         if work.applied and not work.destroyed and not work.install and disk._current_batch:
             pairs, disk._current_batch = disk._current_batch, []
-            disk.write("applied", work.region.id, work.applied)
+            disk.put_record("applied", work.region.id, work.applied)
             disk.end_batch()
             disk._current_batch = pairs
         original(execution, work)

@@ -39,7 +39,7 @@ class Node:
         self.term = group.term
         self.applied = 0
         self.has_read_in_flight = False
-        self.may_lease = False  # every read uses a read index request
+        self.can_serve_lease_reads = False  # every read uses a read index request
         self.ready_number = self.transferee = 0
         self.failed: frozenset[int] = frozenset()
         self.committed: list[LogEntry] = []
