@@ -77,6 +77,7 @@ _EXPORTS = {  # module -> the public names that it defines
     "load.plan": ("LoadPlan",),
     "load.properties": ("WorkloadProperties",),
     "model.deployment": ("TiFlashStore",),
+    "model.drill_expectations": ("Resolution",),
     "model.tape": (
         "ActionEvent",
         "ResolutionEvent",

@@ -27,6 +27,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from drillyard import compat
+
 MAGIC = b"drillyard load history 1\n"
 ENTRY = struct.Struct("<cQQQQ")
 BLOCK_BYTES = ENTRY.size << 13
@@ -89,3 +91,6 @@ def read_entries(path: Path) -> Iterator[Entry]:
         file.readline()
         while block := file.read(BLOCK_BYTES):
             yield from ENTRY.iter_unpack(block[: len(block) // ENTRY.size * ENTRY.size])
+
+
+compat.add_old_names(globals())

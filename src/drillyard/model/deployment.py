@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from enum import Enum, StrEnum
 from pathlib import Path
 
+from drillyard import compat
 from drillyard.errors import NoSuchMember
 from drillyard.model.member import DeployedMember, Exit
 from drillyard.model.topology import Role, Topology
@@ -178,3 +179,6 @@ class StopReport:
     @property
     def is_clean(self) -> bool:
         return not (self.left_pids or self.left_ports or self.left_paths or self.left_objects)
+
+
+compat.add_old_names(globals())

@@ -116,6 +116,9 @@ from drillyard.watch.watcher import Health
 from drillyard.faces.cli import app, main
 from drillyard.faces.pytest_plugin import fresh_tikv_cluster, tikv_client, tikv_cluster, tikv_cluster_options
 from drillyard.load import BadPlan, Line, LoadEnd, LoadFailed, LoadPlan, Running, running
+from drillyard.load.history import Entry, History, HistoryLost, about, entries
+from drillyard.model.deployment import Network
+from drillyard.model.expected import Allowed, Closing, Expected, Goal, Grading, Objective
 
 for module in ("drillyard", "drillyard.faces.api"):
     star_imported = {}
