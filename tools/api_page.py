@@ -146,7 +146,8 @@ OLD_NAMES = """\
 ## Old names
 
 These names from earlier releases still work, and so do old module paths such as `drillyard.faces.api`. Names marked
-with † are not exported by `drillyard` itself. They remain importable from their old modules.
+with † are not exported by `drillyard` itself. They remain importable from their old modules. Internal names that
+the manual never mentioned are not kept.
 """
 SECTIONS = {
     START: ("cluster_sync", "cluster", "ClusterOptions", "Cluster", "SyncCluster"),
@@ -225,7 +226,8 @@ def _render_entry(one: Any) -> str:
         parts = [f"`{_signature(one)}`", _docstring(one)]
     elif one is api.SyncCluster:
         missing = _code_list(name for name, _ in members(api.Cluster) if not hasattr(one, name))
-        parts = [_docstring(one), f"It has the same methods, except for {missing}. Its `load` yields a `SyncLoad`."]
+        parts = [_docstring(one), f"It has the methods of [`Cluster`](#cluster_1), except for {missing}."]
+        parts.append("Its `load` method yields a `SyncLoad`.")
     elif one is api.Yard:
         parts = [f"`{_signature(one).removesuffix(' -> None')}`", _docstring(one), *_render_methods(one)]
     else:
@@ -268,7 +270,7 @@ def _type_table(classes: Iterable[type]) -> str:
 
 def _attribute_names(owner: type) -> list[str]:
     if issubclass(owner, enum.Enum):
-        return list(owner.__members__)
+        return [f"{member.name} = {member.value!r}" for member in owner]
     fields = getattr(owner, "__struct_fields__", [field.name for field in _public_fields(owner)])
     return [*fields, *(name if isinstance(member, property) else f"{name}()" for name, member in members(owner))]
 

@@ -48,7 +48,11 @@ class NoSuchDeployment(Misuse):
     """No cluster has the given name."""
 
     def __init__(self, name: str, known: tuple[str, ...]) -> None:
-        there = f"existing clusters: {', '.join(known)}" if known else "create one with `drillyard up`"
+        there = (
+            f"use --name to choose one of the existing clusters: {', '.join(known)}"
+            if known
+            else "create one with `drillyard up`"
+        )
         super().__init__(f"there is no cluster {name!r}", there)
 
 

@@ -7,6 +7,8 @@ control how:
     <!-- exit: N -->          the block exits with code N instead of 0
     <!-- file: NAME -->       save the block, in any language, as a file instead of running it
     <!-- continues -->        use the same directory and clusters as the previous block
+    <!-- background -->       keep it running during the following blocks, as if in another terminal
+    <!-- after: TEXT -->      first wait until the background block has printed TEXT
     <!-- lane: NAME -->       run it in the lane `clients` or `containers`
     <!-- not run: REASON -->  the block cannot run in a test
 
@@ -17,16 +19,20 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support.waiting import until
+
 ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *ROOT.glob("images/*.md")])
-MARKERS = {"expect", "exit", "file", "continues", "lane", "not run"}
+MARKERS = {"expect", "exit", "file", "continues", "background", "after", "lane", "not run"}
 LANES = ("processes", "clients", "containers")
 LINKED_FILES = ("yard", ".venv", "examples", "subjects", "scripts", "src", "pyproject.toml", "README.md", "LICENSE")
 RUN_BY_CI = re.compile(r"\./yard (check|test|lanes|bench|docs|verify-vendor)\b|\.ci/(run|full)")
@@ -44,20 +50,10 @@ class Block:
     def marked(self, marker: str) -> list[str]:
         return [value for name, value in self.markers if name == marker]
 
-    def run(self, directory: Path, environment: Mapping[str, str], wrapper: Sequence[str], timeout_s: float) -> None:
-        if names := self.marked("file"):
-            (directory / names[0]).parent.mkdir(parents=True, exist_ok=True)
-            (directory / names[0]).write_text(self.text)
-            return
-        done = subprocess.run(
-            [*wrapper, *(["sh", "-euc"] if self.language == "sh" else [sys.executable, "-c"]), self.text],
-            stdin=subprocess.DEVNULL,
-            cwd=directory,
-            env=environment,
-            capture_output=True,
-            text=True,
-            timeout=timeout_s,
-        )
+    def command(self) -> list[str]:
+        return ["sh", "-euc", self.text] if self.language == "sh" else [sys.executable, "-c", self.text]
+
+    def check(self, done: subprocess.CompletedProcess[str]) -> None:
         output = done.stdout + done.stderr
         assert [str(done.returncode)] == (self.marked("exit") or ["0"]), f"{self.location}: {done.returncode}\n{output}"
         for line in re.findall(r"# prints: (.*)", self.text):
@@ -84,11 +80,33 @@ class Example:
     def run(self, environment: Mapping[str, str], wrapper: Sequence[str] = (), timeout_s: float = 240) -> None:
         """Run the blocks in a scratch copy of the checkout's top level. `wrapper` is a command prefix."""
         environment = {**environment, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{environment['PATH']}"}
-        with tempfile.TemporaryDirectory() as directory:
+        with tempfile.TemporaryDirectory() as directory, ExitStack() as background:
             for name in LINKED_FILES:
                 Path(directory, name).symlink_to(ROOT / name)
+            log = Path(directory, "background.log")
+            options = {"stdin": subprocess.DEVNULL, "cwd": directory, "env": environment, "text": True}
             for block in self.blocks:
-                block.run(Path(directory), environment, wrapper, timeout_s)
+                command = [*wrapper, *block.command()]
+                for text in block.marked("after"):
+                    until(lambda text=text: text in log.read_text(), f"{text!r} is printed", timeout_s)
+                if names := block.marked("file"):
+                    Path(directory, names[0]).parent.mkdir(parents=True, exist_ok=True)
+                    Path(directory, names[0]).write_text(block.text)
+                elif block.marked("background"):
+                    background.enter_context(_in_background(block, command, options, log, timeout_s))
+                else:
+                    block.check(subprocess.run(command, capture_output=True, timeout=timeout_s, **options))
+
+
+@contextmanager
+def _in_background(block: Block, command: list[str], options: dict, log: Path, timeout_s: float) -> Iterator[None]:
+    with log.open("w") as out, subprocess.Popen(command, stdout=out, stderr=out, process_group=0, **options) as process:
+        try:
+            yield
+            block.check(subprocess.CompletedProcess(command, process.wait(timeout_s), log.read_text(), ""))
+        finally:
+            if process.poll() is None:
+                os.killpg(process.pid, signal.SIGTERM)
 
 
 def parse_blocks(name: str, markdown: str) -> Iterator[Block]:

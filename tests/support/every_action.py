@@ -88,7 +88,7 @@ class ActionExerciser:
 
     async def lock(self, client, key, start):
         """Prewrite `key` using the cluster's API version. Return False on a region error."""
-        with closing(CommandStreamPool(self.executor.cluster.dial)) as streams:
+        with closing(CommandStreamPool(self.executor.cluster.resolve_address)) as streams:
             route = await client.requests.find_route(key)
             request = kvrpcpb.PrewriteRequest(
                 context=route.context(),

@@ -123,7 +123,10 @@ class SyncLoad:
         return self._running.latest
 
     def ready(self) -> None:
-        """Wait until the initial records are written and the workload has started."""
+        """Wait until the initial records are written and the workload has started.
+
+        Raises `drillyard.load.BadPlan` for an invalid plan, and `drillyard.load.LoadFailed` if the workload fails.
+        """
         self._loop.run(self._running.ready())
 
     def stop(self) -> LoadResult:

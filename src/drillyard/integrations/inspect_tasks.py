@@ -47,12 +47,12 @@ from drillyard.health.causes.catalogue import CAUSES
 from drillyard.operators.tools import RESOLUTION_BY_TOOL, Tool, action_tools, trial_tools
 from drillyard.runtimes.registry import VIRTUAL
 
-MOST_MESSAGES = 400
-MOST_IDLE = 3  # stop after this many consecutive replies without a tool call
+MAX_MESSAGES = 400
+MAX_IDLE = 3  # stop after this many consecutive replies without a tool call
 ANSWER_S = 1200.0
 SAMPLE = "drillyard:sample"  # key under which Inspect's store holds the sample's UUID
 OVER = "the trial is over"
-GO_ON = "Continue using the tools, or submit your resolution."
+CONTINUE_PROMPT = "Continue using the tools, or submit your resolution."
 
 
 class _Trial:
@@ -140,7 +140,7 @@ def _build_task(suite: str, drills: str | Sequence[str], seed: int, trials: int)
         solver=on_call(),
         scorer=grade(),
         cleanup=_end_trial,
-        message_limit=MOST_MESSAGES,
+        message_limit=MAX_MESSAGES,
         version=catalogue.VERSIONS[suite],
     )
 
@@ -178,9 +178,9 @@ def on_call() -> Solver:
 
     async def solve(state: TaskState, generate: Generate) -> TaskState:
         idle = 0
-        while not (state.completed or _trials[state.uuid].is_over or idle == MOST_IDLE):
+        while not (state.completed or _trials[state.uuid].is_over or idle == MAX_IDLE):
             if idle:
-                state.messages.append(ChatMessageUser(content=GO_ON))
+                state.messages.append(ChatMessageUser(content=CONTINUE_PROMPT))
             state = await generate(state, tool_calls="single")
             idle = 0 if state.output.message.tool_calls else idle + 1
         return state

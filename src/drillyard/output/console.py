@@ -44,7 +44,7 @@ NO_EVIDENCE_FIX = "check that the Drillyard home directory (DRILLYARD_HOME) is w
 STATUS_LABELS = {"holds": "passed", "violated": "failed", "unknown": "unknown"}
 MIN_TRUNCATED_WIDTH = 20
 PROGRESS_EVERY_S = 10.0
-MEMBER_COLUMNS, GATE_COLUMNS = 30, 26  # characters used by the fixed columns and their padding
+MEMBER_COLUMNS, CHECK_COLUMNS = 30, 26  # characters used by the fixed columns and their padding
 
 
 class PlainTextListener:
@@ -134,7 +134,7 @@ def _render_status_table(picture: ClusterStatus) -> Any:
         checks.add_column(no_wrap=True)
     for check in health_check_rows(picture.readiness, {}):
         mark = Text(STATUS_LABELS[check.status], style=colours[check.status])
-        checks.add_row(check.gate, mark, Text(truncate(_describe_check(check), width - GATE_COLUMNS)))
+        checks.add_row(check.gate, mark, Text(truncate(_describe_check(check), width - CHECK_COLUMNS)))
     return Group(members, Text(""), checks, Text(f"{picture.elapsed_s:.1f} s", style="dim"))
 
 

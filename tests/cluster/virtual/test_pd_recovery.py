@@ -82,7 +82,7 @@ async def new_ids(cluster):
 
 async def allocate(cluster, count):
     request = pdpb.AllocIDRequest(header=pdpb.RequestHeader(cluster_id=cluster.cluster_id))
-    with closing(create_channel(cluster.member(await leader(cluster)).address, cluster.dial)) as channel:
+    with closing(create_channel(cluster.member(await leader(cluster)).address, cluster.resolve_address)) as channel:
         return {(await channel.unary(PD.AllocID, request)).id for _ in range(count)}
 
 
