@@ -4,8 +4,8 @@ CLOCK = "/drillyard/clock"
 LINKS = "/drillyard/links"
 SPACE = "/drillyard/space"
 SYNCS = "/drillyard/syncs"
-# A file in a store's data directory that sets the start-up delay per region, in seconds. An endpoint would not work,
-# because the store is not listening yet.
+# This file in a store's data directory sets the start-up delay per region, in seconds. The delay cannot be set over
+# HTTP, because a starting store is not listening yet.
 SLOW_START_FILE = ".io"
 
 SECRET_HEADER = "X-Drillyard-Secret"  # noqa: S105 - a header name, not a secret

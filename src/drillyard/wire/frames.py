@@ -1,8 +1,8 @@
 """Coalesce consecutive HTTP/2 DATA frames of a stream before h2 parses them.
 
 client-go sends most requests in separate frames, and h2 takes longer to parse a frame than a store takes to serve a
-get. Coalescing is safe because DATA frame boundaries have no meaning in HTTP/2, and flow control counts the same
-bytes either way. Incomplete frames and frames with flags pass through unchanged. Validation is left to h2.
+get request. Coalescing is safe because DATA frame boundaries have no meaning in HTTP/2, and flow control counts the
+same bytes either way. Incomplete frames and frames with flags pass through unchanged. Validation is left to h2.
 """
 
 from __future__ import annotations

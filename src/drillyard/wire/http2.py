@@ -101,7 +101,7 @@ class Stream:
             self.wire.acknowledge(self.id, self.pop_unacknowledged())
 
     def pop_unacknowledged(self) -> int:
-        """Return the number of unacknowledged bytes and reset it. The caller must acknowledge them."""
+        """Return the count of unacknowledged bytes and reset it to 0. The caller must acknowledge those bytes."""
         size, self._unacknowledged = self._unacknowledged, 0
         return size
 
@@ -287,8 +287,8 @@ class Http2Connection(asyncio.Protocol):
     def keep_alive(self, period_s: float) -> None:
         """Ping the peer after each period without data, and close the connection after three such periods.
 
-        This counts timer ticks instead of elapsed time. If this process was paused, the peer's reply may already be
-        waiting in the socket.
+        Periods are counted in timer ticks. Elapsed time would cause false timeouts after this process has been
+        paused, when the peer's reply may still be waiting in the socket.
         """
         if not self.is_alive:
             return
@@ -365,9 +365,10 @@ class Http2Connection(asyncio.Protocol):
 
     @property
     def is_window_low(self) -> bool:
-        """True if at least half of the connection's window is used.
+        """True if at least half of the connection's flow control window is used.
 
-        Streams must then acknowledge data promptly, or many small deferred updates could stall the connection.
+        Streams must then acknowledge data promptly, because many small deferred window updates could together stall
+        the connection.
         """
         return self._unacknowledged >= CONNECTION_WINDOW // 2
 

@@ -16,7 +16,7 @@ _ENDINGS = [
 ]  # padding and marker, indexed by the length of the last group
 
 PROBE_PREFIX = b"\xff\xff\xffdrillyard/probe/"  # reserved for Drillyard's probes, at the end of the key space
-# Appended to a region's start key to probe a region that does not contain the reserved prefix.
+# To probe a region that does not contain `PROBE_PREFIX`, these bytes are appended to the region's start key.
 REGION_PROBE_PREFIX = b"\x00drillyard/probe/"
 
 
@@ -60,7 +60,8 @@ def first_key_at_or_after(bound: bytes) -> bytes:
     while len(bound) > GROUP and bound[GROUP] == _MARKER:
         plain, bound = plain + bound[:GROUP], bound[GROUP + 1 :]
     length = len(bound[:GROUP].rstrip(b"\0"))
-    if len(bound) > GROUP:  # pick a length whose marker is at least the bound's, or above it if more bytes follow
+    # the key's marker byte must reach the marker in `bound`, or exceed it if `bound` continues
+    if len(bound) > GROUP:
         length = max(length, bound[GROUP] - (_MARKER - GROUP) + (len(bound) > GROUP + 1))
     return plain + bound[:length]
 

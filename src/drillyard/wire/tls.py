@@ -34,7 +34,8 @@ class TlsFiles(Struct, frozen=True):
 class _SslContexts(Struct, frozen=True):
     """The SSL contexts for one set of TLS files.
 
-    They are all built up front, because the files may be in the middle of a renewal when a context is first needed.
+    All contexts are built up front. A context built on demand could read the files in the middle of a certificate
+    renewal.
     """
 
     contents: list[bytes]

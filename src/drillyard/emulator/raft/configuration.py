@@ -56,10 +56,11 @@ def exclude_failed_voters(configuration: Configuration, failed: frozenset[int], 
 
 
 def quorum_value(configuration: Configuration, value_of: Callable[[int], int]) -> int:
-    """Return the highest value that a quorum has reached, where voter `n` has reached `value_of(n)`.
+    """Return the highest value that a quorum of voters has reached. `value_of` returns each voter's value.
 
-    For match indices, the result is the highest index that may be committed. For acknowledged read batches, it is the
-    latest batch that may be served. The result is 0 if there are no voters.
+    For example, the values 5, 7 and 9 give 7. For match indices, the result is the highest index that may be
+    committed. For acknowledged read batches, it is the latest batch that may be served. The result is 0 if there are
+    no voters.
     """
     reached = _majority_value([value_of(node) for node in configuration.voters])
     if configuration.outgoing:
@@ -68,7 +69,10 @@ def quorum_value(configuration: Configuration, value_of: Callable[[int], int]) -
 
 
 def has_quorum(configuration: Configuration, nodes: Container[int]) -> bool:
-    """True if `nodes` include a majority of the voters. A joint configuration needs a majority in both halves."""
+    """True if `nodes` include a majority of the voters.
+
+    A joint configuration needs a majority of both the old and the new voters.
+    """
     return _has_majority(configuration.voters, nodes) and (
         not configuration.outgoing or _has_majority(configuration.outgoing, nodes)
     )

@@ -27,8 +27,8 @@ previous change is committed.
 
 **Leases.** A node that acknowledges a read batch promises not to vote for another node for `vote_refusal_ticks`,
 except during a leader transfer. The I/O layer, which has a clock, may then let the leader serve reads locally for a
-shorter period than that (`can_serve_lease_reads`). A restarted node may still be bound by a promise from before the
-restart (`RestoredRaftState.promised`).
+period that ends before the promise expires (`can_serve_lease_reads`). A restarted node may still be bound by a
+promise from before the restart (`RestoredRaftState.promised`).
 
 **Force leader.** When a majority of voters is permanently lost, the I/O layer can mark them as failed
 (`campaign_as_force_leader`). This node then needs only a majority of the remaining voters to win elections and
@@ -265,7 +265,7 @@ class Raft:
     def campaign_as_force_leader(self, nodes: frozenset[int]) -> None:
         """Step down and campaign as a force leader, excluding `nodes` from the quorum.
 
-        An empty set or a restart restores the normal quorum.
+        To restore the normal quorum, pass an empty set or restart the node.
         """
         self.failed = nodes
         self._become_follower(self.term, 0)
@@ -274,9 +274,9 @@ class Raft:
     def propose(self, data: bytes, *, is_urgent: bool = True) -> tuple[int, int]:
         """Append an entry and return its (term, index).
 
-        The proposal succeeded if `Ready.committed` later contains this term and index, and was lost if the index has
-        a different term. Unless `is_urgent` is set, followers learn of the commit only with the next append or
-        heartbeat.
+        The proposal succeeded if `Ready.committed` later contains an entry with this term and index. If the entry at
+        this index has a different term, the proposal was lost. Unless `is_urgent` is set, followers learn of the
+        commit only with the next append or heartbeat.
         """
         entry = self._require_leadership().propose(data, is_urgent=is_urgent)
         return entry.term, entry.index
@@ -342,9 +342,10 @@ class Raft:
             self._leadership.report_snapshot(node, ok)
 
     def append_committed_entries(self, entries: tuple[LogEntry, ...]) -> None:
-        """Append and commit already committed entries that were obtained from a source other than the leader.
+        """Append entries that the group has already committed, and commit them locally.
 
-        The local log must match the group's log up to the first of these entries.
+        Use this for entries that did not come from the leader. The local log must match the group's log up to the
+        first of these entries.
         """
         log = self._log
         fresh = tuple(entry for entry in entries if entry.index > log.commit)
@@ -400,7 +401,10 @@ class Raft:
             self._elapsed = max(self._elapsed, silence)
 
     def shorten_lease_promise(self, ticks: int) -> None:
-        """Shorten the lease promise by `ticks`, which are known to have elapsed without calls to `tick`."""
+        """Shorten the period in which this node refuses to vote because of the leader's lease.
+
+        `ticks` is the time that is known to have passed without calls to `tick`.
+        """
         self._promised_ticks = max(0, self._promised_ticks - ticks)
 
     def suspect_leader(self, patience: int) -> None:
@@ -452,7 +456,7 @@ class Raft:
     def _start_pre_vote(self) -> None:
         """Start a pre-vote for the next term, without incrementing the current term."""
         self._emit_election_event(ElectionStep.STARTED)
-        if self.failed:  # a force leader skips the pre-vote, where a rival that cannot win might take precedence
+        if self.failed:  # a force leader skips the pre-vote, so that a rival without a quorum cannot block it
             self._start_election(forced=False)
             return
         self._become_candidate(RaftRole.PRE_CANDIDATE)
@@ -541,7 +545,10 @@ class Raft:
         return self.leader != 0 and self._elapsed < self._options.election_ticks
 
     def _reject_stale_term(self, message: Message) -> None:
-        """Reject a stale leader or pre-candidate with the current term, which it might otherwise never learn."""
+        """Reject a message from a leader or pre-candidate whose term is stale.
+
+        The rejection includes the current term, which the sender might otherwise never learn.
+        """
         if message.kind in _FROM_LEADER:
             self._messages.append(Message(MessageKind.APPEND_REPLY, self.node, message.sender, self.term, reject=True))
         elif message.kind is MessageKind.PRE_VOTE:
@@ -587,11 +594,11 @@ class Raft:
         )
 
     def _commit_from_vote_rejection(self, message: Message) -> None:
-        """Adopt the commit index from a vote rejection, if the local log contains that entry.
+        """Adopt the commit index from a vote rejection, if the local log contains the committed entry.
 
         Without this, a group can get stuck after a membership change. Suppose that the leader removes itself and
         crashes before the only remaining voter learns that the change is committed. That voter still needs the old
-        leader's vote. The old leader rejects the request because its log is longer, but it cannot campaign either,
+        leader's vote. The old leader has the longer log, so it refuses to grant the vote. It cannot campaign either,
         because it is no longer a voter.
         """
         log = self._log

@@ -24,7 +24,7 @@ class ElectionStep(Enum):
 
 
 class ElectionEvent(Struct, frozen=True):
-    """An election step, together with the node's state at that moment."""
+    """An election step, together with the node's state when the step happened."""
 
     step: ElectionStep
     message: Message | None

@@ -225,7 +225,7 @@ class Leadership:
             self._advance_commit()
 
     def _advance_commit(self) -> bool:
-        """Commit up to the quorum's match index, provided that this entry is from the current term.
+        """Commit up to the last entry that a quorum has persisted, if that entry is from the current term.
 
         Return True if the commit index advanced.
         """
@@ -269,7 +269,7 @@ class Leadership:
         return True
 
     def take_heartbeats(self) -> list[Message]:
-        """Return the periodic heartbeats for all followers. The next interval starts after the next tick."""
+        """Return the periodic heartbeats for all followers, and restart the heartbeat timer after the next tick."""
         self._heartbeat_elapsed = -1
         heartbeats = []
         for node, progress in self.progress.items():
@@ -280,7 +280,7 @@ class Leadership:
 
     @property
     def is_settled(self) -> bool:
-        """True if no read, transfer or append is pending and an entry from this term has been committed."""
+        """True if the leader has committed an entry in this term and has no pending read, transfer or append."""
         nothing = not (self.transferee or self._waiting_reads or self._batch or self.confirmed or self._needs_flush)
         return nothing and self.has_committed_in_term()
 

@@ -107,7 +107,10 @@ class EntryLog:
         return self._compacted_index, self._compacted_term if self._compacted_term <= term else 0
 
     def slice(self, start: int, end: int, max_bytes: int) -> tuple[LogEntry, ...]:
-        """Return the entries from `start` to `end` inclusive, up to `max_bytes`. The first entry may exceed that."""
+        """Return the entries from `start` to `end` inclusive, limited to `max_bytes` in total.
+
+        The first entry is returned even if it exceeds the limit.
+        """
         first, stop = start - self._compacted_index - 1, end - self._compacted_index
         if first >= stop:
             return ()
@@ -138,8 +141,8 @@ class EntryLog:
     def maybe_append(self, index: int, term: int, entries: tuple[LogEntry, ...]) -> bool:
         """Append the leader's `entries` after entry (`index`, `term`). Return False if this log lacks that entry.
 
-        The log is truncated only on a conflict. A delayed or duplicated message may end before the log does, and
-        truncating there would drop entries that have already been acknowledged.
+        The log is truncated only on a conflict. The local log may extend beyond the last entry of a delayed or
+        duplicated message, and truncating after that entry would drop entries that have already been acknowledged.
         """
         if self.term_at(index) != term:
             return False
@@ -192,7 +195,7 @@ class EntryLog:
         return tuple(self._entries[place:]) if place < len(self._entries) else ()
 
     def record_write_batch(self, number: int) -> None:
-        """Record that all entries taken so far will be durable once write batch `number` is durable."""
+        """Record that all entries returned by `take_unsaved` so far become durable with write batch `number`."""
         self._pending_writes.append([number, self.unsaved - 1])
 
     def mark_persisted(self, number: int) -> None:

@@ -99,9 +99,10 @@ class Progress:
         return has_advanced
 
     def record_rejection(self, index: int, hint: int) -> bool:
-        """Record that the follower rejected the append after `index`. Return False if the rejection is stale.
+        """Record that the follower rejected an append. Return False if the rejection is stale.
 
-        `hint` is the highest index at which the two logs may still match.
+        `index` is the log index just before the rejected entries. `hint` is the highest index at which the two logs
+        may still match.
         """
         if self.state is _REPLICATE:
             if index <= self.match:
@@ -120,7 +121,7 @@ class Progress:
             self._reset_state(_PROBE, self.match + 1)
 
     def begin_snapshot(self, at_least: int) -> None:
-        """Record that a snapshot is in flight whose index is `at_least` or higher."""
+        """Record that a snapshot is in flight. `at_least` is a lower bound on the snapshot's index."""
         self._reset_state(_SNAPSHOT, self.next)
         self._snapshot_index = at_least
 

@@ -38,8 +38,8 @@ class MemberChange(Struct, frozen=True, array_like=True):
 class ConfigurationChange(Struct, frozen=True, array_like=True):
     """A membership change, as stored in one log entry.
 
-    One element in `changes` is a simple change. Two or more enter a joint configuration, and an empty tuple leaves
-    it.
+    If `changes` has one element, the change is applied directly. With two or more elements, the group enters a joint
+    configuration. With none, the group leaves the joint configuration.
     """
 
     changes: tuple[MemberChange, ...] = ()
@@ -102,7 +102,8 @@ class Message(Struct, frozen=True, array_like=True):
     sender: Uint
     to: Uint
     term: Uint
-    # APPEND: the index before `entries`. APPEND_REPLY: the matched or rejected index. Vote requests: the last index.
+    # In APPEND, the index just before `entries`. In APPEND_REPLY, the matched or rejected index. In a vote request,
+    # the candidate's last log index.
     index: Uint = 0
     log_term: Uint = 0  # the term of the entry at `index`
     commit: Uint = 0
@@ -171,7 +172,7 @@ class RestoredRaftState(Struct, frozen=True):
     entries: tuple[LogEntry, ...] = ()
     applied: int = 0
     number: int = 0  # last Ready number of the previous instance, so that numbers are never reused
-    promised: int = 0  # ticks for which a lease promise from before the restart may still apply
+    promised: int = 0  # ticks for which the node must refuse to vote, to honour a lease from before the restart
 
 
 class RaftOptions(Struct, frozen=True):
@@ -185,15 +186,15 @@ class RaftOptions(Struct, frozen=True):
 
     @property
     def lease_ticks(self) -> int:
-        """How long a leader may serve reads locally after a quorum has confirmed it. 0 disables leases."""
+        """How long a leader may serve reads locally after a quorum has confirmed its leadership. 0 disables leases."""
         return max(0, (self.election_ticks - self.heartbeat_ticks) // 2)
 
     @property
     def vote_refusal_ticks(self) -> int:
         """How long a follower refuses to vote for another node after confirming the leader's lease.
 
-        This is longer than the lease because ticks are uneven: up to `heartbeat_ticks` can arrive at once, and one
-        can arrive early.
+        This is longer than the lease because ticks are not evenly spaced. Up to `heartbeat_ticks` ticks can run at
+        once, and one tick can run early.
         """
         return self.lease_ticks + self.heartbeat_ticks + 1 if self.lease_ticks else 0
 

@@ -72,7 +72,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--log", action="store_true", help="include a human-readable event log")
     options = parser.parse_args(arguments)
     gc.freeze()
-    gc.disable()  # a run creates little cyclic garbage until it finishes, so collect only between seeds
+    gc.disable()  # a running simulation creates little cyclic garbage, so collect only between seeds
     all_passed = True
     for seed in (seed for seeds in options.seeds for seed in seeds):
         document = run(seed, SimulationScale(stores=options.stores), with_history=options.history, with_log=options.log)

@@ -4,9 +4,9 @@ As in gRPC, a call either returns a response or raises `RpcError`, which does no
 executed. The seed selects faults that real networks, proxies and client retries cause: lost requests, lost responses,
 duplicate requests, and requests that arrive long after the caller has given up.
 
-Requests are copied when sent, and handlers run as tasks on the server's loop. If the caller gives up or crashes, its
-handler may or may not be cancelled. This mirrors a real server, which cancels a dedicated stream but not a single
-request within a batch.
+Requests are copied when sent, and handlers run as tasks on the server's loop. If the caller gives up or crashes, the
+server's handler may or may not be cancelled. This mirrors a real server, which cancels a dedicated stream but not a
+single request within a batch.
 """
 
 from __future__ import annotations
@@ -216,7 +216,7 @@ class _Call:
             self._response.set_exception(error)
 
     def _abort(self, why: str) -> None:
-        """Abort the call. The caller either gets an error shortly, or gets nothing and times out."""
+        """Abort the call. The caller either gets an error after a short delay, or gets no response and times out."""
         world = self._world
         if not world.random.with_probability(self._faults.silent):
             error = RpcError(Status.UNAVAILABLE, why)

@@ -93,7 +93,7 @@ class PendingOperation(Struct):
 
 
 class CompletedKinds(Struct):
-    """The kinds of operation that a client has completed successfully since the set was last cleared."""
+    """The kinds of operation that a client has completed successfully since this record was last cleared."""
 
     kinds: set[str] = field(default_factory=set)
 
@@ -166,7 +166,7 @@ class SimulatedClient(SimulatedMember):
         self._send_to_store(task, store, region, context)
 
     def _schedule_retry(self, task: PendingOperation, soon: bool = True) -> None:
-        tries = task.tries  # skip this retry if a timeout starts another first, to avoid writing twice
+        tries = task.tries  # lets `retry` detect that a timeout has already retried, to avoid writing twice
 
         def retry() -> None:
             if task.tries == tries:

@@ -1,11 +1,11 @@
 """A simulated disk that can lose unsynced writes in a crash.
 
-Batches are atomic and readable immediately. A sync persists everything that was written before it started. A crash
-keeps all synced batches plus a random prefix of the unsynced ones, since the OS may already have written those back.
-Unsynced batches are tracked in an undo log, so the data is only stored once.
+Batches are atomic and readable immediately. A sync persists everything that was written before the sync started. A
+crash keeps all synced batches plus a random prefix of the unsynced ones, since the OS may already have written those
+back. Unsynced batches are tracked in an undo log, so the data is only stored once.
 
 The disk holds metadata records, keyed by name and number, and user key-value pairs, grouped by column family. It
-implements the store's `State` interface.
+implements the store's `WritableState` interface.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ class SimulatedDisk:
     def records_named(self, name: str) -> list[tuple[int, Any]]:
         return sorted((key[1], value) for key, value in self.records.items() if key[0] == name)
 
-    # ---- key-value pairs (the store's State interface) ----
+    # ---- key-value pairs (the store's WritableState interface) ----
 
     def get(self, key: bytes, family: ColumnFamily = ColumnFamily.DEFAULT) -> bytes | None:
         return self.pairs[family].get(key)
@@ -172,7 +172,7 @@ class SimulatedDisk:
 
 
 class Syncer:
-    """Simulates a member's syncer thread. Each sync persists the batches written before it started."""
+    """Simulates a member's fsync thread. Each sync persists the batches that were written before the sync started."""
 
     def __init__(self, member: SimulatedMember, disk: SimulatedDisk) -> None:
         self._member = member

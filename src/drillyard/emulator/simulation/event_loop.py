@@ -199,7 +199,7 @@ class Process(SimulatedMember):
             self.fail(task.exception(), "a task failed")
 
     def fail(self, error: BaseException | None, what: str) -> None:
-        """Store a failure to raise after the loop yields. If it were raised here, asyncio would catch it."""
+        """Save a failure so that it can be raised outside the event loop, where asyncio cannot catch it."""
         if self._failure is None:
             failure = (
                 error

@@ -38,7 +38,10 @@ class FaultInjector:
         wanted: tuple[str, ...] | None = None,
         steps: tuple[str, ...] = KINDS,
     ) -> None:
-        """If `wanted` lists fault methods (without the leading underscore), use those instead of a random mix."""
+        """Create an injector that uses a random mix of faults, or only the faults listed in `wanted`.
+
+        Each fault is named after its method, without the leading underscore.
+        """
         self._shared = shared
         self._world = shared.world
         self._clients = clients
@@ -132,7 +135,10 @@ class FaultInjector:
             self._partition([leader, *self._random_subset(self._clients)])
 
     def _strand_leader(self) -> None:
-        """Start a leader transfer, then isolate the old leader with some clients before it learns the result."""
+        """Start a leader transfer, then isolate the old leader and some clients from the rest of the cluster.
+
+        The old leader is cut off before it learns the result of the transfer.
+        """
         store = self._world.random.pick(self._shared.stores)
         led = [each for each in store.store.replicas.values() if each.is_leader] if store.store is not None else []
         if not led:
@@ -310,9 +316,9 @@ class RandomScheduler:
                 return None
             return ChangePeers((PeerChange(ChangeKind.ADD_VOTER, self._random.pick(learners)),))
         if kind == "remove":
-            # Never remove one of two voters directly; PD also demotes it to a learner first. The removed voter could
-            # be destroyed before the other voter has persisted the change. After a power loss, the survivor would
-            # then wait forever for its vote.
+            # If a region has only two voters, never remove a voter directly. (PD demotes the voter to a learner
+            # first.) The removed voter could be destroyed before the remaining voter has persisted the change. After
+            # a power loss, the remaining voter would then wait forever for the destroyed peer's vote.
             leaving = learners if len(region.peers) - len(learners) == 2 else others
             return ChangePeers((PeerChange(ChangeKind.REMOVE, self._random.pick(leaving)),)) if leaving else None
         if kind == "move" and learners and len(others) > len(learners):

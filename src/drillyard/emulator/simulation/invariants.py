@@ -9,7 +9,7 @@ These invariants must hold at all times:
 - Replicas with the same applied index have the same data and region metadata.
 - A peer id permanently identifies one replica of one region on one store.
 - A removed or destroyed peer never comes back, and a peer is never destroyed while it still belongs to its region.
-- Timestamps are unique, and each is greater than every timestamp that was received before it was requested.
+- Timestamps are unique. Once a client has received a timestamp, every later request gets a higher timestamp.
 - No id is allocated twice.
 - In PD, region epochs never decrease, regions do not overlap, and all members have the same state after the same
   command.
@@ -105,7 +105,10 @@ class ClusterInvariantChecker:
                 )
 
     def _record_range(self, region: Region) -> bool:
-        """Record a region's newest key range, replacing the older regions it overlaps. Return False if stale."""
+        """Record a region's key range, replacing any older regions that overlap it.
+
+        Return False if `region` is out of date.
+        """
         covered = [tile for tile in self._current_regions.values() if tile.id != region.id and tile.overlaps(region)]
         if any(tile.epoch.version >= region.epoch.version for tile in covered):
             if region.id in self._current_regions:
@@ -179,7 +182,10 @@ class ClusterInvariantChecker:
         self._ids.add(given)
 
     def check_timestamp(self, stamp: tuple[int, int], floor: tuple[int, int]) -> None:
-        """Check that a timestamp is unique and above `floor`, the highest one received before it was requested."""
+        """Check that the timestamp `stamp` is unique and greater than `floor`.
+
+        `floor` is the highest timestamp that any client had received when `stamp` was requested.
+        """
         if stamp in self._stamps:
             raise InvariantViolation("timestamps rise", f"{stamp} was issued twice")
         if stamp <= floor:

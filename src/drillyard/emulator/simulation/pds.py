@@ -1,8 +1,9 @@
 """A simulated PD member, which replaces the I/O layer in `emulator.pd`.
 
-It drives the production Raft replication, replicated state, coordinator and timestamp oracle by the same rules as
-that layer. A leader starts serving once the first entry of its term is applied. It grants a timestamp only after a
-quorum has confirmed its leadership, and it discards all leader state when it steps down.
+It runs the production code for Raft replication, the replicated state, the coordinator and the timestamp oracle, and
+follows the same rules as the real I/O layer. A leader starts serving once the first entry of its term is applied. It
+grants a timestamp only after a quorum has confirmed its leadership, and it discards all leader state when it steps
+down.
 
 Each request carries a reply callback. Requests that are in flight when leadership is lost get no reply.
 """
@@ -41,7 +42,10 @@ CLUSTER_ID = 7
 
 
 class PdReply(Struct, frozen=True):
-    """A reply from PD. `term` is the leader's term. A non-leader sets `term` to 0 and gives a hint in `leader`."""
+    """A reply from a PD member.
+
+    The leader sets `term` to its Raft term. Any other member sets `term` to 0 and puts a leader hint in `leader`.
+    """
 
     term: int
     leader: int
@@ -161,7 +165,7 @@ class SimulatedPd(GroupMember):
         self._propose(command, on_outcome)
 
     def locate_region(self, key: bytes, reply: Reply) -> None:
-        """Reply with the region that contains `key`, and its leader if known."""
+        """Reply with the region that contains `key`, and with the region's leader if it is known."""
         found = None
         if self.leader_state is not None:
             region = self.cluster.regions.find(key)

@@ -51,7 +51,11 @@ class RaftInvariantChecker:
             )
 
     def check_log_matching(self, raft: Raft, entries: tuple[LogEntry, ...]) -> None:
-        """Check log matching by induction: an (index, term) pair determines the entry and its predecessor's term."""
+        """Check Raft's log matching property.
+
+        Entries with the same index and term must be equal, and the entries before them must have the same term. By
+        induction, the logs are then identical up to that index.
+        """
         before = raft.term_at(entries[0].index - 1)
         for entry in entries:
             known_before, known = self._entries.setdefault((entry.index, entry.term), (before, entry))

@@ -643,7 +643,10 @@ class SimulatedStore(SimulatedMember):
                 self._failpoint(region.id, "election")
 
     def _check_leases(self, region_id: int) -> None:
-        """Check that no deposed leader holds a lease. This finds possible stale reads even if no client hits one."""
+        """Check that no deposed leader holds a lease.
+
+        This detects that a stale read is possible, even if no client happens to read stale data.
+        """
         stores = [member.store for member in self._known.values() if member.store is not None]
         leaders = [store.replicas[region_id] for store in stores if store.is_leader_of(region_id)]
         for leader in leaders:

@@ -51,7 +51,10 @@ class Random(RandomNumbers):
 
 
 class FaultRates(Struct, frozen=True):
-    """Fault settings for one run. Rates are per thousand, and times in microseconds are limits for random delays."""
+    """Fault settings for one simulation.
+
+    Rates are per thousand. Times are in microseconds and are upper limits for random delays.
+    """
 
     loss: int = 0
     duplication: int = 0
@@ -95,8 +98,8 @@ class World:
     ) -> None:
         """Schedule `call` to run after `delay_us`.
 
-        If `member` is given, the call is postponed while that member is stalled, and dropped if the member has
-        crashed or restarted since (its `life` counter has changed).
+        If `member` is given, the call is postponed while that member is stalled. The call is dropped if the member
+        crashes or restarts first, which changes the member's `life` counter.
         """
         self._scheduled_count += 1
         heappush(self._event_queue, (self.now_us + delay_us, self._scheduled_count, member, life, call))

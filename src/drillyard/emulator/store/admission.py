@@ -2,8 +2,8 @@
 
 A snapshot that overlaps another local region is rejected, and the sender retries once the ranges are consistent.
 
-A message does not create a replica if this store has yet to apply the split that creates the region. Vote requests
-for such a region are buffered and handled after the split.
+A message for a newly split region may arrive before this store has applied the split. Such a message does not create
+a replica. If it is a vote request, it is buffered and handled after the split.
 
 The `here` argument maps region ids to the store's replicas.
 """
@@ -28,7 +28,7 @@ REPLICA_CREATING_KINDS = VOTE_REQUEST_KINDS | {MessageKind.APPEND, MessageKind.H
 def is_sender_removed(envelope: Envelope, replica: Replica) -> bool:
     """True if the sender has been removed from the region but has not learned of its removal.
 
-    This relies on replicas with the same epoch having the same peer list.
+    The check assumes that two replicas with the same epoch have the same peer list.
     """
     region = replica.region
     stale = envelope.epoch.conf_ver <= region.epoch.conf_ver

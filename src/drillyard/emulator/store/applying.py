@@ -77,7 +77,7 @@ def apply_backlog(replica: Replica, state: WritableState, box: Outbox, here: Map
                     continue
                 replica.execution, outcome = None, result
         except (DecodeError, ValueError) as error:
-            # No leader running this version proposes such an entry, so there is no agreed way to apply it.
+            # This version of Drillyard never proposes a malformed entry, so there is no defined way to apply it.
             text = f"entry {entry.index} of region {replica.region.id} is malformed: {error}"
             raise RaftInvariantError(text) from error
         replica.backlog.popleft()
@@ -195,7 +195,7 @@ def _apply_rollback_merge(replica: Replica, record: drillpb.Command) -> None:
 def _is_merge_source_ready(replica: Replica, record: drillpb.Command, here: Mapping[int, Replica]) -> bool:
     """True if the CommitMerge can be applied because the local source replica has applied PrepareMerge.
 
-    If the source replica lags behind, this feeds it the log entries included in the CommitMerge.
+    If the source replica lags behind, it is given its missing log entries, which the CommitMerge includes.
     """
     if _epoch_of(record) != replica.region.epoch:
         return True  # the epoch is stale, so the entry will be ignored
@@ -230,8 +230,8 @@ def initial_hard_state(known: Replica | None, peer_id: int) -> HardState | None:
     """Return the initial Raft hard state of a peer created by a split, or None if the peer must not be created.
 
     `known` is the store's existing replica of the new region, if a message created one before the split was applied.
-    Such a replica is uninitialised and has no log, but it may have voted, and its vote must be preserved. A replica
-    that is initialised or has a higher peer id is already ahead of the split.
+    Such a replica is uninitialised and has no log, but it may have voted, and its vote must be preserved. If `known`
+    is initialised or has a higher peer id, it is newer than the split, and the result is None.
     """
     if known is None or known.me.id < peer_id:
         return INITIAL_HARD_STATE

@@ -1,12 +1,12 @@
 """Batch the Raft heartbeats of all awake leaders into one message and one reply per destination store.
 
-An individual heartbeat costs two messages and a `Ready` on each side. With hundreds of regions, that exceeds the cost
-of serving client requests.
+An individual heartbeat costs two messages and a `Ready` on each side. With hundreds of regions, individual heartbeats
+would cost more than serving client requests.
 
 - A follower that already recognises the sender as its leader is simply listed in the batched reply. Any other replica
   handles the heartbeat as an ordinary message and replies individually.
-- Heartbeats renew the leases of recently read regions. Each follower listed in the reply then makes the same promise
-  as in a read-index round (see `lease`).
+- Heartbeats renew the leases of recently read regions. Each follower listed in the reply then promises not to vote
+  for another candidate during the lease (see `lease`).
 - The reply echoes the send time and includes each follower's term. The sender therefore keeps no state, and a late or
   duplicate reply cannot extend a lease. After a restart, a leader has a different term.
 - A leader that is requesting hibernation sends individual heartbeats.

@@ -155,7 +155,10 @@ def unpack_epoch(packed: metapb.RegionEpoch) -> Epoch:
 
 
 def pack_region(region: Region) -> metapb.Region:
-    """Convert a region to the protobuf form used by PD and clients. This omits `absorbed`, which only peers need."""
+    """Convert a region to the protobuf form used by PD and clients.
+
+    The ids of merged regions (`Region.absorbed`) are omitted, because only the region's peers need them.
+    """
     return metapb.Region(
         id=region.id,
         start_key=region.start,
@@ -179,7 +182,7 @@ def unpack_region(packed: metapb.Region, absorbed: Iterable[int] = ()) -> Region
 def first_key_outside_region(command: Proposal, region: Region) -> bytes | None:
     """Return the command's first key that is outside the region, or None.
 
-    Only the start key of a range deletion is checked, because its end is clipped to the region.
+    For a range deletion, only the start key is checked, because the end key is clipped to the region.
     """
     if isinstance(command, CompareAndSwap):
         return None if region.has_key(command.key) else command.key

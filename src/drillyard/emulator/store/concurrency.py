@@ -3,12 +3,13 @@
 For these commits the store chooses the commit timestamp (see `prewrite`). A reader must see either the whole
 transaction or none of it, so the leader tracks two things:
 
-- The highest timestamp at which this store has served a read (`read_ts`). A new prewrite commits after it.
+- The highest timestamp at which this store has served a read (`read_ts`). A new prewrite gets a higher commit
+  timestamp.
 - The prewrites that are in flight, that is, proposed but not yet applied. Their minimum commit timestamp is already
   fixed, but their locks are not visible yet. A reader at or after that timestamp must wait.
 
-The region's previous leader may have served reads at higher timestamps. Before its first such prewrite, a new leader
-must therefore fetch a timestamp from PD, which is higher than any used so far. `is_synced` reports whether it has.
+The region's previous leader may have served reads at higher timestamps. A new leader must therefore fetch a fresh
+timestamp from PD before its first async or one-phase prewrite (see `is_synced`).
 
 Nothing here blocks. The I/O layer waits by registering a callback with `add_done_callback`.
 """
@@ -69,7 +70,10 @@ class ConcurrencyState:
     # ---- prewrites ----
 
     def begin_prewrite(self, keys: Iterable[bytes]) -> InFlightPrewrite:
-        """Register a prewrite as in flight. Propose it with the current `read_ts` before yielding to other tasks."""
+        """Register a prewrite as in flight.
+
+        The caller must then propose the prewrite with the current `read_ts`, before any other task runs.
+        """
         prewrite = InFlightPrewrite(tuple(keys), self.read_ts + 1)
         for key in prewrite.keys:
             self._by_key.setdefault(key, []).append(prewrite)
@@ -111,8 +115,9 @@ class ConcurrencyState:
             del self._committed[next(iter(self._committed))]
 
     def was_committed(self, start_ts: int) -> bool:
-        """True if this store recently committed the transaction, so any further prewrite for it is a late duplicate.
+        """True if this store recently committed the transaction that started at `start_ts`.
 
-        Old commits and commits on other stores are not detected.
+        Any further prewrite for a committed transaction is a late duplicate. Old commits and commits on other stores
+        are not detected.
         """
         return start_ts in self._committed

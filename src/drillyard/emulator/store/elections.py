@@ -20,7 +20,7 @@ from collections.abc import Callable, Mapping
 from drillyard.emulator.store.region import hash_region_id
 from drillyard.emulator.store.replica import Replica
 
-MAX_ELECTION_WINDOW = 40  # initial and maximum window; also the per-tick limit for elections that lack a quorum
+MAX_ELECTION_WINDOW = 40  # limit on concurrent elections, and on elections started per tick without a quorum
 MIN_ELECTION_WINDOW = 4
 
 

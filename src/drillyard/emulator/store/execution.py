@@ -1,11 +1,11 @@
-"""Execute the output of a store's replicas in a safe order. Both servers and simulations use this module.
+"""Perform the I/O for a store's replicas in a safe order. Both servers and simulations use this module.
 
 1. Write the changes of all regions in one batch, which is atomic across a power failure.
 2. Send messages, and take snapshots of the data just written.
 3. Once the batch is durable, send the deferred messages (votes and acknowledgements) and notify the replicas.
 4. Respond to requests.
 
-Reads and snapshots must see the state before another region can take over their key range. The batch is therefore
+Reads and snapshots must access a region's data before another region takes over the key range. The batch is therefore
 written early when a region has reads or snapshots, or when its metadata changes.
 """
 
@@ -52,7 +52,10 @@ class ExecutionHost(Protocol):
         """Invoke `call` once all earlier writes are durable."""
 
     def install_snapshot(self, work: RegionReady, done: Callable[[], None]) -> None:
-        """Install a received snapshot once the batch is durable, and call `done` when its data is durable too."""
+        """Install a received snapshot once the write batch is durable.
+
+        `done` is called when the snapshot's data is durable too.
+        """
 
 
 class ReadyExecutor:

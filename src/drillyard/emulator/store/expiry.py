@@ -1,8 +1,8 @@
 """Value encoding for stores that have `storage.enable-ttl` set (API version V1TTL).
 
-Each value has an eight-byte suffix with its expiry time in Unix seconds, where 0 means that it never expires. Stores
-without TTL write no suffix. The current time is always passed as an argument, and log entries that depend on it
-include it, so that all replicas get the same result.
+Each value has an eight-byte suffix with its expiry time in Unix seconds, where 0 means that the value never expires.
+Stores without TTL write no suffix. The current time is always passed as an argument. Time-dependent log entries
+record the time, so that all replicas get the same result.
 """
 
 from __future__ import annotations

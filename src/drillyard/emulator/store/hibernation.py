@@ -1,21 +1,21 @@
 """Hibernated regions: the replicas of an idle region stop ticking and sending messages, as in TiKV.
 
 A region is idle when every peer has applied all proposals, and no read, leader transfer or membership change is in
-progress. If the region has also been unused for an election timeout, or ever since the election, the leader adds a
-hibernation request to its heartbeats. A follower that has applied the same log hibernates and acknowledges the
-request. The leader hibernates once all its peers have acknowledged.
+progress. The leader of an idle region adds a hibernation request to its heartbeats after one election timeout without
+work. It skips this delay if the region has had no work since the election. A follower that has applied the same log
+hibernates and acknowledges the request. The leader hibernates once all its peers have acknowledged.
 
 - Safety never depends on hibernation. A hibernating follower still honours the leader's lease. A hibernating leader
   still needs a heartbeat round to read and a quorum to write, so a deposed leader can do no harm.
 - A client request, a PD scheduling step or any message other than a hibernation message wakes the replica. A leader
-  that wakes sends heartbeats immediately. They wake its peers if there is work, and otherwise request hibernation
-  again.
-- When a store goes silent (see `store_liveness`), the followers of its leaders wake and hold elections. The elections
-  are staggered across regions and across the peers of each region.
+  that wakes sends heartbeats immediately. These heartbeats wake the peers if there is work, and otherwise request
+  hibernation again.
+- When a store goes silent (see `store_liveness`), the followers in the regions that it led wake up and hold
+  elections. The elections are staggered across regions and across the peers of each region.
 - A leader does not wait for peers on a silent store if a quorum is hibernating on reachable stores. Otherwise one
   dead store would keep every region awake. Such leaders still report the down peers to PD, and they wake in batches
   when the store returns.
-- A hibernating replica's clock is stopped. `catch_up_clock` brings it up to date before it is used.
+- A hibernating replica's clock is stopped. `catch_up_clock` advances the clock before the replica is used.
 """
 
 from __future__ import annotations
@@ -73,7 +73,10 @@ class HibernationManager:
     # ---- time ----
 
     def tick(self, box: Outbox) -> None:
-        """Wake queued leaders, handle store failures and queue pulses. Call this before ticking the replicas."""
+        """Wake queued leaders, handle failures of other stores, and queue keepalive messages (`StorePulse`).
+
+        Call this before ticking the replicas.
+        """
         if self._waking_leaders or self._leaders_to_wake:
             self._wake_waiting_leaders()
         for alarm in self._neighbours.tick():
@@ -183,7 +186,8 @@ class HibernationManager:
         """Wake the next batch of leaders that have a peer on a recovered store, so that the peer can catch up.
 
         Hundreds of leaders waking together would send more messages than the stores can process within an election
-        timeout. A leader frees its slot when it hibernates again, or after one election timeout.
+        timeout. Only a limited number are therefore woken at once. A leader counts towards the limit until it
+        hibernates again, or for at most one election timeout.
         """
         for region_id, since in tuple(self._waking_leaders.items()):
             is_late = self._neighbours.ticks - since > self._settings.raft.election_ticks
@@ -200,7 +204,7 @@ class HibernationManager:
             return
         neighbours = self._neighbours
         slept, replica.rest.since = neighbours.ticks - replica.rest.since, neighbours.ticks
-        replica.raft.shorten_lease_promise(max(0, slept - 1))  # minus one, because it may still run the current tick
+        replica.raft.shorten_lease_promise(max(0, slept - 1))  # the replica may still run the current tick itself
         others = (peer for peer in replica.region.peers if peer.id != replica.me.id)
         replica.watch.catch_up_clock(slept, {peer.id: neighbours.ticks_since_contact(peer.store_id) for peer in others})
 
@@ -241,7 +245,7 @@ class HibernationManager:
             self.wake(replica)
             return
         assert leader is not None
-        self._neighbours.remove_region(replica.region.id)  # it may be registered under a previous leader
+        self._neighbours.remove_region(replica.region.id)  # remove any entry made for a previous leader
         self._hibernate(replica)
         self._neighbours.add_hibernating_follower(replica.region.id, raft.term, leader.store_id)
 

@@ -1,12 +1,12 @@
-"""Leader lease: lets a leader serve reads locally for a short time after a quorum has confirmed it.
+"""Leader lease: lets a node serve reads locally for a short time after a quorum has confirmed its leadership.
 
 This is safe because each peer that confirms a read-index round promises not to vote for another candidate until after
 the lease has expired. No other leader can therefore write during the lease.
 
 - The lease starts when the round is sent, not when it is confirmed.
 - Batched heartbeats count as a round once the leader knows the commit index (see `batched_heartbeats`).
-- The clock is read on every request. It must keep running while the process is paused, and all stores must use about
-  the same tick interval.
+- The clock is read on every request. The clock must keep running while the process is paused, and all stores must use
+  about the same tick interval.
 - The lease is invalid once a leader transfer starts, because peers vote for the transferee immediately (see
   `Raft.can_serve_lease_reads`).
 """
@@ -43,9 +43,10 @@ class LeaderLease:
         self._term, self._expires_at = max((self._term, self._expires_at), (term, asked_at + lasts_s))
 
     def on_heartbeat_ack(self, raft: Raft, peer_id: int, asked_at: float, lasts_s: float) -> None:
-        """Record that a follower acknowledged the heartbeat sent at `asked_at`, and renew the lease on a quorum.
+        """Record that a follower acknowledged the heartbeat sent at `asked_at`.
 
-        The caller must have checked that the follower is in the leader's term.
+        The lease is renewed once a quorum has acknowledged that heartbeat. The caller must have checked that the
+        follower is in the leader's term.
         """
         answered = (raft.term, asked_at)
         if answered < self._round or (raft.term == self._term and asked_at + lasts_s <= self._expires_at):

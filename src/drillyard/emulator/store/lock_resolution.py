@@ -1,12 +1,12 @@
 """Transaction status checks, lock resolution and MVCC garbage collection.
 
-A client that encounters a lock queries the status of its primary (`check_txn_status`) and resolves the lock
-accordingly. The check itself can decide the outcome. An expired primary lock is rolled back. If the primary has
+A client that encounters a lock queries the status of the lock's primary key (`check_txn_status`) and resolves the
+lock accordingly. The check itself can decide the outcome. An expired primary lock is rolled back. If the primary has
 neither a lock nor a write record, a protected rollback is written so that the transaction can never commit. The
 outcome of an async commit depends on all its keys, so the client also calls `check_secondary_locks`.
 
-Of a key's versions at or before the safe point, garbage collection keeps only the one that is visible at the safe
-point. Locks at or before the safe point must be resolved first, and keys that still have such a lock are skipped.
+Garbage collection keeps the version of each key that is visible at the safe point, and deletes all older versions.
+Locks at or before the safe point must be resolved first, and keys that still have such a lock are skipped.
 
 The rules listed in `percolator` apply here too.
 """
@@ -77,8 +77,8 @@ def check_txn_status(draft: TxnBuffer, key: bytes, check: TxnStatusOptions) -> T
     if check.verifies_primary and decode_user_key(key) != present.primary:
         if check.resolves_pessimistic_lock or present.kind is not LockKind.PESSIMISTIC:
             raise TxnRejected(PrimaryMismatch(key, present))
-        # A prewrite lock points to this key, so it really is the primary. Its pessimistic lock is left over from an
-        # earlier attempt.
+        # The client found a prewrite lock that names this key as the primary, so the request is valid. The
+        # pessimistic lock on this key is left over from an earlier attempt.
         status = _check_missing_lock(draft, key, None, check)
         draft.release_lock(key)
         return status
@@ -142,7 +142,11 @@ def extend_lock_ttl(draft: TxnBuffer, key: bytes, advised_ttl_ms: int) -> int:
 
 
 class SecondaryLocksStatus(Struct, frozen=True):
-    """The result of CheckSecondaryLocks: all the locks, or a commit timestamp, or neither after a rollback."""
+    """The result of CheckSecondaryLocks.
+
+    It holds the locks if every key is still locked, or the commit timestamp if the transaction has committed. Both
+    are empty if the transaction was rolled back.
+    """
 
     locks: tuple[tuple[bytes, Lock], ...] = ()
     commit_ts: int = 0

@@ -9,7 +9,7 @@ Before a transaction waits, it reports the wait to the store that acts as the de
 any wait that would create a cycle. The graph is lost if that store fails, so waiters repeat their reports
 periodically, and entries that are not refreshed expire.
 
-The caller supplies the time, and does the waking and notifying based on the return values.
+The methods only return what must be done. The caller supplies the time, wakes the requests and notifies the detector.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ WAIT_EDGE_TTL_MS = 3000
 
 
 class LockWaiter(Struct, frozen=True):
-    """A request that is waiting for a lock. `key` is encoded, and `number` tells a transaction's waits apart."""
+    """A request that is waiting for a lock.
+
+    `key` is the encoded key. `number` distinguishes several waiting requests from the same transaction.
+    """
 
     number: int
     key: bytes

@@ -3,9 +3,9 @@
 The emulator persists every lock. Clients can observe the difference, however, because `ResolveLock` without keys does
 not find in-memory locks. The leader therefore remembers which locks should behave that way.
 
-A new pessimistic lock counts as in-memory if its region is within the memory limit. It counts as persisted once
-another command of its transaction, such as a heartbeat, rewrites it. All locks count as persisted after the region's
-leader or key range changes.
+A new pessimistic lock counts as in-memory if its region is within the memory limit. The lock counts as persisted once
+it is rewritten by another command from the same transaction, such as a heartbeat. All locks count as persisted after
+the region's leader or key range changes.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class MemoryLocks:
         return region is not None and region.leader_epoch == leader_epoch and (key, start_ts) in region.locks
 
     def add(self, region_id: int, leader_epoch: object, applied: TxnBuffer, primary: bytes) -> None:
-        """Mark a request's new pessimistic locks as in-memory, provided that all of them fit."""
+        """Mark a request's new pessimistic locks as in-memory, if they all fit within the region's memory limit."""
         region = self._regions.get(region_id)
         if region is None or region.leader_epoch != leader_epoch:
             region = self._regions[region_id] = _RegionLocks(leader_epoch)

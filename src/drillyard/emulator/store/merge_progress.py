@@ -24,7 +24,7 @@ class MergeProgress:
         self._random_below = random_below
 
     def advance(self, source: Replica) -> None:
-        """Try to commit or roll back the source's merge, depending on the state of the local target replica."""
+        """Try to commit or roll back a merge, depending on the state of this store's replica of the target region."""
         merging = source.merging
         if merging is None or source.is_destroyed or source.is_installing:
             return
@@ -43,9 +43,9 @@ class MergeProgress:
             self._transfer_to_other_peer(source)
 
     def resume_target(self, source: Replica, is_new: bool) -> None:
-        """Unblock the target replica, which may be waiting for the source to apply PrepareMerge.
+        """Unblock a merge's target replica, which may be waiting for the source replica to apply PrepareMerge.
 
-        If the merge has just started (`is_new`), also advance it now instead of on a later tick.
+        If the merge has just started (`is_new`), also try to finish the merge now instead of on a later tick.
         """
         assert source.merging is not None
         if is_new:
@@ -56,9 +56,10 @@ class MergeProgress:
             self._touched[target.region.id] = None
 
     def _transfer_to_other_peer(self, source: Replica) -> None:
-        """Periodically transfer the source's leadership to a peer whose store may know the outcome of the merge.
+        """Periodically transfer leadership of a merge's source region to another peer.
 
-        This is needed when the local target replica has been removed or is far behind.
+        This store cannot learn the outcome of the merge if its replica of the target region has been removed or is
+        far behind. Another peer's store may know the outcome.
         """
         if source.watch.ticks % (source.settings.merge_check_ticks * source.settings.raft.election_ticks):
             return

@@ -72,8 +72,8 @@ def _peer_stores_and_roles(region: Region) -> set[tuple[int, int]]:
 def min_merge_index(raft: Raft, settings: StoreSettings) -> int:
     """Return the index of the first log entry that a peer may be missing.
 
-    Return 0 if the missing entries cannot be included in a CommitMerge, because they are too many, too large or
-    already compacted, or because one is an admin command.
+    Return 0 if the missing entries cannot be included in a CommitMerge. This happens if there are too many of them,
+    if they are too large or already compacted, or if they include an admin command.
     """
     progress = raft.progress()
     matched = min(known.match for known in progress.values())
@@ -123,7 +123,7 @@ def merge_status(source_id: int, merging: PendingMerge, here: Iterable[Region]) 
     if source_id in successor.absorbed:
         return MergeStatus.MERGED
     if target is None:
-        return MergeStatus.VOID  # the target was itself merged away before it absorbed the source
+        return MergeStatus.VOID  # the target was merged into a third region before it could absorb the source
     if target.epoch == wanted.epoch:
         return MergeStatus.OPEN
     behind = target.epoch.version < wanted.epoch.version or target.epoch.conf_ver < wanted.epoch.conf_ver

@@ -25,7 +25,7 @@ class ReadPermit(Struct, frozen=True):
     """Permission to read the region's key range. The caller must read, or take a snapshot, immediately."""
 
     region: Region
-    index: int = 0  # the read index; any replica that has applied it may serve the same request
+    index: int = 0  # the read index; any replica that has applied the log this far may serve the request
 
 
 Outcome = WriteApplied | SwapResult | TxnCommandResult | ReadPermit | RegionError
@@ -78,7 +78,7 @@ class RegionReady(Struct):
 
     - `ready`, if set, to the Raft log, and the `applied` index.
     - The region's metadata, including `merging`, if `has_record` is set.
-    - The initial state of each region in `made`, which a split has created (see `beginning`).
+    - The initial state of each region that a split has created (`made`; see `initial_raft_state`).
     - A tombstone for each (region, peer id) in `merged`. Delete their logs but keep their data.
     - A tombstone for this region if `destroyed` is set. Delete both its log and its data.
 

@@ -71,7 +71,7 @@ class Lock(Struct, frozen=True):
     for_update_ts: int = 0  # non-zero for a pessimistic transaction
     txn_size: int = 0
     min_commit_ts: int = 0
-    rollbacks: tuple[int, ...] = ()  # start timestamps of rolled-back transactions that this commit may overlap
+    rollbacks: tuple[int, ...] = ()  # start timestamps of rolled-back transactions; may equal this lock's commit_ts
     is_async: bool = False  # async commit: the transaction is committed once all its keys are prewritten
     secondaries: tuple[bytes, ...] = ()  # the unencoded secondary keys; set only on an async commit's primary lock
 
@@ -84,7 +84,7 @@ class WriteRecord(Struct, frozen=True):
 
     @property
     def is_protected(self) -> bool:
-        """True if this is a protected rollback record, which later rollbacks of the key must not remove."""
+        """True if this rollback record is protected from being removed by later rollbacks of the same key."""
         return self.kind is WriteKind.ROLLBACK and self.short_value == _PROTECTED
 
     @property
@@ -101,8 +101,9 @@ class Version(Struct, frozen=True):
 class TxnRecord(Struct, frozen=True):
     """A transaction's outcome for one key, according to the write column family.
 
-    `version` is the transaction's own commit or rollback record. If there is none, `covered` may hold another
-    transaction's commit record at exactly this transaction's start timestamp, which can carry an overlapped rollback.
+    `version` is the transaction's own commit or rollback record. If there is no such record, `covered` may hold the
+    record of another transaction that committed at exactly this transaction's start timestamp. A flag on that commit
+    record can mark this transaction as rolled back.
     """
 
     version: Version | None = None

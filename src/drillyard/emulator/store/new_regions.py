@@ -5,7 +5,8 @@ from __future__ import annotations
 from drillyard.emulator.raft.types import HardState, RestoredRaftState
 from drillyard.emulator.store.region import Epoch, Peer, Region, raft_configuration
 
-# A region's log starts after this index, which forces every peer added later to start from a snapshot.
+# A region's log starts after this index. Because the earlier entries do not exist, every peer that is added later
+# must start from a snapshot.
 FIRST_INDEX = 5
 FIRST_TERM = 5
 INITIAL_HARD_STATE = HardState(FIRST_TERM, 0, FIRST_INDEX)

@@ -44,7 +44,10 @@ class PeerContactTracker:
         self._last_contact = {peer.id: self.ticks for peer in peers}
 
     def catch_up_clock(self, ticks: int, silences: Mapping[int, int]) -> None:
-        """Advance the clock after hibernation. `silences` maps peer ids to ticks since their store's last message."""
+        """Advance the clock after hibernation.
+
+        `silences` maps each peer id to the number of ticks since the last message from that peer's store.
+        """
         self.ticks += ticks
         for peer_id, silence in silences.items():
             self._last_contact[peer_id] = max(self._last_contact.get(peer_id, 0), self.ticks - silence)

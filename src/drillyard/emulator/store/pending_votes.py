@@ -1,7 +1,7 @@
-"""Buffer vote requests that arrive before this store has applied the split that creates their region.
+"""Buffer vote requests for a newly split region until this store has applied the split.
 
 Only the latest request from each sender is kept, for at most `MAX_BUFFERED_REGIONS` regions. A candidate repeats its
-request every election timeout, so a region's requests are dropped after a few timeouts without a new one.
+request every election timeout, so a region's requests are dropped after a few timeouts without a new request.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from drillyard.emulator.store.messages import Envelope
 
 MAX_BUFFERED_REGIONS = 256
-RETENTION_TIMEOUTS = 4  # retention, in minimum election timeouts; a randomised timeout can be almost twice as long
+RETENTION_TIMEOUTS = 4  # in units of the minimum election timeout; a randomised timeout is almost 2 units at most
 
 
 class PendingVotes:

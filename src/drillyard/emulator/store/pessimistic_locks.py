@@ -120,7 +120,7 @@ def _write_conflict_error(draft: TxnBuffer, txn: PessimisticLockOptions, key: by
 def _check_absence(draft: TxnBuffer, txn: PessimisticLockOptions, key: bytes, newest: Version) -> None:
     """Check that the key does not exist.
 
-    If the key was written after the statement read it, report a write conflict so that the client reads it again.
+    If the key was written after the client read it, report a write conflict so that the client repeats the read.
     """
     try:
         check_not_exists(draft, key, newest)

@@ -8,10 +8,10 @@ Every key in the request is checked first. If all checks pass, the keys are writ
   outcome later.
 - One-phase commit (1PC) writes the commit records directly, without locks. The transaction must fit in one request.
 
-For async commit and 1PC, the store chooses the commit timestamp. It must be higher than that of any read that did not
-see the transaction, so it is chosen above `read_ts`, the leader's highest read timestamp when the command was
-proposed. The whole request falls back to 2PC if that would exceed `max_commit_ts`, or if an earlier attempt fell
-back. A timestamp of 0 in the response signals the fallback.
+For async commit and 1PC, the store chooses the commit timestamp. The commit must come after every read that did not
+see the transaction. The store therefore chooses a timestamp above `read_ts`, the leader's highest read timestamp when
+the command was proposed. The whole request falls back to 2PC if the commit timestamp would exceed `max_commit_ts`, or
+if an earlier attempt fell back. A timestamp of 0 in the response signals the fallback.
 """
 
 from __future__ import annotations
@@ -183,7 +183,7 @@ def prewrite(draft: TxnBuffer, txn: PrewriteOptions, mutations: Iterator[Mutatio
 def _result_if_late_duplicate(
     draft: TxnBuffer, txn: PrewriteOptions, key: bytes, refused: TxnRejected
 ) -> PrewriteResult | None:
-    """Return a successful result if the error arose only because the transaction has already committed.
+    """Return a successful result if the prewrite was rejected only because its transaction has already committed.
 
     This happens with delayed or duplicate requests. Return None for a real conflict.
     """
@@ -235,7 +235,8 @@ def _check_mutation(draft: TxnBuffer, txn: PrewriteOptions, mutation: Mutation, 
 def _raise_lock_conflict(draft: TxnBuffer, txn: PrewriteOptions, mutation: Mutation, present: Lock) -> None:
     if mutation.check is PessimisticCheck.OWN_LOCK:
         raise TxnRejected(PessimisticLockNotFound(mutation.key, draft.start_ts, LockNotFoundReason.TAKEN))
-    # conflicts were settled during locking, so a TTL of 0 tells the client to resolve it now
+    # A pessimistic transaction settled its conflicts when it acquired its locks. Report a TTL of 0, so that the
+    # client resolves the other transaction's lock immediately.
     if txn.is_pessimistic:
         present = replace(present, ttl_ms=0)
     raise TxnRejected(KeyIsLocked(mutation.key, present))
@@ -252,9 +253,9 @@ def _check_own_lock(draft: TxnBuffer, txn: PrewriteOptions, mutation: Mutation, 
 
 
 def _check_unchanged(draft: TxnBuffer, mutation: Mutation) -> Version | None:
-    """Check that a key whose pessimistic lock was lost has not been written since the transaction started.
+    """Check that the key has not been written since the transaction started, and return its newest write record.
 
-    Losing the lock is harmless in that case. Return the key's newest write record.
+    This is used when the transaction has lost its pessimistic lock. The loss is harmless if the key is unchanged.
     """
     newest = next(iter_versions(draft.reading, mutation.key), None)
     if newest is not None and newest.commit_ts >= draft.start_ts:
@@ -327,7 +328,7 @@ def _check_assertion(
     if exists == mutation.must_exist:
         return
     if _skips_checks(txn, mutation):
-        _check_write_conflict(draft, txn, mutation)  # prefer reporting a write conflict to a failed assertion
+        _check_write_conflict(draft, txn, mutation)  # a write conflict takes precedence over a failed assertion
     starts, commits = (version.write.start_ts, version.commit_ts) if version is not None else (0, 0)
     raise TxnRejected(AssertionFailed(mutation.key, draft.start_ts, mutation.must_exist, starts, commits))
 

@@ -1,7 +1,8 @@
 """MVCC point reads and range scans at a timestamp.
 
 A reader at timestamp T sees each key's newest put or delete committed at or before T. A lock whose transaction
-started at or before T blocks the read, because it may still commit at or before T. These are the exceptions:
+started at or before T blocks the read, because the transaction may still commit at or before T. These are the
+exceptions:
 
 - The lock does not change the value (types Lock and Pessimistic).
 - The lock's `min_commit_ts` is after T.
@@ -124,9 +125,9 @@ def _value_from_lock(reader: MvccReader, key: bytes, lock: Lock) -> bytes | None
 
 
 class _ScanWindow(Struct, frozen=True):
-    """A run of consecutive keys, each with its write records from newest to oldest.
+    """The consecutive keys that one step of a scan has read, each with its write records from newest to oldest.
 
-    A key maps to None if it has too many records to fit. Its records must then be looked up separately.
+    A key maps to None if it has too many records to read in one step. Its records must then be looked up separately.
     """
 
     records: dict[bytes, tuple[Version, ...] | None]
@@ -160,7 +161,10 @@ def _decode_write_pair(pair: Pair) -> tuple[bytes, Version]:
 
 
 def split_span_after(span: Span, key: bytes, reverse: bool) -> tuple[Span, Span | None]:
-    """Split the span after the key's last version in scan order. Return the scanned part and the remainder."""
+    """Split the span into the part that has been scanned and the remainder, and return both.
+
+    The scanned part includes all versions of `key`.
+    """
     if reverse:
         covered, rest = replace(span, start=max(key, span.start)), replace(span, end=key)
     else:
@@ -195,7 +199,10 @@ def scan_slice(reader: MvccReader, span: Span, wanted: ScanOptions) -> ScanSlice
 
 
 def _read_window_locks(reader: MvccReader, window: _ScanWindow, reverse: bool) -> tuple[dict[bytes, Lock], _ScanWindow]:
-    """Return the locks in the window, and the window itself, shrunk if it has too many locks for one slice."""
+    """Read the locks in the scan window's key range and return (locks, window).
+
+    If the range has too many locks to read at once, the returned window covers a shorter range.
+    """
     if reader.ignores_locks:
         return {}, window
     pairs = reader.reading.scan(replace(window.span, family=ColumnFamily.LOCK), SLICE_RECORDS, reverse)

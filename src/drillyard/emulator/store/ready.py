@@ -104,9 +104,10 @@ def _compact_log(replica: Replica) -> int:
 def _begin_snapshot_install(
     replica: Replica, ready: Ready, state: WritableState, box: Outbox, here: Mapping[int, Replica]
 ) -> RegionReady:
-    """Start installing a snapshot, and destroy the local replicas of any regions that it has absorbed.
+    """Start installing a region snapshot, and destroy the local replicas of any regions merged into that region.
 
-    The old data is deleted now, because the range may have shrunk and nothing else would delete the keys outside it.
+    The replica's old data is deleted now. The snapshot may cover a smaller key range, and nothing else would delete
+    the keys outside the new range.
     """
     assert ready.snapshot is not None
     assert replica.incoming is not None

@@ -29,7 +29,7 @@ from drillyard.emulator.store.region import PeerChange, Region, RegionPeerRole, 
 from drillyard.emulator.store.replica import Replica, live_replicas
 from drillyard.emulator.store.settings import StoreSettings
 
-MAX_WAIT_ELECTION_TIMEOUTS = 6  # limit for each wait, in election timeouts
+MAX_WAIT_ELECTION_TIMEOUTS = 6  # how long a recovery task may wait, in election timeouts
 FORCE_LEADER_TIMEOUT_MS = 300_000  # a force leader steps down after this long, in case PD has abandoned the recovery
 
 RecoveryTask = Iterator[None]
@@ -61,7 +61,7 @@ class StoreRecovery:
         self._work: RecoveryTask | None = None
         self._force_leaders: dict[Replica, int] = {}  # replica -> tick at which it entered force-leader mode
         self._ticks = 0
-        self._max_wait_ticks = 0  # limit for each wait, in ticks
+        self._max_wait_ticks = 0  # how long a recovery task may wait, in ticks
 
     def begin(self, plan: ForceLeaderPlan | RepairPlan) -> None:
         """Accept a recovery plan. Execution starts on the next tick."""
@@ -140,7 +140,10 @@ class StoreRecovery:
             replica.raft.campaign_as_force_leader(frozenset())
 
     def _demote_failed_voters(self, replica: Replica, failed: frozenset[int]) -> RecoveryTask:
-        """Demote the failed voters, after finishing any merge or joint state. Propose one entry at a time."""
+        """Demote the failed voters to learners, proposing one log entry at a time.
+
+        Any merge or joint membership change that is in progress is finished first.
+        """
         if not is_force_leader(replica):
             self._warn("Unsafe recovery, demoting failed voters failed, since this peer is not forced leader", replica)
         while is_force_leader(replica):
@@ -159,7 +162,7 @@ class StoreRecovery:
             yield
 
     def _roll_back_stuck_merge(self, source: Replica) -> None:
-        """Roll back a merge that the target region can no longer decide. Other merges finish normally."""
+        """Roll back a merge if its target region can no longer commit or reject it. Other merges finish normally."""
         assert source.merging is not None
         here = (replica.region for replica in live_replicas(self._replicas))
         if merge_status(source.region.id, source.merging, here) is MergeStatus.UNDECIDED:
@@ -210,7 +213,10 @@ def _wait_until_applied(replica: Replica) -> RecoveryTask:
 
 
 def _demotion_changes(replica: Replica, failed: frozenset[int]) -> tuple[PeerChange, ...]:
-    """Return the changes that demote the failed voters, and that promote the force leader if it is a learner."""
+    """Return the membership changes that demote the failed voters.
+
+    If the force leader is a learner, the changes also promote it to a voter.
+    """
     voters = (peer for peer in replica.region.peers if peer.role is RegionPeerRole.VOTER)
     changes = [PeerChange(ChangeKind.ADD_LEARNER, peer) for peer in voters if peer.id in failed - {replica.me.id}]
     if replica.me.role is RegionPeerRole.LEARNER:

@@ -11,7 +11,10 @@ from drillyard.wire import drillpb
 
 
 class ForceLeaderPlan(Struct, frozen=True):
-    """A plan that makes this store the force leader of the given regions. Existing force leaders are kept."""
+    """An unsafe recovery plan that makes this store the force leader of the given regions.
+
+    Replicas that are already force leaders keep that role.
+    """
 
     step: int
     failed_stores: frozenset[int] = frozenset()
@@ -19,7 +22,7 @@ class ForceLeaderPlan(Struct, frozen=True):
 
 
 class RepairPlan(Struct, frozen=True):
-    """A plan that creates and destroys replicas and demotes failed voters.
+    """An unsafe recovery plan that creates replicas, destroys replicas and demotes failed voters.
 
     The plan may be empty. It always ends force leadership for all replicas on the store.
     """

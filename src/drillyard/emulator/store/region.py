@@ -78,7 +78,10 @@ class Region(Struct, frozen=True):
         return key >= self.start and (not self.end or key < self.end)
 
     def clip_range(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
-        """Return the intersection of [start, end) with the region's range. Both bounds are equal if it is empty."""
+        """Return the intersection of [start, end) with the region's range.
+
+        If the ranges do not overlap, the two returned bounds are equal.
+        """
         low = max(start, self.start)
         high = min(end, self.end) if end and self.end else end or self.end
         return (low, high) if not high or low < high else (low, low)
@@ -132,7 +135,10 @@ def split_region(region: Region, keys: tuple[bytes, ...], parts: tuple[SplitIds,
 
 
 def raft_configuration(region: Region) -> Configuration:
-    """Derive the Raft configuration from the peers' roles. In a joint state, ordinary voters are in both sets."""
+    """Derive the Raft configuration from the peers' roles.
+
+    During joint consensus, a voter whose role is not changing is in both the old and the new set of voters.
+    """
     of_role = {role: frozenset(peer.id for peer in region.peers if peer.role is role) for role in RegionPeerRole}
     voters, demoting = of_role[RegionPeerRole.VOTER], of_role[RegionPeerRole.DEMOTING_VOTER]
     return Configuration(
@@ -150,7 +156,8 @@ def to_configuration_change(changes: Iterable[PeerChange]) -> ConfigurationChang
 def change_peers(region: Region, changes: tuple[PeerChange, ...]) -> Region:
     """Return the region with the membership changes applied.
 
-    A single change is applied directly. Two or more changes enter a joint state, and an empty tuple leaves it.
+    A single change is applied directly. With two or more changes, the region enters joint consensus. With no changes,
+    it leaves joint consensus.
     """
     if not changes:
         return _leave_joint(region)
@@ -215,7 +222,7 @@ def _leave_joint(region: Region) -> Region:
 def hash_region_id(region_id: int, salt: int = 0) -> int:
     """Return a pseudo-random 64-bit hash of the region id that is the same on every store.
 
-    The ids themselves are poorly distributed, because PD allocates them at regular intervals.
+    The ids themselves are poorly distributed, because PD allocates evenly spaced numbers.
     """
     mixed = (region_id * 0x9E3779B97F4A7C15 + salt * 0xC2B2AE3D27D4EB4F) & _MASK
     mixed = ((mixed ^ (mixed >> 30)) * 0xBF58476D1CE4E5B9) & _MASK

@@ -133,9 +133,9 @@ class Replica:
         return self.region.peer(self.raft.leader) if self.raft.leader else None
 
     def write(self, ticket: object, context: RequestContext, command: Proposal) -> RegionError | None:
-        """Queue a write and return None. Its outcome is delivered later, with the ticket.
+        """Queue a write and return None, or return a region error if the write is rejected without being proposed.
 
-        If an error is returned instead, nothing was proposed.
+        The outcome of a queued write is delivered later, together with `ticket`.
         """
         if context.version != self.region.epoch.version:
             return EpochNotMatch((self.region,))
@@ -197,7 +197,7 @@ class Replica:
         return None
 
     def read_at(self, ticket: object, context: RequestContext, index: int) -> RegionError | None:
-        """Queue a replica read, which completes once the read index obtained from the leader is applied locally."""
+        """Queue a replica read. It completes once this replica has applied `index`, the leader's read index."""
         if context.version != self.region.epoch.version:
             return EpochNotMatch((self.region,))
         self.reads.add_with_index(ticket, context.version, index)
@@ -222,9 +222,9 @@ class Replica:
     def _probe_for_removal(self) -> None:
         """Probe the other peers to find out whether this leaderless replica has been removed from the region.
 
-        A peer that knows of the removal responds to any message with a removal notice. A voter's vote requests would
-        trigger that, but a learner sends none. The probe is therefore a heartbeat reply with term 0, which Raft
-        ignores.
+        A peer that knows of the removal responds to any message with a removal notice. A voter gets this notice when
+        it requests votes, but a learner never requests votes. The probe is therefore a heartbeat reply with term 0,
+        which Raft ignores.
         """
         others = {peer.id: peer for peer in (*self.region.peers, *self.known_peers.values()) if peer.id != self.me.id}
         for peer in others.values():
@@ -243,7 +243,8 @@ class Replica:
     def was_read_recently(self) -> bool:
         """True if the replica was read recently enough for its lease to be worth renewing.
 
-        Renewal stops early enough for the followers' lease promises to expire before the region can hibernate.
+        With each renewal, the followers promise not to vote for a while. Renewals stop early so that these promises
+        expire before the region can hibernate.
         """
         if self._read_tick is None:
             return False
@@ -275,7 +276,7 @@ class Replica:
 
     @property
     def is_idle(self) -> bool:
-        """True if the replica has no pending requests, output or state changes outside its Raft node."""
+        """True if the replica has no pending requests, output or state changes. Its Raft node is not checked."""
         is_waited_for = not (self.writes.is_empty and self.reads.is_empty)
         has_something = self.is_record_due or self.extra or self.made or self.backlog or self.has_led != self.is_leader
         is_changing = self.is_installing or self.is_destroyed or self.has_pending_snapshot or self.merging is not None

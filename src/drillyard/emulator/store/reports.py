@@ -53,7 +53,8 @@ def schedule_report_if_changed(replica: Replica, box: Outbox) -> None:
 def build_region_report(replica: Replica, *, may_be_candidate: bool = False) -> RegionReport | None:
     """Build a region heartbeat and reset the counters for written bytes and keys.
 
-    Return None unless the replica is the leader, or `may_be_candidate` is set and the region has no leader.
+    Return None if the replica is not the leader. With `may_be_candidate`, a replica of a leaderless region also
+    builds a heartbeat.
     """
     is_candidate = may_be_candidate and not replica.raft.leader
     if not (replica.is_leader or is_candidate) or not replica.region.is_initialized:

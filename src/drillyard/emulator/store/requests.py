@@ -77,7 +77,7 @@ class RequestRouter:
         return outcome
 
     def region_if_readable(self, context: RequestContext) -> Region | None:
-        """Return the region if it can be read immediately. Otherwise return None, and the caller should use `read`."""
+        """Return the region if it can be read immediately, or None if the caller must use `read` instead."""
         replica = self._replica_for(context)
         if not isinstance(replica, Replica) or not replica.is_readable(context):
             return None

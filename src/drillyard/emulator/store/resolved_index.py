@@ -1,12 +1,12 @@
 """Find the log index that a replica must apply before it can advance its resolved timestamp.
 
-Once that index is applied, the replica's locks reveal every transaction that can still commit at or before the
-timestamp.
+Once that index is applied, the replica's locks reveal every transaction that can still commit at or before the new
+resolved timestamp.
 
-Each store first records the timestamp as a read and then reports the Raft positions of its replicas. A leader is
-confirmed if a quorum has seen no later term. Any future leader fetches a newer timestamp from PD before it chooses
-commit timestamps, so the confirmed leader's commit index covers all such transactions. Hibernating regions are not
-woken.
+Each store first records the timestamp as a read and then reports the Raft positions of its replicas. A leader counts
+as confirmed if a quorum of its peers has seen no term later than the leader's. Any future leader fetches a newer
+timestamp from PD before it chooses commit timestamps, so the confirmed leader's commit index covers all such
+transactions. Hibernating regions are not woken.
 """
 
 from __future__ import annotations
@@ -30,9 +30,10 @@ def peer_position(replica: Replica) -> drillpb.PeerPosition:
 
 
 def required_applied_index(replica: Replica, positions: Mapping[int, drillpb.PeerPosition]) -> int | None:
-    """Return the confirmed leader's commit index, or None if no leader with the replica's epoch is confirmed.
+    """Return the log index that the replica must apply before it advances its resolved timestamp.
 
-    `positions` is keyed by peer id.
+    This is the commit index of a leader that a quorum has confirmed and that has the same epoch as the replica.
+    Return None if there is no such leader. `positions` is keyed by peer id.
     """
     epoch = replica.region.epoch
     known = [positions[peer.id] for peer in replica.region.peers if peer.id in positions]

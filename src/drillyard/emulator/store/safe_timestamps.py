@@ -29,7 +29,10 @@ class SafeTimestamps:
         self._regions: dict[int, _RegionTimestamps] = {}
 
     def record_stale_read(self, region_id: int, version: int, now_s: float) -> bool:
-        """Record a stale read. Return True if the region is newly tracked, so its safe timestamp must be fetched."""
+        """Record a stale read, and return True if the region was not being tracked yet.
+
+        In that case, the caller must fetch the region's safe timestamp.
+        """
         known = self._regions.get(region_id)
         if known is None or known.version != version:
             self._regions[region_id] = _RegionTimestamps(version, now_s)
@@ -40,8 +43,8 @@ class SafeTimestamps:
     def update(self, region_id: int, version: int, ts: int, index: int) -> None:
         """Record a safe timestamp that takes effect once `index` is applied.
 
-        The update is ignored while an earlier one is pending. Otherwise a lagging replica would never reach the
-        index.
+        The update is ignored while an earlier update is pending. Otherwise the required index would keep advancing,
+        and a lagging replica would never reach it.
         """
         known = self._regions.get(region_id)
         if known is not None and known.version == version and known.ts == known.next_ts and ts > known.ts:

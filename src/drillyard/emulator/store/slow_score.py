@@ -1,8 +1,9 @@
 """TiKV's slow score, which rates a store's disk from 1 (healthy) to 100 (slow).
 
 TiKV inspects its Raft log writer every `raftstore.inspect-interval`. An inspection times out if it is still waiting
-for the disk when the next one starts. After each round of 30 inspections, timeouts raise the score, and double it if
-at least 10% timed out. Without timeouts, the score falls from 100 to 1 in five minutes.
+for the disk when the next one starts. The score is updated after each round of 30 inspections. It rises if any
+inspection timed out, and doubles if at least 10% did. Without timeouts, the score falls from 100 to 1 in five
+minutes.
 
 The emulator runs no individual inspections. Instead, an fsync counts as one timeout for each full interval that it
 takes.
@@ -32,7 +33,10 @@ class SlowScore:
         self._counted = 0
 
     def end_round(self, syncing_s: float = 0.0) -> None:
-        """Update the score at the end of a round. `syncing_s` is how long the current fsync, if any, has taken."""
+        """Update the slow score after a round of disk inspections.
+
+        If an fsync is in progress, `syncing_s` is how long it has taken so far.
+        """
         self._count_timeouts(syncing_s)
         if self._timeouts:
             self.value = min(

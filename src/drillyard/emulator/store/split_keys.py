@@ -49,7 +49,10 @@ class SplitKeyFinder:
             self._current_size = weight
 
     def keys(self) -> list[bytes]:
-        """Return the split keys, omitting the last one if the final two parts together are within the limit."""
+        """Return the split keys.
+
+        The last split key is omitted if the two parts that it separates would fit in one region.
+        """
         return self._keys if self._current_size + self._part_size >= self._limit else self._keys[:-1]
 
 
@@ -72,7 +75,10 @@ class MiddleKeyFinder:
         self._size += size
 
     def key(self) -> bytes | None:
-        """Return the first sampled key past the middle, or else the last sample. Return None if there are too few."""
+        """Return the first sampled key past the middle of the region, falling back to the last sampled key.
+
+        Return None if too few keys were sampled.
+        """
         if len(self._samples) < 2:
             return None
         half = self._size // 2

@@ -1,11 +1,15 @@
-"""Use PD's region metadata to decide whether a long-leaderless replica still belongs to its region.
+"""Use PD's region metadata to decide whether a replica that has long had no leader still belongs to its region.
 
-A peer is stale if a newer epoch of its region does not include it. It is also stale if its region has been merged
-away, which shows as PD no longer knowing the region while a newer region covers its range.
+A peer is stale in two cases:
 
-A lagging local replica of the merge target may still need the source replica, so the second decision is postponed
-while any local replica is behind PD. PD's record of the target can itself be out of date if PD has only heard from
-regions split off it. A source that knows its target therefore also checks the local target replica directly.
+- A newer epoch of the region does not include the peer.
+- The region has been merged into another region. PD then no longer knows the region's id, and a newer region covers
+  the key range.
+
+After a merge, a lagging replica of the target region may still need the source replica. The source is therefore kept
+while any replica on this store is behind PD's metadata. PD's metadata for the target can also be out of date, if the
+target has split and only the new regions have sent heartbeats. If the source knows its target, the local target
+replica is therefore checked directly too.
 """
 
 from __future__ import annotations

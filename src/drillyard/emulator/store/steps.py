@@ -27,7 +27,7 @@ class TransferLeader(Struct, frozen=True):
 
 
 class Split(Struct, frozen=True):
-    """A step that splits the region. Without `parts` (the new ids from PD), the split is only validated."""
+    """A scheduling step that splits the region. Without `parts` (the new ids from PD), the split is only validated."""
 
     keys: tuple[bytes, ...]
     parts: tuple[SplitIds, ...] = ()
@@ -37,7 +37,7 @@ class Split(Struct, frozen=True):
 
 
 class Merge(Struct, frozen=True):
-    """A step that merges the region into `target`, whose epoch must match exactly."""
+    """A scheduling step that merges the region into `target`, provided that the target's epoch has not changed."""
 
     target: Region
 
@@ -46,7 +46,7 @@ class Merge(Struct, frozen=True):
 
 
 class UnsupportedStep(Struct, frozen=True):
-    """A step that the store recognises but does not implement."""
+    """A PD scheduling step that the store recognises but does not implement."""
 
     name: str
 

@@ -77,7 +77,10 @@ class RestoredReplica(Struct, frozen=True):
 
 
 class StoreReady(Struct, frozen=True):
-    """One region's I/O work, plus log messages (`notes`) and ordered (ticket, outcome) pairs for finished requests."""
+    """One region's pending I/O work, together with its log messages (`notes`) and finished requests.
+
+    The finished requests are listed in order, as (ticket, outcome) pairs.
+    """
 
     work: RegionReady
     answers: tuple[TicketOutcome, ...]
@@ -194,7 +197,7 @@ class Store:
     def _schedule_if_ready(self, replica: Replica) -> None:
         """Schedule the replica if it has work to do.
 
-        Many messages, such as redundant acknowledgements, create none.
+        Many messages, such as redundant acknowledgements, create no work.
         """
         region_id = replica.region.id
         if region_id not in self._touched and (
@@ -279,8 +282,7 @@ class Store:
         """Create an uninitialised replica, to which the leader will send a snapshot.
 
         The replica adopts the sender's epoch, so that peers with an older epoch do not mistake it for a removed peer.
-        It also keeps the message's key range, so that it can look up the region in PD if its peers stop contacting
-        it.
+        The message's key range is kept too, for looking up the region in PD if the other peers go silent.
         """
         start, end = envelope.range or (b"", b"")
         unknown = Region(envelope.region_id, start, end, envelope.epoch)
@@ -327,7 +329,10 @@ class Store:
         return replica is not None and replica.is_leader
 
     def announce_commit(self, region_id: int, index: int) -> None:
-        """Make the local leader announce the commit of `index` without delay, because a follower is waiting for it."""
+        """Make the local leader notify its followers as soon as entry `index` is committed.
+
+        Call this when a follower is waiting to apply that entry.
+        """
         replica = self.replicas.get(region_id)
         if replica is not None:
             replica.raft.announce_commit(index)
@@ -352,7 +357,7 @@ class Store:
         self._hibernation.catch_up_clock(replica)
         replica.propose_batched_writes(self._outbox)  # the batched writes arrived before this step
         reason = proposals.propose_step(step, replica, self.replicas)
-        if not reason:  # PD resends rejected steps, which must not keep the region awake
+        if not reason:  # a rejected step must not keep the region awake, because PD keeps resending it
             self._hibernation.wake(replica, has_work=True)
             self._touched[step.region_id] = None
         return reason
@@ -370,7 +375,10 @@ class Store:
         return reports.build_region_report(replica, may_be_candidate=may_be_candidate)
 
     def leaderless_replicas(self) -> list[tuple[Region, int]]:
-        """Return (region, peer id) for each replica that has been leaderless long enough to be validated with PD."""
+        """Return (region, peer id) for each replica that has had no leader for a long time.
+
+        The caller should check with PD whether these replicas have been removed from their regions.
+        """
         limit = self.settings.leader_missing_ticks
         return [
             (replica.region, replica.me.id)

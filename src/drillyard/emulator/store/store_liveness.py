@@ -1,20 +1,21 @@
 """Monitor the other stores on behalf of hibernating replicas.
 
-A hibernating replica receives no Raft heartbeats, so its store detects failures for it. Stores that share hibernating
-regions exchange one *pulse* (a store-level keepalive) per heartbeat interval, which covers all of those regions.
+A hibernating replica receives no Raft heartbeats, so its store detects failures on the replica's behalf. Stores that
+share hibernating regions exchange one *pulse* (a store-level keepalive) per heartbeat interval, which covers all of
+those regions.
 
 - A store is *silent* if it has sent nothing for an election timeout. If a connection to it breaks, it is *suspected*
   and is sent a query. It becomes silent unless it responds within two heartbeat intervals.
-- A pulse includes a digest of the hibernating regions that the sender leads. The receiver compares this with a digest
-  of its own hibernating followers of that store. A mismatch means that a leader has woken, been deposed or restarted,
-  and is normal for a short time.
+- A pulse includes a digest of the hibernating regions that the sender leads. The receiver computes the same digest
+  from its hibernating followers whose leader is on the sender. A mismatch means that a leader has woken, been deposed
+  or restarted, and is normal for a short time.
 - If a mismatch lasts for an election timeout, the receiver sends a query that lists those followers' regions. The
   response lists the regions that the store does not lead (all of them after a restart), and their followers must be
   woken.
 - A hibernating leader whose region is missing from a query must be woken too. It may have been deposed and removed,
   in which case no peer would ever contact it.
-- A store also replies to a pulse about hibernating replicas that it does not have. Otherwise an empty store, which
-  sends no pulses, would appear silent to a leader that has to send it a replica.
+- A store replies to a pulse even if it has none of the replicas that the pulse covers. Otherwise an empty store,
+  which sends no pulses, would appear silent to a leader that has to send it a replica.
 - A store that has just started sends pulses to all known stores for an election timeout. This wakes the leaders that
   hibernated while it was down.
 
@@ -65,7 +66,7 @@ class _MonitoredStore(Struct):
     is_silent: bool = False
     suspected: int | None = None  # tick at which the connection broke
     is_query_due: bool = False
-    expects_pulse: bool = False  # the store believes that it has hibernating followers here
+    expects_pulse: bool = False  # the other store believes that it leads hibernating replicas on this store
     led_there: dict[int, int] = field(default_factory=dict)  # hibernating region id -> fingerprint
     led_here: dict[int, int] = field(default_factory=dict)
     digest_there: int = 0
@@ -92,9 +93,10 @@ class StoreLivenessMonitor:
     # ---- liveness ----
 
     def on_contact(self, store_id: int) -> tuple[int, ...]:
-        """Record a message from the store, and return the ids of the regions to wake.
+        """Record that a message arrived from another store, and return the ids of the regions to wake.
 
-        If the store was silent, these are the regions that have a hibernating leader here and a peer on that store.
+        Regions are woken only if the other store had gone silent. They are the regions with a hibernating leader on
+        this store and a peer on the other store.
         """
         neighbour = self._monitored_store(store_id)
         neighbour.last_contact = self.ticks
@@ -111,7 +113,7 @@ class StoreLivenessMonitor:
                 self._monitored_store(store_id)
 
     def on_pulse(self, pulse: StorePulse) -> tuple[int, ...]:
-        """Handle a pulse and return the ids of the regions to wake, as `on_contact` does."""
+        """Handle a keepalive from another store and return the ids of the regions to wake, as `on_contact` does."""
         neighbour = self._monitored_store(pulse.sender)
         if pulse.digest == neighbour.digest_there:
             neighbour.agreed = self.ticks
@@ -123,7 +125,10 @@ class StoreLivenessMonitor:
         return self.on_contact(pulse.sender)
 
     def regions_not_led_by_sender(self, pulse: StorePulse) -> tuple[int, ...]:
-        """Return the hibernating regions that the pulse's sender was believed to lead but reports that it does not."""
+        """Return the hibernating regions that the sender of `pulse` denies leading.
+
+        This store's replicas of these regions still believe that their leader is on the sender.
+        """
         if not pulse.denied:
             return ()
         denied = frozenset(pulse.denied)
@@ -137,7 +142,10 @@ class StoreLivenessMonitor:
         )
 
     def respond_to_query(self, pulse: StorePulse, led: Iterable[tuple[int, int]]) -> StorePulse:
-        """Build the response to a query. `led` holds the (region id, term) of each region that this store leads."""
+        """Respond to another store's query about which regions this store leads.
+
+        `led` holds the (region id, term) of each such region.
+        """
         denied = frozenset(pulse.trusted or ()) - {region_fingerprint(region_id, term) for region_id, term in led}
         digest = self._monitored_store(pulse.sender).digest_here
         return StorePulse(self._store_id, pulse.sender, digest, denied=tuple(sorted(denied)))
@@ -157,7 +165,7 @@ class StoreLivenessMonitor:
         return self._monitored_store(store_id).is_silent
 
     def is_suspected(self, store_id: int) -> bool:
-        """True if the store may be down: it is silent, its connection broke, or its pulses are overdue."""
+        """True if the store may be down: it is silent, its connection broke, or its keepalives are overdue."""
         neighbour = self._monitored_store(store_id)
         late = self.ticks - neighbour.last_contact > SUSPECT_INTERVALS * self._heartbeat_ticks
         return neighbour.is_silent or neighbour.suspected is not None or late
@@ -221,7 +229,7 @@ class StoreLivenessMonitor:
         return None
 
     def take_due_pulses(self) -> list[StorePulse]:
-        """Return the pulses to send in this tick."""
+        """Return the keepalive messages to send to other stores in this tick."""
         is_time = self.ticks % self._heartbeat_ticks == 0
         is_new = self.ticks <= self._election_ticks
         pulses = []

@@ -54,7 +54,7 @@ class TxnCommand(Struct, frozen=True):
 
     record: drillpb.Transaction
     keys: tuple[bytes, ...]
-    may_fill_disk: bool = False  # the client allows this on an almost full disk, because it eventually frees space
+    may_fill_disk: bool = False  # the client allows this command on an almost full disk, to free space later
 
 
 class TxnCommandResult(Struct, frozen=True):
@@ -183,7 +183,10 @@ def _prewrite(draft: TxnBuffer, request: kvrpcpb.PrewriteRequest) -> CommandStep
 
 
 def _decode_mutations(request: kvrpcpb.PrewriteRequest) -> Iterator[Mutation]:
-    """Yield the request's mutations. A pessimistic prewrite skips any that lack a `pessimistic_actions` entry."""
+    """Yield the request's mutations.
+
+    In a pessimistic prewrite, mutations without an entry in `pessimistic_actions` are skipped.
+    """
     if not request.for_update_ts:
         for packed in request.mutations:
             yield _decode_mutation(packed, PessimisticCheck.NOTHING, None)

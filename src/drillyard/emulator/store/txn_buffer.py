@@ -19,7 +19,7 @@ from drillyard.emulator.store.state import ColumnFamily, ReadableState
 TXN_RULES_REVISION = 1
 """The current revision of the transaction semantics.
 
-Each log entry records its revision, so that replicas apply it in the same way before and after an upgrade. In
+Each log entry records its revision, so that replicas apply the entry in the same way before and after an upgrade. In
 revision 1, CheckSecondaryLocks collapses the preceding rollback record, and a one-phase commit accepts async-commit
 locks left by its own transaction.
 """

@@ -62,7 +62,7 @@ class WriteQueue:
             self._data.clear()
 
     def complete_applied(self, entry: LogEntry, outcome: Outcome, answers: list[TicketOutcome]) -> None:
-        """Complete the writes up to an applied entry, and append their outcomes to `answers`."""
+        """Complete the pending writes up to and including `entry`, and append their outcomes to `answers`."""
         while self._proposed and self._proposed[0].index <= entry.index:
             proposed = self._proposed.popleft()
             self.size -= proposed.size

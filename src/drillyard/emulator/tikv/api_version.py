@@ -20,7 +20,7 @@ from drillyard.wire import keys as key_codec
 from drillyard.wire import kvrpcpb
 
 RAW, TXN, TIDB = b"r", b"x", b"mt"
-COMMANDS = {  # TiKV's command names. Other commands are not checked, because GC resolves locks in whole regions.
+COMMANDS = {  # request type -> TiKV's command name. Other types skip the key check, as GC resolves whole regions.
     kvrpcpb.GetRequest: "get",
     kvrpcpb.BatchGetRequest: "batch_get",
     kvrpcpb.ScanRequest: "scan",
@@ -151,7 +151,8 @@ def _request_keys(request: Any) -> list[bytes]:
 def _request_ranges(request: Any) -> list[KeyRange]:
     """Return the request's key ranges, encoded.
 
-    TiKV also checks the encoded form, so both bounds of a transactional range must have the same prefix byte.
+    As in TiKV, the API version check uses the encoded keys. Both bounds of a transactional range must therefore have
+    the same prefix byte.
     """
     if isinstance(request, kvrpcpb.ScanRequest):
         return [(key_codec.encode(request.start_key), key_codec.encode(request.end_key) if request.end_key else b"")]

@@ -26,7 +26,7 @@ from drillyard.wire import kvrpcpb, tikvpb
 from drillyard.wire.rpc import Handler, RpcError, ServerStream, Status
 
 MAX_IN_FLIGHT = 1024
-SEND_BYTES = 16 << 20  # a response message takes no more responses once it reaches this size
+SEND_BYTES = 16 << 20  # stop adding responses to a batch once it reaches this size
 HEALTH_FEEDBACK_INTERVAL_S = 1.0  # interval between messages that carry health feedback
 
 BatchStream = ServerStream[tikvpb.BatchCommandsRequest, tikvpb.BatchCommandsResponse]

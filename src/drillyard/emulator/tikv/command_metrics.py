@@ -1,7 +1,7 @@
 """Metrics for gRPC requests and storage commands, under TiKV's metric names.
 
 Command counts are derived from the request histograms, so they add no cost per request. Unlike in TiKV, an atomic
-RawPut therefore counts as a plain RawPut, and a ResolveLock with keys as a plain ResolveLock.
+RawPut therefore counts as a plain RawPut, and a ResolveLock with keys counts as a plain ResolveLock.
 """
 
 from __future__ import annotations

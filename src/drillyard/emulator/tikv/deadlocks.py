@@ -1,9 +1,9 @@
 """Distributed deadlock detection for pessimistic transactions.
 
 As in TiKV, the store that leads the first region is the *detector*. It holds the wait-for graph, and the other stores
-send it their waits. A store starts with an empty graph each time it becomes the detector, because it cannot know
-which waits have ended in the meantime. Transactions that are still waiting report their waits again. If the detector
-is unreachable, no deadlock is reported and the wait eventually times out.
+report their lock waits to the detector. A store starts with an empty graph each time it becomes the detector, because
+it cannot know which waits have ended in the meantime. Transactions that are still waiting report their waits again.
+If the detector is unreachable, no deadlock is reported and the wait eventually times out.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class DeadlockDetector:
         self._forget_detector()
 
     async def detect(self, wait: WaitForEdge) -> WaitCycle | None:
-        """Register the wait with the detector, and return the deadlock cycle that it would create, if any."""
+        """Report a lock wait to the deadlock detector. If waiting would cause a deadlock, return the cycle."""
         graph = self._local_graph()
         if graph is not None:
             return graph.detect(wait, self._now_ms())
@@ -53,10 +53,10 @@ class DeadlockDetector:
         return WaitCycle(tuple(map(_unpack_wait, answer.circle))) if answer is not None and answer.circle else None
 
     def remove_wait(self, wait: WaitForEdge, asked: asyncio.Task[WaitCycle | None] | None = None) -> None:
-        """Remove a finished wait from the detector's graph, without blocking the caller.
+        """Remove a finished lock wait from the deadlock detector's graph, without blocking the caller.
 
-        If a detection request for this wait is in flight (`asked`), the removal is sent after it completes. Otherwise
-        that request could add the wait back.
+        If a detection request for this wait is in flight (`asked`), the removal is sent after that request completes.
+        This prevents the request from adding the wait back.
         """
         graph = self._local_graph()
         if graph is not None and (asked is None or asked.done()):
@@ -77,7 +77,10 @@ class DeadlockDetector:
             await self._call_detector(drillpb.DetectRequest(cluster_id=cluster_id, wait=_pack_wait(wait), ends=True))
 
     def _local_graph(self) -> WaitForGraph | None:
-        """Return the wait-for graph, or None if this store is not the detector. Each term gets a new graph."""
+        """Return the wait-for graph, or None if this store is not the deadlock detector.
+
+        The graph is reset in each new Raft term.
+        """
         for replica in self._engine.store.replicas.values():
             if replica.is_leader and replica.region.is_initialized and not replica.region.start:
                 leader_epoch = (replica.region.id, replica.raft.term)

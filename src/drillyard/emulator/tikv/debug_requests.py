@@ -127,7 +127,8 @@ class DebugRequests:
     def next_health_feedback(self) -> kvrpcpb.HealthFeedback:
         """Build a health feedback message with the next sequence number.
 
-        Clients ignore sequence numbers lower than the last that they saw, even across a store restart.
+        Sequence numbers must keep increasing across store restarts, because clients ignore feedback with a lower
+        number than they have already seen.
         """
         self._feedback_sequence += 1
         store_id = self._engine.identity.store_id
@@ -154,7 +155,10 @@ class DebugRequests:
         return await _build_response(kvrpcpb.MvccGetByKeyResponse(), fill_response)
 
     async def mvcc_by_start_ts(self, request: kvrpcpb.MvccGetByStartTsRequest) -> kvrpcpb.MvccGetByStartTsResponse:
-        """Find the region's first key with a write record for `start_ts`, and return its versions up to that record."""
+        """Find the first key in the region that has a write record for the transaction `start_ts`.
+
+        The response lists the key's versions up to that write record.
+        """
 
         async def fill_response(answer: kvrpcpb.MvccGetByStartTsResponse) -> None:
             async with self._access.open_live_reader(request.context) as (region, reading):

@@ -45,7 +45,8 @@ class DiskHealth:
     def _check_usage(self) -> None:
         """Log a warning when the disk usage level changes.
 
-        The snapshot and Raft log sizes are 0 because neither has separate files here. The typo "seperated" is TiKV's.
+        The warning reports a size of 0 for snapshots and Raft logs, because the emulator does not keep them in
+        separate files. The typo "seperated" is TiKV's.
         """
         storage = self._storage
         try:

@@ -93,7 +93,7 @@ class Engine:
         self.on_tick: Callable[[float], None] = lambda late_s: None
         self.on_ticked: Callable[[float], None] = lambda took_s: None
         self.on_turn: Callable[[float], None] = lambda took_s: None
-        self.on_applied: Callable[[float], None] = lambda took_s: None  # called after a turn that applied entries
+        self.on_applied: Callable[[float], None] = lambda took_s: None  # called after log entries have been applied
         self.turn_began = 0.0
         self._log = log
         self._transport = transport
@@ -197,7 +197,10 @@ class Engine:
         return error
 
     def read(self, ticket: Ticket, context: RequestContext) -> ReadPermit | RegionError | None:
-        """Start a read. Return `ReadPermit` if it can be served now, an error, or None if `ticket` is called later."""
+        """Start a read. Return a `ReadPermit` if it can be served now, or a region error if it is rejected.
+
+        Otherwise return None. The callback `ticket` then receives the outcome later.
+        """
         outcome = self.store.requests.read(ticket, context)
         if self.store.has_ready:
             self.wake()
@@ -244,8 +247,8 @@ class Engine:
     async def tick_forever(self) -> None:
         """Tick the store at the configured interval. Ticks that were missed during a pause are skipped.
 
-        While every region is hibernating, only store-level heartbeats are due, so the ticks for one heartbeat
-        interval run together.
+        While every region is hibernating, only store-level heartbeats are due. The store then wakes once per
+        heartbeat interval and runs all of that interval's ticks together.
         """
         ticks, due = 1, self._loop.time() + self._settings.tick_ms / 1000
         while True:
@@ -302,7 +305,8 @@ class Engine:
             raise RpcError(Status.INVALID_ARGUMENT, "the message does not match the attached snapshot")
         self._call_guarded(self._step, replace(envelope, region=region))
         self._process_ready()
-        # A busy turn may run out of time before it reaches this region, so wait for a later turn.
+        # A busy engine may need several event loop iterations to reach this region, so wait until it has processed
+        # the snapshot.
         while self.store.has_new_snapshot(region_id) and not self._is_stopped:  # noqa: ASYNC110
             await asyncio.sleep(0)
         if region_id not in self._installing:

@@ -48,7 +48,7 @@ MAX_DISK_HANG_S = 300.0  # as in TiKV, store heartbeats stop when the disk has h
 UNKNOWN_STORE_RETRY_S = 1.0  # retry delay when PD does not know this store's ID
 MIN_SLOT_S = 0.5
 REPORTS_PER_YIELD = 10
-MAX_SLOTS = 60  # maximum number of time slots per heartbeat interval
+MAX_SLOTS = 60  # each interval's region heartbeats are spread over at most this many time slots
 
 
 class HeartbeatIntervals(Struct, frozen=True):

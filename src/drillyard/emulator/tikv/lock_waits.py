@@ -1,8 +1,8 @@
 """Manages pessimistic lock waits: wake-ups, timeouts and reports to the deadlock detector.
 
-A wait is registered in the same engine turn that finds the lock, so it cannot miss the release. The wait ends when
-the lock is released, the timeout expires, a deadlock is detected, or this store no longer leads the region at the
-request's epoch.
+A request is registered as waiting in the same event loop iteration in which it finds the key locked, so it cannot
+miss the lock's release. The wait ends when the lock is released, the timeout expires, a deadlock is detected, or this
+store no longer leads the region at the request's epoch.
 
 The detector is notified when a wait starts, periodically while it lasts, and when it ends. Detection runs
 concurrently, so an unresponsive detector never prolongs a wait.
@@ -31,7 +31,7 @@ LockWaitOutcome = ReleasedLock | WaitCycle | None  # None: timed out
 
 
 class LockWait(Struct, frozen=True):
-    """A registered lock wait, with the future that the lock's release resolves."""
+    """A request that is waiting for a lock. The future `ended` completes when the lock is released."""
 
     waiter: LockWaiter
     ended: asyncio.Future[LockWaitOutcome]
@@ -99,7 +99,7 @@ class LockWaitManager:
     async def wait_for_outcome(
         self, waiting: LockWait, context: kvrpcpb.Context, *, may_deadlock: bool
     ) -> LockWaitOutcome:
-        """Wait for the lock and return the release, the deadlock cycle, or None on timeout.
+        """Wait for the lock. Return a `ReleasedLock` on release, a `WaitCycle` on deadlock, or None on timeout.
 
         Raises `RegionRequestError` if this store stops serving the region.
         """

@@ -61,7 +61,8 @@ class OnlineConfig:
 def _normalise_online_key(asked: str) -> str:
     """Return the canonical spelling of a key that can be changed online.
 
-    For any other key, raise `ConfigChangeRejected` with the first component that is unknown or immutable.
+    For any other key, raise `ConfigChangeRejected`. The error names the first part of the dotted key that is unknown
+    or immutable.
     """
     parts = asked.replace("_", "-").split(".")
     parts[0] = parts[0].replace("raft-store", "raftstore")

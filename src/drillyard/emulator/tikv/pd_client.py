@@ -86,7 +86,7 @@ class PdLeaderClient:
             await asyncio.sleep(RETRY_S)
 
     def _may_discover_now(self) -> bool:
-        """Rate-limit leader discovery, returning True if the caller may run it now.
+        """True if the rate limit allows the caller to search for the PD leader now.
 
         Once PD has had no leader for `FAST_RETRY_WINDOW_S`, all callers share one attempt per `SLOW_RETRY_S`, which
         is real TiKV's retry rate.

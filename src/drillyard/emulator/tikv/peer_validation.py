@@ -79,7 +79,7 @@ class PeerValidator:
         if not await self._fetch_region(region.id, known):
             return
         covering = None
-        if region.id not in known:  # possibly merged, so look up its successor and all local regions
+        if region.id not in known:  # possibly merged, so look up the region's start key and all local regions
             by_key = pdpb.GetRegionRequest(header=pdpb.RequestHeader(), region_key=region.start)
             answer = await self._pd.call_once(services.PD.GetRegion, by_key)
             if answer is None or not answer.region.id:

@@ -103,7 +103,7 @@ class _PendingConnection(Struct):
 
 
 class StoreConnectionLog(PeerObserver):
-    """Logs connection events at TiKV's rate, although the emulator retries connections more often."""
+    """Logs connection events only as often as TiKV would, although the emulator retries connections more often."""
 
     def __init__(self, log: Logger, store_id: int, now: Callable[[], float] = environment.monotonic) -> None:
         self._log = log

@@ -80,7 +80,7 @@ class RaftMetrics:
         self._full.value = self.write.failures["err_server_is_busy"] + self.overflows()
 
     def instrument_engine(self, engine: Engine) -> None:
-        """Install engine callbacks that record how long Ready processing, applying and ticks take."""
+        """Install engine callbacks that record the time spent processing Raft output, applying entries and ticking."""
         metrics = self._metrics
         process = metrics.histogram(
             "tikv_raftstore_raft_process_duration_secs",

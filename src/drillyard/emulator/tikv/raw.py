@@ -66,8 +66,8 @@ Reply = Callable[[list[Any]], None]
 class InvalidRequest(Exception):
     """A request that no store could serve. The message goes in the response's `error` field.
 
-    Responses that list key-value pairs have no such field. They carry `shown`, the error in Rust's Debug format, in
-    place of a pair.
+    Responses that list key-value pairs have no such field. They contain the error in place of a pair, in Rust's Debug
+    format (the attribute `shown`).
     """
 
     def __init__(self, text: str, shown: str = "") -> None:
@@ -587,7 +587,7 @@ def _format_range(request: kvrpcpb.RawDeleteRangeRequest) -> str:
 def check_scan_start(key: bytes, region: Region) -> None:
     """Raise `RegionRequestError` if a scan starts outside the region.
 
-    The region's end key is allowed in both directions.
+    Both forward and reverse scans may start at the region's end key.
     """
     if key < region.start or (region.end and key > region.end):
         raise RegionRequestError(pack_error(KeyNotInRegion(key, region)))
@@ -596,7 +596,8 @@ def check_scan_start(key: bytes, region: Region) -> None:
 def check_response_size(size: int) -> None:
     """Raise `InvalidRequest` if a response is too large to send.
 
-    Call this while building the response, so that it cannot exhaust the member's memory first.
+    Call this while building the response, so that an oversized response is rejected before it exhausts the member's
+    memory.
     """
     if size > MAX_RESPONSE_BYTES:
         raise InvalidRequest(f"the response would exceed {MAX_RESPONSE_BYTES >> 20} MiB: ask for less data at once")

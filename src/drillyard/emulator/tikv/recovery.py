@@ -36,7 +36,10 @@ class RecoveryExchange:
 
     @property
     def may_have_ended(self) -> bool:
-        """True if a recovery may have just finished, at which point PD drops cached regions without notice."""
+        """True if an unsafe recovery may have just finished.
+
+        PD silently drops cached regions at the end of a recovery, so the store must report its regions again.
+        """
         return self._rounds_left > 0 and not self._is_working
 
     def take_report(self) -> pdpb.StoreReport | None:

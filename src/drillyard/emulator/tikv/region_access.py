@@ -1,7 +1,7 @@
 """Asynchronous read and write access to regions, for use by request handlers.
 
-A leader read sees the data only after this store has confirmed that it still led the region after the request
-arrived. A write returns its outcome once it has been applied. Region errors are raised as `RegionRequestError`.
+A read on the leader waits until this store has confirmed that it is still the leader. A write returns its outcome
+once it has been applied. Region errors are raised as `RegionRequestError`.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class LiveRegionReader:
 
 
 class SnapshotRegionReader:
-    """A point-in-time view of the locks, write records and values below `end`. The caller must close it."""
+    """A snapshot of the locks, write records and values for the keys below `end`. The caller must close the reader."""
 
     def __init__(self, storage: Storage, end: bytes, *, reverse: bool) -> None:
         self._views = {
@@ -211,8 +211,11 @@ class RegionAccess:
     async def open_snapshot(
         self, context: kvrpcpb.Context, span: Span = _FULL_SPAN, *, reverse: bool = False
     ) -> AsyncIterator[tuple[Region, StorageSnapshot]]:
-        """Yield the region and a storage snapshot for its part of `span`, once the region is safe to read."""
-        taken: list[StorageSnapshot] = []  # lets us close the view even if the caller is cancelled
+        """Wait until the region is safe to read, then yield the region and a storage snapshot.
+
+        The snapshot covers the part of `span` that is inside the region.
+        """
+        taken: list[StorageSnapshot] = []  # lets us close the snapshot even if the caller is cancelled
 
         def take_snapshot(region: Region) -> Region:
             _, end = data_range(Span(*region.clip_range(span.start, span.end), span.family))
@@ -236,7 +239,10 @@ class RegionAccess:
     async def open_snapshot_reader(
         self, context: kvrpcpb.Context, reads: ReadSet, *, reverse: bool = False
     ) -> AsyncIterator[tuple[Region, SnapshotRegionReader]]:
-        """Yield the region and a point-in-time reader, for reads whose timestamp does not hide concurrent commits."""
+        """Yield the region and a reader that uses a storage snapshot.
+
+        Use this for reads that could otherwise see concurrent commits, such as reads of the latest version.
+        """
         taken: list[SnapshotRegionReader] = []  # lets us close the reader even if the caller is cancelled
 
         def take_snapshot(region: Region) -> Region:
@@ -312,7 +318,8 @@ class RegionAccess:
     def check_range_end(self, context: kvrpcpb.Context, end: bytes) -> None:
         """Raise `RegionRequestError` if a range deletion would extend past the end of the region.
 
-        Requests with a stale epoch pass this check, so that the engine can reject them with the current region.
+        Requests with a stale epoch pass this check, so that the engine can reject them with an error that includes
+        the current region.
         """
         replica, epoch = self._engine.store.replicas.get(context.region_id), context.region_epoch
         if replica is None or replica.region.epoch.version != epoch.version or not replica.region.end:

@@ -51,7 +51,10 @@ class ResolvedTsWorker:
         return {REGIONREADS.Positions: self._handle_positions}
 
     def for_replica(self, replica: Replica) -> int:
-        """Return the replica's resolved timestamp, or 0 if it was added or its range changed since the last round."""
+        """Return the replica's resolved timestamp.
+
+        Return 0 if the replica was added, or its key range changed, after the timestamp was last computed.
+        """
         return self.ts if self._versions.get(replica.me.id) == replica.region.epoch.version else 0
 
     async def run_forever(self, interval_s: Callable[[], float]) -> None:
@@ -100,7 +103,7 @@ class ResolvedTsWorker:
     async def _cap_at_oldest_lock(self, ts: int) -> int:
         storage = self._engine.storage
         start, end = data_range(Span(b"", b"", ColumnFamily.LOCK))
-        # compaction needs space
+        # Stopping at a long run of tombstones leads to a compaction, so allow it only if the disk has free space.
         while pairs := storage.scan(start, end, BATCH_SIZE, may_stop=not storage.is_almost_full()):
             for _, record in pairs:
                 with contextlib.suppress(MvccCorruption):  # RawKV can write anything into this column family

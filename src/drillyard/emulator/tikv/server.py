@@ -123,7 +123,7 @@ class TikvServer:
 
     @staticmethod
     async def _translate_fatal_errors(work: Coroutine[Any, Any, None]) -> None:
-        """Await `work`, converting cluster ID mismatches and storage failures into `FatalServerError` errors."""
+        """Await `work`, and raise `FatalServerError` on a cluster ID mismatch or a storage failure."""
         try:
             await work
         except PdClusterMismatch as refused:
@@ -337,7 +337,7 @@ class TikvServer:
         await storage.wait_durable()
 
     def _check_api_version_switch(self, before: ApiVersion, storage: Storage) -> None:
-        """Raise `FatalServerError` unless the store may switch from API version `before` to the configured version.
+        """Raise `FatalServerError` if the store cannot switch from its previous API version to the configured one.
 
         The versions' data formats are incompatible, so only an empty store may switch, and only to or from V2.
         """

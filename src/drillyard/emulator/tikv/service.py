@@ -71,7 +71,10 @@ UNSUPPORTED_METHODS: tuple[Method[Any, Any], ...] = (
 
 
 def set_unsupported_error(answer: Message, name: str) -> None:
-    """Mark a response as unsupported in its non-retryable error field. Raise UNIMPLEMENTED if it has none."""
+    """Put an "unsupported" error in the response's non-retryable error field.
+
+    If the response has no such field, fail the call with the gRPC status UNIMPLEMENTED.
+    """
     text = UNSUPPORTED_MESSAGE.format(name)
     fields = answer.DESCRIPTOR.fields_by_name
     for candidate in ("error", "errors", "other_error"):

@@ -98,7 +98,7 @@ class RegionSplitter:
     async def split_at_keyspace_boundaries(self) -> None:
         """Keep regions split at the boundaries of API V2's default keyspace.
 
-        Real PD ensures this, and client-rust relies on it.
+        In a real cluster, PD creates these splits. client-rust depends on them.
         """
         while True:
             for replica in tuple(self._engine.store.replicas.values()):

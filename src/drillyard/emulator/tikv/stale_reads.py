@@ -2,8 +2,8 @@
 
 - The leader computes a region's safe timestamp (see `store.safe_timestamps`). It fetches a timestamp from PD,
   registers it as a read, waits for conflicting in-flight prewrites, confirms its leadership and scans the region's
-  locks. Any later commit gets a later timestamp unless its lock already exists, so the result is capped at the oldest
-  lock.
+  locks. Only a transaction that already holds a lock can still commit at an earlier timestamp, so the oldest lock
+  limits the safe timestamp.
 - A follower fetches the safe timestamp every second, but only for regions that are receiving stale reads. Other
   regions use the store's resolved timestamp (`resolved_ts`).
 - A read beyond the safe timestamp is rejected with `DataIsNotReady`, and the client retries on the leader.
@@ -141,7 +141,7 @@ class StaleReads:
             safe_ts = await self._engine.storage.read_with_compaction(self._compute_safe_ts, context, ts)
         except RegionRequestError as rejected:
             return drillpb.RegionReadResponse(region_error=rejected.error.SerializeToString())
-        # covers everything that the lock scan saw
+        # Read the applied index after the lock scan, so that the index covers every write that the scan saw.
         index = self._engine.store.replicas[request.region_id].raft.applied
         self._engine.announce_commit(request.region_id, index)
         self._safe_timestamps.record_stale_read(request.region_id, request.version, self._loop.time())

@@ -88,7 +88,7 @@ class TxnKv:
 
         try:
             outcome = await self._propose(Kind.PREWRITE, request, on_finished, read_ts=state.read_ts, is_retry=is_late)
-        except RegionRequestError:  # possibly never proposed. On cancellation, the prewrite must stay in flight.
+        except RegionRequestError:  # `on_finished` may never run. A cancelled prewrite, however, stays in flight.
             state.end_prewrite(in_flight)
             raise
         if outcome.answer.one_pc_commit_ts:

@@ -80,8 +80,8 @@ class TxnReads:
 
     async def scan(self, request: kvrpcpb.ScanRequest) -> kvrpcpb.ScanResponse:
         async def fill_response(answer: kvrpcpb.ScanResponse) -> None:
-            # The scan begins at start_key in both directions. An empty start_key does not mean unbounded, so a
-            # reverse scan from it finds nothing.
+            # Both forward and reverse scans begin at start_key. An empty start_key does not mean unbounded, so a
+            # reverse scan with an empty start_key finds nothing.
             begin, end = keys.encode(request.start_key), keys.encode(request.end_key) if request.end_key else b""
             low, high = (end, begin) if request.reverse else (begin, end)
             size = 0
