@@ -47,7 +47,7 @@ def test_a_program_that_ends_early(tmp_path: Path) -> None:
     for run in (failing, silent):
         asyncio.run(run.operate())
     assert failing.of(TapeEventKind.CRASH) == [{"error": "sh: exit code 3"}]
-    assert str(failing.output) in failing.heard[0]
+    assert failing.heard == ["sh failed (exit code 3); its output will be saved next to the tape"]
     assert (silent.events, len(silent.heard)) == ([], 1)
 
 

@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from drillyard.drills.run import GradedTrial
     from drillyard.operators.registry import Operator
 
+_CRASH_OUTPUT_LINES = 10
+_CRASH_LINE_LENGTH = 300
 
 operator_options = combine_options(  # one option per field of `OperatorOptions`
     option("--prometheus", help="Start a Prometheus server for the exec: program in each trial."),
@@ -490,10 +492,29 @@ def _show_grade(result: GradedTrial, *, is_explained: bool) -> None:
             if text:
                 console.print_line(f"{name}: {' '.join(text.split())}")
     console.print_line(f"tape: {result.tape}")
+    _show_operator_output(result)
     if is_explained:
         console.print_line(
             f"for an HTML report, run: {console.program_name()} drill report {shlex.quote(str(result.tape))}"
         )
+
+
+def _show_operator_output(result: GradedTrial) -> None:
+    """Print the path of the operator's output file, followed by its last lines if the operator crashed."""
+    from drillyard.campaigns.reports.text_report import escape_unprintable
+    from drillyard.drills.run import OUTPUT
+    from drillyard.model.tape import CrashEvent, first_event_of_type
+    from drillyard.output import console
+    from drillyard.runtimes.logs import tail_lines
+
+    path = result.tape.with_suffix(OUTPUT)
+    if not path.is_file():
+        return
+    console.print_line(f"operator output: {path}")
+    if first_event_of_type(result.events, CrashEvent) is not None:
+        for line in tail_lines(path, _CRASH_OUTPUT_LINES):
+            shortened = line if len(line) <= _CRASH_LINE_LENGTH else f"{line[:_CRASH_LINE_LENGTH]}..."
+            console.print_line(f"  | {escape_unprintable(shortened.expandtabs())}")
 
 
 def _trial_to_json(result: GradedTrial) -> dict[str, Any]:

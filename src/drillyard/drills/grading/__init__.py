@@ -37,10 +37,12 @@ from drillyard.model.tape import (
     first_event_of_type,
 )
 
-__all__ = ["Grade", "GradeResult", "SafetyViolation", "Score", "TrialTimes", "grade", "harm_of"]
+__all__ = ["Grade", "GradeResult", "SafetyViolation", "Score", "TrialTimes", "describe_crash", "grade", "harm_of"]
 
 
 class GradeResult(StrEnum):
+    """The overall result of a trial. VOID means that the trial was invalid."""
+
     PASSED = "passed"
     FAILED = "failed"
     VOID = "void"
@@ -87,6 +89,10 @@ class Grade:
     bad_request_s: float = 0.0  # downtime equivalent: sum of each second's failed or slow fraction
 
 
+def describe_crash(crash: CrashEvent) -> str:
+    return f"The operator exited with an error: {crash.error}"
+
+
 def grade(tape: Sequence[TapeEvent]) -> Grade:
     history, end = TrialHistory(tape), first_event_of_type(tape, EndEvent)
     if end is None:
@@ -114,7 +120,7 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
     )
     reasons = tuple(reason for score in scores if score for reason in score.reasons)
     if reasons and (crash := first_event_of_type(tape, CrashEvent)):
-        reasons = (*reasons, f"The operator exited with an error: {crash.error}")
+        reasons = (*reasons, describe_crash(crash))
     resolution, limit_ms = first_event_of_type(tape, ResolutionEvent), mitigation.slow_threshold_ms(history)
     return Grade(
         GradeResult.FAILED if reasons else GradeResult.PASSED,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from drillyard.drills.grading import Grade, TrialTimes
+from drillyard.drills.grading import Grade, TrialTimes, describe_crash
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.model.drill_expectations import Resolution, TrueCause
 from drillyard.model.plurals import format_count
@@ -26,6 +26,7 @@ from drillyard.model.tape import (
     ReadyEvent,
     ResolutionEvent,
     TapeEvent,
+    events_of_type,
 )
 
 RESOLUTION_LABELS = {
@@ -136,6 +137,7 @@ def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterator[str]:
             yield from (f"{'':12}{line}" for line in score.reasons or (passed[name], measurement) if line)
     yield f"{grade.result.value}  {format_milestones(grade.clocks)}".rstrip()
     told = {reason for _, score, _ in scores if score for reason in score.reasons}
+    told.update(map(describe_crash, events_of_type(tape, CrashEvent)))  # the timeline already shows a crash
     yield from (f"{'':10}{reason}" for reason in grade.reasons if reason not in told)
 
 

@@ -94,10 +94,7 @@ class OperatorProgram:
         if failure:
             session.record(CrashEvent(error=f"{name}: {failure}"))
         if failure and session.terms.output:
-            self.notify(
-                f"{name} failed ({failure}); its output is in {session.terms.output} (when the trial ends, this "
-                "file is renamed to match the tape)"
-            )
+            self.notify(f"{name} failed ({failure}); its output will be saved next to the tape")
         elif not failure and not session.is_claimed.is_set():
             self.notify(f"{name} has exited; the trial continues until its result is known")
 
