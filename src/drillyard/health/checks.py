@@ -43,6 +43,7 @@ from drillyard.model.observation import (
     ProbeFailure,
     Reading,
     SelfReportedHealth,
+    describe_failed_step,
     store_at,
 )
 from drillyard.model.topology import Role, quorum
@@ -60,6 +61,8 @@ class HealthCheck(StrEnum):
 
 
 class CheckStatus(StrEnum):
+    """The result of a health check: passed (HOLDS), failed (VIOLATED) or unknown."""
+
     HOLDS = "holds"
     VIOLATED = "violated"
     UNKNOWN = "unknown"
@@ -306,7 +309,11 @@ def _check_stores_up(observation: Observation) -> Iterable[UnmetCondition]:
     for member in members:
         if reading is not None and seen is not None:
             yield from _attach_reading(reading, _store_problems(observation, member, (reading, seen)))
-        yield from _missing_member_results(observation, member.name, (Probe.STORE_SELF,))
+        if not (state := describe_if_inactive(observation, member.name)):
+            yield from _missing_member_results(observation, member.name, (Probe.STORE_SELF,))
+        elif seen is None:  # with a store list, the member has already been reported above
+            probed = observation.reading(Probe.PROCESS, member.name)
+            yield UnmetCondition(f"{member.name} {state}", (member.name,), is_broken=False, reading=probed)
         own = observation.answer(Probe.STORE_SELF, member.name, SelfReportedHealth)
         if own is not None and not own.healthy:
             text = f"{member.name} reports itself unhealthy{_format_reason_suffix(own.text)}"
@@ -393,7 +400,10 @@ def _check_replicated(observation: Observation) -> Iterable[UnmetCondition]:
         listed = observation.cluster_answer(check, ObservedCount)
         if listed is not None and listed.count:
             is_counted = True
-            which = f" ({_join([str(region) for region in listed.regions])})" if listed.regions else ""
+            if check is Probe.PENDING_PEER and listed.stores and set(listed.stores) <= _inactive_store_ids(observation):
+                continue  # these replicas are not catching up; `_stale_count_problems` reports their stores
+            label = "ID" if len(listed.regions) == 1 else "IDs"
+            which = f" ({label} {_join([str(region) for region in listed.regions])})" if listed.regions else ""
             text = f"{_format_region_count(listed.count)}{which} with {_REGION_CHECK_PHRASES[check]}"
             yield UnmetCondition(text, reading=observation.cluster_reading(check))
     if not is_counted:  # the region list is fetched after the counters, so it may show newer problems
@@ -404,6 +414,16 @@ def _check_replicated(observation: Observation) -> Iterable[UnmetCondition]:
     yield from _replica_problems(observation)
     if regions is not None:
         yield from _stale_count_problems(observation)
+
+
+def _inactive_store_ids(observation: Observation) -> set[int]:
+    """Return the IDs of the stopped or paused stores that hold replicas."""
+    seen = observation.cluster_answer(Probe.STORES, ObservedStores)
+    if seen is None:
+        return set()
+    members = observation.started.members_with_role(Role.TIKV)
+    stores = (store_at(seen.stores, one.address) for one in members if describe_if_inactive(observation, one.name))
+    return {store.store_id for store in stores if store is not None and store.region_count}
 
 
 def _stale_count_problems(observation: Observation) -> Iterable[UnmetCondition]:
@@ -481,8 +501,8 @@ def _check_data_path(observation: Observation) -> Iterable[UnmetCondition]:
             continue
         if isinstance(seen, ObservedDataPath) and seen.reason:
             named.add(seen.store)
-            at = f" at {seen.store}" if seen.store else ""
-            text = f"{seen.step} of a key in region {seen.region_id}{at}: {seen.reason}"
+            where = f" on {seen.store}" if seen.store else ""
+            text = f"{describe_failed_step(seen.step)} in region {seen.region_id}{where}: {seen.reason}"
             yield UnmetCondition(text, (seen.store,) if seen.store else (), reading=reading)
         elif reading.failure is not None:
             named.add(reading.failure.member)
@@ -576,7 +596,8 @@ def _missing_cluster_results(observation: Observation, probes: Iterable[Probe]) 
             continue
         reading = observation.cluster_reading(failed[0])
         members = (reading.member,) if reading is not None and reading.member else ()
-        yield UnmetCondition(f"no result ({_join(failed)}): {failure.text}", members, False, reading)
+        text = failure.text if failed == [Probe.DATA_PATH] else f"no result ({_join(failed)}): {failure.text}"
+        yield UnmetCondition(text, members, False, reading)
 
 
 def _attach_reading(reading: Reading | None, lacks: Iterable[UnmetCondition]) -> Iterable[UnmetCondition]:

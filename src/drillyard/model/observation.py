@@ -448,3 +448,8 @@ class PdChange:
     subject: str
     before: str
     after: str
+
+
+def describe_failed_step(step: str) -> str:
+    """Describe a failed step of the data path probe, such as "could not write a key"."""
+    return "could not confirm the deletion of a key" if step == "read after the delete" else f"could not {step} a key"

@@ -111,7 +111,7 @@ class LeaderProbe:
             async with asyncio.timeout(write_s):
                 outcome, _ = await self._stores.send_once(*write, route, is_write=True)
         except TimeoutError:
-            text = f"write of a key at {name}: no response within {write_s * 1000:.0f} ms"
+            text = f"could not write a key on {name}: no response within {write_s * 1000:.0f} ms"
             raise CallFailed(calls.TIMED_OUT, text, name) from None
         self._is_version_2 |= outcome.kind == API_VERSION_MISMATCH
         if outcome.kind in {API_VERSION_MISMATCH, *_MOVED_ERRORS, *_BUSY_ERRORS}:

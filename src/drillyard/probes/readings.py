@@ -11,7 +11,15 @@ from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.tikv import DISK_FULL, AttemptResult, CallResult
 from drillyard.model.member import DeployedMember
-from drillyard.model.observation import Answer, Observation, ObservedDataPath, Probe, ProbeFailure, Reading
+from drillyard.model.observation import (
+    Answer,
+    Observation,
+    ObservedDataPath,
+    Probe,
+    ProbeFailure,
+    Reading,
+    describe_failed_step,
+)
 from drillyard.model.topology import Role
 
 T = TypeVar("T")
@@ -67,8 +75,8 @@ def responsive_members(seen: Observation, role: Role) -> dict[str, DeployedMembe
 def step_result(outcome: CallResult, step: str, store: str) -> ObservedDataPath:
     """Convert the outcome of one data path step into a probe result. Raises `CallFailed` if there was no response."""
     if outcome.kind in _TRANSPORT or outcome.result is AttemptResult.UNKNOWN:
-        where = f" at {store}" if store else ""
-        raise CallFailed(outcome.kind, f"{step} of a key{where}: {outcome.reason}", store)
+        where = f" on {store}" if store else ""
+        raise CallFailed(outcome.kind, f"{describe_failed_step(step)}{where}: {outcome.reason}", store)
     if outcome.is_ok:
         return ObservedDataPath(outcome.region_id, store)
     return ObservedDataPath(outcome.region_id, store, step, outcome.reason, outcome.kind == DISK_FULL)

@@ -90,7 +90,7 @@ def test_pd_members_that_all_hang_are_waited_for_once(tmp_path: Path) -> None:
     assert sorted(worlds[0].asked_for_members) == list(PDS)
     assert check_result(report, HealthCheck.DATA_PATH) == (
         CheckStatus.UNKNOWN,
-        "no result (data-path): no PD member reports a leader",
+        "no PD member reports a leader",
     )
 
 
@@ -106,9 +106,9 @@ def test_paused_member_is_not_probed(tmp_path: Path) -> None:
 
 def test_write_probe_to_hung_store_has_shorter_timeout(tmp_path: Path) -> None:
     report = run_verify(tmp_path, lambda world: world.hanging.add("tikv0"))
-    assert check_result(report, HealthCheck.STORES_UP)[1].endswith("gave no answer within 2000 ms")
+    assert check_result(report, HealthCheck.STORES_UP)[1].endswith("timed out after 2000 ms")
     assert check_result(report, HealthCheck.DATA_PATH)[1].endswith(
-        "write of a key at tikv0: no response within 1000 ms"
+        "could not write a key on tikv0: no response within 1000 ms"
     )
 
 
@@ -170,14 +170,14 @@ BAD_RESPONSES: list[tuple[str, Change, HealthCheck, CheckStatus, str]] = [
         override_response("health", 503, b"no leader"),
         HealthCheck.PD_QUORUM,
         CheckStatus.UNKNOWN,
-        "answered HTTP 503: no leader",
+        "returned HTTP 503: no leader",
     ),
     (
         "forwarding fails",
         override_response("stores", 500, b"[PD:apiutil:ErrRedirect]redirect failed"),
         HealthCheck.STORES_UP,
         CheckStatus.UNKNOWN,
-        "answered HTTP 500: [PD:apiutil:ErrRedirect]redirect failed",
+        "returned HTTP 500: [PD:apiutil:ErrRedirect]redirect failed",
     ),
     (
         "a foreign PD at one address",
@@ -261,7 +261,7 @@ BAD_RESPONSES: list[tuple[str, Change, HealthCheck, CheckStatus, str]] = [
         lambda world: world.checks.update({"miss-peer": 1}),
         HealthCheck.REPLICATED,
         CheckStatus.VIOLATED,
-        "1 region (2) with too few replicas",
+        "1 region (ID 2) with too few replicas",
     ),
     (
         "replicas that do not add up",
@@ -275,14 +275,14 @@ BAD_RESPONSES: list[tuple[str, Change, HealthCheck, CheckStatus, str]] = [
         lambda world: setattr(world, "refusal", NOT_LEADER),
         HealthCheck.DATA_PATH,
         CheckStatus.VIOLATED,
-        "write of a key in region 2 at tikv0: not leader: peer is not leader",
+        "could not write a key in region 2 on tikv0: not leader: peer is not leader",
     ),
     (
         "a store loses acknowledged writes",
         lambda world: setattr(world, "loses_writes", True),
         HealthCheck.DATA_PATH,
         CheckStatus.VIOLATED,
-        "read back of a key in region 2 at tikv0: expected b'1', got None",
+        "could not read back a key in region 2 on tikv0: expected b'1', got None",
     ),
 ]
 
@@ -324,8 +324,11 @@ def test_listener_on_port_of_exited_member_is_ignored(tmp_path: Path, member: st
     status, text = check_result(asyncio.run(run()), gate)
     # PD still lists the exited store as Up, which fails the check outright.
     assert status == (CheckStatus.VIOLATED if member == "tikv1" else CheckStatus.UNKNOWN)
-    assert f"{member} did not respond" in text
-    assert "its process is not running" in text
+    if member == "tikv1":
+        assert text == "tikv1 is not running, although PD still lists it as Up"
+    else:
+        assert f"{member} did not respond" in text
+        assert "its process is not running" in text
 
 
 def test_changed_cluster_id_is_reported_as_foreign_cluster(tmp_path: Path) -> None:

@@ -382,7 +382,7 @@ CASES = [
         (ran_since(NOW - 9, "tikv1"), timed_out("tikv1", Probe.STORE_SELF)),
         logs={"tikv1": (line("opening", 8), line("replaying", 3))},
     ),
-    Case("unknown", ("tikv0",), (UNSERVED,), "the data-path check reports: write of a key in region 2 at tikv0"),
+    Case("unknown", ("tikv0",), (UNSERVED,), "the data-path check reports: could not write a key in region 2 on tikv0"),
 ]
 
 

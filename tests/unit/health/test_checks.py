@@ -357,7 +357,7 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         "too few replicas",
         HealthCheck.REPLICATED,
         (with_response(Probe.MISS_PEER, ObservedCount(1, (2,))),),
-        "1 region (2) with too few replicas",
+        "1 region (ID 2) with too few replicas",
         (),
     ),
     (
@@ -385,7 +385,7 @@ VIOLATIONS: list[tuple[str, HealthCheck, tuple[Change, ...], str, tuple[str, ...
         "write rejected",
         HealthCheck.DATA_PATH,
         (with_response(Probe.DATA_PATH, ObservedDataPath(2, "tikv1", "put", "not leader")),),
-        "put of a key in region 2 at tikv1: not leader",
+        "could not put a key in region 2 on tikv1: not leader",
         ("tikv1",),
     ),
 ]
@@ -460,3 +460,17 @@ def test_reading_needs_either_typed_answer_or_failure() -> None:
         Reading("pd0", Probe.PROCESS, NOW, NOW)
     with pytest.raises(ValueError, match="but not both"):
         Reading("pd0", Probe.MISS_PEER, NOW, NOW, ObservedCount(1), failure)
+
+
+def test_stopped_store_is_reported_once_and_not_as_catching_up() -> None:
+    scene = with_response(Probe.PROCESS, make_process(False, code=1), "tikv1")(healthy_observation())
+    scene = with_failure(scene, scene.reading(Probe.STORE_SELF, "tikv1"), ProbeFailure("timed-out", "no answer"))
+    assert (
+        evaluate_health(scene).of(HealthCheck.STORES_UP).text
+        == "tikv1 is not running, although PD still lists it as Up"
+    )
+    for store_id, name in scene.store_names().items():
+        pending = with_response(Probe.PENDING_PEER, ObservedCount(1, (2,), (store_id,)))(scene)
+        verdict = evaluate_health(pending).of(HealthCheck.REPLICATED)
+        assert verdict.status is CheckStatus.VIOLATED
+        assert ("still catching up" in verdict.text) == (name != "tikv1")
