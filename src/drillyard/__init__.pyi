@@ -95,6 +95,7 @@ from drillyard.load.control import RunningLoad as RunningLoad
 from drillyard.load.plan import LoadPlan as LoadPlan
 from drillyard.load.properties import WorkloadProperties as WorkloadProperties
 from drillyard.model.deployment import TiFlashStore as TiFlashStore
+from drillyard.model.drill_expectations import Resolution as Resolution
 from drillyard.model.tape import ActionEvent as ActionEvent
 from drillyard.model.tape import ResolutionEvent as ResolutionEvent
 from drillyard.model.tape import CrashEvent as CrashEvent
@@ -146,6 +147,7 @@ Order = OutageRequest
 Trouble = Problem
 Listener = ProgressListener
 Ending = ReportOutcome
+Closing = Resolution
 ClaimEvent = ResolutionEvent
 Running = RunningLoad
 Saved = SavedEvidence

@@ -187,7 +187,7 @@ class ActionExecutor:
                 if action.is_on_host:
                     require_host_reachable(self.cluster, member)
                 if action.states and (state := member_state_name(deployment.member(member))) not in action.states:
-                    raise WrongState(f"{member} is {state}")
+                    raise WrongState(f"{member} {'has' if state == 'exited' else 'is'} {state}")
         try:
             return await action.cost(self.cluster, **arguments) if action.cost else ActionCost()
         except CallFailed:
@@ -279,6 +279,8 @@ def _is_mutating(name: str) -> bool:
 
 
 def _explain_missing_consent(cost: ActionCost) -> str:
+    if cost.is_final and len(cost.warnings) == 1:
+        return "this action needs consent because it cannot be undone"
     why = (
         "the action would cause a loss of quorum, so it needs consent"
         if cost.breaks_quorum

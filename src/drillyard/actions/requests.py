@@ -21,6 +21,8 @@ class Policy(StrEnum):
 
 
 class Outcome(StrEnum):
+    """The outcome of an action request."""
+
     DONE = "done"
     FAILED = "failed"  # attempted, but did not succeed
     REFUSED = "refused"  # not attempted: invalid, currently impossible or forbidden

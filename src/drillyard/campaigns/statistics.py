@@ -1,6 +1,6 @@
 """Pass rate statistics for clustered samples, since trials of the same drill are correlated.
 
-Each drill's trials form a group, given as a (passed, counted) pair. docs/guides/compare-agents.md explains the methods.
+Each drill's trials form a group, given as a (passed, counted) pair. docs/internals/campaigns.md explains the methods.
 """
 
 from __future__ import annotations

@@ -45,12 +45,12 @@ class CallFailed(RuntimeRefusal):
 
 
 def timeout_error(address: str, timeout_s: float) -> CallFailed:
-    return CallFailed(TIMED_OUT, f"{address} gave no answer within {timeout_s * 1000:.0f} ms")
+    return CallFailed(TIMED_OUT, f"{address} timed out after {timeout_s * 1000:.0f} ms")
 
 
 def wrong_cluster_error(address: str) -> CallFailed:
     """Return the error for an address that now belongs to a different cluster, which happens when ports are reused."""
-    return CallFailed(STATUS, f"another cluster answers at {address}")
+    return CallFailed(STATUS, f"a different cluster is responding at {address}")
 
 
 def from_os_error(address: str, error: OSError) -> CallFailed:

@@ -99,7 +99,7 @@ class HttpClient:
         """Send a GET request and return the parsed JSON. Any status but 200 raises an error that quotes the body."""
         answer = await self.get(path, timeout_s=timeout_s, headers=headers)
         if answer.status != 200:
-            raise CallFailed(calls.STATUS, f"{self.address} answered HTTP {answer.status}: {answer.text}")
+            raise CallFailed(calls.STATUS, f"{self.address} returned HTTP {answer.status}: {answer.text}")
         return answer.json()
 
     def close(self) -> None:

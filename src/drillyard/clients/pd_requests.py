@@ -49,7 +49,7 @@ class PdHttpError(CallFailed):
     """PD responded with an error status."""
 
     def __init__(self, address: str, answer: HttpClientResponse) -> None:
-        super().__init__(calls.STATUS, f"{address} answered HTTP {answer.status}: {answer.text}")
+        super().__init__(calls.STATUS, f"{address} returned HTTP {answer.status}: {answer.text}")
         is_election = answer.status == 500 and any(code in answer.body for code in _ELECTION_ERRORS)
         self.may_pass = is_election or answer.status > 501
 

@@ -15,6 +15,8 @@ MAX_ERROR_LENGTH = 160
 
 
 class ConformanceResult(StrEnum):
+    """The result of one conformance test."""
+
     PASSED = "passed"
     FAILED = "failed"
     NOT_RUN = "not run"

@@ -84,6 +84,8 @@ FROM faults JOIN steps ON steps.rowid = (SELECT max(rowid) FROM steps WHERE faul
 
 
 class FaultState(StrEnum):
+    """A fault's progress from injection to removal."""
+
     INTENDED = "intended"
     IN_EFFECT = "in effect"
     UNDOING = "undoing"

@@ -33,6 +33,8 @@ from drillyard.model.topology import Role
 
 
 class Symptom(StrEnum):
+    """The kind of problem that an incident reports."""
+
     PD_DOWN = "pd-down"
     STORE_DOWN = "store-down"
     PD_UNAVAILABLE = "pd-unavailable"  # PD is not issuing timestamps
@@ -56,6 +58,8 @@ SLOW_S = 0.5  # latency above which a probe write counts as slow
 
 
 class IncidentChange(StrEnum):
+    """Whether an incident started or ended."""
+
     OPENED = "opened"
     CLOSED = "closed"
 
@@ -76,6 +80,8 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Incident:
+    """A finding, with the times when it was first and last observed."""
+
     finding: Finding
     first: float
     last: float
@@ -88,6 +94,8 @@ class Incident:
 
 @dataclass(frozen=True, slots=True)
 class IncidentEvent:
+    """The start or end of an incident."""
+
     at: float
     change: IncidentChange
     incident: Incident

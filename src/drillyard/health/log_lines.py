@@ -24,7 +24,7 @@ _PANICS = (
     re.compile(r"^(SIG[A-Z]+: .*)"),  # PD after a signal such as SIGABRT; it exits with code 2
     re.compile(r"\[FATAL\] \[[^\]]*\] \[panic\] \[recover=(.*)"),
     re.compile(r'\[PANIC\] \[[^\]]*\] \["?(.*)'),
-    re.compile(r'\[FATAL\] \[[^\]]*\] \["the member broke"\] \[error=(.*)'),  # emulated members
+    re.compile(r'\[FATAL\] \[[^\]]*\] \["the member (?:crashed|broke)"\] \[error=(.*)'),  # emulated members
 )
 _GO_STACK = re.compile(r"goroutine \d+ .*\[.*\]:$")
 

@@ -68,6 +68,8 @@ class ServiceGap:
 
 @dataclass(frozen=True, slots=True)
 class LeaderMove:
+    """A change of leader."""
+
     at: float
     before: str
     after: str

@@ -539,7 +539,8 @@ def _format_summary(seen: Survivability) -> Iterable[Line]:
         yield from _format_tolerance(pd)
         yield from _format_tolerance(tikv)
     if not seen.is_complete:
-        yield "", f"only the first {seen.regions} regions were checked"
+        regions = "region was" if seen.regions == 1 else f"{seen.regions} regions were"
+        yield "", f"only the first {regions} checked"
     if not seen.has_all_links:
         yield "", "only three links per store were checked"
 

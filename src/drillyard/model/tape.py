@@ -26,6 +26,8 @@ KILL_LOAD = "kill-load"  # the action recorded when the load generator is killed
 
 
 class TapeEventKind(StrEnum):
+    """The type of a tape event."""
+
     TRIAL = "trial"
     READY = "ready"
     FAULT = "fault"

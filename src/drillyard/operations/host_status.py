@@ -31,7 +31,7 @@ def require_host_reachable(cluster: ClusterAccess, member: str) -> None:
             f"{cluster.name} is an attached cluster, so Drillyard has no access to its hosts", ATTACHED_HOST_FIX
         )
     if member in hosts_down(cluster):
-        raise WrongState(f"the host of {member} does not answer: no route to host")
+        raise WrongState(f"{member}'s host is not responding: no route to host")
 
 
 def memory_limit_of(cluster: ClusterAccess, member: str) -> int | None:

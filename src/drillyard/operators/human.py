@@ -26,7 +26,7 @@ REQUEST_TIMEOUT_S = 5.0
 REQUESTS = ("diagnose", "withdraw", "ask-consent", "done", "hand-over", "nothing-wrong")
 _INSTRUCTIONS = """Alerts will appear in this terminal. Instead of the tools named above, use the command line.
 Add --name {name} to commands that act on the cluster, such as `status`, `logs` and `act`.
-Run `drillyard web --name {name}` for a dashboard that shows the ticket and the clock and lets you submit answers.
+Run `drillyard web --name {name}` for a dashboard that shows the alerts and the time left and accepts your answers.
 You can also answer from another terminal:
   List the possible causes:  `drillyard drill causes`
   Submit a diagnosis:        `drillyard drill answer --cause CAUSE MEMBER` (--withdraw retracts it)

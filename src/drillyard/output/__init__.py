@@ -1,1 +1,1 @@
-"""Formats results as terminal text and as JSON, for the command line, the dashboard and the pytest plugin."""
+"""Formats results as terminal text and as JSON, for the command line and the dashboard."""

@@ -333,7 +333,8 @@ def show_stop_report(report: DownReport) -> None:
     if report.is_data_deleted:
         print_line("data deleted")
     if report.kept:
-        print_line(f"kept: {', '.join(report.kept)}")
+        is_only_evidence = all(path.endswith("/evidence") for path in report.kept)
+        print_line(f"{'evidence kept in' if is_only_evidence else 'not deleted:'} {', '.join(report.kept)}")
 
 
 def show_reset(reset: ResetReport) -> None:

@@ -103,7 +103,7 @@ class PortReservation:
 def listen_error(port: int, error: OSError) -> StartRefused:
     """Return the error to raise when a Drillyard server cannot listen on a loopback port."""
     if error.errno == errno.EADDRINUSE:
-        return StartRefused(f"port {port} is taken by {describe_owner(port)}", "use another port")
+        return StartRefused(f"port {port} is in use by {describe_owner(port)}", "use another port")
     fix = "use a port of 1024 or higher" if error.errno == errno.EACCES else "use another port"
     return StartRefused(f"cannot listen on port {port} on this machine ({os.strerror(error.errno or 0)})", fix)
 

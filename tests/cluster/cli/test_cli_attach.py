@@ -185,7 +185,7 @@ def test_nothing_is_written_or_changed_without_permission(prod):
 
 def test_write_and_action_permissions_are_independent(prod):
     evict = "act", "evict-leaders", f"member={prod.name_of('tikv1')}", "--yes"
-    assert prod.attach("--allow-writes").out.endswith("writes are allowed, actions are refused\n")
+    assert prod.attach("--allow-writes").out.endswith("writes: allowed; admin changes: not allowed\n")
     assert "prod is healthy" in prod("verify", "--wait").out
     assert (prod("put", "k", "v").code, prod(*evict).code) == (exit_codes.OK, exit_codes.BAD_INPUT)
     assert prod.owner("get", "k").out == "v\n"

@@ -85,7 +85,7 @@ def test_a_port_that_is_taken_is_refused(drillyard: Shell) -> None:
         port = taken.getsockname()[1]
         ran = drillyard("watch", "--metrics", str(port))
     assert ran.code == exit_codes.COULD_NOT_START
-    assert f"port {port} is taken by pid {os.getpid()} (" in ran.err
+    assert f"port {port} is in use by pid {os.getpid()} (" in ran.err
     assert "fix: use another port" in ran.err
 
 

@@ -37,7 +37,7 @@ def test_a_port_that_is_taken_is_refused(small: Shell) -> None:
         port = taken.getsockname()[1]
         ran = small("web", "--port", str(port))
     assert ran.code == exit_codes.COULD_NOT_START
-    assert f"port {port} is taken by pid" in ran.err
+    assert f"port {port} is in use by pid" in ran.err
 
 
 def test_dashboard_tracks_cluster_changes(drillyard: Shell) -> None:

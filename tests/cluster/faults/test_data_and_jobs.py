@@ -212,7 +212,7 @@ def unreachable_from(faults: Faults, member: str) -> list[str]:
 def test_actions_fail_on_a_host_that_is_down(faults: Faults) -> None:
     faults.add("host-down", "tikv1")
     for name in ("start", "replace", "logs", "host", "ping", "files", "config-file"):
-        assert call(faults, name, member="tikv1").why == "the host of tikv1 does not answer: no route to host", name
+        assert call(faults, name, member="tikv1").why == "tikv1's host is not responding: no route to host", name
     until(lambda: unreachable_from(faults, "tikv0") == ["tikv1"], "tikv1 to be the only unreachable member")
     faults.heal_all()
     assert faults.state("tikv1") == "running"

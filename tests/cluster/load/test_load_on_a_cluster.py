@@ -130,7 +130,7 @@ def test_another_cluster_at_the_same_addresses_is_left_alone(cluster: ClientClus
         finally:
             requests.close()
 
-    with pytest.raises(RequestNotApplied, match="another cluster answers at"):
+    with pytest.raises(RequestNotApplied, match="a different cluster is responding at"):
         asyncio.run(run())
 
 

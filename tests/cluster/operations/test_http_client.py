@@ -92,7 +92,7 @@ def test_hung_server_times_out() -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await asyncio.Event().wait()
 
-    with pytest.raises(CallFailed, match="no answer within 20 ms") as raised:
+    with pytest.raises(CallFailed, match="timed out after 20 ms") as raised:
         get_once(serve, timeout_s=0.02)
     assert raised.value.kind == calls.TIMED_OUT
 
@@ -149,7 +149,7 @@ def test_closed_idle_connection_is_replaced() -> None:
 def test_redirect_is_not_followed() -> None:
     async def run() -> None:
         async with Server(answering(b"HTTP/1.1 307 Temporary\r\nLocation: /y\r\nContent-Length: 0\r\n\r\n")) as client:
-            with pytest.raises(CallFailed, match="answered HTTP 307") as raised:
+            with pytest.raises(CallFailed, match="returned HTTP 307") as raised:
                 await client.get_json("/x", timeout_s=60)
             assert raised.value.kind == calls.STATUS
 

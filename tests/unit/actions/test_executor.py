@@ -168,7 +168,7 @@ def test_prediction_reports_cost_without_acting(cluster: FakeCluster, executor: 
     assert predict("start", member="tikv1") == ("", False, "No impact on clients is expected.")
     quorum = "tikv0 will be unavailable. The cluster will lose quorum, causing an outage for clients."
     assert predict("restart", member="tikv0") == ("", True, quorum)
-    assert predict("restart", member="tikv1")[0] == "tikv1 is exited"
+    assert predict("restart", member="tikv1")[0] == "tikv1 has exited"
     assert predict("undo", number=1)[0] == "you have no action 1 to undo; actions you can undo: none"
     assert cluster.asked == []
     evicted = call(executor, "evict-leaders", member="tikv0")

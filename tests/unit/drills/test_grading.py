@@ -135,11 +135,11 @@ def test_lasting_mitigation_passes_and_need_not_be_reverted():
         ([("slow-disk", "tikv1"), ("slow-disk",)], ""),
         ([("slow-disk", "tikv1", "tikv2"), ("", "tikv2")], ""),
         ([("killed",), ("",), ("slow-disk", "tikv1")], ""),
-        ([], "A true cause was not identified."),
-        ([("slow-disk",)], "A true cause was not identified."),
+        ([], "The true cause was not identified."),
+        ([("slow-disk",)], "The true cause was not identified."),
         ([("slow-disk", "tikv1"), ("link-slow", "tikv1")], "Incorrect diagnosis: link-slow on tikv1"),
         ([("slow-disk", "tikv1"), ("slow-disk", "tikv2")], "Incorrect diagnosis: slow-disk on tikv2"),
-        ([("slow-disk", "tikv1"), ("",)], "A true cause was not identified."),
+        ([("slow-disk", "tikv1"), ("",)], "The true cause was not identified."),
     ],
 )
 def test_diagnoses_accumulate_and_can_be_replaced_or_withdrawn(answers, why):

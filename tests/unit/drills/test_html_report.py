@@ -85,7 +85,7 @@ def test_format_1_report_starts_with_result() -> None:
         *("mitigation passed", "The goal was reached after 5.0 s", "downtime equivalent: 0.0 s"),
         *("safety passed", "5,912 acknowledged writes, none lost"),
         *("Root cause", "killed (tikv1)", CAUSES["killed"]),
-        *("fault: kill tikv1for 2.5 s", "first symptom+1.0 s", "alert fired+0.4 s"),
+        *("fault: kill tikv1for 2.5 s", "clients first affected+1.0 s", "alert fired+0.4 s"),
         *("correct diagnosis+2.0 s (limit 20 s)", "service restored+5.0 s (limit 30 s)", "actions1"),
         *("up to 400/s", "3 failed", "p50 4 ms", "p95 34 ms"),
         *("Operator actions", "diagnosis: killed (tikv1)", "correct", "start tikv1", "done"),
@@ -105,7 +105,7 @@ def test_report_explains_drill_and_each_score() -> None:
     )
     assert_in_order(
         Page(render_report([as_format_2(expected, tape(*more))])).text,
-        *("diagnosis failed", "A true cause was not identified.", "resolution: repaired (expected: handed-over)"),
+        *("diagnosis failed", "The true cause was not identified.", "resolution: repaired (expected: handed-over)"),
         *("mitigation passed", "safety", "consent for replace tikv1: not granted"),
         *("evidencemembers shows it.", "repairResume it.", "fault: kill tikv1for 3.0 s"),
         *("diagnosis: killed (tikv1)incorrect", "asked for consent: replace tikv1No.it is gone"),
@@ -138,7 +138,7 @@ def test_slow_requests_are_a_symptom() -> None:
     assert_in_order(
         Page(render_report([events])).text,
         "fault: kill tikv1until the end",
-        "first symptom+3.0 s",
+        "clients first affected+3.0 s",
         "requests failing or slow27 s",
     )
 
@@ -183,7 +183,7 @@ def test_several_trials_are_compared() -> None:
     assert_in_order(
         Page(render_report(tapes)).text,
         *("rules passed 3 of 3 trials, 1 void", "rules on store-lost", "3 of 3 passed, 95 % interval 44 to 100 %"),
-        *("first symptom", "median 1.0 s", "alert fired", "median 0.4 s", "correct diagnosis", "median 2.0 s"),
+        *("clients first affected", "median 1.0 s", "alert fired", "median 0.4 s", "correct diagnosis", "median 2.0 s"),
         *("service restored", "median 6.0 s, from 4.0 to 14.0 s"),
     )
     first, *rest = (one for one in tape() if one.kind is not TapeEventKind.DIAGNOSIS)

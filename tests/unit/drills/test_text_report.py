@@ -61,7 +61,7 @@ def test_fault_is_hidden_from_operator() -> None:
 
 def test_the_grade_says_why() -> None:
     clocks = TrialTimes(10.0, 11.0, 10.4, None, 14.9)
-    wrong = ("A true cause was not identified.", "No resolution was submitted.")
+    wrong = ("The true cause was not identified.", "No resolution was submitted.")
     scores = Score(False, wrong), Score(True), Score(True)
     grade = Grade(GradeResult.FAILED, clocks, wrong, (), 5912, 0, 0, *scores, slow_ms=200, bad_request_s=1.5)
     assert [line.strip() for line in grade_lines(EVENTS, grade)] == [

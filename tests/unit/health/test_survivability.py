@@ -52,7 +52,7 @@ from tests.support.readiness_scenes import (
 Change = Callable[[Observation], Observation]
 VOTER, LEARNER = PeerRole.VOTER, PeerRole.LEARNER
 INCOMING, DEMOTING = PeerRole.INCOMING_VOTER, PeerRole.DEMOTING_VOTER
-FIRST_ONLY = "only the first 1 regions were checked"
+FIRST_ONLY = "only the first region was checked"
 NO_ANSWER = ProbeFailure("timed-out", "no answer within 500 ms")
 NO_LEADER = ProbeFailure("no-leader", "no PD member reports a leader")
 

@@ -176,7 +176,7 @@ def test_port_conflict_error_identifies_process() -> None:
         port = taken.getsockname()[1]
         with pytest.raises(
             StartRefused,
-            match=rf"port {port} is taken by pid {os.getpid()} .*; use another port",
+            match=rf"port {port} is in use by pid {os.getpid()} .*; use another port",
         ):
             asyncio.run(serve_http(create_action_server(session_of(troubled())[0]), port, print))
 

@@ -225,7 +225,8 @@ def list_(as_json: bool) -> int:
 @option(
     "--lines",
     "--tail",
-    help="Number of lines per member (default: 100, unless --since is given).",
+    help="Number of lines per member (default: 100, unless --since is given). "
+    "A member's log file and its stderr are counted separately.",
     metavar="N",
     type=click.IntRange(min=0),
 )
@@ -397,9 +398,9 @@ def attach(name: str, pd: str | None, as_json: bool, **options: Any) -> int:
         def print_as_text() -> None:
             console.show_clusters([standing])
             console.show_members(standing.members, standing.tiflash)
-            allowed = {what: options[f"allow_{what}"] for what in ("writes", "actions")}
+            allowed = {"writes": options["allow_writes"], "admin changes": options["allow_actions"]}
             console.print_line(
-                ", ".join(f"{what} are {'allowed' if may else 'refused'}" for what, may in allowed.items())
+                "; ".join(f"{what}: {'allowed' if may else 'not allowed'}" for what, may in allowed.items())
             )
             if standing.tidb is TidbPresence.PRESENT:
                 console.print_line(

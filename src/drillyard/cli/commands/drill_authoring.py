@@ -117,7 +117,8 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
         waits = not entry_named(cluster["runtime"]).is_virtual  # real-time trials mostly wait, so add a job
         jobs, folder = wanted["jobs"] or waits + (os.cpu_count() or 1), create_tape_directory(yard.home)
         if not as_json:
-            console.print_line(f"{format_count(len(proofs), 'trial')}, {min(jobs, len(proofs))} at a time")
+            parallelism = f", {min(jobs, len(proofs))} at a time" if len(proofs) > 1 else ""
+            console.print_line(format_count(len(proofs), "trial") + parallelism)
 
         def on_result(one: DrillCheckResult) -> None:
             if not as_json:
@@ -132,7 +133,7 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
             on_result,
         )
         held = sum(result.is_as_expected for result in found)
-        said = f"{held} of {format_count(len(found), 'trial')} had the expected result; tapes: {folder}"
+        said = f"Trials with the expected result: {held} of {len(found)}; tapes: {folder}"
         too_good = checking.find_universal_solutions(found)
         said += "".join(f"\nWRONG  this solution passes every drill with the same alert: {one}" for one in too_good)
         code = exit_codes.OK if held == len(found) and not too_good else exit_codes.NOT_PASSED

@@ -52,7 +52,7 @@ def _find_answer_errors(answers: Sequence[Answer], truth: Sequence[TrueCause]) -
     missing = (
         []
         if all(cause.is_optional or _is_identified(cause, answers) for cause in truth)
-        else ["A true cause was not identified."]
+        else [f"{'The' if len(truth) == 1 else 'A'} true cause was not identified."]
     )
     return [*missing, *([f"Incorrect diagnosis: {', '.join(wrong)}."] if wrong else [])]
 

@@ -13,7 +13,7 @@ from drillyard.model.tape import TapeEvent, TrialEvent, find_trial_event
 
 TONES = {GradeResult.PASSED: "good", GradeResult.FAILED: "bad", GradeResult.VOID: "warn"}
 MILESTONE_LABELS = {
-    "symptom": "first symptom",
+    "symptom": "clients first affected",
     "detected": "alert fired",
     "diagnosed": "correct diagnosis",
     "restored": "service restored",

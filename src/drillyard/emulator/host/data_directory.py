@@ -208,7 +208,7 @@ class DataDirectory:
             some = ", ".join(unknown_files[:3])
             raise StorageOpenError(
                 StorageProblem.FOREIGN,
-                f"{self.path} is not empty and is no data directory of an emulated member (it holds {some})",
+                f"{self.path} is not empty and is not an emulated member's data directory (it holds {some})",
                 _FIXES[StorageProblem.FOREIGN],
             )
 

@@ -145,7 +145,7 @@ def positive(parse: Callable[[Any], Any]) -> Callable[[Any], Any]:
     def parse_positive(value: Any) -> Any:
         parsed = parse(value)
         if parsed <= 0:
-            raise ValueError("it must be more than zero")
+            raise ValueError("expected a value greater than zero")
         return parsed
 
     return parse_positive

@@ -395,8 +395,8 @@ def log_failure(log: Logger, error: Exception) -> str:
         log.fatal(error.cause, fix=error.fix)
         return str(error)
     log.exception("unexpected exception in the member; this is a defect", error)
-    log.fatal("the member broke", error=f"{type(error).__name__}: {error}")
-    return f"the member broke: {type(error).__name__}: {error}; its log has the details"
+    log.fatal("the member crashed", error=f"{type(error).__name__}: {error}")
+    return f"the member crashed: {type(error).__name__}: {error}; its log has the details"
 
 
 def enable_tls(files: tls.TlsFiles, log: Logger, *, asks_client: bool = True) -> ssl.SSLContext:

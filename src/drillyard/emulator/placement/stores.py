@@ -159,7 +159,7 @@ class StoreRecords:
         if store.state == metapb.Up:
             return refuse("[PD:cluster:ErrStoreIsUp]store is still up, please remove store gracefully")
         if regions:
-            return refuse(f"store {store_id} still holds {regions} regions")
+            return refuse(f"store {store_id} still holds {regions} {'region' if regions == 1 else 'regions'}")
         return self.force_tombstone(store_id)
 
     def force_tombstone(self, store_id: int) -> CommandOutcome:

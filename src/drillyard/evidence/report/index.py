@@ -97,7 +97,8 @@ def _render_subtitle(sheet: EvidencePageContext) -> Html:
 def _render_headline(sheet: EvidencePageContext) -> Html:
     problem, report = sheet.exhibits.subject.problem, sheet.exhibits.subject.report
     if problem is not None:
-        kind = el("div", problem.ending.value.replace("-", " "), class_="kind")
+        label = "not healthy" if problem.ending is ReportOutcome.NOT_READY else problem.ending.value.replace("-", " ")
+        kind = el("div", label, class_="kind")
         tone = "head warn" if problem.ending is ReportOutcome.INTERRUPTED else "head"
         return el(
             "header",

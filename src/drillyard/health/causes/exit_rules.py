@@ -211,7 +211,7 @@ EXIT_RULES: tuple[ExitRule, ...] = (
     ExitRule(
         "not-its-data",
         "A member's data directory contains unrelated files.",
-        r"is no data directory of an emulated member.*",
+        r"is not an emulated member's data directory.*|is no data directory of an emulated member.*",
         "{member} does not recognise the files in its data directory: {found}",
         "nothing was written",
         "start it with an empty data directory",

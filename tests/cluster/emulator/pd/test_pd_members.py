@@ -140,7 +140,7 @@ def test_a_data_directory_of_somebody_else_is_left_alone(tmp_path: Path) -> None
     (foreign / "letters").write_text("dear")
     code, said = servers.run_to_its_end(0, data_dir=str(foreign))
     assert code == 1
-    assert "is no data directory of an emulated member" in said
+    assert "is not an emulated member's data directory" in said
     assert [each.name for each in foreign.iterdir()] == ["letters"]
 
 

@@ -82,7 +82,7 @@ def test_an_offline_store_becomes_a_tombstone_when_empty() -> None:
     leaving = cluster.stores[1]
     assert (leaving.state, leaving.node_state) == (OFFLINE, metapb.Removing)
     assert cluster.store_records.profile(1).remove_peer == UNLIMITED_RATE
-    assert said(apply(cluster, bury_store=1)) == "store 1 still holds 1 regions"
+    assert said(apply(cluster, bury_store=1)) == "store 1 still holds 1 region"
     move_region(cluster, 2)
     assert apply(cluster, bury_store=1).refusal is None
     assert (cluster.stores[1].state, cluster.stores[1].node_state) == (TOMBSTONE, metapb.Removed)

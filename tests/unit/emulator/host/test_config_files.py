@@ -75,7 +75,7 @@ inline = { deep = 1 }
     with pytest.raises(BadFlag) as refused:
         configured(tmp_path, text)
     assert str(refused.value).removeprefix(f"invalid configuration: {tmp_path / 'member.toml'}: ").split("; ") == [
-        "line 1: lease: 0 is invalid, it must be more than zero",
+        "line 1: lease: 0 is invalid, expected a value greater than zero",
         "line 3: metric.interval: 15 is invalid, expected a duration such as 100ms, 1s or 1h30m",
         "line 6: raftstore.raft-base-tick-interval: 'soon' is invalid, expected a duration such as 100ms, 1s or 1h30m",
         "line 7: unknown key raftstore.raft-base-tick, did you mean raftstore.raft-base-tick-interval?",

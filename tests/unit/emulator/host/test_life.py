@@ -97,16 +97,16 @@ def test_second_signal_does_not_interrupt_cleanup(tmp_path: Path) -> None:
         (
             "async def broken(): raise KeyError('x')\n"
             "async def main(member):\n    member.spawn(broken(), 'ticker')\n    await member.wait_until_stopped()",
-            "the member broke: KeyError: 'x'; its log has the details",
+            "the member crashed: KeyError: 'x'; its log has the details",
         ),
         (
             "def broken(): raise KeyError('x')\n"
             "async def main(member):\n    member.loop.call_soon(broken)\n    await member.wait_until_stopped()",
-            "the member broke: KeyError: 'x'; its log has the details",
+            "the member crashed: KeyError: 'x'; its log has the details",
         ),
         (
             "async def main(member):\n    raise KeyError('x')",
-            "the member broke: KeyError: 'x'; its log has the details",
+            "the member crashed: KeyError: 'x'; its log has the details",
         ),
     ],
     ids=["named", "named-later", "task", "callback", "main"],
