@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from drillyard.emulator.store.messages import Envelope
 
 MAX_BUFFERED_REGIONS = 256
-RETENTION_TIMEOUTS = 4  # in units of the minimum election timeout; a randomised timeout is almost 2 units at most
+RETENTION_TIMEOUTS = 4  # multiples of the minimum election timeout; a real timeout can be almost twice the minimum
 
 
 class PendingVotes:

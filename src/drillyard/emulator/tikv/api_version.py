@@ -20,7 +20,9 @@ from drillyard.wire import keys as key_codec
 from drillyard.wire import kvrpcpb
 
 RAW, TXN, TIDB = b"r", b"x", b"mt"
-COMMANDS = {  # request type -> TiKV's command name. Other types skip the key check, as GC resolves whole regions.
+# The requests whose keys are checked against the API version, with TiKV's command names. Other requests are not
+# checked, because GC resolves locks across whole regions.
+COMMANDS = {
     kvrpcpb.GetRequest: "get",
     kvrpcpb.BatchGetRequest: "batch_get",
     kvrpcpb.ScanRequest: "scan",
