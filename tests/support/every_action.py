@@ -9,7 +9,7 @@ from drillyard.actions.requests import Outcome
 from drillyard.clients import etcd
 from drillyard.clients.batch_commands import CommandStreamPool
 from drillyard.clients.timestamps import LOGICAL_BITS
-from drillyard.errors import DrillyardError
+from drillyard.errors import DrillyardError, NotServed
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.wire import keys, kvrpcpb
 from tests.support.waiting import until_async
@@ -83,8 +83,18 @@ class ActionExerciser:
         await until_async(is_split, "the regions are split", timeout_s=WAIT_S, interval_s=0.1)
         await self.wait_until_healthy()
         for key in raw:
-            await self.cluster.put(key, key)
+            await self.put_test_data(key, key)
         return tuple((key, key) for key in raw)
+
+    async def put_test_data(self, key, value):
+        """Write a key. PD is still balancing leaders, and a write during a leader transfer has an unknown outcome."""
+
+        async def is_written():
+            with suppress(NotServed):
+                await self.cluster.put(key, value)
+                return True
+
+        await until_async(is_written, f"{key!r} is written", timeout_s=WAIT_S)
 
     async def lock(self, client, key, start):
         """Prewrite `key` using the cluster's API version. Return False on a region error."""
@@ -187,7 +197,7 @@ class ActionExerciser:
         await self.run_action("pd-send", method="POST", path="/store/<tikv1>/weight", body='{"leader": 2, "region": 1}')
         assert (await self.read("pd-get", path="/store/<tikv1>"))["status"]["leader_weight"] == 2
         for at in range(20):
-            await self.cluster.put(b"q%02d" % at, b"v")
+            await self.put_test_data(b"q%02d" % at, b"v")
         before = await self.regions()
         first = keys.encode(b"r\0\0\0q00") if self.is_v2 else b"q00"
         region = [one for one in before if bytes.fromhex(one["start_key"]) <= first][-1]["id"]

@@ -101,7 +101,7 @@ def test_without_a_cluster():
     assert "Welcome to TiKV" in (bundle / "logs" / "tikv0.log").read_text()
     assert '"signal_name": "SIGKILL"' in (bundle / "members.json").read_text()
     call = ran.out.partition("_ test_call _")[2].partition("\n____")[0]
-    for words in (f"report: {bundle}\n", "Members running: 1 of 2\ntikv0: stopped (SIGKILL, requested)"):
+    for words in (f"report: {bundle}", "Members running: 1 of 2\ntikv0: stopped (SIGKILL, requested)"):
         assert words in call, call
     assert len(call.splitlines()) < 25
     assert "[INFO]" not in call
