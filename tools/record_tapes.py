@@ -47,7 +47,7 @@ class Recording:
 
 
 def shipped_proofs() -> dict[str, DrillCheckCase]:
-    """Return every solution and trap, keyed by tape name, such as "port-taken/solution-end-the-other-process"."""
+    """Return every solution and trap, keyed by tape name, such as "port-taken/trap-kill-another-store"."""
     proofs: dict[str, DrillCheckCase] = {}
     for drill in catalogue.names():
         for proof in build_check_cases(drill, SEED):

@@ -49,7 +49,7 @@ def test_suite_without_combinable_drills_is_rejected():
 def test_a_repair_that_the_restart_undoes_is_a_trap():
     both = combine_drills(DRILLS["write-stall"], DRILLS["far-pd-leader"])
     assert "edit-config" in {step.action for step in both.solutions[0].steps}
-    assert both.traps[-1].name.endswith("change only the running stores")
+    assert both.traps[-1].name.endswith("raise the compaction rate limit at run time only")
 
 
 def test_every_drill_with_a_layer_is_in_a_pair():

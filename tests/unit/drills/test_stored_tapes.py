@@ -26,7 +26,7 @@ from tools.record_tapes import (
     tape_path,
 )
 
-SOLUTION, TRAP = "port-taken/solution-end-the-other-process", "port-taken/trap-end-a-member-instead"
+SOLUTION, TRAP = "port-taken/solution-terminate-the-process-using-the-port", "port-taken/trap-kill-another-store"
 
 
 @pytest.fixture(scope="module")
