@@ -123,7 +123,7 @@ ERRORS = """\
 ## Handle errors
 
 Invalid input and requests that cannot be carried out raise an error, which states the problem and the fix. An unhealthy
-cluster is described in a report instead. The exceptions are `cluster` and `cluster_sync`, which raise `NotReady` if the
+cluster is described in a report instead. However, `cluster` and `cluster_sync` raise `NotReady` if the
 new cluster does not become healthy.
 
 ```python

@@ -52,9 +52,9 @@ These are all the causes, in order of precedence:
 WARNINGS_AND_DRILLS = f"""\
 ## Warnings
 
-Some problems do not fail any health check, or are the underlying reason for a reported cause. Drillyard looks for them
-in PD's state and in the stores' metrics, locks and directories. `verify` and `watch` print each one as a warning with a
-suggested fix, and `Cluster.concerns()` returns them in Python. The possible warnings are:
+Some problems do not fail any health check, or are the underlying reason for a reported cause. Drillyard looks for these
+problems in PD's state and in the stores' metrics, locks and directories. `verify` and `watch` print each one as a
+warning with a suggested fix, and `Cluster.concerns()` returns them in Python. The possible warnings are:
 
 {", ".join(f"`{name}`" for name in warning_rules.NAMES)}.
 
@@ -200,9 +200,9 @@ EXAMPLES = {
     "unknown": "tikv1 exited with code 7",
 }
 RUNTIME_CONDITIONS = {
-    EndedBy.KEEPER_LOST: "the keeper is no longer running",
+    EndedBy.KEEPER_LOST: "the keeper (the cluster's supervisor process) is no longer running",
     EndedBy.NO_IMAGE: "Kubernetes reports an image pull error",
-    EndedBy.UNBOUND: "the claim stays unbound for too long",
+    EndedBy.UNBOUND: "the pod's volume claim stays unbound for too long",
     EndedBy.UNSCHEDULABLE: "the pod stays unscheduled for 20 s",
     EndedBy.REMOVED: "Docker no longer lists the container",
     EndedBy.NOT_STARTED: "the operating system or Docker cannot start the process",

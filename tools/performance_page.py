@@ -68,7 +68,7 @@ TABLES: Mapping[str, tuple[str, ...]] = {
         for figure in table.values()
     ),
 }
-# The longest-lag gauges decay over time, and memory is shown in the plot.
+# Figures left out of the sweep tables: the longest-lag gauges decay over time, and the plot already shows memory.
 OMITTED_FROM_SWEEPS = ("idle-longest-lag", "lost-longest-lag", "regions-pss")
 HEADLINES = {  # figure key -> label in the README
     "up": "Start a six-member cluster and check its health",
@@ -130,7 +130,7 @@ def update_blocks(text: str, results: SavedResults) -> str:
 
 
 def _format_provenance(bench: str, results: SavedResults) -> str:
-    """Describe when and where `bench` was run. An empty name selects the benchmarks that run together."""
+    """Describe when and where `bench` was run. An empty name selects the standard set of benchmarks."""
     results = {
         name: one
         for name, one in results.items()

@@ -37,8 +37,8 @@ INTRODUCTION = f"""\
 # Runbook
 
 This runbook lists TiKV incidents by the alert that they trigger. Each entry explains how to recognise and repair the
-incident. It is also a [drill](drills.md), a scenario that you can run, from version {catalogue.VERSIONS[SUITE]} of the
-`{SUITE}` suite. Commands such as `members` and `pd-get` are Drillyard [actions](actions.md).
+incident. Each entry is also a [drill](drills.md), a scenario that you can run, from version {catalogue.VERSIONS[SUITE]}
+of the `{SUITE}` suite. Commands such as `members` and `pd-get` are Drillyard [actions](actions.md).
 
 The entries use the member names for seed {SEED}. Other seeds may affect other members.
 
