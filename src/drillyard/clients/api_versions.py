@@ -1,7 +1,8 @@
 """Detect a cluster's API version and switch the client to it.
 
-Detection takes a single read of a key that the caller is going to use. It relies on the error text, which is the only
-way a store reports a version mismatch. With API version 2, the client uses the default keyspace.
+To detect the version, the client reads one key that the caller is going to use anyway. It then inspects any error
+text, because a store has no other way to report a version mismatch. With API version 2, the client uses the default
+keyspace.
 """
 
 from __future__ import annotations

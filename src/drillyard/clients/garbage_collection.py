@@ -1,8 +1,8 @@
 """Client-driven MVCC garbage collection: set service safe points and run a GC round.
 
-The GC safe point never advances past a service safe point. Older locks are resolved before it advances, because GC
-may delete the transaction records needed to resolve them. Stores delete old versions once they see the new safe
-point.
+The GC safe point never advances past a service safe point. Locks older than the new GC safe point are resolved first,
+because GC may delete the transaction records that lock resolution needs. Stores delete old versions once they see the
+new safe point.
 """
 
 from __future__ import annotations

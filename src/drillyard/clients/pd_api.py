@@ -2,8 +2,8 @@
 
 A newly elected leader of a real PD serves requests before it has loaded its schedulers, typically for 3 seconds and
 at most for 5 minutes. During that time it lists no schedulers and returns 404 for each of them, and adding a
-scheduler overwrites the stored version. Its configuration is complete from the start, so the scheduler methods wait
-until every configured scheduler has been loaded.
+scheduler overwrites the stored version. The leader's configuration lists all schedulers from the start, so the
+scheduler methods wait until every configured scheduler has been loaded.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class PdApi:
         return cls(PdMemberTransport(address, dial, timeout_s), Clock())
 
     def with_long_scheduler_wait(self) -> PdApi:
-        """Return a client that waits the maximum time a new leader can take to load its schedulers."""
+        """Return a client with a timeout long enough for any new PD leader to finish loading its schedulers."""
         return PdApi(self._requests, self._clock, MAX_SCHEDULER_LOAD_S)
 
     def close(self) -> None:
@@ -106,9 +106,10 @@ class PdApi:
         return response_parsing.as_int(await self._get("/cluster", "id"))
 
     async def health(self, own_within_s: float | None = None) -> ObservedPdHealth:
-        """Return which members the leader can reach.
+        """Return which PD members the PD leader can reach.
 
-        If `own_within_s` is set, return the queried member's own view instead, with that timeout.
+        If `own_within_s` is set, the queried member answers for itself instead of forwarding the request to the
+        leader, and `own_within_s` is the timeout.
         """
         headers = (("PD-Allow-follower-handle", "true"),) if own_within_s else ()
         return response_parsing.parse_health(
@@ -138,7 +139,7 @@ class PdApi:
         return await self.request("POST", f"/leader/transfer/{quote(name, safe='')}")
 
     async def resign(self) -> None:
-        """Ask the leader to resign. Errors are ignored, so call `leader` to see whether it worked.
+        """Ask the PD leader to resign. Errors are ignored, so call `leader()` to see whether the leader changed.
 
         The request is not retried, because a retry could make the next leader resign too.
         """
@@ -197,11 +198,12 @@ class PdApi:
         return response_parsing.as_int(await self._get("/regions/count", "count"))
 
     async def count_regions_in_check(self, kind: str, most_named: int, ignored: Collection[int] = ()) -> ObservedCount:
-        """Count the regions listed by one of PD's region checks, and include the IDs of up to `most_named` of them.
+        """Count the regions that PD lists at `/regions/check/<kind>`, and include up to `most_named` region IDs.
 
-        PD has no limit parameter for these lists, which can contain every region, so only the first `CHECK_BYTES` are
-        read. A region is not counted if all of its pending and down peers are on `ignored` stores. In that case the
-        total is extrapolated from the regions that were read.
+        The list can contain every region and PD has no limit parameter, so only the first `CHECK_BYTES` are read.
+
+        A region is not counted if all of its pending and down peers are on stores in `ignored`. If the list was
+        truncated, the number of such regions is extrapolated from the part that was read.
         """
         body = await self._requests.send(PdRequest("GET", f"/regions/check/{kind}", head_bytes=CHECK_BYTES))
         read, count = (
@@ -267,7 +269,8 @@ class PdApi:
     async def add_scheduler(self, name: str, store_id: int = 0) -> Any:
         """Add a scheduler, or add a store to a per-store scheduler.
 
-        If the scheduler already has the store, no request is sent, because PD would extend the entry to all keys.
+        If the scheduler already includes the store, no request is sent. Adding the store again would replace its key
+        ranges with the whole key space.
         """
         full_name = SchedulerEntry(name, store_id).full_name
         was_there = bool(await self.schedulers_named(full_name))

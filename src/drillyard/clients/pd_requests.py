@@ -27,7 +27,7 @@ API = "/pd/api/v1"
 RESOURCES = "/resource-manager/api/v1/config"  # this API responds to changes with plain text instead of JSON
 KEYSPACES = "/pd/api/v2/keyspaces"
 CALLER = "drillyard"  # identifies Drillyard in PD's audit log
-# PD 7.6 and later read the first, older versions the second
+# PD 7.6 and later read `X-Caller-ID`. Older versions read `component`.
 _CALLER_HEADERS = (("X-Caller-ID", CALLER), ("component", CALLER))
 RESPONSE_TIMEOUT_S = 5.0
 RETRY_TIMEOUT_S = 30.0  # long enough for a leader election on a busy machine
@@ -112,8 +112,8 @@ class RunningPds:
 class PdLeaderTransport:
     """Sends requests to the PD leader through any running member, retrying during elections.
 
-    `running` is called before each round of attempts, because another program may have taken the port of a member
-    that has exited.
+    The list of running members is refreshed by calling `running` before each round of attempts, because another
+    program may have taken the port of a member that has exited.
     """
 
     running: Callable[[], Awaitable[RunningPds]]

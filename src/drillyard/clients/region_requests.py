@@ -1,8 +1,8 @@
 """Send requests to region leaders, and distinguish definite failures from unknown outcomes.
 
 A failed request raises `RequestNotApplied` if it definitely had no effect, and `RequestMaybeApplied` if it may have
-been applied or may still be. Its `RequestEffect` determines which failures are retried until the deadline. A write
-that may have been applied is retried only if it is idempotent.
+been applied or may be applied later. The request's `RequestEffect` determines which failures are retried until the
+deadline. A write that may have been applied is retried only if it is idempotent.
 
 A region error means that the store rejected the request before proposing it to Raft, except for the errors in
 `_AMBIGUOUS_ERRORS`. Region errors also update the region cache, so that the next attempt is rerouted.
@@ -170,7 +170,7 @@ class RegionRequestSender:
     async def send_once(
         self, route: RegionRoute, command: str, request: Any, until: float, effect: RequestEffect = RequestEffect.READ
     ) -> Any:
-        """Send a request to the route's peer, without retrying."""
+        """Send a request to the region peer in `route`, without retrying."""
         if asyncio.get_running_loop().time() >= until:
             raise RequestNotApplied(
                 calls.TIMED_OUT, f"the deadline expired before the request to {route.address} was sent"

@@ -1,7 +1,7 @@
 """Fetch timestamps from the PD leader over a single TSO stream, batching concurrent requests.
 
-Timestamps are never prefetched, so each is later than every timestamp allocated before the request. Retrying is safe,
-so failed requests are retried, across leader changes, until the caller's deadline.
+Timestamps are never prefetched, so a caller's timestamp is later than every timestamp that PD allocated before the
+call. Retrying is safe, so failed requests are retried, across leader changes, until the caller's deadline.
 """
 
 from __future__ import annotations

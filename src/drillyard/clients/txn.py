@@ -73,8 +73,9 @@ class TxnClient:
         self._cleanup_tasks: set[asyncio.Task[None]] = set()
 
     async def wait_for_background_commits(self) -> None:
-        """Wait briefly for background commits to release their locks, which could block other clients, and then
-        close.
+        """Wait briefly for background commits to finish, then close the client.
+
+        An unfinished commit leaves locks behind that could block other clients.
         """
         if self._cleanup_tasks:
             await asyncio.wait(self._cleanup_tasks, timeout=CLEAN_UP_S)
@@ -299,7 +300,7 @@ class Transaction:
         return sorted(self._locked | set(self._writes), key=lambda key: (key != self._primary, key))
 
     def _ttl_ms(self) -> int:
-        """Return the TTL for a new lock. TiKV measures it from the start of the transaction."""
+        """Return the TTL for a new lock. TiKV measures a lock's TTL from the start of the transaction."""
         return int(1000 * (asyncio.get_running_loop().time() - self._began + LOCK_TTL_S))
 
     # --- the two phases ----------------------------------------------------------------------------------------------

@@ -1,7 +1,7 @@
 """Parse untrusted TOML and JSON.
 
-In a parsed document, the nesting depth is within the limit, numbers are finite, and every string can be encoded as
-UTF-8.
+The parsers guarantee that nesting is at most `MAX_DEPTH` levels deep, numbers are finite, and every string can be
+encoded as UTF-8.
 """
 
 from __future__ import annotations

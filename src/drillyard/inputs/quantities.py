@@ -38,7 +38,7 @@ def parse_seconds(given: object, name: str = "", *, endless: bool = False) -> fl
 def parse_timeout(given: object, name: str = "", unit: str = "s") -> float:
     """Parse a timeout into `unit` or raise `BadInput`.
 
-    `inf` is allowed, and a negative number means already expired.
+    `inf` is allowed, and a negative number means that the timeout has already expired.
     """
     number = _parse_number(given)
     if number is not None and (-math.inf < number < 0 or _is_infinity(given)):

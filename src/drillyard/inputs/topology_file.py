@@ -94,8 +94,8 @@ def _build_members(file: _TopologyFile, role: Role) -> list[Member]:
 def _relevant_errors(error: ValidationError) -> list[dict[str, Any]]:
     """Return the validation errors, omitting those from the irrelevant branch of an `int | list` field.
 
-    If the value is a list, "not an integer" is omitted. If it is neither a list nor an integer, "not a list" is
-    omitted.
+    pydantic reports an error for each branch of the union. For a list, the error "not an integer" is omitted. For any
+    other invalid value, the error "not a list" is omitted.
     """
     found: list[dict[str, Any]] = [dict(one) for one in error.errors()]
     meant = [one for one in found if one["type"] != "int_type" or not isinstance(one["input"], list)] or found

@@ -1,7 +1,8 @@
 """Measure the fraction of time that members spend waiting for a CPU, using Linux scheduler statistics.
 
-Each member is represented by the thread that has waited longest since the first sample. No measurement is available
-if the kernel lacks these statistics, or for containers, which may run on another machine.
+A member's value comes from whichever of its threads has waited longest since sampling began. Nothing is measured if
+the kernel lacks these statistics. Members in containers are not measured either, because they may run on another
+machine.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ _FILE_LIMITS = (1 << 20, 245_760, 122_880, 61_440, 24_576, 10_240, 4096, 1024)
 class Environment:
     """The real operating system environment of this process."""
 
-    is_virtual = False  # a virtual environment has no other processes or threads, and hides the host's resources
+    is_virtual = False  # True on virtual time, which has no other processes or threads and hides host resources
     random: Random = SystemRandom()
 
     def now(self) -> float:

@@ -45,7 +45,7 @@ def hold_lock(path: Path, patience_s: float | None = None) -> Iterator[None]:
 
 
 def is_same_file(handle: int, path: Path) -> bool:
-    """True if `path` still refers to the open file. A lock on a deleted file excludes no other process."""
+    """True if `path` still refers to the open file `handle`. Locking a deleted file would protect nothing."""
     try:
         return os.path.samestat(os.fstat(handle), path.stat())
     except FileNotFoundError:

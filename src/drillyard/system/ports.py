@@ -4,9 +4,9 @@ A port is free if it can be bound and nothing accepts connections on it. A stopp
 are allocated below the ephemeral range, so that they are still free after a restart.
 
 Clusters in other Drillyard home directories cannot see these allocations, and members take a moment to start
-listening. Each allocated port is therefore reserved by binding the same number in UDP, which no member uses. The
-keeper inherits the reservation. An unrelated process can still take the TCP port before the member binds it, in which
-case the start-up error identifies that process.
+listening. Each allocated port is therefore reserved by binding the UDP port with the same number (members use only
+TCP). The keeper, the cluster's supervisor process, inherits the reservation. An unrelated process can still take the
+TCP port before the member binds it, in which case the start-up error identifies that process.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def is_free(host: str, port: int) -> bool:
 
 
 class PortReservation:
-    """Reserves ports against other clusters on this machine by binding the same port numbers in UDP.
+    """Stops other clusters on this machine from picking a TCP port, by binding the UDP port with the same number.
 
     A reservation lasts until it is released and every process that inherited `handles` has exited. A port that
     another program has bound in UDP cannot be reserved, but other clusters will skip it anyway.
@@ -121,7 +121,10 @@ def describe_owner(port: int) -> str:
 
 
 def has_listener_from_directory(port: int, directory: Path) -> bool:
-    """True if the process listening on the port has a path under `directory` in its command line, as members do."""
+    """True if the command line of the process listening on `port` contains a path under `directory`.
+
+    This identifies a cluster's own members, whose command lines contain such paths.
+    """
     import psutil
 
     for pid in _listener_pids(port):
@@ -168,7 +171,7 @@ def assign(
     owners.
 
     Raises PortTaken if a requested port is unavailable. Previous ports already belong to this cluster, so they are
-    not checked until it starts.
+    not checked until the cluster starts.
     """
     for member in topology.members:
         for purpose, port in member.ports.items():

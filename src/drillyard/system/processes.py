@@ -1,9 +1,10 @@
 """Identify and signal processes safely despite PID reuse.
 
-A process is identified by its PID and its start time (`identity`). Only a parent that has not yet reaped a process
-may signal it by PID alone. These functions keep no state and never wait for a process to exit.
+A process is identified by its PID and its start time (`identity`). Signalling by PID alone is safe only for a child
+process that the caller has not yet reaped. These functions keep no state and never wait for a process to exit.
 
-The keeper imports this module, so it uses only a few standard library modules to keep memory use low.
+The keeper (a cluster's supervisor process) imports this module. To save memory in the keeper, import only a few
+standard library modules here.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ def _identity_by_ps(pid: int) -> str | None:
 
 
 def signal_if_same(pid: int, known: str, number: int) -> bool:
-    """Send the signal if the process still has the identity `known`. Return True if the signal was sent."""
+    """Send signal `number` if `identity(pid)` still equals `known`. Return True if the signal was sent."""
     handle = _open_pidfd(pid)  # a pidfd keeps referring to the same process even if the PID is reused
     try:
         if identity(pid) != known:

@@ -13,7 +13,7 @@ import zlib
 from pathlib import Path
 
 RELEASE_ENV_VAR = "DRILLYARD_KEEPER_RELEASE"  # the keeper sets this in its members' environment
-LEGACY_KEEPER_MODULE = "drillyard.runtimes.keeper"  # the keeper's module name in releases that do not set the variable
+LEGACY_KEEPER_MODULE = "drillyard.runtimes.keeper"  # the keeper's module in releases without RELEASE_ENV_VAR
 ROOT = Path(__file__).parents[1]
 
 
@@ -40,7 +40,8 @@ def _checksum(*folders: str) -> str:
 def exit_on_release_mismatch() -> None:
     """Exit if this emulated member was started by a keeper from a different release.
 
-    Current commands reject such a start, but a process from the old release can still request it.
+    After an upgrade, the new commands refuse to start a member under the old keeper. A process left over from the old
+    release can still ask that keeper to start a member.
     """
     started = os.environ.get(RELEASE_ENV_VAR)
     if started != member_checksum() if started else _is_child_of_legacy_keeper():

@@ -1,8 +1,8 @@
 """Clocks, deadlines, polling, and shielding from cancellation.
 
-`poll_until` repeats a check after each poll interval or wake-up, until the check succeeds or the deadline passes. A
-wake-up during a check cancels that check, because its result would be stale. The next check ignores wake-ups, so that
-a burst of events cannot prevent every check from finishing.
+`poll_until` repeats a check until the check succeeds or the deadline passes. Between checks, it waits for the poll
+interval or for a wake-up from a `WakeSignal`. A wake-up during a check cancels that check, because its result would
+be stale. The next check ignores wake-ups, so that a burst of events cannot prevent every check from finishing.
 """
 
 from __future__ import annotations

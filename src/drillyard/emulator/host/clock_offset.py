@@ -24,7 +24,7 @@ MAX_OFFSET_S = 10 * 365 * 86400
 class ClockOffsetRequest(Struct, frozen=True, forbid_unknown_fields=True):
     offset_s: float  # 0 clears the offset
     ttl_s: float = 0.0
-    not_after: float = math.inf  # Unix time at which this request expires; a paused member may read it late
+    not_after: float = math.inf  # the request is invalid after this Unix time (a paused member may get it late)
 
     def __post_init__(self) -> None:
         if not abs(self.offset_s) <= MAX_OFFSET_S:

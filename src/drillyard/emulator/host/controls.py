@@ -1,8 +1,8 @@
 """Authentication for a member's control endpoints, which are used to inject faults.
 
-The control endpoints have their own router. A connection reaches that router only if its first bytes contain the
-secret, and it is then exempt from network faults. Other connections cannot see the endpoints. If the member has no
-secret, the endpoints are disabled.
+The control endpoints have their own router. A connection reaches that router only by sending the member's secret in
+its first bytes. Such a connection is exempt from network faults. Other connections cannot see the endpoints. If the
+member has no secret, the endpoints are disabled.
 """
 
 from __future__ import annotations

@@ -5,10 +5,12 @@ tombstone. This module limits that cost:
 
 - A cursor has an upper bound, so tombstones after its range cost nothing.
 - A cursor has no lower bound, because rocksdict's `set_iterate_lower_bound` actually sets the upper bound. A reverse
-  scan can therefore hit tombstones before its range. If there are too many, it reads the rest of the range forwards.
+  scan can therefore hit tombstones before its range. If there are too many, the scan reads the rest of the range
+  forwards.
 - A cursor raises `TooManyTombstones` instead of skipping more than `max_marks` consecutive tombstones. The caller can
-  then compact the range and retry (see `Storage.read_with_compaction`). The range in the exception must contain the
-  tombstones, or the retries would never end, so it extends to the cursor's upper bound even if the scan ends earlier.
+  then compact the range and retry (see `Storage.read_with_compaction`). The range in the exception extends to the
+  cursor's upper bound, even if the scan ends earlier. A shorter range might miss the tombstones, and the retries
+  would never end.
 - Single keys are read with point lookups, which are not affected by the tombstones of other keys.
 
 rocksdict's snapshots only work for point lookups; their iterators see current data. `StorageSnapshot` therefore
@@ -101,7 +103,8 @@ class Cursor:
     def _finish_reverse_scan(self, start: bytes, end: bytes | None, *, keys_only: bool) -> list[Pair]:
         """Finish a reverse scan that hit the tombstone limit, by reading the remaining range forwards.
 
-        If the tombstones lie before the range, at most one pair remains. If more remain, raise `TooManyTombstones`.
+        This helps when the tombstones lie before `start`, in which case at most one key is left to read. If more keys
+        are left, raise `TooManyTombstones`.
         """
         rest = self.read(CursorRange(start, end, 2), keys_only=keys_only)
         if len(rest) > 1:

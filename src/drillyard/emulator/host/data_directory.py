@@ -7,8 +7,8 @@
 - Every error gives the cause and a suggested fix.
 - A directory in an older format is upgraded after its database has been opened. The caller first migrates any data
   that needs it (see `emulator.version`), and the identity record is updated last.
-- A reserve file sets space aside in case the disk fills up. It is deleted only if there is too little free space to
-  open the database.
+- A reserve file sets space aside in case the disk fills up. The file is deleted only if there is too little free
+  space to open the database.
 
 This module does not look inside the database, and never repairs or deletes data.
 """
@@ -128,7 +128,7 @@ class DataDirectory:
             raise
 
     def finish_upgrade(self) -> None:
-        """Record the current on-disk format if the directory had an older one, which locks out older releases."""
+        """Mark an upgraded directory with the current on-disk format. Older releases can then no longer open it."""
         if self.found_format == ON_DISK_FORMAT:
             return
         try:
@@ -163,7 +163,11 @@ class DataDirectory:
         return (number, length) if zlib.crc32(record[:16]) == checksum else None
 
     def check_synced(self, recovered: int) -> None:
-        """Raise `StorageOpenError` if the recovered sequence number is below the one recorded as durable."""
+        """Raise `StorageOpenError` if durable writes were lost.
+
+        That is the case if RocksDB's sequence number after opening (`recovered`) is below the last one recorded as
+        durable.
+        """
         assert self._synced_fd is not None
         record = os.pread(self._synced_fd, _SYNCED_RECORD.size, 0)
         if len(record) != _SYNCED_RECORD.size:
@@ -178,7 +182,10 @@ class DataDirectory:
         )
 
     def ensure_reserve_file(self, size: int, margin: int) -> None:
-        """Create the reserve file if at least `margin` bytes would remain free. Otherwise the next start retries."""
+        """Create the file that reserves disk space, provided that at least `margin` bytes would remain free.
+
+        If there is too little space, the member tries again the next time it starts.
+        """
         reserve = self.path / _RESERVE_FILE
         if size == 0 or (reserve.exists() and reserve.stat().st_size == size):
             return
@@ -269,7 +276,7 @@ class DataDirectory:
         self.found_format = found_format
 
     def _write_identity(self, file: Path, kind: Kind) -> None:
-        """Write the identity record atomically. After a crash here, a new directory still counts as empty."""
+        """Write the identity record atomically, so that a new directory still counts as empty if the write crashes."""
         fresh = file.with_name(file.name + ".new")
         with fresh.open("w") as out:
             json.dump({"kind": kind, "format": ON_DISK_FORMAT}, out)

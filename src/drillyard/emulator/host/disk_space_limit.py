@@ -24,7 +24,7 @@ MAX_TTL_S = 3600.0
 class SpaceLimitRequest(Struct, frozen=True, forbid_unknown_fields=True):
     limit_bytes: int | None  # None clears the limit
     ttl_s: float = 0.0
-    not_after: float = math.inf  # Unix time at which this request expires; a paused member may read it late
+    not_after: float = math.inf  # the request is invalid after this Unix time (a paused member may get it late)
 
     def __post_init__(self) -> None:
         if self.limit_bytes is None:

@@ -1,8 +1,8 @@
 """Rate limiting for the log lines of repeated, unsuccessful elections.
 
 Without a quorum, a thousand regions may each retry an election every second or two in the same term. The first few
-events in each term of a Raft group are always logged. Later events share a budget, and a summary line reports how
-many were suppressed.
+events in each term of a Raft group are always logged. Later events share one rate limit, and a summary line reports
+how many were suppressed.
 """
 
 from __future__ import annotations

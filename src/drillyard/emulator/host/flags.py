@@ -26,8 +26,8 @@ class BadFlag(Exception):
 class Flag(Struct, frozen=True):
     """The definition of a command-line flag.
 
-    `parse` converts the argument to a value. If it is None, the flag is a boolean switch. When a flag is repeated,
-    the last value wins, unless `adds` is set, in which case the values are merged.
+    `parse` converts the argument to a value. If `parse` is None, the flag is a boolean switch. When a flag is
+    repeated, the last value wins by default. With `adds`, the values are merged instead.
     """
 
     name: str

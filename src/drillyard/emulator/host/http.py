@@ -115,8 +115,8 @@ NOT_FOUND = error_response("404 page not found", 404)
 class Router:
     """Dispatches requests to handlers by method and path.
 
-    In a route pattern, `{name}` matches any one path segment. If `missing` is given, it replaces both the 404 and the
-    405 response.
+    In a route pattern, `{name}` matches any one path segment. The optional argument `missing` replaces the default
+    404 and 405 responses.
     """
 
     def __init__(self, hosts: Sequence[str] = (), missing: HttpResponse | None = None) -> None:
@@ -235,7 +235,7 @@ class HttpProtocol(asyncio.Protocol):
             if isinstance(event, h11.Request):
                 if (
                     _header_size(event) > MAX_HEADER_BYTES
-                ):  # h11 does not enforce the limit on headers that arrive in one read
+                ):  # h11 skips its header size limit if the headers arrive in one read
                     self._reject_and_close(
                         error_response(f"431 request headers must be at most {MAX_HEADER_BYTES} bytes", 431)
                     )

@@ -1,8 +1,8 @@
 """Network faults: delays or blocks the traffic on connections to this member.
 
 The fault injector sets rules over HTTP (`controls.LINKS`). A rule selects connections by the pid of the connecting
-process, because every member opens its own connections to every other member. It has separate conditions for incoming
-and outgoing traffic.
+process, because every member opens its own connections to every other member. Each rule has separate conditions for
+incoming and outgoing traffic.
 
 As with TCP, data is delayed but never dropped or reordered, so a connection resumes where it stopped once a partition
 heals. Packet loss is modelled as a delay: the lost packet and all later data wait for TCP's retransmission timeout.
@@ -60,7 +60,7 @@ class LinkFaultRule(Struct, frozen=True, forbid_unknown_fields=True):
 class LinkRules(Struct, frozen=True, forbid_unknown_fields=True):
     rules: tuple[LinkFaultRule, ...]
     ttl_s: float
-    not_after: float = math.inf  # Unix time at which this request expires; a paused member may read it late
+    not_after: float = math.inf  # the request is invalid after this Unix time (a paused member may get it late)
 
 
 class _LinkStats(NamedTuple):
@@ -117,7 +117,7 @@ class _DelayQueue:
         self._deliver_due()
 
     def set_condition(self, condition: RuleCondition) -> None:
-        """Switch to a new condition. Queued data is delivered as soon as the new condition allows."""
+        """Change the delay, loss and blocking settings. Queued data is delivered as soon as the new settings allow."""
         if condition == self.condition:
             return
         self.condition, self._longest_s, self.packets, self.lost = condition, 0.0, 0, 0
@@ -205,7 +205,7 @@ class LinkFaultProxy(asyncio.Transport, asyncio.Protocol):
         self._update_flow_control()
 
     def _update_flow_control(self) -> None:
-        """Pause or resume reading, depending on the protocol's request and on how much data is queued."""
+        """Pause or resume reading, based on the queue size and on whether the wrapped protocol has paused reading."""
         wants = self._is_reading and self._incoming.size < MAX_QUEUED_BYTES
         if not self._real_transport.is_closing() and wants != self._real_transport.is_reading():
             (self._real_transport.resume_reading if wants else self._real_transport.pause_reading)()

@@ -48,7 +48,7 @@ SILENCE_S = 30.0  # a gRPC connection that is idle for this long is pinged
 MAX_CONNECTIONS = 4096
 BACKLOG = 1024
 CLEANUP_TIMEOUT_S = 10.0
-LAG_PERIOD_S = 0.1  # loop lag is sampled at least once every two periods
+LAG_PERIOD_S = 0.1  # event loop lag is sampled at least every 2 * LAG_PERIOD_S
 LAG_WARNING_S = 1.0
 
 
@@ -170,7 +170,7 @@ class ServerProcess:
         self._begin_shutdown()
 
     def _begin_shutdown(self) -> None:
-        """Begin shutdown by cancelling `main`, only once, since a second cancellation would interrupt its cleanup."""
+        """Begin shutdown by cancelling `main`. Later calls do nothing, so that they cannot interrupt its cleanup."""
         if self._main is not None and not self._is_shutting_down:
             self._is_shutting_down = True
             self._main.cancel()
@@ -207,7 +207,10 @@ class LoopLagMonitor:
         self._timer = self._loop.call_later(LAG_PERIOD_S, self._measure, self._loop.time() + LAG_PERIOD_S)
 
     def record(self, late_s: float) -> None:
-        """Record that a timer fired `late_s` seconds late. Postpones the fallback timer, to save a wake-up."""
+        """Record that a timer fired `late_s` seconds late.
+
+        This also postpones the monitor's own sampling timer, to save a wake-up.
+        """
         late_s = max(0.0, late_s)
         self._distribution.observe(late_s)
         self._gauge.set(max(late_s, self._gauge.value * 0.98))  # a spike decays over a few seconds
@@ -420,8 +423,8 @@ def enable_tls(files: tls.TlsFiles, log: Logger, *, asks_client: bool = True) ->
 def exit_process(code: int) -> NoReturn:
     """Flush stdout and stderr, then exit without running interpreter shutdown.
 
-    Interpreter shutdown costs about a seventh as much CPU time as the member's imports, and six members typically
-    exit at once. All resources that need closing are closed before this is called.
+    This saves CPU time (about a seventh of what the member's imports take), which adds up when six members exit at
+    once. All resources that need closing are closed before this is called.
     """
     with contextlib.suppress(OSError):
         sys.stdout.flush()

@@ -1,14 +1,15 @@
 """The wire protocol that carries Raft messages from one member to another.
 
-It does not use gRPC, because in Python HTTP/2 costs more than the Raft round that it would carry. After `PREFACE`,
-both sides send frames that consist of a four-byte length and a payload.
+The protocol does not use gRPC, because handling HTTP/2 in Python costs more than the Raft round itself. After
+`PREFACE`, both sides send frames that consist of a four-byte length and a payload.
 
 - The sender's first frame identifies the sender and the recipient. Each later frame holds one envelope (a serialised
   Raft message).
 - An empty frame from the sender is a ping. The receiver responds with an empty frame.
 - A non-empty frame from the receiver gives its reason for closing the connection.
-- Either side closes the connection after three keepalive periods without data. It counts timer callbacks rather than
-  elapsed time, because this process may itself have been paused while the response sat in the socket buffer.
+- Either side closes the connection after three keepalive periods without data. The periods are counted by timer
+  callbacks rather than by elapsed time, because this process may itself have been paused while the response sat in
+  the socket buffer.
 """
 
 from __future__ import annotations

@@ -49,7 +49,7 @@ class TransportOptions(Struct, frozen=True):
     snapshots: int = 2  # maximum concurrent snapshot transfers in each direction
     shortest_pause_s: float = 0.05
     longest_pause_s: float = 1.0
-    stale_s: float = 1.0  # how long an envelope may wait for a connection
+    stale_s: float = 1.0  # how long a Raft message may wait for a connection
     connect_s: float = 2.0  # timeout for resolving an address, and again for connecting
     keepalive_s: float = 2.0
     silence_s: float = 10.0  # timeout for receiving the next snapshot chunk
@@ -60,7 +60,7 @@ class PeerConnectionAttempt(Struct):
 
     member: int
     address: str = ""  # empty until resolved
-    queued: int = 0  # number of envelopes that were queued when the connection opened
+    queued: int = 0  # number of Raft messages that were queued when the connection opened
     is_answered: bool = False
     is_timed_out: bool = False
 
@@ -75,7 +75,7 @@ class PeerObserver:
         """Called when the member first responds."""
 
     def on_connection_lost(self, attempt: PeerConnectionAttempt, reason: str) -> None:
-        """Called when a stream closes after the member had responded on it."""
+        """Called when a stream closes, provided that the other member had responded at least once."""
 
     def on_connect_failed(self, attempt: PeerConnectionAttempt, reason: str) -> None:
         """Called when an attempt fails before the member has responded."""
@@ -91,8 +91,8 @@ class Transport:
         log: Logger,
         options: TransportOptions = TransportOptions(),
     ) -> None:
-        self.dropped = 0  # total envelopes dropped
-        self.overflows = 0  # envelopes dropped because a queue was full
+        self.dropped = 0  # total Raft messages dropped
+        self.overflows = 0  # Raft messages dropped because a queue was full
         self.observer = PeerObserver()
         self._resolve = resolve
         self._on_unreachable = on_unreachable
@@ -114,7 +114,7 @@ class Transport:
     # Sending
 
     def send(self, target: int, envelope: bytes) -> None:
-        """Queue an envelope for the target member, or drop it if the queue is full."""
+        """Queue a serialised Raft message for the member `target`. Drop the message if the queue is full."""
         if self._closed:
             return
         route = self._routes.get(target)
@@ -199,7 +199,8 @@ class Transport:
     def receiver_factory(self, deliver: Deliver) -> Callable[[], PeerReceiver]:
         """Return a protocol factory for incoming Raft streams.
 
-        `deliver` is called with each envelope. If it raises `MalformedRecord`, the stream is closed.
+        `deliver` is called with each serialised Raft message. If `deliver` raises `MalformedRecord`, the stream is
+        closed.
         """
         return lambda: PeerReceiver(self._on_hello, deliver)
 
@@ -214,8 +215,9 @@ class Transport:
     def handlers(self, snapshot: SnapshotHandler) -> Handlers:
         """Return the gRPC handlers that receive snapshots.
 
-        `snapshot` is called with each snapshot's envelope and data iterator, and returns once it has consumed the
-        data. If the stream is interrupted, the callback is cancelled or the iterator raises RpcError.
+        The callback `snapshot` receives each snapshot's Raft message and an iterator over its data. The callback
+        returns once it has consumed the data. If the stream is interrupted, the callback is cancelled or the iterator
+        raises RpcError.
         """
 
         async def receive_snapshot(stream: IncomingSnapshotStream) -> None:
@@ -355,7 +357,7 @@ class _PeerConnection:
             self._drop_stale()
 
     async def _connect_and_send(self, attempt: PeerConnectionAttempt) -> None:
-        """Connect and send queued envelopes until the connection is lost. Always ends by raising RpcError."""
+        """Connect and send the queued Raft messages until the connection is lost. Always ends by raising RpcError."""
         sender = self._sender = await self._transport.open_stream(attempt, self._flush)
         try:
             attempt.queued = len(self._queue)

@@ -1,7 +1,8 @@
 """A TCP proxy that applies the emulator's network fault rules (see `links`) to a real server.
 
 The relay listens on the server's advertised ports, and the server listens on the same ports at another loopback
-address. Data is forwarded unchanged, so TLS works. The relay only listens on a port while the server does.
+address. Data is forwarded unchanged, so TLS works. The relay keeps a port open only while the server is listening on
+it.
 
 Rules are set over a Unix socket. A request is one line of JSON, or `null` to change nothing. The response is the
 current state.

@@ -6,9 +6,9 @@ with a checksum, a length and a type. Three kinds of damage are detected:
 - A corrupt header whose type happens to be *recyclable*. RocksDB normally skips from a corrupt header to the next
   block, but on this type it loops forever while holding the GIL (facebook/rocksdb issues 11968 and 13333; seen with
   9.8.4). The emulator never enables log recycling, so this type always indicates corruption.
-- An all-zero header. RocksDB treats it as padding and silently continues with the next block. After a power loss it
-  may be a page that was never written, and later writes would be recovered without the earlier ones. The emulator's
-  logs are never padded this way, so such a header marks the end of a WAL.
+- An all-zero header. RocksDB treats it as padding and silently continues with the next block. After a power loss, the
+  zeros may instead be a page that was never written, and later writes would be recovered without the earlier ones.
+  The emulator's logs are never padded this way, so such a header marks the end of a WAL.
 - A MANIFEST record with a bad checksum. RocksDB treats it as a torn final write and opens an earlier state of the
   database. That loses committed SST files whose WALs have already been deleted. To detect this, compare
   `intact_length` with the MANIFEST's length at its last fsync.

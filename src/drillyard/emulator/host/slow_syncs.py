@@ -1,7 +1,7 @@
 """Slow disk fault: adds a delay to each fsync. The delay is set over HTTP (PUT `controls.SYNCS`).
 
 The delay expires after its TTL, so the fault is cleaned up even if the injecting process dies. Setting a new delay
-triggers one fsync to measure its effect, because an idle member would not sync at all.
+triggers one fsync to measure the delay's effect, because an idle member would not sync at all.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ MAX_TTL_S = 3600.0
 class SyncDelayRequest(Struct, frozen=True, forbid_unknown_fields=True):
     delay_ms: float  # 0 clears the delay
     ttl_s: float = 0.0
-    not_after: float = math.inf  # Unix time at which this request expires; a paused member may read it late
+    not_after: float = math.inf  # the request is invalid after this Unix time (a paused member may get it late)
 
     def __post_init__(self) -> None:
         if not 0 <= self.delay_ms < math.inf:

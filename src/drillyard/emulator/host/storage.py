@@ -2,7 +2,7 @@
 
 - No write is acknowledged before it is durable. The event loop writes batches without syncing, and a syncer thread
   fsyncs them. The `when_durable` callbacks then run on the loop in the order in which they were registered. A lazy
-  write never triggers an fsync, and becomes durable with the next one.
+  write never triggers an fsync, and becomes durable with the next fsync.
 - A failed fsync is never retried, because the kernel may have dropped the pages that it could not write. Any storage
   error is fatal: `on_failure` is called with the cause, and all later calls raise.
 - Keys that start with 0x01 are reserved for Raft logs. All other keys belong to the caller.
@@ -12,8 +12,8 @@
 
 RocksDB replays its write-ahead log (WAL) up to the first invalid record and silently discards the rest. After a power
 loss that is correct for the unsynced tail, but earlier damage would lose acknowledged writes. The last synced
-sequence number is therefore saved to a small file shortly after each sync, and a database that recovers less is
-rejected as corrupted. That file is not fsynced, since a stale number only weakens the check.
+sequence number is therefore saved to a small file shortly after each sync, and a database that opens with a lower
+sequence number is rejected as corrupted. That file is not fsynced, since a stale number only weakens the check.
 
 On a full disk, RocksDB cannot continue after a failed write, and it needs free space even to open. The storage
 therefore keeps a reserve file, which it deletes only if there is too little space to open. `is_almost_full` warns the
@@ -78,7 +78,7 @@ _MAX_TOMBSTONES = 16_384  # consecutive tombstones that a scan on the event loop
 _MAX_TOMBSTONES_REVERSE = 4_096  # skipping a tombstone costs four times as much in a reverse scan
 _SPACE_AGE_S = 0.05  # how long the amount of free space is cached
 _SAVE_INTERVAL_S = 0.1  # how often the last synced sequence number is saved
-_MANIFEST_POLL_S = 1.0  # interval for polling the MANIFEST after a sync, longer than RocksDB takes to write an SST file
+_MANIFEST_POLL_S = 1.0  # MANIFEST polling interval after a sync; RocksDB writes an SST file in less time
 
 FsyncRequest = tuple[int, list[Callable[[], None]]]
 Value = TypeVar("Value")
@@ -278,7 +278,8 @@ class Storage:
         try:
             await self.compact(marks.start, marks.end)
             try:
-                # Check with the stricter limit of reverse scans, because those can also read forwards.
+                # Test whether compaction helped. Use the lower tombstone limit of reverse scans in both directions,
+                # because a reverse scan may also read forwards.
                 with contextlib.closing(self.view(marks.end, reverse=True, may_stop=True)) as view:
                     view.scan(marks.start, marks.end, 1, reverse=marks.reverse)
                 self._tombstone_limit_factor = 1
@@ -306,7 +307,7 @@ class Storage:
         """Write a batch. It is readable immediately; use `when_durable` to wait until it is persisted.
 
         With `lazily`, the batch does not trigger an fsync and `when_durable` does not wait for it. All batches share
-        one WAL, so it becomes durable no later than the next non-lazy batch.
+        one WAL, so a lazy batch becomes durable no later than the next non-lazy batch.
         """
         self._ensure_alive()
         if self.on_write is not None:
@@ -321,7 +322,7 @@ class Storage:
             self._written += 1
 
     def when_durable(self, call: Callable[[], None]) -> None:
-        """Run `call` on the loop once all batches written so far are durable. It never runs if the sync fails."""
+        """Run `call` on the event loop once all batches written so far are durable, unless the fsync fails."""
         self._ensure_alive()
         loop = self._loop
         if loop is None:
@@ -354,7 +355,10 @@ class Storage:
         self._durable = max(self._durable, written)
 
     def delay_syncs(self, delay_s: float) -> None:
-        """Add `delay_s` to every later background sync, and release a sync that is waiting out the old delay."""
+        """Delay every future background fsync by `delay_s`.
+
+        An fsync held up by the previous delay proceeds at once.
+        """
         before, self._delay = self._delay, (min(delay_s, threading.TIMEOUT_MAX), threading.Event()) if delay_s else None
         if before is not None:
             before[1].set()
@@ -506,7 +510,7 @@ class Storage:
         """Run the syncer thread's main loop.
 
         After each sync, notify the event loop before saving the sequence number. Every system call releases the GIL,
-        and reacquiring it from a busy event loop would delay the notification.
+        and reacquiring the GIL from a busy event loop would delay the notification.
         """
         try:
             while (order := self._next_sync_request()) is not None:
@@ -559,7 +563,10 @@ class Storage:
             )  # runs after the callbacks, so their writes share the next sync
 
     def _sync_once(self) -> None:
-        """Fsync the WAL, from either thread. Positions are read first, so that the fsync is sure to cover them."""
+        """Fsync the WAL. Both the event loop's thread and the syncer thread call this.
+
+        The sequence number and WAL sizes are read before the fsync, so that they describe only durable data.
+        """
         sequence = self._database.latest_sequence_number()
         observer = self._options.on_synced
         lengths = _wal_sizes(self._directory.path / _DATABASE) if observer is not None else {}
@@ -664,7 +671,7 @@ class RaftLog:
 
 
 def _ignore(event: object) -> None:
-    """Default callback that does nothing. Failures are not lost, because the failing call also raises."""
+    """The default callback, which does nothing. Storage errors still reach the caller as exceptions."""
 
 
 def _wal_sizes(database: Path) -> dict[str, int]:

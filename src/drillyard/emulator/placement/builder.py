@@ -93,7 +93,8 @@ class OperatorBuilder:
     def set_leader(self, store_id: int, *others: int, is_forced: bool = False) -> OperatorBuilder:
         """Set the store that should lead the region after the change.
 
-        `others` lists acceptable alternatives. With `is_forced`, the store's state is not checked.
+        `others` lists acceptable alternatives. With `is_forced`, the builder does not check whether the store accepts
+        leaders.
         """
         peer = self._target.get(store_id)
         if peer is None:
@@ -128,7 +129,10 @@ class OperatorBuilder:
         return PlacementOperator(self._desc, brief, region.id, region.epoch, kind, region.size, tuple(steps))
 
     def plan(self, kind: OperatorKind) -> tuple[list[OperatorStep], str, OperatorKind]:
-        """Return the steps, their summary in PD's format, and `kind` with the flags for those steps added."""
+        """Plan the change and return (steps, summary in PD's format, operator kind).
+
+        The returned kind is `kind` plus the flags that describe the planned steps.
+        """
         if not any(peer.role != metapb.Learner for peer in self._target.values()):
             raise OperatorBuildError("cannot create operator: target peers have no voter")
         removed = {each: peer for each, peer in self._origin.items() if each not in self._target}
@@ -176,7 +180,7 @@ class OperatorBuilder:
             )
         if added:
             return f"add peer: store {_format_store_ids(added)}"
-        if removed and promoted:  # the real PD also swaps the two stores in this text
+        if removed and promoted:  # the two store lists are swapped on purpose, to match the real PD
             return f"promote peer: store {_format_store_ids(removed)}, rm peer: store {_format_store_ids(promoted)}"
         if removed and demoted:
             return f"demote peer: store {_format_store_ids(demoted)}, rm peer: store {_format_store_ids(removed)}"
@@ -217,7 +221,7 @@ class OperatorBuilder:
         if enter.change_count:
             self._steps.append(enter)
         if moves and not was_voter and not stays:
-            self._add_leader_transfer(leader)  # the old and new leaders are both voters only in the joint state
+            self._add_leader_transfer(leader)  # only in the joint state are the old and new leader both voters
         if enter.change_count > 1:
             self._steps.append(LeaveJoint(enter.promoted, enter.demoted))
         if moves and not was_voter and stays:
@@ -294,7 +298,7 @@ class OperatorBuilder:
 
 
 def build_leave_joint_operator(region: RegionView, tools: BuildContext) -> PlacementOperator:
-    """Build a scheduling operator that takes a region out of an abandoned joint state."""
+    """Build a scheduling operator that finishes an interrupted membership change by leaving joint consensus."""
     promoted = {peer.store_id: peer for peer in region.peers if peer.role == metapb.IncomingVoter}
     demoted = {peer.store_id: peer for peer in region.peers if peer.role == metapb.DemotingVoter}
     steps: list[OperatorStep] = []

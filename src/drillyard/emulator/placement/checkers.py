@@ -2,7 +2,7 @@
 
 The checks run in PD's order, and the first check that finds work creates the operator:
 
-1. Leave an abandoned joint state.
+1. Leave joint consensus if a membership change was interrupted.
 2. Remove peers that the placement rule does not need (orphans).
 3. Add missing peers.
 4. Replace peers on Down or Offline stores. For a Down store, the region leader must also report the peer as down.
@@ -10,11 +10,11 @@ The checks run in PD's order, and the first check that finds work creates the op
 6. Move a peer to a better isolated location.
 7. Merge a small, fully replicated region into a neighbour.
 
-The last spare peer is removed only when the remaining peers can do without it. A store that stops sending heartbeats
+The last orphan is removed only when the remaining peers can do without it. A store that stops sending heartbeats
 keeps its peers until `max-store-down-time` has passed.
 
 Settings such as `enable-make-up-replica` belong to PD's older replica checker. As in the real PD, they apply only
-while `enable-placement-rules` is off, and operators then use that checker's names.
+while `enable-placement-rules` is off, and scheduling operators are then named as in the older checker.
 """
 
 from __future__ import annotations
@@ -178,7 +178,10 @@ class ReplicaChecker:
         return _set_high_priority(builder.build(OperatorKind.REPLICA))
 
     def _next_leader(self, check: RegionCheckContext, peer: metapb.Peer) -> int:
-        """Return the eligible store that has received the fewest leaders so far, or 0 if no store is eligible."""
+        """Choose the store that takes over leadership from `peer`, or return 0 if no store is eligible.
+
+        To spread the load, pick the store to which this checker has moved the fewest leaders.
+        """
         able = [
             other.store_id
             for other in check.region.peers
@@ -214,7 +217,8 @@ class ReplicaChecker:
 class MergeChecker:
     """Merges small regions into their neighbours.
 
-    A region is not merged within `split-merge-interval` of its last split or of the PD leader's election.
+    A region is merged only after `split-merge-interval` has passed since both its last split and the last PD leader
+    election.
     """
 
     def __init__(self, began_ns: int) -> None:
@@ -248,7 +252,7 @@ class MergeChecker:
         return plan_merge("merge-region", check, target, OperatorKind.MERGE)
 
     def _choose_target(self, check: RegionCheckContext) -> RegionView | None:
-        """Return the smaller eligible neighbour to merge into. The next region wins a tie."""
+        """Return the smaller eligible neighbour to merge into. If both are the same size, prefer the next region."""
         following = check.cluster_view.next_region(check.region)
         best = following if self._is_valid_target(check, following) else None
         if not check.cluster_view.placing.enable_one_way_merge:

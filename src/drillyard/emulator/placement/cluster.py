@@ -3,8 +3,8 @@
 Commands must be deterministic, so they carry their own timestamps and never read a clock. A rejected command changes
 nothing and returns a `Refusal`.
 
-Region metadata only moves forward. An update is rejected if its epoch is older than that of the stored region or of a
-region that it overlaps. Only unsafe recovery makes PD drop a region without a replacement.
+Region metadata only moves forward. An update is rejected if PD already has a newer epoch for the same region or for
+an overlapping region. Only unsafe recovery makes PD drop a region without a replacement.
 
 Heartbeat data (`heartbeat_cache`) is not replicated, because only the current leader needs it. For timestamps
 (`timestamps`), only the upper bound is replicated. Scheduling decisions are made in `placement`.
@@ -179,7 +179,7 @@ class ClusterState:
     # ---- commands ----
 
     def _lead(self, lead: drillpb.PdLead) -> CommandOutcome:
-        """Record a new PD leader, whose timestamps start above any that earlier leaders may have issued.
+        """Record a new PD leader, and reserve timestamps for it that are later than all timestamps issued so far.
 
         While an etcd alarm is active, the command is rejected and PD has no leader for the new term.
         """
@@ -287,7 +287,7 @@ class ClusterState:
         return DONE
 
     def _update_cluster_version(self) -> None:
-        """Raise the cluster version to the lowest store version. It is never lowered automatically."""
+        """Raise the cluster version to the lowest store version. PD never lowers the cluster version by itself."""
         lowest, text = self.store_records.lowest_version()
         if lowest > (parse_version(self.cluster_version) or (0, 0, 0)):
             self.cluster_version = text.removeprefix("v")
@@ -337,8 +337,8 @@ class ClusterState:
     def _etcd(self, command: drillpb.EtcdCommand) -> CommandOutcome:
         """Apply an etcd command.
 
-        A client may overwrite PD's id limit or timestamp bound. The new value takes effect after the leader has used
-        up the range that it already reserved.
+        An etcd client may overwrite the keys that hold PD's upper bounds for ids and timestamps. The new value takes
+        effect after the leader has used up the range that it already reserved.
         """
         store = self.etcd.store
         keys = etcd_keys.alloc_id(self.cluster_id), etcd_keys.timestamp(self.cluster_id)
@@ -365,7 +365,7 @@ class ClusterState:
         publish_records(store, self.cluster_id, records)
 
     def _deleted_stores(self) -> set[int]:
-        """Return the ids of the stores that PD still knows although a client has deleted their etcd keys."""
+        """Return the ids of the stores that are still in PD's state but whose etcd keys a client has deleted."""
         known = self.stores if self.lead.reads_keys else ()
         return {each for each in known if self.etcd.store.get(etcd_keys.store(self.cluster_id, each)) is None}
 
@@ -500,6 +500,9 @@ def find_bootstrap_error(request: pdpb.BootstrapRequest, cluster_id: int) -> str
 
 
 def _is_recreated(region: metapb.Region) -> bool:
-    """True if the region was recreated after data loss: it has the initial epoch but covers only part of the keys."""
+    """True if the region was recreated after data loss.
+
+    Such a region has the initial epoch but, unlike a cluster's first region, does not cover the whole key space.
+    """
     epoch = region.region_epoch
     return epoch.version == 1 and epoch.conf_ver == 1 and bool(region.start_key or region.end_key)

@@ -21,7 +21,7 @@ from drillyard.emulator.placement.settings import SECOND_NS, PlacementSettings
 from drillyard.wire import metapb
 
 GIB = float(1 << 30)
-# A store with fewer regions than this and more than NEW_CLUSTER_SPACE bytes free is never low on space.
+# A store never counts as low on space if it has fewer regions than this and over NEW_CLUSTER_SPACE bytes free.
 NEW_CLUSTER_REGIONS = 100
 NEW_CLUSTER_SPACE = 8 << 30
 DEFAULT_STORE_LIMIT = 15.0  # default store limit, in peer additions or removals per minute
@@ -142,8 +142,8 @@ class StoreView(Struct, frozen=True):
     def region_score(self, low_space_ratio: float, delta: float = 0) -> float:
         """Return the balance score: the total region size plus `delta`, scaled up as free space shrinks.
 
-        If `delta` would make the size negative, the size is clamped to 0. The real PD ignores the delta instead,
-        which with small regions makes a store appear fuller as peers leave it.
+        If `delta` would make the size negative, the size is clamped to 0. The real PD ignores `delta` in that case,
+        so a store with small regions can appear to fill up while it is losing peers.
         """
         size = max(0.0, self.region_size + delta)
         return region_score_v2(self.capacity, self.available, size, low_space_ratio) / max(
@@ -232,7 +232,7 @@ class ClusterView:
         return None if meta is None else self.build_region_view(meta)
 
     def is_gone(self, region_id: int) -> bool:
-        """True if the region no longer exists, as opposed to merely having no known leader."""
+        """True if the region no longer exists. A region that merely has no known leader still exists."""
         return self._cluster.regions.get(region_id) is None
 
     def build_region_view(self, meta: metapb.Region) -> RegionView | None:

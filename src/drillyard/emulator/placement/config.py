@@ -112,7 +112,10 @@ class CurrentSettings:
         return self._cached_settings
 
     def _apply_placement_rule(self, placing: PlacementSettings) -> PlacementSettings:
-        """Override the replication settings with the placement rule, if the emulator schedules by that rule."""
+        """Return the settings with their replication values taken from the placement rule.
+
+        This applies only if placement rules are enabled and there is a single rule, which places voters for all keys.
+        """
         kept = self._get_replicated()
         rule = (
             PlacementRuleSet.from_settings(kept, placing).sole_voter_rule
@@ -146,7 +149,7 @@ class CurrentSettings:
         return found
 
     def with_configured_values(self, section: str, usual: Json) -> Json:
-        """Return a `/config` section: the values in `usual`, updated with those set in the file or by clients."""
+        """Return a `/config` section, with values from the configuration file or from clients overriding `usual`."""
         prefix = f"{section}."
         kept = {name: json.loads(text) for name, text in self._get_replicated().items() if name in CONFIG_FIELDS}
         values = {**self.options.shown, **kept}
@@ -304,7 +307,7 @@ def initial_label_properties(options: PdOptions) -> Json:
 
 
 def temporary_settings(cluster: ClusterState) -> dict[str, str]:
-    """Return the temporary (TTL) settings by full name. Each is an etcd key that expires with its lease."""
+    """Return the temporary (TTL) settings by full name. Each is stored as an etcd key with a lease."""
     pairs = cluster.etcd.store.range(EtcdRange(TTL_CONFIG_PREFIX, TTL_CONFIG_PREFIX[:-1] + b"0"))
     return {
         pair.key[len(TTL_CONFIG_PREFIX) :].decode(errors="replace"): pair.value.decode(errors="replace")
@@ -476,7 +479,10 @@ def render_config(settings: CurrentSettings, cluster: ClusterState) -> Json:
 
 
 def _with_file_values(shown: Json, values: Mapping[str, Json]) -> Json:
-    """Return a copy of the document `shown` with `values` from the configuration file applied by dotted name."""
+    """Return a copy of the `/config` document `shown` with the configuration file's settings applied.
+
+    `values` holds those settings, keyed by dotted name.
+    """
     for name, value in values.items():
         table, _, rest = name.partition(".")
         if rest and isinstance(shown.get(table), dict):
@@ -487,7 +493,7 @@ def _with_file_values(shown: Json, values: Mapping[str, Json]) -> Json:
 
 
 def _format_like_default(usual: Json, value: Json) -> Json:
-    """Format `value` as PD would for a setting whose default is `usual`.
+    """Format a setting's value as PD does, using its default value (`usual`) to determine the format.
 
     Some booleans become strings, and durations are normalised to Go's format.
     """

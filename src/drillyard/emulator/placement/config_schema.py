@@ -1,8 +1,8 @@
 """Schema of PD's configuration sections: each setting's type, and PD's errors for invalid values.
 
 Names, types, limits and messages match PD 8.1, because client programs compare them. An accepted value is stored in
-the format that `/config` reports. Some settings are only stored and displayed. The `settings` module defines those
-that affect the emulator.
+the format that `/config` reports. Some settings are only stored and displayed. The `settings` module defines the
+settings that affect the emulator.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def json_kind(value: Json) -> str:
 
 
 class GoConfigField(Struct, frozen=True):
-    """The Go struct, field name and type of a setting in PD's source, used for validation and error messages."""
+    """Describes how PD's Go source declares a setting (struct, field and type), for validation and error messages."""
 
     structure: str
     name: str

@@ -1,13 +1,13 @@
 """PD's operator controller: admits scheduling operators, sends their steps and records their outcomes.
 
 A region has at most one running operator, which only an operator of higher priority can replace. A new operator must
-match the region's current epoch and fit the store limits. These are token buckets that limit how many peers a store
-may add or remove per minute. Empty regions cost no tokens, and admin operators bypass the limits.
+match the region's current epoch and fit the store limits. A store limit is a token bucket that caps how many peers a
+store may add or remove per minute. Empty regions cost no tokens, and admin operators bypass the limits.
 
-The current step is sent on every region heartbeat, and otherwise every few seconds, until the region reports that it
-is done. An operator ends when all its steps are done, when it times out, when the region changes in a way that its
-steps do not explain, or when a step becomes impossible. The history keeps the last 100 operators, or all those from
-the last ten minutes (up to 10,000) if there are more.
+The current step is sent on every region heartbeat, and otherwise every few seconds, until the region reports that the
+step is done. An operator ends when all its steps are done, when it times out, when the region changes in a way that
+its steps do not explain, or when a step becomes impossible. The history keeps the operators from the last ten
+minutes, up to 10,000, and always keeps the latest 100.
 
 This module does not decide where peers should go.
 """
@@ -34,7 +34,8 @@ SLOW_PUSH_NS = 5 * SECOND_NS
 RECORDS_KEPT = 100
 RECORD_RETENTION_NS = 600 * SECOND_NS
 UNLIMITED = 1e8
-# Heartbeats lag, so an operator that finishes within this time keeps influencing store scores for this long.
+# Store heartbeats take a while to reflect a change. So if a scheduling operator takes less than this time, its effect
+# is still added to the store scores for the same period after it finishes.
 RECENTLY_FINISHED_NS = 10 * SECOND_NS
 
 
@@ -69,7 +70,10 @@ class StoreLimits:
         return self._get_bucket(store.id, kind).refill(limit, now_ns) >= cost
 
     def take_tokens(self, store: StoreView, kind: str, cost: int, now_ns: int) -> None:
-        """Take `cost` tokens if they are available. An urgent operator that exceeds the limit incurs no debt."""
+        """Take `cost` tokens from the store's bucket, or none if it has too few.
+
+        The bucket therefore never goes negative, even when an urgent scheduling operator bypasses the limit.
+        """
         if self.allows(store, kind, cost, now_ns):
             tokens = self._get_bucket(store.id, kind)
             tokens.level = max(0.0, tokens.level - cost)
@@ -109,11 +113,11 @@ class OperatorController:
         return taken
 
     def count_running(self, kind: OperatorKind) -> int:
-        """Return the number of running operators that count towards the schedule limit for `kind`."""
+        """Return how many running scheduling operators count towards the concurrency limit for `kind`."""
         return self._counts[kind]
 
     def latest_operator(self, region_id: int, now_ns: int) -> PlacementOperator | None:
-        """Return the region's running operator, or else its most recent operator in the history."""
+        """Return the region's running scheduling operator or, if none is running, the last one that ended."""
         if (running := self.running.get(region_id)) is not None:
             return running
         self._prune_records(now_ns)
@@ -122,7 +126,7 @@ class OperatorController:
     # ---- admitting operators ----
 
     def add(self, cluster_view: ClusterView, *operators: PlacementOperator) -> bool:
-        """Start all the operators and return True, or record them all as cancelled and return False."""
+        """Start all the scheduling operators and return True. If any is rejected, cancel them all and return False."""
         now_ns = cluster_view.now_ns
         for operator in operators:
             operator.created_ns = operator.created_ns or now_ns
@@ -188,7 +192,7 @@ class OperatorController:
     # ---- steps ----
 
     def dispatch(self, region: RegionView, cluster_view: ClusterView, source: str) -> None:
-        """Update the progress of the region's operator, then send its current step or end the operator."""
+        """Update the progress of the region's scheduling operator, then send the current step or end the operator."""
         operator = self.running.get(region.id)
         if operator is None:
             return
@@ -219,7 +223,7 @@ class OperatorController:
         """Resend the steps that are due, and end operators that have timed out or whose region no longer exists."""
         for operator in list(self.running.values()):
             if self.running.get(operator.region_id) is not operator:
-                continue  # already cancelled together with the other operator of its merge
+                continue  # a merge has two operators, and cancelling the first also cancelled this one
             region = cluster_view.region(operator.region_id)
             if region is None:
                 if cluster_view.is_gone(operator.region_id):
@@ -295,9 +299,10 @@ class OperatorController:
     # ---- influence ----
 
     def influence(self, cluster_view: ClusterView, *, with_done: bool = False) -> OperatorInfluence:
-        """Return the changes that running operators have yet to make to each store.
+        """Return the changes that running scheduling operators have yet to make to each store.
 
-        With `with_done`, also include recently finished operators, which store scores may not reflect yet.
+        With `with_done`, also include recently finished operators, because the store scores may not reflect their
+        changes yet.
         """
         influence = OperatorInfluence()
         for operator in self.running.values():

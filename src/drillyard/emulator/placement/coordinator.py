@@ -39,11 +39,12 @@ from drillyard.emulator.placement.views import format_operator as operator_text
 from drillyard.wire import drillpb, metapb, pdpb
 
 ID_WINDOW = 1000
-ID_RESERVE = 100  # request the next id window when only this many ids remain
+ID_RESERVE = 100  # reserve the next block of ids when only this many remain
 TSO_WINDOW_MS = 3000
 CHECK_EVERY_NS = 5 * 10**8
 HEARTBEAT_PERSIST_NS = 5 * 10**9  # maximum lag between a store's last heartbeat and its persisted heartbeat time
-# A heartbeat time that lags by more than this is persisted early, in the same batch as another store's.
+# When one store's heartbeat time is persisted, the batch also includes every store whose persisted time lags by more
+# than this.
 HEARTBEAT_PIGGYBACK_NS = HEARTBEAT_PERSIST_NS // 2
 
 
@@ -101,7 +102,10 @@ class Proposal(Struct, frozen=True):
 
 
 class StoreResponse(Struct, frozen=True):
-    """A heartbeat response for the store that leads a region. It is delayed or dropped if the store has no stream."""
+    """A heartbeat response for the store that leads a region.
+
+    The response is delayed or dropped if the store has no open heartbeat stream.
+    """
 
     store_id: int
     response: pdpb.RegionHeartbeatResponse
@@ -171,7 +175,7 @@ class Coordinator:
         self._apply_heartbeat(proposal.heartbeat, now_ns)
 
     def on_proposal_dropped(self, proposal: Proposal) -> None:
-        """Clean up after a proposal that was lost, or whose outcome is unknown, because of a leader change."""
+        """Clean up after a leader change has dropped a proposal or left its outcome unknown."""
         if proposal.command.HasField("allot_ids"):
             self._is_requesting_ids = False
         if proposal.heartbeat is not None:
@@ -202,7 +206,8 @@ class Coordinator:
     def _accept_id_window(self, end: int) -> None:
         self._is_requesting_ids = False
         if self._ids_end != end - ID_WINDOW:
-            self._next_id = end - ID_WINDOW  # the windows are not contiguous, so skip the rest of the old window
+            # the new block of ids is not adjacent, so skip the rest of the old block
+            self._next_id = end - ID_WINDOW
         self._ids_end = end
 
     # ---- stores ----
@@ -269,7 +274,7 @@ class Coordinator:
         self.recovery, self._stages_logged = UnsafeRecovery(failed, alive, self.allocate_id, now_ns, timeout_s), 0
 
     def recovery_plan(self, request: pdpb.StoreHeartbeatRequest, now_ns: int) -> pdpb.RecoveryPlan | None:
-        """Process the recovery report in a store heartbeat, and return the plan to send back, if any."""
+        """Process the unsafe recovery report in a store heartbeat. Return the store's next recovery plan, if any."""
         if self.recovery is None or not self.recovery.is_running:
             return None
         report = request.store_report if request.HasField("store_report") else None
@@ -347,7 +352,7 @@ class Coordinator:
             self._persist_initial_settings()
 
     def _persist_initial_settings(self) -> None:
-        """Persist the first leader's settings. As in the real PD, they override later configuration files."""
+        """Persist the first PD leader's settings. As in the real PD, they then override the configuration files."""
         self._has_persisted_settings = True
         options, kept = self.settings.options, self.cluster.settings
         first = unpersisted_settings(options.placing, kept) | {

@@ -99,7 +99,7 @@ def txn_safe_point(keyspace_id: int) -> bytes:
 
 
 def min_start_ts(keyspace_id: int) -> bytes:
-    """Return the key prefix under which older TiDB versions record their oldest transaction's start timestamp."""
+    """Return the key prefix where older TiDB versions record the start timestamp of their oldest transaction."""
     return f"{_tidb_prefix(keyspace_id)}/server/minstartts/".encode()
 
 

@@ -33,7 +33,7 @@ MIRRORED_COMMANDS = frozenset(
 
 
 def publish_records(store: EtcdStore, cluster_id: int, wanted: Mapping[bytes, bytes]) -> None:
-    """Write the new and changed records in `wanted`, and delete the keys of stores that it does not include."""
+    """Write the new and changed records in `wanted` to etcd, and delete any store record that is not in `wanted`."""
     for key, value in wanted.items():
         known = store.get(key)
         if known is None or known.value != value:

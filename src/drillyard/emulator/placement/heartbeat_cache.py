@@ -117,7 +117,7 @@ class HeartbeatCache:
         return max(store.last_heartbeat, report.at_ns if report is not None else 0)
 
     def leader_of(self, region: metapb.Region) -> metapb.Peer | None:
-        """Return the region's last reported leader, or None if there is none or it is no longer a peer."""
+        """Return the region's last reported leader, or None if none was reported or that peer has left the region."""
         report = self.regions.get(region.id)
         if report is None or all(peer.id != report.leader.id for peer in region.peers):
             return None

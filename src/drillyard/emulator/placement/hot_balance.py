@@ -1,8 +1,8 @@
 """Hot region balancing: moves one leader or peer at a time away from the most loaded store.
 
 Traffic is reported up to a minute late, so a moved region is left alone for three sample periods, and its traffic is
-attributed to the target store in the meantime. A move is made only if it leaves the target clearly less loaded than
-the source was. Leader transfers are cheap, so they are tried before peer moves.
+attributed to the target store in the meantime. A move is made only if the target's load after the move is clearly
+below the source's load before it. Leader transfers are cheap, so they are tried before peer moves.
 
 Only byte rates are compared. The real PD ranks moves by several dimensions.
 """

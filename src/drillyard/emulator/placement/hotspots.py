@@ -1,11 +1,11 @@
 """Detects hot peers (peers with sustained heavy read or write traffic) in the same way as PD.
 
-A region's leader reports write traffic, which is attributed to all its peers. Stores report read traffic per peer.
-Reports are aggregated into samples of one minute for writes and ten seconds for reads.
+A region's leader reports write traffic, which is attributed to all the region's peers. Stores report read traffic per
+peer. Reports are aggregated into samples of one minute for writes and ten seconds for reads.
 
 A peer is tracked once a report reaches a threshold. Its hot degree rises with each sample that reaches the threshold
-and falls with each sample that does not. The peer is dropped after several cold samples, or when its reports stop.
-Its rate is the median of the last five samples, so a single burst does not make it hot.
+and falls with each sample that does not. The peer is dropped after several samples below the threshold, or when its
+reports stop. Its rate is the median of the last five samples, so a single burst does not make it hot.
 
 The statistics are lost on a PD leader change. Query rates are not tracked, because emulated stores do not report
 them. Moves are planned in `hot_balance`.
@@ -21,7 +21,7 @@ from msgspec import Struct, field
 
 from drillyard.wire import metapb
 
-TOP_N = 60  # once a store has this many hot peers, its thresholds follow the coldest of its top N peers
+TOP_N = 60  # once a store has this many hot peers, its thresholds are derived from the Nth highest rate
 TOP_RATIO = 0.8
 SAMPLES = 5
 SHORTEST_REPORT_S = 3
@@ -37,7 +37,7 @@ class HotspotKind(Struct, frozen=True):
     sample_s: int
     bytes: float
     keys: float
-    patience: int  # number of cold samples after which a peer is no longer tracked
+    patience: int  # a peer is no longer tracked after this many samples below the threshold
 
 
 WRITE = HotspotKind("write", 60, 1 << 10, 32, 2)

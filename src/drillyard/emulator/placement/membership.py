@@ -47,7 +47,10 @@ def find_removal_error(membership: Membership, member_id: int) -> str:
 
 
 def find_join_error(membership: Membership, new: drillpb.PdMember, known: Iterable[drillpb.PdMember]) -> str:
-    """Return an error message if the member cannot join now, or an empty string if it can or already has."""
+    """Return the reason why the member `new` cannot join now.
+
+    Return an empty string if it can join or has already joined.
+    """
     if not (new.id and new.name and new.peer_urls and all(map(_is_url, new.peer_urls))):
         return INCOMPLETE_MEMBER  # such a member could never respond, but would still count towards the quorum
     for member in known:
@@ -69,6 +72,9 @@ def _is_url(text: str) -> bool:
 
 
 def find_preferred_leader(priorities: Mapping[int, int], membership: Membership) -> int:
-    """Return the active member with the highest leader priority if it outranks the current leader, or else 0."""
+    """Return the id of the member that should take over as PD leader, or 0 to keep the current leader.
+
+    The active member with the highest leader priority takes over if its priority exceeds the current leader's.
+    """
     best = max(sorted(membership.active), key=lambda member_id: priorities.get(member_id, 0))
     return best if priorities.get(best, 0) > priorities.get(membership.leader, 0) else 0

@@ -244,7 +244,10 @@ class OperatorApi(Struct, frozen=True):
             self.start_operators(operator)
 
     def check_scatter(self, region_ids: Sequence[int]) -> None:
-        """Raise `OperatorRefused` if the list is empty or holds just one unknown region, as the real PD does."""
+        """Validate a scatter request as the real PD does.
+
+        Raise `OperatorRefused` if `region_ids` is empty, or if its only entry is an unknown region.
+        """
         if not region_ids:
             raise OperatorRefused("empty region")
         if len(region_ids) == 1 and self.cluster_view.region(region_ids[0]) is None:
@@ -264,7 +267,7 @@ class OperatorApi(Struct, frozen=True):
         return failed
 
     def split_at(self, keys: Sequence[bytes]) -> dict[int, list[bytes]]:
-        """Start splitting regions at `keys`. Return the keys of the splits that were started, grouped by region id."""
+        """Start splitting regions at `keys`. Return {region id: split keys} for the splits that started."""
         by_region: dict[int, list[bytes]] = {}
         for key in sorted(set(keys)):
             found = self.cluster_view.region_for_key(key)

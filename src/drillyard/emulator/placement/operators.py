@@ -21,7 +21,10 @@ SECOND_NS = 10**9
 
 
 class OperatorKind(IntFlag):
-    """Flags for a scheduling operator's origin and step types. The lowest set flag selects the schedule limit."""
+    """Flags that describe who created a scheduling operator and what it changes.
+
+    The lowest flag that is set determines which concurrency limit the operator counts towards.
+    """
 
     NONE = 0
     ADMIN = 1
@@ -127,7 +130,10 @@ class PlacementOperator(Struct, eq=False):
 
     @property
     def duration_ns(self) -> int:
-        """The operator's running time. If it did not succeed, this is measured from its last finished step."""
+        """How long the scheduling operator ran.
+
+        For an operator that did not succeed, only the time after its last finished step counts.
+        """
         since = self.started_ns or self.created_ns
         if self.status is not OperatorState.SUCCESS and self.finished_ns:
             since = self.finished_ns[-1]

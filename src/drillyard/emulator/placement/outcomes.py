@@ -25,9 +25,9 @@ class CommandRefused(Exception):
 class CommandOutcome(Struct, frozen=True):
     """The result of applying a command to PD's replicated state.
 
-    Depending on the command, `value` is the end of an id window, a timestamp or a safe point. `covered` lists the
-    other regions that a region update overlapped and replaced. `answer` holds any other result, such as an etcd
-    response. `ticket` is copied from the command.
+    Depending on the command, `value` is a timestamp, a safe point or the end of a reserved block of ids. `covered`
+    lists the other regions that a region update overlapped and replaced. `answer` holds any other result, such as an
+    etcd response. `ticket` is copied from the command.
     """
 
     value: int = 0

@@ -3,8 +3,8 @@
 Read the related modules in this order:
 
 - `cluster_view` combines the replicated state and the heartbeat data into a read-only view.
-- `checkers` and `rule_fit` repair individual regions. A region is checked on each of its heartbeats. A periodic patrol
-  also checks all regions, because a change to a store can affect them.
+- `checkers` and `rule_fit` repair individual regions. A region is checked on each of its heartbeats. A periodic scan,
+  the patrol, also checks all regions, because a change to a store can affect them.
 - `schedulers` and `hot_balance` balance the whole cluster and run the schedulers that users add.
 - `builder`, `steps` and `operators` express a change to a region as a safe sequence of steps, called an operator.
 - `controller` admits operators, sends their steps and ends them.
@@ -12,8 +12,8 @@ Read the related modules in this order:
 
 A new PD leader has no heartbeat data, so it does not schedule until most regions have reported or five minutes have
 passed. A region has at most one operator. Operators are discarded on a leader change, and the next leader works out
-the remaining work from the regions' state. A store executes a step that was in flight only if its epoch still
-matches.
+the remaining work from the regions' state. A store executes a step that was in flight only if the region's epoch
+still matches.
 """
 
 from __future__ import annotations
@@ -179,7 +179,7 @@ class PlacementScheduler:
         self._patrol_cursor = batch[-1].end_key if len(batch) == PATROL_BATCH else b""
 
     def _check_region(self, region: RegionView, cluster_view: ClusterView) -> None:
-        """Run the checkers on a region that has no running operator, and start any operators that they create."""
+        """Run the checkers on a region that has no scheduling operator, and start any operators that result."""
         if region.id in self.controller.running or not self.is_prepared(cluster_view.now_ns):
             return
         if cluster_view.placing.halt_scheduling:

@@ -1,7 +1,7 @@
 """Region label rules: validation, storage and lookup.
 
 Formats and messages match PD 8.1. Each keyspace has an implicit rule, which clients can change or delete. A rule
-labels a region only if the region lies entirely within one of its key ranges. Import tools use the label
+labels a region only if the region lies entirely within one of the rule's key ranges. Import tools use the label
 `schedule=deny` to exempt regions from schedulers and merges.
 """
 

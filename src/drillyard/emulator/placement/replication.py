@@ -63,8 +63,9 @@ class ReplicationHost(Protocol):
 
     def send(self, message: Message) -> None: ...
     def send_snapshot(self, message: Message, state: bytes) -> None:
-        """Send a snapshot. The host must call `ReplicationDriver.report_snapshot` when the transfer succeeds or
-        fails.
+        """Send a snapshot to another member.
+
+        The host must call `ReplicationDriver.report_snapshot` when the transfer succeeds or fails.
         """
 
     # Notifications:
@@ -244,7 +245,7 @@ class ReplicationDriver:
         self._host.state_advanced()
 
     def _compact(self, *, is_due: bool) -> None:
-        """Write a snapshot and truncate the log in one batch, if the policy or `is_due` requires it.
+        """Write a snapshot and truncate the log in one batch, if `SnapshotPolicy` requires it or `is_due` is set.
 
         `is_due` is set after a membership change. If a member's removal were recorded only in the log, that member
         would count towards the quorum again after a restart.

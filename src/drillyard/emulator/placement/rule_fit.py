@@ -1,8 +1,9 @@
 """Matches a region's peers against the placement rule, and selects the best store for a new peer.
 
 The rule requires `max-replicas` voters on stores that meet its label constraints, spread out according to
-`location-labels`. A difference in an earlier label gives better isolation than a difference in a later label. A
-missing label never counts as a difference. Multiple rules and other roles are not emulated.
+`location-labels`. Earlier labels matter more: with `zone,host`, stores in different zones are better isolated than
+stores that differ only in host. A missing label never counts as a difference. Multiple rules and other roles are not
+emulated.
 
 As in PD, stores are filtered in two stages: first by long-term conditions (state, free space, location), then by
 temporary conditions (missed heartbeats, load, store limit). If the best store is temporarily busy, PD therefore waits
@@ -210,7 +211,7 @@ class StoreSelector:
         return is_far and self._is_isolated(target, others)
 
     def _is_isolated(self, store: StoreView, others: Sequence[StoreView]) -> bool:
-        """True if `store` is isolated from all `others` at the configured `isolation-level`, or no level is set."""
+        """True if `store` is isolated from all `others` at the configured `isolation-level`, or if that is unset."""
         settings = self.cluster_view.placing
         labels, level = settings.location_labels, settings.isolation_level
         if level not in labels:

@@ -240,7 +240,10 @@ class PlacementRuleSet(Struct):
 
     @property
     def sole_voter_rule(self) -> Json:
-        """The rule that the emulator schedules by, or None unless there is exactly one rule, for voters on all keys."""
+        """The only placement rule, if there is exactly one and it places voters for all keys. Otherwise None.
+
+        The emulator's scheduling follows a placement rule only in this case.
+        """
         rule = next(iter(self.rules.values())) if len(self.rules) == 1 else None
         is_plain = rule is not None and rule["role"] == "voter" and not rule["start_key"] and not rule["end_key"]
         return rule if is_plain else None

@@ -1,13 +1,13 @@
 """GC safe points and barriers, which determine when old MVCC versions may be garbage-collected.
 
-There are three kinds of timestamp. A keyspace that runs its own GC has its own set, and all other keyspaces share
-one.
+There are three kinds of timestamp. A keyspace that runs its own GC has its own set, and all other keyspaces share one
+set.
 
 - The *transaction safe point* is the earliest timestamp at which a transaction may start. Clients read it from etcd.
-- The *GC safe point* allows versions needed only by earlier reads to be removed. It never exceeds the transaction
-  safe point.
-- A *barrier* temporarily holds back the transaction safe point for a service that needs old data. Older clients call
-  barriers service safe points, and the garbage collector registers one itself ("gc_worker").
+- The *GC safe point* is the earliest timestamp that must stay readable. GC may remove versions that only earlier
+  reads would need. This safe point never exceeds the transaction safe point.
+- A *barrier* temporarily holds back the transaction safe point for a service that needs old data. The older name for
+  a barrier is "service safe point". The garbage collector registers its own barrier ("gc_worker").
 
 As in the real PD, everything is stored in etcd. The caller commits the revision. Two APIs share this data:
 `update_gc_safe_point` and `update_service` follow PD 8.1, and the newer methods follow PD 9.0.
@@ -141,8 +141,8 @@ class SafePoints:
     def update_service(self, wanted: ServiceSafePoint, now_s: int) -> ServiceSafePoint:
         """Set or remove a service safe point, and return the minimum across all services.
 
-        A safe point below the current minimum is ignored. The first call also registers "gc_worker" at 0, so nothing
-        is collected until the garbage collector advances it.
+        A safe point below the current minimum is ignored. The first call also registers the service "gc_worker" with
+        a safe point of 0, so nothing is collected until the garbage collector advances that safe point.
         """
         if self._store.get(self._service_prefix + GC_WORKER.encode()) is None:
             self.put_service(ServiceSafePoint(GC_WORKER))

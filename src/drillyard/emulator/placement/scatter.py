@@ -1,8 +1,9 @@
 """Region scattering: spreads the peers and leaders of a group of regions evenly across the stores.
 
-Within a scatter group, each store should be picked equally often. The counts are kept for a few minutes, so separate
-requests spread regions as evenly as a single request would. A peer moves only if another store has been picked less
-often. Only fully replicated regions are scattered, and the added peers are exempt from the store limits.
+Within a scatter group, each store should be picked equally often. PD remembers for a few minutes how often it picked
+each store, so separate requests spread regions as evenly as a single request would. A peer moves only if another
+store has been picked less often. Only fully replicated regions are scattered, and the added peers are exempt from the
+store limits.
 """
 
 from __future__ import annotations

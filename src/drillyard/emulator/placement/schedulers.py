@@ -1,10 +1,10 @@
 """PD's schedulers, which move leaders and peers to improve the cluster as a whole rather than to repair a region.
 
 A scheduler runs every 10 ms while it finds work, and backs off to every five seconds while it finds none. It does not
-run while its schedule limit is reached.
+run while the number of running scheduling operators of its kind is at the schedule limit.
 
 Balancing is conservative, so that peers and leaders never bounce between two stores. The source's score must exceed
-the target's by a tolerance, and operators in flight count against the move on both stores.
+the target's by a margin, which grows with the moves already in flight on either store.
 
 The set of schedulers is replicated in the settings as `scheduler.<name>`. As in the real PD, pauses are known only to
 the leader. The real PD's other schedulers can be added but have no effect.
@@ -54,8 +54,9 @@ class SchedulerContext(Struct, frozen=True):
     rejecting: frozenset[int]  # the stores whose labels forbid leaders
 
     def pick_regions(self, region_ids: Sequence[int]) -> list[RegionView]:
-        """Pick up to `MAX_CANDIDATE_REGIONS` random regions that have no running operator and are not in a joint
-        state.
+        """Pick up to `MAX_CANDIDATE_REGIONS` regions at random.
+
+        Regions that have a running scheduling operator or are in joint consensus are skipped.
         """
         left = list(region_ids)
         picked: list[RegionView] = []
@@ -96,8 +97,8 @@ class SchedulerChange(Struct, frozen=True):
 class Scheduler:
     """Base class for schedulers.
 
-    `kind` is the kind of operator that the scheduler creates, and `limit` names the setting that caps how many may
-    run at once.
+    `kind` is the kind of scheduling operator that the scheduler creates, and `limit` names the setting that caps how
+    many such operators may run at once.
     """
 
     limit = "leader_schedule_limit"
@@ -126,7 +127,7 @@ class Scheduler:
         )
 
     def is_allowed(self, placing: PlacementSettings, controller: OperatorController) -> bool:
-        """True if the number of running operators of this scheduler's kind is below the schedule limit."""
+        """True if the schedule limit leaves room for another scheduling operator of this scheduler's kind."""
         limit: int = getattr(placing, self.limit)
         return controller.count_running(self.kind) < limit
 
@@ -226,7 +227,7 @@ class BalanceLeader(Scheduler):
     def _next_transfer(
         self, context: SchedulerContext, scales: StoreComparison, made: list[PlacementOperator]
     ) -> PlacementOperator | None:
-        """Build one leader transfer, trying first to unload the busiest stores and then to fill the least busy."""
+        """Build one leader transfer: away from a heavily loaded store if possible, or else to a lightly loaded one."""
         used = {each.region_id for each in made}
         stores = sorted(context.cluster_view.stores.values(), key=scales.score)
         givers = [each for each in reversed(stores) if context.can_transfer_leaders_from(each)]
@@ -291,7 +292,10 @@ class BalanceRegion(Scheduler):
     def _move_peer_from(
         self, context: SchedulerContext, source: StoreView, targets: list[StoreView]
     ) -> PlacementOperator | None:
-        """Build an operator that moves a peer off `source`, preferring pending peers, then followers, then leaders."""
+        """Build a scheduling operator that moves a peer off the store `source`.
+
+        Pending (lagging) peers are tried first, then followers, then leaders.
+        """
         cluster_view = context.cluster_view
         pending = [each for each in context.pick_regions(cluster_view.pending_region_ids(source.id)) if not each.down]
         sound = [
@@ -311,7 +315,7 @@ class BalanceRegion(Scheduler):
 
 
 class BalanceHotRegion(Scheduler):
-    """Balances read or write traffic, chosen at random on each run. `hot_balance` selects the move."""
+    """Balances traffic across stores. Each run picks reads or writes at random, and `hot_balance` plans the move."""
 
     limit = "hot_region_schedule_limit"
     kind = OperatorKind.HOT_REGION
@@ -417,8 +421,9 @@ class GrantLeader(Scheduler):
 class EvictSlowStore(Scheduler):
     """Evicts leaders from a store whose slow score reaches the maximum while no other store is slow.
 
-    The eviction ends when the score is back at 1 and `recovery-duration` has passed. The timer starts at this
-    instance's first run, so it restarts when the PD leader or the scheduler's settings change.
+    The eviction ends when the score is back at 1 and `recovery-duration` has passed. That duration is measured from
+    the first run of this scheduler instance, so it starts again when the PD leader or the scheduler's settings
+    change.
     """
 
     def __init__(self, name: str, args: Mapping[str, Json]) -> None:
@@ -537,7 +542,7 @@ NO_OP_SCHEDULERS = frozenset(
 
 
 def configured_schedulers(settings: Mapping[str, str]) -> dict[str, Json]:
-    """Return the configured schedulers' arguments by name: the remaining defaults first, then any added schedulers."""
+    """Return each configured scheduler's arguments, keyed by name. Default schedulers come before added ones."""
     states: dict[str, Json] = {name: {} for name in DEFAULT_SCHEDULERS}
     for key, text in settings.items():
         if key.startswith(STATE_PREFIX):

@@ -1,8 +1,8 @@
 """The `schedule` and `replication` settings that affect the emulator's scheduling, with their defaults and parsers.
 
-Names and defaults match PD 8.1. `PlacementSettings` holds the typed values. The `config_schema` module also covers the
-settings that have no effect. It validates each value before replication, so values read from the replicated state can
-be trusted. Startup options and the `/config` response are handled in `config`.
+Names and defaults match PD 8.1. `PlacementSettings` holds the typed values. The `config_schema` module also covers
+the settings that have no effect. That module validates each value before replication, so values read from the
+replicated state can be trusted. Startup options and the `/config` response are handled in `config`.
 """
 
 from __future__ import annotations
@@ -196,7 +196,7 @@ SETTING_PARSERS = _build_parsers()
 
 
 def apply_replicated_settings(first: PlacementSettings, kept: Mapping[str, str]) -> PlacementSettings:
-    """Return the startup settings `first`, overridden by the replicated settings `kept`."""
+    """Return the startup settings (`first`) with the replicated settings (`kept`) applied on top."""
     return override_settings(
         first, {name: SETTING_PARSERS[name](json.loads(text)) for name, text in kept.items() if name in SETTING_PARSERS}
     )

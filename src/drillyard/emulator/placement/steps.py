@@ -1,7 +1,7 @@
 """Scheduling operator steps. Each step is one command for a region's leader, with a test for its completion.
 
 Steps are immutable. PD resends a step until a region heartbeat shows that it is finished. Resending is safe, because
-a store executes a step only if the region's epoch matches the epoch sent with it. If a step becomes impossible,
+a store executes a step only if the region's epoch matches the epoch sent with the step. If a step becomes impossible,
 `failure_reason` returns the reason and the operator is cancelled.
 
 `conf_ver_delta` returns how much a step has increased the region's conf_ver. If conf_ver has grown by more than the
@@ -25,7 +25,7 @@ FAST_STEP_TIMEOUT_NS = 60 * SECOND_NS
 SLOW_STEP_TIMEOUT_NS = 600 * SECOND_NS
 FAST_S_PER_MIB = 0.6
 SLOW_S_PER_MIB = 6
-SMALL_REGION_MIB = 20  # moving a region up to this size costs SMALL_COST store limit tokens instead of COST
+SMALL_REGION_MIB = 20  # up to this size, moving a region takes SMALL_COST tokens from the store limit, not COST
 COST = 1000
 SMALL_COST = 200
 ADD_PEER = "add-peer"
@@ -204,7 +204,7 @@ class DemoteVoter(Struct, frozen=True):
 
 
 class JointChange(OperatorStep, frozen=True):
-    """Base class for the steps that enter and leave a joint state, which promotes and demotes peers atomically."""
+    """Base class for the steps that enter and leave joint consensus, to promote and demote peers atomically."""
 
     promoted: tuple[PromoteLearner, ...]
     demoted: tuple[DemoteVoter, ...]

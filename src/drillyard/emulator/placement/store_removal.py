@@ -4,8 +4,8 @@ PD checks every ten seconds. An Offline store with no regions becomes a tombston
 total region size. As in the real PD, the speed and remaining time are computed over the last ten minutes, and the
 remaining time is effectively infinite while nothing moves.
 
-The samples are kept in the leader's memory, so they restart after a leader change. The regions themselves are moved
-by `checkers`.
+The samples are kept in the leader's memory, so sampling starts again after a leader change. The regions themselves
+are moved by `checkers`.
 """
 
 from __future__ import annotations
@@ -55,7 +55,11 @@ class StoreRemovalTracker:
         return {store_id: history.progress() for store_id, history in sorted(self._histories.items())}
 
     def check(self, cluster: ClusterState, reports: HeartbeatCache, now_ns: int) -> list[drillpb.PdCommand]:
-        """Update the removal progress and, if a check is due, return commands that tombstone or delete empty stores."""
+        """Update the progress of store removals, and return the commands to propose.
+
+        The commands turn drained stores into tombstones and delete old tombstones. They are produced at most once per
+        `CHECK_EVERY_NS`.
+        """
         leaving = {store.id for store in cluster.stores.values() if store.state == metapb.Offline}
         for store_id in self._histories.keys() - leaving:
             del self._histories[store_id]

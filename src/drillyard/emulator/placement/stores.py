@@ -261,7 +261,7 @@ def parse_version(text: str) -> Version | None:
 
 
 def is_compatible(cluster: Version, store: Version) -> bool:
-    """True if the store is newer than the cluster or has the same major and minor version."""
+    """True if the store's version is newer than the cluster version, or has the same major and minor numbers."""
     return store > cluster or store[:2] == cluster[:2]
 
 

@@ -5,7 +5,8 @@ issues timestamps only below an upper bound that has already been replicated, an
 leader's bound. If the clock jumps backwards or lags behind that bound, the physical part stays fixed and the logical
 counter advances.
 
-The oracle does not track leadership. After receiving a request, the caller must confirm that it is still the leader.
+The oracle does not track leadership. After receiving a request, the caller must confirm that this member is still the
+PD leader.
 """
 
 from __future__ import annotations
@@ -43,7 +44,10 @@ class TimestampOracle:
         self._bound_ms = max(self._bound_ms, bound_ms)
 
     def allocate(self, count: int, now_ms: int) -> TsoTimestamp | None:
-        """Allocate `count` timestamps and return the last, or None if the bound must be raised (see `next_bound`)."""
+        """Allocate `count` timestamps and return the last one.
+
+        Return None if the replicated upper bound on timestamps must be raised first (see `next_bound`).
+        """
         if not 0 < count < LOGICAL_END:
             raise ValueError(f"a batch holds 1 to {LOGICAL_END - 1} timestamps, not {count}")
         physical, logical = self._physical, self._logical
@@ -57,7 +61,10 @@ class TimestampOracle:
         return TsoTimestamp(self._physical, self._logical)
 
     def advance(self, now_ms: int) -> bool:
-        """Advance the physical time to `now_ms` without allocating. Return False if the bound must be raised first."""
+        """Advance the physical time to `now_ms` without allocating a timestamp.
+
+        Return False if the replicated upper bound on timestamps must be raised first.
+        """
         if now_ms >= self._bound_ms:
             return False
         self.advance_past(TsoTimestamp(now_ms, 0))
@@ -78,7 +85,7 @@ class TimestampOracle:
             self._physical, self._logical = stamp.physical, stamp.logical
 
     def next_bound(self, now_ms: int, window_ms: int) -> int:
-        """Return the upper bound that would allow allocation for another `window_ms`."""
+        """Return a new upper bound that lets the oracle issue timestamps for another `window_ms`."""
         return max(self._physical + 1, now_ms) + window_ms
 
     def is_near_bound(self, now_ms: int, reserve_ms: int) -> bool:

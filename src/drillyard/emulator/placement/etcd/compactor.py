@@ -34,7 +34,7 @@ class Compactor:
         return 0
 
     def _revision_at(self, then_s: float) -> int:
-        """Discard the samples taken up to `then_s` and return the last one's revision, or 0 if there were none."""
+        """Return the last revision sampled at or before `then_s`, or 0. Discard all samples up to that time."""
         revision = 0
         while self._samples and self._samples[0][0] <= then_s:
             revision = self._samples.popleft()[1]

@@ -1,4 +1,4 @@
-"""Lease expiry, which only the leader tracks, using its own clock.
+"""Tracks when etcd leases expire. Only the leader does this, using its own clock.
 
 A lease expires one TTL after it was granted or last renewed. A new leader resets every lease to its full TTL plus a
 grace period, because clients could not renew during the election. An expired lease is revoked through a Raft command,
@@ -13,7 +13,7 @@ from msgspec import Struct
 
 
 class Lease(Struct, frozen=True):
-    """A lease in the replicated state. Object identity distinguishes two grants that use the same id."""
+    """An etcd lease in the replicated state. If a lease id is reused, object identity tells the two leases apart."""
 
     ttl_s: int
 
@@ -32,7 +32,7 @@ class Lessor:
         }
 
     def remaining_s(self, number: int, now_s: float) -> float | None:
-        """Return the seconds until the lease expires (0 or less if it has), or None if the lease does not exist."""
+        """Return the lease's remaining seconds (0 or less once expired), or None if the lease does not exist."""
         lease = self._leases.get(number)
         return None if lease is None else self._get_expiry(number, lease, now_s).end_s - now_s
 

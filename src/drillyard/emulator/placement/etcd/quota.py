@@ -17,7 +17,10 @@ WRITE_OVERHEAD_BYTES = 256  # estimated overhead per write, in addition to the k
 
 
 def effective_quota(configured_bytes: int) -> int:
-    """Return the configured quota, capped at `MAX_QUOTA_BYTES`. 0 selects etcd's default, which exceeds the cap."""
+    """Return the configured quota, capped at `MAX_QUOTA_BYTES`.
+
+    A value of 0 selects etcd's default quota, which is larger and so is also capped.
+    """
     return min(configured_bytes or MAX_QUOTA_BYTES, MAX_QUOTA_BYTES)
 
 
@@ -32,7 +35,10 @@ class DatabaseFile(Struct, frozen=True, array_like=True):
     compacted: int = 0
 
     def size(self, store: EtcdStore) -> int:
-        """Return the file size in bytes, ignoring compacted versions that reappear while a restart replays the log."""
+        """Return the size of the database file in bytes.
+
+        Replaying the Raft log after a restart briefly brings back compacted key versions. They are not counted.
+        """
         is_counted = store.compacted < self.compacted or (store.compacted == self.compacted and store.needs_sweep)
         return self.least_bytes if is_counted else max(self.least_bytes, bytes_in_use(store))
 

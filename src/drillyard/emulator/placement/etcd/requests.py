@@ -120,7 +120,7 @@ def _find_writes(operations: Sequence[pb.RequestOp]) -> _WriteSet:
 
 
 def _add_nested_txn_writes(found: _WriteSet, request: pb.TxnRequest) -> None:
-    """Add a nested transaction's writes to `found`. Only one branch runs, so both may put the same key."""
+    """Add a nested transaction's writes to `found`. Its two branches may put the same key, since only one runs."""
     first, second = _find_writes(request.success), _find_writes(request.failure)
     for key in first.puts | second.puts:
         found.add_put(key)
@@ -277,7 +277,10 @@ def txn(store: EtcdStore, request: pb.TxnRequest, lease_exists: LeaseExists) -> 
 
 
 class _TxnPlan(Struct, frozen=True):
-    """The chosen branch of a transaction. `nested` holds the plans of nested transactions by operation index."""
+    """The branch (success or failure) that an etcd transaction will execute.
+
+    `nested` holds the branch chosen for each nested transaction, keyed by operation index.
+    """
 
     succeeded: bool
     operations: Sequence[pb.RequestOp]

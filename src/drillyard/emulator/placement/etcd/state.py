@@ -25,7 +25,8 @@ class EtcdState:
     def reset_revisions(self) -> None:
         """Restart revision numbering so that all members use the same revisions from this log entry on.
 
-        A member restored from an older Drillyard version's snapshot may have seen fewer changes than the others.
+        Revisions can differ if a member was restored from a snapshot written by an older Drillyard version, because
+        that member may have seen fewer changes.
         """
         self.has_begun = True
         self.store = self.store.copy_without_history()

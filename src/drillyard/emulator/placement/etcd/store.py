@@ -89,8 +89,8 @@ class EtcdStore:
         self._versions: dict[bytes, list[KeyValue]] = {}  # key -> versions, oldest first
         self._live_keys: list[bytes] = []  # existing keys, sorted
         self._deleted_keys: set[bytes] = set()  # deleted keys that still have history
-        self._log: list[KeyValue] = []  # all versions not yet swept, in write order
-        self._swept_revision = 0  # revision of the last fully swept compaction
+        self._log: list[KeyValue] = []  # versions not yet processed by compaction, in write order
+        self._swept_revision = 0  # revision of the last compaction whose clean-up has finished
         self._uncommitted_count = 0  # number of uncommitted changes
         self._added: list[KeyValue] = []
         self._discarded: list[KeyValue] = []
@@ -212,7 +212,7 @@ class EtcdStore:
         self.present_size += 0 if version.is_deletion else version.size
 
     def _supersede(self, version: KeyValue) -> None:
-        """Remove a superseded version from the current size and detach it from its lease."""
+        """Subtract a superseded key version from `present_size`, and detach the key from its lease."""
         self.present_size -= version.size
         if version.lease:
             keys = self.attached[version.lease]

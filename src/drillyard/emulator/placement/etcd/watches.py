@@ -121,7 +121,10 @@ class StreamWatches:
         return pb.WatchResponse(header=pb.ResponseHeader(revision=store.revision), watch_id=NO_WATCH)
 
     def periodic_progress(self, store: EtcdStore) -> list[pb.WatchResponse]:
-        """Return progress notifications for the watches that requested them and had no events since the last call."""
+        """Return a progress notification for each idle watch that has requested such notifications.
+
+        A watch is idle if it has had no events since the last call.
+        """
         answers = []
         for watch in self._watches.values():
             if watch.wants_progress and watch.is_quiet and watch.next_revision > store.revision:

@@ -1,8 +1,8 @@
 """Finds the region metadata that PD must drop after an unsafe recovery.
 
-Surviving replicas may lag behind the lost replicas, and a recreated empty region starts at the initial epoch, so PD
-would keep rejecting their heartbeats as stale. The real PD drops all regions. The emulator drops only the conflicting
-regions.
+Otherwise PD would keep rejecting some heartbeats as stale, because surviving replicas may lag behind the lost
+replicas, and a recreated region starts at the initial epoch. The real PD drops all regions. The emulator drops only
+the conflicting regions.
 """
 
 from __future__ import annotations

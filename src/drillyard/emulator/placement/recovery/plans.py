@@ -31,11 +31,11 @@ class StagePlan(Struct):
 def plan_force_leaders(
     survivors: SurvivingReplicas, named: Set[int], *, only_merging: bool = False
 ) -> StagePlan | None:
-    """Plan a force leader for each region that has lost quorum.
+    """For each region that has lost quorum, choose a surviving replica to lead without an election (a force leader).
 
-    With `only_merging`, include only the targets of unfinished merges. These must go first, because a merge target
-    supplies the last log entries of its source region, and a force leader on the source would write a conflicting
-    entry at the same index.
+    With `only_merging`, include only the targets of unfinished merges. They must be recovered first, because a merge
+    target supplies the last log entries of its source region. A force leader in the source region would write a
+    conflicting entry at the same index.
     """
     plan = StagePlan()
     for region in survivors.regions_without_quorum():

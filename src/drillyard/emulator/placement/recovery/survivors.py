@@ -1,8 +1,8 @@
 """Analyses the surviving stores' reports to find the remaining regions, their quorum status and any key range gaps.
 
 A region's metadata is taken from the replica with the newest epoch. Where two regions overlap, the newer region wins
-and the older region is entirely outdated. PD's own region table is not used, because it may be ahead of every
-survivor.
+and the older region is entirely outdated. PD's own region table is not used, because it may be newer than every
+surviving replica.
 """
 
 from __future__ import annotations
