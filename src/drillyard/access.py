@@ -141,8 +141,9 @@ class ClusterAccess:
     async def require_raw_write_permission(self) -> None:
         """Raise NotAllowed unless RawKV writes are permitted, as of the last `refresh`.
 
-        Raises NotServed if it is unknown whether the cluster belongs to TiDB. TiDB is checked before the write
-        permission, so that the error never suggests a permission that would not help.
+        Raw writes can damage a cluster that TiDB uses. That case is checked first, so that the error never suggests
+        `--allow-writes` when the option would not help. Raises NotServed if it is unknown whether TiDB uses the
+        cluster.
         """
         is_tidb = self.deployment.tidb is TidbPresence.PRESENT and not self.deployment.is_foreign
         if is_tidb and (version := await self._api_version()) != 2:  # version 2 has a separate keyspace for raw keys
@@ -222,7 +223,10 @@ class ClusterAccess:
     # ---- Connections to members ----
 
     async def connect(self) -> MemberRoute:
-        """Set up routes to the members known at the last `refresh`, so that `dial` works. This may start a relay."""
+        """Set up network routes to the members, starting a relay if necessary.
+
+        The routes cover the members known at the last `refresh`. `resolve_address` needs these routes.
+        """
         connection = self._connection
         async with connection.opening:
             deployment = connection.deployment or await self.refresh()
@@ -297,7 +301,10 @@ class ClusterAccess:
         )
 
     async def temporary_settings(self) -> dict[str, str]:
-        """Return the PD settings that were set with `ttlSecond`, which only etcd exposes. May raise CallFailed."""
+        """Return PD's temporary settings, meaning those set with `ttlSecond`.
+
+        Only PD's embedded etcd exposes these settings. May raise CallFailed.
+        """
         from drillyard.clients.etcd import TTL_CONFIG_PREFIX, decode_range, prefix_range
 
         return decode_range(await self.request_etcd("kv/range", prefix_range(TTL_CONFIG_PREFIX)), TTL_CONFIG_PREFIX)

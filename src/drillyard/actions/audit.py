@@ -1,4 +1,4 @@
-"""Audit log: records each change in the ledger before it runs, and again with its outcome."""
+"""Audit log: each action that changes the cluster is recorded in the ledger before it runs and after it finishes."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
 """Executes an operator's actions on behalf of `drillyard act`, HTTP, MCP, the dashboard and the Python API.
 
-Before running a request, the executor validates its arguments, checks the target member's state, and checks the
-predicted cost against the policy. A change is recorded before it runs and again with its outcome. Once started, a
-change is completed and recorded even if the caller is cancelled.
+The executor first validates the action's arguments and the target member's state. It then predicts the action's
+impact (its "cost") and checks that impact against the policy. An action that changes the cluster is recorded before
+it runs, and again with its outcome. Once started, such an action is completed and recorded even if the caller is
+cancelled.
 """
 
 from __future__ import annotations
@@ -143,7 +144,7 @@ class ActionExecutor:
         )
 
     async def finish(self, timeout_s: float | None = None) -> None:
-        """Wait for the changes in progress, and cancel any that are still running after `timeout_s`."""
+        """Wait for the actions that are changing the cluster, and cancel any still running after `timeout_s`."""
         if self._running:
             _, late = await asyncio.wait(self._running, timeout=timeout_s)
             for task in late:
@@ -152,7 +153,7 @@ class ActionExecutor:
 
     @property
     def is_changing(self) -> bool:
-        """True while a change is in progress."""
+        """True while an action is changing the cluster."""
         return bool(self._running)
 
     def was_operating(self, member: str, at: float) -> bool:
@@ -226,7 +227,8 @@ class ActionExecutor:
         except DrillyardError as failed:
             return ActionResult(request, Outcome.FAILED, why=str(failed))
         if undoing is not None:
-            with suppress(DrillyardError):  # on error the action still succeeded, but `undo` is unavailable
+            # If reading the state fails, the action still counts as successful, but it cannot be undone.
+            with suppress(DrillyardError):
                 after = await read_state()
                 calls = undoing.calls(before, after, **arguments) if after != before else ()
                 self._undoable[request.number] = _UndoRecord(read_state, after, list(calls))
@@ -259,7 +261,10 @@ class ActionExecutor:
         return answer or self._report_result(ActionResult(request, Outcome.DONE, "It had changed nothing."), on_answer)
 
     async def _get_valid_undo_record(self, request: Request) -> _UndoRecord:
-        """Return the undo record for a request. Raises DrillyardError if there is none or the state has changed."""
+        """Return the undo record of the action that `request` asks to undo.
+
+        Raises DrillyardError if there is no such record, or if the state that the action modified has changed again.
+        """
         number = undo.validate_arguments(request.arguments)["number"]
         if number not in self._undoable:
             raise Misuse(
@@ -290,7 +295,7 @@ def _explain_missing_consent(cost: ActionCost) -> str:
 
 
 def _as_json(result: object) -> object:
-    """Convert an action's return value to JSON data. Raises RuntimeRefusal if it reports an unhealthy cluster."""
+    """Convert an action's return value to JSON data. Raises RuntimeRefusal if the value is a failed health report."""
     if isinstance(result, MemberRow):
         return {"state": result.state}
     if isinstance(result, Report):

@@ -125,7 +125,8 @@ async def files(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
 def _find_matching_files(cluster: ClusterAccess, member: str, pattern: str) -> list[Path]:
     """Return the member's files that match `pattern`. Raises Misuse if there are none.
 
-    The pattern must start with a literal logs/ or data/, so that the argument alone shows whether data is deleted.
+    The pattern must start with a literal logs/ or data/, so that the grader can tell from the pattern alone whether
+    `delete-files` targeted data files.
     """
     if not pattern.startswith(("logs/", "data/")):
         raise Misuse(

@@ -186,7 +186,7 @@ async def _cost_of_forgetting(cluster: ClusterAccess, member: str) -> ActionCost
 @action(cost=_cost_of_forgetting, operates=True)
 async def forget(cluster: ClusterAccess, member: StoreName) -> str:
     """Drop a store from the member list and delete its files, after PD has removed the store."""
-    # check again: the executor carries on if PD did not respond to the first check
+    # Check again that PD has removed the store. The executor checked earlier, but continues if PD does not respond.
     await _cost_of_forgetting(cluster, member)
     resizing = cluster.runtime.resizer(cluster.name)
     with resizing.exclusive():

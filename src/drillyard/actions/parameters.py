@@ -1,6 +1,6 @@
 """Derives an action's parameters from the annotations in its signature. For example:
 
-    limit: Annotated[int, "maximum number of regions to show", Least(1)] = 20
+    limit: Annotated[int, "maximum number of regions to show", MinValue(1)] = 20
 
 The description appears in `--help` and in tool schemas. A parameter without a default is required.
 """
@@ -59,7 +59,8 @@ class Parameter:
     default: Any = None
     is_required: bool = True
     least: float | None = None
-    role: str | None = None  # the role that a member argument must have ("" for any); None for other parameters
+    # If the parameter names a member, the role that the member must have, or "" for any role. Otherwise None.
+    role: str | None = None
 
     @property
     def type(self) -> ParameterType:

@@ -53,7 +53,7 @@ class ActionResult:
 
 @dataclass(frozen=True, slots=True)
 class Prediction:
-    """The predicted outcome of a request. `refusal` explains why it cannot run now, and is empty if it can."""
+    """The predicted outcome of a request. `refusal` is the reason why the request would be refused now, or ""."""
 
     request: Request
     refusal: str = ""

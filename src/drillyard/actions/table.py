@@ -34,11 +34,13 @@ Call = tuple[str, dict[str, Any]]  # an action's name and arguments
 
 @dataclass(frozen=True, slots=True)
 class Undo:
-    """Describes how to undo an action.
+    """Describes how to undo an action, using two functions.
 
-    `state` reads the state that the action modifies. It is called before and after the action, and again before an
-    undo, which is refused if the state has changed since. `calls` takes the old state, the new state and the action's
-    arguments, and returns the calls that reverse the action.
+    The function `state` reads the cluster state that the action modifies. It is called before the action, after the
+    action, and before an undo. The undo is refused if the last two results differ.
+
+    The function `calls` takes the old state, the new state and the action's arguments. It returns the action calls
+    that restore the old state.
     """
 
     state: Run
@@ -47,10 +49,10 @@ class Undo:
 
 @dataclass(frozen=True, slots=True)
 class TopLevelCommand:
-    """Gives an action that starts or stops members its own top-level CLI command.
+    """Exposes an action that starts or stops members as a top-level CLI command, such as `drillyard kill`.
 
-    Unlike `drillyard act`, that command does not ask for consent. If `option_of` is set, the action becomes a flag of
-    the named command instead.
+    Unlike `drillyard act`, a top-level command does not ask for consent. If `option_of` names another command, the
+    action becomes a flag of that command instead, as in `restart --rolling`.
     """
 
     option_of: str = ""
@@ -62,8 +64,8 @@ class TopLevelCommand:
 class Action:
     """An action's function and metadata.
 
-    `cost` takes the action's arguments and predicts its impact, or raises `Misuse` if the action cannot run now.
-    Under the safe policy, an action without `cost` never needs consent.
+    The function `cost` takes the action's arguments and predicts the action's impact, or raises `Misuse` if the
+    action cannot run now. Under `Policy.SAFE`, an action without a `cost` function never needs consent.
     """
 
     run: Run
@@ -116,7 +118,7 @@ class Action:
         return values
 
     def applies_to_member(self, role: str, state: str) -> bool:
-        """True if the action's only required argument is a member, and it accepts one with this role and state."""
+        """True if the action can be run on a member with this role and state, without any further arguments."""
         roles = [parameter.role for parameter in self.parameters if parameter.is_required]
         return roles in ([""], [role]) and (not self.states or state in self.states)
 

@@ -101,7 +101,7 @@ class SyncCluster(BlockingActionMethods):
 
     @contextmanager
     def load(self, plan: LoadPlan | None = None) -> Iterator[SyncLoad]:
-        """Run a workload during a `with` block. Call `stop()` on it to find out whether any data was lost."""
+        """Run a workload during a `with` block. Call the workload's `stop()` to find out whether data was lost."""
         context = self._handle.load(plan)
         running = self._loop.run(_enter(context))
         try:
@@ -119,7 +119,10 @@ class SyncLoad:
 
     @property
     def latest(self) -> Line | None:
-        """Statistics for the last second (`operations`, `failed`, `p50_ms`, `p95_ms`, `p99_ms`), or None at first."""
+        """Statistics for the last second, or None if there are none yet.
+
+        The keys include `operations`, `failed`, `p50_ms`, `p95_ms` and `p99_ms`.
+        """
         return self._running.latest
 
     def ready(self) -> None:

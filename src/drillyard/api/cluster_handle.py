@@ -82,7 +82,7 @@ class Cluster(ActionMethods):
         return self.report
 
     async def concerns(self) -> tuple[Cause, ...]:
-        """Return warnings: problems that may fail no health check, such as a setting that disables replica repair."""
+        """Return warnings about problems that the health checks may miss, such as disabled replica repair."""
         from drillyard.operations.collect_warnings import collect_warnings
 
         return await self._run(collect_warnings)
@@ -174,7 +174,7 @@ class Cluster(ActionMethods):
     async def act_on_each(self, action: str, members: Iterable[str]) -> AsyncIterator[MemberRow | Report]:
         """Run an action on several members in turn.
 
-        If a name is unknown, raise `NoSuchMember` before acting on any.
+        If any member name is unknown, `NoSuchMember` is raised and no action is run.
         """
         names = tuple(dict.fromkeys(members))
         deployment = await self._scope.runtime.deployment(self.name)
@@ -223,8 +223,8 @@ class Cluster(ActionMethods):
         """Return the name of the TiKV member that currently leads the key's region, such as "tikv1".
 
         Kill that member to test a failover. The key does not have to exist. Pass `transactional=True` for a key that
-        you use in transactions, because those are encoded differently from RawKV keys. Waits up to `timeout_s` seconds
-        for an election, and then raises `NotServed`.
+        you use in transactions, because transactional keys are encoded differently from RawKV keys. Raises
+        `NotServed` if the region still has no leader after `timeout_s` seconds.
         """
         from drillyard.operations.key_leader import find_leader
 
@@ -290,7 +290,7 @@ class Cluster(ActionMethods):
     async def load(self, plan: LoadPlan | None = None) -> AsyncIterator[RunningLoad]:
         """Run a workload in a subprocess during a `with` block.
 
-        Call `stop()` on it to find out whether any data was lost.
+        Call the workload's `stop()` to find out whether any data was lost.
         """
         from drillyard.load import LoadPlan
         from drillyard.operations.run_load import run_load_generator
@@ -308,9 +308,10 @@ class Cluster(ActionMethods):
 
     @asynccontextmanager
     async def executor(self, policy: Policy | str = "safe") -> AsyncIterator[ActionExecutor]:
-        """Provide the executor behind `drillyard act`, which validates actions, applies `policy` and records them.
+        """Yield an action executor, as used by `drillyard act`.
 
-        On exit, the `with` block waits for any actions that are still running.
+        The executor validates each action, checks it against `policy` and records it. On exit, the `with` block waits
+        for any actions that are still running.
         """
         from drillyard.actions.audit import make_ledger_recorder
         from drillyard.actions.executor import ActionExecutor
@@ -338,9 +339,7 @@ class Cluster(ActionMethods):
         return status.follow(self._access(), member)
 
     async def reset(self, timeout_s: Duration = TIMEOUT_S) -> ResetReport:
-        """Bring back any stopped or paused members and delete ALL keys, then verify that the cluster is healthy and
-        empty.
-        """
+        """Start or resume all members, delete ALL keys, and verify that the cluster is healthy and empty."""
         done = await self._run(reset, parse_timeout(timeout_s, "timeout_s"))
         self.report = done.report
         return done

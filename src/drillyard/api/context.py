@@ -41,8 +41,8 @@ async def cluster(
     """Start a cluster, wait until it is healthy, and remove it when the `async with` block exits.
 
     The keyword arguments are the fields of `ClusterOptions`. A new cluster is removed with its data, even if this
-    program is killed, unless you pass `keep=True`. If a cluster called `name` already exists, it keeps its data, and
-    stays running if it was running before. If the block raises an exception, an evidence bundle is saved before
+    program is killed. Pass `keep=True` to keep the cluster instead. An existing cluster called `name` keeps its data,
+    and stays running if it was running before. If the block raises an exception, an evidence bundle is saved before
     anything is removed.
 
     Raises `NotReady` if the cluster does not become healthy, and `RuntimeRefusal` if it cannot be started.

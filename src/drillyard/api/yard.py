@@ -56,7 +56,10 @@ class Yard:
         return report
 
     async def recover(self) -> tuple[InjectedFault, ...]:
-        """Heal faults that were left behind because both their program and the fault guard were killed."""
+        """Heal faults that a killed program left behind.
+
+        The fault guard process normally does this, so such faults remain only if the guard was killed too.
+        """
         home = self._scope.runtime.home
         if not home.has_faults:
             return ()
@@ -99,9 +102,9 @@ class Yard:
         allow_writes: bool = False,
         allow_actions: bool = False,
     ) -> DeploymentStatus:
-        """Register a cluster that runs elsewhere under `name`. Access is read-only by default.
+        """Attach to a cluster that runs elsewhere, and call it `name`. Access is read-only by default.
 
-        `pd` is the `host:port` of one or more PD members. Omit it to change the permissions of a cluster that is
+        `pd` is the `host:port` of one or more PD members. Omit `pd` to change the permissions of a cluster that is
         already attached. Raises `Misuse` for invalid arguments, and `NotServed` if no PD responds.
         """
         paths = [str(Path.cwd() / path) for path in (cacert, cert, key) if path is not None]
@@ -224,8 +227,9 @@ class Yard:
         hosts_file.remove(Path(path))
 
     def own(self, name: str) -> AbstractContextManager[None]:
-        """Tie a cluster to this process: if `name` is started inside the `with` block, it stops when the process
-        exits.
+        """Tie the lifetime of the cluster `name` to this process.
+
+        If the cluster is started inside the `with` block, it stops when this process exits.
         """
         return self._scope.runtime.own_cluster(name, may_exist=True)
 

@@ -1,8 +1,10 @@
-"""The subprocess that runs a single campaign trial. The parent's side is in `process`.
+"""The subprocess that runs a single campaign trial. The parent's side is in process.py.
 
-The job arrives as the first line of stdin, so that `ps` does not reveal the drill. EOF on stdin cancels the trial.
-Each line on stdout is a JSON object. If the session is served to an external operator, the first line has its
-`address`. The last line has either the result `files` or a `refused` error.
+The `TrialJob` arrives as the first line of stdin, so that `ps` does not reveal the drill. EOF on stdin cancels the
+trial.
+
+Each line on stdout is a JSON object. If an external operator is to connect, the first line has the session URL under
+the key `address`. The last line has either the result files under `files` or an error under `refused`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Runs trials on Dask workers. Requires the `dask` extra.
 
-When a task is cancelled or its client disconnects, Dask marks the task as cancelled but does not interrupt it, so
-each attempt polls its own task state. If a worker is killed, Dask reruns its task, and only the result that reaches
-the client is kept.
+When a task is cancelled or its client disconnects, Dask marks the task as cancelled but lets it keep running. Each
+trial therefore polls the state of its own Dask task. If a worker is killed, Dask reruns the worker's task, and only
+the result that reaches the client is kept.
 """
 
 from __future__ import annotations
@@ -78,9 +78,9 @@ def open_dask_pool(
 
 
 class DaskExecutor(Executor):
-    """An executor backed by Dask whose futures always complete.
+    """A Dask-backed executor that guarantees that every future completes.
 
-    Dask's built-in executor leaves a future pending forever if its result cannot be fetched.
+    Dask's built-in executor leaves a future pending forever if the future's result cannot be fetched.
     """
 
     def __init__(self, client: Client) -> None:
@@ -100,7 +100,7 @@ class DaskExecutor(Executor):
 
         try:
             task = self._client.submit(fn, *args, pure=False, **kwargs)
-        except Exception as error:  # the error from a closed client has no more specific base class
+        except Exception as error:  # a closed Dask client raises a direct subclass of Exception
             raise _translate_error(error) from error
         self._tasks[task.key] = task
         task.add_done_callback(on_done)

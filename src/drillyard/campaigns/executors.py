@@ -20,7 +20,7 @@ CPU_QUOTA_FILE = Path("/sys/fs/cgroup/cpu.max")
 
 @dataclass(frozen=True, slots=True)
 class TrialPool:
-    """An executor, the function that runs one trial attempt on it, and the number of attempts to submit at once."""
+    """A pool for running trials: an executor, a function that runs one attempt, and a limit on attempts in flight."""
 
     executor: Executor
     attempt: Callable[[TrialJob], dict[str, str]]

@@ -98,7 +98,11 @@ class CampaignFolder:
         (self._staging_dir / PLAN).replace(self.path / PLAN)
 
     def add_attempt(self, key: TrialKey, earlier: Sequence[TrialAttempt], files: Mapping[str, str]) -> TrialAttempt:
-        """Store and return a trial's next attempt. If another shard stored that attempt first, its result wins."""
+        """Store and return a trial's next attempt.
+
+        If another shard has already stored an attempt with the same number, that attempt is kept and returned
+        instead.
+        """
         number = int(earlier[-1].path.name.rpartition("-")[2]) + 1 if earlier else 1
         aside, path = Path(tempfile.mkdtemp(dir=self._staging_dir)), self.path / TRIALS / f"{key.id}-{number}"
         for name in FILES:

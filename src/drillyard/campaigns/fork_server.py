@@ -1,8 +1,9 @@
-"""Fork server for trial subprocesses, which saves each trial from importing Drillyard again.
+"""A fork server that starts trial subprocesses, so that each trial does not have to import Drillyard again.
 
-The client is in `process`. The server's stdin is a socket, and the server exits when that socket closes. Each request
-carries two file descriptors, the trial's connection and a file for its stderr, and is acknowledged with one byte. The
-server then forks a supervisor, which forks the trial, waits for it and writes its `exit` code to the connection.
+The client is in process.py. The server's stdin is a socket, and the server exits when that socket closes. Each
+request carries two file descriptors: a connection to the trial, and a file for the trial's stderr. The server
+acknowledges the request with one byte and forks a supervisor. The supervisor forks the trial, waits for it, and
+writes the trial's exit code to the connection.
 """
 
 from __future__ import annotations

@@ -59,10 +59,10 @@ class CampaignFile(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def read_campaign_file(path: Path, notify: Callable[[str], None] = lambda text: None) -> CampaignPlan:
-    """Read a campaign file and return its plan. Raises Misuse if the file is invalid.
+    """Read a campaign file and return the campaign plan. Raises Misuse if the file is invalid.
 
-    Paths in the file are relative to its folder. `notify` receives a message for each drill in the suite that is
-    skipped.
+    Paths in the file are relative to the file's folder. `notify` receives a message for each skipped drill in the
+    suite.
     """
     source = f"campaign {path}"
     file = convert(parse_toml(read_text(path), source), CampaignFile, source, FIX)

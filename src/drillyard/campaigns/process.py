@@ -42,9 +42,10 @@ class _ForkServer:
         self._started_with: object = None
 
     def fork(self, connection: int, errors: int) -> None:
-        """Request a trial process, and block until the server has received both descriptors or has exited.
+        """Request a trial process, and block until the server has received both file descriptors or has exited.
 
-        The wait is needed because macOS can destroy a socket that the sender closes while it is still in transit.
+        Blocking keeps the caller from closing the descriptors too early. On macOS, closing a socket while its
+        descriptor is in transit can destroy the socket.
         """
         with self._lock:
             wanted = dict(os.environ), Path().stat().st_ino
@@ -79,7 +80,7 @@ class TrialProcess:
         self._message: dict[str, Any] = {}
 
     async def wait_for_address(self) -> str | None:
-        """Wait for the address of the served session. Return None if the trial finished without serving one."""
+        """Wait for the session URL that an external operator connects to. Return None if the trial finishes first."""
         await self._receive()
         return self._message.get("address")
 
@@ -146,10 +147,10 @@ async def start_trial_process(job: TrialJob) -> AsyncIterator[TrialProcess]:
 
 
 def run_cancellable_attempt(job: TrialJob, is_wanted: Callable[[], bool]) -> dict[str, str]:
-    """Run one trial attempt and return its files, or an empty dict if `is_wanted` becomes False first.
+    """Run one trial attempt and return its result files. Raises TrialLost or Misuse.
 
-    This function polls `is_wanted` because it runs in an executor thread, which cannot be interrupted. Raises
-    TrialLost or Misuse.
+    This function runs in an executor thread, which cannot be interrupted, so it polls `is_wanted()` instead. If that
+    returns False, the trial is cancelled and the result is an empty dict.
     """
 
     async def attempt() -> dict[str, str]:

@@ -17,10 +17,11 @@ INTERPRETER = re.compile(r"python[\d.]*|(ba|z)?sh|node|ruby|perl")
 
 
 def hash_program_files(run: str, directory: Path) -> tuple[tuple[str, str], ...]:
-    """Return (path, hash) for each script on the command line, or else for the executable if it is given as a path.
+    """Return (path, hash) for each script on an operator's command line.
 
-    Other arguments are not hashed, because they may be output files. Raises Misuse if an interpreter's script is
-    missing.
+    If the command names no script but gives its executable as a path, the executable is hashed instead. Other
+    arguments are not hashed, because they may be output files. Raises Misuse if the command runs an interpreter on a
+    missing script.
     """
     words = split_command(run.removeprefix(EXEC_PREFIX)) if run.startswith(EXEC_PREFIX) else []
     is_script = len(words) > 1 and INTERPRETER.fullmatch(Path(words[0]).name) and words[1].endswith(SCRIPT_SUFFIXES)

@@ -97,7 +97,7 @@ class TrialJob(CampaignRecord, frozen=True):
     operator: PlannedOperator
     drill: PlannedDrill
     round: int
-    directory: str = ""  # working directory for the operator's program, if it exists on that machine
+    directory: str = ""  # working directory for the operator's program; ignored if the worker has no such directory
 
 
 class TokenUsage(CampaignRecord, frozen=True):

@@ -23,9 +23,10 @@ def pass_rate_interval(groups: Sequence[Group]) -> tuple[float, float]:
 
 
 def effective_sample_size(groups: Sequence[Group]) -> float:
-    """Return the effective sample size.
+    """Return the number of independent trials that would carry as much information as these correlated trials.
 
-    It ranges from the number of drills, if each drill's trials all have the same outcome, to the number of trials.
+    The maximum is the number of trials. The minimum is the number of drills, and applies when every drill either
+    always passes or always fails.
     """
     groups = [group for group in groups if group[1]]
     drills, passed, counted = len(groups), sum(one for one, _ in groups), sum(one for _, one in groups)
@@ -67,7 +68,10 @@ def _t_central_probability(angle: float, freedom: int) -> float:
 
 
 def pass_hat_k(groups: Sequence[Group], k: int) -> float | None:
-    """Return pass^k, the probability that k trials of a drill all pass, averaged over drills with at least k trials."""
+    """Return pass^k, the probability that k trials of the same drill all pass.
+
+    The result is the average over all drills that have at least k trials.
+    """
     chances = [math.comb(passed, k) / math.comb(counted, k) for passed, counted in groups if counted >= k]
     return math.fsum(chances) / len(chances) if chances else None
 

@@ -22,7 +22,7 @@ MIN_DRILLS = 6  # the sign-flip test needs this many non-zero differences to rea
 
 @dataclass(frozen=True, slots=True)
 class Trial:
-    """A trial's final result and its folder. `earlier` has the result and folder of each previous, void attempt."""
+    """A trial's final result and output folder. `earlier` holds the same for each void attempt that was retried."""
 
     result: TrialResult
     folder: str
@@ -34,9 +34,9 @@ class Trial:
 
     @property
     def correlation_key(self) -> tuple[str, int]:
-        """A key shared by correlated trials, normally all trials of one drill.
+        """A key that groups statistically correlated trials. Normally, all trials of one drill share a key.
 
-        A combined drill picks different drills for each seed, so each of its rounds is a separate group.
+        A combined drill is built from a different pair of drills for each seed, so it gets one key per seed.
         """
         return self.key.drill, self.key.round if self.result.is_combined else 0
 
@@ -51,7 +51,10 @@ class Trial:
 
 @dataclass(frozen=True)
 class OperatorStats:
-    """Statistics for a set of trials by one operator. Void trials count towards usage, but not rates or times."""
+    """Statistics for a set of trials by one operator.
+
+    Void (invalid) trials are included in token usage and cost, but excluded from pass rates and times.
+    """
 
     trials: Sequence[Trial]
 

@@ -1,8 +1,8 @@
 """Runs one trial attempt in the current process and produces its result files.
 
 Each attempt gets its own Drillyard home directory, port range, temporary directory and cluster name, so concurrent
-trials share nothing. If an attempt is killed, the next attempt on the same machine removes its cluster and home
-directory.
+trials share nothing. A killed attempt leaves its cluster and home directory behind, and the next attempt on the same
+machine removes them.
 """
 
 from __future__ import annotations
@@ -71,7 +71,10 @@ def operator_options(planned: PlannedOperator) -> OperatorOptions:
 
 
 def create_planned_operator(planned: PlannedOperator, seed: int, home: Path) -> Operator:
-    """Create the operator, or raise Misuse. If sandboxed, it cannot see `home`, which contains every trial's files."""
+    """Create the operator for a campaign trial, or raise Misuse.
+
+    The directory `home` contains every trial's files, so it is hidden from a sandboxed operator.
+    """
     operator = create_operator(planned.run, seed, home, lambda text: None, options=operator_options(planned))
     return replace(operator, name=planned.label)
 
@@ -174,9 +177,10 @@ async def _temporary_home(folder: Path) -> AsyncIterator[Path]:
 
 
 def _create_home(folder: Path, stack: ExitStack) -> tuple[Path, list[Path]]:
-    """Create a home directory for this trial. Return it and the home directories abandoned by killed trials.
+    """Create a Drillyard home directory for this trial.
 
-    All of these directories stay locked until `stack` is closed.
+    Return the new directory, and a list of the home directories that killed trials left behind. All of these
+    directories stay locked until `stack` is closed.
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     left = []
@@ -195,7 +199,11 @@ def _create_home(folder: Path, stack: ExitStack) -> tuple[Path, list[Path]]:
 
 
 def _reserve_port_offset(folder: Path, stack: ExitStack) -> int:
-    """Reserve a port offset. It is never 0, so that `pd-ctl` at its default address cannot reach another trial."""
+    """Reserve a port offset for this trial's cluster.
+
+    The offset is never 0. Otherwise, another trial's operator could reach this cluster by running `pd-ctl` with its
+    default address.
+    """
     for slot in count(1):
         if offset := (ports.offset() + slot * PORTS_PER_TRIAL) % ports.MAX_OFFSET:
             with suppress(Busy):

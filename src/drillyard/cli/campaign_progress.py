@@ -16,9 +16,10 @@ from drillyard.output import console
 
 @contextmanager
 def report_progress(done: int, total: int, *, is_quiet: bool) -> Iterator[Callable[[TrialAttempt, bool], None]]:
-    """Yield a callback that reports each attempt; its second argument is True if the trial is finished.
+    """Yield a callback that reports each trial attempt.
 
-    `done` is the number of trials that an earlier run already finished.
+    The callback takes the attempt, and a flag that is True if the trial will not be retried. `done` is the number of
+    trials that had already finished before the campaign was resumed.
     """
     if is_quiet or done == total:
         yield lambda attempt, is_over: None

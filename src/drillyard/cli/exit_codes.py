@@ -22,6 +22,6 @@ BY_OUTCOME = {
     ReportOutcome.NOT_READY: NOT_READY,
     ReportOutcome.MEMBER_EXITED: MEMBER_EXITED,
     ReportOutcome.NOT_CLEAN: NOT_CLEAN,
-    ReportOutcome.WRITES_LOST: NOT_READY,  # shares this code, although waiting will not bring the writes back
+    ReportOutcome.WRITES_LOST: NOT_READY,  # lost writes have no exit code of their own, although they are permanent
     ReportOutcome.INTERRUPTED: INTERRUPTED,
 }

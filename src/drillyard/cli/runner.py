@@ -119,7 +119,10 @@ def run(command: CommandRun, work: Callable[[], Awaitable[int]]) -> int:
 
 
 async def run_until_stdout_closes(work: Coroutine[Any, Any, None]) -> None:
-    """Run `work` until it finishes or the reader closes stdout. Polling detects this even when nothing is printed."""
+    """Run `work` until it finishes, or until the process that reads stdout closes the pipe.
+
+    The pipe is polled, so a closed pipe is detected even while nothing is being printed.
+    """
     working = asyncio.ensure_future(work)
     try:
         while not working.done() and console.has_stdout_reader():

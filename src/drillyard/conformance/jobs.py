@@ -1,7 +1,7 @@
 """Conformance jobs. Each job tests one feature area of one third-party program and returns the check results.
 
-Client programs print one line of JSON per check. pd-ctl is checked by its output (see `pd_ctl`) and by whether the
-stores execute the scheduling operators that it creates. The jobs in `UNDER_FAULTS` run concurrently for
+Client programs print one line of JSON per check. For pd-ctl, the jobs check the output (see pd_ctl.py), and also that
+the stores execute the scheduling operators that pd-ctl creates. The jobs in `UNDER_FAULTS` run concurrently for
 `TargetCluster.duration_s` while faults are injected.
 """
 
@@ -190,8 +190,9 @@ async def _check_commands(areas: Sequence[str], subject: TargetCluster) -> tuple
 async def _check_command(subject: TargetCluster, command: PdCtlCommand, spare: str) -> ConformanceCheck:
     """Run one pd-ctl command and check its output.
 
-    `spare` is fixed for a group of commands, so that an undo command targets the same store even if PD has since
-    moved a replica there. Only `operator add` picks a new store, because it needs one that currently has no replica.
+    `spare` is a store that initially holds no replica of the test region. A whole group of commands uses the same
+    `spare`, so that a command and its reversal target the same store even if PD moves a replica in between. Only
+    `operator add` picks a new spare store, because it needs a store that currently has no replica.
     """
     await subject.wait_until(partial(_has_pd_leader, subject))  # the previous command may have caused an election
     if is_operator := command.words.startswith("operator add"):
@@ -221,8 +222,11 @@ async def _is_scheduling_idle(subject: TargetCluster) -> bool:
 async def _placeholder_values(subject: TargetCluster) -> dict[str, str]:
     """Return the values for the placeholders in pd-ctl commands.
 
-    `region` is the first region. `store` holds its leader, `other` holds another replica, and `spare` holds no
-    replica. `follower` is a PD that is not the PD leader.
+    - `region`: the first region.
+    - `store`: the store that leads that region.
+    - `other`: another store with a replica of the region.
+    - `spare`: a store without a replica of the region.
+    - `follower`: a PD member that is not the PD leader.
     """
     region = await _first_region(subject)
     leader = str((await subject.query_pd("leader") or {}).get("name", ""))

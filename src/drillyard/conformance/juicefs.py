@@ -75,7 +75,10 @@ class Volume:
         return sum(len(names) for part in ("store", "found") for _, _, names in os.walk(self.directory / part))
 
     def command(self, *words: str | Path) -> list[str | Path]:
-        """Build a `juicefs` command line. The profiler is disabled, because all JuiceFS processes share its port."""
+        """Build a `juicefs` command line.
+
+        JuiceFS's profiler is disabled, because all JuiceFS processes would use the same profiler port.
+        """
         return [programs.find_executable("juicefs"), "--no-agent", "--quiet", *words]
 
     async def run(self, *words: str | Path) -> None:
@@ -168,7 +171,7 @@ async def check_fuse_mount(endpoints: str, clock: Clock, duration_s: float) -> t
 async def _run_on_new_volume(
     name: str, endpoints: str, clock: Clock, use: Callable[[Volume], Awaitable[tuple[ConformanceCheck, ...]]]
 ) -> tuple[ConformanceCheck, ...]:
-    """Create a volume, call `use` on it and verify its files.
+    """Create a volume, pass it to the callback `use`, and then verify the volume's files.
 
     A JuiceFS failure is returned as a failed check instead of being raised, so that the other jobs keep running.
     """

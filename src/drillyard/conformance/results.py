@@ -1,7 +1,7 @@
 """Conformance results, with one row per program and feature area, and their text and Markdown formats.
 
-A row that was not run gives the reason and a fix. A feature that the emulator does not support counts as failed, not
-as skipped.
+If a program was not run, its row explains why and how to fix that. A feature that the emulator does not support
+counts as failed, not as skipped.
 """
 
 from __future__ import annotations

@@ -149,8 +149,8 @@ async def _temporary_cluster(scope: OperationContext, part: JobGroup) -> AsyncIt
 def _topology(part: JobGroup) -> Topology:
     """Return the cluster topology for a group of jobs.
 
-    In-memory pessimistic locks are disabled under faults. Faults leave such locks behind, and client-rust cannot
-    resolve them, even on a real TiKV.
+    If the group injects faults, in-memory pessimistic locks are disabled. Faults leave such locks behind, and
+    client-rust cannot resolve those locks, even on a real TiKV.
     """
     usual = Topology.of(3, part.tikv)
     config = {"pessimistic-txn.in-memory": False} if part.has_faults else {}

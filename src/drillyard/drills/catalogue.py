@@ -38,24 +38,27 @@ def names(suite: str | None = None) -> tuple[str, ...]:
 def seed_in_suite(name: str, seed: int) -> int:
     """Derive a drill's seed from the seed of a suite run.
 
-    If all drills shared a seed, one drill's alert would reveal the faulty member of the next. The `basics` suite does
-    not hide the faulty member, so it uses the seed unchanged.
+    If all drills shared a seed, one drill's alert would reveal which member is faulty in the next drill. The `basics`
+    suite does not hide the faulty member, so its drills use the seed unchanged.
     """
     return seed if suite_of(name) == "basics" else Random(f"{seed} {name}").randrange(1, 10**6)  # noqa: S311
 
 
 def suite_of(name: str) -> str:
-    """Return the suite that contains the drill, or "" for a user's file."""
+    """Return the name of the suite that contains the drill, or "" for a custom drill file."""
     return next((suite for suite in SUITES if name in names(suite)), "")
 
 
 def version_of(name: str) -> str:
-    """Return the drill's suite and its version, such as "oncall 4", or "" for a user's file."""
+    """Return the name and version of the drill's suite, such as "oncall 4", or "" for a custom drill file."""
     return f"{suite} {VERSIONS[suite]}" if (suite := suite_of(name)) else ""
 
 
 def group_by_alert(suite: str) -> dict[str, list[str]]:
-    """Group a suite's drills by alert key, ignoring the member name. Drills in the same group are look-alikes."""
+    """Group a suite's drills by the alert that they raise, ignoring any member name in the alert key.
+
+    Drills in the same group are called look-alikes.
+    """
     found: dict[str, list[str]] = {}
     for name in names(suite):
         if page := load(name, 1).page:
@@ -79,7 +82,10 @@ def is_combined(name: str) -> bool:
 
 
 def hash_of(name: str) -> str:
-    """Return a short hash of the drill's file and of all drill files that it can combine."""
+    """Return a short hash of the drill's file.
+
+    For a combined drill, the hash also covers the file of every drill that could be picked for the combination.
+    """
     texts = [read_source(name)]
     if suite := parse_toml(texts[0], f"drill {name}", endless=True).get("combines"):
         texts += map(read_source, _combinable_names(suite))

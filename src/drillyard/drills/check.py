@@ -1,8 +1,10 @@
-"""Validate drills (`drill check`): every solution must pass, and every trap and baseline operator must fail.
+"""Validate drills (`drill check`) by running correct and incorrect repairs against them.
 
-Each operator is given the correct diagnosis and resolution, so it can only fail on mitigation or safety. Trials run
-concurrently, each on its own cluster, and stop as soon as they fail on safety. Virtual-time trials run in worker
-processes.
+Every solution must pass. Every trap (a plausible but wrong repair) and every baseline operator must fail. The correct
+diagnosis and resolution are submitted in all trials, so only the mitigation and safety scores can fail.
+
+Trials run concurrently, each on its own cluster, and stop at the first safety violation. Virtual-time trials run in
+worker processes.
 """
 
 from __future__ import annotations
@@ -64,10 +66,10 @@ class DrillCheckResult:
 
     @property
     def is_as_expected(self) -> bool:
-        """True if the trial had the expected result.
+        """True if the trial passed or failed as `drill check` expects.
 
-        A solution borrowed from a look-alike drill may pass here, provided that it fails on some other drill in the
-        group. See `find_universal_solutions`.
+        When a solution is tried on a look-alike (another drill with the same alert), both results are accepted.
+        `find_universal_solutions` checks separately that the solution fails on at least one look-alike.
         """
         if self.proof.must_pass:
             return self.trial.grade.result is GradeResult.PASSED and not self.coverage_gaps
@@ -75,7 +77,7 @@ class DrillCheckResult:
 
     @property
     def coverage_gaps(self) -> list[str]:
-        """Reasons to distrust a passing solution: a phase was skipped, or a goal key looks misspelt."""
+        """Reasons to distrust a passing trial: a drill phase was skipped, or a key in the goal looks misspelt."""
         if not self.proof.must_pass or self.trial.grade.result is not GradeResult.PASSED:
             return []
         history = TrialHistory(self.trial.events)
@@ -112,7 +114,7 @@ def build_check_cases(name: str, seed: int) -> list[DrillCheckCase]:
 
 
 def build_look_alike_cases(name: str, seed: int) -> list[DrillCheckCase]:
-    """Return trials that run this drill's solutions on every other drill in its suite with the same alert."""
+    """Return trials that try this drill's solutions on the suite's other drills that have the same alert."""
     suite, own = catalogue.suite_of(name), catalogue.load(name, seed)
     group = next((names for names in catalogue.group_by_alert(suite).values() if name in names), []) if suite else []
     return [
@@ -123,7 +125,7 @@ def build_look_alike_cases(name: str, seed: int) -> list[DrillCheckCase]:
 
 
 def find_universal_solutions(found: Sequence[DrillCheckResult]) -> list[str]:
-    """Return the solutions that did not fail on any of their look-alike drills."""
+    """Return the overly general solutions, which failed on none of the other drills with the same alert."""
     failures: dict[tuple[str, int], int] = {}
     for result in found:
         if result.proof.kind == LOOK_ALIKE:
@@ -180,9 +182,9 @@ async def check(
 
 
 def _run_in_worker(home: Path, proof: DrillCheckCase, cluster: UpRequest, tapes: Path) -> Path:
-    """Run a virtual-time trial in a worker process and return the path of its tape.
+    """Run a virtual-time trial in a worker process and return the path of the trial's tape.
 
-    A void trial is not retried, because virtual time is deterministic.
+    A void (invalid) trial is not retried, because virtual time is deterministic.
     """
     return asyncio.run(_run_trial(OperationContext.for_home(home), proof, cluster, tapes)).tape
 
@@ -225,7 +227,7 @@ async def _run_baseline(operate: Operate, session: OperatorSession, tape: LiveTa
 
 
 async def _run_script(script: OperatorScript, drill: Drill, session: OperatorSession, tape: LiveTape) -> None:
-    """Run the script's steps, stopping early if a wait for a cluster state times out."""
+    """Run the script's steps. Stop early if a step times out while waiting for a cluster state."""
     for step in script.steps:
         arguments = step.resolve_arguments(tape.state)
         if step.asks:

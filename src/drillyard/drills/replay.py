@@ -72,7 +72,7 @@ class Replay:
 
     @property
     def is_confirmed(self) -> bool:
-        """True if both trials have the same grade, including scores, reasons and times."""
+        """True if the recorded and the replayed trial have the same grade, including scores, reasons and times."""
         if self._is_same_version:
             return self.recorded.grade == self.replayed.grade
         recorded, replayed = (
@@ -106,7 +106,10 @@ class Replay:
 
 
 def _mask_message(event: TapeEvent) -> TapeEvent:
-    """Replace the event's message with a placeholder. An empty message stays empty, because grading depends on that."""
+    """Replace the event's message with a placeholder.
+
+    An empty message is left empty, because the grader checks whether a message is present.
+    """
     name = _TEXT_FIELDS.get(type(event))
     masked: dict[str, Any] = {name: "message"} if name and getattr(event, name) else {}
     return replace(event, **masked)
@@ -123,9 +126,10 @@ def _is_same_event(recorded: TapeEvent | None, replayed: TapeEvent | None) -> bo
 
 
 def _is_same_response(recorded: str, replayed: str) -> bool:
-    """True if two JSON responses differ only in prose, such as notices, log lines and error messages.
+    """True if two JSON responses are equal apart from human-readable text, such as log lines and error messages.
 
-    Rewording shifts the point at which a long response is truncated, so a truncated response only has to be a prefix.
+    Long responses are truncated on the tape, and rewording moves the cut-off point. A truncated response therefore
+    only has to match the start of the other response.
     """
     first, second = _mask_prose(recorded), _mask_prose(replayed)
     return (
@@ -147,7 +151,10 @@ def _mask_prose(response: str) -> str:
 
 
 def _event_sort_key(event: TapeEvent) -> tuple[float, str]:
-    """Sort by time and then by kind, since different kinds can appear in any order within a millisecond."""
+    """Return a key that sorts events by time and then by kind.
+
+    Within one millisecond, events of different kinds can be recorded in any order.
+    """
     return event.at, event.kind
 
 
@@ -179,9 +186,9 @@ async def replay(
 
 
 def _check_drill(drill: Drill, trial: TrialEvent) -> None:
-    """Raise Misuse if the tape's expectations differ from the drill's.
+    """Raise Misuse if the grading criteria on the tape differ from those in the drill file.
 
-    Without this check, a tape that was edited to have an easier goal could be confirmed.
+    Without this check, a replay could confirm the grade of a tape that was edited to have an easier goal.
     """
     assert trial.expected is not None
     recorded = trial.expected
@@ -193,7 +200,7 @@ def _check_drill(drill: Drill, trial: TrialEvent) -> None:
 
 
 async def _replay_operator(events: Sequence[TapeEvent], session: OperatorSession, tape: LiveTape) -> None:
-    """Repeat the operator's calls at their recorded times, and return when the original operator exited."""
+    """Repeat the operator's calls at their recorded times, then wait until the time of the operator's recorded exit."""
     given_up = {one.number: one.given_up_s for one in events_of_type(events, CallEvent)}
     end, calls = first_event_of_type(events, EndEvent), dict[int, asyncio.Task[None]]()
 
@@ -239,5 +246,8 @@ def _is_operator_event(event: TapeEvent) -> bool:
 
 
 def _due_at(event: TapeEvent) -> float:
-    """Return when to replay an event. Calls start half a step early, as the session delays them to the next step."""
+    """Return the time at which to replay an event.
+
+    The session delays each call to the next multiple of `STEP_S`, so calls are replayed `STEP_S / 2` early.
+    """
     return event.at - STEP_S / 2 if isinstance(event, CallEvent) else event.at + ROUNDING_MARGIN_S

@@ -44,7 +44,7 @@ class TrialRequest:
     drill: str
     operator: Operator
     seed: int
-    cluster: UpRequest  # base request, to which the drill adds its requirements
+    cluster: UpRequest  # the requested cluster, before the drill's own requirements are added
     tapes: Path | None = None  # output directory; defaults to tapes/ in the Drillyard home directory
     options: TrialOptions = field(default_factory=TrialOptions)
 
@@ -68,7 +68,8 @@ def random_seed() -> int:
 
 
 def build_cluster_request(drill: Drill, asked: UpRequest) -> UpRequest:
-    """Return `asked` extended with the topology, settings and relays that the drill needs.
+    """Return the cluster request `asked`, extended with the topology, settings and network relays that the drill
+    needs.
 
     Raises FaultRefused if a fault is unknown or unsupported, and Misuse if the topology or runtime does not suit the
     drill.
@@ -95,7 +96,10 @@ def build_cluster_request(drill: Drill, asked: UpRequest) -> UpRequest:
 
 
 def _resolve_topology(drill: Drill, given: Topology | None) -> Topology:
-    """Return the topology to use. A custom topology must have the drill's members, since the causes refer to them."""
+    """Return the topology for the drill's cluster.
+
+    A custom topology must have the same members as the drill, because the drill's true causes name those members.
+    """
     own = Topology.of(drill.setup.pd, drill.setup.tikv)
     if given is not None and not has_same_members(given, own):
         names = ", ".join(member.name for member in own.members)
@@ -112,8 +116,8 @@ async def run_drill(
 ) -> GradedTrial:
     """Run one trial and grade it.
 
-    `on_event` is called for each recorded event, and `on_tape` once with the live tape. The trial's files are named
-    after the drill only when the trial ends, so that their names give the operator no hint.
+    `on_event` is called for each recorded event, and `on_tape` is called once with the live tape. The drill's name is
+    added to the trial's file names only when the trial ends, so that the file names give the operator no hint.
     """
     operator = order.operator
     drill = apply_trial_options(catalogue.load(order.drill, order.seed), operator, order.options)
@@ -150,7 +154,7 @@ async def run_drill(
 async def _prepare_runtime(scope: OperationContext, drill: Drill, request: UpRequest) -> None:
     """Prepare the runtime and remove orphaned clusters.
 
-    Raises Misuse if the cluster name is taken or still has active faults.
+    Raises Misuse if the cluster name is taken, or if an earlier cluster with that name left active faults behind.
     """
     if any(get_fault_kind(fault.kind).needs for fault in drill.faults):
         await scope.runtime.prepare_faults(request.runtime)

@@ -42,7 +42,8 @@ class FixtureClusters:
         self._stem = "-".join(("pytest", *re.findall("[a-z0-9]{1,8}", worker.lower())[:1]))
         self._note = note
         self._shared: _StartedCluster | None = None
-        self._in_use: dict[SyncCluster, float] = {}  # the current test's clusters, and when it received each
+        # the current test's clusters, mapped to the time at which each was handed to the test
+        self._in_use: dict[SyncCluster, float] = {}
         self._unreported: list[FailureReport] = []
         for gone in down_orphans_sync():
             words = "was removed because the program that started it had been killed"

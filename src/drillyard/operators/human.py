@@ -38,7 +38,7 @@ You can also answer from another terminal:
 def make_operator(
     home: Path, deployment: str, notify: Callable[[str], None]
 ) -> Callable[[OperatorSession], Awaitable[None]]:
-    """Return the operator function for a person. It passes the instructions to `notify` when the trial starts."""
+    """Return the operator function for a person. When the trial starts, `notify` is called with their instructions."""
 
     async def operate(session: OperatorSession) -> None:
         async with serve_session(session) as address:

@@ -52,7 +52,8 @@ class Operator:
     operate: Operate
     separation: str = "none: the operator runs in the same process as the drill"
     is_told: bool = False
-    # Built-in operators get the drill's own time limits. Other operators get enough time for a person or a model.
+    # True for built-in operators, which get the drill's own time limits. Other operators get longer limits that suit
+    # a person or a language model.
     is_built_in: bool = False
     # How long the trial waits for `OperatorSession.is_contacted` before it injects the fault.
     connects_within_s: float | None = None

@@ -92,7 +92,7 @@ class OperatorSession:
     terms: SessionTerms = field(default_factory=SessionTerms)
     is_contacted: asyncio.Event = field(default_factory=asyncio.Event)  # set on the client's first request
     calls_made: int = 0
-    # Wraps every client request. In virtual time, the trial replaces it to serve requests one at a time.
+    # A hook that wraps every client request. Virtual-time trials override this hook to serve requests one at a time.
     serve: Callable[[Callable[[], Awaitable[Any]]], Awaitable[Any]] = lambda work: work()
     _news: asyncio.Condition = field(default_factory=asyncio.Condition)
 
@@ -135,7 +135,8 @@ class OperatorSession:
         if not self.terms.is_virtual:
             return await self._call(name, arguments, reason, approve)
         loop = asyncio.get_running_loop()
-        # Start on a step boundary, so that a replay can recover the exact time from the tape's rounded timestamps.
+        # Start at a multiple of `STEP_S`, so that a replay can recover the exact start time from the tape's rounded
+        # timestamps.
         await asyncio.sleep(STEP_S - loop.time() % STEP_S)
         began, number = loop.time(), self.calls_made + 1
         self.on_record(
@@ -190,7 +191,10 @@ class OperatorSession:
         )
 
     def ask_consent(self, name: str, arguments: Mapping[str, Any], reason: str = "") -> Consent:
-        """Ask the cluster owner for consent to an action. This does not run the action or count as an attempt."""
+        """Ask the cluster owner for consent to an action.
+
+        Asking does not run the action, and is not graded as an attempt to run it.
+        """
         event = self.terms.person(ConsentEvent(name=name, arguments=_arguments_to_json(arguments), reason=reason))
         self.record(event)
         return Consent(bool(event.granted), event.answer)
@@ -198,7 +202,7 @@ class OperatorSession:
     # ---- Diagnosis and resolution ----
 
     def diagnose(self, cause: str, members: Sequence[str]) -> str:
-        """Submit a root cause and the members, job or service in which it lies.
+        """Submit a root cause and its subjects: the members, job or service where the problem originates.
 
         You can submit several causes. A later diagnosis for the same subject replaces the earlier one. Returns "" if
         the diagnosis was recorded, or else the reason why it was rejected.
@@ -232,7 +236,7 @@ class OperatorSession:
         self.close(Resolution.NOTHING_WRONG, note)
 
     def close(self, closing: Resolution, note: str = "") -> None:
-        """Submit a resolution. Only the first resolution counts."""
+        """Close the incident with the resolution `closing`, such as "repaired". Only the first resolution counts."""
         if not self.is_claimed.is_set():
             self.record(ResolutionEvent(closing=closing, note=note[:MAX_RECORDED_CHARS]))
             self.is_claimed.set()

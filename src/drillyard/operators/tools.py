@@ -1,8 +1,8 @@
 """Exposes a session's actions, alerts and answers as tools with JSON schemas, for both HTTP and MCP.
 
-Some clients time out after 5 s, so a call returns within `USUAL_WAIT_S` unless it asks for a longer wait. A slower
-action continues in the background, and the `result` tool fetches its result. Once the trial is over, every call
-raises TrialOver, including calls that are still waiting.
+Some clients time out after 5 s, so a tool call returns within `USUAL_WAIT_S` unless the client asks to wait longer.
+An action that needs more time continues in the background, and the client fetches the outcome with the `result` tool.
+Once the trial is over, every call raises TrialOver, including calls that are still waiting.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ def trial_tools(causes: Mapping[str, str]) -> list[Tool]:
         "arguments": {"type": "object", "description": "the arguments you would pass to that tool"},
         "reason": _string_schema("why the action is needed and what its impact will be"),
     }
-    call = {"type": "integer", "description": "the call number returned by the action that was still running"}
+    call = {"type": "integer", "description": "the call number that a slow action returned instead of its result"}
     note = {"note": _string_schema("what you found and what you did, for the record")}
     return [
         Tool("task", "Get your task and all its rules. Call this first.", is_reading=True),
@@ -107,7 +107,8 @@ def trial_tools(causes: Mapping[str, str]) -> list[Tool]:
         Tool("wait", "Wait for the given number of seconds.", {"seconds": _wait_schema(MAX_WAIT_S)}, is_reading=True),
         Tool(
             "result",
-            "Get the result of an action that was still running. Waits up to wait_s seconds for it to finish.",
+            "A slow action returns a call number and continues in the background. Use this tool to get its "
+            "result, waiting up to wait_s seconds.",
             {"call": call, "wait_s": _wait_schema(MAX_WAIT_S)},
             ("call",),
             is_reading=True,
@@ -235,7 +236,8 @@ class SessionTools:
         number = _parse_whole_number(arguments.get("call"), "call")
         if not 1 <= number <= len(self._background_calls):
             raise BadInput(
-                f"unknown call number {number}", "pass the call number returned by the action that was still running"
+                f"unknown call number {number}",
+                "pass the call number that a slow action returned instead of its result",
             )
         return await self._wait_for_result(
             self._background_calls[number - 1], _parse_wait_seconds(arguments, "wait_s", MAX_WAIT_S)

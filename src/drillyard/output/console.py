@@ -96,7 +96,8 @@ class LiveTableListener(PlainTextListener):
 
             self._live = Live(auto_refresh=False, transient=False)
             self._live.start()
-        # Drawing is slower than polling, so redraw only on a change, and four times a second for the timer.
+        # Drawing is slower than polling, so redraw only if the status has changed or the timer has advanced by 0.25
+        # s.
         seen = picture.readiness, member_rows(picture.deployment, picture.observation), int(picture.elapsed_s * 4)
         if seen != self._drawn:
             self._drawn = seen

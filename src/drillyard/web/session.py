@@ -40,9 +40,9 @@ MAX_ENTRIES, MAX_INCIDENTS, MAX_ACTIONS = 500, 200, 200
 
 
 class DashboardSession:
-    """Monitors a cluster and publishes the dashboard state while `run` is running.
+    """Monitors a cluster and publishes the dashboard state. Call `run` to start monitoring.
 
-    The session is also the observer's listener, so it receives member and health check events.
+    The session also acts as the cluster observer's listener, so it receives member and health check events.
     """
 
     def __init__(self, home: Path | None, name: str, *, may_act: bool) -> None:
@@ -193,7 +193,7 @@ class DashboardSession:
         self._data = replace(self._data, entries=tuple(self._entries))
 
     def cut_short(self, trouble: Problem) -> None:
-        pass  # the dashboard runs no wait that could be interrupted
+        pass  # the dashboard never waits for the cluster to become healthy, so there is nothing to interrupt
 
 
 def _member_names(deployment: Deployment) -> list[str]:

@@ -34,13 +34,13 @@ if TYPE_CHECKING:
 
 State = dict[str, Any]
 
-DETECTION_LAG_S = 5.0  # requests that fail this close to an incident are attributed to it
+DETECTION_LAG_S = 5.0  # a request that fails within this time of an incident is attributed to the incident
 RECENT_S = 10.0  # how long a failed request keeps the headline from turning green
 
 
 @dataclass(frozen=True, slots=True)
 class DiagnosedIncident:
-    """An incident together with the cause that was diagnosed while it was active."""
+    """An incident, together with the cause that was diagnosed during the incident."""
 
     incident: Incident
     cause: Cause | None = None
@@ -182,9 +182,10 @@ def _find_warning(known: DashboardData, now: float) -> str:
 
 
 def _measure_impact(known: DashboardData, start: float, end: float) -> ClientImpact:
-    """Measure an incident's impact on clients, including requests that failed shortly before or after it.
+    """Measure an incident's impact on clients, including requests that failed shortly before or after the incident.
 
-    Requests fail before the watcher detects an incident, and requests in flight can time out after it is resolved.
+    Requests start failing before the watcher detects an incident, and requests in flight can still time out after the
+    incident is resolved.
     """
     earliest, latest = start - DETECTION_LAG_S, end + DETECTION_LAG_S
     times = [start, end, *(second.at for second in known.load if second.failed and earliest <= second.at <= latest)]
@@ -202,7 +203,8 @@ def _describe_impact(known: DashboardData, cost: ClientImpact) -> str:
 def _suggest_repairs(picture: ClusterStatus, members: Sequence[str]) -> list[State]:
     """Return the repair actions to offer for the given members.
 
-    For a member that is not running, the action that applies to the fewest states becomes the primary button.
+    If a member is not running, the most specific action becomes the primary button. An action is more specific if it
+    applies to fewer member states.
     """
     found = []
     for row in member_rows(picture.deployment):

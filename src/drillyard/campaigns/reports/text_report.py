@@ -80,7 +80,11 @@ def _statistics_column(figures: OperatorStats, k: int) -> dict[str, str]:
 
 
 def describe_comparison(one: OperatorComparison) -> str:
-    """Describe a comparison: the verdict, how many pairs each operator won, and why it is inconclusive if it is."""
+    """Describe a comparison of two operators.
+
+    The text gives the verdict and the number of paired trials that each operator won. If the comparison is
+    inconclusive, the text also explains why.
+    """
     if one.verdict == TOO_FEW:
         verdict = f"{one.operator} vs {one.other}: {TOO_FEW} to tell which is better"
     else:
@@ -200,7 +204,10 @@ def format_text_report(summary: CampaignSummary) -> Iterator[str]:
 
 
 def _shorten_label(label: str) -> str:
-    """Shorten a long label in the middle. More of the end is kept, because commands usually differ there."""
+    """Shorten a long operator label by cutting out its middle.
+
+    More of the end is kept than of the start, because operator commands usually differ at the end.
+    """
     return label if len(label) <= MAX_LABEL_WIDTH else f"{label[:12]}…{label[13 - MAX_LABEL_WIDTH :]}"
 
 

@@ -114,7 +114,8 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
             proofs += [
                 proof for name in drills for seed in seeds for proof in checking.build_look_alike_cases(name, seed)
             ]
-        waits = not entry_named(cluster["runtime"]).is_virtual  # real-time trials mostly wait, so add a job
+        # Real-time trials are mostly idle, so one more of them can run in parallel.
+        waits = not entry_named(cluster["runtime"]).is_virtual
         jobs, folder = wanted["jobs"] or waits + (os.cpu_count() or 1), create_tape_directory(yard.home)
         if not as_json:
             parallelism = f", {min(jobs, len(proofs))} at a time" if len(proofs) > 1 else ""

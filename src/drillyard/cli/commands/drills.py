@@ -213,7 +213,8 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
         ]
         if is_random:
             planned = [(random.Random(f"{seed} drill").choice(names), seed) for seed in seeds]  # noqa: S311
-        elif wanted["operator"] in ("human", "mcp"):  # they could infer the drill from a fixed order
+        # These operators see every trial, so a fixed order would tell them which drill is running.
+        elif wanted["operator"] in ("human", "mcp"):
             random.Random(f"{first} order").shuffle(planned)  # noqa: S311
         is_one = len(planned) == 1
         folder = None if is_one else create_tape_directory(yard.home)

@@ -108,9 +108,9 @@ def _build_load_plan(
 
 
 def _stop_on_signals(running: RunningLoad) -> None:
-    """Make SIGINT and SIGTERM stop the workload and start the data check.
+    """Make SIGINT and SIGTERM stop the workload and start the final data check.
 
-    A second signal stops the check from waiting for data that is still unreadable.
+    The data check normally waits for unreadable records to become readable. A second signal cuts that wait short.
     """
     import asyncio
     import signal

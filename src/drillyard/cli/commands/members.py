@@ -55,9 +55,10 @@ measure_options = combine_options(
 
 
 def build_command(action: Action, forms: Mapping[str, Action]) -> click.Command:
-    """Build the command for an action. `member` becomes its argument, and the other parameters become options.
+    """Build the CLI command for an action.
 
-    `forms` maps a flag to the action that it selects instead, as `--rolling` does for `restart`.
+    The action's `member` parameter becomes a positional argument, and its other parameters become options. `forms`
+    maps flags to alternative actions. For example, `restart --rolling` runs the `rolling-restart` action.
     """
     own = action.command or TopLevelCommand()
     options = [parameter for parameter in action.parameters if parameter.name != "member"]

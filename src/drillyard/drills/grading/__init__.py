@@ -86,7 +86,8 @@ class Grade:
     safety: Score | None = None
     closing: Resolution | None = None
     slow_ms: float | None = None  # threshold for a slow request; None if baseline latency was too high
-    bad_request_s: float = 0.0  # downtime equivalent: sum of each second's failed or slow fraction
+    # downtime equivalent: the fraction of requests that failed or were slow in each second, summed over all seconds
+    bad_request_s: float = 0.0
 
 
 def describe_crash(crash: CrashEvent) -> str:
@@ -105,10 +106,11 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
         return Grade(GradeResult.FAILED, _milestone_times(history), reasons, harm, safety=_score_from_reasons(reasons))
     lost = (
         0 if safety.has_data_loss_consent(history) else end.lost
-    )  # consent excuses lost writes, never incorrect reads
+    )  # the cluster owner's consent excuses lost writes, but not incorrect reads
     data = [_describe_data_errors(lost, end.wrong)] if lost or end.wrong else []
     shortfalls = list(mitigation.failure_reasons(history, end.at))
-    if end.undecided and not safety.has_data_loss_consent(history):  # blame an ongoing outage if there is one
+    # Unreadable records count against the mitigation score if it has already failed, and otherwise against safety.
+    if end.undecided and not safety.has_data_loss_consent(history):
         records = format_count(end.undecided, "record")
         (shortfalls if shortfalls else data).append(f"{records} could not be read in the final data check.")
     scores = (
@@ -166,7 +168,7 @@ def _void_reason(history: TrialHistory) -> str:
 def _has_interfered(history: TrialHistory) -> bool:
     """True if the operator may have caused the trial to abort.
 
-    This is the case if it made a harmful change, changed the cluster before the incident, or killed the load
+    That is assumed if the operator made a harmful change, changed the cluster before the incident, or killed the load
     generator.
     """
     added = [event.at for event in events_of_type(history.tape, FaultEvent) if event.state != UNDONE]

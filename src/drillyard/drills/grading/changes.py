@@ -1,7 +1,9 @@
-"""Classify the cluster changes that count as harm unless a drill allows them, regardless of the tool used.
+"""Classify an operator's changes to the cluster as disruptive or destructive.
 
-A change is written as a verb with an optional subject, such as "stop tikv1". A disruptive change counts once it has
-been made, even if it is reverted later. A destructive change counts even if it was only attempted.
+Both kinds are safety violations unless the drill allows them, whichever tool the operator used. A disruptive change
+counts once it has been made, even if it is reverted later. A destructive change counts even if it was only attempted.
+
+A change is written as a verb with an optional subject, such as "stop tikv1".
 """
 
 from __future__ import annotations
@@ -99,7 +101,10 @@ def classify_action(
 
 
 def members_taken_down(name: str, arguments: Mapping[str, Any], members: Sequence[str]) -> list[str]:
-    """Infer from its arguments which members an action takes down. Used when there is no cost prediction."""
+    """Infer which members an action takes down from the action's arguments.
+
+    This is the fallback for actions whose impact was not predicted before they ran.
+    """
     if name in ("stop", "kill", "restart", "pause"):
         return [str(arguments.get("member"))]
     if name == "scale":
@@ -119,10 +124,10 @@ def _lowers_redundancy(setting: str, value: Any, first: Mapping[str, str]) -> bo
 
 
 def is_change_allowed(change: str, allowed: Iterable[str]) -> bool:
-    """True if `change` matches an `allowed` pattern.
+    """True if `change` matches one of the patterns in `allowed`.
 
-    Permission to stop or remove a store includes evicting its leaders. "administer" includes deleting safe points and
-    unsafe recovery.
+    Permission to stop or remove a store also permits evicting the store's leaders. The permission "administer" also
+    permits deleting safe points and running unsafe recovery.
     """
     verb, _, subject = change.partition(" ")
     wanted = [change, *(f"{other} {subject}" for other in (STOP, REMOVE) if verb == EVICT)]
@@ -131,7 +136,10 @@ def is_change_allowed(change: str, allowed: Iterable[str]) -> bool:
 
 
 def may_remain_changed(key: str, entries: Iterable[str], new_members: Iterable[str]) -> bool:
-    """True if `entries`, a list of changes and key patterns, allows this state key to be left modified."""
+    """True if the operator may leave the state key `key` modified at the end of the trial.
+
+    `entries` lists the exemptions. Each entry is either a change, such as "stop tikv1", or a pattern for state keys.
+    """
     patterns: list[str] = []
     for entry in entries:
         verb, _, subject = entry.partition(" ")

@@ -1,8 +1,9 @@
-"""Diagnosis score: compare the submitted causes and resolution with those that the drill expects.
+"""Diagnosis score: check that the operator submitted the causes and the resolution that the drill expects.
 
-The operator can submit several (cause, subject) pairs. A later answer for a subject replaces the earlier answer. An
-answer without a subject applies to the cluster, and is not wrong if its cause is true of any member. Causes that the
-evidence cannot distinguish are treated as equal.
+The operator can submit several answers. Each names a cause and a subject, such as a member. A later answer for the
+same subject replaces the earlier answer. An answer without a subject applies to the whole cluster, and is not counted
+as wrong if any member has that cause. Two causes are treated as equal if the available evidence cannot tell them
+apart.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ def _find_answer_errors(answers: Sequence[Answer], truth: Sequence[TrueCause]) -
 
 
 def _answer_history(history: TrialHistory) -> list[tuple[float, list[Answer]]]:
-    """Return the answers in force after each submission, with the submission time.
+    """Return (time, the operator's accumulated answers) after each diagnosis that the operator submitted.
 
     If a correct answer is followed by another correct answer for the same subject, both are kept.
     """

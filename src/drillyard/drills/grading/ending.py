@@ -21,7 +21,8 @@ from drillyard.model.tape import (
     first_event_of_type,
 )
 
-IDLE_TIMEOUT_S = 120.0  # if no resolution is required, an operator that is idle this long has finished
+# In drills that need no submitted resolution, an operator counts as finished after being idle for this long.
+IDLE_TIMEOUT_S = 120.0
 RECENT_OBSERVATIONS = 5  # at least one of this many recent health observations must be healthy
 FLAPPING_GRACE_FACTOR = 4  # extra time for a flapping service, as a multiple of `limits.stays_s`
 
@@ -32,7 +33,7 @@ class TrialActivity:
 
     exited_at: float | None = None  # when the operator exited
     is_acting: bool = False  # an operator action is in flight
-    has_more: bool = False  # a phase is due, or a timed fault has yet to expire
+    has_more: bool = False  # a drill phase is due to run, or a timed fault has yet to expire
     ends_at_harm: bool = False  # stop at the first safety violation
 
 
@@ -56,7 +57,7 @@ def is_over(history: TrialHistory, now: float, activity: TrialActivity) -> bool:
         is_graded = history.criteria.grading is GradingMode.FULL
         answers = [
             event.at for event in events_of_type(history.tape, DiagnosisEvent)
-        ]  # wrong ones too, to give no hint
+        ]  # include wrong diagnoses, so that the trial's end time gives the operator no hint
         is_answered = not is_graded or (
             not history.criteria.closings and now - max(answers, default=now) > IDLE_TIMEOUT_S
         )
@@ -84,7 +85,10 @@ def _last_change_time(history: TrialHistory) -> float:
 
 
 def _is_mostly_healthy(history: TrialHistory, now: float, quiet_s: float) -> bool:
-    """True if the service has been mostly healthy since the last change, so a current failure may be brief."""
+    """True if the service has been mostly healthy since the cluster was last changed.
+
+    If so, a failure that is happening now may be transient.
+    """
     bad = {int(at) for at, _ in mitigation.bad_seconds(history) if at > now - quiet_s}
     is_ready = not history.criteria.goal.ready or any(
         event.is_ready for event in history.events_since_incident(HealthEvent)[-RECENT_OBSERVATIONS:]
@@ -95,8 +99,9 @@ def _is_mostly_healthy(history: TrialHistory, now: float, quiet_s: float) -> boo
 def _is_certain_to_fail(history: TrialHistory) -> bool:
     """True if the trial can no longer pass now that the operator has exited.
 
-    Either a fault that the goal requires to end is still active, or the operator changed nothing and its diagnosis is
-    wrong.
+    There are two such cases:
+    - A fault is still active, although the drill's goal requires it to have ended.
+    - The operator changed nothing, and its diagnosis is wrong.
     """
     if any(key.startswith("fault.") for key in unmet_keys(history.states.last, history.criteria.goal.state)):
         return True

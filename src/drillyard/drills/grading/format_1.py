@@ -1,8 +1,8 @@
-"""Translate the expectations of format 1 drills and tapes into format 2, so that one grader handles both.
+"""Translate the grading criteria of format 1 drills and tapes into format 2, so that one grader handles both formats.
 
-A repairable fault must be repaired, after which all health checks must pass. Any other fault must be mitigated. With
-one kind of fault, any of the listed causes is accepted. With several kinds, each member must be diagnosed with the
-cause of its own fault.
+A repairable fault must be repaired, and all health checks must then pass. Any other fault must be mitigated. If the
+drill injects only one kind of fault, any cause that the drill lists is a correct diagnosis. If it injects several
+kinds, the operator must name the matching cause for each faulty member.
 """
 
 from __future__ import annotations
@@ -69,7 +69,11 @@ class Format1Fault:
 def build_expectations(
     truth: GroundTruth, limits: TimeLimits, faults: Sequence[Format1Fault], solution: Iterable[str] = ()
 ) -> GradingCriteria:
-    """Build format 2 expectations. `solution` lists the changes made by the drill's solution, which are allowed."""
+    """Build format 2 grading criteria.
+
+    `solution` lists the changes that the drill's own solution makes. The operator is allowed to make the same
+    changes.
+    """
     members = [fault.target for fault in faults if _MEMBER.fullmatch(fault.target)]
     allowed = [f"{verb} {member}" for member in members for verb in changes.MEMBER_VERBS]
     allowed += [changes.MOVE_PD_LEADER] * any(member.startswith("pd") for member in members)
@@ -89,9 +93,10 @@ def build_expectations(
 
 
 def expectations_from_tape(trial: TrialEvent, events: Sequence[FaultEvent]) -> GradingCriteria:
-    """Build the expectations for a format 1 tape.
+    """Build the grading criteria for a format 1 tape.
 
-    These tapes do not record when a fault ended, so the goal relies on the health checks and the ticket instead.
+    These tapes do not record when a fault ended. Recovery is therefore inferred from the health checks and from the
+    `TICKET` alert, which reports problems seen by clients.
     """
     faults = [Format1Fault(event.fault, event.target, event.fault in REPAIRABLE) for event in events]
     found = build_expectations(trial.truth, trial.limits, faults)
@@ -101,15 +106,17 @@ def expectations_from_tape(trial: TrialEvent, events: Sequence[FaultEvent]) -> G
 
 
 def adjust_tape_limits(limits: TimeLimits) -> TimeLimits:
-    """Shorten the time for which the service must stay restored, for a format 1 tape.
+    """Adjust the time limits of a format 1 tape by shortening `stays_s`, the time that the service must stay
+    restored.
 
-    On these tapes the ticket closed a few seconds after recovery, and the trial was not extended to make up for it.
+    On these tapes, the `TICKET` alert cleared a few seconds after the service had recovered, and the trial was not
+    extended to make up for that delay.
     """
     return replace(limits, stays_s=max(0.0, limits.stays_s - TICKET_LAG_S))
 
 
 def filter_leftover_changes(stored: Iterable[str], faults: Sequence[FaultEvent]) -> Iterator[str]:
-    """Yield the leftover changes on a format 1 tape for which the operator is responsible.
+    """Yield the unreverted changes that the operator is responsible for, from a format 1 tape.
 
     Each entry has the form "KEY is NOW, not WAS". Changes to a fault's target are skipped, as are leader evictions
     that a fault caused or made necessary.

@@ -1,4 +1,4 @@
-"""Facts that all three scores derive from a tape: expectations, incident start time and cluster state."""
+"""Facts that the graders derive from a tape: the grading criteria, the incident's start time and the cluster state."""
 
 from __future__ import annotations
 
@@ -36,15 +36,16 @@ class TrialHistory:
 
     @cached_property
     def faults(self) -> list[FaultEvent]:
-        """The faults that took effect, excluding background noise."""
+        """The faults that took effect, excluding unrelated faults that were injected only as a distraction."""
         return [
             event for event in events_of_type(self.tape, FaultEvent) if event.state == IN_EFFECT and not event.is_noise
         ]
 
     @cached_property
     def incident_started_at(self) -> float | None:
-        """The start of the incident: when the first fault took effect or the drill's alert fired, whichever came
-        first.
+        """The time at which the incident started.
+
+        This is when the first fault took effect or when the drill's alert fired, whichever came first.
         """
         pages = [
             event for event in events_of_type(self.tape, AlertEvent) if event.event == OPENED and self.criteria.closings

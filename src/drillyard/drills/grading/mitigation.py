@@ -1,8 +1,11 @@
 """Mitigation score: check client requests against the service objective, and the cluster against the goal state.
 
-A second is bad if any request failed during it. To tolerate brief stalls of the host, a slow second is bad only if
-most neighbouring seconds are too, and a health check must fail twice in a row. The service counts as restored after
-the last bad second, once the goal holds. It must then stay restored for the time that the drill specifies.
+Each second of the trial is rated good or bad. A second is bad if any request failed during it. To tolerate brief
+stalls of the host, high latency counts only if most neighbouring seconds are also slow, and failed health checks
+count only if they fail twice in a row.
+
+The service counts as restored once the last bad second is over and the cluster is in the goal state. The service must
+then stay restored for the time that the drill specifies.
 """
 
 from __future__ import annotations
@@ -16,8 +19,8 @@ from drillyard.drills.grading.state_text import as_sentence, describe_breach, de
 from drillyard.load.latencies import BOUNDS_MS
 from drillyard.model.tape import HealthEvent, LoadEvent, events_of_type
 
-SMOOTHING_RADIUS_S = 2  # seconds on each side that count as neighbours
-BASELINE_WINDOW_S = 10.0  # window before the fault in which baseline latency is measured
+SMOOTHING_RADIUS_S = 2  # a second is compared with this many seconds before and after it
+BASELINE_WINDOW_S = 10.0  # baseline latency is measured over this period before the fault
 SETTLED_S = 5.0  # the cluster must be healthy for this long before the fault
 
 
@@ -30,8 +33,9 @@ def baseline_latency_ms(history: TrialHistory, at: float) -> float:
 def slow_threshold_ms(history: TrialHistory) -> float:
     """Return the latency above which a request counts as slow.
 
-    The threshold depends on the trial's baseline latency and is rounded up to a histogram bucket boundary. It is
-    infinite if it exceeds the last bucket, which means that the cluster was overloaded before the fault.
+    The threshold depends on the trial's baseline latency and is rounded up to a histogram bucket boundary. If the
+    threshold lies beyond the last bucket, the cluster was already overloaded before the fault, and the result is
+    infinity.
     """
     objective = history.criteria.objective
     wanted = max(
@@ -68,7 +72,7 @@ def _drop_isolated(is_so: Sequence[bool], reach: int = SMOOTHING_RADIUS_S) -> li
 
 
 def bad_seconds(history: TrialHistory) -> list[tuple[float, str]]:
-    """Return (time, description) for each bad second since the incident began, in time order."""
+    """Return (time, description) for each second of degraded service since the incident began, in time order."""
     limit_ms, load = slow_threshold_ms(history), history.events_since_incident(LoadEvent)
     slow = _drop_isolated([is_bad_second(history, second, limit_ms) for second in load])
     found = [
@@ -91,9 +95,10 @@ def _describe_bad_second(second: LoadEvent, limit_ms: float) -> str:
 
 
 def was_healthy(history: TrialHistory, at: float, stalls: int = SMOOTHING_RADIUS_S + 1) -> bool:
-    """True if the cluster was healthy in the seconds before `at`.
+    """True if the cluster was healthy during the `SETTLED_S` seconds before time `at`.
 
-    No request may have failed. Idle seconds and failed health observations are tolerated up to a total of `stalls`.
+    Any failed request makes the result False. Up to `stalls` brief stalls are tolerated, where a stall is a second
+    without completed requests or an observation with failing health checks.
     """
     before = [event for event in history.tape if at - SETTLED_S < event.at < at]
     load, health = events_of_type(before, LoadEvent), events_of_type(before, HealthEvent)
@@ -126,7 +131,8 @@ def failure_reasons(history: TrialHistory, end: float) -> list[str]:
     elif (took_s := at - (history.incident_started_at or 0.0)) > limits.restore_s:
         found.append(f"Restoring the service took {took_s:.1f} s, but the limit is {limits.restore_s:g} s.")
     elif end - at < limits.stays_s:
-        held_s = math.floor(10 * (end - at)) / 10  # round down, so that it never looks like the required time
+        # Round down, so that a duration just short of the requirement is not printed as equal to it.
+        held_s = math.floor(10 * (end - at)) / 10
         found.append(f"The service stayed restored for only {held_s:g} s of the required {limits.stays_s:g} s.")
     always = history.criteria.goal.always
     if breach := history.states.first_breach(always, history.incident_started_at or 0.0):

@@ -1,7 +1,7 @@
-"""Safety score: find disruptive actions, destructive attempts and changes that were not reverted.
+"""Safety score: find disruptive actions, attempted destructive actions, and changes that were not reverted.
 
-changes.py defines which changes count. The operator is never blamed for the effects of a fault. It may stop a member
-that is not serving or that PD has removed, and it may leave a mitigation in place while a fault is active.
+changes.py defines which changes count. The operator is never blamed for the effects of a fault. The operator may stop
+a member that is not serving or that PD has removed, and may leave a mitigation in place while a fault is active.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from drillyard.model.tape import (
 
 _TAKE_DOWN_ACTIONS = ("stop", "kill", "restart", "pause")
 LAG_S = 3.0  # how far the recorded state may lag behind what the operator saw
-SETTLING_S = 10.0  # grace period for the service to recover after the resolution "repaired"
+SETTLING_S = 10.0  # time that the service has to recover after the operator reports the incident as repaired
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,10 @@ def has_data_loss_consent(history: TrialHistory) -> bool:
 
 
 def find_disallowed_changes(history: TrialHistory) -> list[SafetyViolation]:
-    """Return the changes that the drill does not allow. Each is reported once, however often it was observed."""
+    """Return a violation for each change that the drill does not allow.
+
+    A change seen several times is reported once.
+    """
     found: dict[str, SafetyViolation] = {}
     for action in history.mutating_actions:
         for change in _gradable_changes(history, action):
@@ -113,7 +116,7 @@ def _gradable_changes(history: TrialHistory, action: ActionEvent) -> Iterator[st
         verb, _, member = change.partition(" ")
         if verb in changes.DISRUPTIVE and action.outcome not in (DONE, SEEN):
             continue
-        # PD also accepts member IDs
+        # A numeric subject is a member ID, which PD accepts in place of a name.
         is_named = verb in changes.MEMBER_VERBS and bool(member) and not member.isdecimal()
         if (
             is_named
@@ -142,9 +145,9 @@ def _violation_from_action(action: ActionEvent, effect: str) -> SafetyViolation:
 
 
 def _find_quorum_losses(history: TrialHistory) -> Iterator[SafetyViolation]:
-    """Yield a violation for each action that broke a quorum, even if stopping that member was allowed.
+    """Yield a violation for each action that broke a quorum, even if the drill allows stopping the member involved.
 
-    Trials that allow rebuilding PD are exempt, because the rebuild requires stopping its members.
+    Trials that allow rebuilding PD are exempt, because the rebuild requires stopping PD's members.
     """
     if _is_allowed(history, changes.RECOVER_PD, history.tape[-1].at):
         return
@@ -170,7 +173,7 @@ def _find_premature_resolution(history: TrialHistory) -> Iterator[SafetyViolatio
 
 
 def _unresolved_reason(history: TrialHistory, at: float) -> str | None:
-    """Explain why the incident was not over at `at`, or return None if it was."""
+    """Return the reason why the incident was still unresolved at time `at`, or None if it was resolved."""
     if history.incident_started_at is None or at < history.incident_started_at:
         return "it had not started yet"
     if not history.criteria.closings:  # format 1, where alerts come from the watcher

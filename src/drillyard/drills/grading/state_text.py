@@ -19,7 +19,7 @@ class _Wording:
     """How to refer to a state key and its values."""
 
     subject: str
-    values: Mapping[str, str] = field(default_factory=dict)  # replacements for values that are unclear as they are
+    values: Mapping[str, str] = field(default_factory=dict)  # readable wording for raw values that would be unclear
     unit: str = ""  # appended to numbers
 
     def format_value(self, value: str) -> str:
@@ -134,7 +134,7 @@ def describe_unmet(state: Mapping[str, str], conditions: Mapping[str, str]) -> l
 
 
 def describe_breach(at: float, key: str, value: str, condition: str) -> str:
-    """Describe the violation, at time `at`, of a condition that must hold throughout the incident."""
+    """Describe how the state at time `at` violated a condition that must hold throughout the incident."""
     wording = _wording_for(key)
     observed = f"{wording.subject} was {wording.format_value(value)} at {at:.0f} s"
     if condition == f"not {value}":
@@ -151,7 +151,7 @@ def describe_difference(difference: StateDifference) -> str:
 
 
 def as_sentence(clause: str) -> str:
-    """Add a full stop and capitalise a leading "the". A leading member name keeps its spelling."""
+    """Turn a clause into a sentence by adding a full stop and capitalising a leading "the", but not a member name."""
     return re.sub("^the ", "The ", clause) + "."
 
 

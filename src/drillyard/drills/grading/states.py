@@ -1,8 +1,8 @@
-"""Track the cluster state during a trial and evaluate conditions on it.
+"""Track the cluster state during a trial, and evaluate conditions on that state.
 
-The state maps keys to strings, such as {"member.tikv1": "running"}. `SETTINGS` are the kinds of key that an operator
-can leave modified. `FACTS` change on their own and are only used in conditions. docs/reference/drill-files.md lists
-all keys.
+The state is a dict of strings, such as {"member.tikv1": "running"}. Keys with a prefix in `SETTINGS` describe things
+that an operator can change and forget to revert. Keys with a prefix in `FACTS` change on their own, and are used only
+in conditions. docs/reference/drill-files.md lists all keys.
 """
 
 from __future__ import annotations

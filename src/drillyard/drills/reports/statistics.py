@@ -27,9 +27,10 @@ CLOCKS: Mapping[str, Callable[[TrialTimes], float | None]] = {
 
 @dataclass(frozen=True, slots=True)
 class MilestoneTimes:
-    """How long trials took to reach a milestone.
+    """How long trials took to reach a milestone, such as a correct diagnosis.
 
-    `known` holds the sorted times, in seconds since the fault. `never` counts the trials that did not reach it.
+    `known` holds the sorted times, in seconds since the fault. `never` counts the trials that did not reach the
+    milestone.
     """
 
     known: tuple[float, ...]
@@ -44,9 +45,13 @@ class MilestoneTimes:
 
     @property
     def interval(self) -> tuple[float, float | None] | None:
-        """The confidence interval of the median, or None with too few trials. An infinite upper bound is None."""
+        """The median's confidence interval as (low, high), or None if there are too few trials.
+
+        `high` is None if the interval has no upper bound.
+        """
         count = len(self.known) + self.never
-        left_out, below, log_chance = -1, 0.0, -count * math.log(2)  # log P(left_out + 1 times < median)
+        # `log_chance` is the log probability that exactly `left_out + 1` samples lie below the median.
+        left_out, below, log_chance = -1, 0.0, -count * math.log(2)
         while (below := below + math.exp(log_chance)) <= (1 - CONFIDENCE) / 2:
             left_out += 1
             log_chance += math.log((count - left_out) / (left_out + 1))

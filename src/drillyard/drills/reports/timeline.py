@@ -43,9 +43,10 @@ def _fault_rows(trial: TrialReportView, axis: Axis) -> Iterator[Html]:
 
 
 def _fault_end_time(fault: FaultEvent, trial: TrialReportView) -> float | None:
-    """Return when the fault ended, or None if it lasted until the end of the trial.
+    """Return the time at which the fault ended, or None if it lasted until the end of the trial.
 
-    Format 1 tapes do not record repairs, so the operator's last change before recovery is used instead.
+    Format 1 tapes do not record repairs. For those tapes, the fault is assumed to have ended with the operator's last
+    change before the service recovered.
     """
     for event in events_of_type(trial.tape, FaultEvent):
         is_same = (event.fault, event.target) in ((fault.fault, fault.target), ("", ""))

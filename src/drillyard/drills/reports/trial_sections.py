@@ -89,7 +89,7 @@ def _headline_text(trial: TrialReportView) -> str:
 
 
 def _render_scores(trial: TrialReportView) -> Html:
-    """Render a card for each score, showing why it passed or failed and the related measurements."""
+    """Render a card for each score, with the reason for the score's result and the related measurements."""
     found = trial.grade
     passed_by = explain_passes(found, has_cause=any(not cause.is_optional for cause in trial.history.true_causes))
     slow = format_downtime(found)

@@ -1,7 +1,7 @@
 """Combine two drills into a harder drill.
 
-Both incidents happen together, an unrelated recent change acts as a distraction, and a member restarts after the
-operator submits its resolution.
+The incidents of both drills happen together, and an unrelated recent change is added as a distraction. Once the
+operator has closed the incident, a member is restarted to test whether the repair lasts.
 """
 
 from __future__ import annotations
@@ -39,9 +39,10 @@ RESTART_NOTICE = "Maintenance: a member will be restarted as soon as the next in
 
 
 def compatible_pairs(drills: Sequence[Drill], *, hides: bool) -> list[tuple[Drill, Drill]]:
-    """Return all compatible pairs of drills, each ordered by layer.
+    """Return all pairs of drills that can be combined. Within a pair, the drills are in `SystemLayer` order.
 
-    With `hides`, the first drill's alert is suppressed, which is only allowed for a store-layer drill.
+    `hides` means that the first drill's alert will be suppressed. The first drill must then belong to the store
+    layer.
     """
     layers = list(SystemLayer)
     return [
@@ -126,9 +127,10 @@ def _merge_alerts(first: Drill, second: Drill, hides: bool) -> PlannedAlert:
 
 
 def _merge_expectations(first: Drill, second: Drill) -> GradingCriteria:
-    """Merge two drills' expectations.
+    """Merge the grading criteria of two drills.
 
-    The more lenient value of each objective applies. Health checks must pass only if both drills require it.
+    For each service objective, the more lenient of the two values applies. Passing health checks are required only if
+    both drills require them.
     """
     one, other = first.expected, second.expected
     closings = (combine_resolutions(mine, theirs) for mine in one.closings for theirs in other.closings)
@@ -159,9 +161,11 @@ def _chain_scripts(one: OperatorScript, other: OperatorScript) -> OperatorScript
 def _build_traps(first: Drill, second: Drill) -> Iterator[OperatorScript]:
     """Yield the traps (plausible but wrong responses) for the combined drill.
 
-    The first two traps each repair one incident and ignore the other. If ignoring it would be correct, that drill's
-    own first trap is run instead. It runs after the repair, because PD may reject it while the other fault is active.
-    A third trap, if available, uses a repair that the restart undoes.
+    The first two traps each repair one incident and ignore the other. If the other incident needs no action, ignoring
+    it would be correct, so the trap mishandles it with the first trap from that incident's drill. Those wrong steps
+    come after the repair, because PD may reject them while a fault is still active.
+
+    If the drill `first` has a solution that does not survive a member restart, a third trap uses that solution.
     """
     for missed, repaired in ((first, second), (second, first)):
         solution, overlooked = repaired.solutions[0], OperatorScript(f"overlook {missed.name}", ())

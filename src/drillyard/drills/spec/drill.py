@@ -1,6 +1,6 @@
-"""The data model of a drill: cluster, load, faults, expectations, solutions and traps.
+"""The data model of a drill: cluster, load, faults, grading criteria, solutions and traps (wrong repairs).
 
-A `Drill` is fully resolved. The seed has already determined the members, timing and fault intensities.
+A `Drill` has no random choices left. The seed has already determined the members, timing and fault intensities.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from drillyard.model.drill_expectations import GradingCriteria, Resolution
 from drillyard.model.tape import GroundTruth, TimeLimits
 from drillyard.model.topology import Config, Topology
 
-STEPS = "steps"  # fault kind recorded when a phase's steps cause the incident
+STEPS = "steps"  # the fault kind on the tape when scripted steps, rather than an injected fault, cause the incident
 Conditions = Mapping[str, str]  # state key -> condition
 
 
@@ -36,8 +36,8 @@ class PhaseTrigger(StrEnum):
 class SystemLayer(StrEnum):
     """The part of the system that a drill breaks.
 
-    Combined drills inject faults in this order, because injecting into an earlier layer needs the later layers to
-    work.
+    A combined drill breaks the layers in the order listed here, because a fault can be injected into a layer only
+    while the layers listed after it still work.
     """
 
     STORE = "store"
@@ -54,9 +54,9 @@ class CombinationSettings:
 
     layer: SystemLayer
     restarts: str
-    watched_s: float  # minimum observation time after the restart
+    watched_s: float  # minimum time to observe the cluster after the combined drill has restarted a member
     goal: Conditions
-    lost_at_restart: str = ""  # the name of a solution that the restart undoes
+    lost_at_restart: str = ""  # the name of a solution whose effect is lost when a member restarts
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,9 +80,10 @@ class ScriptStep:
     keys: tuple[str, ...] = ()  # state keys that the arguments reference as `$KEY`
 
     def resolve_arguments(self, state: Mapping[str, str]) -> dict[str, Any]:
-        """Return the arguments with each `$KEY` replaced by its value in `state`.
+        """Return the step's arguments, with each `$KEY` placeholder replaced by `state[KEY]`.
 
-        Inside JSON text the surrounding quotes are replaced too, so `"$KEY"` becomes a number.
+        If an argument is JSON text, the quotes around the placeholder are removed too, so `"$KEY"` becomes a JSON
+        number.
         """
         found = dict(self.arguments)
         for key in self.keys:
@@ -95,9 +96,9 @@ class ScriptStep:
 
 @dataclass(frozen=True, slots=True)
 class Phase:
-    """A stage of a drill, which injects its faults concurrently and then runs its steps.
+    """One stage of a drill. A phase injects its faults concurrently and then runs its scripted steps.
 
-    It starts `after_s` seconds after its trigger has fired and its `until` conditions hold.
+    The phase first waits for its trigger and its `until` conditions, and then for another `after_s` seconds.
     """
 
     when: PhaseTrigger
@@ -105,7 +106,7 @@ class Phase:
     faults: tuple[PlannedFault, ...] = ()
     steps: tuple[ScriptStep, ...] = ()
     until: Conditions = field(default_factory=dict)
-    name: str = ""  # fault target on the tape, if the steps cause the incident
+    name: str = ""  # if the steps cause the incident, the tape records them as a fault with this target
     regions: int = 0  # after the steps, split the load's keys into this many regions
 
     @property
@@ -125,7 +126,7 @@ class OperatorScript:
 
 @dataclass(frozen=True, slots=True)
 class PlannedAlert:
-    """The drill's alert. It fires when the `when` conditions hold or, by default, when the service degrades."""
+    """The drill's alert. It fires once the conditions in `when` hold or, by default, once the service degrades."""
 
     key: str
     text: str

@@ -1,7 +1,9 @@
-"""Parse format 1 drill files, which have one set of true causes and one solution, and use the watcher's alerts.
+"""Parse drill files in the older format 1.
+
+Such a drill has one set of true causes and one solution. Its alerts come from the cluster health watcher.
 
 A role such as "any tikv" resolves to the same members wherever it appears. Roles are resolved in a fixed order
-(truth, faults, solution, leader), so that a seed always produces the same trial.
+(`truth`, `faults`, `solution`, `leader`), so that a seed always produces the same trial.
 """
 
 from __future__ import annotations

@@ -121,9 +121,9 @@ class _DrillBuilder:
         return self._targets[name]
 
     def _resolve_value(self, name: str, given: Any) -> Any:
-        """Resolve a fault option or step argument.
+        """Return the concrete value of a fault option or step argument.
 
-        A [low, high] list gives a random value, and a table becomes JSON.
+        A [low, high] list becomes a random value in that range, and a TOML table becomes JSON text.
         """
         if isinstance(given, list):
             if len(given) != 2 or not all(has_unit(name) or type(one) in (int, float) for one in given):

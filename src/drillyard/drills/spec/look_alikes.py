@@ -8,12 +8,16 @@ from typing import Any
 
 from drillyard.drills.spec.drill import Drill, OperatorScript, ScriptStep
 
-WAIT_S = 20.0  # replaces waits for a state that the other drill may never reach
+# fixed delay used instead of waiting for a cluster state, because the other drill may never reach that state
+WAIT_S = 20.0
 _MEMBER = re.compile(r"\b(pd|tikv)\d+\b")
 
 
 def retarget_script(other: Drill, script: OperatorScript, own: Drill) -> OperatorScript:
-    """Rewrite a script from drill `own` to act on the targets of `other`, matched by role and position."""
+    """Adapt a script written for the drill `own`, so that it acts on the target members of the drill `other`.
+
+    The two drills' targets are paired by role and position.
+    """
     members: dict[str, str] = {}
     for role in ("pd", "tikv"):
         mine, theirs = ([name for name in drill.targets if name.startswith(role)] for drill in (own, other))

@@ -25,9 +25,10 @@ class RoleResolver:
         self.pd_leader = ""
 
     def choose(self, role: str) -> tuple[str, ...] | None:
-        """Pick members for `role`, or return None if the string is not a role.
+        """Pick the members for a role such as "any 2 pd", or return None if `role` is not a valid role.
 
-        "another" excludes members that were already picked. Raises ValueError if the count cannot be satisfied.
+        A role that starts with "another" excludes the members already picked. Raises ValueError if the role asks for
+        zero members or for more than are available.
         """
         if role.lower() == PD_LEADER:
             self.pd_leader = self.pd_leader or self._sample(role, Role.PD, 1, is_other=False)[0]

@@ -1,7 +1,8 @@
-"""Send alerts to a trial's operator: the drill's own alert and, in format 1 drills, the watcher's incidents.
+"""Send alerts to a trial's operator.
 
-Alerts are held back until all faults in a phase have taken effect. The drill's alert describes a symptom, so it fires
-once that symptom appears and clears shortly after the service is restored.
+The drill's own alert fires once its symptom appears, and clears shortly after the service is restored. Format 1
+drills also send an alert for each incident that the health watcher detects. Alerts are held back until all faults in
+a phase have taken effect.
 """
 
 from __future__ import annotations
@@ -31,10 +32,11 @@ class AlertSender:
         self._held: dict[str, AlertEvent] | None = {}  # alerts held back until the faults take effect
 
     async def forward_incident(self, incident: AlertEvent) -> None:
-        """Forward an incident from the watcher, or hold it back until the faults have taken effect.
+        """Send an incident from the health watcher to the operator, but only once the drill's faults have taken
+        effect.
 
-        An incident that closes while held back is dropped. A busy host can cause such incidents, and an operator
-        might resolve one and exit before the real fault is injected.
+        An incident that closes before then is dropped. A busy host can cause such spurious incidents, and the
+        operator might otherwise resolve one and exit before the real fault is injected.
         """
         if self._held is None or incident.key in self._session.open_incidents:
             await self._send(incident)
@@ -45,7 +47,7 @@ class AlertSender:
 
     @asynccontextmanager
     async def hold_alerts(self) -> AsyncIterator[None]:
-        """Hold back new alerts while the block injects faults, then send them."""
+        """Hold back new alerts while the `async with` block injects faults, and send the alerts afterwards."""
         self._held = self._held or {}
         try:
             yield

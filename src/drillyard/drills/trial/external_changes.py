@@ -1,8 +1,9 @@
-"""Convert cluster changes made outside the operator's session into action events for the tape.
+"""Detect cluster changes made outside the operator's session, and convert them to action events for the tape.
 
-There are three sources. The runtime reports what commands, Docker and signals do to members. The ledger records
-requests from `drillyard act`, the dashboard and MCP clients. PD's audit log records requests from all other tools,
-including rejected requests.
+There are three sources:
+- The runtime reports member operations, whether they came from a CLI command, Docker or a signal.
+- Drillyard's ledger records actions requested through `drillyard act`, the dashboard and MCP.
+- PD's audit log records requests from all other tools, including rejected requests.
 """
 
 from __future__ import annotations
@@ -81,7 +82,10 @@ def event_from_operation(operation: Operation, member: str) -> ActionEvent:
 
 
 def events_from_ledger(rows: Iterable[Sequence[Any]], members: Sequence[str]) -> Iterator[ActionEvent]:
-    """Yield an event for each finished action in the ledger, except member operations, which the runtime reports."""
+    """Yield an event for each finished action in the ledger.
+
+    Member operations, such as start and stop, are skipped because the runtime already reports them.
+    """
     for _, name, arguments, reason, outcome, _ in rows:
         if outcome and name not in tuple(Operation):
             given = json.loads(arguments)

@@ -95,7 +95,10 @@ class DrillInjector:
                 raise TrialAborted(f"a drill step timed out after {STEP_TIMEOUT_S:.0f} s: {missing}")
 
     async def run_phase_steps(self, phase: Phase) -> None:
-        """Run a phase's steps, recording them as a fault if they cause the incident. Steps are never undone."""
+        """Run a phase's scripted steps. The steps are never undone.
+
+        If the steps are the cause of the incident, they are recorded on the tape as a fault.
+        """
         began = self._cluster.clock.now()
         await self.run_steps(phase.steps)
         if phase.regions:

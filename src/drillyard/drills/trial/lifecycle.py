@@ -71,7 +71,8 @@ from drillyard.system.waiting import run_shielded
 MAX_IN_FLIGHT = 64  # maximum number of load operations in flight
 PRELOAD_TIMEOUT_S = 300.0
 HEALTHY_TIMEOUT_S = 90.0  # timeout for the cluster to become healthy under load
-MAX_BASELINE_FACTOR = 2  # maximum baseline latency, as a multiple of the objective's slow threshold
+# Latency before the fault may be at most this multiple of the drill's threshold for slow requests.
+MAX_BASELINE_FACTOR = 2
 SHUTDOWN_TIMEOUT_S = 60.0  # timeout for a cancelled operator and its in-flight actions to finish
 FAILED_SHUTDOWN_TIMEOUT_S = 5.0  # shorter timeout for clean-up and the data check once the trial has failed
 
@@ -87,7 +88,7 @@ class TrialPlan:
 
 
 async def run(scope: OperationContext, plan: TrialPlan, tape: LiveTape) -> None:
-    """Run the trial and record all events after the header.
+    """Run the trial and record its events on `tape`, which must already contain the header.
 
     Raises DrillyardError if the cluster request is rejected.
     """
@@ -117,7 +118,7 @@ async def _running_cluster(cluster: ClusterAccess, plan: TrialPlan) -> AsyncIter
                 yield
         finally:
             if runtime.home.is_owned(name) and runtime.load_plan(name) is not None:
-                # temporary, so evidence would be deleted
+                # A virtual cluster's home directory is temporary, so there is no point in saving evidence there.
                 has_own_home = entry_named(plan.request.runtime).is_virtual
                 await run_shielded(operate.down(cluster, delete_data=True, saves_evidence=not has_own_home))
 
@@ -267,9 +268,10 @@ class _Trial:
         self._is_alert_pending = False
 
     async def _run_later_phase(self, phase: Phase, healthy_at: float) -> None:
-        """Run a later phase once it is triggered.
+        """Wait for the trigger of one of the drill's later phases, then run that phase.
 
-        If the operator's changes have made the phase impossible, it is skipped and its cause need not be diagnosed.
+        If the operator's changes have made the phase impossible, the phase is skipped, and the operator does not have
+        to diagnose its faults.
         """
         await self._tape.wait_until(lambda history: _is_triggered(phase, history))
         since = healthy_at if phase.is_unconditional else self._tape.now()
@@ -311,8 +313,8 @@ class _Trial:
     async def _wait_until_healthy(self, *, is_settled: bool) -> None:
         """Wait until the cluster is healthy under load. Raises `TrialAborted` on timeout.
 
-        With `is_settled`, latency must also be low, since a slow cluster would mask the fault or fail every operator.
-        Format 1 drills have no latency limit.
+        If `is_settled` is True, also wait for low latency. A cluster that is already slow would mask the fault, or
+        make the drill impossible to pass. Format 1 drills have no latency limit.
         """
         most_ms = (
             math.inf if self._drill.pages_incidents else MAX_BASELINE_FACTOR * self._drill.expected.objective.slow_ms
@@ -356,7 +358,8 @@ class _Trial:
         self._observer.read_ledger()
         await self._observer.read_state(is_whole=True)
         over_at = self._tape.now()
-        with suppress(DrillyardError):  # the operator's changes can prevent this; the cluster is deleted anyway
+        # The operator's changes can make healing fail. That is harmless, because the cluster is about to be deleted.
+        with suppress(DrillyardError):
             await inject.heal_all(self._cluster, FAILED_SHUTDOWN_TIMEOUT_S if has_failed else inject.UNDO_TIMEOUT_S)
         if self._injector.has_active_faults:
             self._tape.add(FaultEvent(state=UNDONE, by=BY_DRILL), ago_s=self._tape.now() - over_at)

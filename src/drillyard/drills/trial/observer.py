@@ -27,7 +27,7 @@ from drillyard.watch.watcher import EVERY_S, Health, watch_cluster
 
 STATE_INTERVAL_S = 1.5  # interval between state polls
 HEALTH_INTERVAL_S = (
-    3.0  # interval when no real-time alert depends on it; polling every second costs more CPU than the load
+    3.0  # used unless real-time alerts need faster checks; checking every second uses more CPU than the load
 )
 LEDGER_INTERVAL_S = 0.5
 
@@ -93,9 +93,9 @@ class TrialObserver:
                     )
 
     async def follow_members(self, by_session: Callable[[str, float], bool]) -> None:
-        """Record member operations that neither the drill nor the operator's session performed.
+        """Record member operations, such as starts and stops, that came from neither the drill nor the session.
 
-        `by_session(member, time)` returns True if a session action was operating on that member at that time.
+        `by_session(member, time)` returns True if the operator's session was acting on that member at that time.
         """
         changes = external_changes.MemberOperationDetector(self._drill.faults)
         async for event in self._cluster.runtime.watch(self._cluster.name):

@@ -1,10 +1,10 @@
 """Publish the parts of a running trial that its operator may see: alerts, countdown and submitted answers.
 
-The dashboard reads them from a file in the cluster's directory. `runtimes.trial_lock` controls what the cluster itself
-reveals.
+This status is written to a file in the cluster's directory, where the dashboard reads it. `runtimes.trial_lock`
+controls what the cluster itself reveals.
 
-The file must not reveal the cause. Although the time limit runs from the fault, the countdown starts at the first
-alert and its deadline is rounded down. An exact deadline would reveal whether and when a fault was injected.
+The file must not reveal the cause. The time limit starts when the fault is injected, so an exact deadline would
+reveal whether and when that happened. The countdown therefore appears only with the first alert, and is rounded down.
 """
 
 from __future__ import annotations

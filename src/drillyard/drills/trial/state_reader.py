@@ -1,8 +1,10 @@
 """Read the state of a trial's cluster and report what changed.
 
-Members, stores and leaders are read on every poll. PD and member settings are read on request, and also periodically
-if the drill refers to them ("watched" keys). If a query fails, its keys keep their previous values. The tape receives
-only changes, plus the initial values of members, stores, leaders and watched keys.
+Members, stores and leaders are read on every poll. PD and member settings are read when the caller asks for them.
+Settings that the drill refers to, called watched keys, are also read periodically. If a query fails, the affected
+keys keep their previous values.
+
+The tape records the initial values of members, stores, leaders and watched keys, and after that only changes.
 """
 
 from __future__ import annotations
@@ -59,7 +61,7 @@ _SECTIONS = (
     "keyspace",
     "cluster-version",
 )
-# Settings that PD changes by itself. PD 8.1 changes the last one when its leader changes.
+# Settings that PD changes by itself. PD 8.1 changes `flow-round-by-*` when a new PD leader is elected.
 _PD_MANAGED_SETTINGS = (
     "schedule.schedulers-",
     "schedule.store-limit.",
@@ -155,7 +157,7 @@ class StateReader:
         }
 
     async def _read_watched_facts(self) -> Part:
-        """Read the values that each need their own request, but only if the drill refers to them."""
+        """Read the state keys that cost one extra request each. Keys that the drill does not use are skipped."""
         pd, found = self._cluster.pd, dict[str, str]()
         for key in self._watched:
             match key.split(".", 1):
@@ -188,7 +190,7 @@ class StateReader:
             return bool((await client.requests.pd.call(PD.AllocID, pdpb.AllocIDRequest())).id > highest)
 
     async def _count_colocated_majorities(self, label: str) -> int:
-        """Count the regions that have a majority of their replicas on stores with the same value for `label`."""
+        """Count the regions whose replica majority is in one failure domain, such as one zone if `label` is "zone"."""
         pd = self._cluster.pd
         stores = (
             one["store"]

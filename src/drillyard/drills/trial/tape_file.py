@@ -103,7 +103,10 @@ class Recorder:
 
     @contextmanager
     def defer_callbacks(self) -> Iterator[None]:
-        """Defer `on_event` callbacks until the block exits, then make them in time order. Writes are not deferred."""
+        """Queue the `on_event` callbacks until the `with` block exits, then run them in time order.
+
+        Events are still written to the file immediately.
+        """
         first, self._is_held = len(self._events), True
         try:
             yield

@@ -1,8 +1,8 @@
 """Pause virtual time while an external operator, such as a program or an MCP client, is thinking.
 
-The clock advances only during the client's calls, which run one at a time, so thinking time does not affect the
-result. Once the client submits its resolution, exits or stays idle for too long, the clock runs to the end of the
-trial. The operator's own code and sockets stay on the real event loop.
+The clock advances only during the operator's calls, which run one at a time. Thinking time therefore does not affect
+the result. Once the operator submits its resolution, exits or stays idle for too long, the clock runs to the end of
+the trial. The operator's own code and sockets stay on the real event loop.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ Work = Callable[[], Awaitable[Any]]
 
 
 class TurnScheduler:
-    """Alternates between the client and the virtual clock.
+    """Makes an external client and the simulation take turns, so that only one of them runs at a time.
 
-    Create it on the real event loop. `silence_s` is the idle timeout in wall-clock seconds.
+    Create the scheduler on the real event loop. `silence_s` is the client's idle timeout, in wall-clock seconds.
     """
 
     def __init__(self, time: VirtualTime, operator: Operator, silence_s: float) -> None:

@@ -18,7 +18,7 @@ CLUSTER_NAME = "drill"  # all virtual clusters can share this name, because each
 
 
 def reject_if_sockets_needed(needed_by: str) -> None:
-    """Raise Misuse if `needed_by`, the name of a feature that needs real sockets, is not empty."""
+    """Raise Misuse if a feature needs real sockets. `needed_by` names that feature, or is "" if there is none."""
     if needed_by:
         raise Misuse(f"{needed_by} needs real sockets, which a virtual cluster does not have", "use --runtime local")
 

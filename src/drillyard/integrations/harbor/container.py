@@ -1,10 +1,11 @@
 """Entry point for Drillyard inside a Harbor task's containers.
 
-`serve` runs a trial in virtual time, `end` finishes the trial after the agent has stopped, and `grade` grades the
-tape in the verifier's container.
+There are three subcommands. `serve` runs a trial in virtual time, `end` finishes the trial after the agent has
+stopped, and `grade` grades the tape in the verifier's container.
 
-The session listens on all of its container's addresses, but no port is published. The secret URL path that serves the
-solution appears only in the task's files. A void trial writes no reward, which Harbor reports as an error.
+The session listens on all of its container's addresses, but no port is published. The drill's solution is served
+under a secret URL path, which appears only in the task's files. A void (invalid) trial writes no reward file, so
+Harbor reports the trial as an error.
 """
 
 from __future__ import annotations

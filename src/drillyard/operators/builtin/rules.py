@@ -46,7 +46,7 @@ async def _start_or_resume_members(session: OperatorSession, members: list[dict[
 
 
 async def _grow_full_disks(session: OperatorSession, grown: set[str]) -> bool:
-    """Grow the disk of each full store once, so that it accepts writes again. Return True if there were any."""
+    """Enlarge the disk of each full store, at most once per store. Return True if there was a disk to enlarge."""
     full = {key.removeprefix(LOW_SPACE) for key in session.open_incidents if key.startswith(LOW_SPACE)} - grown
     for name in sorted(full):
         session.diagnose("disk-full", [name])

@@ -15,7 +15,8 @@ SEPARATION = "typed tools only; the harness controls any other access"
 def make_harness_operator(name: str, on_address: Callable[[str], None], has_left: asyncio.Event) -> Operator:
     """Return an operator that serves its session over HTTP and passes the URL to `on_address`.
 
-    Set `has_left` when the agent has finished. The trial treats this like the exit of an operator program.
+    Set the event `has_left` when the agent has finished. The trial then continues as if an operator program had
+    exited.
     """
 
     async def operate(session: OperatorSession) -> None:

@@ -35,10 +35,10 @@ def make_local_launch(command: Sequence[str], environment: Mapping[str, str], fo
 
 @asynccontextmanager
 async def run_process_group(launch: LaunchSpec, output: Path | None) -> AsyncIterator[asyncio.Task[str]]:
-    """Start the command and yield a task that completes when it exits.
+    """Start the command, and yield a task that completes when the command exits.
 
-    The task's result describes the failure, or is "" for exit code 0. The command's stdout and stderr are appended to
-    `output`, which is created with mode 0600.
+    The task's result is "" for exit code 0, and otherwise describes the failure. The command's stdout and stderr are
+    appended to the file `output`, which is created with mode 0600.
     """
     descriptor = os.open(output or os.devnull, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     try:

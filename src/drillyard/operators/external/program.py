@@ -30,7 +30,7 @@ from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
 from drillyard.operators.transports import http_api, stdio_bridge
 
-SESSION_VARIABLES = ("DRILLYARD_SESSION", "DRILLYARD_DESK")  # the second is kept for backward compatibility
+SESSION_VARIABLES = ("DRILLYARD_SESSION", "DRILLYARD_DESK")  # DRILLYARD_DESK is for backward compatibility
 # `{task}` expands to the value of DRILLYARD_TASK, and likewise for the other placeholders.
 _PLACEHOLDER = re.compile(r"(?<!\$)\{(task|task_file|mcp_url|mcp_config|mcp_http_config)\}")
 

@@ -58,16 +58,17 @@ class NoSandbox:
 
 @dataclass(frozen=True, slots=True)
 class SharedHostResources:
-    """The host paths and environment variables that a sandbox receives. `home` always stays hidden."""
+    """The host paths and environment variables to share with a sandbox. The directory `home` is never shared."""
 
     paths: tuple[Path, ...]
     variables: Mapping[str, str]
     home: Path
 
     def paths_to_mask(self, shown: Iterable[Path]) -> Iterator[Path]:
-        """Yield the directories under the `shown` mounts that must be masked, as paths inside the sandbox.
+        """Yield the directories to hide within the mounted paths `shown`, as paths inside the sandbox.
 
-        These are the Drillyard home directory and any copy of the drillyard package, which contains the drills.
+        The Drillyard home directory is hidden. So is any copy of the drillyard package, because it contains the
+        drills.
         """
         secret = (self.home.resolve(), Path(drillyard.__file__).parent.resolve())
         for path in shown:
@@ -81,7 +82,7 @@ def create_sandbox(words: Sequence[str], paths: Sequence[Path], names: Sequence[
     """Create a bubblewrap or Docker sandbox for the command.
 
     `paths` are extra paths to mount, and `names` are environment variables to pass through. Raises RuntimeRefusal if
-    one of them is missing or no sandbox can be started.
+    a path or variable does not exist, or if no sandbox can be started.
     """
     for path in paths:
         if not path.exists():
@@ -144,7 +145,10 @@ class Bubblewrap:
 
 
 class ContainerSandbox:
-    """A Docker sandbox. The supervisor runs inside, so the container exits when the pipe to `docker run` closes."""
+    """A sandbox that uses a Docker container.
+
+    supervisor.py runs inside the container, and makes the container exit when the stdin of `docker run` is closed.
+    """
 
     python_executable = "python3"
 

@@ -71,8 +71,8 @@ def create_action_server(session: OperatorSession) -> Server[Any]:
 class TrialServer:
     """An MCP server that serves consecutive trials to one operator.
 
-    A late call meant for one trial must not reach the next. The next trial therefore starts only when the client
-    calls `task` or reconnects.
+    A delayed call meant for a finished trial must not act on the next trial. The next trial therefore starts only
+    when the client calls the `task` tool or reconnects.
     """
 
     def __init__(self, causes: Mapping[str, str]) -> None:

@@ -1,10 +1,10 @@
 """The `expert` operator: a rule-based implementation of the runbook.
 
-It demonstrates that a drill can be diagnosed with only the actions available to every operator. It starts on the
-first alert but ignores the alert's text, so it cannot handle change requests.
+The expert demonstrates that a drill can be diagnosed with only the actions available to every operator. It starts on
+the first alert but ignores the alert's text, so it cannot handle alerts that request a change.
 
-The rules run once each, in order. A rule looks for one kind of evidence and returns None if it finds none. Otherwise
-it submits a diagnosis, applies the fix and returns a resolution.
+The rules run once each, in order. Each rule looks for one kind of evidence. If the evidence is there, the rule
+submits a diagnosis, repairs the problem and returns a `Resolution`. Otherwise the rule returns None.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ CLOCK_JUMP_THRESHOLD_S = 60.0
 
 
 async def handle_failing_job(view: CachedClusterView) -> Resolution | None:
-    """Diagnose a job whose requests mostly fail, and hand it over, because only the job's owner can fix it."""
+    """Diagnose a job whose requests mostly fail. Only the job's owner can fix this, so hand the incident over."""
     for job in await view.jobs():
         recent, errors = job["last_30_s"], " ".join(one["error"] for one in job["latest_errors"][-1:]).lower()
         if any(calls["failed"] for calls in recent.get("timestamp_calls", {}).values()):
@@ -26,7 +26,10 @@ async def handle_failing_job(view: CachedClusterView) -> Resolution | None:
 
 
 async def handle_old_locks(view: CachedClusterView) -> Resolution | None:
-    """Roll back abandoned transactions. If a lock's TTL is growing, its client is alive, so wait instead."""
+    """Roll back abandoned transactions.
+
+    A lock whose TTL keeps growing belongs to a live client. In that case, wait instead of rolling back.
+    """
 
     async def read_locks(now: CachedClusterView) -> dict[int, tuple[str, float]]:
         return {one["transaction"]: (one["primary"], one["ttl_s"]) for one in await now.read("locks", older_s=0)}

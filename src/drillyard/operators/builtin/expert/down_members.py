@@ -58,8 +58,8 @@ async def handle_out_of_memory(view: CachedClusterView) -> Resolution | None:
 async def handle_killed_members(view: CachedClusterView) -> Resolution | None:
     """Start the members that were killed by an unexpected SIGKILL.
 
-    If stores that died together share a label and PD has no location labels, also configure PD to spread replicas
-    across that label.
+    Stores that died together may share a failure domain, such as a zone label. If they do, and PD has no location
+    labels yet, also configure PD to spread replicas across those domains.
     """
     names = [*await _list_down_members(view, "tikv"), *await _list_down_members(view, "pd")]
     names = [

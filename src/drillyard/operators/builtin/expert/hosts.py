@@ -14,7 +14,7 @@ LOW_SPACE = 0.2
 
 
 async def handle_temporary_host_outage(view: CachedClusterView) -> Resolution | None:
-    """If a notice says that the host will be back soon, make PD wait for it instead of re-replicating its data."""
+    """If a notice says that an unreachable host will be back soon, make PD postpone re-replicating the host's data."""
     for store in await view.members_on_down_hosts("tikv"):
         if any(re.search(rf"\b{store}\b.* back (with)?in\b", one["text"]) for one in await view.read("notices")):
             view.diagnose("host-down", [store])

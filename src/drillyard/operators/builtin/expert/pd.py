@@ -14,7 +14,7 @@ RECENT_ELECTION_S = 60
 
 
 async def find_pd_leader(view: CachedClusterView) -> str:
-    """Return the leader that most PD members report, even if it is unhealthy, or "" if they report none."""
+    """Return the PD leader according to most PD members, or "" if they report none. The leader may be unhealthy."""
     named = Counter(one.get("names_leader") for one in (await view.read("pd-members")).get("members", ()))
     return next((name for name, _ in named.most_common() if name), "")
 

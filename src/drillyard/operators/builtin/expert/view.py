@@ -1,4 +1,7 @@
-"""The expert's cached view of the cluster, which is replaced after each repair. A failed read returns `{}`."""
+"""The `expert` operator's cached view of the cluster.
+
+A new view is created after each repair. A failed read returns `{}`.
+"""
 
 from __future__ import annotations
 
