@@ -37,7 +37,7 @@ def take_screenshots(names: Collection[str], folder: Path, root: Path, environme
                 width, height, scheme = SIZES[name]
                 page.load_page(address, width, height, scheme)
                 _wait_for_condition(page, OUTAGE_IS_SHOWN)
-                page.evaluate("move('in')")
+                page.evaluate("moveTimeline('in')")
                 (folder / f"{name}.png").write_bytes(page.screenshot(is_whole=False))
     finally:
         for process in (load, web):
