@@ -17,7 +17,10 @@ from drillyard.model.observation import Reading
 
 @dataclass(frozen=True, slots=True)
 class BundleSubject:
-    """The cluster that a bundle describes and the reason for saving it. `trouble` is used only if `report` is None."""
+    """The cluster that an evidence bundle describes, and the reason for saving the bundle.
+
+    The `trouble` field is used only if `report` is None.
+    """
 
     reason: str
     deployment: Deployment

@@ -114,8 +114,8 @@ async def save_unrecorded_exits(runtime: Runtime, deployment: Deployment, now: f
 def _read_recorded_exits(directory: Path) -> set[tuple[str, float]]:
     """Return (member name, exit time) for each exit recorded in the newest bundle.
 
-    The newest bundle is enough, because a member's exit stays on record until that member exits again. File
-    timestamps would be unreliable, because a member can exit while a bundle is being written.
+    Older bundles need not be read, because every bundle records each member's latest exit. Simply comparing exit
+    times with the bundle's file timestamp would miss a member that exited while the bundle was being written.
     """
     from drillyard.evidence.bundle import find_newest_bundle
 

@@ -51,7 +51,7 @@ async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
-    """Always True: a member that missed the undo has lost its clock offset by the time it runs again."""
+    """Always return True. Even if the member's clock could not be reset, the offset is gone when it runs again."""
     return True
 
 

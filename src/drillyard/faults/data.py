@@ -1,10 +1,10 @@
 """Faults that restart a store with an empty data directory or a corrupt file: `wipe`, `wrong-data-dir`, `corrupt`.
 
 Each fault kills the store and starts it once. A store with an empty data directory tries to register with PD as a new
-store. PD rejects it because the old store is still registered at the same address, and the process exits.
+store. The old store is still registered at the same address, so PD rejects the new store, which then exits.
 
-The old data is never deleted while PD would still accept the old store. Once PD has retired the old store, the undo
-leaves the member's directories alone, because the new store may already hold replicas.
+The old data is never deleted while PD would still accept the old store. Once the old store has been removed from PD,
+undoing the fault leaves the member's directories alone, because the new store may already hold replicas.
 """
 
 from __future__ import annotations
@@ -60,7 +60,10 @@ async def _start_member(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _kill_and_check_needs_start(cluster: ClusterAccess, undo: Undo) -> bool:
-    """Kill the original process. Return False if a previous fault guard has already restarted the member."""
+    """Kill the member's original process, and return True if the member still has to be started.
+
+    Return False if an earlier fault guard process has already restarted the member.
+    """
     await kill_and_wait(cluster, undo["run"])
     return bool(_target_member(cluster, undo).starts == undo["starts"])
 
@@ -85,10 +88,10 @@ def _is_other_cluster(cluster: ClusterAccess, undo: Undo) -> bool:
 
 
 async def _restore_data_dir(cluster: ClusterAccess, undo: Undo, aside: Path | None, empty: Path) -> None:
-    """Restore the member's original data directory, unless PD has retired its old store.
+    """Restore the member's original data directory, unless the member's old store has been removed from PD.
 
-    `empty` is the substitute directory, which is deleted. `aside` is the location of the original data, if it was
-    moved.
+    The path `empty` is the substitute directory, which is deleted. The path `aside` holds the original data, or is
+    None if the data was not moved.
     """
     resizing = cluster.runtime.resizer(cluster.name)
     with resizing.exclusive():  # must not run concurrently with the `replace` action
@@ -109,7 +112,7 @@ async def _restart_if_down(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
-    """True if the member does not need to be started. Assumes that the undo has already restored its data."""
+    """True if the member does not need to be started. The member's data is assumed to be restored already."""
     member = _target_member(cluster, undo)
     return _is_other_cluster(cluster, undo) or member.running or is_deliberately_stopped(cluster, member)
 
@@ -135,7 +138,7 @@ async def _undo_wipe(cluster: ClusterAccess, undo: Undo) -> None:
     aside = _backup_dir(cluster, undo)
     if not _is_other_cluster(cluster, undo) and aside.exists():
         await _restore_data_dir(cluster, undo, aside, _data_dir_path(cluster, undo))
-        # the backup is still there if the store was retired
+        # If the old store was removed from PD, its data was not restored, so the backup still exists.
         await asyncio.to_thread(shutil.rmtree, aside, ignore_errors=True)
     await _restart_if_down(cluster, undo)
 
@@ -178,7 +181,8 @@ async def _undo_wrong_data_dir(cluster: ClusterAccess, undo: Undo) -> None:
 def _corrupt_largest_file(data: Path, aside: Path) -> None:
     """Corrupt the end of the largest SST file, or of the MANIFEST if there are no SST files.
 
-    RocksDB verifies both when it opens. An intact copy is saved in `aside` under the same relative path.
+    RocksDB verifies both kinds of file at start-up. An intact copy is saved in the directory `aside`, under the same
+    relative path.
     """
     files = sorted(data.rglob("*.sst")) or sorted(data.rglob("MANIFEST-*"))
     path = max(files, key=lambda one: one.stat().st_size)

@@ -48,7 +48,8 @@ _HOW_TO_ENABLE = {
 class Fault:
     """A fault to inject: its kind, its target (usually a member name) and the options for that kind.
 
-    `for_s` is the duration in seconds. If it is None, the fault lasts until it is healed or its owner process exits.
+    `for_s` is the duration in seconds. Without a duration, the fault lasts until it is healed or until the process
+    that owns it exits.
     """
 
     kind: str
@@ -59,10 +60,12 @@ class Fault:
 
 @dataclass(frozen=True, slots=True)
 class InjectedFault:
-    """A fault that is recorded in the ledger, with its current state.
+    """A fault that is recorded in the fault ledger, with its current state.
 
-    `since` is the injection time. `effect` describes the measured effect, and is empty if none was observed. `by` is
-    the reason that the fault was undone. `note` explains why the injection failed or the undo has not finished.
+    - `since`: the time of injection.
+    - `effect`: a description of the measured effect, or an empty string if none was observed.
+    - `by`: the reason why the fault was undone.
+    - `note`: why the injection failed, or why undoing the fault has not finished.
     """
 
     id: int
@@ -97,7 +100,7 @@ class FaultFailed(RuntimeRefusal):
 
 @dataclass(frozen=True, slots=True)
 class FaultOption:
-    """An option accepted by a fault kind. The default value determines its type."""
+    """An option accepted by a fault kind. The option has the same type as its default value."""
 
     name: str
     default: Value
@@ -135,7 +138,8 @@ class FaultKind:
     effect_within_s: float = 5.0  # how long to wait for a measurable effect
     is_in_data: bool = False  # the fault is stored in the cluster's data, so it survives a shutdown
     is_undone_by_start: bool = False  # undoing the fault starts the target member
-    of_role: str = ""  # if set, the target must be this role name, and means all members with that role
+    # If set, the fault affects all members with this role, and its target must be the role's name.
+    of_role: str = ""
     needs: frozenset[Ability] = frozenset()  # abilities that the target must have
     # TiKV settings that a real store needs in order to show the symptoms described in `seen`.
     store_config: Config = field(default_factory=dict)

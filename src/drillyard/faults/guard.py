@@ -36,7 +36,9 @@ EFFECT_POLL_S = 0.1
 RETRY_S = 0.3
 LATE_S = 1.0  # time allowed for the in-flight requests of an interrupted injection to complete
 LOCK_TIMEOUT_S = 0.5  # lock timeout, needed because callers hold the lock briefly to check whether a guard is running
-DEFERRED_RETRY_S = 1.0  # retry interval for a deferred undo, used while other faults keep the guard running
+# Interval between retries for a fault that cannot be undone yet. It applies only while other faults keep the guard
+# running.
+DEFERRED_RETRY_S = 1.0
 CLUSTER_DOWN_NOTE = "the cluster is down and the fault is stored in its data"
 
 RETRYABLE_ERRORS = (RuntimeRefusal, OSError)
@@ -97,7 +99,7 @@ class FaultGuard:
         return entry
 
     def _should_undo(self, entry: FaultEntry, work: asyncio.Task[None] | None = None) -> bool:
-        """Return True if the fault should be undone now, after recording that decision in the ledger."""
+        """Return True if the fault should be undone now. A new decision to undo it is also recorded in the ledger."""
         if entry.state in (FaultState.UNDOING, FaultState.UNDONE):
             return True
         intent, note = entry.intent, ""
@@ -116,9 +118,10 @@ class FaultGuard:
     # ---- Injecting ----
 
     async def _inject_and_maintain(self, entry: FaultEntry, kind: FaultKind) -> None:
-        """Inject the fault, measure its effect and maintain it.
+        """Inject the fault, measure its effect, and then keep the fault active.
 
-        Returns only if the fault is fixed externally. Raises an exception if the injection fails.
+        Returns only if the fault is fixed externally, for example by an operator. Raises an exception if the
+        injection fails.
         """
         fault = fault_from_entry(entry).fault
         if entry.state is FaultState.IN_EFFECT:  # a previous guard has already injected it
@@ -173,7 +176,10 @@ class FaultGuard:
     # ---- Undoing ----
 
     async def _undo(self, number: int, kind: FaultKind) -> None:
-        """Retry the undo until it succeeds. Defer it if it needs a running cluster and the cluster is down."""
+        """Undo the fault, retrying until that succeeds.
+
+        If the cluster is down and the fault can only be undone on a running cluster, the attempt is postponed.
+        """
         entry = self._read_entry(number)
         passes_left = 1 if entry.since else 2  # undo an interrupted injection twice, as requests may be in flight
         while passes_left:
@@ -223,7 +229,7 @@ class FaultGuard:
 
 
 def _undo_reason(work: asyncio.Task[None]) -> tuple[UndoneBy, str]:
-    """Return the undo reason and the error message, if any, for a fault whose injection task has finished."""
+    """Return why a fault must be undone now that its task has finished, and the task's error message, if any."""
     error = work.exception()
     if error is None:
         return UndoneBy.HANDLED, ""
@@ -246,7 +252,10 @@ def acquire_guard_lock(home: Path) -> int | None:
 
 
 def start_as_task(scope: OperationContext) -> None:
-    """Run the guard as an asyncio task, for virtual time. The virtual event loop keeps the task alive."""
+    """Run the guard as an asyncio task instead of a process, as virtual time requires.
+
+    The virtual event loop keeps the task alive.
+    """
 
     async def run_guard(lock: int) -> None:
         try:

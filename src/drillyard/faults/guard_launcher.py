@@ -33,7 +33,10 @@ def write_guard_identity(lock: int) -> None:
 
 
 def is_guard_from_other_release(home: Path) -> bool:
-    """True if a guard is running and its lock file does not show this release. Old releases leave the file empty."""
+    """True if the running fault guard belongs to a different Drillyard release.
+
+    A guard writes its release to its lock file. Old releases leave the file empty, which also counts as different.
+    """
     if not is_guard_running(home):
         return False
     match (home / LOCK_FILE).read_text(errors="replace").split():

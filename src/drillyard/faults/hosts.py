@@ -31,7 +31,7 @@ def _is_target_removed(cluster: ClusterAccess, fault: Fault) -> bool:
 
 
 async def _keep_down(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    """Kill the member again if it is running, because `up` also starts members whose host is down."""
+    """Kill the member if it is running again. `drillyard up` starts a member even if its host is meant to be down."""
     if _is_target_removed(cluster, fault):
         return True
     if (member := cluster.member(fault.target)).running:
@@ -49,12 +49,13 @@ async def _plan_port_conflict(cluster: ClusterAccess, fault: Fault) -> Undo:
 
 
 async def _occupy_port(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    """Restart the member and bind its port from another process before the member can.
+    """Restart the member, and have another process bind the member's port first.
 
-    The port cannot be taken in advance, because the runtime refuses to start a member whose port is in use.
+    The port cannot be taken before the restart, because the runtime refuses to start a member whose port is in use.
     """
     for tries_left in reversed(range(TAKE_PORT_ATTEMPTS)):
-        if cluster.stray_processes.pid_of(fault.target) is not None:  # already taken, by an earlier attempt or guard
+        # an earlier attempt has already taken the port
+        if cluster.stray_processes.pid_of(fault.target) is not None:
             return
         if (member := (await cluster.refresh()).member(fault.target)).running:
             await processes.kill_and_wait(cluster, cluster.process_control.current_run(member))
@@ -90,7 +91,7 @@ async def _release_port(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _plan_log_files(cluster: ClusterAccess, fault: Fault) -> Undo:
-    """Plan the space limit and choose file names that look like TiKV's rotated logs."""
+    """Compute the store's disk space limit, and choose file names that look like TiKV's rotated logs."""
     now = datetime.fromtimestamp(cluster.clock.now(), UTC)
     times = (now - timedelta(minutes=7 * number) for number in range(LOG_FILE_COUNT, 0, -1))
     folder = cluster.member(fault.target).log_path.parent.relative_to(cluster.deployment.directory)
@@ -114,7 +115,7 @@ async def _write_logs(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
 
 
 async def _update_space_limit(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    """Reduce the store's free space by the size of the remaining logs. Return True once all are deleted."""
+    """Reduce the store's free space by the size of the remaining fake logs. Return True if none remain."""
     if _is_target_removed(cluster, fault):
         return True
     member, left = cluster.member(fault.target), sum(path.exists() for path in _log_paths(cluster, undo))

@@ -118,7 +118,7 @@ async def temporary_fault(cluster: ClusterAccess, fault: Fault, *, force: bool =
 
 
 async def _keep_guard_running(scope: OperationContext, number: int) -> None:
-    """Restart the guard if it dies while the fault is active, because some faults lapse without a guard."""
+    """Restart the fault guard process if it dies. Some faults stay in effect only while a guard maintains them."""
     while True:
         await asyncio.sleep(GUARD_CHECK_INTERVAL_S)
         if not is_guard_running(scope.home):
@@ -152,7 +152,8 @@ async def heal_all(
 ) -> tuple[InjectedFault, ...]:
     """Undo all of the cluster's faults. Raises FaultFailed on timeout.
 
-    `force` skips the release check, and so may request an undo that cannot finish until the cluster is shut down.
+    Normally a fault is not undone if that would start a member in a cluster from another Drillyard release. `force`
+    skips this check, but such a fault may then stay open until the cluster is shut down.
     """
     scope, name = cluster.scope, cluster.name
     if not ledgers.exists(scope.home):
@@ -178,7 +179,10 @@ async def list_active_faults(scope: OperationContext, name: str | None = None) -
 
 
 async def heal_overdue_faults(scope: OperationContext) -> tuple[InjectedFault, ...]:
-    """Restart the guard if it has died, wait for it to undo the overdue faults, and return those faults."""
+    """Wait until the overdue faults, such as expired ones, have been undone, and return them.
+
+    The fault guard process is restarted first if it has died.
+    """
     home = scope.home
     if is_guard_running(home):
         return ()
@@ -186,7 +190,8 @@ async def heal_overdue_faults(scope: OperationContext) -> tuple[InjectedFault, .
         if ledger.clear_marker_if_idle():
             return ()
         entries = ledger.open_faults()
-        # Decide this before waiting, so that a fault whose owner exits normally later is not reported as overdue.
+        # List the overdue faults before waiting. Otherwise a fault would be reported as overdue if its owner process
+        # exited normally in the meantime.
         due = [entry.id for entry in entries if _is_undo_due(entry, scope.clock.now())]
         left = [entry.id for entry in entries if not await _is_undo_blocked(scope, entry)]
         if not left:
@@ -286,7 +291,7 @@ async def _check_guard_release(scope: OperationContext, ledger: Ledger) -> None:
 
 
 async def _check_release_before_undo(scope: OperationContext, entry: FaultEntry) -> None:
-    """Raise OtherRelease if the undo would start a member in a cluster that runs another Drillyard release."""
+    """Raise OtherRelease if undoing the fault would start a member in a cluster from another Drillyard release."""
     kind = KINDS.get(entry.intent.kind)
     if entry.is_open and kind is not None and kind.is_undone_by_start:
         try:

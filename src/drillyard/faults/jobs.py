@@ -134,7 +134,7 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
 
 
 def _pd_members_at_risk(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
-    """Return the PD members if the job writes to etcd, because it could exhaust their storage quota."""
+    """Return the PD members if the job writes to PD's etcd, because the writes could exhaust etcd's storage quota."""
     pds = cluster.deployment.members_with_role(Role.PD) if fault.options.get("into") == ETCD else ()
     return tuple(pd.name for pd in pds)
 

@@ -37,7 +37,8 @@ FORMAT = 1
 BUSY_TIMEOUT_S = 20.0  # how long to wait for another process's transaction
 RETRY_S = 0.01
 
-_creation_lock = threading.Lock()  # stops a thread from connecting while another has the file open to create it
+# Keeps a thread from connecting to the database while another thread is still creating the file.
+_creation_lock = threading.Lock()
 
 _TABLES = """
 CREATE TABLE faults (
@@ -112,10 +113,10 @@ class Owner:
 
 @dataclass(frozen=True, slots=True)
 class Intent:
-    """A fault request and its undo data, as recorded before the injection.
+    """A request to inject a fault, with the data needed to undo the fault. It is recorded before the injection.
 
-    Two open faults on a cluster may not share any of their `resources`. If there is an `owner`, the fault is undone
-    when that process exits. `for_s` is None if the fault does not expire.
+    Two open faults on a cluster may not share any of their `resources`. If `owner` is set, the fault is undone when
+    that process exits. `for_s` is the duration, or None if the fault does not expire.
     """
 
     deployment: str
@@ -132,8 +133,8 @@ class Intent:
 class FaultEntry:
     """The current state of a fault in the ledger.
 
-    `since` is the injection time and `effect` is the measured effect. `by`, `note` and `changed_at` come from the
-    most recent state change.
+    The `since` field is the injection time, and `effect` is the measured effect. The fields `by`, `note` and
+    `changed_at` describe the most recent state change.
     """
 
     id: int
@@ -255,7 +256,7 @@ class Ledger:
                 )
 
     def clear_owner(self, number: int) -> None:
-        """Clear the fault's owner, so that the fault stays active after that process exits."""
+        """Detach the fault from its owner process, so that the fault stays active after the process exits."""
         with self._transaction():
             self._database.execute("UPDATE faults SET owner_pid = NULL, owner_identity = NULL WHERE id = ?", (number,))
 
@@ -356,7 +357,10 @@ class Ledger:
         self._database.execute("INSERT INTO steps (fault, at, state, by, note) VALUES (?, ?, ?, ?, ?)", values)
 
     def _use_write_ahead_log(self) -> None:
-        """Enable WAL mode, with retries. SQLite skips its busy timeout if two connections do this on a new file."""
+        """Enable WAL mode, retrying if the database is busy.
+
+        SQLite ignores its own busy timeout if two connections enable WAL mode on a new file at the same time.
+        """
         over = CLOCK.monotonic() + BUSY_TIMEOUT_S
         while True:
             try:

@@ -1,7 +1,8 @@
 """Network faults: delay or drop traffic between members, or between a member and its clients.
 
-Each set of link conditions sent to the runtime replaces the previous set, so it is always computed from all of the
-cluster's open faults. It is resent periodically, because conditions expire and a restarted member starts without any.
+The runtime is given a set of link conditions (delay, loss or partition). Each set replaces the previous one, so it
+must cover all of the cluster's open faults. The set is resent periodically, because conditions expire and because a
+member loses its conditions when it restarts.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ def affected_links(target: str, options: Mapping[str, Value], members: Iterable[
 
 
 def link_condition_for(kind: str, options: Mapping[str, Value]) -> LinkCondition:
-    """Return the condition for each affected link. If both directions are delayed, each gets half of the delay."""
+    """Return the `LinkCondition` for each affected link. A two-way delay is split evenly between the directions."""
     if kind == "cut":
         return LinkCondition(is_cut=True)
     if kind == "packet-loss":
@@ -139,7 +140,7 @@ def _affected_resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]
 
 
 def _isolated_members(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
-    """Return the target if the fault cuts it off from all other members, in one or both directions."""
+    """Return the target member if the fault cuts its links to all other members, even in only one direction."""
     return (fault.target,) if fault.options["peer"] in (ALL, MEMBERS) else ()
 
 
@@ -153,7 +154,7 @@ async def _maintain(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
 
 
 async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
-    """Do nothing. `_is_undone` applies the remaining link conditions and reports whether that succeeded."""
+    """Do nothing. `_is_undone` does the work, by resending the link conditions without this fault."""
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
@@ -161,7 +162,10 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
 
 
 async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    """Describe the measured effect. Client links are timed with a request, and the runtime measures the rest."""
+    """Describe the fault's measured effect.
+
+    A link to clients is measured by timing a request. Links between members are measured by the runtime.
+    """
     is_cut, target = fault.kind == "cut", cluster.member(fault.target)
     condition = link_condition_for(fault.kind, fault.options)
     least_ms = CUT_THRESHOLD_S * 1000 if is_cut else (condition.delay_ms + condition.jitter_ms / 4) / 2

@@ -37,8 +37,8 @@ async def plan_space_limit(cluster: ClusterAccess, fault: Fault) -> Undo:
         raise FaultRefused(
             f"{member.name} has not reported its disk capacity yet", "run `drillyard verify --wait` and try again"
         )
-    # Ignore the snapshot size. Real TiKV's metrics lag by one heartbeat, so that size may still include the deleted
-    # placeholder file from a previous low-space fault.
+    # Count the reported snapshot size as free space. A real TiKV's metrics lag by one heartbeat, so that size may
+    # still include the placeholder file of a previous low-space fault, although the file has been deleted.
     used, available = sizes["used"] - sizes["snap_size"], sizes["available"] + sizes["snap_size"]
     left = int(float(fault.options["left_mb"]) * MIB)
     if available <= left:
@@ -58,7 +58,7 @@ async def _maintain(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
 
 
 async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    """Describe the store's free space as reported by PD, once it has dropped to the limit."""
+    """Describe the store's free space once PD reports that it has dropped to the fault's limit."""
     store = await cluster.store_of(undo["member"])
     if not store.capacity or store.available > float(fault.options["left_mb"]) * MIB + SLACK_BYTES:
         return ""

@@ -1,7 +1,7 @@
-"""The `memory-limit` fault: kills a store that exceeds a memory limit, like the kernel's OOM killer.
+"""The `memory-limit` fault: kills a store that exceeds a memory limit, as the kernel's OOM killer would.
 
-Only block cache growth counts towards the limit. The rest of the process's memory fluctuates by more than a small
-cluster's entire cache, so it is assumed to stay at the level measured when the limit was set.
+Only block cache growth counts towards the limit. The store's other memory use is treated as constant, at the level
+measured when the limit was set. In a small cluster, its real fluctuations would be larger than the entire cache.
 """
 
 from __future__ import annotations

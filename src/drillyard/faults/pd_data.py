@@ -1,7 +1,7 @@
 """The `wipe-pd` fault: restarts all PD members, or all but one, with empty data directories.
 
-The undo restores the old data unless PD has been recovered in the meantime, because the old members could then form a
-second Raft group alongside the recovered one. The old data is never deleted.
+Undoing the fault restores the old data, unless an operator has already recovered PD. After a recovery, members with
+the old data could form a second Raft group alongside the recovered one. The old data is never deleted.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ async def _start(cluster: ClusterAccess, names: list[str]) -> None:
 
 
 async def _inject(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    """Move the members' data aside and restart them, skipping members that a previous guard has restarted."""
+    """Restart the PD members with their data moved aside. Skip any that an earlier fault guard process restarted."""
     due = [name for name, starts in undo["starts"].items() if cluster.member(name).starts == starts]
     await _kill(cluster, due)
     for name in due:
@@ -101,8 +101,9 @@ def _members_to_restore(cluster: ClusterAccess, undo: Undo) -> list[str]:
 async def _is_recovered(cluster: ClusterAccess, undo: Undo) -> bool:
     """Return True if an operator has recovered PD, and in that case mark the old data as retired.
 
-    Having a leader does not prove recovery. A surviving member stays leader briefly after the others exit, so its
-    member list must have changed too. The retired marker keeps the result True even while PD is restarting.
+    PD counts as recovered only if it has a leader and a changed member list. A leader alone is not enough, because a
+    surviving member stays leader briefly after the others exit. Once the old data is marked as retired, the result
+    stays True, even while PD is restarting.
     """
     if any(_backup_dir(cluster, undo, name).with_suffix(RETIRED).exists() for name in undo["starts"]):
         is_recovered = True

@@ -143,11 +143,14 @@ async def _plan_stutter(cluster: ClusterAccess, fault: Fault) -> Undo:
 
 
 async def _noop(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
-    """Do nothing. The `hold` callback starts the stutter immediately."""
+    """Do nothing. The `hold` callback runs immediately afterwards and starts suspending the process."""
 
 
 async def _stutter(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    """Apply the stutter to the member's current process, so that it persists across restarts like slow hardware."""
+    """Repeatedly suspend and resume whichever process the member currently has.
+
+    The fault therefore survives a restart of the member, as slow hardware would.
+    """
     member = cluster.member(fault.target)
     stop_s, run_s = (float(fault.options[name]) / 1000 for name in ("stop_ms", "run_ms"))
     if member.running:

@@ -12,7 +12,7 @@ FORCE_HINT = "repair the cluster first, or use `--force` to inject the fault any
 
 
 async def check_quorum(cluster: ClusterAccess, kind: FaultKind, fault: Fault) -> None:
-    """Raise FaultRefused if the fault would break a quorum, a quorum is already lost, or the effect is unknown."""
+    """Raise FaultRefused unless all quorums are intact and are known to survive the fault."""
     lost = kind.unavailable(cluster, fault)
     if not lost:
         return

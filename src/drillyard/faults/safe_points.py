@@ -60,7 +60,7 @@ async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
 
 
 async def _maintain(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    """Renew the safe point if the service is alive, and return True if the safe point is gone.
+    """Renew the safe point if the fault simulates a live service. Return True if the safe point no longer exists.
 
     Renewing also recreates a deleted safe point, unless garbage collection has already advanced past it.
     """

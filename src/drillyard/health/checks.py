@@ -1,16 +1,21 @@
 """Evaluates the six health checks against one `Observation`.
 
-A check passes (`holds`), fails (`violated`) or is `unknown`. A probe that was skipped or got no response makes its
-check unknown. A response that shows a problem makes the check fail, even if other results are missing. A check that
-does not pass lists its unmet conditions and the members involved. Every member is checked individually.
+A check passes (`holds`), fails (`violated`) or is `unknown`. It is unknown if one of its probes was skipped or got no
+response. It fails if any response shows a problem, even if other responses are missing. A check that does not pass
+lists its unmet conditions and the members involved. Every member is checked individually.
 
 PD's view can be stale, so it is compared with the state of the members. A check fails if a stopped or paused process
 contradicts that view, and is unknown if the view cannot be confirmed.
 
 The `replicated` check uses PD's counters and region check endpoints, so its cost does not grow with the number of
-regions. The stores' leader counts must add up to the region count, their peer counts must add up to regions ×
-replicas, and no region may have a missing, pending, down or learner peer. Problems that PD learns about late or never
-are probed last, directly on the members (see `replicas`), and can still fail a check that had passed.
+regions. It has three conditions:
+
+- The stores' leader counts add up to the number of regions.
+- The stores' peer counts add up to regions × replicas.
+- No region has a missing, pending, down or learner peer.
+
+PD learns about some problems late or never, so the last probes query the members directly (see `health.replicas`).
+Their results can fail a check that passed on PD's data alone.
 """
 
 from __future__ import annotations
@@ -87,7 +92,8 @@ class UnmetCondition:
 class Verdict:
     """The result of one health check.
 
-    If the check passed, `found` summarises it. Otherwise `lacks` lists the unmet conditions, definite failures first.
+    If the check passed, the `found` field holds a summary. Otherwise the `lacks` field lists the unmet conditions,
+    with definite failures before unknown results.
     """
 
     gate: HealthCheck
@@ -211,7 +217,7 @@ def _check_pd_quorum(observation: Observation) -> Iterable[UnmetCondition]:
 def _pd_view_problems(
     observation: Observation, member: DeployedMember, view: ObservedPdMembers
 ) -> Iterable[UnmetCondition]:
-    """Yield the differences between one PD member's view of the cluster and the expected members."""
+    """Compare one PD member's view of the cluster with the expected state, and yield each difference."""
     name, started = member.name, observation.started
     if view.cluster_id == 0:
         yield UnmetCondition(f"{name} has no cluster ID yet", (name,))
@@ -267,7 +273,7 @@ def _own_health_problems(observation: Observation, name: str) -> Iterable[UnmetC
 
 
 def _health_list_problems(observation: Observation, name: str) -> Iterable[UnmetCondition]:
-    """Yield a problem if any PD member's health list omits the member `name` or marks it unhealthy."""
+    """Yield an `UnmetCondition` if any PD's health endpoint omits the named member or marks it unhealthy."""
     against: dict[str, list[str]] = {}
     for other in observation.started.members_with_role(Role.PD):
         seen = observation.answer(Probe.PD_HEALTH, other.name, ObservedPdHealth)
@@ -293,7 +299,7 @@ def _check_timestamps(observation: Observation) -> Iterable[UnmetCondition]:
 
 
 def _has_lost_quorum(observation: Observation, pd: str) -> bool:
-    """True if so many of the members that `pd` lists are stopped or paused that the rest cannot form a majority."""
+    """True if stopped or paused members leave PD without a majority, going by the member list from `pd`."""
     view = observation.answer(Probe.PD_MEMBERS, pd, ObservedPdMembers)
     if view is None or not view.members:
         return False
@@ -311,7 +317,7 @@ def _check_stores_up(observation: Observation) -> Iterable[UnmetCondition]:
             yield from _attach_reading(reading, _store_problems(observation, member, (reading, seen)))
         if not (state := describe_if_inactive(observation, member.name)):
             yield from _missing_member_results(observation, member.name, (Probe.STORE_SELF,))
-        elif seen is None:  # with a store list, the member has already been reported above
+        elif seen is None:  # if PD's store list was available, this member has already been reported above
             probed = observation.reading(Probe.PROCESS, member.name)
             yield UnmetCondition(f"{member.name} {state}", (member.name,), is_broken=False, reading=probed)
         own = observation.answer(Probe.STORE_SELF, member.name, SelfReportedHealth)
@@ -427,10 +433,11 @@ def _inactive_store_ids(observation: Observation) -> set[int]:
 
 
 def _stale_count_problems(observation: Observation) -> Iterable[UnmetCondition]:
-    """Yield a problem for each store whose replicas PD still counts, although the store is or may be unavailable.
+    """Yield an `UnmetCondition` for each store that may be unavailable although PD still counts its replicas.
 
-    PD learns of a down replica from the region's leader, so it hears late, or never if the region has lost its quorum.
-    Each of these stores also keeps an earlier check from passing, so the diagnosis is not affected.
+    PD relies on a region's leader to report a down replica. That report comes late, or never if the region has lost
+    its quorum. Such a store also keeps an earlier health check from passing, so these conditions do not change the
+    diagnosis.
     """
     reading, stores = (
         observation.cluster_reading(Probe.STORES),
@@ -481,7 +488,10 @@ def _replica_problems(observation: Observation) -> Iterable[UnmetCondition]:
 
 
 def _space_problems(observation: Observation, stores: ObservedStores) -> Iterable[UnmetCondition]:
-    """Yield the stores that are low on space. PD skips them when placing replicas, which can explain missing ones."""
+    """Yield an `UnmetCondition` for each store that is low on space.
+
+    PD places no replicas on such a store, so low space can explain why replicas are missing.
+    """
     names = {member.address: member.name for member in observation.started.members_with_role(Role.TIKV)}
     for store in stores.stores:
         if store.is_low_on_space:
@@ -570,14 +580,17 @@ def describe_if_inactive(observation: Observation, name: str) -> str:
 
 
 def describe_not_running(seen: DeployedMember) -> str:
-    """Describe a member that is not running, as a phrase that follows its name."""
+    """Describe why a member is not running, as a phrase such as "is not running: it exited with code 1"."""
     if seen.exit is not None and seen.exit.by is EndedBy.UNREACHED:
         return describe_exit(seen.exit)
     return f"is not running: it {describe_exit(seen.exit)}" if seen.exit is not None else "is not running"
 
 
 def _missing_member_results(observation: Observation, member: str, probes: Iterable[Probe]) -> Iterable[UnmetCondition]:
-    """Yield an unknown condition for the member's skipped or failed probes, grouping probes with the same failure."""
+    """Yield an `UnmetCondition` for the member's probes that were skipped or failed.
+
+    These conditions make the check's result unknown. Probes that failed in the same way share one condition.
+    """
     for failure, failed in _group_by_failure([(probe, observation.reading(probe, member)) for probe in probes]):
         if failure is None:
             yield UnmetCondition(
@@ -589,7 +602,10 @@ def _missing_member_results(observation: Observation, member: str, probes: Itera
 
 
 def _missing_cluster_results(observation: Observation, probes: Iterable[Probe]) -> Iterable[UnmetCondition]:
-    """Yield an unknown condition for skipped or failed cluster-wide probes, grouping probes with the same failure."""
+    """Yield an `UnmetCondition` for the cluster-wide probes that were skipped or failed.
+
+    These conditions make the check's result unknown. Probes that failed in the same way share one condition.
+    """
     for failure, failed in _group_by_failure([(probe, observation.cluster_reading(probe)) for probe in probes]):
         if failure is None:
             yield UnmetCondition(f"not probed yet ({_join(failed)})", is_broken=False, is_asked=False)
@@ -601,14 +617,14 @@ def _missing_cluster_results(observation: Observation, probes: Iterable[Probe]) 
 
 
 def _attach_reading(reading: Reading | None, lacks: Iterable[UnmetCondition]) -> Iterable[UnmetCondition]:
-    """Attach `reading` to each condition as its evidence."""
+    """Attach the probe result `reading` to each `UnmetCondition` as supporting evidence."""
     return (replace(unmet, reading=reading) for unmet in lacks)
 
 
 def _group_by_failure(
     asked: Iterable[tuple[Probe, Reading | None]],
 ) -> Iterable[tuple[ProbeFailure | None, list[Probe]]]:
-    """Group the probes that have no response by their failure. Skipped probes are grouped under None."""
+    """Group the failed probes by their `ProbeFailure`. Skipped probes are grouped under None."""
     found: dict[ProbeFailure | None, list[Probe]] = {}
     for probe, reading in asked:
         if reading is None or reading.failure is not None:
@@ -621,7 +637,7 @@ def _format_full_count(members: Sequence[object], noun: str) -> str:
 
 
 def _format_restarts(observation: Observation) -> str:
-    """Return a message suffix that lists the members that a restart policy has restarted."""
+    """Return a message suffix that lists the automatically restarted members."""
     text = []
     for member in observation.started.members:
         seen = observation.answer(Probe.PROCESS, member.name, DeployedMember)

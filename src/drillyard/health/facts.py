@@ -15,7 +15,7 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Observation, ObservedStore, ObservedStores, Probe, store_at
 from drillyard.model.topology import Role
 
-RECENT_S = 60.0  # older log lines are considered unrelated
+RECENT_S = 60.0  # log lines older than this are considered unrelated to the current problem
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,8 +25,8 @@ class WaitTiming:
     waited_s: float = 0.0
     quiet_s: float = 0.0  # time since the cluster status last changed
     slept_s: float = 0.0  # longest suspension of this machine or process
-    woke_ago_s: float = 0.0  # time since that suspension ended
-    clock_set_s: float = 0.0  # how far the system clock jumped during the wait; negative means backwards
+    woke_ago_s: float = 0.0  # time since the longest suspension ended
+    clock_set_s: float = 0.0  # how far the system clock jumped; negative means backwards
     cpu_waits: Mapping[str, float] = field(default_factory=dict)  # member -> fraction of time waiting for a CPU
 
 
@@ -34,8 +34,8 @@ class WaitTiming:
 class DiagnosisInput:
     """All the data that the diagnosis rules read.
 
-    `words` maps each member to its log tail. `option` is the command-line suffix that selects this cluster, such as "
-    --name other".
+    The `words` field maps each member to its log tail. The `option` field is appended to suggested commands to select
+    this cluster, for example " --name other".
     """
 
     observation: Observation
@@ -87,7 +87,7 @@ class DiagnosisInput:
         return self.observation.at - self.member_state(name).began_at
 
     def probe_errors(self, name: str, probes: Iterable[Probe]) -> list[str]:
-        """Return the error messages of the given probes that failed on the member."""
+        """Return the error message of each of `probes` that failed on the member."""
         asked = (self.observation.reading(probe, name) for probe in probes)
         return [reading.failure.text for reading in asked if reading is not None and reading.failure is not None]
 
@@ -96,12 +96,12 @@ class DiagnosisInput:
         return any(reading is not None and reading.answer is not None for reading in asked)
 
     def store(self, member: DeployedMember) -> ObservedStore | None:
-        """Return the member's entry in PD's store list, or None if it is not available."""
+        """Return the member's entry in PD's store list, or None if the list or the entry is missing."""
         seen = self.observation.cluster_answer(Probe.STORES, ObservedStores)
         return store_at(seen.stores, member.address) if seen else None
 
     def recent_log_lines(self, name: str) -> tuple[str, ...]:
-        """Return the lines that the member's current run logged in the last minute, newest first."""
+        """Return the lines that the member's current process logged in the last minute, newest first."""
         lines = reversed(last_run_lines(self.words.get(name, ())))
         return tuple(line for line in lines if self.observation.at - parse_log_time(line, 0.0) <= RECENT_S)
 

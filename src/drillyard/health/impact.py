@@ -1,7 +1,8 @@
-"""Summarises an incident's impact on clients, from probe write interruptions and per-second workload statistics.
+"""Summarises an incident's impact on clients during a given period.
 
-An interruption counts if any part of it falls within the period. Overlapping interruptions count once. Operations are
-only reported if a workload was running.
+There are two inputs: the interruptions of Drillyard's probe writes, and the workload's statistics for each second. An
+interruption counts if any part of it falls within the period. Overlapping interruptions count once. Failed operations
+and latencies are reported only if a workload was running.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class ClientImpact:
     """The impact on clients during a period.
 
     `away_s` is how long some keys were unwritable. `failed` counts failed workload operations, and `slowest_ms` is
-    the worst per-second p99 latency. Both are None if no workload was running.
+    the highest p99 latency in any second. `failed` and `slowest_ms` are None if no workload was running.
     """
 
     away_s: float = 0.0

@@ -1,12 +1,13 @@
 """Tracks incidents across successive observations of a cluster.
 
-An incident has a stable key, such as `store-down/tikv1`, and the times at which it was first and last seen.
+An incident has a stable key, such as `store-down/tikv1`, and records when the problem was first and last seen.
 
-- An exited or paused member opens an incident immediately. Symptoms that also occur briefly in healthy clusters, such
-  as a lagging replica or a slow response, must persist first (see `MIN_DURATION_S`).
-- An incident closes only on positive evidence, such as the member responding again. An observation that cannot query
-  PD counts towards a separate `blind` incident instead. An observation that began before the incident was last seen
-  cannot close it, because its data may be stale.
+An exited or paused member opens an incident immediately. Other symptoms, such as a lagging replica or a slow
+response, also occur briefly in healthy clusters, so they must persist first (see `MIN_DURATION_S`).
+
+An incident closes only on positive evidence, such as the member responding again. A failure to query PD is not such
+evidence, and is tracked as a separate incident with the key `blind`. To rule out stale data, the evidence must come
+from an observation that began after the problem was last seen.
 
 Keys describe symptoms. Finding the cause is left to the `causes` package or the person on call.
 """
@@ -80,12 +81,12 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Incident:
-    """A finding, with the times when it was first and last observed."""
+    """A symptom (`Finding`), with the times when it was first and last observed."""
 
     finding: Finding
     first: float
     last: float
-    is_open: bool = False  # True once the finding has persisted for long enough
+    is_open: bool = False  # True once the symptom has lasted long enough to be reported
 
     @property
     def key(self) -> str:
@@ -103,7 +104,7 @@ class IncidentEvent:
 
 @dataclass(frozen=True, slots=True)
 class OpenIncidents:
-    """The open incidents, plus the findings that have not yet persisted for long enough to open one."""
+    """The open incidents, plus the symptoms that have not yet lasted long enough to become incidents."""
 
     incidents: Mapping[str, Incident] = field(default_factory=dict)
 
@@ -161,7 +162,10 @@ def collect_findings(observation: Observation) -> Iterable[Finding]:
 
 
 def checked_incident_keys(observation: Observation) -> Iterable[str]:
-    """Yield the incident keys that this observation was able to check. Those without a finding can be closed."""
+    """Yield the key of each incident for which this observation has enough data.
+
+    Such an incident can be closed if the observation does not show its symptom.
+    """
     for member in observation.started.members:
         if observation.answer(_health_probe_for(member), member.name, SelfReportedHealth) is not None:
             yield f"{_down_symptom(member)}/{member.name}"

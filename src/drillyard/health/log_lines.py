@@ -9,7 +9,8 @@ from datetime import datetime
 MAX_EXCERPT_CHARS = 240  # maximum length of a log excerpt inside a message
 MAX_LINE_CHARS = 500  # maximum length of a displayed line; TiKV logs its configuration as a single 25 KB line
 FATAL = frozenset({"FATAL", "CRITICAL", "PANIC"})
-RESTART_MARKER = "[drillyard: started again]"  # the keeper writes this to a member's output between runs
+# The keeper (the cluster's supervisor process) writes this to a member's output at each restart.
+RESTART_MARKER = "[drillyard: started again]"
 _TIME = r"(\d{4}/\d\d/\d\d \d\d:\d\d:\d\d\.\d{3} [+-]\d\d:\d\d)"
 STAMP = re.compile(rf"\[{_TIME}\]")
 _JSON_STAMP = re.compile(rf'\{{.*?"time": ?"{_TIME}"')
@@ -50,7 +51,10 @@ def parse_log_level(line: str) -> str:
 
 
 def last_run_lines(lines: tuple[str, ...]) -> tuple[str, ...]:
-    """Return only the lines from the latest run. `lines` may be a log file followed by the process's output."""
+    """Return the lines logged since the member's latest start.
+
+    `lines` may hold the contents of a log file followed by the process's console output.
+    """
     welcome = max((at for at, line in enumerate(lines) if _WELCOME.search(line)), default=0)
     again = max((at for at, line in enumerate(lines) if line.endswith(RESTART_MARKER)), default=-1)
     return tuple(line for at, line in enumerate(lines) if at >= welcome and (at > again or parse_log_level(line)))
@@ -59,8 +63,8 @@ def last_run_lines(lines: tuple[str, ...]) -> tuple[str, ...]:
 def search_log(pattern: str, lines: Iterable[str]) -> str | None:
     """Return an excerpt of the first match of `pattern`, ignoring stack traces.
 
-    If the pattern has a group called `found`, only that group is returned. If a group called `over` matches, the
-    problem has cleared, and the search stops and returns None.
+    Two named groups in the pattern are special. `(?P<found>...)` selects the part to return. `(?P<over>...)` marks a
+    message that says the problem has cleared; if that group matches, the result is None.
     """
     for line in lines:
         if match := re.search(pattern, _without_details(line), re.IGNORECASE):

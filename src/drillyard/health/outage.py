@@ -62,7 +62,7 @@ class ServiceGap:
     ends: float | None
     length_s: float
     failures: int  # attempts that began during the gap and failed or got no response
-    left: str  # `left` and `came` are the members that served the requests before and after the gap
+    left: str  # the member that served requests before the gap; `came` is the member that served them afterwards
     came: str
 
 
@@ -77,7 +77,7 @@ class LeaderMove:
 
 @dataclass(frozen=True, slots=True)
 class Outage:
-    """The effect of one disruption on one outage client. `region_id` is 0 for the timestamp client."""
+    """The effect of a disruption, such as a kill, on one region's writes or on PD's timestamps (`region_id` 0)."""
 
     region_id: int
     gap: ServiceGap | None  # the longest interruption, or None if there was none
@@ -111,11 +111,11 @@ def compute_timestamp_outage(history: Sequence[Attempt], watch: WatchedChanges) 
 def _compute_outage(region_id: int, history: Sequence[Attempt], watch: WatchedChanges, lost: int | None) -> Outage:
     """Compute the parts of an `Outage` that are common to writes and timestamps.
 
-    The caller counts losses, since that also uses reads after the measurement, and adds leader changes reported by
-    PD.
+    The caller supplies `lost`, because counting lost writes also needs the reads made after the measurement. The
+    caller also adds the leader changes that PD reported.
     """
     watched = [attempt for attempt in history if attempt.ended <= watch.until]
-    # Attempts that were still in flight at the end only count if the service had not become steady.
+    # Ignore attempts that were still in flight when the measurement ended, unless the service was still unstable.
     if not is_steady(watched, watch.strike.done_at):
         watched = [attempt for attempt in history if attempt.began <= watch.until]
     gaps = _find_gaps(watched, watch.strike.asked_at, watch.until)
@@ -133,7 +133,11 @@ def _compute_outage(region_id: int, history: Sequence[Attempt], watch: WatchedCh
 
 
 def is_steady(history: Sequence[Attempt], since: float) -> bool:
-    """True if the history ends with a long enough run of successful attempts that all began at or after `since`."""
+    """True if the service has recovered and stayed available.
+
+    The history must end with at least `STEADY_ATTEMPTS` consecutive successes that span at least `STEADY_S`. Attempts
+    that began before `since` do not count.
+    """
     good: list[Attempt] = []
     for attempt in reversed(history):
         if attempt.result is not AttemptResult.OK or attempt.began < since:
@@ -145,7 +149,10 @@ def is_steady(history: Sequence[Attempt], since: float) -> bool:
 
 
 def find_first_pd_reaction(region_id: int, strike: Disruption, changes: Iterable[PdChange]) -> PdChange | None:
-    """Return the first change in PD that reflects the disruption. A `region_id` of 0 ignores region leader changes."""
+    """Return the first change that shows PD has noticed the disruption.
+
+    If `region_id` is 0, changes of region leader are ignored.
+    """
     for change in changes:
         if change.at > strike.asked_at and _reflects_disruption(change, region_id, strike):
             return change
@@ -177,7 +184,10 @@ def is_acknowledged(attempt: Attempt) -> bool:
 
 
 def _find_gaps(history: Sequence[Attempt], asked_at: float, watched_until: float) -> list[ServiceGap]:
-    """Return the gaps that had not ended by `asked_at`. An unfinished last gap is measured up to `watched_until`."""
+    """Return the gaps between acknowledged requests, omitting gaps that had ended by the time `asked_at`.
+
+    If the last gap has not ended, its length is measured up to `watched_until`.
+    """
     good = [attempt for attempt in history if is_acknowledged(attempt)]
     if not good or good[0].ended > asked_at:
         raise ValueError("nothing was acknowledged before the operation, so there is no outage to measure")
@@ -227,9 +237,9 @@ def _leader_move_from_gap(outage: ServiceGap | None) -> LeaderMove | None:
 
 
 def _count_lost_writes(history: Sequence[Attempt], asked_at: float) -> int | None:
-    """Count the acknowledged writes that reads after `asked_at` show to be lost.
+    """Count the acknowledged writes that were lost.
 
-    Return None if there were no reads.
+    Only reads made after the time `asked_at` are used as evidence. Return None if there were no such reads.
     """
     writes = [attempt for attempt in history if attempt.act is AttemptKind.WRITE]
     good = [write for write in writes if write.result is AttemptResult.OK]
@@ -249,7 +259,10 @@ def _count_lost_writes(history: Sequence[Attempt], asked_at: float) -> int | Non
 
 
 def _count_timestamp_regressions(history: Iterable[Attempt]) -> int:
-    """Count the timestamps that were not greater than every timestamp issued before they were requested."""
+    """Count the timestamps that failed to increase.
+
+    Each timestamp must be greater than all the timestamps that had been issued when its request was sent.
+    """
     granted = [
         attempt for attempt in history if attempt.act is AttemptKind.TIMESTAMP and attempt.result is AttemptResult.OK
     ]

@@ -24,9 +24,10 @@ Link = tuple[str, str]  # (source member, destination member)
 
 
 def find_cut_links(seen: Observation) -> list[Link]:
-    """Return the links that failed the link probe, except those that have just replicated a probe write.
+    """Return the network links between members that are cut.
 
-    The link probe uses forwarded calls, and a real store takes longer to reconnect for those than for Raft traffic.
+    A link that failed the link probe does not count as cut if a test write has just been replicated over it. The link
+    probe uses forwarded calls, and a real store restores its forwarding connections later than its Raft connections.
     """
     written = {name for name, write in seen.answers(Probe.LEADER_WRITE, ObservedDataPath).items() if not write.reason}
     progress = seen.answers(Probe.PROGRESS, ObservedProgress)
@@ -62,7 +63,7 @@ def lag_reported_by_pd(seen: Observation) -> dict[str, str]:
 
 
 def stores_with_unchecked_regions(seen: Observation) -> set[str]:
-    """Return the members that may hold replicas of regions beyond the end of a truncated region list."""
+    """Return the stores that may hold regions that went unchecked because the region list was truncated."""
     regions = seen.cluster_answer(Probe.REGIONS, ObservedRegions)
     stores = seen.cluster_answer(Probe.STORES, ObservedStores)
     if regions is None or regions.is_complete or stores is None:
@@ -92,8 +93,9 @@ def full_stores(seen: Observation) -> dict[str, str]:
 
 
 def blocking_full_stores(seen: Observation) -> dict[str, str]:
-    """Return a message for each full store that blocks transactions, because it leads a region or is needed for a
-    quorum.
+    """Return a message for each store whose full disk blocks transactions.
+
+    A full store blocks transactions if it leads a region or is needed for a region's quorum.
     """
     full = {name: space.text for name, space in seen.answers(Probe.SPACE, ObservedDiskSpace).items() if space.is_full}
     if not full:
@@ -110,9 +112,9 @@ def blocking_full_stores(seen: Observation) -> dict[str, str]:
 
 
 def _needed_for_quorum(seen: Observation, members: set[str]) -> set[str]:
-    """Return the subset of `members` whose combined loss would leave some region without a quorum.
+    """Return those of `members` that vote in a region that would lose its quorum if all of `members` failed.
 
-    A region that was not fetched is assumed to have replicas on any of them.
+    A region that was not fetched from PD is assumed to have replicas on any of `members`.
     """
     unread = members & stores_with_unchecked_regions(seen)
     needed = unread if len(unread) > spare_voters(seen) else set()

@@ -96,8 +96,8 @@ class ClusterStatus:
 class ProgressListener(Protocol):
     """Receives progress updates from a running operation.
 
-    `see` is called with each cluster status and `hear` with each timeline entry. `cut_short` delivers the partial
-    result if the operation is interrupted and cannot return one.
+    The operation calls `see()` with each cluster status and `hear()` with each timeline entry. If the operation is
+    interrupted, it calls `cut_short()` with its partial result.
     """
 
     def see(self, picture: ClusterStatus) -> None: ...
@@ -161,7 +161,7 @@ class HealthCheckRow:
     """The result of one health check in a report.
 
     `status` is "holds" (passed), "violated" (failed) or "unknown". `members` are the members that keep the check from
-    passing. `open_after_s` is how many seconds into the wait the check first passed.
+    passing. `open_after_s` is how many seconds Drillyard waited before the check first passed.
     """
 
     gate: str
@@ -180,7 +180,7 @@ class HealthCheckRow:
 
 @dataclass(frozen=True, slots=True)
 class SavedEvidence:
-    """The result of saving an evidence bundle. `text` is its directory, or the reason why it was not saved."""
+    """The result of saving an evidence bundle. `text` is the bundle's directory, or the reason why saving failed."""
 
     text: str
     is_saved: bool = True
@@ -204,7 +204,7 @@ class Problem:
     cause: Cause | None = None
     is_down: bool = False  # no member is running, so only `text` and `next_command` need to be shown
     is_saved: bool = False  # if True, `evidence` is a directory; otherwise it explains why nothing was saved
-    is_log_telling: bool = True  # `log_lines` may add information beyond the cause
+    is_log_telling: bool = True  # True if `log_lines` may say more than the diagnosed cause does
 
     def with_evidence(self, saved: SavedEvidence) -> Problem:
         return replace(self, evidence=saved.text, is_saved=saved.is_saved)
@@ -228,13 +228,13 @@ class Report:
     elapsed_s: float = 0.0
     timeline: tuple[TimelineEntry, ...] = ()
     trouble: Problem | None = None
-    survivability: Survivability | None = None  # None if the wait ended before the regions were fetched
+    survivability: Survivability | None = None  # None if the checks ended before the regions were fetched
     were_writes_tried: bool = True  # if False, `is_ready` only covers reads
     tiflash: tuple[TiFlashStore, ...] = ()
 
     @property
     def ready_words(self) -> str:
-        """The phrase that follows the cluster's name when `is_ready` is True."""
+        """The phrase that describes a ready cluster in messages, such as "is healthy"."""
         return "is healthy" if self.were_writes_tried else f"serves reads, {WRITES_NOT_TESTED}"
 
     @property
@@ -277,7 +277,7 @@ class DownReport:
 
 @dataclass(frozen=True, slots=True)
 class ResetReport:
-    """The result of resetting a running cluster. If `report` shows that the cluster is healthy, it is also empty."""
+    """The result of resetting a running cluster. If `report` shows a healthy cluster, all keys have been deleted."""
 
     report: Report
     started: tuple[str, ...] = ()
@@ -429,8 +429,8 @@ def member_versions(observation: Observation) -> dict[str, tuple[str, str]]:
 def format_server_versions(rows: Iterable[MemberRow]) -> str:
     """Summarise the server versions on one line, such as "emulated PD 8.1.0, emulated TiKV 8.1.0".
 
-    A PD member publishes its version some time after it starts serving. Until then it is assumed to match the other
-    members of its kind.
+    A PD member publishes its version some time after it starts serving. Until then, its version is assumed to match
+    that of the other PD members of the same kind (real or emulated).
     """
     versions: dict[tuple[str, str], set[str]] = {}
     for row in sorted(rows, key=lambda row: (row.role, row.kind)):

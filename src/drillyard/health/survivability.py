@@ -5,16 +5,21 @@ needs a majority of both the old and the new voters. If links are cut, some vote
 `may_fail` is the largest N for which any N members of a role can fail without losing a quorum. It is 0 if a quorum is
 already lost.
 
-These do not count towards a quorum: stopped, paused or unresponsive members, stores that PD does not list as Up or
-Offline, full stores, pending or down replicas, and learners. A store that lags in a leader's probed region is assumed
-to lag in all of that leader's regions.
+The following do not count towards a quorum:
 
-A quorum does not guarantee service. The new leader could be a store that is full or unreachable for clients, or a PD
-member that the stores cannot reach. If there is such a *doubt*, no failure is reported as tolerable.
+- members that are stopped, paused or unresponsive
+- stores that are full, or that PD lists as neither Up nor Offline
+- replicas that are pending, down or learners
+
+Only one region is probed on each store that has leaders. A follower that lags in that region is assumed to lag in all
+regions that the same store leads.
+
+A quorum does not guarantee service. After a failure, the new leader could be a store that is full or unreachable for
+clients, or a PD member that the stores cannot reach. If that could happen, no failure is reported as tolerable.
 
 Voters in an unknown state are evaluated twice, once as available and once as unavailable. If the two results differ,
-the tolerance is unknown. Lost quorums and critical members come from the optimistic result, so they are certain but
-may be incomplete.
+the tolerance is unknown. Lost quorums and critical members come from the optimistic result, so those lists are
+correct but may be incomplete.
 
 Only a limited number of regions is fetched. The rest are assessed from the store states and PD's counters.
 """
@@ -66,8 +71,8 @@ UNCHECKED_REGIONS = "regions that were not checked may have no replica to spare"
 class LostQuorums:
     """Quorums that are lost, or would be lost if a member failed.
 
-    `count` is the number of regions, or 1 for PD's own quorum. `regions` holds the first few region IDs. `because`
-    explains which voters are already unavailable, or that there is no redundancy.
+    `count` is the number of regions, or 1 for PD's own quorum. `regions` holds the first few region IDs. The
+    `because` field gives the reason: either some voters are already unavailable, or there is no redundancy.
     """
 
     count: int = 0
@@ -142,7 +147,7 @@ class Survivability:
 
 
 def compute_survivability(observation: Observation) -> Survivability:
-    """Compute the failure tolerance from the PROCESS, PD_MEMBERS, PD_SELF, STORES and REGIONS readings."""
+    """Compute the failure tolerance from the results of the PROCESS, PD_MEMBERS, PD_SELF, STORES and REGIONS probes."""
     seen = observation.cluster_answer(Probe.REGIONS, ObservedRegions) or ObservedRegions(())
     has_all_links = all(links.is_complete for links in observation.answers(Probe.LINKS, ObservedLinks).values())
     margins = _pd_tolerance(observation), _tikv_tolerance(observation)
@@ -169,10 +174,10 @@ class _UnusableReason(Enum):
 
 @dataclass(frozen=True, slots=True)
 class _VoterGroup:
-    """The voters of PD, or of a set of regions that have the same voters in the same state.
+    """A set of Raft voters: either the PD members, or the voters shared by regions that are in the same state.
 
-    `halves` holds the old and new configurations of a joint consensus. `sure` holds the voters that are known to be
-    available, and `hoped` adds the voters whose state is unknown.
+    The `halves` field holds the old and new configurations of a joint consensus. The `sure` field holds the voters
+    that are known to be available. The `hoped` field also includes the voters whose state is unknown.
     """
 
     halves: tuple[frozenset[str], ...]
@@ -189,12 +194,12 @@ class _VoterGroup:
         return replace(self, cuts=tuple(pairs.values()))
 
     def has_quorum(self, counting: frozenset[str]) -> bool:
-        """True if some voter in `counting` can reach enough of the others to form a majority."""
+        """True if one of the available voters (`counting`) can reach enough of the others to form a majority."""
         unreached = ({name for link in self.cuts if one in link for name in link} - {one} for one in counting)
         return any(min(self.spare_votes(counting - others)) >= 0 for others in unreached)
 
     def spare_votes(self, counting: frozenset[str]) -> list[int]:
-        """Return the number of voters beyond a majority in each configuration. A negative number means no quorum."""
+        """Return how many more voters each Raft configuration can lose. A negative number means the quorum is lost."""
         return [len(half & counting) - (len(half) // 2 + 1) for half in self.halves]
 
     @property
@@ -207,7 +212,7 @@ class _VoterGroup:
 def _compute_tolerance(
     role: Role, groups: Sequence[_VoterGroup], there: Iterable[str], unknown: tuple[str, ...] = ()
 ) -> FailureTolerance:
-    """Compute a role's failure tolerance from its voter groups. `there` lists the available members."""
+    """Compute the failure tolerance of PD or TiKV. The `there` argument lists the available members."""
     best = _evaluate_quorums([(group, group.hoped) for group in groups])
     worst = _evaluate_quorums([(group, group.sure) for group in groups])
     return FailureTolerance(
@@ -320,7 +325,10 @@ def _pd_tolerance(observation: Observation) -> FailureTolerance:
 
 
 def _pd_voters(observation: Observation) -> tuple[str, ...]:
-    """Return the names of the PD voters, preferring the leader's list, then a follower's, then the started members."""
+    """Return the names of the PD voters.
+
+    Use the PD leader's member list if possible, or else a follower's. Fall back to the PD members that were started.
+    """
     started = [member.name for member in observation.started.members_with_role(Role.PD)]
     views = [(name, observation.answer(Probe.PD_MEMBERS, name, ObservedPdMembers)) for name in started]
     lists = [(view.leader != name, view.members) for name, view in views if view is not None and view.members]
@@ -338,7 +346,7 @@ def _process_unusable_reason(observation: Observation, name: str) -> _UnusableRe
 
 
 def _describe_probe_error(reading: Reading | None) -> str:
-    """Return a failed reading's error, prefixed with the member's name. Return an empty string if it did not fail."""
+    """Return the probe's error, prefixed with the member's name, or an empty string if the probe did not fail."""
     if reading is None or reading.failure is None:
         return ""
     return f"{reading.member}: {reading.failure.text}" if reading.member else reading.failure.text
@@ -460,7 +468,10 @@ def _is_pd_silent(observation: Observation) -> bool:
 
 
 def _assess_store(observation: Observation, store: ObservedStore, at: float) -> _StoreAvailability:
-    """Assess a store from its process, its state in PD and its last heartbeat, as `stores-up` does."""
+    """Decide whether a store is available, by the same criteria as the `stores-up` health check.
+
+    The criteria are the store's process state, its state in PD and its last heartbeat.
+    """
     started = observation.started
     name = next((member.name for member in started.members if member.address == store.address), None)
     process = observation.answer(Probe.PROCESS, name or "", DeployedMember)
@@ -470,8 +481,8 @@ def _assess_store(observation: Observation, store: ObservedStore, at: float) -> 
     since = process.began_at if process is not None else 0.0
     if unusable is None and (store.last_heartbeat < since or at - store.last_heartbeat > started.heartbeat_fresh_s):
         unusable = _UnusableReason.SILENT
-    # If PD lists the store as Up despite such an old heartbeat, PD's clock differs from the local clock, and the
-    # heartbeat's age is meaningless.
+    # If PD lists the store as Up although its heartbeat appears to have timed out, PD's clock must differ from the
+    # local clock. The heartbeat's age is then meaningless.
     is_skewed = store.state == "Up" and at - store.last_heartbeat > DISCONNECTED_S + CLOCK_SKEW_S
     if unusable is _UnusableReason.SILENT and is_skewed:
         return _StoreAvailability(name or store.address, None, is_known=name is None)

@@ -1,6 +1,6 @@
 """The data types that runtimes return: deployments, member events, log tails and stop reports.
 
-Callers check `BenchCluster.abilities` before attempting an operation on a member. Every member exit is recorded as an
+Callers check `Deployment.abilities` before attempting an operation on a member. Every member exit is recorded as an
 `Exit`, which distinguishes requested stops from crashes.
 """
 
@@ -43,7 +43,7 @@ class Operation(StrEnum):
 
 
 class TidbPresence(Enum):
-    """Whether an attached cluster belongs to TiDB. The clusters that Drillyard starts are not checked."""
+    """Whether TiDB stores its data in an attached cluster. This is not checked for clusters that Drillyard starts."""
 
     ABSENT = "absent"
     PRESENT = "present"
@@ -66,7 +66,7 @@ class MemberEvent:
     at: float
     pid: int | None = None
     exit: Exit | None = None
-    is_replay: bool = False  # True if the event describes the initial state of a watch instead of a new change
+    is_replay: bool = False  # True if the event reports the member's state when watching began, not a new change
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +90,7 @@ class LogTail:
 
 @dataclass(frozen=True, slots=True)
 class TiFlashStore:
-    """A TiFlash store, as reported by PD. Its columnar replicas are Raft learners, so it is not part of any quorum."""
+    """A TiFlash store, as reported by PD. TiFlash replicas are Raft learners, so they never count towards a quorum."""
 
     name: str
     address: str
@@ -106,7 +106,7 @@ class Deployment:
     directory: Path
     topology: Topology  # with all ports assigned
     members: tuple[DeployedMember, ...]
-    keeper_pid: int | None  # None if no keeper is running
+    keeper_pid: int | None  # PID of the cluster's supervisor process, or None if it is not running
     started_at: float | None
     is_stopping: bool = False  # a shutdown is in progress, even if the command that requested it has exited
     network: ContainerNetwork | None = None  # None if the members run directly on this machine
@@ -122,12 +122,15 @@ class Deployment:
 
     @property
     def may_probe_writes(self) -> bool:
-        """True if write probes are allowed. They target any region, so they could damage TiDB's tables."""
+        """True if write probes are allowed.
+
+        They can write to any region, so they are unsafe if TiDB uses the cluster.
+        """
         return self.may_write and self.tidb is TidbPresence.ABSENT
 
     @property
     def why_no_write_probes(self) -> str:
-        """The reason write probes are skipped even though the user allows writes, or ""."""
+        """The reason why write probes are skipped despite the user's permission to write. Empty in all other cases."""
         if not self.may_write or self.may_probe_writes:
             return ""
         return BELONGS_TO_TIDB if self.tidb is TidbPresence.PRESENT else TIDB_UNKNOWN

@@ -10,7 +10,7 @@ from enum import StrEnum
 
 
 class Resolution(StrEnum):
-    """The resolution with which an operator closes an incident."""
+    """The outcome that an operator reports when it closes an incident."""
 
     REPAIRED = "repaired"
     HANDED_OVER = "handed-over"
@@ -19,15 +19,15 @@ class Resolution(StrEnum):
 
 class GradingMode(StrEnum):
     FULL = "full"
-    OUTCOME = "outcome"  # ignore the diagnosis and the resolution
+    OUTCOME = "outcome"  # do not grade the diagnosis or the resolution that the operator submits
 
 
 @dataclass(frozen=True, slots=True)
 class TrueCause:
     """An actual cause of the incident.
 
-    A correct diagnosis names one of `causes` for each of `subjects`. Also blaming a subject in `may_name` is not an
-    error.
+    For each entry in `subjects` (such as a member), a correct diagnosis gives one of the names in `causes`. The
+    diagnosis may also blame the subjects in `may_name` without penalty.
     """
 
     causes: tuple[str, ...]
@@ -41,7 +41,8 @@ class TrueCause:
 class ServiceObjective:
     """The service level objective.
 
-    A request is slow if it exceeds both `slow_ms` and `slower_by` x the healthy p95.
+    A request is slow if its latency exceeds two thresholds: `slow_ms`, and `slower_by` times the p95 latency of the
+    healthy cluster.
     """
 
     slow_ms: float = 200.0
@@ -62,7 +63,8 @@ class GoalState:
 class AllowedChanges:
     """The changes that the operator may make, such as "evict tikv1".
 
-    Changes that may remain in place can also be given as patterns that match state keys.
+    If a change may remain in place, its entry can instead be a pattern that matches keys in the recorded cluster
+    state.
     """
 
     changes: tuple[str, ...] = ()
@@ -84,5 +86,8 @@ class GradingCriteria:
 
 
 def combine_resolutions(*closings: Resolution) -> Resolution:
-    """Combine the resolutions for several causes: handed-over outranks repaired, which outranks nothing-wrong."""
+    """Combine the resolutions for several causes into one.
+
+    The order of precedence is `handed-over`, then `repaired`, then `nothing-wrong`.
+    """
     return max(closings, key=(Resolution.NOTHING_WRONG, Resolution.REPAIRED, Resolution.HANDED_OVER).index)

@@ -6,7 +6,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 CLIENTS = "clients"  # link endpoint that stands for every process outside the cluster
-CLIENT_PORT = "client-port"  # link endpoint that stands for all connections to the other end's client port
+# A link endpoint that stands for every connection to a member's client port, whatever its source.
+CLIENT_PORT = "client-port"
 
 LinkDirection = tuple[str, str]  # (source, destination)
 

@@ -36,7 +36,7 @@ class Ability(StrEnum):
 
 
 class EndedBy(StrEnum):
-    """Why a member exited, as far as its runtime knows. Drillyard itself initiates the first five."""
+    """Why a member exited, as far as its runtime knows. The first five values are exits that Drillyard requested."""
 
     STOP = "stop"
     RESTART = "restart"
@@ -55,7 +55,7 @@ class EndedBy(StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> EndedBy:
-        """Map unrecognised values, from a newer or corrupt journal, to UNKNOWN."""
+        """Map an unrecognised value to UNKNOWN. It may come from a newer release or from a corrupt journal file."""
         return cls.UNKNOWN
 
 
@@ -162,7 +162,10 @@ class DeployedMember:
 
     @property
     def ended_at(self) -> float:
-        """The time of the latest exit, even after a restart. 0 if the member never exited or the exit is ignored."""
+        """The time of the member's latest exit, even if the member has since restarted.
+
+        The value is 0 if the member has never exited or `is_exit_ignored` is set.
+        """
         return self.exit.at if self.exit is not None and not self.is_exit_ignored else 0.0
 
     @property

@@ -20,7 +20,7 @@ from drillyard.model.topology import Role
 
 
 class Probe(StrEnum):
-    """The kinds of probe. `TIMESTAMPS` and all later probes run once per cluster instead of once per member."""
+    """The kinds of probe. Those listed before `TIMESTAMPS` run once per member, and the rest run once per cluster."""
 
     PROCESS = "process"
     PD_MEMBERS = "pd-members"
@@ -46,7 +46,8 @@ class Probe(StrEnum):
 EMULATOR_MARK = "drillyard"  # prefix of the git hash that emulated servers report
 BAD_CERTIFICATE = "bad-certificate"  # `ProbeFailure.kind` when a member's TLS certificate is rejected
 LOW_SPACE = 0.2  # a store is low on space if less than this fraction of its capacity is free
-# a store with fewer regions and more free bytes is never low on space
+# A store never counts as low on space if it has fewer than `FEW_REGIONS` regions and more than `FEW_REGIONS_SPACE`
+# bytes free.
 FEW_REGIONS, FEW_REGIONS_SPACE = 100, 8 << 30
 REGION_CHECKS = (Probe.MISS_PEER, Probe.DOWN_PEER, Probe.PENDING_PEER, Probe.LEARNER_PEER)
 
@@ -163,18 +164,18 @@ class ObservedStores:
 def store_at(stores: Iterable[ObservedStore], address: str) -> ObservedStore | None:
     """Return the current store at an address, or None.
 
-    After `replace`, PD also lists the old store at that address until its replicas have been rebuilt. Store IDs only
-    increase, so the current store has the highest ID.
+    After `drillyard replace`, PD lists both the old and the new store at the same address until the old store's
+    replicas have been rebuilt. Store IDs only increase, so the current store has the highest ID.
     """
     return max((store for store in stores if store.address == address), key=lambda one: one.store_id, default=None)
 
 
 @dataclass(frozen=True, slots=True)
 class ObservedCount:
-    """A count from PD: the number of regions, max-replicas, or the number of regions that a region check lists.
+    """A number reported by PD: the region count, max-replicas, or the result of a region check such as `down-peer`.
 
-    For a region check, `regions` holds the first few region IDs, and `stores` the stores of their pending or down
-    peers.
+    For a region check, `regions` holds the IDs of the first few affected regions. `stores` identifies the stores that
+    hold the pending or down peers.
     """
 
     count: int
@@ -197,7 +198,8 @@ class ObservedDataPath:
 class ObservedProgress:
     """A region's replication progress, as seen by its leader.
 
-    `current` lists the members whose voters have acknowledged all committed entries. `behind` lists the other voters.
+    The `current` field lists the voting members that have acknowledged all committed entries. The `behind` field
+    lists the other voting members.
     """
 
     region_id: int
@@ -209,8 +211,8 @@ class ObservedProgress:
 class ObservedLinks:
     """One member's connectivity to the others.
 
-    `cut` lists the members that Drillyard can reach but this member cannot. `slow` lists those whose responses take
-    longer than an election allows.
+    `cut` lists the members that Drillyard can reach but this member cannot. `slow` lists the members that respond too
+    slowly for a Raft election to succeed.
     """
 
     cut: tuple[str, ...] = ()
@@ -271,7 +273,7 @@ class ObservedRegion:
 
 @dataclass(frozen=True, slots=True)
 class ObservedRegions:
-    """The first regions in key order. `is_complete` is False if the list was truncated."""
+    """The cluster's regions in key order, up to a limit. `is_complete` is False if the list was truncated."""
 
     regions: tuple[ObservedRegion, ...]
     is_complete: bool = True
@@ -344,7 +346,7 @@ class Reading:
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """A snapshot of the cluster: the expected members and all readings from one probe cycle."""
+    """A snapshot of the cluster: the expected members and all results from one probe cycle."""
 
     number: int
     at: float
@@ -357,11 +359,11 @@ class Observation:
         object.__setattr__(self, "_index", index)
 
     def reading(self, probe: Probe, member: str) -> Reading | None:
-        """Return the member's reading for this probe, or None if the probe was not run."""
+        """Return the result of this probe on the member, or None if the probe was not run."""
         return self._index.get((probe, member))
 
     def cluster_reading(self, probe: Probe) -> Reading | None:
-        """Return the reading of a cluster-wide probe, regardless of which member responded."""
+        """Return the result of a cluster-wide probe, regardless of which member responded."""
         return next((reading for reading in self.readings if reading.probe is probe), None)
 
     def answer(self, probe: Probe, member: str, kind: type[AnswerT]) -> AnswerT | None:
@@ -373,7 +375,7 @@ class Observation:
         return reading.answer if reading is not None and isinstance(reading.answer, kind) else None
 
     def readings_for(self, *probes: Probe) -> list[Reading]:
-        """Return all members' readings for these probes."""
+        """Return the results of these probes on all members."""
         return [reading for reading in self.readings if reading.probe in probes]
 
     def answers(self, probe: Probe, kind: type[AnswerT]) -> dict[str, AnswerT]:
@@ -391,7 +393,7 @@ class Observation:
         return {store.store_id: names.get(store.address, store.address) for store in kept}
 
     def with_readings(self, more: Iterable[Reading]) -> Observation:
-        """Return a copy of this observation with additional readings."""
+        """Return a copy of this observation with additional probe results."""
         return Observation(self.number, self.at, self.started, (*self.readings, *more))
 
 
@@ -415,7 +417,7 @@ class AttemptResult(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """One request from an outage client to a member.
+    """One request sent to a member during an outage measurement.
 
     `number` is the value written, the value read (0 if the key was missing), or the timestamp received.
     """

@@ -1,8 +1,8 @@
 """Compute the topology changes for resizing a cluster.
 
-A new member copies the settings of the last member with the same role. Members are removed in reverse order. Each PD
-keeps the --initial-cluster or --join flag from its first start, because its data belongs to that cluster regardless
-of later membership changes.
+A new member copies the settings of the last member with the same role. The newest members are removed first. Each PD
+keeps its "membership flag", the --initial-cluster or --join flag from its first start. A PD's data belongs to the
+cluster that the flag describes, regardless of later membership changes.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class ClusterSize:
 
 
 def add_members(topology: Topology, role: Role, wanted: int) -> Topology:
-    """Return the topology with members added until the role has `wanted` members. Never removes any."""
+    """Return the topology with members added until the role reaches the count `wanted`. No member is removed."""
     there = topology.of_role(role)
     if not there or wanted <= len(there):
         return topology
@@ -68,16 +68,16 @@ def remove_member(topology: Topology, name: str) -> Topology:
 
 
 def members_to_remove(topology: Topology, role: Role, wanted: int | None) -> tuple[Member, ...]:
-    """Return the members to remove in order to shrink the role to `wanted`, last member first."""
+    """Return the members to remove so that the role shrinks to the count `wanted`, starting with the last member."""
     there = topology.of_role(role)
     return there[: wanted - 1 : -1] if wanted is not None else ()
 
 
 def replicas_after_resize(topology: Topology, stores: int, now: int) -> int:
-    """Return the replica count to use after resizing to `stores` stores.
+    """Return the replica count to use after resizing the cluster to the given number of stores.
 
-    This is the count that a new cluster of that size would have. If the current count, `now`, is not one of the
-    defaults, the user must have set it, so it is kept.
+    This is normally the default for a new cluster of that size. However, if the current replica count (`now`) is not
+    a default value, the user must have chosen it, and it is returned unchanged.
     """
     sized = add_members(topology, Role.TIKV, stores)
     for member in members_to_remove(sized, Role.TIKV, stores):
@@ -88,7 +88,10 @@ def replicas_after_resize(topology: Topology, stores: int, now: int) -> int:
 
 
 def scale_out_target(before: Topology, asked: Topology) -> ClusterSize | None:
-    """Return the size that turns `before` into `asked` purely by adding members, or None if there is no such size."""
+    """Return the cluster size that turns the topology `before` into the topology `asked`.
+
+    Return None unless adding members is all that is needed.
+    """
     counts = {role: max(len(before.of_role(role)), len(asked.of_role(role))) for role in Role}
     target = before
     for role, wanted in counts.items():
@@ -101,7 +104,10 @@ def scale_out_target(before: Topology, asked: Topology) -> ClusterSize | None:
 
 
 def resize_target(before: Topology, asked: Topology) -> ClusterSize | None:
-    """Return the size that turns `before` into `asked`, or None if resizing is unnecessary or cannot achieve that."""
+    """Return the cluster size that turns the topology `before` into the topology `asked`.
+
+    Return None if no resize is needed, or if the topologies differ in a way that resizing cannot change.
+    """
     target = before
     for role in Role:
         wanted = len(asked.of_role(role))
@@ -121,7 +127,7 @@ def has_same_members(one: Topology, other: Topology) -> bool:
 
 
 def with_memberships(topology: Topology) -> Topology:
-    """Record the current --initial-cluster flag on every PD that has no membership flag yet.
+    """Store the current --initial-cluster flag in the `membership` field of each PD where that field is empty.
 
     All ports must be assigned. Call this before and after adding a PD.
     """
@@ -131,7 +137,10 @@ def with_memberships(topology: Topology) -> Topology:
 
 
 def with_join_flags(topology: Topology, before: Topology) -> Topology:
-    """Return the topology with a --join flag on each PD that is not in `before`. All ports must be assigned."""
+    """Return the topology with a --join flag on each PD added since the topology `before`.
+
+    All ports must be assigned.
+    """
     return with_kept_memberships(topology, with_memberships(before), _join_flag(before.of_role(Role.PD)))
 
 
@@ -143,7 +152,7 @@ def with_rejoin_flag(topology: Topology, name: str) -> Topology:
 
 
 def with_membership_flag(topology: Topology, name: str, flag: str) -> Topology:
-    """Return the topology with the named PD's membership flag replaced by `flag`."""
+    """Return the topology with the named PD's --initial-cluster or --join flag replaced by `flag`."""
     return replace(
         topology, members=tuple(replace(m, membership=flag) if m.name == name else m for m in topology.members)
     )
@@ -154,7 +163,10 @@ def _join_flag(pds: Iterable[Member]) -> str:
 
 
 def with_kept_memberships(topology: Topology, before: Topology, otherwise: str = "") -> Topology:
-    """Copy each PD's membership flag from `before`, matching by name. New PDs get `otherwise`."""
+    """Copy each PD's --initial-cluster or --join flag from the PD of the same name in the topology `before`.
+
+    A new PD gets the flag passed as `otherwise`.
+    """
     had = {member.name: member.membership for member in before.of_role(Role.PD)}
     members = (replace(m, membership=had.get(m.name, otherwise)) if m.role is Role.PD else m for m in topology.members)
     return replace(topology, members=tuple(members))

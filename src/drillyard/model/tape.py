@@ -20,7 +20,7 @@ IN_EFFECT, WITHOUT_EFFECT, UNDONE = "in effect", "without effect", "undone"  # f
 LEFT_OUT = "left out"  # fault state for a later drill phase that could not be run
 OPENED, CLOSED = "opened", "closed"  # incident states
 BY_DRILL, BY_TIME, BY_REPAIR, BY_HEALING = "drill", "time", "repair", "operator"  # what ended a fault
-# action outcomes; SEEN means that a server logged the request but its result is unknown
+# Outcomes of an action. SEEN means that the request appears in a server's log, but the result is unknown.
 DONE, SEEN = "done", "seen"
 KILL_LOAD = "kill-load"  # the action recorded when the load generator is killed externally
 
@@ -176,7 +176,7 @@ class DiagnosisEvent(TapeEvent):
 
 @dataclass(frozen=True, kw_only=True)
 class CallEvent(TapeEvent):
-    """The operator started an action call. Recorded only in virtual time, for replay.
+    """The operator called an action. This event is recorded only in virtual time, so that the trial can be replayed.
 
     If `given_up_s` is set, the event instead means that the operator abandoned the call after that many seconds.
     """
@@ -217,7 +217,7 @@ class ActionEvent(TapeEvent):
 
 @dataclass(frozen=True, kw_only=True)
 class ResolutionEvent(TapeEvent):
-    """The operator submitted its resolution of the incident."""
+    """The operator closed the incident by submitting a resolution, such as `repaired` or `handed-over`."""
 
     kind = TapeEventKind.CLAIM
     closing: Resolution = Resolution.REPAIRED
@@ -238,7 +238,10 @@ class ConsentEvent(TapeEvent):
 
 @dataclass(frozen=True, kw_only=True)
 class StateEvent(TapeEvent):
-    """The cluster state changed. `now` holds the new values by key, and `was` the previous values where known."""
+    """The cluster state changed.
+
+    The `now` field maps each changed key to its new value. The `was` field holds the previous values, where known.
+    """
 
     kind = TapeEventKind.STATE
     now: dict[str, str]
@@ -264,8 +267,9 @@ class EndEvent(TapeEvent):
     acknowledged: int = 0
     lost: int = 0
     wrong: int = 0
-    undecided: int = 0  # records that could not be read at the end
-    exited_at: float | None = field(default=None, compare=False)  # operator exit time; replays match only to 1 ms
+    undecided: int = 0  # number of data records that could not be read back at the end of the trial
+    # When the operator exited. It is left out of comparisons, because a replay reproduces it only to within 1 ms.
+    exited_at: float | None = field(default=None, compare=False)
 
 
 EVENTS: Mapping[str, type[TapeEvent]] = {event.kind: event for event in TapeEvent.__subclasses__()}

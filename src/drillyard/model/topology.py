@@ -1,7 +1,8 @@
 """Cluster topology: the members, their addresses, and the flags and configuration for their servers.
 
-A topology may leave ports unassigned. The runtime then picks free ports and returns a "settled" topology, which is
-required for generating flags. Validation reports all problems at once, each with its field and a fix.
+A topology may leave ports unassigned. The runtime then picks free ports and returns a "settled" topology, in which
+every port is assigned. Server flags can be generated only from a settled topology. Validation reports all problems at
+once, each with the invalid field and a suggested fix.
 """
 
 from __future__ import annotations
@@ -253,7 +254,7 @@ class Topology:
         return replace(self, members=tuple(settled))
 
     def with_pd_ports(self, first: int, count: int | None = None) -> Topology:
-        """Return a copy whose PD client ports start at `first`.
+        """Return a copy whose PD client ports are numbered from the port `first`.
 
         If `count` is given, only that many PDs are changed.
         """
@@ -332,7 +333,7 @@ class Topology:
 class ServerPaths:
     """A member's data, configuration and log paths. They are strings because they may be paths inside a container.
 
-    Without `config`, the server uses its defaults. Without `log`, it logs to stderr.
+    If `config` is not set, the server uses its defaults. If `log` is not set, the server logs to stderr.
     """
 
     data_dir: str

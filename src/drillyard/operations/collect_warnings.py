@@ -85,8 +85,8 @@ async def _fetch_metrics(cluster: ClusterAccess, store: DeployedMember) -> str:
 async def _find_old_transactions(cluster: ClusterAccess) -> tuple[SurveyedTransaction, ...]:
     """Find the transactions that hold old locks.
 
-    The scan queries every region, so it is skipped if the cluster is large or attached, or if any member is
-    unavailable.
+    This requires scanning every region. The scan is therefore skipped on large clusters, on attached clusters, and
+    while any member is unavailable.
     """
     deployment = cluster.deployment
     is_whole = all(member.running and not member.paused for member in deployment.members)
@@ -106,7 +106,8 @@ async def _find_old_transactions(cluster: ClusterAccess) -> tuple[SurveyedTransa
 async def _find_rejected_stores(cluster: ClusterAccess) -> dict[str, str]:
     """Find the stores that exited because PD has a different store ID registered at their address.
 
-    Each store's name maps to another non-empty data directory of the same member, or to "" if there is none.
+    The result maps each member name to a non-empty directory that may hold the member's old data, or to "" if there
+    is no such directory.
     """
     deployment, found = cluster.deployment, {}
     for store in deployment.members_with_role(Role.TIKV):

@@ -1,7 +1,7 @@
 """Explain why a cluster failed its health checks: the cause, the effect on the data, and the fix.
 
-The explanation is based on the cluster status, the members' log tails and the timing of the wait. The `health`
-package diagnoses the cause. During a trial, the cause and the fix are withheld, because the operator has to find
+The `health` package diagnoses the cause from the cluster status, the members' log tails and the timing data collected
+while waiting for the cluster. During a trial, the cause and the fix are withheld, because the operator has to find
 them.
 """
 
@@ -39,7 +39,7 @@ CRASH_LOOP_S = 60.0  # a restarted member counts as crash-looping for this long 
 async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTiming, ending: ReportOutcome) -> Problem:
     """Describe the problem of a cluster that is not healthy.
 
-    `pace` holds the timing of the wait. Its waiting time is zero after a one-off check.
+    `pace` holds the timing data collected while waiting for the cluster. After a one-off check, `pace.waited_s` is 0.
     """
     verdict = picture.readiness.first_closed
     assert verdict is not None, "a ready cluster has no problem to explain"
@@ -77,11 +77,13 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
 
 
 def has_exited(picture: ClusterStatus, member: DeployedMember, since: float) -> bool:
-    """True if the member exited in a way that should abort a wait that started at `since`.
+    """True if Drillyard should stop waiting for the cluster because this member exited.
 
-    A member that is down aborts the wait unless it was stopped on request before `since`. A member that is running
-    again aborts the wait only if it crashed after `since`. Attached members never abort it, because an external
-    supervisor may restart them.
+    `since` is the time at which the waiting began. The result depends on the member's state:
+
+    - Down: True, unless the member was stopped on request before that time.
+    - Running again: True only if the member crashed after that time.
+    - Attached: always False, because an external supervisor may restart the member.
     """
     seen = picture.observation.answer(Probe.PROCESS, member.name, DeployedMember)
     if seen is None or seen.exit is None or not seen.ended_at or seen.is_attached:
@@ -130,7 +132,8 @@ def _find_culprit(
 ) -> DeployedMember | None:
     """Return the member whose log is most likely to explain the problem.
 
-    A member that exited is preferred, then the first member named in the cause, then the first in the failed check.
+    Prefer a member that exited. Otherwise use the first member that `cause` names, and failing that, the first member
+    that the failed health check names.
     """
     members, since = picture.deployment.members, picture.observation.started.since or 0.0
     by_cause = [member for member in members if cause is not None and member.name in cause.members[:1]]
@@ -142,7 +145,10 @@ def _find_culprit(
 
 
 def _log_is_relevant(member: DeployedMember) -> bool:
-    """True if the member's log may explain the problem. False if it was stopped, killed or paused externally."""
+    """True if the member's log may explain the problem.
+
+    False if the member was stopped, killed or paused externally.
+    """
     end = member.exit
     if member.running or end is None:
         return not member.paused
@@ -205,7 +211,7 @@ def _format_cluster_down(deployment: Deployment) -> str:
 
 
 def _format_failed_reading(verdict: Verdict) -> str:
-    """Format the first probe reading that shows why the health check did not pass."""
+    """Format the first probe result that shows why the health check did not pass."""
     reading = next((unmet.reading for unmet in verdict.lacks if unmet.reading is not None), None)
     return _format_reading(reading) if reading is not None else ""
 

@@ -11,7 +11,7 @@ HEAL_TIMEOUT_S = 10.0
 
 
 async def heal_faults(cluster: ClusterAccess) -> None:
-    """Heal all faults on a best-effort basis. The fault guard or the next `up` undoes any that remain."""
+    """Try to heal all faults. Any that remain are undone later, by the fault guard or by the next `drillyard up`."""
     if cluster.runtime.home.has_faults:
         from drillyard.faults.inject import heal_all
 

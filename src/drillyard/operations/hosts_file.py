@@ -78,7 +78,7 @@ def remove(path: Path) -> None:
 
 
 def remove_deployment_entries(directory: Path) -> tuple[str, ...]:
-    """Remove a deployment's entries from every hosts file that it modified. Return a message for each failure."""
+    """Remove a cluster's entries from every hosts file that they were added to. Return a message for each failure."""
     remembered = directory / MODIFIED_FILES_LIST
     if not remembered.exists():
         return ()

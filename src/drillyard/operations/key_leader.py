@@ -1,7 +1,7 @@
-"""Finds the TiKV member that leads the region of a key.
+"""Finds the TiKV member that is the leader of the region containing a given key.
 
-PD's record of a leader can be out of date, for example just after a store has died. So the key is read, and the
-answer is the store that serves the read.
+PD's record of a leader can be out of date, for example just after a store has died. This module therefore reads the
+key and reports which store served the read.
 """
 
 from __future__ import annotations

@@ -160,7 +160,7 @@ async def _prepare_measurement(
     base = cluster.clock.now() - cluster.clock.monotonic()
 
     def now() -> float:
-        """Return the wall-clock time, ignoring any clock adjustments since the measurement began."""
+        """Return the wall-clock time, unaffected by any clock adjustments made during the measurement."""
         return base + cluster.clock.monotonic()
 
     await cluster.connect()
@@ -232,7 +232,7 @@ class _OutageClients:
 class _Measurement:
     """A single outage measurement.
 
-    Its steps run in the order defined below, but `finish` may be called at any time.
+    Call the public methods in the order in which they are defined. Only `finish` may be called at any time.
     """
 
     def __init__(self, tools: _MeasurementContext, order: OutageRequest, clients: _OutageClients) -> None:
@@ -330,7 +330,8 @@ class _Measurement:
     async def _delete_probe_key(self, writer: RegionWriter, key: bytes, patience_s: float) -> bytes | None:
         """Delete a probe key, retrying for up to `patience_s`. Return the key on failure, otherwise None.
 
-        The writer's last known store is tried before any lookup in PD, because the operation may have taken PD down.
+        The store that last served `writer` is tried before asking PD for a route, because the member that was just
+        taken down may have left PD unavailable.
         """
 
         async def try_delete() -> bool | None:
@@ -397,7 +398,7 @@ class _Measurement:
         return outage.is_steady(client.history, self._done_at)
 
     def _is_unavailable(self, client: RegionWriter | TimestampReader) -> bool:
-        """True if the client is in an interruption that the final report will count.
+        """True if the client is experiencing an outage, by the same definition as in the final report.
 
         `client.is_served` is unsuitable here, because it is also False during a slow request that later succeeds.
         """

@@ -1,7 +1,8 @@
 """Run an operation on one member, or stop, adopt or attach a whole cluster.
 
-The runtime performs and records each member operation. Before `down` stops anything, it saves an evidence bundle for
-any crash that has none yet. Afterwards it verifies that all resources were released, and reports which files it kept.
+The runtime performs and records each member operation. Before stopping a cluster, `down` saves an evidence bundle if
+a member has crashed since the last bundle. Afterwards, `down` verifies that all resources were released and reports
+which files were kept.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ async def operate(cluster: ClusterAccess, operation: Operation, member: str) -> 
 
 
 def _suggest_fix(deployment: Deployment, operation: Operation, name: str) -> str:
-    """Suggest a command to run after an operation was rejected because of the member's state, or return ""."""
+    """Return a command to suggest when the member is in the wrong state for `operation`, or "" if none would help."""
     member, option = deployment.member(name), format_name_option(deployment.name)
     if deployment.is_stopping or is_in_trial(deployment.directory):
         return ""
@@ -63,7 +64,7 @@ async def down(cluster: ClusterAccess, *, delete_data: bool = False, saves_evide
     """Heal any faults, stop all members, and verify that their resources were released."""
     name = cluster.name
     if cluster.runtime.is_attached(name):  # detach without contacting the cluster
-        # stop() rejects deletion
+        # Leave the hosts files alone if `delete_data` is set, because `stop()` rejects that for an attached cluster.
         names = () if delete_data else hosts_file.remove_deployment_entries(cluster.runtime.home.directory(name))
         kept = (await cluster.runtime.stop(name, delete_data=delete_data)).kept
         return DownReport(name, is_clean=not names, left=names, kept=tuple(map(str, kept)), is_detached=True)
@@ -118,7 +119,7 @@ async def down_all(scope: OperationContext, *, delete_data: bool = False) -> tup
 
 
 async def down_orphans(scope: OperationContext) -> tuple[DownReport, ...]:
-    """Stop and delete the clusters whose owning process was killed. Failures are left for a later call to retry."""
+    """Stop and delete the clusters whose owning process was killed. If a clean-up fails, the next call retries it."""
     done = []
     for orphan in await asyncio.to_thread(scope.runtime.orphans):
         with contextlib.closing(orphan), contextlib.suppress(RuntimeRefusal):
@@ -155,5 +156,5 @@ async def _save_crash_evidence(cluster: ClusterAccess) -> str:
     try:
         deployment = await cluster.refresh()
     except RuntimeRefusal:
-        return ""  # the plan is corrupt or the keeper is stuck, but `down` must still proceed
+        return ""  # the stored cluster plan is corrupt or the keeper is stuck, but `down` must still proceed
     return await evidence.save_unrecorded_exits(cluster.runtime, deployment, cluster.clock.now())

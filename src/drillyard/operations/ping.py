@@ -1,13 +1,17 @@
 """Report round-trip times from a member to the other members and to clients, like `ping` on the member's host.
 
-Round trips are symmetric, so the time to clients is measured from this process. Between two members, a request is
-forwarded through whichever one is a store, and the time to reach that store is subtracted.
+The time between a member and its clients is measured from this process, since round trips are symmetric. To measure
+between two members, one of them must be a store. That store forwards a request to the other member, and the time to
+reach the store is subtracted.
 
-If a link cannot be measured, samples are simulated from its injected delay and loss. This applies between two PDs,
-when a member is unresponsive but its host is up, and when the route to the forwarding store has a fault of its own.
+In three cases a link cannot be measured, so the samples are simulated from the link's injected delay and loss:
+
+- Both members are PDs.
+- A member is unresponsive, but its host is up.
+- The route to the forwarding store has a fault of its own.
 
 Measured times are capped at the link's maximum delay. Any excess is time that the member spent waiting for the CPU,
-which would not affect a real ping.
+and a real ping would not include that time.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""The `prove` command: start a new cluster, run the health checks, stop it, and verify the clean-up.
+"""The `prove` command: start a new cluster, run the health checks, stop the cluster, and verify the clean-up.
 
-The cluster is removed whether or not the checks pass, but any evidence bundle is kept. In addition to the health
-checks, the checklist states whether PD's health endpoint reports every member healthy and whether every store is
-`Up`.
+The cluster is removed whether or not the checks pass, but any evidence bundle is kept. The result is a checklist.
+Besides the health checks, it shows whether PD's health endpoint reports every member healthy and whether every store
+is `Up`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from drillyard.system.waiting import run_shielded
 
 
 async def prove(cluster: ClusterAccess, request: UpRequest) -> ProofReport:
-    """Start, verify and remove a temporary cluster. No cluster with the requested name may exist yet."""
+    """Start, verify and remove a temporary cluster. The requested cluster name must not be in use."""
     if cluster.runtime.load_plan(request.name) is not None:
         fix = f"choose another name, or remove the cluster first with {removal_command(request.name)}"
         raise Misuse(f"cluster {request.name!r} already exists, but `prove` needs to create a new one", fix)

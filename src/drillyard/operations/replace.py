@@ -45,9 +45,10 @@ async def replace_member(cluster: ClusterAccess, name: str) -> Report:
 
 
 async def _recreate_member(cluster: ClusterAccess, member: DeployedMember, resizing: ClusterResizer) -> None:
-    """Remove the member from PD and move its data aside. A store is restarted here; the caller restarts a PD.
+    """Remove the member from PD and move the member's data aside.
 
-    This must not be cancelled, because PD rejects a removed member that still has its old data.
+    A TiKV member is then restarted, whereas a PD member must be restarted by the caller. This function must not be
+    cancelled, because PD rejects a removed member that still has its old data.
     """
     name, quiet = member.name, cluster.without_progress()
     if member.running:
@@ -82,7 +83,10 @@ async def _wait_for_replicas(cluster: ClusterAccess, name: str) -> Report:
 
 
 async def _is_listed(cluster: ClusterAccess, pds: list[str]) -> bool:
-    """True if PD still lists any of `pds` as a member, or does not respond. --force-new-cluster drops members."""
+    """True if PD's member list still contains any of `pds`, or if the list cannot be fetched.
+
+    Members disappear from the list after a recovery with --force-new-cluster.
+    """
     with suppress(CallFailed):
         return any(entry.name in pds for entry in await cluster.pd.members())
     return True

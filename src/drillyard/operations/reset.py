@@ -86,7 +86,10 @@ async def _restore_cluster(cluster: ClusterAccess, deadline: Deadline) -> ResetR
 
 
 async def _start_and_resume_members(cluster: ClusterAccess, deployment: Deployment) -> None:
-    """Start stopped members and resume paused members, ignoring any that have recovered in the meantime."""
+    """Start the stopped members and resume the paused ones.
+
+    It is not an error if a member is already running again.
+    """
 
     async def start_or_resume(member: DeployedMember) -> None:
         operation = Operation.RESUME if member.running else Operation.START

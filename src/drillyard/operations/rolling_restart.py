@@ -1,8 +1,9 @@
 """The `restart --rolling` command: restart the members one at a time while the cluster keeps serving clients.
 
-A member is restarted only if all health checks pass and the cluster can tolerate its loss. Before a store restarts,
-its region leaders are evicted. The PD leader resigns before its restart and goes last. Evictions added here are
-always removed again, while existing evictions are kept. The restart stops at the first member that fails to recover.
+A member is restarted only if all health checks pass and the cluster can tolerate losing that member. Before a store
+restarts, a temporary PD scheduler evicts the store's region leaders. That scheduler is always removed afterwards,
+unless it existed before. The PD leader is restarted last, after resigning its leadership. The command stops at the
+first member that fails to recover.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Run a load generator against a cluster. Its subprocess reaches the members by the same routes as this process."""
+"""Run a load generator in a subprocess, which connects to the members by the same routes as the parent process."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ LOCK_S = 3.0  # lock timeout: other load generators briefly hold the lock while 
 async def run_load_generator(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIterator[RunningLoad]:
     """Run a load generator for the duration of the `async with` block.
 
-    The operation history is saved in the Drillyard home directory, unless the plan specifies a file. The load
-    generator checks the cluster ID, because another cluster may have taken over the ports of stopped members.
+    The operation history is saved in the Drillyard home directory, unless `plan` specifies a file. The load generator
+    checks the cluster ID, because another cluster may have taken over the ports of stopped members.
 
-    Raises `BadPlan`, `NoSuchDeployment`, or `WrongState` if no member is running.
+    Raises `BadPlan` or `NoSuchDeployment` for invalid arguments, and `WrongState` if no member is running.
     """
     plan.core()
     name, deployment = cluster.name, await cluster.refresh()
@@ -105,7 +105,7 @@ async def _track_address_changes(cluster: ClusterAccess, load: RunningLoad) -> N
 
 
 def _resolve_addresses(cluster: ClusterAccess) -> dict[str, str]:
-    """Map each member address to the address to connect to from this machine, or to "" if it is unreachable."""
+    """Map each member's advertised address to an address that works from this machine, or to "" if there is none."""
     found = {address: "" for member in cluster.deployment.members for address in member.addresses.values()}
     for address in found:
         with contextlib.suppress(OSError):

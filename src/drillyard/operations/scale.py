@@ -39,7 +39,10 @@ POLL_S = 0.5
 
 
 async def start_and_resize(cluster: ClusterAccess, request: UpRequest) -> Report:
-    """Like `up`, but a stopped cluster that has data is started at its old size and then scaled out as requested."""
+    """Start a cluster, as `up` does, and add members if the request asks for more.
+
+    A stopped cluster that has data is first started at its old size, and then scaled out.
+    """
     runtime, before = cluster.runtime, cluster.runtime.load_plan(cluster.name)
     size = scale_out_target(before.topology, request.topology) if before and request.topology else None
     if size is not None and request.topology is not None:
@@ -256,9 +259,10 @@ class _Scaler:
             self._log(f"cancelled the pending removal of {name}", name)
 
     async def _is_removed(self, pd: Member) -> bool:
-        """True if this PD is missing from PD's member list.
+        """True if the member `pd` has been removed from the PD cluster's member list.
 
-        An unlisted PD that is running might be about to join, so it is stopped and the list is checked again.
+        If the member is unlisted but running, it might be about to join. In that case the member is stopped and the
+        list is checked again.
         """
         url = pd.url(Purpose.PEER)
         if url in await self._peer_urls():

@@ -36,7 +36,10 @@ NO_LAST_SEED = 1 << 40
 
 @dataclass(frozen=True, slots=True)
 class SimulationOptions:
-    """The seed range, time limit and parallelism of a run. Without `last`, the run continues until the time limit."""
+    """The seed range, time limit and parallelism for `drillyard sim`.
+
+    If no last seed is given, new seeds are simulated until the time limit.
+    """
 
     first: int
     last: int = NO_LAST_SEED

@@ -138,10 +138,10 @@ async def list_deployments(scope: OperationContext) -> DeploymentList:
 async def logs(
     cluster: ClusterAccess, member: str | None, lines: int, since: float | None = None
 ) -> tuple[LogLine, ...]:
-    """Return the last log lines of one member or of all members, omitting lines written before `since`.
+    """Return the last log lines of one member or of all members, omitting lines written before the time `since`.
 
-    Console output has no timestamps, so a member's logs cannot be interleaved. Its most recently written log comes
-    last.
+    A member's log file and console output cannot be merged by time, because console output has no timestamps. They
+    are returned one after the other, with the more recently written one last.
     """
     deployment = await cluster.refresh()
     found: list[LogLine] = []
@@ -157,7 +157,7 @@ async def logs(
 
 
 def _lines_since(lines: tuple[str, ...], at: float) -> tuple[str, ...]:
-    """Drop the lines before the first one logged at or after `at`. A log without timestamps is returned unchanged."""
+    """Return the part of the log from the time `at` onwards. A log without timestamps is returned unchanged."""
     times = [parse_log_time(line, 0.0) for line in lines]
     first = next((number for number, time in enumerate(times) if time >= at), len(lines))
     return lines[first:] if any(times) else lines

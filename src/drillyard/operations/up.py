@@ -1,13 +1,14 @@
 """The `up`, `verify` and `diagnose` commands: start a cluster and run its health checks.
 
-`up` starts the cluster if necessary and waits until all checks pass. `verify` checks once or waits. `diagnose` checks
-once and always saves an evidence bundle.
+`up` starts the cluster if necessary and waits until all checks pass. `verify` either checks once or waits for the
+checks to pass. `diagnose` checks once and always saves an evidence bundle.
 
-Members whose start the runtime has deferred are started once PD serves timestamps. If a member exits during a wait,
-the wait fails immediately, even if a restart policy restarts the member. The exception is a TiKV that exits because
-it requested a timestamp before PD was ready, which gets one retry.
+The runtime may defer starting some members, and this module starts them once PD serves timestamps. If a member exits
+while a command is waiting, the command fails immediately, even if the member is restarted automatically. The
+exception is a TiKV that exits because it requested a timestamp before PD was ready. Such a TiKV is restarted once.
 
-A failed or interrupted wait saves an evidence bundle and leaves the members running, so that they can be inspected.
+If a command fails or is interrupted while waiting, it saves an evidence bundle and leaves the members running for
+inspection.
 """
 
 from __future__ import annotations
@@ -111,7 +112,7 @@ class _WaitOptions:
     began: float
     timeout_s: float
     is_over: Callable[[ClusterStatus], bool]
-    entries: tuple[TimelineEntry, ...] = ()  # timeline entries from before the wait
+    entries: tuple[TimelineEntry, ...] = ()  # timeline entries recorded before the health checks began
 
 
 async def _wait(cluster: ClusterAccess, wait: _WaitOptions) -> Report:
@@ -139,7 +140,7 @@ async def _wait(cluster: ClusterAccess, wait: _WaitOptions) -> Report:
 async def _wait_until_healthy(
     cluster: ClusterAccess, wait: _WaitOptions, observer: HealthObserver
 ) -> tuple[ClusterStatus, bool]:
-    """Wait for the health checks. Return the final cluster status and whether the wait ended before its timeout."""
+    """Wait for the health checks to pass. Return the final cluster status, and a flag that is False on timeout."""
     deadline = Deadline.after(cluster.clock, wait.timeout_s)
     rest = _DeferredStarter(cluster.runtime, wait.deployment.name)
     try:
@@ -159,7 +160,10 @@ async def _wait_until_healthy(
 
 
 class _DeferredStarter:
-    """Starts the members that are waiting for PD. Uses a separate task, because an observation may be cancelled."""
+    """Starts the members that must wait until PD is ready.
+
+    They are started in a separate task, so that cancelling a probe cycle does not interrupt their start.
+    """
 
     def __init__(self, runtime: RuntimeDispatcher, name: str) -> None:
         self._runtime = runtime
@@ -174,12 +178,12 @@ class _DeferredStarter:
         return self._starting is not None and self._starting.done() and self._starting.exception() is not None
 
     def raise_if_failed(self) -> None:
-        """Re-raise any exception from the start task."""
+        """Re-raise any exception that occurred while starting the deferred members."""
         if self._starting is not None and self._starting.done():
             self._starting.result()
 
     async def wait_until_done(self) -> None:
-        """Wait for the start task to finish, because abandoning it would leave the members in an undefined state."""
+        """Wait for the task that starts the members. Abandoning the task would leave them in an undefined state."""
         if self._starting is not None:
             await asyncio.gather(self._starting, return_exceptions=True)
 
@@ -187,10 +191,10 @@ class _DeferredStarter:
 async def _retry_timestamp_race(
     cluster: ClusterAccess, wait: _WaitOptions, observer: HealthObserver, picture: ClusterStatus
 ) -> bool:
-    """Restart stores that exited because they requested a timestamp before PD was ready. Return True if there were
-    any.
+    """Restart the stores that exited because they requested a timestamp before PD was ready.
 
-    Nothing is restarted if a member exited for another reason or has already been retried.
+    Return True if any store was restarted. Nothing is restarted if a member exited for another reason or has already
+    been restarted this way.
     """
     races = []
     for member in picture.deployment.members:
@@ -235,7 +239,7 @@ async def _start(cluster: ClusterAccess, plan: StoredPlan, entries: list[Timelin
 async def _save_aborted_wait(
     cluster: ClusterAccess, deployment: Deployment, cause: str, observer: HealthObserver | None = None
 ) -> None:
-    """Save an evidence bundle for an aborted wait, and report its location to the listener."""
+    """Save an evidence bundle after waiting for the cluster was aborted, and report the bundle's location."""
     now = cluster.clock.now()
     with contextlib.suppress(RuntimeRefusal):
         deployment = await cluster.refresh()

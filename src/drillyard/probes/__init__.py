@@ -1,1 +1,1 @@
-"""Queries cluster members and records the responses as readings, which the `health` package evaluates."""
+"""Queries cluster members and records each result as a `Reading` for the `health` package to evaluate."""

@@ -1,7 +1,8 @@
 """Builds no-op writes, which go through a region's Raft log without changing any data that clients can read.
 
-Each write deletes a nonexistent key made from Drillyard's reserved prefix and a random suffix. API V2 only allows
-RawKV on keys that start with `r`, so other regions get a transactional range deletion that covers just that key.
+Each write deletes a nonexistent key made from Drillyard's reserved prefix and a random suffix. TiKV's API V2 allows
+RawKV only on keys that start with `r`. In regions without such keys, the write is instead a transactional range
+deletion that covers only the nonexistent key.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ Write = tuple[Method[Any, Any], Any]
 
 _V1, _V2 = kvrpcpb.APIVersion.V1, kvrpcpb.APIVersion.V2
 _RAW = b"r"
-# The API version that a request to an API V2 store must use, by the first byte of its key.
+# Maps the first byte of a key to the API version that requests for that key must use on an API V2 store.
 _REQUEST_VERSIONS = {_RAW: _V2, b"x": _V2, b"m": _V1, b"t": _V1}
 _MAX_PREFIX_BYTES = 1024  # stores reject keys longer than `storage.max-key-size` (8 KiB by default)
 _KEYSPACE_BYTES = 4  # length of the keyspace prefix, including the mode byte

@@ -1,8 +1,8 @@
-"""Probes one region per leader store, to check that it accepts a write and replicates it.
+"""Checks that each store with region leaders can accept and replicate a write, by probing one of its regions.
 
-Replication progress comes from the leader's status port, because PD only learns about lag minutes later. The probe
-uses each store's first region in key order, so continuous monitoring keeps at most one region per store from
-hibernating. Leader transfers and splits are normal, so the probe retries with fresh routes from PD when they occur.
+Replication progress comes from the leader's status port, because PD only learns about lag minutes later. Probing
+keeps a region from hibernating, so the probe always uses the same region on each store: the first in key order. After
+a leader transfer or a region split, the probe retries with fresh routes from PD.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _BUSY_ERRORS = {"region-error", "proposal_in_merging_mode", "max_timestamp_not_s
 
 
 async def fetch_region_page(pd: PdApi, start: bytes = b"") -> list[Any]:
-    """Fetch a page of regions from PD. It has one entry more than `REGIONS_PER_PAGE` if further regions follow."""
+    """Fetch a page of regions from PD. If more regions follow, the page has `REGIONS_PER_PAGE` + 1 entries."""
     return await pd.regions(REGIONS_PER_PAGE + 1, start)
 
 
@@ -42,7 +42,7 @@ class LeaderProbe:
     def __init__(
         self, statuses: Mapping[str, HttpClient], now: Callable[[], float], nonce: bytes, timeout_s: float, dial: Dial
     ) -> None:
-        """`timeout_s` limits both a single request and the wait for replicas to catch up."""
+        """Create the probe. `timeout_s` applies to each request, and also to waiting for replicas to catch up."""
         self._statuses = statuses
         self._read = partial(take_reading, now)
         self._nonce = nonce
@@ -74,7 +74,7 @@ class LeaderProbe:
             page = await fetch_region_page(pd)
 
     async def _choose_regions(self, seen: Observation, pd: PdApi, page: list[Any]) -> list[RegionRoute]:
-        """Choose one region per leader store, fetching more pages only while some store is not yet covered."""
+        """Choose one region for each store that has leaders, fetching more pages from PD only as needed."""
         stores = (seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())).stores
         addresses = {store.store_id: store.address for store in stores}
         leading = {store.store_id for store in stores if store.leader_count}
@@ -119,9 +119,9 @@ class LeaderProbe:
         return step_result(outcome, "write", name)
 
     async def _wait_for_followers(self, seen: Observation, name: str, route: RegionRoute) -> ObservedProgress:
-        """Wait for the followers to reach the current commit index and report any that lag.
+        """Wait for the followers to reach the leader's current commit index, and report the followers that lag.
 
-        Skip unresponsive stores.
+        Followers on unresponsive stores are skipped.
         """
         there = responsive_members(seen, Role.TIKV).keys() - {name}
         names = seen.store_names()

@@ -1,9 +1,11 @@
 """Probes connectivity between members, including idle links that would only be needed after a failure.
 
-Store links are tested with TiKV's request forwarding, which clients use to get around partitions: a store forwards a
-call to the address in the call's metadata. A target store responds to an empty batch, and a target PD responds with
-UNIMPLEMENTED. PD links are tested with a header that makes a follower build the health list itself, by calling every
-other PD member.
+Links from a store are tested with TiKV's request forwarding, which clients use to get around partitions. The store
+forwards a call to the address in the call's metadata. Another store answers the call (an empty batch) normally, and a
+PD answers with UNIMPLEMENTED.
+
+Links between PD members are tested through PD's health endpoint. A request header makes a follower call every other
+PD member itself, instead of forwarding the request to the leader.
 
 Only links between responsive members are probed. The number of links grows quadratically, so in a large cluster each
 store only tests its links to the next two stores and to one PD member.
@@ -156,7 +158,7 @@ def _take_from_ring(ring: list[T], at: int, count: int) -> list[T]:
 def _neighbours(seen: Observation) -> dict[str, set[str]]:
     """Map each store to the stores that share a region with it.
 
-    If the region list is incomplete, all stores that hold replicas are assumed to share one.
+    If the region list is incomplete, any two stores that hold replicas are assumed to share a region.
     """
     names = seen.store_names()
     regions = seen.cluster_answer(Probe.REGIONS, ObservedRegions)

@@ -34,7 +34,7 @@ from drillyard.wire.keys import PROBE_PREFIX, REGION_PROBE_PREFIX
 
 LATE_S = 0.1  # start polling other members if a request takes longer than this
 ATTEMPT_S = 1.0  # timeout for one attempt
-ROUND_S = 1.0  # length of one search round; the candidate list is refreshed between rounds
+ROUND_S = 1.0  # Length of one round of searching for a serving member. The candidates are refreshed between rounds.
 COUNTER_SUFFIX, KNOCK_SUFFIX = b"/0", b"/1"  # suffixes of a writer's two keys
 REGION_POLL_S = 0.02  # interval for polling PD, per region
 LEADER_POLL_S = 0.05  # interval for polling each PD member for the current leader
@@ -46,7 +46,10 @@ Place = TypeVar("Place")
 
 
 def choose_writer_keys(start: bytes, end: bytes, nonce: bytes) -> tuple[bytes, bytes] | None:
-    """Return a writer's counter key and knock key for the region [start, end), or None if they do not fit in it."""
+    """Return two keys in the region [start, end) for a `RegionWriter`, or None if the range is too narrow.
+
+    The writer stores its counter in the first key, and writes to the second key while searching for the leader.
+    """
     for stem in (PROBE_PREFIX + nonce, start + REGION_PROBE_PREFIX + nonce):
         numbers, knocks = stem + COUNTER_SUFFIX, stem + KNOCK_SUFFIX
         if start <= numbers and (not end or knocks < end):
@@ -55,7 +58,10 @@ def choose_writer_keys(start: bytes, end: bytes, nonce: bytes) -> tuple[bytes, b
 
 
 class OutageClient(ABC, Generic[Place]):
-    """Base class for a client that requests one service in a closed loop. `Place` identifies a member to send to."""
+    """Base class for clients that detect outages by sending one request after another.
+
+    The type parameter `Place` is the type of a member's identifier, such as a store ID or a name.
+    """
 
     asks: AttemptKind  # the kind of request sent in normal operation
     searches: AttemptKind  # the kind of request used to find a serving member
@@ -116,7 +122,10 @@ class OutageClient(ABC, Generic[Place]):
         """Send one request. Return its result and the number that was written, read or issued."""
 
     async def _request_with_failover(self, place: Place) -> bool:
-        """Send one request, and poll the other members if it is slow. Return True if `place` served the request."""
+        """Send one request to the member `place`, and return True if that member served it.
+
+        If the response is slow, poll the other members in the meantime.
+        """
         asking = asyncio.ensure_future(self._request(place))
         found = None
         try:
@@ -139,7 +148,10 @@ class OutageClient(ABC, Generic[Place]):
     async def _find_serving_member(
         self, places: Iterable[Place], beside: asyncio.Future[bool] | None = None
     ) -> Place | None:
-        """Return the first member that serves a request, or None if the round ends or `beside` completes first."""
+        """Poll the given members and return the first that serves a request.
+
+        Return None after `ROUND_S`, or as soon as the future `beside` completes.
+        """
         asking = {asyncio.ensure_future(self._retry_until_success(place)): place for place in places}
         waited: list[asyncio.Future[bool]] = [*asking, *([beside] if beside is not None else [])]
         if not waited:
@@ -171,7 +183,7 @@ class OutageClient(ABC, Generic[Place]):
         return await self._send_and_record(self.asks, place, self._number)
 
     async def _send_and_record(self, act: AttemptKind, place: Place, number: int) -> bool:
-        """Send one request and record it in the history, even if it is cancelled. Return True on success."""
+        """Send one request and return True on success. Even a cancelled request is recorded in the history."""
         began, result = self._now(), AttemptResult.UNKNOWN
         try:
             result, number = await self._send(act, place, number)
@@ -185,7 +197,7 @@ class OutageClient(ABC, Generic[Place]):
 
 @dataclass(frozen=True, slots=True)
 class OutageClientContext:
-    """The state that all clients of one measurement share."""
+    """The state that all clients in one outage measurement share."""
 
     stores: StoreChannels
     addresses: Mapping[int, str]  # store ID -> address
@@ -333,7 +345,10 @@ class PdWatch:
                 self._update_leader()
 
     def _update_leader(self) -> None:
-        """Set `leader` to the member that most recent responses report. On a tie, keep the current leader."""
+        """Set `leader` to the PD member that is named as leader most often in the recent responses.
+
+        On a tie, keep the current leader.
+        """
         now = self._now()
         named = [leader for at, leader in self._views.values() if at > now - STALE_S]
         most = max(named, key=lambda leader: (named.count(leader), leader == self.leader))

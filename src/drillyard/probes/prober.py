@@ -1,12 +1,12 @@
 """Runs the probes for each health check.
 
-Members are probed concurrently, each with a timeout. A failed probe produces a reading with a failure instead of
-raising an exception. A hung member delays an observation only once. Requests for the PD leader go to the member that
-the PD members report as their leader.
+Members are probed concurrently, each with a timeout. A failed probe records its error in a `Reading` instead of
+raising an exception. A hung member causes only one timeout per probe cycle. Requests for the PD leader go to the
+member that the PD members report as their leader.
 
 The data path probe writes, reads back and deletes one key under a reserved prefix at the end of the key space. A
-prober always uses the same key, so it leaves at most one small key behind if it is killed. If writes are not allowed,
-it only reads that key.
+prober always uses the same key, so a killed prober leaves at most one small key behind. If writes are not allowed,
+the probe only reads that key.
 """
 
 from __future__ import annotations
@@ -51,7 +51,8 @@ from drillyard.probes.space import SpaceProbe
 from drillyard.system import environment
 from drillyard.wire.keys import PROBE_PREFIX
 
-MANY_MEMBERS = 16  # with several connections per member, larger clusters can exceed a limit of 256 open files
+# Clusters larger than this can exceed a limit of 256 open files, because each member needs several connections.
+MANY_MEMBERS = 16
 MAX_LISTED_REGIONS = 5
 WRITE_TIMEOUT_FACTOR = 4  # timeout for a write and its reads, as a multiple of the request timeout
 HANGING_WRITE_S = 1.0  # maximum write timeout when a member is known to hang
@@ -63,8 +64,8 @@ PdQuery = Callable[[str], Awaitable[Answer]]  # queries the PD member with the g
 class Prober:
     """Probes one cluster.
 
-    `nonce` makes the probe key unique, `now` timestamps the readings, and `dial` determines how to connect to the
-    members' addresses.
+    `nonce` makes the probe key unique. `now` is the clock for timestamping probe results, and `dial` determines how
+    to connect to the members' addresses.
     """
 
     def __init__(
@@ -90,7 +91,8 @@ class Prober:
         self._leaders = LeaderProbe(self._statuses, now, nonce, 2 * timeout_s, dial)
         self._links = LinkProbe(self._apis, now, timeout_s, dial)
         self._space = SpaceProbe(self._statuses, now, 2 * timeout_s)
-        self._page: list[Any] = []  # latest first page of PD's region list, kept because readings omit key ranges
+        # The first page of PD's latest region list. It is kept because a `Reading` omits the regions' key ranges.
+        self._page: list[Any] = []
         self._key = PROBE_PREFIX + nonce
         self._versions: dict[str, tuple[str, str]] = {}
         self._writes = 0
@@ -167,7 +169,10 @@ class Prober:
         return await _gather_readings(self._leader_queries(seen, asked))
 
     async def probe_data_path(self, seen: Observation) -> tuple[Reading, ...]:
-        """Write, read and delete the probe key, and run the replica probes with one write per leader store."""
+        """Write, read and delete the probe key.
+
+        Also test replication with one write to each store that has leaders.
+        """
         key, replicas = await asyncio.gather(
             self._read("", Probe.DATA_PATH, partial(self._key_round_trip, seen)),
             self.probe_replicas(seen, self._write_timeout_s(seen) if self._started.may_write else None),
@@ -192,9 +197,9 @@ class Prober:
         return *counts, *leaders, *others
 
     async def _probe_leaders(self, seen: Observation, regions: Reading, write_s: float | None) -> list[Reading]:
-        """Return the `regions` reading and the leader probe readings.
+        """Probe the region leaders, and return their results together with `regions` (the region list result).
 
-        If a follow-up request to PD fails, only the `regions` reading is returned, marked as failed.
+        If a follow-up request to PD fails, return only `regions`, marked as failed.
         """
         if regions.failure is not None:
             return [regions]
@@ -232,7 +237,10 @@ class Prober:
     def _leader_queries(
         self, seen: Observation, questions: Mapping[Probe, PdQuery]
     ) -> list[Coroutine[Any, Any, Reading]]:
-        """Return coroutines that query the PD leader. They fail immediately if it already hung in this observation."""
+        """Return coroutines that query the PD leader.
+
+        The coroutines fail immediately if the leader has already timed out in this probe cycle.
+        """
         name = self._most_reported_leader(seen)
         own = seen.reading(Probe.PD_MEMBERS, name)
 
@@ -321,7 +329,7 @@ class Prober:
         return await self._apis[pd].count_regions_in_check(check.value, MAX_LISTED_REGIONS, ignored)
 
     async def _count_tikv_learners(self, seen: Observation, pd: str) -> Answer:
-        """Count the regions on the first page that have a learner on a TiKV store.
+        """Count the regions that have a learner on a TiKV store, using the first page of PD's region list.
 
         PD's own learner check cannot be used, because it includes every region that has a TiFlash replica.
         """

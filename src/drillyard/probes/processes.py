@@ -10,7 +10,8 @@ from drillyard.model.deployment import Deployment
 from drillyard.model.observation import ExpectedCluster, Probe, Reading
 from drillyard.model.topology import Config, Role
 
-FRESH_HEARTBEATS = 5  # a heartbeat becomes stale after this many intervals, or after MOST_FRESH_S if sooner
+# A heartbeat is stale after this many heartbeat intervals or after `MAX_HEARTBEAT_AGE_S`, whichever is shorter.
+FRESH_HEARTBEATS = 5
 MAX_HEARTBEAT_AGE_S = 20.0
 
 

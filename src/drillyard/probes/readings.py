@@ -1,4 +1,4 @@
-"""Helpers shared by all probes, for recording readings, limiting concurrency and skipping unavailable members."""
+"""Helpers shared by all probes, for recording results, limiting concurrency and skipping unavailable members."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """Probes each store's free and reserved disk space.
 
-Probe writes cannot detect a full store that leads no regions or still accepts RawKV. A store rejects transactions
-once its free space falls below the reserve, and all writes below half of the reserve. A real store reserves at least
-5 % of its capacity, unless `storage.reserve-space` is 0.
+Test writes alone would miss a full store if it leads no regions or still accepts RawKV writes. A store rejects
+transactions once its free space falls below the reserved amount. It rejects all writes once its free space falls
+below half that amount. A real store reserves at least 5 % of its capacity, unless `storage.reserve-space` is 0.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Send incidents to Prometheus Alertmanager.
 
-An incident is sent when it opens and then every `REFRESH_S` until its resolution has been delivered. Its labels and
-start time never change, so Alertmanager treats it as a single alert. If the watcher dies, the alert expires
-`EXPIRY_S` after the last refresh. Failed deliveries are retried, and a repeated error is reported only once.
+An incident is sent when it opens, and is resent every `REFRESH_S` seconds until Alertmanager has been told that it
+closed. The labels and start time never change, so Alertmanager sees a single alert. If the watcher dies, the alert
+expires `EXPIRY_S` seconds after it was last sent. Failed deliveries are retried, and a repeated error is reported
+only once.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ class Alertmanager:
         self._deployment = deployment
         self._report_error = complain
         self._clock = Clock()
-        self._latest: dict[str, IncidentEvent] = {}  # by incident key; removed once the resolution is delivered
+        # The latest event for each incident key. An entry is removed once its closing event has been delivered.
+        self._latest: dict[str, IncidentEvent] = {}
         self._has_undelivered = asyncio.Event()  # set while there are undelivered events
         self._failure = ""
         self._sender_task: asyncio.Task[None]

@@ -15,7 +15,8 @@ from typing import Any
 from drillyard.health.incidents import SLOW_S, IncidentChange, IncidentEvent, Symptom
 
 NOT_ENDED = "0001-01-01T00:00:00Z"
-CRITICAL, WARNING = "critical", "warning"  # critical affects clients now; warning may do so after another failure
+# Alert severities. A critical incident affects clients now, and a warning may affect them after one more failure.
+CRITICAL, WARNING = "critical", "warning"
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +68,10 @@ def webhook_payload(event: IncidentEvent, deployment: str) -> dict[str, Any]:
 
 
 def api_alert(event: IncidentEvent, deployment: str, expires: float) -> dict[str, Any]:
-    """Build an alert for Alertmanager's v2 API. An open incident's alert ends at `expires` unless it is sent again."""
+    """Build an alert for Alertmanager's v2 API.
+
+    If the incident is still open, the alert must be resent before the time `expires` to stay active.
+    """
     return {
         "labels": _labels(event, deployment),
         "annotations": _annotations(event, deployment),

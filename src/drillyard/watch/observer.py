@@ -1,10 +1,10 @@
 """Probe a cluster and evaluate its health checks, producing one `ClusterStatus` per cycle.
 
-Each cycle runs the probes in health check order. While waiting for readiness, it stops at the first check that does
-not pass, which spares a starting cluster requests that it cannot serve yet. The data path probe writes keys, so it
-runs last, together with the link and replica probes.
+Each cycle runs the probes in the order of the health checks. While Drillyard waits for a cluster to become healthy, a
+cycle stops at the first check that does not pass. This avoids sending requests that a starting cluster cannot serve
+yet. The data path probe writes keys, so it runs last, together with the link and replica probes.
 
-A runtime event cancels the current cycle and starts a new one, so a member's exit ends a wait immediately. Member
+A runtime event cancels the current cycle and starts a new one, so a member's exit is noticed immediately. Member
 events and changes in check status are recorded in the timeline.
 """
 
@@ -133,10 +133,10 @@ class HealthObserver:
     async def observe_until(
         self, is_over: Callable[[ClusterStatus], bool], timeout_s: float
     ) -> tuple[ClusterStatus, bool]:
-        """Observe until the cluster is ready or `is_over` returns True. Return the last status, and False on timeout.
+        """Probe the cluster repeatedly until it is healthy or `is_over` returns True.
 
-        A single slow response leaves the failure tolerance unknown, so a ready cluster is observed for up to
-        `SETTLE_S` longer to determine it.
+        Return the last status, and a flag that is False on timeout. A single slow response can leave a healthy
+        cluster's failure tolerance unknown. In that case, probing continues for up to `SETTLE_S` more seconds.
         """
         settled: Deadline | None = None
 
@@ -164,7 +164,9 @@ class HealthObserver:
         return replace(last, observation=seen, readiness=evaluate_health(seen)), False
 
     def ignore_exit(self, member: str, ended_at: float) -> None:
-        """Stop counting the exit at `ended_at` as a failure once the member is running again."""
+        """Do not count the member's exit at the time `ended_at` as a failure, provided that the member is running
+        again.
+        """
         self._ignored[member] = ended_at
 
     def is_exit_ignored(self, member: str) -> bool:
@@ -172,7 +174,7 @@ class HealthObserver:
 
     @property
     def timing(self) -> WaitTiming:
-        """Timing statistics for the wait so far."""
+        """The timing data collected so far while waiting for the cluster to become healthy."""
         return replace(self._timer.timing(), cpu_waits=self._cpu_waits.wait_fractions())
 
     def _probe_stages(self, *, to_the_end: bool) -> tuple[tuple[HealthCheck, Stage], ...]:
@@ -222,7 +224,7 @@ class HealthObserver:
 
 
 class WaitTimer:
-    """Tracks the cluster's progress during a wait, and detects machine suspension and clock adjustments."""
+    """Tracks a cluster's progress towards becoming healthy, and detects system sleep and clock changes meanwhile."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -241,7 +243,10 @@ class WaitTimer:
                 self._slept_s, self._woke = slept_s, self._clock.monotonic()
 
     def record_progress(self, picture: ClusterStatus) -> None:
-        """Record progress if process states, probe responses or replica placement differ from the last status."""
+        """Record that the cluster has made progress if its status differs from the previous one.
+
+        The comparison covers process states, probe responses and replica placement.
+        """
         shape = tuple(
             (reading.probe, reading.member, _progress_fingerprint(reading)) for reading in picture.observation.readings
         )
@@ -255,7 +260,7 @@ class WaitTimer:
 
 
 def _progress_fingerprint(reading: Reading) -> object:
-    """Reduce a reading to the parts that indicate progress, dropping timestamps and error messages."""
+    """Reduce a probe result to the parts that indicate progress, dropping timestamps and error messages."""
     if isinstance(reading.answer, SelfReportedHealth):
         return reading.answer.healthy
     if isinstance(reading.answer, ObservedDataPath):

@@ -1,8 +1,8 @@
 """Detect write outages while a cluster is watched, using one probe client per store that has region leaders.
 
-The clients write slowly enough to add no noticeable load. Every few seconds, they are rebalanced to match the leaders
-that PD reports: a store without a client gets one, and duplicates are stopped. Probe keys are deleted when a client
-stops. An outage is only detected after at least one successful write.
+The clients write slowly enough to add no noticeable load. Leaders move, so the clients are rebalanced every few
+seconds: a store without a client gets one, and extra clients on the same store are stopped. Probe keys are deleted
+when a client stops. A client can detect an outage only after its first successful write.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class OutageWatcher:
         self._finished: deque[ServiceGap] = deque(maxlen=MAX_INTERRUPTIONS)
 
     def _now(self) -> float:
-        """Return the wall-clock time, ignoring any clock adjustments since the watch began."""
+        """Return the wall-clock time, unaffected by any clock adjustments made while this watcher runs."""
         return self._base + self._clock.monotonic()
 
     def all_interruptions(self) -> tuple[ServiceGap, ...]:

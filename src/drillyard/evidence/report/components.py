@@ -26,7 +26,7 @@ from drillyard.model.plurals import format_count
 from drillyard.model.topology import render_config
 
 FIRST_ENTRIES, LAST_ENTRIES = 100, 300  # timeline entries shown; timeline.txt has the full list
-SAME_EVENT_S = 1.0  # start or exit records closer together than this describe the same event
+SAME_EVENT_S = 1.0  # two records of a member's start (or exit) within this interval are the same event
 TONES = {EventKind.GATE_OPENED: "good", EventKind.GATE_CLOSED: "warn", EventKind.MEMBER_FELL: "bad"}
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 _HUES = (212, 268, 172, 28, 338, 96, 240, 52, 300, 130, 192, 8)

@@ -36,7 +36,7 @@ from drillyard.model.plurals import format_count
 
 TOTAL_TAIL_LINES = 6000  # total log tail lines, divided among all members
 MIN_TAIL_LINES = 40
-LAST_LINE_CHARS = 600  # per log line in the headline; the member's own page shows more
+LAST_LINE_CHARS = 600  # maximum length of a log line in the report's header; the member's own page shows more
 _STATUS = {"holds": ("good", "✓ passed"), "violated": ("bad", "✗ failed"), "unknown": ("warn", "? unknown")}
 _STATES = {"running": "good", "exited": "bad", "down": "bad"}
 _TONES = {LogHighlight.FATAL: "bad", LogHighlight.KNOWN: "notice", LogHighlight.ERROR: "bad", LogHighlight.WARN: "warn"}
@@ -133,7 +133,7 @@ def _render_problem_details(sheet: EvidencePageContext, trouble: Problem) -> Ite
 
 
 def _render_causes(sheet: EvidencePageContext, trouble: Problem | None) -> Iterator[Html]:
-    """Yield the description of each distinct cause of the problem and of member exits."""
+    """Yield HTML for the cause of the overall problem and the cause of each member's exit, without duplicates."""
     found = [trouble.cause if trouble is not None else None, *sheet.exhibits.causes.values()]
     for cause in {(one.name, one.members): one for one in found if one is not None}.values():
         yield from render_cause(cause)

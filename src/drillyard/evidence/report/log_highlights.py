@@ -65,9 +65,9 @@ def _matches_known_cause(line: str) -> bool:
 
 @lru_cache(maxsize=4096)
 def _is_known_pattern(words: str) -> bool:
-    """Match a normalised line against the catalogue.
+    """True if the normalised log line matches a known cause.
 
-    Cached, because logs are repetitive and the catalogue is large.
+    The result is cached, because logs are repetitive and there are many patterns to try.
     """
     return search.is_recognised_log_line(words)
 

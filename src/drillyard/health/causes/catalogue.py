@@ -51,15 +51,15 @@ DRILL_MEANINGS = {  # causes that have a broader meaning in drills than in `veri
     "too-few-stores": "There are fewer stores than replicas per region, or there would be after a requested change.",
 }
 
-# The causes that `verify` reports, in order of precedence. If an exit rule and a state rule share a name, the exit
-# rule's description is used because it is more general.
+# The causes that `verify` reports, in order of precedence. If an `ExitRule` and a `StateRule` define the same cause,
+# the description comes from the `ExitRule`, whose wording is more general.
 VERIFY_CAUSES: Mapping[str, str] = {
     CERTIFICATE_RULE.name: CERTIFICATE_RULE.meaning,
     OUT_OF_MEMORY: "The kernel killed a member because it used too much memory.",
     **{rule.name: rule.meaning for rule in EXIT_RULES},
     **{rule.name: rule.meaning for rule in STATE_RULES if rule.name not in {one.name for one in EXIT_RULES}},
 }
-# No drill injects these causes, so they are not offered to the operator.
+# No drill has these causes, so they are left out of the list from which the operator chooses a diagnosis.
 NOT_IN_DRILLS = ("pd-down", "tiflash-down", "missing-image", "unbound-claim", "unschedulable", "crash-loop")
 CAUSES: Mapping[str, str] = {
     **{name: meaning for name, meaning in VERIFY_CAUSES.items() if name not in NOT_IN_DRILLS},

@@ -26,10 +26,10 @@ class Cause:
 
 @dataclass(frozen=True, slots=True)
 class RuleMatch:
-    """The result of a detector that matched.
+    """The details of a problem that a diagnosis rule has detected.
 
-    `members` are the affected members. `found` and `number` fill the placeholders of the same names in the rule's
-    messages. `missing` is the number of members that must be brought back, where 0 means all of them.
+    `members` are the affected members. `found` and `number` are the values for {found} and {number} in the rule's
+    message templates. `missing` is how many of the affected members must be brought back, or 0 if all must be.
     """
 
     members: tuple[str, ...] = ()

@@ -1,7 +1,7 @@
-"""Adjusts a cause's advice when the default fix would destroy data.
+"""Changes the suggested fix for a diagnosed cause if the default fix would destroy data.
 
-The rules assume that other members hold a copy of the data, and that a store with a duplicate address is new and
-empty. If either assumption is false, `drillyard replace` is the wrong fix.
+The diagnosis rules assume that other members hold a copy of the failed member's data. They also assume that a store
+with a duplicate address is new and empty. If either assumption is false, `drillyard replace` is the wrong fix.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ def adjust_data_advice(cause: Cause, facts: DiagnosisInput) -> Cause:
 
 
 def _advise_on_moved_data(cause: Cause, facts: DiagnosisInput) -> Cause | None:
-    """Return adjusted advice if a store was started with another store's data directory.
+    """Return the cause with a corrected explanation and fix if a store was started with another store's data.
 
-    In that case PD already lists the rejected store ID under a different address, and the data is intact.
+    The sign of this mix-up is that PD rejected a store ID that is already registered at a different address. The data
+    itself is intact.
     """
     ended = next((end for end in facts.ends if end.name in cause.members), None)
     if cause.name != DUPLICATE_ADDRESS or ended is None:

@@ -1,7 +1,7 @@
 """Diagnoses why a member exited, by checking for an OOM kill, then the log tail, then the exit signal.
 
-Healthy servers also log alarming warnings. A fix that destroys data is therefore only suggested if the run that
-exited logged a matching fatal error.
+Even healthy servers log alarming warnings, so a warning is not enough to suggest a fix that destroys data. Such a fix
+requires a matching fatal error from the very process that exited.
 """
 
 from __future__ import annotations
@@ -53,12 +53,12 @@ def diagnose_oom_kill(ended: ExitedMember) -> Cause | None:
 
 
 def diagnose_from_log(ended: ExitedMember) -> Cause | None:
-    """Return the cause from the first exit rule that matches the runtime's report or the member's log tail."""
+    """Match the member's exit record and log tail against `EXIT_RULES`, and return the first matching cause."""
     end = ended.last_exit
     is_from_outside = end.signal is not None and end.signal not in CRASH_SIGNALS
     lines = () if is_from_outside else _lines_before_exit(ended)
     if end.code == 0 and _was_signalled(ended, lines):
-        lines = ()  # it shut down cleanly on a signal, so earlier errors did not cause the exit
+        lines = ()  # the member shut down cleanly on a signal, so earlier errors did not cause the exit
     fatal = [line for line in lines if parse_log_level(line) in FATAL]
     plain = [line for line in lines if not parse_log_level(line)]
     is_explained = end.code == 0 or find_panic(lines) is not None or _was_signalled(ended, lines)
@@ -133,8 +133,8 @@ def _was_signalled(ended: ExitedMember, lines: tuple[str, ...]) -> bool:
 def _lines_before_exit(ended: ExitedMember) -> tuple[str, ...]:
     """Return the lines that the member logged shortly before it exited, newest first.
 
-    A real TiKV can exit before it logs its welcome line. Timestamps are then the only way to exclude lines from the
-    previous run.
+    A "Welcome to TiKV" line normally marks the latest start, but a real TiKV can exit before logging that line.
+    Timestamps are then the only way to exclude lines from before the latest start.
     """
     at, started_at = ended.last_exit.at, ended.member.started_at
     since = at - LOG_WINDOW_S

@@ -16,9 +16,10 @@ DUPLICATE_ADDRESS = "duplicate-store-address"
 
 @dataclass(frozen=True, slots=True)
 class ExitRule:
-    """A rule that recognises an exit by the runtime's report (`by`) or by a log line (`pattern`).
+    """A rule that recognises one cause of a member's exit.
 
-    `text` can use the placeholders {member} and {found} (the matched text), and `fix` can use {option}.
+    The rule matches if the runtime reports the exit reason `by`, or if a log line matches `pattern`. The `text`
+    template can use the placeholders {member} and {found} (the matched text). The `fix` template can use {option}.
     """
 
     name: str
@@ -28,8 +29,8 @@ class ExitRule:
     data: str
     fix: str
     by: EndedBy | None = None
-    is_replaced: bool = False  # suggest `drillyard replace` where it is supported, and `fix` otherwise
-    is_emptied: bool = False  # `fix` suggests discarding the data
+    is_replaced: bool = False  # if True, suggest `drillyard replace` instead of `fix` when the runtime supports it
+    is_emptied: bool = False  # True if the advice in `fix` discards the member's data
 
     @property
     def destroys_data(self) -> bool:
@@ -38,7 +39,7 @@ class ExitRule:
 
 DATA_UNCHANGED = "its data is unchanged, because it never started serving"
 
-# Running members also log these errors, so the state rules share the patterns.
+# A member can log these errors without exiting, so the rules for running members use the same patterns.
 DISK_FULL = r"no space left on device.*|storage failed \(disk.full\).*|mvcc: database space exceeded"
 OPEN_FILES = r"too many open files.*"
 TOMBSTONE = r"store (?:\d+ )?is (?:a )?tombstone.*"

@@ -1,4 +1,4 @@
-"""Detectors for machine-wide problems: system sleep, clock jumps, and another cluster using this one's addresses."""
+"""Detectors for machine-wide problems: system sleep, clock jumps, and addresses taken over by another cluster."""
 
 from __future__ import annotations
 
@@ -24,15 +24,17 @@ def detect_system_sleep(facts: DiagnosisInput) -> RuleMatch | None:
 
 
 def _has_inactive_member(facts: DiagnosisInput) -> bool:
-    """True if a member has exited or is paused, which neither system sleep nor a clock jump can explain."""
+    """True if any member has exited or is paused. System sleep and clock jumps cannot cause either state."""
     return bool(facts.ends) or any(facts.is_gone(member.name) for member in facts.observation.started.members)
 
 
 def detect_clock_jump(facts: DiagnosisInput) -> RuleMatch | None:
-    """Detect a clock jump or clock skew.
+    """Detect a clock jump or clock skew from any of these signs.
 
-    Any of these counts: the local clock was changed, PD's timestamps disagree with the local clock, or PD lists a
-    store as Up although its last heartbeat is in the future or old enough for it to be Disconnected.
+    - The local clock was changed.
+    - PD's timestamps disagree with the local clock.
+    - PD lists a store as Up, but the store's last heartbeat is in the future.
+    - PD lists a store as Up, but the last heartbeat is so old that the store should be Disconnected.
     """
     if _has_inactive_member(facts):
         return None
@@ -64,8 +66,8 @@ def detect_clock_jump(facts: DiagnosisInput) -> RuleMatch | None:
 def detect_foreign_cluster(facts: DiagnosisInput) -> RuleMatch | None:
     """Detect a PD that belongs to a different cluster.
 
-    Cluster IDs are compared if the expected ID is known. Otherwise a PD is foreign if it lists none of this cluster's
-    PD members.
+    If the expected cluster ID is known, the PD must report that ID. Otherwise the PD's member list must include at
+    least one of the expected PD members.
     """
     ours, names = facts.observation.started.cluster_id, {pd.name for pd in facts.pds}
     for name in (pd.name for pd in facts.pds):

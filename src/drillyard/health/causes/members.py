@@ -54,8 +54,8 @@ def detect_bad_certificate(facts: DiagnosisInput) -> RuleMatch | None:
 def make_log_detector(pattern: str, *, everywhere: bool = False) -> Callable[[DiagnosisInput], RuleMatch | None]:
     """Return a detector that matches if a running member logged `pattern` in the last minute.
 
-    By default, only members that a health check reported are searched. `everywhere` searches all running members, for
-    problems on one member that make checks fail on others.
+    By default, the detector searches only the logs of members that keep a health check from passing. Set `everywhere`
+    to search all running members. Use it if a problem on one member makes the checks fail on other members.
     """
 
     def detect(facts: DiagnosisInput) -> RuleMatch | None:
@@ -92,7 +92,10 @@ def detect_full_disk(facts: DiagnosisInput) -> RuleMatch | None:
 
 
 def detect_slow_disk(facts: DiagnosisInput) -> RuleMatch | None:
-    """Detect slow fsync warnings in the logs, unless a link is cut, which a slow disk cannot explain."""
+    """Detect slow fsync warnings in the logs.
+
+    Report nothing if a network link is cut, because a slow disk cannot explain a cut link.
+    """
     return None if find_cut_links(facts.observation) else make_log_detector(_SLOW_DISK, everywhere=True)(facts)
 
 
@@ -112,9 +115,9 @@ def make_store_state_detector(state: str) -> Callable[[DiagnosisInput], RuleMatc
 
 
 def _is_starting(facts: DiagnosisInput, name: str, store: ObservedStore) -> bool:
-    """True if PD lists the store as Down or Disconnected only because it has just started.
+    """True if the store is listed as Down or Disconnected only because its process has just started.
 
-    Until the first heartbeat arrives, PD lists a new store as Down and a restarted store in its previous state.
+    Until the first heartbeat arrives, PD shows a new store as Down, and keeps showing a restarted store's old state.
     """
     is_new = store.last_heartbeat < facts.member_state(name).began_at and facts.uptime_s(name) < STALL_S
     return is_new and store.state in SILENT_STATES

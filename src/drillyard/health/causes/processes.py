@@ -56,7 +56,7 @@ def detect_stopped(facts: DiagnosisInput) -> RuleMatch | None:
 
 
 def make_unreachable_detector(role: Role) -> Callable[[DiagnosisInput], RuleMatch | None]:
-    """Return a detector for unreachable members of an attached cluster that have the given role."""
+    """Return a detector for unreachable members with the given role in an attached (externally managed) cluster."""
 
     def detect(facts: DiagnosisInput) -> RuleMatch | None:
         down = [end for end in facts.ends if end.member.role is role and end.last_exit.by is EndedBy.UNREACHED]

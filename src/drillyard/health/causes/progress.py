@@ -24,14 +24,15 @@ from drillyard.model.topology import Role
 
 MAX_CPU_WAIT_FRACTION = 0.5  # a member is starved if it spends more than this fraction of its time waiting for a CPU
 HANG_AFTER_S = 5.0  # a starting member is stuck if it is unresponsive and makes no progress for this long
-STALL_S = 30.0  # the same limit for members that do respond; longer, because stores report only every 10 s
+# Like `HANG_AFTER_S`, but for members that do respond. It is longer because stores report to PD only every 10 s.
+STALL_S = 30.0
 STARTING_S = 120.0  # a member counts as starting for at most this long
 LOADS_REGION = '"create peer"'  # logged for each region that a store loads, so every occurrence is progress
 MAX_LISTED_LINKS = 5  # maximum number of links listed in a message
 
 
 def detect_cut_link(facts: DiagnosisInput) -> RuleMatch | None:
-    """Detect cut links. If all of them involve the same member, that member is reported as the affected one."""
+    """Detect cut network links. If one member is an endpoint of every cut link, report that member as affected."""
     links = find_cut_links(facts.observation)
     ends_at = tuple(dict.fromkeys(name for link in links for name in link))
     shared = tuple(name for name in ends_at if all(name in link for link in links))
@@ -54,7 +55,7 @@ def detect_lagging_replica(facts: DiagnosisInput) -> RuleMatch | None:
 
 
 def detect_cpu_starvation(facts: DiagnosisInput) -> RuleMatch | None:
-    """Detect that the members holding up the health checks spend most of their time waiting for a CPU."""
+    """Detect CPU starvation in the members that keep the health checks from passing."""
     waits = facts.pace.cpu_waits
     shares = {
         name: waits[name]
@@ -119,7 +120,7 @@ def detect_startup_hang(facts: DiagnosisInput) -> RuleMatch | None:
 
 
 def _blocking_members(facts: DiagnosisInput) -> tuple[str, ...]:
-    """Return the members that keep a health check from passing, narrowed to the unresponsive ones if there are any."""
+    """Return the members that keep a health check from passing. If some are unresponsive, return only those."""
     named = facts.failing_members() or tuple(member.name for member in facts.observation.started.members)
     return tuple(name for name in named if _direct_probe_errors(facts, name)) or named
 
@@ -136,8 +137,8 @@ def _starting_members(facts: DiagnosisInput) -> list[str]:
 def _seconds_without_progress(facts: DiagnosisInput, name: str) -> float:
     """Return the seconds since the member last made progress.
 
-    Progress is a change in the cluster status during the wait, or a kind of log line that is new in this run.
-    Repeated lines do not count, because a retry loop logs the same message over and over.
+    Two things count as progress: the cluster status changes, or the member logs a kind of message for the first time
+    since it started. Repeated messages do not count, because a stuck retry loop also produces them.
     """
     now = facts.observation.at
     newest, kinds = facts.member_state(name).began_at, set[str]()

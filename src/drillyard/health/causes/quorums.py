@@ -24,7 +24,8 @@ ELECTION_S = 10.0  # PD members may still be electing a leader for this long aft
 def detect_lost_pd_quorum(facts: DiagnosisInput) -> RuleMatch | None:
     """Detect that PD has lost its quorum.
 
-    Either too few members are running, or too few respond and one of the responding members reports itself unhealthy.
+    The quorum is lost if only a minority of the PD members are running. It also counts as lost if only a minority
+    respond and one of that minority reports itself unhealthy.
     """
     names = [pd.name for pd in facts.pds]
     if not names:
@@ -53,7 +54,7 @@ def detect_lost_region_quorum(facts: DiagnosisInput) -> RuleMatch | None:
     away = [tikv.name for tikv in facts.tikvs if facts.is_gone(tikv.name)]
     own = processes.detect_crashed(facts) or (processes.detect_killed(facts) if len(facts.tikvs) == 1 else None)
     if own is not None and set(away) <= set(own.members):
-        return None  # `crashed` is the more informative cause, as is `killed` in a single-store cluster
+        return None  # leave this to the more informative cause `crashed` (or `killed`, in a single-store cluster)
     if facts.observation.cluster_reading(Probe.REGIONS) is not None:
         lost = compute_survivability(facts.observation).tikv.lost
         return RuleMatch(tuple(away), _describe_members(facts, away), 1) if away and lost.count else None
@@ -68,10 +69,10 @@ def detect_lost_region_quorum(facts: DiagnosisInput) -> RuleMatch | None:
 
 
 def detect_no_leader(facts: DiagnosisInput) -> RuleMatch | None:
-    """Detect that PD has no leader, although a majority responds and has had time to elect one.
+    """Detect that PD has no leader, although most PD members respond and have had time to hold an election.
 
-    There is no leader if no member confirms that it leads, or if all members report themselves unhealthy, as etcd
-    does when it has no leader.
+    PD counts as leaderless if no member reports itself as the leader. It also counts as leaderless if all members
+    report themselves unhealthy, which is how etcd behaves without a leader.
     """
     answering = [pd.name for pd in facts.pds if facts.is_active(pd.name) and facts.has_responded(pd.name, PD_PROBES)]
     if not answering or len(answering) < quorum(len(facts.pds)):
@@ -83,14 +84,14 @@ def detect_no_leader(facts: DiagnosisInput) -> RuleMatch | None:
 
 
 def detect_unreachable_leader(facts: DiagnosisInput) -> RuleMatch | None:
-    """Detect PD followers that cannot reach a leader that the probes can reach.
+    """Detect that PD followers cannot reach the PD leader, although Drillyard can.
 
-    Such followers respond to local requests but fail those that they must forward to the leader. The leader's own
-    health list is ignored, because it depends on every follower and may fail too.
+    Such a follower still serves local requests, but fails requests that must be forwarded to the leader. The leader's
+    own health endpoint is ignored, because that endpoint queries every follower and so may fail too.
     """
     leader = _find_pd_leader(facts)
     if any(facts.is_active(pd.name) and facts.probe_errors(pd.name, (Probe.PD_SELF,)) for pd in facts.pds):
-        return None  # the health list queries every member, so one hung member makes it fail everywhere
+        return None  # PD's health endpoint queries all members, so one hung member makes it fail on every PD
     if not leader or not facts.has_responded(leader, (Probe.PD_MEMBERS,)):
         return None
     cut = [

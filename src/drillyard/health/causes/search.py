@@ -1,8 +1,8 @@
 """Finds the root cause of an unhealthy cluster.
 
-A member's own exit error takes precedence, unless a quorum was lost because of other members. After that, the first
-matching state rule wins. If no rule matches, the cause is `unknown`. Logs are used only for diagnosis and never make
-a health check pass.
+If a member exited with a recognised error, that error is the root cause. The exception is a quorum loss caused by
+other members, which takes precedence. Without such an exit, the first matching rule in `state_rules` wins. If no rule
+matches, the cause is `unknown`. Logs are used only for diagnosis and never make a health check pass.
 """
 
 from __future__ import annotations
@@ -54,10 +54,10 @@ def _first_matching_cause(facts: DiagnosisInput) -> Cause | None:
 
 
 def _add_starvation_note(cause: Cause, facts: DiagnosisInput) -> Cause:
-    """Append a note about CPU starvation, if there is any, to a cause that was inferred from timeouts.
+    """Add a note to a cause that was inferred from timeouts, if members are also starved of CPU.
 
-    An overloaded machine can produce the same symptoms. The original cause is kept because it may be real and outlast
-    the load.
+    An overloaded machine can produce the same timeouts. The note does not replace the cause, because the diagnosed
+    problem may be real and may remain after the load drops.
     """
     starved = progress.detect_cpu_starvation(facts)
     if starved is None:
@@ -66,7 +66,7 @@ def _add_starvation_note(cause: Cause, facts: DiagnosisInput) -> Cause:
 
 
 def is_recognised_log_line(line: str) -> bool:
-    """True if any rule recognises the log line."""
+    """True if any diagnosis rule recognises the log line."""
     return exit_diagnosis.matches_exit_rule(line) or any(search_log(pattern, [line]) for pattern in members.PATTERNS)
 
 
@@ -90,19 +90,19 @@ PLURAL_WORDS = {"is": "are", "was": "were", "its": "their"}
 
 
 def command_placeholders(first: str, option: str) -> dict[str, str]:
-    """Return the values of the {first}, {logs} and {restart} placeholders for the member `first`."""
+    """Return the values for {first}, {logs} and {restart} in a message template. `first` is a member name."""
     return {"first": first} | {verb: f"`drillyard {verb} {first}{option}`" for verb in ("logs", "restart")}
 
 
 def attached_placeholders(first: str, missing: str) -> dict[str, str]:
-    """Return the placeholder values for an attached cluster, whose members Drillyard cannot start itself."""
+    """Return the message template values for an attached cluster, where the user must start members manually."""
     tools = "(with tiup, systemd or Kubernetes)"
     logs, restart = f"{first}'s log on its host", f"restart {first} {tools}"
     return {"first": first, "logs": logs, "restart": restart, "revive": f"start {missing} {tools}"}
 
 
 def _format_recovery_commands(facts: DiagnosisInput, found: RuleMatch) -> str:
-    """Return the start, resume or restart commands that bring back the required number of members."""
+    """Return the start, resume or restart commands that bring back enough members to fix the problem."""
     if facts.is_down:
         return f"`drillyard up{facts.option}`"
 
@@ -115,10 +115,10 @@ def _format_recovery_commands(facts: DiagnosisInput, found: RuleMatch) -> str:
 
 
 def _find_exit_cause(facts: DiagnosisInput) -> Cause | None:
-    """Return the cause of an unexpected exit, based on OOM kills and the exit rules.
+    """Return the cause of an unexpected exit, based on OOM kills and `EXIT_RULES`.
 
-    If several members exited, the earliest rule wins, and then the earliest exit. If a quorum is lost, only the
-    members missing from that quorum are considered.
+    If several members exited, the cause that comes first in the rule list wins, and ties go to the member that exited
+    first. If a quorum is lost, only the members missing from that quorum are considered.
     """
     order = {name: at for at, name in enumerate((exit_diagnosis.OUT_OF_MEMORY, *(rule.name for rule in EXIT_RULES)))}
     lost = quorums.detect_lost_pd_quorum(facts) or quorums.detect_lost_region_quorum(facts)

@@ -19,10 +19,15 @@ from drillyard.model.topology import Role
 
 @dataclass(frozen=True, slots=True)
 class StateRule:
-    """A cause, the function that detects it (`sign`), and the message templates that report it.
+    """A diagnosis rule: a cause, its detector function (the `sign` field) and its message templates.
 
-    The templates can use {who} (the affected members), {first} (the first of them), {found}, {number}, {option}, the
-    commands {revive}, {restart} and {logs}, and words such as {is} that agree in number with {who}.
+    The templates can use these placeholders:
+
+    - {who} lists the affected members, and {first} is the first of them.
+    - {found} and {number} are details from the detector.
+    - {option} is the command-line option that selects the cluster.
+    - {revive}, {restart} and {logs} are suggested commands.
+    - Words such as {is} become singular or plural to match {who}.
     """
 
     name: str
@@ -31,7 +36,7 @@ class StateRule:
     text: str
     data: str
     fix: str
-    is_replaced: bool = False  # suggest `drillyard replace` where it is supported, and `fix` otherwise
+    is_replaced: bool = False  # if True, suggest `drillyard replace` instead of `fix` when the runtime supports it
 
 
 WAIT_COMMAND = "`drillyard verify --wait{option}`"

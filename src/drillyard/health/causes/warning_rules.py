@@ -1,8 +1,8 @@
 """Rules that warn about problems that the health checks can miss.
 
-The rules read a survey of PD's state and the stores' metrics, locks and directories. An unusual limit or weight may
-be intentional, so it only triggers a warning if its effect is visible too. Missing survey data never triggers a
-warning.
+The input is a snapshot of PD's state and of the stores' metrics, locks and directories. An unusual setting, such as a
+scheduling limit or a leader weight, may be intentional, so it triggers a warning only if it has a visible effect.
+Missing data never triggers a warning.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from drillyard.health.causes.cause import NO_DATA_LOST, Cause, join_names
 SLOW_SCORE = 80
 MIN_SMALL_REGIONS = 32  # minimum number of small regions for a merge-off warning
 STALL_FILES = 20  # number of level-0 files that indicates a write stall
-# A hot region has at least HOT_BYTES of writes per report, and HOT_TIMES as many as all other regions combined.
+# A region is hot if its reported write volume is at least `HOT_BYTES`, and at least `HOT_RATIO` times the volume of
+# all other regions combined.
 HOT_BYTES, HOT_RATIO = 16 << 10, 4
 LOW_FREE_FRACTION, MIN_USED_FRACTION = 0.3, 0.1  # fractions of a store's capacity
 LONG_HOLD_S = 3600
@@ -38,15 +39,16 @@ class SurveyedStore:
     slow_score: int = 1
     used: float = 0.0  # `used` and `free` are fractions of the store's capacity
     free: float = 1.0
-    is_evicted: bool = False  # its leaders were evicted on request, not automatically by PD
+    is_evicted: bool = False  # the store's leaders were evicted on request, not automatically by PD
     level0_files: int = 0
-    was_throttled: bool = False  # its quota has throttled requests
+    was_throttled: bool = False  # the store has throttled requests to stay within its quota
 
 
 @dataclass(frozen=True, slots=True)
 class SurveyedTransaction:
     age_s: float
-    ttls_s: tuple[float, ...]  # lock TTLs, measured from the transaction's start; only the primary's is renewed
+    # Lock TTLs, measured from the transaction's start. A client extends only the primary lock's TTL.
+    ttls_s: tuple[float, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +61,10 @@ class WarningRuleInput:
     has_safe_point: bool | None = None
     holders: Mapping[str, float] = field(default_factory=dict)  # service -> age of its GC safe point in seconds
     option: str = ""
-    transactions: tuple[SurveyedTransaction, ...] = ()  # transactions at least OLD_S old that hold locks
-    # Maps each store that PD rejected because of its new ID to another non-empty directory of that store, or to "".
+    # Transactions that hold locks and are at least `OLD_TRANSACTION_S` old.
+    transactions: tuple[SurveyedTransaction, ...] = ()
+    # The members that PD rejected because they started with a new store ID. Each name maps to a non-empty directory
+    # that may hold the member's old data, or to "" if there is none.
     refused: Mapping[str, str] = field(default_factory=dict)
     is_tidb: bool = False
 
