@@ -101,9 +101,9 @@ def _members_to_restore(cluster: ClusterAccess, undo: Undo) -> list[str]:
 async def _is_recovered(cluster: ClusterAccess, undo: Undo) -> bool:
     """Return True if an operator has recovered PD, and in that case mark the old data as retired.
 
-    PD counts as recovered only if it has a leader and a changed member list. A leader alone is not enough, because a
-    surviving member stays leader briefly after the others exit. Once the old data is marked as retired, the result
-    stays True, even while PD is restarting.
+    A recovered PD has a leader and the original cluster ID. If one member kept its data, the member list must also
+    have changed, because that member can stay leader briefly after the others exit. Once the old data is marked as
+    retired, the result stays True, even while PD is restarting.
     """
     if any(_backup_dir(cluster, undo, name).with_suffix(RETIRED).exists() for name in undo["starts"]):
         is_recovered = True

@@ -24,8 +24,8 @@ ELECTION_S = 10.0  # PD members may still be electing a leader for this long aft
 def detect_lost_pd_quorum(facts: DiagnosisInput) -> RuleMatch | None:
     """Detect that PD has lost its quorum.
 
-    The quorum is lost if only a minority of the PD members are running. It also counts as lost if only a minority
-    respond and one of that minority reports itself unhealthy.
+    The quorum is lost if the running PD members do not form a majority. It also counts as lost if the responsive
+    members do not form a majority and one of them reports itself unhealthy.
     """
     names = [pd.name for pd in facts.pds]
     if not names:
