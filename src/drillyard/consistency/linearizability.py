@@ -124,7 +124,8 @@ def check(
 ) -> LinearizabilityResult:
     """Check a history for linearizability. `initial` holds the keys and values that existed beforehand.
 
-    A step places one operation or considers one choice. A million steps take a few seconds.
+    `steps_per_key` limits the search. Each step adds one operation to the order or considers one alternative, and a
+    million steps take a few seconds.
     """
     before = initial or {}
     by_key: dict[bytes, list[ClientOperation]] = defaultdict(list)
@@ -208,10 +209,10 @@ def _relevant_operations(operations: Iterable[ClientOperation]) -> list[_Registe
 
 @dataclass(frozen=True, slots=True)
 class _ValueInterval:
-    """A period during which the key must have held a value that was written only once.
+    """A period during which the key must have held one particular value.
 
-    It runs from the earliest return to the latest call among the operations that wrote or observed the value, and
-    exists only if that return precedes that call.
+    This applies only to values that were written once. Among the operations that wrote or read the value, the period
+    runs from the earliest return to the latest call. There is no such period unless the earliest return comes first.
     """
 
     value: tuple[bytes | None]
@@ -256,14 +257,14 @@ def _has_conflicting_values(acts: Iterable[_RegisterOp], initial: bytes | None) 
 
 @dataclass(frozen=True, slots=True)
 class _SearchStep:
-    """A sequence of operations to place next, and the key's value afterwards."""
+    """One move of the search: the operations to append to the order, and the key's value afterwards."""
 
     acts: tuple[int, ...]
     value: int
 
 
 class _Candidates:
-    """The operations that could be placed next, grouped by kind."""
+    """The operations that could come next in the order being built, grouped by kind."""
 
     __slots__ = ("reads", "swaps", "writes")
 
@@ -274,12 +275,15 @@ class _Candidates:
 
 
 class _OrderSearch:
-    """A depth-first search for a valid order, with an explicit stack and an undo log.
+    """A depth-first search for a valid order of operations, with an explicit stack and an undo log.
 
-    The calls and returns of the required (successful) operations form a linked list in time order. Placing an
-    operation unlinks its two entries. The operations called before the first remaining return are the candidates to
-    place next. No later operation has been placed, so the candidates, the placed optional operations and the current
-    value identify the search state.
+    To *place* an operation is to append it to the order. Successful operations must be placed, and operations with an
+    unknown outcome are optional.
+
+    The calls and returns of the successful operations form a linked list in time order. Placing an operation unlinks
+    its two entries. The candidates to place next are the operations that were called before the first remaining
+    return. No later operation has been placed yet. Three things therefore identify a search state: the candidates,
+    the optional operations placed so far, and the key's current value.
     """
 
     def __init__(self, acts: Sequence[_RegisterOp], initial: bytes | None, budget: int) -> None:
@@ -359,7 +363,7 @@ class _OrderSearch:
             self._apply_move(rest.pop())
 
     def _place_matching_reads(self) -> list[int]:
-        """Place all reads that match the current value, then return the operations that could be placed next."""
+        """Append all reads of the current value to the order, then return the operations that could come next."""
         following, meets, leaves = self._next, self._observed_values, self._written_values
         while True:
             enabled: list[int] = []
@@ -375,7 +379,7 @@ class _OrderSearch:
                 self._append_to_order(act)
 
     def _viable_moves(self, enabled: list[int]) -> list[_SearchStep]:
-        """Return the viable moves from the current state, with the most urgent move last."""
+        """Return the moves that the search can make from the current state. The move to try first comes last."""
         window = self._group_candidates(enabled)
         value = self._value
         moves = [_SearchStep((act,), new) for new, act in window.swaps.items() if self._can_overwrite(value, act)]
@@ -414,14 +418,14 @@ class _OrderSearch:
         return window
 
     def _can_overwrite(self, value: int, act: int) -> bool:
-        """True if, after this write, every remaining observer of the current value can still be satisfied."""
+        """True if the write `act` can come next without making a remaining read of `value` impossible."""
         if self._written_values[act] == value:
             return True
         met = self._observed_values[act] == value and self._all[act].required
         return self._observers[value] == met or self._writers[value] > 0
 
     def _earliest_return_time(self, move: _SearchStep, window: _Candidates) -> float:
-        """Return the earliest return time among the move's operations and the reads that are waiting for its value."""
+        """Return the earliest return time of any operation in `move`, or of a pending read of the value it writes."""
         waiting = window.reads.get(move.value, [])
         return min(self._returned[act] for act in (*move.acts, *waiting))
 
@@ -477,7 +481,11 @@ class _HistoryShrinker:
         self._steps_left = budget
 
     def shrink(self, operations: Sequence[ClientOperation]) -> tuple[ClientOperation, ...]:
-        """Find the shortest failing prefix of the history, then weaken its operations in ever smaller chunks."""
+        """Return a small counterexample for a non-linearizable history.
+
+        This finds the shortest failing prefix, then discards observed values and return times from its operations, in
+        ever smaller chunks.
+        """
         ends = sorted(op.returned for op in operations if op.outcome is Outcome.OK)
         low, high = 0, len(ends) - 1
         while low < high:

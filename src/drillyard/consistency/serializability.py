@@ -56,7 +56,7 @@ class SerializabilityResult:
     """The result of a strict serializability check.
 
     If the check failed, `placed` is the length of the longest valid order that was found. `stuck` holds the
-    candidates for the next position, none of whose reads match the state at that point.
+    transactions that could have come next, if their reads had matched the state at the end of that order.
     """
 
     verdict: HistoryVerdict
@@ -84,7 +84,8 @@ def check(
 ) -> SerializabilityResult:
     """Check a history for strict serializability. `initial` holds the keys and values that existed beforehand.
 
-    A step tries one transaction in one position. A million steps take a few seconds.
+    `steps` limits the search. Each step tries one transaction in one position, and a million steps take a few
+    seconds.
     """
     return _OrderSearch(tuple(history), initial or {}, steps).run()
 
@@ -92,9 +93,10 @@ def check(
 class _OrderSearch:
     """A depth-first search for a valid transaction order, with an undo log for backtracking.
 
-    Committed transactions are required, and those with an unknown outcome are optional. All required transactions
-    before the current candidates have been placed, so the candidates, the placed optional transactions and the values
-    identify the search state.
+    To *place* a transaction is to append it to the order. Committed transactions must be placed, and transactions
+    with an unknown outcome are optional. The *candidates* are the committed transactions that could come next, and
+    all earlier ones have been placed. Three things therefore identify a search state: the candidates, the optional
+    transactions placed so far, and the keys' current values.
     """
 
     def __init__(self, history: Sequence[ClientTransaction], initial: Mapping[bytes, bytes], budget: int) -> None:
@@ -141,9 +143,10 @@ class _OrderSearch:
             self._append_to_order(rest.pop())
 
     def _place_matching_reads(self) -> tuple[list[int], float]:
-        """Place all read-only transactions that match the current state, since they can only unblock others.
+        """Append to the order all read-only transactions that match the current state.
 
-        Return the required transactions that could come next, and the earliest return time among them.
+        This is always safe, because they change nothing. Return the committed transactions that could come next, and
+        the earliest time at which one of them returned.
         """
         while True:
             enabled, bound = self._candidates()
@@ -163,9 +166,9 @@ class _OrderSearch:
         return enabled, bound
 
     def _viable_moves(self, enabled: list[int], bound: float) -> list[int]:
-        """Return the transactions that can be placed next, most urgent last.
+        """Return the transactions that can come next in the order. The transaction to try first comes last.
 
-        Required ones are tried before optional ones.
+        Committed transactions are tried before those with an unknown outcome.
         """
         hopeful = [
             at

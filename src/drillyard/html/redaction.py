@@ -155,7 +155,10 @@ class _SensitiveName:
 
     @property
     def is_ambiguous(self) -> bool:
-        """True if the name also has harmless meanings, so a number or an ordinary word after it is not a secret."""
+        """True if the name also has harmless meanings.
+
+        A number or an ordinary word that follows such a name is not treated as a secret.
+        """
         return self.word in ("token", "credential", "cookie")
 
 

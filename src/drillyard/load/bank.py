@@ -49,9 +49,9 @@ def from_bytes(stored: bytes) -> int:
 
 @dataclass(slots=True)
 class Transfer:
-    """A transaction from the history: a transfer, or a read of all accounts if it has no writes.
+    """A transaction from the history: either a transfer or a read-only check of all accounts.
 
-    If the outcome is unknown, `returned` is effectively infinite.
+    If the outcome is unknown, the completion time `returned` is effectively infinite.
     """
 
     called: int
@@ -106,7 +106,10 @@ def check_history(entries: Iterable[Entry]) -> LoadVerdict:
 
 
 def _effective_transactions(found: Sequence[Transfer]) -> list[Transfer]:
-    """Return the transactions that took effect. An undetermined transaction counts if its writes were read."""
+    """Return the transactions that took effect.
+
+    A transaction with an unknown outcome is included if another transaction read one of its writes.
+    """
     writers = {(account, value): each for each in found for account, value in each.writes.items()}
     happened = {id(each): each for each in found if each.is_certain}
     left = list(happened.values())
@@ -138,9 +141,13 @@ def _count_lost_transfers(happened: Sequence[Transfer], opening: Mapping[int, in
 def _find_unserializable(happened: Sequence[Transfer], opening: Mapping[int, int]) -> list[Transfer]:
     """Look for a serial order. Return an empty list on success, or else the transactions where the search got stuck.
 
-    A transaction can be placed next if its reads match the current state, no other unplaced transaction reads a value
-    that it overwrites, and every transaction that finished before it began is already placed. Placing one eligible
-    transaction never rules out another, so no backtracking is needed.
+    A transaction T can come next in the order if:
+
+    - T's reads match the current state,
+    - no other remaining transaction reads a value that T overwrites, and
+    - every transaction that finished before T began is already in the order.
+
+    Choosing one eligible transaction never rules out another, so no backtracking is needed.
     """
     state = dict(opening)
     readers = Counter(part for each in happened for part in each.reads.items())

@@ -105,7 +105,10 @@ class BankLoad:
                     raise
 
     async def read_final_state(self, until: float) -> None:
-        """Record the final balances. `undecided` stays non-zero if they cannot be read by the deadline."""
+        """Read and record the final balances.
+
+        If that fails until the deadline, the `undecided` count stays non-zero.
+        """
         self.undecided = len(self._keys)
         pauses = RetryBackoff(until)
         while self.undecided:

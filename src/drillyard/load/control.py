@@ -43,7 +43,8 @@ if TYPE_CHECKING:
 Line = Mapping[str, Any]
 
 MAX_LINE_BYTES = 16 << 20
-# timeout for the result after a stop, extended by the load's run time to allow for checking the history
+# How long to wait for the result after stopping a load. The load's duration is added, because a longer history takes
+# longer to check.
 VERDICT_S = 180.0
 
 
@@ -161,7 +162,7 @@ class RunningLoad:
             raise LoadFailed(f"the load produced no result within {patience_s:.0f} s and was killed") from None
 
     def interrupt(self) -> None:
-        """Tell the load to stop. A second call makes it give up on data that it cannot read for the final check."""
+        """Tell the load to stop and check its data. A second call makes the check skip data that cannot be read."""
         self._signal(self._process.terminate)
 
     def redial(self, dials: Mapping[str, str]) -> None:
@@ -177,7 +178,7 @@ class RunningLoad:
         await self._reader_task
 
     async def abort(self, reason: Exception) -> None:
-        """Kill the process. `ready`, `end` and `stop` then raise `reason`."""
+        """Kill the load process. The methods `ready`, `end` and `stop` then raise the exception `reason`."""
         self._abort_reason = reason
         await self.kill()
 
@@ -215,11 +216,13 @@ async def running(
     cluster_id: int = 0,
     copy: BinaryIO | None = None,
 ) -> AsyncIterator[RunningLoad]:
-    """Run a load for the duration of the `async with` block. Raises `BadPlan` if the plan is invalid.
+    """Run a load for the duration of the `async with` block. Raises `BadPlan` if `plan` is invalid.
 
-    `dials` maps advertised member addresses to addresses that are reachable from this machine, or to an empty string
-    for a member that is down. The load only touches the cluster with the given `cluster_id`, or the first cluster
-    that responds if that is 0. Each progress line is also written to `copy`, if given.
+    `dials` maps each advertised member address to an address that this machine can reach. An empty string means that
+    the member is down.
+
+    The load only touches the cluster whose ID is `cluster_id`. If `cluster_id` is 0, it uses the first cluster that
+    responds. Each progress line is also written to the file `copy`, if given.
     """
     plan.core()
     running = RunningLoad(

@@ -36,8 +36,10 @@ _KINDS = {
 class LoadVerdict:
     """The result of checking a load history.
 
-    For YCSB, `lost` counts acknowledged writes and `wrong` counts keys. For the bank workload, `lost` counts
-    transfers, and `wrong` counts incorrect totals, or is 1 if the only problem is that no serial order exists.
+    For YCSB, `lost` counts lost acknowledged writes, and `wrong` counts keys with inconsistent reads.
+
+    For the bank workload, `lost` counts lost transfers, and `wrong` counts incorrect balance totals. If the only
+    problem is that the transactions have no serial order, `wrong` is 1.
     """
 
     lost: int = 0
@@ -89,7 +91,7 @@ def _count_lost_writes(entries: Sequence[Entry]) -> int:
         return 0
     found = next((entry for entry in entries if entry[4] == last[4] and entry[0] in _WRITES), None)
     if found is None and last[4]:
-        return 0  # the value was never written, which counts as wrong data instead
+        return 0  # the final value was never written, so the key counts as wrong rather than lost
     if found is not None and found[0] == history.UNKNOWN:
         return 0  # a write with an unknown outcome may have been applied after the others
     since = found[2] if found is not None else -1

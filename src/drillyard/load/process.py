@@ -107,7 +107,7 @@ class Workload(Protocol):
     def close(self) -> None: ...
 
     def reconnect(self, address: str) -> None:
-        """Reconnect to the member with this advertised address, because the address to dial has changed."""
+        """Reconnect to the member that advertises `address`, because it must now be reached at a different address."""
 
 
 class LoadRunner:

@@ -14,9 +14,9 @@ SAMPLE = 10_000
 
 
 def split_keys(plan: LoadPlan, regions: int, *, has_keyspaces: bool = False) -> list[bytes]:
-    """Return the keys that split the load into `regions` equal parts, encoded as PD's region boundaries are.
+    """Return the keys that split the load's records into `regions` equal parts.
 
-    The result has fewer split keys if the load has too few records.
+    The keys use PD's encoding for region boundaries. Fewer keys are returned if the load has too few records.
     """
     core, _ = plan.core()
     numbers = range(core.first, core.first + core.count, max(1, core.count // SAMPLE))

@@ -18,7 +18,7 @@ from drillyard.load.progress_files import LoadProgress
 RECENT_S = 30
 MINUTES = 20  # number of one-minute periods reported before the most recent `RECENT_S` seconds
 MAX_LISTED = 5
-GAP_S = 1.5  # failing seconds at most this far apart count as a single interruption
+GAP_S = 1.5  # failures at most this many seconds apart count as a single interruption
 _CALLS = {"stores": "store_calls", "timestamps": "timestamp_calls"}
 _KINDS = {calls.REFUSED: "no-connection"}  # also covers connection timeouts
 

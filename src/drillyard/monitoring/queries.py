@@ -17,7 +17,10 @@ def pd_count_query(types: str, only: str = "") -> str:
 
 
 def store_count_query(kind: str, only: str = "") -> str:
-    """Return a query that counts replicas (`region`) or leaders (`leader`) on reachable stores (0 if none)."""
+    """Return a query that counts the replicas or leaders on reachable stores.
+
+    `kind` is "region" for replicas or "leader" for leaders. The query evaluates to 0 if no store is reachable.
+    """
     series = f'tikv_raftstore_region_count{{{only}type="{kind}"}}'
     return f'sum by (tidb_cluster) ({series} or 0 * up{{{only}job="tikv"}})'
 

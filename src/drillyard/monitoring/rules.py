@@ -56,7 +56,8 @@ RULES = (
 def alert_rules(interval_s: int, *, needs_adopt: bool = False) -> str:
     """Return a Prometheus rule file for a scrape interval of `interval_s` seconds.
 
-    Set `needs_adopt` for a cluster started with plain Docker Compose. Each fix then begins with `drillyard adopt`.
+    Set `needs_adopt` for a cluster started with plain Docker Compose. The advice in each alert then tells the user to
+    run `drillyard adopt` first.
     """
     rules = [
         {

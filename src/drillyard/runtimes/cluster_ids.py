@@ -31,9 +31,9 @@ def read_cluster_id(directory: Path) -> int | None:
 
 
 def first_healthy_at(deployment: Deployment) -> float:
-    """Return the time at which the cluster ID was recorded, or 0 if it has not been.
+    """Return the time at which the cluster first became healthy and its ID was recorded, or 0 if it never did.
 
-    Older records with the same cluster name belong to a previous cluster.
+    Anything recorded under the cluster's name before that time belongs to an earlier cluster with the same name.
     """
     try:
         return _id_path(deployment).stat().st_mtime

@@ -24,7 +24,8 @@ T = TypeVar("T")
 TIMEOUT_S = 60.0
 
 Notify = Callable[[str], None]  # receives progress messages and notices for the user
-# Identifies one run of a member, from start to exit. It is JSON-serialisable, and "member" holds the member's name.
+# Identifies one run of a member's process, from start to exit. The mapping is JSON-serialisable, and its "member" key
+# holds the member's name.
 Run = Mapping[str, Any]
 
 
@@ -78,7 +79,7 @@ class StoredPlan(Protocol):
 
     @property
     def reserved_ports(self) -> dict[int, str]:
-        """A mapping from each host port that the cluster reserves to the member that uses it."""
+        """The host ports that the cluster reserves, as a mapping from port to member name."""
 
 
 class MemberRoute:
@@ -115,17 +116,20 @@ class Runtime(Protocol):
         """Start the members that were waiting for PD to serve timestamps."""
 
     async def operate_member(self, name: str, member: str, operation: Operation) -> DeployedMember:
-        """Apply the operation and return the member's new state. Raises WrongState if its current state forbids it."""
+        """Apply an operation, such as stop or pause, to a member and return the member's new state.
+
+        Raises WrongState if the operation is not valid in the member's current state.
+        """
 
     async def stop(self, name: str, *, delete_data: bool = False) -> StopReport: ...
 
     def watch(self, name: str) -> AsyncIterator[MemberEvent]: ...
 
     async def log_tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
-        """Return the last lines of each of a member's logs, with the most recently written log last.
+        """Return the last lines of each of a member's logs, ending with the most recently written log.
 
-        If `ended_at` is given, return the lines leading up to that exit, provided that the runtime can separate them
-        from later output.
+        To get the lines leading up to an earlier exit, pass the time of the exit as `ended_at`. A runtime that cannot
+        separate those lines from later output ignores this argument.
         """
 
     def follow_logs(self, name: str, member: str | None) -> AsyncIterator[tuple[str, str]]:
@@ -154,7 +158,10 @@ class Runtime(Protocol):
     def disk_control(self, name: str) -> DiskControl: ...
 
     def stray_processes(self, name: str) -> StrayProcesses:
-        """Return the stray process interface. Raises NotSupported unless members have `Ability.HOST`."""
+        """Return an object that starts and stops stray processes, which block a member's port.
+
+        Raises NotSupported unless the members have `Ability.HOST`.
+        """
 
     def clock_control(self, name: str) -> ClockControl:
         """Return the clock fault interface. Raises NotSupported unless members can have `Ability.CLOCK`."""
@@ -163,7 +170,7 @@ class Runtime(Protocol):
         """True if the cluster has data from an earlier start."""
 
     def resizer(self, name: str) -> ClusterResizer:
-        """Return the resizing interface. Raises NotSupported if the cluster's members cannot be changed."""
+        """Return an object that adds and removes members. Raises NotSupported if the cluster cannot be resized."""
 
 
 class SupportsAdopt(Protocol):
@@ -179,20 +186,25 @@ class SupportsAttach(Protocol):
 class SupportsKubeContexts(SupportsAttach, Protocol):
     """A runtime whose members run in a Kubernetes context.
 
-    Its plans have an `is_attached` attribute, and `attach` sets the permissions of clusters for which it is true.
+    The runtime's stored plans have an `is_attached` attribute, which marks externally managed clusters. The `attach`
+    method sets Drillyard's permissions on such a cluster.
     """
 
     async def adopt_pods(self, cluster: str, name: str, context: str | None, namespace: str) -> None:
         """Register a cluster that TiDB Operator manages, under the given name."""
 
     def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:
-        """Forward the members' ports to the local addresses in `ContainerNetwork.hosts` for the duration of the
-        block.
+        """Forward the members' ports to this machine for the duration of the block.
+
+        The local addresses are listed in `ContainerNetwork.hosts`.
         """
 
 
 class VirtualTime(Protocol):
-    """A runtime with a simulated clock, used for one trial. Only code on its event loop can reach its clusters."""
+    """A runtime with a simulated clock, used for one trial.
+
+    Its clusters can be reached only by code that runs on the simulation's event loop.
+    """
 
     @property
     def home(self) -> Path:
@@ -225,30 +237,34 @@ class RunState(Enum):
 
 
 class ProcessControl(Protocol):
-    """Lets faults kill, pause and resume a specific run of a member, meaning one process from start to exit.
+    """Kills, pauses and resumes members' processes, for fault injection.
 
-    An operation never affects a later run of the same member. Operations are not recorded as requested, so the
-    runtime sees them as crashes or hangs.
+    Each operation targets a `Run`, which identifies one process from start to exit. If the member has restarted, the
+    new process is not affected. The operations are not recorded as user requests, so the runtime sees them as crashes
+    or hangs.
     """
 
     poll_s: float  # minimum interval for continuous polling of the cluster's state
 
     def current_run(self, member: DeployedMember) -> Run:
-        """Return the member's current run."""
+        """Return the `Run` that identifies the member's current process."""
 
     def describe_run(self, run: Run) -> str:
-        """Describe the run for messages, for example "process 4711"."""
+        """Describe the process for use in messages, for example "process 4711"."""
 
     def state(self, deployment: Deployment, run: Run) -> RunState: ...
 
     async def send(self, deployment: Deployment, run: Run, operation: Operation) -> bool:
-        """Kill, pause or resume the run. Return False if it has already exited."""
+        """Kill, pause or resume the process that `run` identifies. Return False if it has already exited."""
 
     async def stutter(self, run: Run, stop_s: float, run_s: float) -> None:
-        """Repeatedly stop and resume the run until it exits or this call is cancelled. Requires `Ability.STUTTER`."""
+        """Repeatedly stop and resume the process until it exits or this call is cancelled.
+
+        Requires `Ability.STUTTER`.
+        """
 
     async def stopped_fraction(self, run: Run) -> float:
-        """Return the measured fraction of time, from 0 to 1, that a stuttering run spends stopped."""
+        """Return the measured fraction of time, from 0 to 1, for which `stutter` keeps the process stopped."""
 
 
 class LinkControl(Protocol):
@@ -256,13 +272,16 @@ class LinkControl(Protocol):
 
     @property
     def lock(self) -> AbstractAsyncContextManager[None]:
-        """The lock that callers must hold from reading the link conditions until they have been applied."""
+        """The lock for updating link conditions. Acquire it before reading them, and hold it until `apply` returns."""
 
     async def apply(self, deployment: Deployment, conditions: Conditions, *, is_all: bool = False) -> bool:
-        """Replace all link conditions. Return False if earlier conditions may still be in effect.
+        """Replace the network conditions, such as delay or packet loss, on all links.
 
-        Call this about once a second: conditions expire if they are not renewed or this process exits, and a
-        restarted member has none. `is_all` forces a full update, regardless of what was sent before.
+        Return False if earlier conditions may still be in effect.
+
+        Call this about once a second. Conditions expire if they are not renewed or if this process exits, and a
+        member loses its conditions when it restarts. `is_all` forces a full update, regardless of what was sent
+        before.
         """
 
     async def measure(self, deployment: Deployment, ways: Collection[LinkDirection]) -> LinkStats: ...
@@ -275,19 +294,19 @@ class DiskControl(Protocol):
         """Leave the store only `limit_bytes` of its capacity for data, without filling the real disk."""
 
     async def renew_space_limit(self, member: DeployedMember, limit_bytes: int) -> bool:
-        """Renew the limit, which may expire unless renewed about once a second.
+        """Renew the member's disk space limit. Return False if the limit has been removed.
 
-        Return False if it has been removed.
+        Call this about once a second, or the limit may expire.
         """
 
     async def remove_space_limit(self, member: DeployedMember) -> bool:
-        """Remove the limit. Return False if it may still be in effect."""
+        """Remove the member's disk space limit. Return False if the limit may still be in effect."""
 
     async def delay_syncs(self, member: DeployedMember, delay_ms: float) -> float:
         """Add `delay_ms` to every fsync of a running member. The delay expires unless renewed about once a second.
 
-        Return the measured duration of a delayed fsync in milliseconds, or the time so far if it is still in
-        progress.
+        Return how long a delayed fsync took, in milliseconds. If that fsync has not finished, return the time elapsed
+        so far.
         """
 
     async def remove_sync_delay(self, member: DeployedMember) -> bool:
@@ -327,7 +346,8 @@ class ClusterResizer(Protocol):
     async def reset_member(self, member: str, suffix: str) -> str:
         """Reset a stopped member so that it next starts as a new member. Requires `Ability.REPLACE`.
 
-        Its data directory is renamed with `suffix`. Return the new location, or "" if the member had no data.
+        The member's data directory is renamed by appending `suffix`. Return the directory's new path, or "" if the
+        member had no data.
         """
 
     async def set_data_dir(self, member: str, name: str) -> None:

@@ -29,7 +29,7 @@ def list_data_dirs(deployment: Deployment, member: str) -> list[Path]:
     """Return all of the member's data directories, including unused ones but excluding symlinks."""
 
     def owner_of(path: Path) -> str:
-        """Return the member with the longest matching name, because member names can contain dots."""
+        """Return the member that owns a directory. Member names can contain dots, so the longest match wins."""
         return max(
             (one.name for one in deployment.members if is_data_dir_name(one.name, path.name)), key=len, default=""
         )

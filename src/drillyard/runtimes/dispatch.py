@@ -40,7 +40,7 @@ from drillyard.runtimes.registry import RuntimeEntry
 class RuntimeDispatcher:
     """A single interface to all runtimes.
 
-    Pass instances in `made`, keyed by runtime name, to override the defaults.
+    To replace a default runtime, pass `made`, a mapping from runtime name to runtime instance.
     """
 
     def __init__(self, home: Path | None = None, **made: Runtime) -> None:

@@ -53,16 +53,22 @@ class Home:
 
     @property
     def has_faults(self) -> bool:
-        """True if any fault is active. The ledger maintains a marker file so that this check is cheap."""
+        """True if any fault is active.
+
+        The check is cheap, because it only looks for the fault ledger's marker file.
+        """
         return (self.root / "faults.open").exists()
 
     def cluster_names(self, *files: str) -> tuple[str, ...]:
-        """Return the names of the clusters that have one of these plan files (default: any), even if it is corrupt."""
+        """Return the names of the clusters that have a plan file, whether valid or corrupt.
+
+        If `files` is given, only plan files with those names count.
+        """
         found = {path.parent.name for file in files or PLAN_FILES for path in self.root.glob(f"deployments/*/{file}")}
         return tuple(sorted(found))
 
     def reserved_ports(self, but: str) -> dict[int, str]:
-        """Return the ports reserved by all clusters except `but`, skipping clusters with a corrupt plan."""
+        """Return the ports reserved by all clusters except the cluster named `but`. Corrupt plan files are skipped."""
         reserved: dict[int, str] = {}
         for name in self.cluster_names():
             if name != but:
@@ -83,8 +89,8 @@ class Home:
     def own_cluster(self, name: str, *, may_exist: bool = False) -> Iterator[None]:
         """Tie a cluster's lifetime to this process for the duration of the block.
 
-        If the process dies inside the block, the cluster's members and data are cleaned up. Anything that still
-        exists when the block ends is kept.
+        If the process dies inside the block, the cluster's members and data are cleaned up. Leaving the block only
+        gives up ownership, and does not stop or delete anything.
         """
         directory = self.directory(name)
         with self.planning_lock():
@@ -99,11 +105,14 @@ class Home:
             ownership.release()
 
     def is_owned(self, name: str) -> bool:
-        """True if this process owns the cluster, so that the cluster is removed when the process dies."""
+        """True if this process owns the cluster. An owned cluster is removed if its owning process dies."""
         return name in self._owned and self._owned[name].is_valid
 
     def clear_dead_owner(self, name: str) -> None:
-        """Clear a dead owner's record, so that a cluster that is being reused is not removed as an orphan."""
+        """Forget the process that owned the cluster, if that process has exited.
+
+        Call this before reusing the cluster, or the cluster could be removed as an orphan.
+        """
         directory = self.directory(name)
         if name not in self._owned and (directory / owners.FILE).exists():
             with self.planning_lock():
@@ -113,11 +122,14 @@ class Home:
                     orphan.clear_owner()
 
     def owner_exit_fd(self, name: str) -> int | None:
-        """Return a file descriptor that reaches EOF when this process exits, or None if it does not own the cluster."""
+        """Return a file descriptor that reaches EOF when this process exits.
+
+        Return None if this process does not own the cluster.
+        """
         return self._owned[name].lifeline if name in self._owned else None
 
     def orphans(self) -> tuple[OrphanedCluster, ...]:
-        """Return the clusters whose owner has exited. The caller must close each one."""
+        """Return the clusters whose owning process has exited. The caller must close each `OrphanedCluster`."""
         if not any(self.root.glob(f"deployments/*/{owners.FILE}")):
             return ()
         with self.planning_lock():
@@ -126,9 +138,9 @@ class Home:
 
 
 def hidden_data_dir(directory: Path) -> Path:
-    """Return the directory to which faults move data.
+    """Return the directory in which an injected fault hides a member's data.
 
-    It is outside the cluster directory, hidden from the operator.
+    The location is outside the cluster directory, so the operator in a trial cannot see the data.
     """
     return directory.parents[1] / "aside" / directory.name
 
@@ -140,7 +152,7 @@ def remove_data(directory: Path, report: StopReport) -> StopReport:
     """
     shutil.rmtree(hidden_data_dir(directory), ignore_errors=True)
     evidence = directory / "evidence"
-    with contextlib.suppress(OSError):  # fails if there is any evidence
+    with contextlib.suppress(OSError):  # fails if the directory contains evidence bundles
         evidence.rmdir()
     kept = (evidence,) if evidence.is_dir() else ()
     parts = sorted(path for path in directory.iterdir() if path != evidence)

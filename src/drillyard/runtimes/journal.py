@@ -55,8 +55,8 @@ _TYPES: dict[str, Any] = {
 class Journal:
     """Appends records to a journal. The caller must hold a lock to ensure that there is only one writer.
 
-    If a write fails, the record is buffered and retried before the next one. A full disk must not crash the keeper,
-    because that would take down its members.
+    If a write fails, the record is buffered and written together with the next record. A full disk must not crash the
+    keeper process, because the members would die with the keeper.
     """
 
     def __init__(self, path: Path) -> None:
@@ -101,7 +101,7 @@ def _is_valid_record(record: object) -> bool:
 
 
 def filter_complete(records: Iterable[Record], needed: Mapping[str, str]) -> list[Record]:
-    """Return the records that have all the fields that `needed` lists for their type."""
+    """Return the records that have all their required fields. `needed` lists the fields for each record type."""
     return [record for record in records if all(name in record for name in needed.get(record["what"], "").split())]
 
 
@@ -156,7 +156,7 @@ def new_run_record() -> Record:
 
 
 def exit_fields(run: Record, code: int, grace_s: float) -> Record:
-    """Return the fields of a run's exit record. A negative `code` means that a signal killed the process."""
+    """Return the journal fields that describe a member's exit. A negative `code` means death by signal."""
     by, is_forced = run["stopping"], run["escalated"]
     how = {"code": None if code < 0 else code, "signal": -code if code < 0 else None}
     note = by + (f", killed after the {grace_s:g} s grace period" if is_forced else "")

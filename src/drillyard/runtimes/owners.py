@@ -1,12 +1,12 @@
 """Tie a cluster's lifetime to the process that created it.
 
 The owning process holds the cluster's `owner.lock` and the write end of a pipe that the keeper reads. The kernel
-releases both when that process exits for any reason. The keeper then stops the members, and the next scan for orphans
-finds the lock free and deletes the remaining files.
+releases both when the owning process exits for any reason. The keeper then stops the members. The next scan for
+orphaned clusters finds the lock free and deletes the remaining files.
 
-The lock is acquired under the planning lock, so other processes never see the file before it is locked. It is the
-last of a cluster's files to be deleted. A child that forks without exec inherits the lock and the pipe, and keeps the
-cluster alive until it exits too.
+`owner.lock` is created while the home directory's planning lock is held, so other processes never see the new file
+unlocked. When a cluster is removed, `owner.lock` is deleted last. A child process that is forked without exec
+inherits the lock and the pipe, so the cluster stays alive until that child also exits.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Ownership:
 
     @property
     def is_valid(self) -> bool:
-        """False once the cluster has been removed, after which another program may reuse its name."""
+        """True until the cluster is removed. After that, another program may reuse the cluster's name."""
         return locks.is_same_file(self._lock, self.directory / FILE)
 
     def release(self) -> None:
@@ -49,9 +49,10 @@ class Ownership:
 
 
 class OrphanedCluster:
-    """A cluster whose owner has exited.
+    """A cluster whose owning process has exited.
 
-    This object holds the owner lock until closed, to prevent concurrent cleanup.
+    This object holds `owner.lock` until it is closed, so that no other process cleans up the cluster at the same
+    time.
     """
 
     def __init__(self, directory: Path, lock: int) -> None:
@@ -68,7 +69,7 @@ class OrphanedCluster:
 
 
 def find_orphan(directory: Path) -> OrphanedCluster | None:
-    """Return an `OrphanedCluster` if the cluster had an owner that has exited, otherwise None."""
+    """Return an `OrphanedCluster` if the process that owned the cluster has exited, otherwise None."""
     try:
         lock = os.open(directory / FILE, os.O_RDWR)
     except FileNotFoundError:

@@ -53,7 +53,10 @@ def read_plan(path: Path, known_format: int, parse: Callable[[dict[str, Any]], T
 
 
 def already_running_error(name: str, before: Topology, asked: Topology | None) -> PlanDiffers:
-    """Return the error for changing a running cluster's plan. It suggests `scale` if that would make the change."""
+    """Build the error for an attempt to reconfigure a running cluster.
+
+    The error suggests `drillyard scale` if that command can make the requested change.
+    """
     size = resize_target(before, asked) if asked is not None else None
     fix = (
         f"run `drillyard scale{size.as_cli_options} --name {name}`"
@@ -64,7 +67,10 @@ def already_running_error(name: str, before: Topology, asked: Topology | None) -
 
 
 def different_members_error(name: str, before: Topology, asked: Topology) -> PlanDiffers:
-    """Return the error for changing the members of a cluster that has data. It suggests `scale` where possible."""
+    """Build the error for an attempt to start an existing cluster with different members.
+
+    The error suggests `drillyard scale` if that command can make the requested change.
+    """
     size, option = resize_target(before, asked), format_name_option(name)
     fix = f"use another name, or remove the cluster and its data first ({removal_command(name)})"
     if size is not None:

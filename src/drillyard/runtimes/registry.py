@@ -28,7 +28,8 @@ class RuntimeEntry:
     can_adopt: bool = False  # implements `contract.SupportsAdopt`
     by_relays: frozenset[Ability] = frozenset()  # abilities that real servers gain with `UpRequest.relays`
     usual_server: str = EMULATED
-    # for trials only; `create(home, seed)` in its `world.py` yields a `contract.VirtualTime`
+    # The runtime uses virtual time and is for trials only. Its `world.create(home, seed)` yields a
+    # `contract.VirtualTime`.
     is_virtual: bool = False
     is_attached: bool = False  # implements `contract.SupportsAttach` and never starts members
     has_contexts: bool = False  # accepts `UpRequest.context` and implements `contract.SupportsKubeContexts`
@@ -68,7 +69,7 @@ VIRTUAL = RuntimeEntry(
     Profile.LAPTOP,
     {EMULATED: frozenset(Ability)},
     is_virtual=True,
-    drill_rate=10,  # virtual trials are CPU-bound, so every operation makes them slower
+    drill_rate=10,  # virtual trials are CPU-bound, so a lighter load makes them finish sooner
 )
 KUBERNETES = RuntimeEntry(
     "kubernetes",
@@ -85,7 +86,10 @@ DEFAULT = LOCAL
 
 
 def entry_named(name: str | None) -> RuntimeEntry:
-    """Return the named runtime, or the default for None. Raises Misuse unless it is a runtime that starts clusters."""
+    """Return the entry for the named runtime, or for the default runtime if `name` is None.
+
+    Raises Misuse if the runtime is unknown or cannot start clusters.
+    """
     starting = [runtime.name for runtime in RUNTIMES.values() if not runtime.is_attached]
     if name is not None and name not in starting:
         raise Misuse(f"{name!r} is not a runtime", f"use one of: {', '.join(starting)}")

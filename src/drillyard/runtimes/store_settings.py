@@ -25,7 +25,7 @@ _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "m": 60, "h": 3600, "d": 86400}
 def open_files_needed(config: Config) -> int:
     """Return the open-file limit below which TiKV refuses to start.
 
-    Titan, which is enabled in new stores, needs as many files again as RocksDB.
+    RocksDB's file count is doubled, because new stores also enable the Titan storage engine.
     """
     given = (config.get(key) for key in (KV_FILES, RAFT_FILES))
     kv, raft = (count if isinstance(count, int) else _DEFAULT_FILES for count in given)

@@ -80,7 +80,8 @@ def render_tiup_topology(topology: Topology) -> str:
 def _tiup_configs(topology: Topology) -> dict[str, Config]:
     """Return each member's settings for tiup.
 
-    Stores that share a host get the small-machine settings and, because tiup requires one, a label.
+    Stores that share a host get the `SMALL_MACHINE` settings. They also get a label, which tiup requires in that
+    case.
     """
     configs: dict[str, Config] = {member.name: topology.overrides_of(member) for member in topology.members}
     stores = Counter(member.host for member in topology.of_role(Role.TIKV))
@@ -92,7 +93,7 @@ def _tiup_configs(topology: Topology) -> dict[str, Config]:
 
 
 def _location_labels(topology: Topology, configs: Mapping[str, Config]) -> list[str]:
-    """Return PD's location labels. tiup requires a single list for all PDs that includes every store label."""
+    """Return PD's location labels. tiup requires the list to be the same on all PDs and to cover every store label."""
     used = list(dict.fromkeys(name for config in configs.values() for name in _labels(config)))
     first, *others = (configs[member.name].get(LOCATION_LABELS) for member in topology.of_role(Role.PD))
     if any(other != first for other in others):

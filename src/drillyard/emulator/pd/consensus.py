@@ -96,9 +96,9 @@ class PdRaftNode:
         self._has_had_leader = asyncio.Event()
         self.on_change: Callable[[], None] = lambda: None  # called when the role, leader or term changes
         self.on_apply: Callable[[], None] = lambda: None
-        # Called when a command with a ticket is applied locally.
+        # Called when this member applies a command that carries a request ID (its `ticket`).
         self.on_outcome: Callable[[CommandOutcome], None] = lambda outcome: None
-        # called after installing a snapshot, which skips `on_outcome` for the entries it covers
+        # Called after a snapshot is installed. `on_outcome` is not called for the entries that the snapshot covers.
         self.on_install: Callable[[], None] = lambda: None
         self.on_round_trip: Callable[[int, float], None] = lambda member_id, seconds: None
         self.on_broken: Callable[[Exception], None] = _raise
@@ -276,8 +276,8 @@ class PdRaftNode:
         Ticks missed while the process was paused are not replayed, because they would trigger an election
         immediately.
 
-        The ticks of each interval are delivered in one batch. Nothing is due between heartbeats, and batching makes
-        an election timeout fire early as often as late.
+        All ticks of an interval are delivered in one batch, since Raft has nothing to send between heartbeats. An
+        election timeout may therefore fire slightly early or late, but is correct on average.
         """
         loop = asyncio.get_running_loop()
         ticks = self._config.options.heartbeat_ticks
@@ -291,10 +291,10 @@ class PdRaftNode:
             self.wake()
 
     async def _campaign_at_startup(self) -> None:
-        """Campaign repeatedly at startup until a leader is elected, since the other members may not be listening yet.
+        """Start elections repeatedly until there is a leader, since the other members may not be listening yet.
 
-        A member that already has a log stops after one election timeout, when the other members start to campaign
-        too.
+        A member that already has a Raft log gives up after one election timeout. By then the other members start
+        elections of their own.
         """
         loop = asyncio.get_running_loop()
         end = loop.time() + self._config.tick_s * self._config.options.election_ticks
@@ -367,8 +367,8 @@ class PdRaftNode:
     def _is_duplicate_large_append(self, message: Message) -> bool:
         """True if the message repeats a large append that was sent recently.
 
-        Raft resends a probe on every heartbeat. Resending a large probe that often would delay heartbeats enough to
-        trigger an election.
+        While Raft is probing a follower's log, it resends the same append on every heartbeat. Resending a large
+        append so frequently would delay heartbeats enough to trigger an election.
         """
         if len(message.entries[0].data) <= self._config.options.max_append_bytes:
             return False

@@ -95,10 +95,11 @@ class PdLeadership:
         self.settings = context.settings
         self.coordinator = Coordinator(consensus.cluster, context.settings, start.ids)
         self.events = self.coordinator.events = context.events
-        self.events.timestamps["save"] += 1  # the leader's first log entry saved a timestamp bound
+        self.events.timestamps["save"] += 1  # the leader's first log entry saved an upper bound for timestamps
         self.ended = asyncio.Event()
         self.upkeep = EtcdMaintenance(consensus, context.settings.options, self.clock.now_ns)
-        # called to step down when NOSPACE prevents saving the timestamp bound
+        # Called to make the leader step down when etcd's NOSPACE alarm prevents it from saving the timestamp upper
+        # bound.
         self.on_no_space: Callable[[], None] = lambda: None
         self._log = context.log
         self._log_id_range(start.ids[1])
@@ -251,10 +252,10 @@ class PdLeadership:
             self.on_no_space()
 
     def _update_physical_time(self) -> None:
-        """Advance the physical time and save the timestamp bound in the background.
+        """Advance the timestamp allocator's physical time, and save its upper bound in the background.
 
-        Real PD does this continuously. The emulator does it only when the effect is observable, which is during a
-        clock offset or an etcd alarm.
+        Real PD does this continuously. The emulator does it only during an injected clock offset or an etcd alarm,
+        because the effect cannot be observed at other times.
         """
         now_ms = self.clock.now_ms()
         if self._oracle.physical_ms - now_ms > TSO_WINDOW_MS:  # a smaller gap is normal after a leader change
@@ -279,7 +280,7 @@ class PdLeadership:
         return plan
 
     def bind_stream(self, store_id: int, store_stream: StoreHeartbeatStream) -> None:
-        """Route the store's messages to this stream, and acknowledge its heartbeat with an empty response."""
+        """Send future messages for the store on this stream, starting with an empty heartbeat acknowledgement."""
         self._store_streams[store_id] = store_stream
         self.events.count_heartbeat(self.consensus.cluster.stores.get(store_id), "bind")
         greeting = pdpb.RegionHeartbeatResponse()

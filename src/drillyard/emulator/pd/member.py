@@ -1,14 +1,14 @@
 """A running PD member: tracks leadership and cluster membership.
 
-An elected member serves as PD leader from when its first entry of the term is applied until its term or role changes.
-At all other times `leadership` is None and requests that need the leader fail with "not leader". During an etcd
-NOSPACE alarm, the elected member serves only the etcd API and PD has no leader.
+A member that wins the Raft election becomes PD leader once its first log entry of the term is applied. It stays PD
+leader until its term or role changes. At all other times `leadership` is None, and requests that need the leader fail
+with "not leader". During an etcd NOSPACE alarm, the elected member serves only the etcd API and PD has no leader.
 
 Each member publishes its own record (name, client URLs, version) to the replicated state through the leader.
 
-A member that restarts at its old address with an empty data directory has lost its votes and must not take part in
-Raft. A founding member with no data therefore checks with a quorum first, and exits with an error if the cluster
-already knows it.
+A member that restarts at its old address with an empty data directory has forgotten how it voted, and must not take
+part in Raft. A founding member with no data therefore checks with a quorum first, and exits with an error if it has
+run in this cluster before.
 """
 
 from __future__ import annotations
@@ -65,10 +65,10 @@ class MemberRefused(Exception):
 
 
 class PdMemberIdentity(Struct, frozen=True):
-    """A PD member's own record and the peers that it knows at startup.
+    """A PD member's own record and the peers that the member knows at startup.
 
-    `first` holds the cluster's founding members by ID. If this member joined later, `joined_to` holds the members
-    that existed at that time.
+    The field `first` holds the cluster's founding members, keyed by ID. If this member joined later, `joined_to`
+    holds the members that existed when it joined.
     """
 
     record: drillpb.PdMember
@@ -176,7 +176,7 @@ class PdMember:
         return Membership(consensus.voters, consensus.active_members(), self.identity.record.id)
 
     def leader(self) -> drillpb.PdMember | None:
-        """Return the PD leader, or None until an elected member's first entry has been applied locally."""
+        """Return the PD leader, or None if this member has not yet applied the leader's first log entry."""
         leadership, consensus = self.consensus.cluster.lead, self.consensus
         if self.is_removed:
             return self._last_leader  # a removed member no longer hears about leader changes
@@ -286,10 +286,10 @@ class PdMember:
             upkeep.tick()
 
     def _step_down(self) -> None:
-        """Step down as PD leader while remaining the etcd leader.
+        """Step down as PD leader because of an etcd alarm, while remaining the etcd leader.
 
-        The member then campaigns again. The alarm causes that log entry to be rejected, which tells the other members
-        that PD has no leader.
+        The member then proposes a log entry to become PD leader again. The entry is rejected while the alarm is
+        active, and the other members learn from the rejection that PD has no leader.
         """
         assert self.leadership is not None
         self.leadership.end()
@@ -309,9 +309,9 @@ class PdMember:
     # ---- introductions ----
 
     async def handle_introduction(self, request: drillpb.IntroduceRequest) -> drillpb.IntroduceResponse:
-        """Handle another member's Introduce request and return the record stored for that member.
+        """Handle an Introduce request from another member, and return the sender's stored member record.
 
-        If this member is the leader, it first stores the record from the request.
+        The leader first stores the record that came with the request.
         """
         if request.group_id == self.identity.group_id and self._is_removed(request.member.id):
             return drillpb.IntroduceResponse(is_removed=True)
@@ -347,9 +347,9 @@ class PdMember:
     async def wait_for_quorum(self) -> None:
         """Wait until a quorum, counting this member, confirms that this member is new and may safely vote.
 
-        Raises `MemberRefused` if a peer knows this member with a different data directory, or has a different
-        `--initial-cluster`. Responses accumulate across rounds, because on a busy machine a quorum rarely responds
-        within one round.
+        Raises `MemberRefused` if a peer has seen this member with a different data directory, or if the peer's
+        `--initial-cluster` differs. The peers are polled repeatedly and their confirmations add up, because on a busy
+        machine a quorum rarely responds to a single poll.
         """
         quorum = len(self.identity.first) // 2 + 1
         answered = {self.identity.record.id}
@@ -443,9 +443,9 @@ class PdMember:
         self._notify_leader_change()
 
     async def _poll_while_leaderless(self) -> None:
-        """Poll the other members while there is no leader.
+        """Poll the other members while there is no leader, to find out whether this member has been removed.
 
-        A member that was removed while it was down receives no Raft messages, so it can only find out by polling.
+        A member that was removed while it was down receives no Raft messages, so it has no other way to learn this.
         """
         while self.consensus.leader == 0 and not self.is_removed:
             await asyncio.sleep(LEADERLESS_POLL_INTERVAL_S)
@@ -472,7 +472,10 @@ class PdMember:
     # ---- publishing this member's record ----
 
     async def _publish_own_record(self) -> None:
-        """Publish this member's record until the replicated copy matches. The URLs may change across restarts."""
+        """Publish this member's record, retrying until the replicated state holds the same record.
+
+        This is needed on every start, because the member's URLs may have changed.
+        """
         record = self.identity.record
         while not self.is_removed and self.consensus.cluster.members.get(record.id) != record:
             known = self.consensus.cluster.members.get(record.id)

@@ -101,7 +101,8 @@ class PdMetrics:
         self._settings_metrics.update(member.leadership)
         self._tso.labels("global", "0", "tso").set(member.leadership.last_physical_ms)
         gap_ms = member.leadership.clock.now_ms() - member.leadership.last_physical_ms
-        # never positive, because each new timestamp catches up with the clock
+        # The reported gap is never positive, because the allocator catches up with the clock whenever it issues a
+        # timestamp.
         self._tso_gap.labels("global", "group").set(min(0, gap_ms))
         self._ids.labels("idalloc").set(consensus.cluster.ids_end - 1)
         if consensus.cluster.bootstrapped:

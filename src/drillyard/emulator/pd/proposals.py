@@ -63,7 +63,7 @@ class ProposalForwarder:
     def __init__(self, member: PdMember) -> None:
         self._member = member
         self._timeout_s = BASE_TIMEOUT_S + 2 * member.options.election_ns / 10**9
-        self._pending: dict[int, _PendingProposal] = {}  # keyed by the command's ticket
+        self._pending: dict[int, _PendingProposal] = {}  # keyed by the command's random request ID (`ticket`)
         self._channel: Channel | None = None
         self._channel_url = ""
         member.consensus.on_outcome = self._resolve_pending
@@ -212,7 +212,8 @@ class ProposalForwarder:
     ) -> ResultT:
         """Run an idempotent request on the leader, retrying until the timeout.
 
-        Calls `here` if this member is the leader, and otherwise calls `there` with a channel to the leader.
+        If this member is the leader, the callback `here` handles the request. Otherwise the callback `there` is
+        called with a gRPC channel to the leader.
         """
         try:
             async with asyncio.timeout(self._timeout_s):

@@ -183,7 +183,7 @@ def parse_options(arguments: Sequence[str]) -> PdOptions | None:
 
 
 def _translate_deprecated_keys(file: LoadedConfig) -> dict[str, Any]:
-    """Translate deprecated `disable-*` keys to `enable-*` keys, and reject a file in which they conflict."""
+    """Translate deprecated `disable-*` keys to `enable-*` keys. Reject the file if the two forms of a key conflict."""
     found = {}
     for name in DEPRECATED:
         old, new = f"schedule.{name}", f"schedule.{name.replace('disable-', 'enable-')}"
@@ -364,7 +364,8 @@ class PdServer(Struct, frozen=True):
         clients = await shell.listen(client_host, client_port, client_handlers, http.build_router(hosts, etcd), late)
         peers, raft = None, transport.receiver_factory(consensus.deliver)
         try:
-            # A new founding member must serve introductions while it waits for a quorum, before Raft starts.
+            # A new founding member waits for a quorum before it starts Raft. Meanwhile it must respond to the other
+            # members' Introduce requests.
             if consensus.is_new and not identity.joined_to:
                 peers = await shell.listen(peer_host, peer_port, peer_handlers, raft=raft)
                 await _wait_for_quorum(member)

@@ -19,7 +19,7 @@ from drillyard.model.topology import Role, safe_name
 from drillyard.runtimes.attached.plans import KnownMember
 
 ADDRESS = re.compile(r"([A-Za-z0-9_.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):([1-9][0-9]{0,4})")
-# Hosts in a store's status address that would resolve to this machine instead of the store.
+# A store's status address is unusable with these hosts, because they point to this machine instead of the store.
 _UNADVERTISED = re.compile(r"|0\.0\.0\.0|\[::1?\]|127\.0\.0\.1|localhost")
 STATUS_PORT = "20180"
 NO_HEARTBEAT_STATES = ("Disconnected", "Down")
@@ -109,9 +109,8 @@ def _server_kind(git_hash: object) -> str:
 def down_reason(failure: ProbeFailure | None, store: ObservedStore | None, is_healthy: bool | None) -> str:
     """Return the reason why a member is considered down, or "" if it is considered running.
 
-    `failure` is the result of connecting to the member. For a PD member, `is_healthy` is the health that the PD
-    leader reports. A member that is unreachable only from this machine is considered running, although its probes
-    fail.
+    `failure` is the error from connecting to the member, if any. For a PD member, `is_healthy` is the health that the
+    PD leader reports. If the cluster can reach a member but this machine cannot, the member counts as running.
     """
     if failure is None:
         return ""

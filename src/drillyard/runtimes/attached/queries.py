@@ -91,7 +91,7 @@ async def _get(address: str, path: str, dial: Dial = calls.dial_directly) -> Any
 async def check_connections(addresses: Sequence[str]) -> list[ProbeFailure | None]:
     """Open a TCP connection to each address without sending data.
 
-    Return the failure for each, or None if it connected.
+    Return one result per address: None if the connection succeeded, otherwise the failure.
     """
     semaphore = asyncio.Semaphore(MAX_CONCURRENT_CONNECTS)
 

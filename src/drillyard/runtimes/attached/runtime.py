@@ -1,8 +1,11 @@
 """Runtime for an externally managed cluster, which may be in production use.
 
-This runtime never starts, stops or deletes anything. It gets the member list from PD and stores it for use while PD
-is unreachable. If a PD from a different cluster responds, its response is ignored and the write and action
-permissions are suspended. Permissions are reloaded on every call, so long-running commands pick up changes.
+This runtime never starts, stops or deletes anything. It gets the member list from PD and saves a copy for use while
+PD is unreachable.
+
+The user can permit Drillyard to write to the cluster and to perform actions on it. These permissions are reloaded on
+every call, so long-running commands pick up changes. If a PD from a different cluster responds, its response is
+ignored and both permissions are suspended.
 """
 
 from __future__ import annotations
@@ -185,10 +188,10 @@ class AttachedRuntime:
         return _ClusterSnapshot(now, cluster_id, tuple(members), listed.tiflash, found.is_any_foreign, presence)
 
     async def _discover(self, plan: AttachedPlan) -> queries.DiscoveryResult:
-        """Get the current member list from PD, and store it if it has changed.
+        """Get the current member list from PD, and save the list if it has changed.
 
-        The addresses that the user gave may no longer belong to the cluster, so they are tried only if no known PD
-        responds.
+        The known PD members are queried first. The addresses that the user originally gave are only a fallback,
+        because they may no longer belong to the cluster.
         """
         attachment, members = (
             plan.attachment,
@@ -243,9 +246,10 @@ class AttachedRuntime:
     # ---- Operations that are left to the cluster's own tooling ----
 
     async def prepare(self, request: UpRequest) -> AttachedPlan:
-        """Return the existing plan.
+        """Return the cluster's stored plan.
 
-        `up` only checks the health of an attached cluster, so other options are rejected.
+        For an attached cluster, `drillyard up` only runs the health checks, so options that would change the cluster
+        are rejected.
         """
         if request != UpRequest(request.name, timeout_s=request.timeout_s):
             _raise_not_managed(request.name)

@@ -48,11 +48,11 @@ class TidbTracker:
         self._detected_at = -math.inf
 
     def update(self, detected: TidbPresence | None, now: float) -> TidbPresence:
-        """Record a detection result and return the current presence.
+        """Record a detection result and return whether TiDB is now considered present.
 
-        `detected` is None if no PD responded. The previous result then stays valid long enough for a PD election,
-        because TiDB cannot start without PD and `watch` must keep writing to measure the outage. Only a successful
-        etcd query clears PRESENT.
+        `detected` is None if no PD responded. The previous result then stays valid long enough for a PD election, so
+        that `drillyard watch` can keep writing and measure the outage. This is safe because TiDB cannot start without
+        PD. A PRESENT result never expires: only a successful etcd query can change it.
         """
         if detected in (TidbPresence.PRESENT, TidbPresence.ABSENT):
             self.presence, self._detected_at = detected, now

@@ -119,9 +119,10 @@ def default_topology(pd: int = 3, tikv: int = 3, profile: Profile = Profile.UPST
 
 
 def published_ports(asked: Topology) -> dict[tuple[str, Purpose], int | None]:
-    """Map each (member, purpose) to be published to its requested host port, or to None if any port will do.
+    """Return the ports to publish, as a mapping from (member, port purpose) to the requested host port.
 
-    The first PD and the first TiKV publish all their client-facing ports. Other members publish only requested ports.
+    A value of None means that any host port will do. The first PD and the first TiKV publish all their client-facing
+    ports. Other members publish only the ports that the topology specifies.
     """
     found: dict[tuple[str, Purpose], int | None] = {}
     for role, purpose in PORT_VARIABLES:
@@ -150,7 +151,7 @@ def default_variables(topology: Topology) -> dict[str, str]:
 
 
 def render(asked: Topology) -> str:
-    """Return the Compose file for the requested topology, whose ports are interpreted as host ports."""
+    """Return the Compose file for a topology. The ports in `asked` are the ports to publish on the host."""
     topology = container_topology(asked)
     ports = published_ports(asked)
     count = {role: len(topology.of_role(role)) for role in Role}

@@ -15,7 +15,7 @@ from drillyard.runtimes.compose.plans import ComposePlan
 from drillyard.system.waiting import Clock, Deadline, poll_until
 
 BUNDLE_LINES = 5000  # per member
-# The log window before and after an exit. Docker timestamps the last lines slightly late.
+# Seconds of log to read before and after a container exits. Docker timestamps the last lines slightly late.
 RUN_LOG_S, RUN_LOG_LATE_S = 120.0, 0.05
 FOLLOW_S, FOLLOW_POLL_S = 3600.0, 0.3
 ContainerLookup = Callable[[], Awaitable[Container | None]]
@@ -25,7 +25,7 @@ Line = tuple[str, str]  # member name, log line
 async def tail(docker: Docker, container: str, lines: int, ended_at: float | None = None) -> bytes:
     """Return the last lines of a container's log, with stdout and stderr interleaved.
 
-    If `ended_at` is given, return the lines leading up to that exit instead.
+    To get the lines leading up to an earlier exit instead, pass the time of the exit as `ended_at`.
     """
     which = ["--tail", str(lines)]
     if ended_at is not None:  # --tail counts from the end of the whole log, so use a time window

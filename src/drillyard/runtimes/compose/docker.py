@@ -73,7 +73,7 @@ class Container:
     is_oom: bool
     error: str  # why the container failed to start
     started_at: float | None
-    started_text: str  # Docker's raw StartedAt value; together with the ID it identifies a run
+    started_text: str  # Docker's raw StartedAt value, which changes each time the container starts
     finished_at: float | None
     restarts: int  # automatic restarts since the last explicit start
     command: tuple[str, ...]
@@ -95,7 +95,7 @@ class Container:
 
     @property
     def run(self) -> str:
-        """An identifier for the current run, which changes each time the container starts."""
+        """An identifier for the container's current run, from start to exit. It changes on every restart."""
         return f"{self.id[:12]}@{self.started_text}"
 
 
@@ -120,7 +120,7 @@ class Docker:
     async def run(
         self, *arguments: str, timeout_s: float = COMMAND_TIMEOUT_S, environment: Mapping[str, str] | None = None
     ) -> str:
-        """Run a command and return its stdout. Raises DockerRefused if it fails or times out."""
+        """Run a command and return its stdout. Raises DockerCommandFailed on error or timeout."""
         process = await self._start(arguments, environment)
         try:
             async with asyncio.timeout(timeout_s):
@@ -134,7 +134,7 @@ class Docker:
         return out.decode("utf-8", "replace")
 
     async def stream(self, *arguments: str) -> AsyncGenerator[str, None]:
-        """Run a command and yield each line of its stdout and stderr. Raises DockerRefused if it fails."""
+        """Run a command and yield each line of its stdout and stderr. Raises DockerCommandFailed if it fails."""
         process = await self._start(arguments, None, err=asyncio.subprocess.STDOUT)
         assert process.stdout is not None
         last = b""
@@ -152,15 +152,15 @@ class Docker:
     ) -> str:
         """Run `docker compose` and return its stdout.
 
-        Any `.env` file in the working directory is ignored. It belongs to another project, and Compose rejects every
-        command if it cannot parse the file.
+        Any `.env` file in the working directory is ignored. Such a file belongs to another project, and a syntax
+        error in it would make every Compose command fail.
         """
         return await self.run(
             "compose", "--env-file", os.devnull, *arguments, timeout_s=timeout_s, environment=environment
         )
 
     async def run_for_lines(self, *arguments: str, timeout_s: float = COMMAND_TIMEOUT_S) -> list[str]:
-        """Run a command and return its stdout and stderr lines. Raises DockerRefused if it fails or times out."""
+        """Run a command and return its stdout and stderr lines. Raises DockerCommandFailed on error or timeout."""
         try:
             async with asyncio.timeout(timeout_s), contextlib.aclosing(self.stream(*arguments)) as stream:
                 return [line async for line in stream]
@@ -202,7 +202,7 @@ class Docker:
     # ---- Queries ----
 
     async def server_info(self) -> dict[str, Any]:
-        """Return the Server section of `docker version`. Raises DockerRefused if the daemon is unreachable."""
+        """Return the Server section of `docker version`. Raises DockerCommandFailed if the daemon is unreachable."""
         version = json.loads(await self.run("version", "--format", "{{json .}}"))
         server: dict[str, Any] = version.get("Server") or {}
         return {**server, "Arch": server.get("Arch") or _engine_details(server).get("Arch", "")}
@@ -210,7 +210,7 @@ class Docker:
     async def compose_version(self) -> tuple[int, ...]:
         """Return the version of the Compose plugin, or () if the version string contains no numbers.
 
-        Raises DockerRefused if the plugin is missing or older than v2.
+        Raises DockerCommandFailed if the plugin is missing or older than v2.
         """
         try:
             version = str(json.loads(await self.run("compose", "version", "--format", "json"))["version"])
@@ -239,7 +239,7 @@ class Docker:
     async def daemon_time(self) -> str:
         """Return the daemon's current time, formatted for --since and --until.
 
-        It may differ from this machine's time.
+        The daemon's clock may differ from this machine's.
         """
         return (await self.run("info", "--format", "{{.SystemTime}}")).strip()
 
@@ -400,7 +400,8 @@ def _parse_container(record: Mapping[str, Any]) -> Container:
         status="restarting" if state.get("Restarting") else state["Status"],
         pid=state.get("Pid") or None,
         exit_code=state.get("ExitCode", 0),
-        # OOMKilled alone is unreliable: it stays set after a restart, and is also set if a health check is killed.
+        # OOMKilled alone is unreliable. It stays set after a restart, and is also set if only a health check process
+        # ran out of memory.
         is_oom=bool(state.get("OOMKilled")) and state.get("ExitCode") == KILLED_CODE,
         error=state.get("Error", ""),
         started_at=_parse_time(state.get("StartedAt")),

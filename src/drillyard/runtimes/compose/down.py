@@ -59,7 +59,8 @@ async def take_down(docker: Docker, directory: Path, *, delete_data: bool) -> St
     report = await _verify_cleanup(docker, directory, project, plan, before)
     objects = tuple(one for one in report.left_objects if one not in stuck)
     report = replace(report, stopped=tuple(sorted(ran)), killed=forced, left_objects=objects)
-    # Drillyard cannot recreate an adopted project, so its plan is deleted. It can be adopted again.
+    # Drillyard cannot recreate an adopted project, so the stored plan is deleted. The user can adopt the project
+    # again later.
     is_forgotten = plan is not None and plan.adopted
     if report.is_clean and (delete_data or is_forgotten):
         removed = await asyncio.to_thread(remove_data, directory, report)
@@ -88,7 +89,7 @@ async def _remove_project(docker: Docker, project: str, *, delete_data: bool) ->
 
 
 async def _is_stuck(docker: Docker, network: str) -> bool:
-    """Retry removing the network, and return True if it still exists although it is empty.
+    """Try again to remove the network. Return True if the network is empty but still cannot be removed.
 
     The first attempt may have failed only because a container was still disconnecting.
     """

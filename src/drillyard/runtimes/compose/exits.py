@@ -1,9 +1,9 @@
 """Classify container exits as requested or unexpected, using Docker's state and the cluster's journal.
 
-A *run* of a container is identified by the container ID and start time. Before Drillyard stops a container, it
-records the run in the journal, so any later command can tell that the exit was requested. Before it starts a
-container, it records the previous exit time, which distinguishes its own restarts from external ones (a restart
-policy or `docker restart`).
+A *run* of a container lasts from start to exit, and is identified by the container ID and start time. Before stopping
+a container, Drillyard records the run in the journal, so any later command can tell that the exit was requested.
+Before starting a container, Drillyard records the previous exit time. That record distinguishes restarts by Drillyard
+from restarts by a restart policy or `docker restart`.
 
 Docker's timestamps are compared only with each other, never with this machine's clock.
 """
@@ -34,12 +34,13 @@ class JournalSummary:
 
     up_at: float | None = None
     is_down: bool = True  # no member has started since the last `down`
-    asked: Mapping[str, str] = field(default_factory=dict)  # run -> the command that requested its exit
+    # `Container.run` -> the command that stopped the container
+    asked: Mapping[str, str] = field(default_factory=dict)
     starts: Mapping[str, int] = field(default_factory=dict)  # member -> number of starts by Drillyard
     started_at: Mapping[str, float] = field(default_factory=dict)
-    # member -> automatic restarts before Drillyard last started it
+    # member -> number of automatic restarts up to the last time that Drillyard started the member
     restarts: Mapping[str, int] = field(default_factory=dict)
-    # member -> its FinishedAt value when Drillyard last started it
+    # member -> Docker's FinishedAt value at the time that Drillyard last started the member
     known_ends: Mapping[str, str] = field(default_factory=dict)
     kinds: Mapping[str, str] = field(default_factory=dict)  # member -> "real" or "emulated"
 
@@ -92,7 +93,7 @@ class RecentExit:
 
 
 def needs_event_lookup(member: str, container: Container, book: JournalSummary) -> bool:
-    """True if Docker's events may have details about the last exit that `docker inspect` lacks."""
+    """True if `docker inspect` lacks details of the container's last exit, and Docker's events may have them."""
     if container.finished_at is None or book.is_old_exit(member, container):
         return False
     return container.is_running or container.run not in book.asked
@@ -149,7 +150,10 @@ def last_exit(member: str, container: Container, book: JournalSummary, recent: R
 
 
 def removal_exit(member: str, book: JournalSummary, *, is_adopted: bool) -> Exit | None:
-    """Return the exit of a member whose container was removed externally, or None if no container is expected."""
+    """Return an `Exit` for a member whose container was removed outside Drillyard.
+
+    Return None if the member is not expected to have a container.
+    """
     if book.is_down or not (is_adopted or book.starts.get(member)):
         return None
     return Exit(None, None, False, book.started_at.get(member, 0.0), "its container was removed", by=EndedBy.REMOVED)
@@ -158,7 +162,8 @@ def removal_exit(member: str, book: JournalSummary, *, is_adopted: bool) -> Exit
 class ContainerWatcher:
     """Converts Docker events to member events.
 
-    Tracks each member's current run, which Docker events do not include.
+    A Docker event does not say which start of a container it belongs to, so this class tracks each member's current
+    `Container.run`.
     """
 
     def __init__(self, deployment: str, directory: Path, members: Mapping[str, str], now: Iterable[Container]) -> None:

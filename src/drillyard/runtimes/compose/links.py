@@ -41,7 +41,7 @@ def build_rules(member: str, conditions: Conditions, hosts: Mapping[str, str]) -
 
 @dataclass(slots=True)
 class _TrafficShaperSidecar:
-    """The traffic-shaping sidecar for one run of a member."""
+    """A sidecar that delays or drops one member's packets. A restarted member needs a new sidecar."""
 
     container: Sidecar
     rules: Rules = field(default_factory=dict)
@@ -55,7 +55,7 @@ class _TrafficShaperSidecar:
 class ContainerLinkControl:
     def __init__(self, docker: Docker) -> None:
         self._docker = docker
-        self._shapers: dict[str, _TrafficShaperSidecar] = {}  # keyed by run
+        self._shapers: dict[str, _TrafficShaperSidecar] = {}  # keyed by `Container.run`
         self.lock = asyncio.Lock()
 
     async def apply(self, deployment: Deployment, conditions: Conditions, *, is_all: bool = False) -> bool:

@@ -22,8 +22,8 @@ ROUTE_MODES = BY_ADDRESS, BY_RELAY = "addresses", "relay"
 CONNECT_TIMEOUT_S = 1.0  # a local bridge network accepts or refuses a connection immediately
 FIRST_PORT = 40000  # inside the relay
 
-# Source of the relay. It forwards consecutive ports, starting at FIRST_PORT, to the given addresses until stdin
-# closes.
+# Source code of the relay. The relay listens on one port per target address, starting at FIRST_PORT, and forwards
+# connections until its stdin closes.
 RELAY_SOURCE = """
 import asyncio, sys
 async def passed_on(reader, writer):
@@ -100,7 +100,10 @@ def container_addresses(deployment: Deployment) -> dict[str, str]:
 
 @asynccontextmanager
 async def open_route(docker: Docker, deployment: Deployment, decided: str | None = None) -> AsyncIterator[MemberRoute]:
-    """Provide a route to the members for the duration of the block. Pass `decided` to skip auto-detection."""
+    """Provide a route to the members for the duration of the block.
+
+    The connection method is detected automatically, unless `decided` is "addresses" or "relay".
+    """
     if decided == BY_ADDRESS or (decided is None and await is_reachable(container_addresses(deployment).values())):
         yield ContainerIpRoute(deployment)
         return

@@ -155,8 +155,9 @@ def with_env_ports(asked: Topology) -> Topology:
 
 
 def choose_ports(asked: Topology, reserved: Mapping[int, str], kept: PublishedPorts) -> PublishedPorts:
-    """Choose a host port for each published port: the requested one, otherwise the previous one, otherwise a free
-    one.
+    """Choose a host port for each published port.
+
+    The order of preference is the requested port, the previously used port, and then any free port.
     """
     chosen: dict[tuple[str, Purpose], int] = {}
     used = set(reserved)
@@ -219,8 +220,8 @@ def infer_members(
 def _infer_role(command: tuple[str, ...], flags: Mapping[str, str]) -> Role | None:
     """Infer a container's role from its executable name or, if a script starts the server, from its flags.
 
-    TiCDC and other programs also take `--pd` and `--addr`, but are excluded because they give PD's address as a URL.
-    PD microservices are excluded because they run as subcommands of pd-server.
+    TiCDC and some other programs take `--pd` and `--addr`, as TiKV does. They are told apart because they give PD's
+    address as a URL. Subcommands of pd-server start PD microservices, which are not members either.
     """
     for at, word in enumerate(command):
         if found := _SERVER.search(word):

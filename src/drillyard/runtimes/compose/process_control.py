@@ -1,6 +1,6 @@
 """Implementation of `contract.ProcessControl` for containers.
 
-States come from the `Deployment` passed in, not from Docker.
+Container states are read from the caller's `Deployment` record, without querying Docker.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class ContainerProcessControl:
     def __init__(self, docker: Docker, name: str) -> None:
         self._docker = docker
         self._name = name
-        self._stutters: dict[str, Sidecar] = {}  # keyed by run
+        self._stutters: dict[str, Sidecar] = {}  # keyed by `Container.run`
 
     def current_run(self, member: DeployedMember) -> Run:
         return container_run(member)
@@ -47,7 +47,10 @@ class ContainerProcessControl:
         return True
 
     async def stutter(self, run: Run, stop_s: float, run_s: float) -> None:
-        """Repeatedly stop and resume the member from a sidecar, which shares its PID namespace and exits with it."""
+        """Use a sidecar to stop and resume the member repeatedly.
+
+        The sidecar shares the member's PID namespace and exits when the member does.
+        """
         options = (
             "--pid",
             f"container:{run['container']}",

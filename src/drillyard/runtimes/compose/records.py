@@ -63,7 +63,8 @@ def _build_member(
     plan: ComposePlan, member: Member, container: Container | None, book: JournalSummary, end: Exit | None
 ) -> DeployedMember:
     restarts = book.restarts.get(member.name, 0) + (container.restarts if container else 0)
-    was_running = 1 if plan.adopted and book.up_at is None else 0  # count the start before adoption
+    # an adopted container was started once before Drillyard began to keep a journal
+    was_running = 1 if plan.adopted and book.up_at is None else 0
     starts = was_running + book.starts.get(member.name, 0) + restarts
     container_info = None
     if container is not None:

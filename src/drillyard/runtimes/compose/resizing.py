@@ -1,8 +1,9 @@
 """Add and remove members of a running Compose cluster.
 
-The plan is updated before a container is created and after a container is removed, so an interruption always leaves a
-plan that `up`, `down` and `scale` can use. Other containers keep their old flags until the next `up` recreates them.
-This module does not contact PD or the stores.
+A member is added to the stored plan before its container is created, and dropped from the plan only after its
+container is removed. An interruption therefore always leaves a plan that `up`, `down` and `scale` can use. Other
+containers keep their old flags until the next `up` recreates the containers. This module does not contact PD or the
+stores.
 """
 
 from __future__ import annotations
@@ -90,7 +91,7 @@ class ComposeResizer:
             await run_shielded(self._add(role, wanted, kind))
 
     async def _check_images(self, deployment: Deployment) -> None:
-        """Raise OtherRelease if the emulated members' image tag now points to a different image."""
+        """Raise OtherRelease if the emulator's image tag no longer points to the image that the members are running."""
         emulated = [
             member.container
             for member in deployment.members
@@ -143,7 +144,7 @@ def scale_out_plan(plan: ComposePlan, role: Role, wanted: int) -> ComposePlan:
 
 
 def plan_without_member(plan: ComposePlan, member: str) -> ComposePlan:
-    """Return the plan without the member. The remaining PDs keep their original membership flags."""
+    """Return the plan without the member. The remaining PDs keep their --join or --initial-cluster flags."""
     asked = resize.with_kept_memberships(
         resize.remove_member(plan.asked, member), resize.with_memberships(plan.topology)
     )

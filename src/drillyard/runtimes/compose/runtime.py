@@ -71,7 +71,8 @@ def create(home: Home) -> ComposeRuntime:
 class ComposeRuntime:
     """Manages the Compose clusters in one Drillyard home directory.
 
-    Set DRILLYARD_REACH to "addresses" or "relay" to override the detection of how to connect to members.
+    The runtime detects whether it can connect to containers directly or needs a relay. To force the choice, set
+    DRILLYARD_REACH to "addresses" or "relay".
     """
 
     def __init__(self, home: Path | Home | None = None, docker: Docker | None = None) -> None:
@@ -106,9 +107,10 @@ class ComposeRuntime:
     async def plan(
         self, topology: Topology | None = None, name: str = DEFAULT_NAME, images: ContainerImages | None = None
     ) -> ComposePlan:
-        """Choose the published ports and save the plan, including any Compose variables set in the environment.
+        """Choose the published ports and save the cluster's plan.
 
-        An existing cluster keeps its ports, images and data. Ports and images can be changed only while it is down.
+        The plan includes any Compose variables that are set in the environment. An existing cluster keeps its ports,
+        images and data. Ports and images can be changed only while the cluster is down.
         """
         before = self.load_plan(name)
         if before is not None and before.adopted:
@@ -158,9 +160,9 @@ class ComposeRuntime:
     async def start(self, plan: ComposePlan, notify: Notify = lambda _: None) -> Deployment:
         """Start the PD members, leaving the stores for `start_remaining`.
 
-        If the cluster is already running, start only the PDs that an interrupted start missed. `notify` receives
-        messages about image pulls, CPU emulation and memory limits. Cancellation takes effect immediately until
-        container creation begins.
+        If the cluster is already running, this only starts any PDs that an earlier, interrupted call did not start.
+        `notify` receives messages about image pulls, CPU emulation and memory limits. Once container creation has
+        begun, it runs to completion even if the caller is cancelled.
         """
         with command_lock(plan.directory, "start"):
             server, version = await asyncio.gather(self._docker.server_info(), self._docker.compose_version())
@@ -280,7 +282,7 @@ class ComposeRuntime:
         return compose_exits.recent_exits(await self._docker.past_events(plan.project, f"{since:.3f}"))
 
     async def watch(self, name: str = DEFAULT_NAME) -> AsyncGenerator[MemberEvent, None]:
-        """Yield the current state of each member as a replayed event, then stream new events from Docker."""
+        """Yield one event with the current state of each member, then stream new events from Docker."""
         plan = self.require_plan(name)
         since = await self._docker.daemon_time()
         members = plan.members_by_service
@@ -356,7 +358,10 @@ class ComposeRuntime:
         return bool(await self._docker.project_resources("volume", self.require_plan(name).project))
 
     def resizer(self, name: str) -> ComposeResizer:
-        """Return the resizing interface. Adopted clusters are rejected without querying Docker."""
+        """Return an object that adds and removes members. Raises NotSupported for an adopted cluster.
+
+        This method does not query Docker.
+        """
         if self.require_plan(name).adopted:
             fix = "add members in the project's own Compose file, and remove them with `pd-ctl`"
             raise NotSupported(f"{name} was adopted, so Drillyard does not change its members", fix)

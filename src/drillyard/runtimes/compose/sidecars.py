@@ -50,7 +50,7 @@ def command(deployment: str, options: Sequence[str], source: str, *arguments: st
 
 
 def capability_options(capability: str) -> tuple[str, ...]:
-    """Return the `docker run` options that drop all capabilities except this one."""
+    """Return the `docker run` options that drop every Linux capability except `capability`."""
     return ("--user", "0", "--cap-drop", "ALL", "--cap-add", capability)
 
 
@@ -73,10 +73,10 @@ class Sidecar:
         title: str,
         fix: str = IMAGE_FIX,
     ) -> Sidecar:
-        """Start a sidecar and wait until it is ready. Raises DockerRefused on failure.
+        """Start a sidecar and wait until it is ready. Raises DockerCommandFailed on failure.
 
-        `program` is the source code followed by its arguments. It is sent through stdin so that a process listing
-        does not reveal a trial's fault.
+        `program` is the source code followed by its arguments. Both are sent through stdin, so that the agent in a
+        trial cannot discover the injected fault by listing processes.
         """
         process = await docker.start_with_stdin(*command(deployment, options, _FROM_STDIN))
         side = cls(process, title, fix)
@@ -97,7 +97,7 @@ class Sidecar:
         await self._process.wait()
 
     async def request(self, request: object) -> Any:
-        """Send a request and return the response. On failure, close the sidecar and raise DockerRefused."""
+        """Send a request and return the response. On failure, close the sidecar and raise DockerCommandFailed."""
         # Shielded because an unread response would be mistaken for the response to the next request.
         return await run_shielded(self._send_request(request))
 

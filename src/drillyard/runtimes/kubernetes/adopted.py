@@ -1,7 +1,7 @@
-"""Adopt a cluster that TiDB Operator manages: find its pods by label and match them to PD's member list.
+"""Adopt a cluster that TiDB Operator manages: find the pods by label and match them to PD's member list.
 
-The cluster's Kubernetes objects are never modified. It may be in production use, so it has the same permission model
-as an attached cluster.
+The cluster's Kubernetes objects are never modified. The cluster may be in production use, so it has the same
+permission model as an attached cluster.
 """
 
 from __future__ import annotations
@@ -68,8 +68,8 @@ async def _discover_members(
 ) -> tuple[dict[str, KnownMember], queries.DiscoveryResult, TidbPresence | None]:
     """Return the members keyed by pod name, the discovery result, and whether TiDB uses the cluster.
 
-    PD's list is authoritative: a listed member without a pod is included, and an unlisted pod is not. The TiDB result
-    is None if no PD responded.
+    PD's member list is authoritative. A member that PD lists is included even if it has no pod, and a pod that PD
+    does not list is left out. The third value is None if no PD responded.
     """
     port = PORTS[Role.PD, Purpose.CLIENT]
     pds = {f"{name}:{port}": name for name, pod in pods.items() if _role_of(pod) is Role.PD}

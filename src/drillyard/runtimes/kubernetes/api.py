@@ -76,7 +76,7 @@ def _translate_config_errors(kubeconfig: str) -> Iterator[None]:
 
 
 class KubernetesApi:
-    """Kubernetes API client. It keeps one HTTP client per event loop, which is closed when that loop shuts down."""
+    """Kubernetes API client. It opens one HTTP client per event loop, and closes each when its loop shuts down."""
 
     def __init__(self, place: KubeLocation) -> None:
         self.place = place
@@ -180,7 +180,8 @@ class KubernetesApi:
     async def annotate(self, plural: str, one: Object, annotations: Mapping[str, str | None]) -> None:
         """Set annotations on an object. A value of None removes the annotation.
 
-        The request fails if the object has been replaced since it was read or, for a namespace, modified at all.
+        The request fails if the object has been replaced since it was read. For a namespace, the request also fails
+        if the namespace has merely been modified.
         """
         same = "resourceVersion" if plural == "namespaces" else "uid"
         change = {"metadata": {same: one["metadata"][same], "annotations": dict(annotations)}}

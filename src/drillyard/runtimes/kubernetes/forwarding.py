@@ -52,8 +52,8 @@ async def forward_ports(
 ) -> AsyncIterator[ForwardedRoute]:
     """Forward a local port for each entry in `pods`, which maps member addresses to pod names.
 
-    With `is_for_clients`, each listener uses the member's own port on its `loopback_address_for` address. Otherwise
-    it uses an ephemeral port.
+    By default the local ports are ephemeral. If `is_for_clients` is true, each member keeps its own port number and
+    gets a separate loopback address from `loopback_address_for`.
     """
     if not await api.is_allowed("get", "pods/portforward"):
         raise MissingPermission(f"the user of context {api.place.context!r} lacks permission to get pods/portforward")

@@ -29,8 +29,8 @@ CONFIG, STATE, VOLUME = "/etc/drillyard", "/run/drillyard", "/data"
 DATA = f"{VOLUME}/server"  # a subdirectory, because the volume root may contain other files
 HOLD_FILE, PID_FILE = f"{STATE}/hold", f"{STATE}/pid"
 CLAIM = "data"
-# The container's entry point. Kubernetes always restarts containers, so the script waits while the HOLD file exists
-# in order to keep a stopped server down.
+# The container's entry point. Kubernetes restarts every container that exits. To keep a stopped server down, the
+# script waits for as long as HOLD_FILE exists.
 START_SCRIPT = f"""\
 while [ -e {HOLD_FILE} ] || [ ! -e "{CONFIG}/$POD.flags" ]; do sleep 1; done
 while IFS= read -r flag; do set -- "$@" "$flag"; done <"{CONFIG}/$POD.flags"
@@ -121,7 +121,10 @@ def _ports(role: Role) -> list[tuple[str, int]]:
 
 
 def _service_spec(role: Role, labels: Mapping[str, str]) -> Object:
-    """Build a headless Service spec. It includes unready pods, because members must connect to become ready."""
+    """Build the spec of a headless Service.
+
+    The Service includes pods that are not ready, because members must reach each other before they can become ready.
+    """
     ports = [{"name": name, "port": port} for name, port in _ports(role)]
     return {"clusterIP": "None", "publishNotReadyAddresses": True, "selector": dict(labels), "ports": ports}
 

@@ -1,8 +1,8 @@
-"""Signal, start and limit the disk space of servers in pods, by running commands in their containers.
+"""Control the servers in pods: send them signals, start them and limit their disk space.
 
-A server that is stopped or killed stays down, because its restarted container waits while `manifests.HOLD_FILE`
-exists. To start the server, the pod is deleted. This avoids Kubernetes' restart back-off, and means that `kubectl
-delete pod` also starts it.
+Signals and disk limits are applied by running commands in the containers. A server that is stopped or killed stays
+down, because its restarted container waits while `manifests.HOLD_FILE` exists. Drillyard starts the server again by
+deleting the pod, which avoids Kubernetes' restart back-off. `kubectl delete pod` has the same effect.
 """
 
 from __future__ import annotations
@@ -112,7 +112,10 @@ class PodControl:
     async def _send_signal(
         self, member: DeployedMember, operation: Operation, by: EndedBy = EndedBy.UNKNOWN, *, is_forced: bool = False
     ) -> bool:
-        """Signal the member's server and record the operation on its pod. Return False if it has already exited."""
+        """Signal the member's server and record the operation on the pod.
+
+        Return False if the server already exited.
+        """
         pod, run = await self._pod_of(member), self.current_run(member)["run"]
         status = records.container_status(pod, member.role.value) if pod else {}
         if pod is None or status.get("containerID") != run or "running" not in status["state"]:
@@ -137,7 +140,7 @@ class PodControl:
                 await self._namespace().api.annotate("pods", pod, {records.HOLD_ANNOTATION: None})
                 raise
 
-    # ---- contract.Runs ----
+    # ---- contract.ProcessControl ----
 
     def current_run(self, member: DeployedMember) -> Run:
         return container_run(member)
@@ -158,7 +161,7 @@ class PodControl:
     async def stopped_fraction(self, run: Run) -> float:
         return 0.0
 
-    # ---- contract.Disks ----
+    # ---- contract.DiskControl ----
 
     async def limit_space(self, member: DeployedMember, limit_bytes: int, capacity_bytes: int) -> None:
         # Shielded so that a cancelled resize cannot complete after the fault has been undone.
@@ -172,7 +175,10 @@ class PodControl:
         return await self._resize_placeholder(member, 0)
 
     async def _resize_placeholder(self, member: DeployedMember, size: int) -> bool:
-        """Resize the placeholder file, even if the server is stopped. Return False if the container is not running."""
+        """Resize the placeholder file that simulates disk usage. Return False if the container is not running.
+
+        This also works if the server inside the container is stopped.
+        """
         pod = await self._pod_of(member)
         if pod is None or "running" not in records.container_status(pod, member.role.value).get("state", {}):
             return False

@@ -65,8 +65,8 @@ class Namespace:
     async def fetch_namespace(self) -> Object | None:
         """Return the cluster's namespace, or None if it does not exist.
 
-        A namespace that an earlier cluster released is accepted. Raises PlanDiffers if the namespace has another
-        owner.
+        Raises PlanDiffers if another owner holds the namespace. A namespace that an earlier cluster has released has
+        no owner, and is returned as usual.
         """
         found = await self.api.get("namespaces", self.plan.place.namespace)
         if found is not None and not (self._is_owned(found) and _owner_of(found) in (RELEASED, self.plan.owner)):
@@ -77,7 +77,8 @@ class Namespace:
 
     async def check_permissions(self) -> None:
         asked = [(verb, resource) for resource, verbs in PERMISSIONS.items() for verb in verbs]
-        first = await self.api.is_allowed(*asked[0])  # sent on its own, because it may run a credential plugin
+        # send the first request alone, because authenticating may run a credential plugin
+        first = await self.api.is_allowed(*asked[0])
         answers = [first, *await asyncio.gather(*(self.api.is_allowed(*one) for one in asked[1:]))]
         if missing := [" ".join(one) for one, may in zip(asked, answers, strict=True) if not may]:
             permissions = ", ".join(missing)
@@ -129,7 +130,10 @@ class Namespace:
                 await self.api.apply(one)
 
     async def _claim_namespace(self, wanted: Object) -> None:
-        """Create the namespace, or take over a released one. If two processes race, only one succeeds."""
+        """Create the namespace, or take it over if an earlier cluster has released it.
+
+        If two processes race, only one succeeds.
+        """
         found, mark = await self.fetch_namespace(), {OWNER: self.plan.owner}
         if found is None:
             await self.api.create({**wanted, "metadata": {**wanted["metadata"], "annotations": mark}})
@@ -175,7 +179,10 @@ class Namespace:
         )
 
     async def _check_volume_claim(self, member: DeployedMember, pod: Object, now: float) -> DeployedMember:
-        """Mark the member as failed if its volume claim is stuck in Pending, which the pod's status does not show."""
+        """Mark the member as failed if its volume claim is stuck in Pending.
+
+        The pod's own status does not reveal this problem.
+        """
         made_at = records.created_at(pod)
         if member.pending and not pod["spec"].get("nodeName") and now - made_at >= PROVISION_TIMEOUT_S:
             name = f"{manifests.CLAIM}-{pod['metadata']['name']}"
@@ -233,7 +240,7 @@ class Namespace:
         async def is_gone() -> bool | None:
             nonlocal found
             found = await self.api.list(plural, labels)
-            for one in found.values():  # a StatefulSet can still create a pod just after it is deleted
+            for one in found.values():  # a StatefulSet that has just been deleted can still create a pod
                 if "deletionTimestamp" not in one["metadata"]:
                     await self.api.delete(plural, one, 1 if quickly else None)
             return not found or None
@@ -242,7 +249,7 @@ class Namespace:
         return [f"{plural}/{name}" for name in found]
 
     async def _describe_foreign_objects(self) -> list[str]:
-        """Describe any unrelated objects that deleting the namespace would destroy. Only common kinds are checked."""
+        """Describe any unrelated objects that would be deleted with the namespace. Only common kinds are checked."""
         found = []
         for plural in dict.fromkeys(("pods", "secrets", CLAIMS, *MANAGED_KINDS, *GROUPS)):
             found += [f"{plural}/{name}" for name in await self.api.list(plural) if name not in SYSTEM_CONFIG_MAPS]

@@ -140,7 +140,10 @@ def load(directory: Path) -> KubernetesPlan | None:
 
 
 def update(directory: Path, changed: Callable[[KubernetesPlan], KubernetesPlan]) -> KubernetesPlan:
-    """Reload, update and save the plan under a lock, and return it. Raises NoSuchDeployment if it is gone."""
+    """Reload, update and save the cluster's plan under a lock, and return the new plan.
+
+    Raises NoSuchDeployment if the plan file no longer exists.
+    """
     with hold_lock(directory.parents[1] / "kubernetes.lock"):
         if (before := load(directory)) is None:
             raise NoSuchDeployment(directory.name, ())

@@ -30,7 +30,10 @@ def _container_name(namespace: Namespace, member: str) -> str:
 async def _read_log(
     namespace: Namespace, member: str, pod: Object, lines: int, *, of_end: bool = False
 ) -> tuple[str, bytes]:
-    """Return the equivalent kubectl command and the log text. For a stopped server, read the log of its last run."""
+    """Read a member's log. Return the kubectl command that shows the same log, and the log text.
+
+    For a stopped server, the log comes from the container in which the server last ran.
+    """
     name, container, place = pod["metadata"]["name"], _container_name(namespace, member), namespace.plan.place
     status = records.container_status(pod, container)
     is_ended = of_end or records.active_hold(pod, container) is not None

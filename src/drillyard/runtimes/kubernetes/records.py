@@ -29,17 +29,23 @@ _UNBOUND_VOLUME_MESSAGE = re.compile(r"PersistentVolumeClaim|persistent volumes?
 
 
 def hold_annotation(container_id: str, by: EndedBy, at: float, *, is_forced: bool = False) -> dict[str, str]:
-    """Return the annotation that marks a server as kept down. `by` is UNKNOWN if the exit was not requested."""
+    """Return the pod annotation which records that a server is being kept stopped.
+
+    `by` is the command that stopped the server, or UNKNOWN if the exit was not requested.
+    """
     return {HOLD_ANNOTATION: json.dumps({"container": container_id, "by": by.value, "at": at, "is_forced": is_forced})}
 
 
 def container_status(pod: Object, container: str) -> Object:
-    """Return a container's status, or an empty dict if it has not been created yet."""
+    """Return a container's status, or an empty dict if the container has not been created yet."""
     return next((one for one in pod["status"].get("containerStatuses", ()) if one["name"] == container), {})
 
 
 def active_hold(pod: Object, container: str) -> Object | None:
-    """Return the parsed `HOLD_ANNOTATION` annotation if the run that it refers to has exited, otherwise None."""
+    """Return the pod's parsed `HOLD_ANNOTATION`, which records that the server is being kept stopped.
+
+    Return None if there is no such annotation, or if the container that it names has not exited yet.
+    """
     status = container_status(pod, container)
     with suppress(ValueError, LookupError, TypeError):
         hold: Object = json.loads(pod["metadata"]["annotations"][HOLD_ANNOTATION])
@@ -94,7 +100,7 @@ def created_at(pod: Object) -> float:
 def is_recurring(event: Object, now: float) -> bool:
     """True if a Kubernetes event has been recurring for a while and is still recent."""
     first, last = (_parse_time(event.get(name)) or 0.0 for name in ("firstTimestamp", "lastTimestamp"))
-    # Retries back off exponentially, so the allowed gap grows with the event's age.
+    # Retries back off exponentially, so an older event may go longer without recurring and still count as recent.
     return last - first >= STUCK_S / 4 and now - last <= last - first + STUCK_S
 
 
@@ -155,5 +161,5 @@ def events_between(before: Deployment | None, after: Deployment, now: float) -> 
 
 
 def _run_id(member: DeployedMember | None) -> str:
-    """Return the ID of the member's current run, or "" if its server is not running."""
+    """Return an ID for the member's current server process, or "" if the server is not running."""
     return member.container.run if member and member.running and not member.pending and member.container else ""

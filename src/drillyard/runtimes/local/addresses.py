@@ -20,9 +20,9 @@ def _members_with_data(plan: Plan, role: Role) -> dict[str, Member]:
 
 
 def _check_stores(before: Plan, asked: Topology) -> None:
-    """Reject a store that would take another store's address.
+    """Raise PlanDiffers if a store would take over another store's address.
 
-    PD would refuse to register it, which would look as if the store had lost its data.
+    PD would refuse to register the store, and the failure would look as if the store had lost its data.
     """
     owners = {
         (member.host, member.ports[Purpose.CLIENT]): name

@@ -31,7 +31,10 @@ def secret_headers(directory: Path) -> dict[str, str]:
 
 
 async def call_control_endpoint(directory: Path, member: DeployedMember, path: str, settings: object = None) -> Any:
-    """Send `settings`, if given, to an emulator's control endpoint and return its state. Raises CallFailed."""
+    """Call an emulated member's control endpoint, sending `settings` if given.
+
+    Return the state that the endpoint reports. Raises CallFailed if the request fails.
+    """
     from drillyard.clients.http import HttpClient  # imported lazily to keep `up` fast
 
     method, headers = "GET" if settings is None else "PUT", tuple(secret_headers(directory).items())
@@ -41,7 +44,10 @@ async def call_control_endpoint(directory: Path, member: DeployedMember, path: s
 
 
 def process_key(member: DeployedMember) -> tuple[int | None, str]:
-    """Return a unique key for the member's process. Its identity alone may be just a start time in seconds."""
+    """Return a unique key for the member's process.
+
+    The key includes the PID, because the process identity token may be just a start time in seconds.
+    """
     return member.pid, member.identity
 
 
@@ -52,9 +58,9 @@ class UnresponsiveMembers:
         self._since: dict[tuple[int | None, str], float] = {}
 
     def has_expired(self, member: DeployedMember) -> bool:
-        """Record a failed request.
+        """Record a failed request to the member.
 
-        Return True if the member has been silent long enough for its settings to expire.
+        Return True if the member has been unresponsive for so long that its fault settings must have expired.
         """
         now = CLOCK.monotonic()
         return now - self._since.setdefault(process_key(member), now) > TTL_S + REQUEST_TIMEOUT_S

@@ -1,7 +1,7 @@
 """Implementation of `contract.DiskControl` for local members.
 
-An emulated member receives a space limit or fsync delay over HTTP, which expires unless it is renewed. A real store's
-space is limited with a sparse placeholder file.
+Space limits and fsync delays are sent to emulated members over HTTP. These settings expire unless they are renewed. A
+real store's space is limited with a sparse placeholder file.
 """
 
 from __future__ import annotations

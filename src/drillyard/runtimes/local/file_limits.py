@@ -1,4 +1,4 @@
-"""Check the open-file limit before starting real TiKV, which exits, often silently, if the limit is too low."""
+"""Check the open-file limit before starting real TiKV. If the limit is too low, TiKV exits, often silently."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from drillyard.runtimes.store_settings import KV_FILES, RAFT_FILES, open_files_n
 
 
 def check(plan: Plan, members: Iterable[Member], keeper_pid: int | None = None) -> None:
-    """Raise StartRefused if a store's configuration needs more open files than the limit that it will inherit.
+    """Raise StartRefused if the open-file limit is too low for any store's configuration.
 
-    The limit comes from the keeper if one is running, otherwise from this process.
+    Stores inherit the limit from the keeper process if it is running, and otherwise from this process.
     """
     for member in filter(plan.is_real_store, members):
         try:
@@ -50,6 +50,9 @@ def _hard_limit(pid: int | None) -> int:
 
 
 def _can_raise_limit(limit: int, needed: int) -> bool:
-    """Test in a shell whether the hard limit can be raised to `needed`, as TiKV does when it runs as root."""
+    """Use a shell to test whether the hard open-file limit can be raised to `needed`.
+
+    TiKV raises the limit itself when it runs as root.
+    """
     trial = ["/bin/sh", "-c", 'ulimit -n "$1" && ulimit -n "$2"', "sh", str(limit), str(needed)]
     return subprocess.run(trial, capture_output=True, check=False).returncode == 0

@@ -83,7 +83,10 @@ def serve(connection: socket.socket) -> None:
 
 
 def _fork_member(keeper: int, spec: Record, run: Callable[[list[str]], int], connection: socket.socket) -> None:
-    """Double-fork a member. It waits until the intermediate process has exited, so that the keeper is its parent."""
+    """Start a member with a double fork.
+
+    The member waits for the intermediate process to exit, at which point the keeper becomes the member's parent.
+    """
     reader, writer = os.pipe()
     between = os.fork()
     if between == 0:

@@ -52,7 +52,7 @@ class KeeperRequestError(Exception):
 
 
 class PendingKeeperRequest:
-    """A pending request, which completes when the `wanted` event is recorded for the member."""
+    """A client request that is waiting for a member event. `wanted` is the event that completes the request."""
 
     def __init__(self, answer: Callable[[Record], None], member: str, wanted: str) -> None:
         self.answer = answer
@@ -137,7 +137,8 @@ class Keeper:
     def _on_stop_or_continue(self, member: str, pid: int, *, is_stop: bool) -> None:
         """Handle a member being stopped or continued by a signal.
 
-        An external stop is recorded only if it lasts, because a stutter fault stops a member many times a second.
+        A SIGSTOP from another process is recorded as a pause only if the member stays stopped for `BRIEF_STOP_S`.
+        Otherwise a stutter fault, which stops a member many times a second, would flood the journal.
         """
         is_asked = any(waiter.member == member and waiter.wanted == journal.PAUSED for waiter in self.waiters)
         if is_stop and not is_asked:
@@ -148,7 +149,10 @@ class Keeper:
             self.record(journal.PAUSED if is_stop else journal.RESUMED, member, pid=pid)
 
     def record_external_pauses(self) -> float | None:
-        """Record lasting external stops as pauses. Return the seconds until the next one is due, or None."""
+        """Record a pause for each member that another process has kept stopped for `BRIEF_STOP_S`.
+
+        Return the seconds until the next stopped member reaches that threshold, or None if no such member is left.
+        """
         now = time.monotonic()
         for member in [name for name, due in self.stops.items() if due <= now]:
             del self.stops[member]
@@ -260,7 +264,7 @@ class Keeper:
         self._stop_next_rank()
 
     def _stop_next_rank(self) -> None:
-        """Stop the running members with the lowest rank. Stores depend on PD, so they must exit first."""
+        """Stop the next group of members in the shutdown order. Stores depend on PD, so the stores go first."""
         running = [name for name, run in self.state.runs.items() if run["pid"] is not None]
         first = min((self.specs[name]["rank"] for name in running), default=None)
         for name in running:

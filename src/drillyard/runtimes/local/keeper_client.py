@@ -1,8 +1,8 @@
 """Client for the keeper process: launch it, send it requests, and clean up if it dies.
 
-The keeper holds `keeper.lock` for its whole life, so the lock shows whether it is running. A command that finds that
-the keeper has died takes the lock, kills any remaining members (matched by PID and start time), and records this in
-the journal.
+The keeper holds `keeper.lock` for its whole life, so the lock shows whether the keeper is running. If the keeper has
+died, the next command cleans up. That command takes the lock, kills any remaining members (matched by PID and start
+time), and records the cleanup in the journal.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ from drillyard.system.processes import identity, signal_if_same
 REQUEST_TIMEOUT_S = 5.0  # the keeper responds within milliseconds unless it is stopped or stuck
 START_TIMEOUT_S = 60.0  # mostly for importing the members' modules on a busy machine
 CLEANUP_TIMEOUT_S = 10.0
-# How long the lock may be held without a socket, during keeper start-up, shutdown or cleanup.
+# How long the keeper's socket may be missing while `keeper.lock` is held. This happens during start-up, shutdown and
+# cleanup.
 NO_SOCKET_S = CLEANUP_TIMEOUT_S + 2.0
 
 
@@ -45,9 +46,9 @@ def is_alive(directory: Path) -> bool:
 def launch(directory: Path, command: int, held: tuple[int, ...], lifeline: int | None = None) -> None:
     """Start the keeper, and block until it has started all members and accepts requests.
 
-    `command` is the file descriptor of the command lock. The keeper shares it until it is ready, so that no other
-    command sees a partial start if this process is killed. The keeper keeps the descriptors in `held` open for its
-    lifetime, and shuts down when `lifeline` reaches EOF.
+    `command` is the file descriptor of the command lock. The keeper shares this lock during start-up, so no other
+    command sees a half-started cluster even if this process is killed. The descriptors in `held` stay open for the
+    keeper's lifetime. The keeper shuts down when the pipe `lifeline` reaches EOF.
     """
     reader, writer = os.pipe()
     out = os.open(directory / "keeper.out", os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
@@ -75,9 +76,9 @@ def launch(directory: Path, command: int, held: tuple[int, ...], lifeline: int |
 
 
 def clean_up_dead_keeper(directory: Path) -> bool:
-    """If the keeper has died, kill its remaining members and journal their exits.
+    """If the keeper has died, kill the remaining members and record their exits in the journal.
 
-    Return False if it is still alive.
+    Return False if the keeper is still alive.
     """
     if journal.replay(journal.read(directory / "journal.jsonl")).keeper is None:
         return not is_alive(directory)
@@ -155,10 +156,10 @@ async def send_request(socket: Path, do: str, member: str = "", timeout_s: float
 
 
 async def _read_response(reader: asyncio.StreamReader, timeout_s: float) -> dict[str, Any] | None:
-    """Read the next message, or raise TimeoutError.
+    """Read the next message from the keeper, or raise TimeoutError.
 
-    The timeout is split into two halves. If this process is suspended or the machine sleeps, only one half expires,
-    which leaves time to read a response that has already arrived.
+    The function waits twice, for half of `timeout_s` each time. If this process is suspended or the machine sleeps,
+    only the current wait times out. The second wait can then read a response that arrived in the meantime.
     """
     reading = asyncio.ensure_future(_read(reader))
     try:

@@ -1,7 +1,8 @@
 """Implementation of `contract.LinkControl` for local members.
 
-An emulated member, or the relay in front of a real one, applies rules only to the connections that it accepts, so
-both ends of a link need rules. Rules identify peers by PID, and expire unless they are renewed.
+Network fault rules are applied by each emulated member, or by the relay in front of a real server. Rules affect only
+incoming connections, so both ends of a link need them. Rules identify peers by PID, and expire unless they are
+renewed.
 """
 
 from __future__ import annotations

@@ -165,9 +165,10 @@ class Plan:
 
 
 def _backend_host(host: str) -> str:
-    """Return a different loopback address, so that a server can use the same ports as its relay.
+    """Return the loopback address for a server whose relay listens on `host`.
 
-    Only Linux has several IPv4 loopback addresses by default, so other systems use ::1.
+    The address differs from `host`, so that the server and the relay can use the same ports. Only Linux has several
+    IPv4 loopback addresses by default, so other systems use ::1.
     """
     others = ("127.0.0.2" if sys.platform == "linux" else "::1", LOOPBACK)
     return next(other for other in others if other != host)

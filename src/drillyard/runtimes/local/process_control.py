@@ -58,10 +58,10 @@ class LocalProcessControl:
 
 
 def _find_process(run: Run) -> psutil.Process | None:
-    """Return the run's process, or None if it has exited.
+    """Return the process that `run` identifies, or None if it has exited.
 
-    psutil checks the start time before sending each signal. Unlike `identity`, it needs no subprocess for this on
-    macOS.
+    psutil guards against PID reuse by checking the start time before each signal. `processes.identity` could do the
+    same, but needs a subprocess on macOS.
     """
     import psutil
 

@@ -76,7 +76,7 @@ def parse_exit(record: dict[str, Any]) -> Exit:
 
 
 def _parse_legacy_note(note: str) -> dict[str, Any]:
-    """Parse the cause of an exit from its note. Journals from release 0.1.0 have no separate fields for it."""
+    """Parse the cause of an exit from the free-text note, the only place where release 0.1.0 recorded the cause."""
     head, _, rest = note.partition(": ")
     if head == "could not be started":
         return {"by": EndedBy.NOT_STARTED, "error": rest}

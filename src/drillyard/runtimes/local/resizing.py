@@ -1,8 +1,8 @@
 """Add and remove members of a running local cluster.
 
-The plan is updated before a member starts and after a member stops, so an interruption always leaves a plan that
-`up`, `down` and `scale` can use. This module does not contact PD or the stores, so the caller must check that a
-removal is safe.
+A member is added to the stored plan before it starts, and dropped from the plan only after it has stopped. An
+interruption therefore always leaves a plan that `up`, `down` and `scale` can use. This module does not contact PD or
+the stores, so the caller must check that a removal is safe.
 """
 
 from __future__ import annotations

@@ -119,11 +119,11 @@ class LocalRuntime:
         name: str = DEFAULT_NAME,
         executables: Executables | None = None,
     ) -> Plan:
-        """Choose and reserve the ports, and save the plan.
+        """Choose and reserve the ports, and save the cluster's plan.
 
-        An existing cluster keeps its ports and data, and its plan is reused if nothing new is requested. A topology
-        with the same members replaces the profile, flags and settings. A topology with different members is rejected
-        if the cluster has data.
+        An existing cluster keeps its ports and data, and its plan is reused if nothing new is requested. If
+        `topology` has the same members as before, its timing profile, flags and settings replace the stored ones. If
+        it has different members and the cluster already has data, the request is rejected.
         """
         before = self.load_plan(name)
         if before is not None and topology is None and executables in (None, before.executables):
@@ -171,8 +171,8 @@ class LocalRuntime:
     async def start(self, plan: Plan, notify: Notify = lambda _: None) -> Deployment:
         """Start all members, without waiting for them to become healthy.
 
-        A running cluster is left unchanged. If the keeper is alive, members are restarted only if all of them have
-        exited, so that a single failure is left for the user to investigate.
+        If any member is still running, the cluster is left unchanged, so that the user can investigate members that
+        have crashed. If all members have exited, they are restarted.
         """
         with command_lock(plan.directory, "start") as lock:
             if _comparison_key(self.load_plan(plan.name) or plan) != _comparison_key(plan):
@@ -224,8 +224,8 @@ class LocalRuntime:
     async def operate_member(self, name: str, member: str, operation: Operation) -> DeployedMember:
         """Send the operation to the keeper, and return the member's new state.
 
-        A start is rejected if another process is using one of the member's ports, because the member would just exit
-        without identifying that process.
+        Starting a member is rejected if another process is using one of its ports. Otherwise the member would just
+        exit, and the user would not learn which process holds the port.
         """
         plan = self.require_plan(name)
         state = await self._read_state(plan.directory)
@@ -441,7 +441,7 @@ class LocalRuntime:
 
 
 def _comparison_key(plan: Plan) -> tuple[str, Executables]:
-    """Return a comparison key for the plan that is unchanged by saving and reloading it."""
+    """Return a key for comparing plans. Saving and reloading a plan does not change its key."""
     return json.dumps(plan_files.encode_topology(plan.topology), sort_keys=True), plan.executables
 
 
@@ -509,9 +509,9 @@ def _verify_cleanup(directory: Path, known: list[tuple[int, str | None]], topolo
 
 
 async def _check_ports(member: Member, patience_s: float) -> None:
-    """Raise PortTaken unless the member's ports become free in time.
+    """Wait up to `patience_s` seconds for the member's ports to become free, or raise PortTaken.
 
-    A relay holds them briefly after its server exits.
+    After a server exits, its relay holds the ports for a moment longer.
     """
     deadline = Deadline.after(CLOCK, patience_s)
     while True:

@@ -20,7 +20,7 @@ NOT_STARTED = 127  # exit code for an executable that cannot be run, as in a she
 
 
 def write_restart_marker(out_path: str) -> None:
-    """Append a restart marker to the member's output file, whose lines have no timestamps."""
+    """Append a restart marker to the member's output file, which has no timestamps to show where a restart began."""
     try:
         if os.stat(out_path).st_size:  # noqa: PTH116 - avoids importing pathlib
             with open(out_path, "a") as out:  # noqa: PTH123
@@ -77,8 +77,8 @@ def _load_prctl() -> Callable[..., int]:
 class KeeperWatchdog:
     """A watchdog process that kills the members when the keeper dies, for systems without PR_SET_PDEATHSIG.
 
-    It detects the keeper's exit as EOF on a pipe. It keeps `lock` open so that no new keeper can start before it has
-    finished.
+    The watchdog detects the keeper's exit as EOF on a pipe. It keeps the descriptor `lock` open, so that no new
+    keeper can start until the old members have been killed.
     """
 
     def __init__(self, lock: int) -> None:

@@ -21,8 +21,8 @@ from drillyard.system.processes import identity, signal_if_same
 from drillyard.system.waiting import CLOCK, Deadline, poll_until
 
 TIMEOUT_S = 10.0
-# The program forks to detach itself. The record's path is passed in the environment, because operators can see
-# command lines.
+# Source code of the stray process, which forks to detach itself. The path of its record file is passed in the
+# environment, because the operator in a trial can see command lines.
 PROGRAM = """
 import contextlib, os, socket, sys
 listener, record = socket.socket(fileno=int(sys.argv[1])), os.environ["RECORD"]

@@ -1,7 +1,7 @@
-"""Implementations of `contract.ProcessControl`, `DiskControl`, `StrayProcesses` and `ClusterResizer` for virtual
-members.
+"""Fault injection and resizing for virtual clusters.
 
-As on the local runtime, link rules, space limits and fsync delays are sent to the servers' control endpoints.
+This module implements `ProcessControl`, `DiskControl`, `StrayProcesses` and `ClusterResizer` from `contract`. As on
+the local runtime, link rules, space limits and fsync delays are sent to the servers' control endpoints.
 """
 
 from __future__ import annotations

@@ -65,7 +65,7 @@ class VirtualKeeper:
         return ran
 
     async def act(self, member: str, operation: Operation) -> None:
-        """Apply an operation to a member. Raises WrongState if its current state forbids it."""
+        """Apply an operation to a member. Raises WrongState if the member's current state does not allow it."""
         run = self.runs.get(member)
         if self.state.is_closing:
             raise WrongState("the cluster is stopping")

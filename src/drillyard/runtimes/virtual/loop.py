@@ -28,7 +28,7 @@ T = TypeVar("T")
 SECOND_US = 1_000_000
 BOOTED_AT = 1_767_600_000  # 2026-01-05 08:00 UTC
 INITIAL_UPTIME_US = 3600 * SECOND_US  # simulated uptime at the start of a trial
-MAX_ROUNDS_PER_TURN = 1000  # per turn, so that a task that never sleeps cannot freeze the clock
+MAX_ROUNDS_PER_TURN = 1000  # limits one `run_turn` call, so that a task that never sleeps cannot freeze the clock
 BUSY_TURN_DELAY_US = 100
 NO_REAL_IO_MESSAGE = (
     "asyncio cannot use real sockets or subprocesses in virtual time; use `asyncio.to_thread` or the local runtime"
@@ -45,7 +45,7 @@ class VirtualScheduler:
         self._numbers = count()
 
     def add(self, at_us: int, loop: VirtualLoop, handle: asyncio.Handle | None = None) -> None:
-        """Schedule a turn of `loop` at `at_us`, which also runs `handle` if one is given."""
+        """Schedule `loop` to run its ready callbacks, and `handle` if given, at the virtual time `at_us`."""
         heappush(self._due, (at_us, next(self._numbers), loop, handle))
 
     @property
@@ -53,7 +53,7 @@ class VirtualScheduler:
         return bool(self._due) and not self.is_stopped
 
     def advance(self, turns: int) -> None:
-        """Run up to `turns` scheduled loop turns, advancing the clock. Must be called outside any task."""
+        """Advance the clock, running up to `turns` scheduled event loop iterations. Call this outside any task."""
         outer, hooks, due = events._get_running_loop(), sys.get_asyncgen_hooks(), self._due
         try:
             while turns and due and not self.is_stopped:
@@ -209,9 +209,10 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._schedule_turn()
 
     def close(self) -> None:
-        """Close the loop. Its tasks are cancelled on the next turn to free their resources.
+        """Close the loop. Its tasks are cancelled in the next iteration, to free their resources.
 
-        Disconnect the process first, so that other processes cannot observe the tasks' cleanup code.
+        Disconnect the simulated process from the network first, so that the tasks' cleanup code cannot affect other
+        processes.
         """
         self._is_closed = True
         self.resume()

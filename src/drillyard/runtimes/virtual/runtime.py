@@ -116,7 +116,10 @@ class VirtualRuntime:
                 record = await records.get()
 
     async def log_tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
-        """Return the last lines of the member's log and output. The output holds only errors from failed runs."""
+        """Return the last lines of the member's log file and output file.
+
+        The output file holds only the errors that made the server exit.
+        """
         found = (await self.deployment(name)).member(member)
         has_failed = found.is_down and found.exit is not None and bool(found.exit.code)
         paths = (found.log_path, found.out_path) if has_failed else (found.out_path, found.log_path)

@@ -1,7 +1,8 @@
-"""Implementation of `contract.VirtualTime`, which runs a virtual cluster and its client in slices on the real loop.
+"""Implementation of `contract.VirtualTime`: runs a virtual cluster and its client in simulated time.
 
-Everything runs on one thread. Each simulation has a private home directory inside the user's, so other commands and
-trials cannot see it. If the process is killed, the next simulation deletes that directory.
+Everything runs on one thread, in short slices on the real event loop. Each simulation has a private subdirectory of
+the Drillyard home directory, so other commands and trials cannot see its cluster. If the process is killed, the next
+simulation deletes the subdirectory.
 """
 
 from __future__ import annotations
@@ -112,7 +113,7 @@ class VirtualWorld:
     def _run_slice(self) -> None:
         try:
             self._schedule.advance(SLICE_TURNS)
-        finally:  # keep scheduling slices after SystemExit or KeyboardInterrupt, because shutdown needs them
+        finally:  # keep the simulation running after SystemExit or KeyboardInterrupt, so that it can shut down
             self._slice = None
             if self._schedule.can_advance:
                 self._schedule_slice()

@@ -77,7 +77,7 @@ class HotspotRoutes(RouteGroup):
         if role == "as_leader":
             peers = [peer for peer in peers if peer.is_leader]
         flow = (sum(peer.byte_rate for peer in peers), sum(peer.key_rate for peer in peers))
-        # A store reports only the total writes of all its peers, so leader writes are summed from its hot leaders.
+        # A store does not report leader writes separately, so add up the writes of the hot regions that it leads.
         own = (
             flow
             if (kind, role) == ("write", "as_leader")
@@ -186,7 +186,7 @@ def _format_hot_flow(kind: str, peers: list[HotPeer]) -> dict[str, Json]:
 
 
 def _count_moves(ended: Iterable[PlacementOperator]) -> list[Json]:
-    """Count the leader and region moves between each pair of stores in finished scheduling operators."""
+    """Count how many leaders and regions the finished scheduling operators moved between each pair of stores."""
     moves: Counter[tuple[int, int, str]] = Counter()
     for operator in ended:
         moves.update(

@@ -171,7 +171,7 @@ class RuleRoutes(RouteGroup):
         return await self._commit_rule_update(leadership, update_rules, "Update rules successfully.")
 
     async def _sync_max_replicas(self, rules: Sequence[Json]) -> None:
-        """Update `max-replicas` to match if `rules` changes the default rule's replica count."""
+        """If `rules` changes the default rule's replica count, set `max-replicas` to the same count."""
         for rule in rules:
             before = self._member.settings.persistent_settings()
             if (rule["group_id"], rule["id"]) != (GROUP, RULE) or rule["count"] == before.max_replicas:

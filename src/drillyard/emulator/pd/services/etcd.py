@@ -103,9 +103,9 @@ class EtcdService:
         return answer
 
     async def _check_size(self, data: bytes, *, grows: bool = True) -> bytes:
-        """Return `data` if it is within the size limits.
+        """Return `data` if it is within the size limits and the database quota, and otherwise raise `RpcError`.
 
-        Exceeding the database quota also raises the NOSPACE alarm.
+        Exceeding the quota also activates the NOSPACE alarm.
         """
         if len(data) > (limit := max_message_bytes(self._member)):
             raise RpcError(

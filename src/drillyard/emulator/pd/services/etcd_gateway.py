@@ -86,7 +86,11 @@ def _encode_json(message: Message) -> bytes:
 
 
 def _handle_stream(handlers: Handlers, method: Method[Any, Any], request: HttpRequest) -> HttpResponse:
-    """Serve a streaming method. Invalid JSON is an error in the first request, but later it just ends the input."""
+    """Serve a streaming method, whose HTTP body holds a sequence of JSON requests.
+
+    If the first request is invalid, the response is an error. An invalid later request is treated as the end of the
+    input.
+    """
     requests = _parse_requests(method, request.body.decode(errors="replace"))
     try:
         first = list(islice(requests, 1))

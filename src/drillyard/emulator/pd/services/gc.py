@@ -82,9 +82,9 @@ class GcService(PdServiceBase):
         return [_barrier_info(barrier, _now_s(leadership)) for barrier in self._cluster.safe_points().global_barriers]
 
     def _resolve_gc_scope(self, keyspace_id: int, *, is_collector: bool = False) -> int:
-        """Return the keyspace's ID if it has its own safe points, or `NO_KEYSPACE` if it shares the cluster's.
+        """Return the keyspace's ID if it has its own GC safe points, or `NO_KEYSPACE` if it shares the cluster's.
 
-        If `is_collector` is true, a keyspace without keyspace-level GC is rejected instead.
+        If `is_collector` is true, a keyspace that shares the cluster's safe points is rejected instead.
         """
         if keyspace_id >= MAX_KEYSPACES:
             return NO_KEYSPACE

@@ -28,7 +28,7 @@ def ptrace(request: int, thread: int, data: int = 0) -> None:
 
 
 def server_threads() -> set[int]:
-    """Return the thread IDs of PID 1 and its descendants, which excludes health checks and this program."""
+    """Return the thread IDs of PID 1 and its descendants. Health checks and this program are not descendants."""
     parents = {}
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError, IndexError):
