@@ -187,7 +187,7 @@ async def _parse_body(request: Request) -> _RequestBody:
 
 
 async def _read_body(request: Request) -> bytes:
-    """Read the request body. Raises TooLarge if it exceeds the limit, or BadInput if the client disconnects."""
+    """Read the request body. Raises InputTooLarge if it exceeds the limit, or BadInput if the client disconnects."""
     body, parts = bytearray(), request.stream()
     try:
         async for part in parts:
