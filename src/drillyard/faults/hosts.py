@@ -30,7 +30,7 @@ def _is_target_removed(cluster: ClusterAccess, fault: Fault) -> bool:
 # ---- host-down ----
 
 
-async def _keep_down(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
+async def _keep_member_stopped(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     """Kill the member if it is running again. `drillyard up` starts a member even if its host is meant to be down."""
     if _is_target_removed(cluster, fault):
         return True
@@ -145,7 +145,7 @@ KINDS = (
         undo=processes.restart_if_down,
         is_undone=processes.is_member_restored,
         resources=lambda cluster, fault: (f"the process of {fault.target}",),
-        hold=_keep_down,
+        hold=_keep_member_stopped,
         unavailable=lambda cluster, fault: (fault.target,),
         is_undone_by_start=True,
     ),

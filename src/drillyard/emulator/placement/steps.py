@@ -181,10 +181,10 @@ class PromoteLearner(OperatorStep, frozen=True):
         return int(self.is_finished(region))
 
     def build_command(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
-        return change_peers([self.change])
+        return change_peers([self.peer_change])
 
     @property
-    def change(self) -> pdpb.ChangePeer:
+    def peer_change(self) -> pdpb.ChangePeer:
         return _build_peer_change(eraftpb.AddNode, self.peer_id, self.store_id)
 
 
@@ -199,7 +199,7 @@ class DemoteVoter(Struct, frozen=True):
         return f"demote voter peer {self.peer_id} on store {self.store_id} to learner"
 
     @property
-    def change(self) -> pdpb.ChangePeer:
+    def peer_change(self) -> pdpb.ChangePeer:
         return _build_peer_change(eraftpb.AddLearnerNode, self.peer_id, self.store_id)
 
 
@@ -270,7 +270,9 @@ class EnterJoint(JointChange, frozen=True):
         return peer is not None and peer.id == peer_id and peer.role in (metapb.Learner, metapb.DemotingVoter)
 
     def build_command(self, region: RegionView) -> pdpb.RegionHeartbeatResponse:
-        return change_peers([*(each.change for each in self.promoted), *(each.change for each in self.demoted)])
+        return change_peers(
+            [*(each.peer_change for each in self.promoted), *(each.peer_change for each in self.demoted)]
+        )
 
 
 class LeaveJoint(JointChange, frozen=True):
