@@ -60,8 +60,8 @@ warning with a suggested fix, and `Cluster.concerns()` returns them in Python. T
 
 - Warnings do not affect the exit code, and are not sent to webhooks, Alertmanager or `--metrics`.
 - Warnings are not available if the containers can only be reached through a relay.
-- Drillyard scans at most {collect_warnings.MAX_LOCK_SCAN_REGIONS} regions for locks, and only while all members are
-  running. It never scans an attached cluster.
+- Drillyard scans at most {collect_warnings.MAX_LOCK_SCAN_REGIONS} regions for locks. It skips the scan unless all
+  members are running. It never scans an attached cluster.
 - `safe-point-held` means either `safe-point-dead` or `safe-point-live`. A single check cannot tell them apart.
 - There are no warnings for a slow PD disk or for the other causes in the next section. Detecting those requires
   information from clients, hosts or people.
@@ -200,7 +200,7 @@ EXAMPLES = {
     "unknown": "tikv1 exited with code 7",
 }
 RUNTIME_CONDITIONS = {
-    EndedBy.KEEPER_LOST: "the keeper (the cluster's supervisor process) is no longer running",
+    EndedBy.KEEPER_LOST: "the keeper is no longer running",
     EndedBy.NO_IMAGE: "Kubernetes reports an image pull error",
     EndedBy.UNBOUND: "the pod's volume claim stays unbound for too long",
     EndedBy.UNSCHEDULABLE: "the pod stays unscheduled for 20 s",
@@ -270,15 +270,17 @@ def _format_section(name: str) -> str:
 
 
 def _format_fix(entry: ExitRule | StateRule) -> str:
-    return f"`drillyard replace {{who}}`; where that is not supported: {entry.fix}" if entry.is_replaced else entry.fix
+    if not entry.is_replaced:
+        return entry.fix
+    return f"`drillyard replace {{who}}`\n- **Fix if the cluster does not support `replace`:** {entry.fix}"
 
 
 def _describe_exit_rule(kind: ExitRule) -> list[str]:
     about = RUNTIME_CONDITIONS.get(kind.by, "") if kind.by is not None else ""
     if not kind.pattern:
         return [f"{kind.meaning} Drillyard reports this cause when {about}."]
-    lines = [f"{kind.meaning} Drillyard looks for the following in the log after an unexpected exit:", ""]
-    lines += [f"- `{pattern}`" for pattern in split_alternatives(kind.pattern)]
+    lines = [f"{kind.meaning} Drillyard searches the member's log for these patterns after an unexpected exit:", ""]
+    lines += [f"- `` {one} ``" if "`" in one else f"- `{one}`" for one in split_alternatives(kind.pattern)]
     return [*lines, "", f"This cause is also reported when {about}."] if about else lines
 
 

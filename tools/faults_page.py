@@ -37,20 +37,21 @@ dropped |
   start relays automatically when they need them.
 - **Packet loss.** Traffic between local members is delayed but never dropped. It resumes as soon as a partition heals,
   and a lost packet is simulated as a delay of at least 200 ms. Containers really lose packets, so TCP takes a while to
-  retransmit after a long partition. A new connection to a container incurs the added latency twice.
-- **Sidecar containers.** A member's image needs no extra tools, because faults run in a sidecar that shares the
-  member's network (with `NET_ADMIN`), processes (with `SYS_PTRACE`) or volume. The sidecar uses `python:3-alpine`, or
-  the image in `DRILLYARD_RELAY_IMAGE`. Under Docker, network faults need Linux 5.12 with nf_tables and nfnetlink_queue.
+  retransmit them after a long partition. A new connection to a container incurs the added latency twice.
+- **Sidecar containers.** A member's image needs no extra tools, because faults run in a sidecar. Depending on the
+  fault, the sidecar shares the member's network (with `NET_ADMIN`), processes (with `SYS_PTRACE`) or volume. The
+  sidecar uses `python:3-alpine`, or the image in `DRILLYARD_RELAY_IMAGE`. Under Docker, network faults need Linux 5.12
+  with nf_tables and nfnetlink_queue.
 - **Restarts.** Faults that survive a member's restart are reapplied within a few seconds.
 - **The fault guard.** This background process injects and undoes faults. If it is killed, network faults end, as does
   `stutter` on a container. The next command starts a new guard, which resumes or undoes each fault.
 - **The sparse file.** TiKV counts the length of `snap/del_range_placeholder` in its data directory as used space,
   although the file occupies no disk space. Real TiKV 8.5.5 measures its disk only once a minute, so the effect is
   delayed.
-- **Rejected writes.** A store rejects writes only when its free space is below `storage.reserve-space`, which is
-  64 MiB for local emulated stores and 0 for all others. To change this setting, use a
+- **Rejected writes.** A store rejects writes only when its free space is below `storage.reserve-space`. Local emulated
+  stores reserve 64 MiB. For all other stores, the setting is 0. To change this setting, use a
   [topology file](../guides/topology.md). Set a small `raftstore.capacity` too, because a real store reserves at least
-  5 % of its capacity. Drills that use `low-space` set both automatically.
+  5 % of its capacity. Drills that use `low-space` change both settings automatically.
 
 These mechanisms were tested on Linux with PD 8.1 and TiKV 8.1. They have not been tested on macOS, Docker Desktop or
 OrbStack, or with PingCAP's images or `python:3-alpine`. A drill can fail on real servers even if its faults are

@@ -27,6 +27,18 @@ or if a listed difference no longer exists.
 | `follower` | The request is sent to a follower instead of the leader |
 | `stranger` | The request has the wrong cluster ID |
 """
+FIELD_NOTATION = """\
+The Fields column shows which parts of the response differ:
+
+| Field | Meaning |
+| --- | --- |
+| `body.NAME` | A field in the response body. `*` stands for any name or list index |
+| `<fields>` | The names and order of an object's fields |
+| `<length>` | The length of a list |
+| `type` | The content type |
+| `layout` | Whether the JSON is indented |
+| `text` | A response body that is not JSON |
+"""
 
 
 def text() -> str:
@@ -37,10 +49,13 @@ def text() -> str:
     differing = {difference.question for difference in table.differences}
     same = [request for request in requests if request not in differing]
     responses = sum(len(state.questions) for state in table.states)
-    counts = f"The test compares {responses} responses to {len(requests)} requests, of which {len(same)} always match."
+    counts = (
+        f"The test has {len(requests)} distinct requests. For {len(same)} of them, the two servers always respond "
+        f"identically. Many requests are sent more than once, so the test compares {responses:,} pairs of responses."
+    )
     parts = [INTRODUCTION, f"{counts}\n", "## Cluster states\n", _format_states(table.states)]
-    parts += ["## Different responses\n", _format_differences(different)]
-    parts += ["## Not implemented\n", "The emulator rejects these as unknown paths or methods.\n"]
+    parts += ["## Different responses\n", FIELD_NOTATION, _format_differences(different)]
+    parts += ["## Not implemented\n", "The emulator rejects these requests as unknown paths or methods.\n"]
     parts += [_format_differences(absent), "## Identical responses\n", _format_request_lists(same)]
     return "\n".join(parts)
 
@@ -64,7 +79,7 @@ def _format_differences(differences: Iterable[Difference]) -> str:
         reasons.setdefault((difference.why, difference.states, difference.parts), []).append(difference.question)
     rows = [
         f"| {_format_code_list(requests)} | {', '.join(states) or 'all'} "
-        f"| {_format_code_list(parts)} | {_escape_cell(why)} |"
+        f"| {_format_code_list(parts) or 'any'} | {_escape_cell(why)} |"
         for (why, states, parts), requests in reasons.items()
     ]
     return "\n".join(["| Requests | States | Fields | Reason |", "| --- | --- | --- | --- |", *rows, ""])

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
+
 from drillyard.drills import catalogue
-from drillyard.drills.reports.text_report import format_true_causes
 from drillyard.drills.run import build_cluster_request
 from drillyard.drills.spec.drill import Drill
 from drillyard.drills.spec.format_2 import REQUEST
 from drillyard.errors import Misuse
+from drillyard.model.drill_expectations import TrueCause
+from drillyard.operators.tools import RESOLUTION_BY_TOOL
 from drillyard.runtimes.contract import UpRequest
 
 SUITE, SEED = "oncall", 1
-CLUSTERS = {
-    "virtual": UpRequest(runtime="virtual"),
-    "local": UpRequest(runtime="local"),
-    "local with real servers": UpRequest(runtime="local", pd_binary="pd-server", tikv_binary="tikv-server"),
-    "compose": UpRequest(runtime="compose"),
-}
+RUNTIMES = ("virtual", "local", "compose")
+REAL_SERVERS = UpRequest(runtime="local", pd_binary="pd-server", tikv_binary="tikv-server")
+TOOL_BY_RESOLUTION = {resolution: tool for tool, resolution in RESOLUTION_BY_TOOL.items()}
 # These drills accept real servers but fail on PD and TiKV 8.5.5. docs/internals/results.md gives the reasons.
 FAIL_ON_REAL_SERVERS = {
     "all-full",
@@ -39,6 +39,10 @@ INTRODUCTION = f"""\
 This runbook lists TiKV incidents by the alert that they trigger. Each entry explains how to recognise and repair the
 incident. Each entry is also a [drill](drills.md), a scenario that you can run, from version {catalogue.VERSIONS[SUITE]}
 of the `{SUITE}` suite. Commands such as `members` and `pd-get` are Drillyard [actions](actions.md).
+
+In a drill, you report the [causes](causes.md) that you find, and finish by submitting a *resolution*. Submit `done` if
+you fixed the problem, or `hand-over` if someone else has to act. Submit `nothing-wrong` if the alert was false or the
+problem clears up by itself.
 
 The entries use the member names for seed {SEED}. Other seeds may affect other members.
 
@@ -72,26 +76,62 @@ def _accepts_cluster(drill: Drill, cluster: UpRequest) -> bool:
     return True
 
 
+def _join(words: Iterable[str], conjunction: str) -> str:
+    """Join words as in "a, b and c"."""
+    *others, last = words
+    return f"{', '.join(others)} {conjunction} {last}" if others else last
+
+
 def _format_runtimes(drill: Drill) -> str:
-    accepted = ", ".join(name for name, cluster in CLUSTERS.items() if _accepts_cluster(drill, cluster))
+    runtimes = (f"`{name}`" for name in RUNTIMES if _accepts_cluster(drill, UpRequest(runtime=name)))
+    text = f"You can run this drill on the {_join(runtimes, 'or')} runtime."
+    if not _accepts_cluster(drill, REAL_SERVERS):
+        return f"{text} The drill needs emulated servers."
     if drill.name not in FAIL_ON_REAL_SERVERS:
-        return f"{accepted}."
+        return f"{text} On the `local` runtime, the servers can be emulated or real."
     failure = "[fails on real PD and TiKV 8.5.5](../../internals/results.md#real-servers)"
-    return f"{accepted}. Use emulated members, because this drill {failure}."
+    return f"{text} Use emulated servers, because the drill {failure}."
+
+
+def _format_diagnosis(truth: Sequence[TrueCause]) -> str:
+    """Tell the reader which causes to report, starting with the required causes."""
+    required: dict[tuple[str, ...], list[str]] = {}  # interchangeable cause names -> subjects
+    for cause in truth:
+        if not cause.is_optional:
+            required.setdefault(cause.causes, []).extend(cause.subjects)
+    sentences = [
+        _format_cause("Also report" if index else "Report", names, subjects)
+        for index, (names, subjects) in enumerate(required.items())
+    ] or ["You do not have to report a cause."]
+    opening = "You may also report" if required else "You may report"
+    required_names = {name for names in required for name in names}
+    for cause in truth:
+        is_already_listed = not cause.subjects and required_names.issuperset(cause.causes)
+        if cause.is_optional and not is_already_listed:
+            sentences.append(_format_cause(opening, cause.causes, cause.subjects))
+    return " ".join(sentences)
+
+
+def _format_cause(opening: str, names: Sequence[str], subjects: Sequence[str]) -> str:
+    choice = {1: "", 2: "either "}.get(len(names), "one of ")
+    causes = _join((f"`{name}`" for name in names), "or")
+    where = f" on {_join(sorted(subjects), 'and')}" if subjects else ""
+    return f"{opening} {choice}{causes}{where}."
 
 
 def _format_drill_page(drill: Drill) -> str:
     expected = drill.expected
     is_request = drill.page is not None and drill.page.key == REQUEST
+    resolutions = (f"`{TOOL_BY_RESOLUTION[resolution]}`" for resolution in expected.closings)
     parts = {
         "Request" if is_request else "Alert": f"“{_alert_text(drill)}”",
         "Evidence": expected.evidence,
-        "Expected diagnosis": f"{format_true_causes(expected.truth)}.",
+        "Expected diagnosis": _format_diagnosis(expected.truth),
         "Repair": expected.repair,
-        "Expected resolution": f"{' or '.join(f'`{closing}`' for closing in expected.closings)}.",
-        "Wrong responses": f"{'; '.join(trap.name for trap in drill.traps)}.",
+        "Expected resolution": f"Submit {_join(resolutions, 'or')}.",
+        "Mistakes to avoid": " ".join(f"Do not {trap.name}." for trap in drill.traps),
         "Source": f"{drill.source}.",
-        "Accepted runtimes": _format_runtimes(drill),
+        "Where it runs": _format_runtimes(drill),
     }
     items = "\n".join(f"- **{name}:** {text}" for name, text in parts.items())
     return (
