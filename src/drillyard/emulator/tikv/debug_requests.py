@@ -93,6 +93,12 @@ class DebugRequests:
 
     async def physical_scan_lock(self, request: kvrpcpb.PhysicalScanLockRequest) -> kvrpcpb.PhysicalScanLockResponse:
         """Scan the locks of all local replicas, including followers."""
+        try:
+            return await self._scan_local_locks(request)
+        except MvccCorruption as corruption:  # RawKV can write arbitrary bytes to the lock column family
+            return kvrpcpb.PhysicalScanLockResponse(error=str(corruption))
+
+    async def _scan_local_locks(self, request: kvrpcpb.PhysicalScanLockRequest) -> kvrpcpb.PhysicalScanLockResponse:
         answer, storage = kvrpcpb.PhysicalScanLockResponse(), self._engine.storage
         low, high = data_range(Span(keys.encode(request.start_key), b"", ColumnFamily.LOCK))
         limit = request.limit or 1 << 32

@@ -53,6 +53,15 @@ def test_a_destroyed_range_leaves_nothing_behind(tmp_path: Path) -> None:
     play(scenario, tmp_path)
 
 
+def test_a_corrupt_lock_is_reported_in_the_response(tmp_path: Path) -> None:
+    async def scenario(store: OneStore) -> None:
+        await store.ask(TIKV.RawPut, kvrpcpb.RawPutRequest(key=b"k", value=b"?", cf="lock"))
+        response = await store.ask(TIKV.PhysicalScanLock, kvrpcpb.PhysicalScanLockRequest(max_ts=1 << 60))
+        assert response.error == "invalid lock record: 3f"
+
+    play(scenario, tmp_path)
+
+
 def test_locks_of_the_whole_store(tmp_path: Path) -> None:
     async def scenario(store: OneStore) -> None:
         starts = [await prewrite(store, b"k%d" % number, b"v") for number in range(4)]
