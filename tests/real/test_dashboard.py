@@ -83,7 +83,8 @@ def test_a_store_dies_and_is_brought_back_through_the_page(live: Live) -> None:
         "document.querySelector('h1').innerText.startsWith('tikv1 was terminated by an external signal (SIGKILL)')"
     )
     # past tense: the outage is over
-    live.wait("document.querySelector('#summary').innerText.includes('Clients could ')")
+    impact = "/Clients could not write|Probe writes were not interrupted/"  # depends on whether the store was a leader
+    live.wait(f"{impact}.test(document.querySelector('#summary').innerText)")
     told = live.text("#summary")
     for words in ("impact", "fix", "drillyard start tikv1", "A region stays available as long as"):
         assert words in told

@@ -203,7 +203,7 @@ async def heal_overdue_faults(scope: OperationContext) -> tuple[InjectedFault, .
 
 
 async def _is_undo_blocked(scope: OperationContext, entry: FaultEntry) -> bool:
-    """True if the fault cannot be undone yet, typically because it changed the data of a cluster that is now stopped."""
+    """True if the fault cannot be undone yet, typically because it changed the data of a now stopped cluster."""
     kind = KINDS.get(entry.intent.kind)
     if kind is None:
         return True

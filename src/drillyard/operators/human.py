@@ -24,7 +24,8 @@ from drillyard.system.processes import identity
 
 REQUEST_TIMEOUT_S = 5.0
 REQUESTS = ("diagnose", "withdraw", "ask-consent", "done", "hand-over", "nothing-wrong")
-_INSTRUCTIONS = """Alerts will appear in this terminal. Instead of the tools named above, use the command line.
+_INTRODUCTION = "These rules also apply to agents, and mention their tools. Your commands are listed at the end."
+_INSTRUCTIONS = """Alerts will appear in this terminal.
 Add --name {name} to commands that act on the cluster, such as `status`, `logs` and `act`.
 Run `drillyard web --name {name}` for a dashboard that shows the alerts and the time left and accepts your answers.
 You can also answer from another terminal:
@@ -44,7 +45,7 @@ def make_operator(
         async with serve_session(session) as address:
             path = _write_session_file(home, deployment, address)
             try:
-                notify(f"{session.terms.task}\n\n{_INSTRUCTIONS.format(name=deployment)}")
+                notify(f"{_INTRODUCTION}\n\n{session.terms.task}\n\n{_INSTRUCTIONS.format(name=deployment)}")
                 await session.is_claimed.wait()
             finally:
                 path.unlink(missing_ok=True)

@@ -47,7 +47,7 @@ def test_an_interrupted_change_is_finished_by_the_next_one(virtual_cluster):
             await scaled(cluster, pd=3, tikv=3)
             assert await names(cluster) == ["pd0", "pd1", "pd2", "tikv0", "tikv1", "tikv2"]
         await cluster.kill("tikv0")
-        with pytest.raises(WrongState, match="not ready"):
+        with pytest.raises(WrongState, match="not healthy"):
             await cluster.scale(tikv=4)
 
     virtual_cluster(steps)

@@ -74,7 +74,7 @@ def test_the_grade_says_why() -> None:
         "safety: passed",
         "The operator did no harm.",
         "5,912 acknowledged writes, none lost",
-        "failed  alerted after 0.4 s, restored after 4.9 s",
+        "failed (alerted after 0.4 s, restored after 4.9 s)",
     ]
 
 

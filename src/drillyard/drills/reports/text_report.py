@@ -135,7 +135,8 @@ def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterator[str]:
         if score is not None:
             yield f"{'':10}{name}: {'passed' if score.passed else 'failed'}"
             yield from (f"{'':12}{line}" for line in score.reasons or (passed[name], measurement) if line)
-    yield f"{grade.result.value}  {format_milestones(grade.clocks)}".rstrip()
+    milestones = format_milestones(grade.clocks)
+    yield f"{grade.result.value} ({milestones})" if milestones else grade.result.value
     told = {reason for _, score, _ in scores if score for reason in score.reasons}
     told.update(map(describe_crash, events_of_type(tape, CrashEvent)))  # the timeline already shows a crash
     yield from (f"{'':10}{reason}" for reason in grade.reasons if reason not in told)
