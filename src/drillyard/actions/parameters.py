@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Union, get_args, get_type_hint
 
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import short_repr
-from drillyard.inputs.quantities import has_unit, parse_in_field_unit
+from drillyard.inputs.quantities import has_unit, parse_quantity_for_field
 
 if TYPE_CHECKING:
     from drillyard.model.deployment import Deployment
@@ -83,7 +83,7 @@ class Parameter:
         import msgspec
 
         if has_unit(self.name) and not isinstance(given, int | float):
-            number = parse_in_field_unit(self.name, given)
+            number = parse_quantity_for_field(self.name, given)
             given = int(number) if number == int(number) else number
         wanted = {"string": "a printable string", "number": "a number", "integer": "a whole number"}[
             self.schema["type"]

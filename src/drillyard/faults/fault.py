@@ -27,7 +27,7 @@ from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.faults.ledger import FaultEntry, FaultState, opened
 from drillyard.inputs.documents import replace_surrogates
 from drillyard.inputs.limits import MAX_NUMBER, BadInput, short_repr
-from drillyard.inputs.quantities import has_unit, parse_in_field_unit
+from drillyard.inputs.quantities import has_unit, parse_quantity_for_field
 from drillyard.model.member import Ability
 from drillyard.model.topology import Config
 
@@ -186,7 +186,7 @@ def _parse_option_value(kind: FaultKind, option: FaultOption, given: Value) -> V
         wanted, fix = str, "use a string"
     try:
         has_number = isinstance(option.default, float) and not isinstance(given, float)
-        plain = parse_in_field_unit(option.name, given) if has_number else given
+        plain = parse_quantity_for_field(option.name, given) if has_number else given
         value: Value = msgspec.convert(plain, wanted, strict=False)
     except BadInput as error:
         raise FaultRefused(wrong, f"{fix}; {error.fix}" if has_unit(option.name) else fix) from None

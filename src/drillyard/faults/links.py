@@ -119,7 +119,7 @@ async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
         raise FaultRefused(
             "packet loss must be above 0 and below 100 percent", "use the `cut` fault to drop all traffic"
         )
-    ends = {name for way in _fault_links(cluster, fault) for name in way}
+    ends = {name for way in _affected_links(cluster, fault) for name in way}
     kind = next(one for one in KINDS if one.name == fault.kind)
     for end in (member for member in members if member.name in ends):
         check_abilities(kind, end.name, end.abilities)
@@ -131,12 +131,12 @@ async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
     return {"before_ms": await _round_trip_ms(cluster, target)}
 
 
-def _fault_links(cluster: ClusterAccess, fault: Fault) -> tuple[LinkDirection, ...]:
+def _affected_links(cluster: ClusterAccess, fault: Fault) -> tuple[LinkDirection, ...]:
     return affected_links(fault.target, fault.options, [member.name for member in cluster.deployment.members])
 
 
 def _affected_resources(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
-    return tuple(f"{fault.kind} from {one} to {other}" for one, other in _fault_links(cluster, fault))
+    return tuple(f"{fault.kind} from {one} to {other}" for one, other in _affected_links(cluster, fault))
 
 
 def _isolated_members(cluster: ClusterAccess, fault: Fault) -> tuple[str, ...]:
@@ -179,7 +179,7 @@ async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> s
             after = f"more than {RESPONSE_TIMEOUT_S * 1000:.0f}" if now_ms is None else f"{now_ms:.0f}"
             is_slower = now_ms is None or now_ms - (before_ms or 0.0) > min(least_ms, RESPONSE_TIMEOUT_S * 500)
             return f"{target.name} responds to clients in {after} ms{before}" if is_slower else ""
-    measure = await cluster.link_control.measure(cluster.deployment, _fault_links(cluster, fault))
+    measure = await cluster.link_control.measure(cluster.deployment, _affected_links(cluster, fault))
     if measure.lost and fault.kind != "latency":
         return f"packets lost: {measure.lost} of {measure.packets}"
     has_waited = measure.longest_wait_ms > least_ms and not condition.loss

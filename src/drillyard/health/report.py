@@ -379,7 +379,7 @@ def started_entry(member: str, at: float, pid: int | None) -> TimelineEntry:
     return TimelineEntry(at, f"{member} started{format_pid_suffix(pid)}", member, what=EventKind.MEMBER_STARTED)
 
 
-def exit_entry(member: str, end: Exit) -> TimelineEntry:
+def timeline_entry_for_exit(member: str, end: Exit) -> TimelineEntry:
     what = EventKind.MEMBER_STOPPED if end.asked else EventKind.MEMBER_FELL
     return TimelineEntry(end.at, f"{member} exited: {end}", member, what=what)
 

@@ -67,7 +67,7 @@ def has_unit(name: str) -> bool:
     return name.endswith(("_s", "_ms", "_mb", "_bytes"))
 
 
-def parse_in_field_unit(name: str, given: object) -> float:
+def parse_quantity_for_field(name: str, given: object) -> float:
     """Parse a value into the unit given by the field name's suffix, if any, or raise `BadInput`.
 
     For example, "2s" becomes 2000 for the field `delay_ms`.

@@ -24,9 +24,9 @@ from drillyard.health.report import (
     EventKind,
     TimelineEntry,
     agreed_cluster_id,
-    exit_entry,
     format_pid_suffix,
     started_entry,
+    timeline_entry_for_exit,
 )
 from drillyard.health.survivability import compute_survivability
 from drillyard.model.deployment import Deployment, MemberEvent, RuntimeEventKind
@@ -278,7 +278,7 @@ def _progress_fingerprint(reading: Reading) -> object:
 
 def timeline_entry_for(event: MemberEvent) -> TimelineEntry:
     if event.exit is not None:
-        return exit_entry(event.member, event.exit)
+        return timeline_entry_for_exit(event.member, event.exit)
     if event.kind is RuntimeEventKind.STARTED:
         return started_entry(event.member, event.at, event.pid)
     is_stopping = event.kind is RuntimeEventKind.STOPPING

@@ -13,7 +13,7 @@ from drillyard.evidence.contents import BundleContents, BundleSubject, PdHttpRes
 from drillyard.evidence.report.components import build_timeline, format_bytes
 from drillyard.evidence.report.index import render_report
 from drillyard.evidence.report.log_highlights import HEAD_LINES, LogHighlight, classify_log_line, highlight_log
-from drillyard.health.report import TimelineEntry, exit_entry
+from drillyard.health.report import TimelineEntry, timeline_entry_for_exit
 from drillyard.html.markup import el, text
 from drillyard.model.member import Exit
 from tests.support.html_page import Page
@@ -223,7 +223,7 @@ def test_long_timeline_keeps_both_ends() -> None:
 
 def test_timeline_is_sorted_and_deduplicated() -> None:
     there = deployment(tikv1=KILLED)
-    heard = tuple(exit_entry("tikv1", Exit(None, 9, False, AT - ago_s)) for ago_s in (4.9, 90))
+    heard = tuple(timeline_entry_for_exit("tikv1", Exit(None, 9, False, AT - ago_s)) for ago_s in (4.9, 90))
     told = build_timeline(BundleSubject("x", there, timeline=heard))
     assert [round(entry.at - AT, 1) for entry in told if "exited" in entry.text] == [-90.0, -4.9]
     assert [entry.at for entry in told] == sorted(entry.at for entry in told)

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from drillyard.inputs.limits import BadInput
-from drillyard.inputs.quantities import parse_bytes, parse_in_field_unit, parse_seconds
+from drillyard.inputs.quantities import parse_bytes, parse_quantity_for_field, parse_seconds
 
 DURATIONS = {
     "90": 90,
@@ -83,7 +83,7 @@ def test_invalid_size_is_rejected(text):
     ],
 )
 def test_a_number_without_a_unit_has_the_unit_of_its_field(name, text, expected):
-    assert parse_in_field_unit(name, text) == expected
+    assert parse_quantity_for_field(name, text) == expected
 
 
 @given(st.text("0123456789.e+-_ msµhdkib", max_size=12) | st.text())

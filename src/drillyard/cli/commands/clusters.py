@@ -350,7 +350,8 @@ def adopt(project: str, name: str | None, as_json: bool, **place: str | None) ->
     PROJECT is the Compose project or, with --context, the name of the TidbCluster. To monitor a cluster through its
     PD address alone, use `attach`.
 
-    A TiDB Operator cluster is read-only until you grant permissions with `attach`.
+    At first, Drillyard only observes an adopted TiDB Operator cluster. To let Drillyard change it, run `attach` with
+    the same name and --allow-writes or --allow-actions.
     """
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output

@@ -82,8 +82,8 @@ def new(file: str) -> int:
 def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_json: bool, **wanted: Any) -> int:
     """Check that a drill's solutions pass and wrong repairs fail.
 
-    The wrong repairs are the drill's traps and the operators none, random, blind and "restart everything". They must
-    fail even though they are given the correct diagnosis and resolution.
+    The check also runs the drill's traps (plausible but wrong repairs) and four naive operators: `none`, `random`,
+    `blind` and `restart everything`. Each of these must fail, even though it submits the correct answers.
 
     Each trial gets its own cluster, which runs on virtual (simulated) time unless you pass --runtime or a server
     binary. The exit code is 8 if any trial has an unexpected result.

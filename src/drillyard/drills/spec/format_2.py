@@ -29,7 +29,7 @@ from drillyard.drills.spec.notices import pick_background_notices
 from drillyard.drills.spec.roles import ROLE_EXAMPLES, RoleResolver
 from drillyard.inputs.documents import dotted_items
 from drillyard.inputs.limits import short_repr
-from drillyard.inputs.quantities import has_unit, parse_in_field_unit, parse_seconds, parse_timeout
+from drillyard.inputs.quantities import has_unit, parse_quantity_for_field, parse_seconds, parse_timeout
 from drillyard.load.plan import LoadPlan
 from drillyard.model.drill_expectations import AllowedChanges, GoalState, GradingCriteria, ServiceObjective, TrueCause
 from drillyard.model.tape import IN_EFFECT, GroundTruth, TimeLimits
@@ -128,7 +128,7 @@ class _DrillBuilder:
         if isinstance(given, list):
             if len(given) != 2 or not all(has_unit(name) or type(one) in (int, float) for one in given):
                 raise ValueError(f"{name} must be one value, or a range of two numbers")
-            low, high = (parse_in_field_unit(name, one) if has_unit(name) else one for one in given)
+            low, high = (parse_quantity_for_field(name, one) if has_unit(name) else one for one in given)
             is_whole = all(type(one) is int for one in given) and not name.endswith("_s")
             return round(self._random.uniform(low, high), None if is_whole else 1)
         if isinstance(given, dict):  # an HTTP request body
@@ -249,7 +249,7 @@ class _DrillBuilder:
             tuple(self._truth),
             file.closing,
             ServiceObjective(
-                parse_in_field_unit("objective.slow_ms", objective.slow_ms),
+                parse_quantity_for_field("objective.slow_ms", objective.slow_ms),
                 objective.slower_by,
                 objective.slow_percent,
                 objective.most_failed,

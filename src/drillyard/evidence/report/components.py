@@ -15,9 +15,9 @@ from drillyard.health.report import (
     MemberRow,
     TimelineEntry,
     describe_probe_response,
-    exit_entry,
     format_time_of_day,
     started_entry,
+    timeline_entry_for_exit,
 )
 from drillyard.html.markup import Html, code, el, link, table, text
 from drillyard.model.member import DeployedMember
@@ -74,7 +74,7 @@ def build_timeline(subject: BundleSubject) -> tuple[TimelineEntry, ...]:
     for member in subject.deployment.members:
         known = [started_entry(member.name, member.started_at, member.pid)] if member.started_at else []
         if member.exit is not None:
-            known.append(exit_entry(member.name, member.exit))
+            known.append(timeline_entry_for_exit(member.name, member.exit))
         entries += [entry for entry in known if not any(_is_same_event(entry, other) for other in subject.timeline)]
     return tuple(sorted(entries, key=lambda entry: entry.at))
 
