@@ -452,6 +452,9 @@ class PdChange:
     after: str
 
 
+CONFIRM_DELETE_STEP = "read after the delete"  # identifies the last step of the probe in `ObservedDataPath.step`
+
+
 def describe_failed_step(step: str) -> str:
     """Describe a failed step of the data path probe, such as "could not write a key"."""
-    return "could not confirm the deletion of a key" if step == "read after the delete" else f"could not {step} a key"
+    return "could not confirm the deletion of a key" if step == CONFIRM_DELETE_STEP else f"could not {step} a key"

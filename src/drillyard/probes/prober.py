@@ -26,6 +26,7 @@ from drillyard.clients.pd_api import PdApi
 from drillyard.clients.tikv import AttemptResult, CallResult, RawClient
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import (
+    CONFIRM_DELETE_STEP,
     REGION_CHECKS,
     Answer,
     ExpectedCluster,
@@ -397,7 +398,7 @@ class Prober:
             _DataPathStep("write", partial(self._raw.put, self._key, value)),
             _DataPathStep("read back", get, is_read=True, expected=value),
             _DataPathStep("delete", partial(self._raw.delete, self._key)),
-            _DataPathStep("read after the delete", get, is_read=True),
+            _DataPathStep(CONFIRM_DELETE_STEP, get, is_read=True),
         )
 
 
