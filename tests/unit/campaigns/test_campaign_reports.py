@@ -84,7 +84,7 @@ def test_inconclusive_report_names_the_winners_and_counts_rare_milestones(report
 
     out = report(run(tmp_path / "out", plan_of(("v1", "v2")), attempt))
     assert "v1 won 0, v2 won 4 and 2 tied. A verdict needs at least 2 more pairs with a winner." in out
-    assert re.search(r"^diagnosed +in only 2 of 6 trials +3\.0 s$", out, re.MULTILINE)
+    assert re.search(r"^median time to diagnose +in only 2 of 6 trials +3\.0 s$", out, re.MULTILINE)
     assert "never" not in out
 
 
