@@ -483,7 +483,7 @@ READINGS: list[tuple[Change, str]] = [
     ),
     (lambda world: world.checks.update({"miss-peer": 1}), r"miss-peer on pd0 at [\d:.]+: 1 \(region 2\)"),
     (lambda world: setattr(world, "refusal", NOT_LEADER), r"data-path at [\d:.]+: write in region 2: not leader"),
-    (lambda world: world.hanging.add("pd1"), r"pd-members on pd1 at [\d:.]+: no response: .* within 2000 ms"),
+    (lambda world: world.hanging.add("pd1"), r"pd-members on pd1 at [\d:.]+: no response: .* timed out after 2000 ms"),
 ]
 
 
