@@ -30,7 +30,7 @@ from drillyard.runtimes.dispatch import RuntimeDispatcher
 from drillyard.system.waiting import Clock
 
 if TYPE_CHECKING:
-    from drillyard.clients.http import HttpClientResponse
+    from drillyard.clients.http import HttpClient, HttpClientResponse
     from drillyard.clients.pd_api import PdApi
     from drillyard.clients.tikv import RawClient
     from drillyard.clients.txn import TxnClient
@@ -71,6 +71,11 @@ class _Connection:
     addresses: frozenset[str] = frozenset()  # the member addresses that `reach` covers
     opening: asyncio.Lock = field(default_factory=asyncio.Lock)
     opened: AsyncExitStack = field(default_factory=AsyncExitStack)
+    http_clients: dict[str, HttpClient] = field(default_factory=dict)  # by address; they keep connections open
+
+    def close_http_clients(self) -> None:
+        while self.http_clients:
+            self.http_clients.popitem()[1].close()
 
 
 class ClusterAccess:
@@ -108,7 +113,9 @@ class ClusterAccess:
 
     def update(self, deployment: Deployment) -> None:
         """Cache a state that the caller has just received from the runtime, which saves a `refresh`."""
-        self._connection.deployment = deployment
+        before, self._connection.deployment = self._connection.deployment, deployment
+        if before is not None and before.members != deployment.members:
+            self._connection.close_http_clients()  # connections to a removed container can hang
         if self._connection.reach is not None:
             self._connection.reach.refresh(deployment)
 
@@ -245,6 +252,7 @@ class ClusterAccess:
 
     async def disconnect(self) -> None:
         self._connection.reach = None
+        self._connection.close_http_clients()
         await self._connection.opened.aclose()
 
     def resolve_address(self, address: str) -> str:
@@ -260,11 +268,19 @@ class ClusterAccess:
         self, member: DeployedMember, method: str, path: str, body: object = None, timeout_s: float = REQUEST_TIMEOUT_S
     ) -> HttpClientResponse:
         """Send one request to a member's HTTP API. Raises CallFailed if there is no response."""
+        await self.connect()
+        client = self._http_client(member.status_address or member.address)
+        if method == "GET" and body is None:
+            return await client.get(path, timeout_s=timeout_s)
+        return await client.send(method, path, body, timeout_s=timeout_s)
+
+    def _http_client(self, address: str) -> HttpClient:
         from drillyard.clients.http import HttpClient
 
-        await self.connect()
-        with closing(HttpClient(member.status_address or member.address, self.resolve_address)) as client:
-            return await client.send(method, path, body, timeout_s=timeout_s)
+        clients = self._connection.http_clients
+        if address not in clients:
+            clients[address] = HttpClient(address, self.resolve_address)
+        return clients[address]
 
     # ---- PD ----
 
@@ -280,7 +296,7 @@ class ClusterAccess:
             pds = deployment.members_with_role(Role.PD)
             addresses = tuple(member.address for member in pds if member.running and not member.paused)
             joined = sum(not member.is_held_back for member in pds)
-            return RunningPds(addresses, self.resolve_address, can_elect=2 * len(addresses) > joined)
+            return RunningPds(addresses, self._http_client, can_elect=2 * len(addresses) > joined)
 
         return PdApi(
             PdLeaderTransport(list_running_pds, self.clock, check_change=self.require_action_permission), self.clock

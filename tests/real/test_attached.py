@@ -10,7 +10,7 @@ from real_pd import RealPd, executable
 
 from bench.synthetic_cluster import SyntheticLayout, synthetic_cluster
 from drillyard.api import Yard
-from drillyard.clients import http
+from drillyard.wire import http1
 from tests.support.sent_requests import Recorder, changes_in
 from tests.support.shell import Shell
 from tests.support.shell import drillyard as drillyard
@@ -45,14 +45,14 @@ def test_a_dead_store_is_diagnosed_without_writes(drillyard, tmp_path):
 @pytest.mark.provokes("tiflash-down")
 @pytest.mark.long
 def test_many_regions_with_tiflash_are_not_downloaded(tmp_path, monkeypatch):
-    shape, sizes, exchange = SyntheticLayout(20, 10_000, has_tiflash=True), [], http._Connection.exchange
+    shape, sizes, exchange = SyntheticLayout(20, 10_000, has_tiflash=True), [], http1._Connection.exchange
 
-    async def counted(connection, host, request):
-        answer = await exchange(connection, host, request)
+    async def counted(connection, request):
+        answer = await exchange(connection, request)
         sizes.append(answer.body.count(b'"epoch"'))
         return answer
 
-    monkeypatch.setattr(http._Connection, "exchange", counted)
+    monkeypatch.setattr(http1._Connection, "exchange", counted)
 
     async def scenario(leader):
         yard = Yard(tmp_path / "home")

@@ -1,4 +1,4 @@
-"""A small asyncio HTTP/1.1 client, built on h11, for members' HTTP APIs and for webhooks.
+"""A small asyncio HTTP/1.1 client for members' HTTP APIs and for webhooks.
 
 GET requests use a connection pool and are retried if a pooled connection turns out to be closed. `send` always opens
 a new connection. Redirects are not followed, so a response always comes from the member that was queried. Response
@@ -11,18 +11,18 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable
 from dataclasses import dataclass
 from typing import Any
 
 import h11
+import msgspec
 
 from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial, dial_directly
 from drillyard.wire import tls
+from drillyard.wire.http1 import ConnectionPool, OutgoingRequest
 
 MAX_RESPONSE_BYTES = 64 << 20
-_CHUNK = 64 << 10
 
 Headers = tuple[tuple[str, str], ...]
 
@@ -34,6 +34,10 @@ class HttpClientResponse:
     is_cut: bool = False  # the body was truncated to the requested `head_bytes`
 
     def json(self) -> Any:
+        try:
+            return msgspec.json.decode(self.body)
+        except (msgspec.DecodeError, ValueError):
+            pass  # the slower standard parser accepts more, such as NaN
         try:
             return json.loads(self.body)
         except ValueError as error:
@@ -55,16 +59,18 @@ class HttpClient:
 
     def __init__(self, address: str, dial: Dial = dial_directly, *, is_tls: bool = False) -> None:
         self.address = address
-        self._dial = dial
-        self._is_tls = is_tls
-        self._idle: list[_Connection] = []
-        self._is_closed = False
+        self._pool = ConnectionPool(
+            lambda: (*calls.split_address(dial(address)), is_tls or tls.client_context(address, tls.HTTP))
+        )
 
     async def get(
         self, path: str, *, timeout_s: float, headers: Headers = (), head_bytes: int = 0
     ) -> HttpClientResponse:
         """Send a GET request. If `head_bytes` is set, read at most that much of the body and then disconnect."""
-        return await self._await_response(self._get(_Request("GET", path, b"", headers, head_bytes)), timeout_s)
+        request = OutgoingRequest(
+            "GET", path, (("Host", self.address), *headers), b"", head_bytes or MAX_RESPONSE_BYTES
+        )
+        return await self._exchange(request, timeout_s, may_repeat=True)
 
     async def send(
         self,
@@ -77,23 +83,30 @@ class HttpClient:
         head_bytes: int = 0,
     ) -> HttpClientResponse:
         """Send a request with an optional JSON body on a new connection. The request is never retried."""
-        request = _Request(method, path, b"" if body is None else json.dumps(body).encode(), headers, head_bytes)
+        data, headers = b"" if body is None else json.dumps(body).encode(), (("Host", self.address), *headers)
+        if data:
+            headers += (("Content-Length", str(len(data))), ("Content-Type", "application/json"))
+        request = OutgoingRequest(method, path, headers, data, head_bytes or MAX_RESPONSE_BYTES)
         try:
-            return await self._await_response(self._send_on_new_connection(request), timeout_s)
+            return await self._exchange(request, timeout_s, may_repeat=False)
         except CallFailed as failed:
             failed.is_sent = request.is_sent
             raise
 
-    async def _await_response(self, answer: Awaitable[HttpClientResponse], timeout_s: float) -> HttpClientResponse:
+    async def _exchange(self, request: OutgoingRequest, timeout_s: float, *, may_repeat: bool) -> HttpClientResponse:
         try:
             async with asyncio.timeout(timeout_s):
-                return await answer
+                response = await self._pool.send(request, may_repeat=may_repeat)
         except TimeoutError:
             raise calls.timeout_error(self.address, timeout_s) from None
         except OSError as error:
             raise calls.from_os_error(self.address, error) from error
         except h11.RemoteProtocolError as error:
             raise CallFailed(calls.MALFORMED, f"{self.address} does not speak HTTP: {error}") from error
+        if response.is_truncated and request.max_response_bytes == MAX_RESPONSE_BYTES:
+            text = f"the response to {request.target} is larger than {MAX_RESPONSE_BYTES >> 20} MiB"
+            raise CallFailed(calls.MALFORMED, text)
+        return HttpClientResponse(response.status, response.body, response.is_truncated)
 
     async def get_json(self, path: str, *, timeout_s: float, headers: Headers = ()) -> Any:
         """Send a GET request and return the parsed JSON. Any status but 200 raises an error that quotes the body."""
@@ -103,101 +116,7 @@ class HttpClient:
         return answer.json()
 
     def close(self) -> None:
-        self._is_closed = True
-        while self._idle:
-            self._idle.pop().close()
-
-    async def _get(self, request: _Request) -> HttpClientResponse:
-        while self._idle:
-            kept = self._idle.pop()
-            try:
-                return await self._exchange(kept, request)
-            except (ConnectionError, _StaleConnection):
-                continue
-        return await self._send_on_new_connection(request)
-
-    async def _send_on_new_connection(self, request: _Request) -> HttpClientResponse:
-        host, port = calls.split_address(self._dial(self.address))
-        try:
-            context = self._is_tls or tls.client_context(self.address, tls.HTTP)
-            connected = await asyncio.open_connection(host, port, ssl=context)
-            return await self._exchange(_Connection(*connected), request)
-        except _StaleConnection as error:
-            raise CallFailed(calls.BROKEN, f"{self.address} closed the connection") from error
-
-    async def _exchange(self, connection: _Connection, request: _Request) -> HttpClientResponse:
-        done = False
-        try:
-            answer = await connection.exchange(self.address, request)
-            done = connection.is_reusable and not self._is_closed
-            if done:
-                self._idle.append(connection)
-            return answer
-        finally:
-            if not done:
-                connection.close()
-
-
-@dataclass(slots=True)
-class _Request:
-    method: str
-    path: str
-    body: bytes = b""
-    headers: Headers = ()
-    head_bytes: int = 0
-    is_sent: bool = False  # at least part of the request has been written
-
-
-class _StaleConnection(Exception):
-    """The server closed the connection without sending any data."""
-
-
-class _Connection:
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader = reader
-        self._writer = writer
-        self._machine = h11.Connection(h11.CLIENT)
-
-    @property
-    def is_reusable(self) -> bool:
-        return self._machine.our_state is h11.IDLE
-
-    async def exchange(self, host: str, request: _Request) -> HttpClientResponse:
-        headers = [("Host", host), *request.headers]
-        if request.body:
-            headers += [("Content-Length", str(len(request.body))), ("Content-Type", "application/json")]
-        head = h11.Request(method=request.method, target=request.path, headers=headers)
-        sent = [head, *([h11.Data(data=request.body)] if request.body else []), h11.EndOfMessage()]
-        request.is_sent = True
-        self._writer.write(b"".join(self._machine.send(part) or b"" for part in sent))
-        await self._writer.drain()
-        status, parts, size, is_silent = 0, [], 0, True
-        while True:
-            event = self._machine.next_event()
-            if event is h11.NEED_DATA:
-                data = await self._reader.read(_CHUNK)
-                if not data and is_silent:
-                    raise _StaleConnection
-                is_silent = False
-                self._machine.receive_data(data)
-            elif isinstance(event, h11.Response):
-                status = event.status_code
-            elif isinstance(event, h11.Data):
-                parts.append(bytes(event.data))
-                size += len(event.data)
-                if 0 < request.head_bytes < size:
-                    return HttpClientResponse(status, b"".join(parts)[: request.head_bytes], is_cut=True)
-                if size > MAX_RESPONSE_BYTES:
-                    text = f"the response to {request.path} is larger than {MAX_RESPONSE_BYTES >> 20} MiB"
-                    raise CallFailed(calls.MALFORMED, text)
-            elif isinstance(event, h11.EndOfMessage | h11.ConnectionClosed):
-                break
-        if self._machine.our_state is h11.DONE and self._machine.their_state is h11.DONE:
-            self._machine.start_next_cycle()
-        return HttpClientResponse(status, b"".join(parts))
-
-    def close(self) -> None:
-        self._writer.close()
+        self._pool.close()
 
 
 def _body_preview(body: bytes) -> str:

@@ -17,7 +17,7 @@ from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed, Dial, dial_directly
 from drillyard.clients.http import HttpClient, HttpClientResponse
 from drillyard.wire import pdpb, services
-from drillyard.wire.method import Method
+from drillyard.wire.method import Method, Request, Response
 from drillyard.wire.rpc import Channel, RpcError, Status
 
 T = TypeVar("T")
@@ -46,37 +46,32 @@ class PdClient:
 
     async def members(self, *, timeout_s: float) -> pdpb.GetMembersResponse:
         """Return the PD members and the leader as this member sees them."""
-        call = self._channel.unary(services.PD.GetMembers, pdpb.GetMembersRequest(), timeout_s=timeout_s)
-        view = await self._await_rpc(call, timeout_s)
+        view = await self._unary(services.PD.GetMembers, pdpb.GetMembersRequest(), timeout_s)
         if view.header.HasField("error"):
             raise CallFailed(calls.STATUS, f"{self.address} returned an error: {view.header.error.message}")
         return view
 
     async def timestamps(self, cluster_id: int, count: int, *, timeout_s: float) -> list[tuple[int, int]]:
         """Request `count` timestamps sequentially on one stream. Return them as (physical ms, logical) pairs."""
-        return await self._await_rpc(self._timestamps(cluster_id, count), timeout_s)
+        return await await_rpc(self._timestamps(cluster_id, count), self.address, timeout_s)
 
     async def region(self, cluster_id: int, key: bytes, *, timeout_s: float) -> pdpb.GetRegionResponse:
         request = pdpb.GetRegionRequest(header=_header(cluster_id), region_key=key)
-        return await self._await_rpc(
-            self._channel.unary(services.PD.GetRegion, request, timeout_s=timeout_s), timeout_s
-        )
+        return await self._unary(services.PD.GetRegion, request, timeout_s)
 
     async def scan_regions(self, cluster_id: int, limit: int, *, timeout_s: float) -> pdpb.ScanRegionsResponse:
         """Return up to `limit` regions from the start of the key space."""
         request = pdpb.ScanRegionsRequest(header=_header(cluster_id), limit=limit)
-        return await self._await_rpc(
-            self._channel.unary(services.PD.ScanRegions, request, timeout_s=timeout_s), timeout_s
-        )
+        return await self._unary(services.PD.ScanRegions, request, timeout_s)
 
     async def store(self, cluster_id: int, store_id: int, *, timeout_s: float) -> pdpb.GetStoreResponse:
         request = pdpb.GetStoreRequest(header=_header(cluster_id), store_id=store_id)
-        return await self._await_rpc(self._channel.unary(services.PD.GetStore, request, timeout_s=timeout_s), timeout_s)
+        return await self._unary(services.PD.GetStore, request, timeout_s)
 
     async def call(self, method: Method[Any, Any], request: Any, cluster_id: int, *, timeout_s: float) -> Any:
         """Fill in the request header and call a unary method."""
         request.header.CopyFrom(_header(cluster_id))
-        return await self._await_rpc(self._channel.unary(method, request, timeout_s=timeout_s), timeout_s)
+        return await self._unary(method, request, timeout_s)
 
     async def _timestamps(self, cluster_id: int, count: int) -> list[tuple[int, int]]:
         granted = []
@@ -89,8 +84,11 @@ class PdClient:
                 granted.append((answer.timestamp.physical, answer.timestamp.logical))
         return granted
 
-    async def _await_rpc(self, call: Awaitable[T], timeout_s: float) -> T:
-        return await await_rpc(call, self.address, timeout_s)
+    async def _unary(self, method: Method[Request, Response], request: Request, timeout_s: float) -> Response:
+        try:
+            return await self._channel.unary(method, request, timeout_s=timeout_s)
+        except RpcError as error:
+            raise _to_call_failure(error, self.address, timeout_s) from error
 
 
 def create_channel(address: str, dial: Dial) -> Channel:
@@ -106,11 +104,15 @@ async def await_rpc(call: Awaitable[T], address: str, timeout_s: float) -> T:
     except TimeoutError:
         raise calls.timeout_error(address, timeout_s) from None
     except RpcError as error:
-        if isinstance(error.__cause__, OSError):
-            raise calls.from_os_error(address, error.__cause__) from error
-        if error.status is Status.DEADLINE_EXCEEDED:
-            raise calls.timeout_error(address, timeout_s) from None
-        raise CallFailed(calls.STATUS, f"{address} answered {error.status.name}: {error.message}") from error
+        raise _to_call_failure(error, address, timeout_s) from error
+
+
+def _to_call_failure(error: RpcError, address: str, timeout_s: float) -> CallFailed:
+    if isinstance(error.__cause__, OSError):
+        return calls.from_os_error(address, error.__cause__)
+    if error.status is Status.DEADLINE_EXCEEDED:
+        return calls.timeout_error(address, timeout_s)
+    return CallFailed(calls.STATUS, f"{address} answered {error.status.name}: {error.message}")
 
 
 def _header(cluster_id: int) -> pdpb.RequestHeader:

@@ -16,6 +16,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Protocol
 
 from drillyard.clients import calls, response_parsing
@@ -104,7 +105,7 @@ class RunningPds:
     """The client addresses of the PD members that are currently running."""
 
     addresses: tuple[str, ...]
-    dial: Dial
+    client: Callable[[str], HttpClient]  # returns the client for an address
     can_elect: bool = True
 
 
@@ -134,7 +135,7 @@ class PdLeaderTransport:
             for address in ranked[:1] if request.is_to_all else ranked:
                 try:
                     return await (
-                        _send_to_all(pds, request) if request.is_to_all else _send(address, pds.dial, request)
+                        _send_to_all(pds, request) if request.is_to_all else _send(pds.client(address), request)
                     )
                 except CallFailed as failed:
                     if not _is_retryable(request, failed):
@@ -146,28 +147,24 @@ class PdLeaderTransport:
             await asyncio.sleep(RETRY_S)
 
     def close(self) -> None:
-        """Do nothing, because connections are not pooled."""
+        """Do nothing, because the HTTP clients belong to the caller."""
 
     def _failure_rank(self, address: str) -> int:
         return self.failed.index(address) if address in self.failed else -1
 
 
-async def _send(address: str, dial: Dial, request: PdRequest) -> Any:
-    client = HttpClient(address, dial)
-    try:
-        timeout_s = request.timeout_s or RESPONSE_TIMEOUT_S
-        sent = request.method, request.full_path, request.body
-        answer = await client.send(*sent, timeout_s=timeout_s, headers=_CALLER_HEADERS, head_bytes=request.head_bytes)
-        if answer.status == 200 and request.method != "GET" and request.path.startswith(RESOURCES):
-            return answer.text
-        return _parse_response(address, answer)
-    finally:
-        client.close()
+async def _send(client: HttpClient, request: PdRequest) -> Any:
+    timeout_s, path = request.timeout_s or RESPONSE_TIMEOUT_S, request.full_path
+    send = client.get if request.method == "GET" else partial(client.send, request.method, body=request.body)
+    answer = await send(path, timeout_s=timeout_s, headers=_CALLER_HEADERS, head_bytes=request.head_bytes)
+    if answer.status == 200 and request.method != "GET" and request.path.startswith(RESOURCES):
+        return answer.text
+    return _parse_response(client.address, answer)
 
 
 async def _send_to_all(pds: RunningPds, request: PdRequest) -> Any:
     """Send the request to all members concurrently. Return the first success, or raise the last failure."""
-    asking = [asyncio.ensure_future(_send(address, pds.dial, request)) for address in pds.addresses]
+    asking = [asyncio.ensure_future(_send(pds.client(address), request)) for address in pds.addresses]
     try:
         answers = asyncio.as_completed(asking)
         for _ in asking[1:]:

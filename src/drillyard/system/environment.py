@@ -1,4 +1,4 @@
-"""Access to the time, random numbers, the process ID and the open file limit.
+"""Access to the time, random numbers, the process ID, fsync and the open file limit.
 
 An event loop that runs on virtual time replaces the real environment through its `environment` attribute. Any code
 that may run on such a loop, including servers, must get the time and random numbers from this module.
@@ -46,6 +46,9 @@ class Environment:
     def pid(self) -> int:
         return os.getpid()
 
+    def fsync(self, descriptor: int) -> None:
+        os.fsync(descriptor)
+
     def program_directory(self) -> str:
         return str(Path(sys.argv[0]).resolve().parent)
 
@@ -58,7 +61,7 @@ def current() -> Environment:
 
 
 def now() -> float:
-    return current().now()
+    return getattr(_get_running_loop(), "environment", _REAL).now()
 
 
 def now_ns() -> int:

@@ -72,6 +72,6 @@ def to_hex(key: bytes) -> str:
 
 
 def from_hex(text: str) -> bytes:
-    if len(text) % 2 or any(character not in "0123456789abcdefABCDEF" for character in text):
+    if len(text) % 2 or text.strip("0123456789abcdefABCDEF"):
         raise BadKey(f"{text!r} is not a key in hexadecimal")
     return bytes.fromhex(text)

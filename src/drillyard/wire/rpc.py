@@ -1,4 +1,4 @@
-"""A gRPC client and server built on `http2`.
+"""A gRPC client and server built on `streams`.
 
 - If a handler raises `RpcError`, the call fails with that status. Any other exception results in UNKNOWN and is
   passed to `on_error`. The connection stays open in both cases.
@@ -23,7 +23,7 @@ import asyncio
 import logging
 import re
 import struct
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from enum import IntEnum
 from types import TracebackType
@@ -33,8 +33,10 @@ from urllib.parse import quote, unquote
 from google.protobuf.message import DecodeError, Message
 
 from drillyard.wire import tls
-from drillyard.wire.http2 import ErrorCodes, Headers, Http2Connection, Stream, StreamClosed
+from drillyard.wire.http2 import Http2Connection
 from drillyard.wire.method import Kind, Method
+from drillyard.wire.packed_frames import PackedConnection
+from drillyard.wire.streams import CANCEL, NO_ERROR, Headers, Stream, StreamClosed, StreamConnection
 
 __all__ = [
     "MAX_MESSAGE",
@@ -42,12 +44,12 @@ __all__ = [
     "ClientStream",
     "Handler",
     "Handlers",
-    "Http2Connection",
     "LazyHandlers",
     "Reroute",
     "RpcError",
     "ServerStream",
     "Status",
+    "StreamConnection",
     "protocol_factory",
 ]
 
@@ -55,8 +57,10 @@ MAX_MESSAGE = 160 << 20  # bytes, in either direction; PD's etcd accepts request
 MERGE_BYTES = 16 << 10
 
 _PREFIX = struct.Struct(">BI")
+_PREFIX_BYTES = _PREFIX.size
 _CONTENT_TYPE = "application/grpc"
-_RESPONSE_HEADERS: Headers = [(":status", "200"), ("content-type", _CONTENT_TYPE)]
+_RESPONSE_HEADERS: Headers = {":status": "200", "content-type": _CONTENT_TYPE}
+_OK_TRAILERS: Headers = {"grpc-status": "0"}
 _TIMEOUT = re.compile(r"(\d{1,8})([HMSmun])")
 _TIMEOUT_UNITS = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 _UNQUOTED = "".join(chr(code) for code in range(0x20, 0x7F) if chr(code) != "%")
@@ -107,61 +111,70 @@ class RpcError(Exception):
         self.message = message
 
 
+def _new_connection(accept: Callable[[Stream], None] | None = None) -> StreamConnection:
+    """Create a connection with the framing that suits the running loop's network."""
+    is_packed = getattr(asyncio.get_running_loop(), "delivers_whole_writes", False)
+    return PackedConnection(accept) if is_packed else Http2Connection(accept)
+
+
 # ---- message framing ----
 
 
-async def _next_body(stream: Stream) -> bytes | None:
-    """Read the next serialised message, or return None if the peer has ended the stream."""
-    while True:
-        received = stream.received
-        if len(received) >= _PREFIX.size:
-            compressed, length = _PREFIX.unpack_from(received)
-            if compressed:
-                raise RpcError(Status.UNIMPLEMENTED, "compressed messages are not supported")
-            if length > MAX_MESSAGE:
-                raise RpcError(
-                    Status.RESOURCE_EXHAUSTED, f"message of {length} bytes exceeds the receive limit of {MAX_MESSAGE}"
-                )
-            end = _PREFIX.size + length
-            if len(received) >= end:
-                body = bytes(memoryview(received)[_PREFIX.size : end])
-                stream.consume(end)
-                return body
+async def _receive(stream: Stream, kind: type[Request], *, merges: bool = False) -> Request | None:
+    """Read the next message, or return None if the peer has ended the stream.
+
+    With `merges`, any further messages that are already buffered are merged into the result.
+    """
+    while not stream.received or (body := _take_body(stream)) is None:
         if stream.failure is not None:
             raise RpcError(Status.UNAVAILABLE, stream.failure)
         if stream.ended:
-            if received:
+            if stream.received:
                 raise RpcError(Status.INTERNAL, "the stream ended inside a message")
             return None
         await stream.wait_for_data()
+    if merges and stream.received:
+        body = b"".join((body, *_take_buffered_bodies(stream)))
+    try:
+        return kind.FromString(body)
+    except DecodeError as error:
+        name = kind.DESCRIPTOR.full_name
+        raise RpcError(Status.INTERNAL, f"cannot parse {len(body)} bytes as {name}: {error}") from error
+
+
+def _take_body(stream: Stream) -> bytes | None:
+    """Consume and return the next serialised message, or return None if it has not fully arrived."""
+    received = stream.received
+    if len(received) < _PREFIX_BYTES:
+        return None
+    compressed, length = _PREFIX.unpack_from(received)
+    if compressed:
+        raise RpcError(Status.UNIMPLEMENTED, "compressed messages are not supported")
+    if length > MAX_MESSAGE:
+        raise RpcError(
+            Status.RESOURCE_EXHAUSTED, f"message of {length} bytes exceeds the receive limit of {MAX_MESSAGE}"
+        )
+    end = _PREFIX_BYTES + length
+    if len(received) < end:
+        return None
+    body = memoryview(received)[_PREFIX_BYTES:end].tobytes()
+    stream.consume(end)
+    return body
 
 
 def _take_buffered_bodies(stream: Stream) -> list[bytearray]:
     """Consume and return the complete messages that are already buffered, up to `MERGE_BYTES` in total."""
     received, place, bodies = stream.received, 0, []
     limit = min(len(received), MERGE_BYTES)
-    while place + _PREFIX.size <= limit:
+    while place + _PREFIX_BYTES <= limit:
         compressed, length = _PREFIX.unpack_from(received, place)
-        end = place + _PREFIX.size + length
+        end = place + _PREFIX_BYTES + length
         if compressed or end > limit:
             break
         bodies.append(received[end - length : end])
         place = end
     stream.consume(place)
     return bodies
-
-
-async def _receive(stream: Stream, kind: type[Request]) -> Request | None:
-    body = await _next_body(stream)
-    return None if body is None else _parse(body, kind)
-
-
-def _parse(body: bytes, kind: type[Request]) -> Request:
-    try:
-        return kind.FromString(body)
-    except DecodeError as error:
-        name = kind.DESCRIPTOR.full_name
-        raise RpcError(Status.INTERNAL, f"cannot parse {len(body)} bytes as {name}: {error}") from error
 
 
 async def _send(stream: Stream, message: Message, *, end: bool = False) -> None:
@@ -171,7 +184,8 @@ async def _send(stream: Stream, message: Message, *, end: bool = False) -> None:
             Status.RESOURCE_EXHAUSTED, f"message of {len(body)} bytes exceeds the send limit of {MAX_MESSAGE}"
         )
     try:
-        await stream.write(_PREFIX.pack(0, len(body)) + body, end=end)
+        if not stream.write_now(data := _PREFIX.pack(0, len(body)) + body, end):
+            await stream.write(data, end)
     except StreamClosed as closed:
         raise RpcError(Status.UNAVAILABLE, str(closed)) from closed
 
@@ -194,21 +208,18 @@ class ServerStream(Generic[Request, Response]):
 
     @property
     def metadata(self) -> dict[str, str]:
-        return dict(self._stream.headers or ())
+        return dict(self._stream.headers or {})
 
-    async def recv(self) -> Request | None:
+    def recv(self) -> Coroutine[Any, Any, Request | None]:
         """Return the next request, or None if the client has finished sending."""
-        return await _receive(self._stream, self._method.request)
+        return _receive(self._stream, self._method.request)
 
-    async def recv_merged(self) -> Request | None:
+    def recv_merged(self) -> Coroutine[Any, Any, Request | None]:
         """Return the next request, merged with any further requests that are already buffered.
 
         Use this only for messages that consist of repeated fields.
         """
-        body = await _next_body(self._stream)
-        if body is not None and self._stream.received:
-            body = b"".join((body, *_take_buffered_bodies(self._stream)))
-        return None if body is None else _parse(body, self._method.request)
+        return _receive(self._stream, self._method.request, merges=True)
 
     def __aiter__(self) -> AsyncIterator[Request]:
         return self
@@ -222,7 +233,8 @@ class ServerStream(Generic[Request, Response]):
     async def send(self, message: Response) -> None:
         if not isinstance(message, self._method.response):
             raise TypeError(f"{self._method.path} must return {self._method.response.__name__}, not {type(message)}")
-        self.send_headers()
+        if not self._has_sent_headers:
+            self.send_headers()
         await _send(self._stream, message)
 
     def send_headers(self) -> None:
@@ -232,12 +244,12 @@ class ServerStream(Generic[Request, Response]):
             self._stream.send_headers(_RESPONSE_HEADERS)
 
     def finish(self, status: Status, message: str = "") -> None:
-        headers = [] if self._has_sent_headers else list(_RESPONSE_HEADERS)
-        headers.append(("grpc-status", str(status.value)))
+        headers = {} if self._has_sent_headers else dict(_RESPONSE_HEADERS)
+        headers["grpc-status"] = str(int(status))
         if message:
-            headers.append(("grpc-message", quote(message, safe=_UNQUOTED)))
+            headers["grpc-message"] = quote(message, safe=_UNQUOTED)
         self._stream.send_headers(headers, end=True)
-        self._stream.reset(ErrorCodes.NO_ERROR)  # tells the client to stop sending; a no-op if it has finished
+        self._stream.reset(NO_ERROR)  # tells the client to stop sending; a no-op if it has finished
 
 
 def _log_failure(path: str, error: Exception) -> None:
@@ -284,10 +296,10 @@ class _ServerCall:
         stream.on_reset = self._task.cancel
 
     async def _serve(self) -> None:
-        stream, headers = self._stream, dict(self._stream.headers or ())
+        stream, headers = self._stream, self._stream.headers or {}
         if headers.get(":method") != "POST" or not headers.get("content-type", "").startswith(_CONTENT_TYPE):
-            stream.send_headers([(":status", "415"), ("content-type", "text/plain")], end=True)
-            stream.reset(ErrorCodes.NO_ERROR)
+            stream.send_headers({":status": "415", "content-type": "text/plain"}, end=True)
+            stream.reset(NO_ERROR)
             return
         path = headers.get(":path", "")
         answers: ServerStream[Any, Any] = ServerStream(stream, _NO_METHOD)
@@ -353,7 +365,7 @@ def protocol_factory(
     on_error: Callable[[str, Exception], None] = _log_failure,
     late: LazyHandlers = _NO_LAZY_HANDLERS,
     reroute: Reroute | None = None,
-) -> Callable[[], Http2Connection]:
+) -> Callable[[], StreamConnection]:
     """Return a factory that creates the server's asyncio protocol for each connection.
 
     `on_error(path, exception)` is called for unexpected exceptions in handlers. Closing the transport, or calling
@@ -364,7 +376,7 @@ def protocol_factory(
     def accept(stream: Stream) -> None:
         _ServerCall(routes, stream)
 
-    return lambda: Http2Connection(accept)
+    return lambda: _new_connection(accept)
 
 
 # ---- client ----
@@ -409,11 +421,13 @@ class ClientStream(Generic[Request, Response]):
         return message
 
     def _raise_for_status(self) -> None:
-        first = dict(self._stream.headers or ())
-        last = dict(self._stream.trailers or first)
+        first = self._stream.headers or {}
+        last = self._stream.trailers or first
         http_status = first.get(":status")
         if http_status != "200":
             raise RpcError(_HTTP_STATUS.get(http_status or "", Status.UNKNOWN), f"HTTP status {http_status}")
+        if last == _OK_TRAILERS:
+            return
         try:
             status = Status(int(last["grpc-status"]))
         except (KeyError, ValueError):
@@ -448,22 +462,22 @@ class _ClientCallContext(AbstractAsyncContextManager[ClientStream[Request, Respo
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if not self._stream.ended:
-            self._stream.reset(ErrorCodes.CANCEL)
+            self._stream.reset(CANCEL)
         self._stream.wire.release(self._stream)
 
     def _headers(self) -> Headers:
-        headers = [
-            (":method", "POST"),
-            (":scheme", "http"),
-            (":path", self._method.path),
-            (":authority", self._channel.address),
-            ("te", "trailers"),
-            ("content-type", _CONTENT_TYPE),
-            ("user-agent", "drillyard"),
-            *self._metadata,
-        ]
+        headers = {
+            ":method": "POST",
+            ":scheme": "http",
+            ":path": self._method.path,
+            ":authority": self._channel.address,
+            "te": "trailers",
+            "content-type": _CONTENT_TYPE,
+            "user-agent": "drillyard",
+        }
+        headers.update(self._metadata)
         if self._timeout_s is not None:
-            headers.append(("grpc-timeout", f"{min(99999999, max(1, int(self._timeout_s * 1000)))}m"))
+            headers["grpc-timeout"] = f"{min(99999999, max(1, int(self._timeout_s * 1000)))}m"
         return headers
 
 
@@ -488,7 +502,7 @@ class Channel:
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self._dial = dial or (lambda: (host, port))
         self._keepalive_s = keepalive_s
-        self._connection: Http2Connection | None = None
+        self._connection: StreamConnection | None = None
         self._connecting = asyncio.Lock()
         self._closed = False
 
@@ -514,8 +528,10 @@ class Channel:
     ) -> AbstractAsyncContextManager[ClientStream[Request, Response]]:
         return _ClientCallContext(self, method, None, metadata)
 
-    async def ensure_connected(self) -> Http2Connection:
+    async def ensure_connected(self) -> StreamConnection:
         """Return the connection, connecting first if necessary."""
+        if self._connection is not None and self._connection.is_alive:
+            return self._connection
         async with self._connecting:
             if self._closed:
                 raise RpcError(Status.UNAVAILABLE, f"the channel to {self.address} is closed")
@@ -525,7 +541,7 @@ class Channel:
             try:
                 host, port = self._dial()
                 context = tls.client_context(self.address, tls.GRPC)
-                _, wire = await loop.create_connection(Http2Connection, host, port, ssl=context)
+                _, wire = await loop.create_connection(_new_connection, host, port, ssl=context)
             except OSError as error:
                 raise RpcError(Status.UNAVAILABLE, f"{self.address}: {error.strerror or error}") from error
             self._connection = wire

@@ -46,7 +46,7 @@ ELECTION = [refusal(503), refusal(500, b"[PD:apiutil:ErrRedirect]redirect failed
 def test_retry_policy(monkeypatch, answers, options, asked, is_answered):
     left, addresses = iter(answers), []
 
-    async def send(address, dial, request):
+    async def send(address, request):
         addresses.append(address)
         if isinstance(answer := next(left), Exception):
             raise answer

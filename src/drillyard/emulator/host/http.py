@@ -9,6 +9,8 @@
   cross-origin, or if its Host header is neither an IP address nor one of this server's names.
 - If a handler raises, the client gets a 500 response and `on_error` is called. The connection stays open.
 - A streaming response is the last response on its connection, and ends when the client closes its side.
+- h11 costs more than most handlers, and probes repeat the same few requests. A short GET that arrives in a single read
+  is therefore parsed only once and then cached, and its response is written without h11's state machine.
 
 Protocol upgrades and streaming request bodies are not supported.
 """
@@ -20,6 +22,7 @@ import ipaddress
 import json
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import lru_cache
 from typing import Any, cast
 from urllib.parse import parse_qs, unquote, unquote_to_bytes
 
@@ -36,6 +39,8 @@ DRAIN_S = 30.0
 LINGER_S = 2.0  # lets a rejected client finish sending, so that it sees the error instead of a connection reset
 MAX_HEADER_BYTES = 64 << 10
 MAX_BODY = 8 << 20
+MAX_CACHED_REQUEST_BYTES = 1024
+MAX_CACHED_REQUESTS = 256
 JSON = "application/json; charset=UTF-8"
 TEXT = "text/plain; charset=utf-8"
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -83,6 +88,7 @@ class HttpResponse(Struct, frozen=True):
 
 
 HttpHandler = Callable[[HttpRequest], Awaitable[HttpResponse]]
+RouteMatch = tuple[str, Mapping[str, str], HttpHandler]  # the method, the values of the placeholders, and the handler
 
 
 def json_response(value: Any, status: int = 200) -> HttpResponse:
@@ -122,22 +128,20 @@ class Router:
     def __init__(self, hosts: Sequence[str] = (), missing: HttpResponse | None = None) -> None:
         self._missing = missing
         self._routes: list[tuple[str, tuple[str, ...], HttpHandler]] = []
+        self._matches: dict[str, list[RouteMatch]] = {}  # caches the matching routes of recently requested paths
         self._hosts = frozenset({"localhost", *(host.lower() for host in hosts)})
 
     def add(self, method: str, pattern: str, handler: HttpHandler) -> None:
         self._routes.append((method, tuple(pattern.split("/")), handler))
+        self._matches.clear()
 
     def max_body(self, target: bytes) -> int:
         return MAX_BODY
 
     async def dispatch(self, request: HttpRequest) -> HttpResponse:
-        segments = _raw_path(request.target).split("/")
         allowed: set[str] = set()
         wanted = "GET" if request.method == "HEAD" else request.method
-        for method, pattern, handler in self._routes:
-            params = _match_route(pattern, segments)
-            if params is None:
-                continue
+        for method, params, handler in self._matching_routes(_raw_path(request.target)):
             allowed.add(method)
             if method == wanted:
                 refusal = self._check_host_and_origin(request)
@@ -149,6 +153,20 @@ class Router:
         if allowed:
             return HttpResponse(405, headers=(("Allow", ", ".join(sorted(allowed))),))
         return NOT_FOUND
+
+    def _matching_routes(self, path: str) -> list[RouteMatch]:
+        if (matches := self._matches.get(path)) is None:
+            segments = [unquote(segment) for segment in path.split("/")]
+            matches = [
+                (method, params, handler)
+                for method, pattern, handler in self._routes
+                if (params := _match_route(pattern, segments)) is not None
+            ]
+            if len(self._matches) >= MAX_CACHED_REQUESTS:
+                self._matches.clear()
+            if len(path) <= MAX_CACHED_REQUEST_BYTES:
+                self._matches[path] = matches
+        return matches
 
     def _check_host_and_origin(self, request: HttpRequest) -> str | None:
         if request.method in SAFE_METHODS:
@@ -174,6 +192,8 @@ class HttpProtocol(asyncio.Protocol):
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEADER_BYTES)
         self._loop = asyncio.get_running_loop()
         self._request: h11.Request | None = None
+        self._cached_request = b""  # the request being served, if h11 has not seen it
+        self._is_between_requests = True  # no part of the next request has arrived
         self._body = bytearray()
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -216,9 +236,23 @@ class HttpProtocol(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._refused or self._is_streaming:
             return
-        if self._http.their_state is h11.IDLE and not self._http.trailing_data[0]:
+        if self._cached_request:  # a network fault delivers delayed data even though reading is paused
+            self._catch_up_parser()
+        if self._is_between_requests:
+            self._is_between_requests = False
+            if len(data) <= MAX_CACHED_REQUEST_BYTES and (request := _parse_simple_get(data)) is not None:
+                self._cached_request = data
+                self._start_serving(replace(request, client=self._client))
+                return
             self._set_timeout(HEAD_S)
         self._feed(data)
+
+    def _catch_up_parser(self) -> None:
+        """Show h11 the cached request that is being served, so that it can take over the exchange."""
+        self._http.receive_data(self._cached_request)
+        self._cached_request = b""
+        self._http.next_event()  # the request
+        self._http.next_event()  # the end of its empty body
 
     def _feed(self, data: bytes | None) -> None:
         """Feed data to the parser and handle the resulting events. Empty bytes mean EOF; None means no new data."""
@@ -250,18 +284,20 @@ class HttpProtocol(asyncio.Protocol):
                 if len(self._body) > (most := self._router.max_body(cast(h11.Request, self._request).target)):
                     self._reject_and_close(error_response(f"413 the request body must be at most {most} bytes", 413))
             elif isinstance(event, h11.EndOfMessage):
-                self._set_timeout(None)
-                self.transport.pause_reading()
-                self._task = self._loop.create_task(self._serve(cast(h11.Request, self._request)))
+                self._start_serving(_build_request(cast(h11.Request, self._request), bytes(self._body), self._client))
+                self._body.clear()
             elif isinstance(event, h11.ConnectionClosed):
                 self.transport.close()
                 return
             else:  # h11 is waiting for more data, or for the response to the previous request
                 return
 
-    async def _serve(self, head: h11.Request) -> None:
-        request = _build_request(head, bytes(self._body), self._client)
-        self._body.clear()
+    def _start_serving(self, request: HttpRequest) -> None:
+        self._set_timeout(None)
+        self.transport.pause_reading()
+        self._task = self._loop.create_task(self._serve(request))
+
+    async def _serve(self, request: HttpRequest) -> None:
         try:
             response = await self._router.dispatch(request)
         except Exception as error:
@@ -270,18 +306,31 @@ class HttpProtocol(asyncio.Protocol):
         if response.stream is not None:
             await self._write_stream(request, response)
             return
-        self._write(response, is_head=request.method == "HEAD")
-        self._set_timeout(DRAIN_S)
-        await self._writable.wait()
+        is_cached, self._cached_request = bool(self._cached_request), b""
+        if not is_cached:
+            self._write(response, is_head=request.method == "HEAD")
+        elif not self.transport.is_closing():
+            self.transport.write(_encode_simple_response(response))
+        if not self._writable.is_set():
+            self._set_timeout(DRAIN_S)
+            await self._writable.wait()
         self._task = None
-        if self._received_eof or self._http.our_state is not h11.DONE or self._http.their_state is not h11.DONE:
+        self._await_next_request(is_parser_idle=is_cached)
+
+    def _await_next_request(self, *, is_parser_idle: bool) -> None:
+        may_continue = is_parser_idle or (self._http.our_state is h11.DONE and self._http.their_state is h11.DONE)
+        if self._received_eof or not may_continue:
+            self._set_timeout(DRAIN_S)
             self.transport.close()
             return
-        self._http.start_next_cycle()
+        if not is_parser_idle:
+            self._http.start_next_cycle()
         self._set_timeout(IDLE_S)
+        self._is_between_requests = not self._http.trailing_data[0]
         if not self.transport.is_closing():
             self.transport.resume_reading()
-            self._feed(None)  # a pipelined request may already be buffered
+            if not self._is_between_requests:
+                self._feed(None)  # a pipelined request is already buffered
 
     async def _write_stream(self, request: HttpRequest, response: HttpResponse) -> None:
         async def write(chunk: bytes) -> None:
@@ -291,6 +340,8 @@ class HttpProtocol(asyncio.Protocol):
             self._set_timeout(None)
 
         assert response.stream is not None
+        if self._cached_request:
+            self._catch_up_parser()
         own = (("Date", _http_date()), ("Content-Type", response.content_type), ("Connection", "close"))
         reason = _REASONS.get(response.status, "")
         self._send(h11.Response(status_code=response.status, headers=[*response.headers, *own], reason=reason))
@@ -337,6 +388,38 @@ class HttpProtocol(asyncio.Protocol):
         self._timer = None if within_s is None else self._loop.call_later(within_s, self.transport.abort)
 
 
+@lru_cache(maxsize=MAX_CACHED_REQUESTS)
+def _parse_simple_get(data: bytes) -> HttpRequest | None:
+    """Parse `data` if it is exactly one keep-alive GET request without a body. Otherwise return None."""
+    if not data.startswith(b"GET "):
+        return None
+    parser = h11.Connection(h11.SERVER)
+    parser.receive_data(data)
+    try:
+        head, end = parser.next_event(), parser.next_event()
+    except h11.RemoteProtocolError:
+        return None
+    is_complete = isinstance(end, h11.EndOfMessage) and parser.their_state is h11.DONE and not parser.trailing_data[0]
+    return _build_request(head, b"", ("", "")) if is_complete and isinstance(head, h11.Request) else None
+
+
+def _encode_simple_response(response: HttpResponse) -> bytes:
+    """Encode a keep-alive response to a GET request, exactly as h11 would."""
+    before, after = _encode_fixed_headers(response.status, tuple(response.headers), response.content_type)
+    varying = f"Date: {_http_date()}\r\nContent-Length: {len(response.body)}\r\n"
+    return b"".join((before, varying.encode(), after, response.body))
+
+
+@lru_cache(maxsize=64)
+def _encode_fixed_headers(status: int, headers: tuple[tuple[str, str], ...], content_type: str) -> tuple[bytes, bytes]:
+    """Return the parts of a response's head that precede and follow Date and Content-Length. h11 validates them."""
+    last = [("Content-Type", content_type)] if content_type else []
+    head = h11.Response(status_code=status, headers=[*headers, *last], reason=_REASONS.get(status, ""))
+    lines = [b"%s: %s\r\n" % header for header in head.headers.raw_items()]
+    status_line = b"HTTP/1.1 %d %s\r\n" % (status, head.reason)
+    return status_line + b"".join(lines[: len(headers)]), b"".join(lines[len(headers) :]) + b"\r\n"
+
+
 def _header_size(head: h11.Request) -> int:
     return len(head.target) + sum(len(name) + len(value) + 4 for name, value in head.headers)
 
@@ -365,8 +448,8 @@ def _match_route(pattern: tuple[str, ...], segments: Sequence[str]) -> dict[str,
         if wanted.startswith("{"):
             if not segment:
                 return None
-            params[wanted[1:-1]] = unquote(segment)
-        elif wanted != unquote(segment):
+            params[wanted[1:-1]] = segment
+        elif wanted != segment:
             return None
     return params
 
@@ -387,6 +470,11 @@ def _is_ip_address(host: str) -> bool:
 
 
 def _http_date() -> str:
-    now = time.gmtime(environment.now())
+    return _format_date(int(environment.now()))
+
+
+@lru_cache(maxsize=1)
+def _format_date(second: int) -> str:
+    now = time.gmtime(second)
     clock = f"{now.tm_hour:02d}:{now.tm_min:02d}:{now.tm_sec:02d}"
     return f"{_DAYS[now.tm_wday]}, {now.tm_mday:02d} {_MONTHS[now.tm_mon - 1]} {now.tm_year} {clock} GMT"

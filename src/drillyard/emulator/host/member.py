@@ -40,7 +40,7 @@ from drillyard.emulator.host.storage import Storage, StorageOptions
 from drillyard.system.environment import raise_open_files_limit
 from drillyard.wire import tls
 from drillyard.wire.controls import LINKS
-from drillyard.wire.rpc import Handlers, Http2Connection, LazyHandlers, Reroute, protocol_factory
+from drillyard.wire.rpc import Handlers, LazyHandlers, Reroute, StreamConnection, protocol_factory
 
 PREFACE = b"PRI * HTTP/2.0"
 SNIFF_S = 10.0  # timeout for the first bytes of a connection, which identify its protocol
@@ -48,7 +48,8 @@ SILENCE_S = 30.0  # a gRPC connection that is idle for this long is pinged
 MAX_CONNECTIONS = 4096
 BACKLOG = 1024
 CLEANUP_TIMEOUT_S = 10.0
-LAG_PERIOD_S = 0.1  # event loop lag is sampled at least every 2 * LAG_PERIOD_S
+LAG_PERIOD_S = 0.2  # how often event loop lag is sampled
+LAG_RECHECK_S = 2.0  # how often to check that the member's ticks still provide enough samples
 LAG_WARNING_S = 1.0
 
 
@@ -204,23 +205,28 @@ class LoopLagMonitor:
             "drillyard_loop_lag_seconds_distribution", "Distribution of event loop lag in seconds."
         )
         self._gauge, self._distribution = gauge.labels(), distribution.labels()
-        self._timer = self._loop.call_later(LAG_PERIOD_S, self._measure, self._loop.time() + LAG_PERIOD_S)
+        self._ticking_s = 0.0  # for how long the ticks have provided enough samples
+        self._start_timer(LAG_PERIOD_S)
 
     def record(self, late_s: float) -> None:
-        """Record that a timer fired `late_s` seconds late.
-
-        This also postpones the monitor's own sampling timer, to save a wake-up.
-        """
+        """Record that a timer fired `late_s` seconds late."""
+        self._recent_samples += 1
         late_s = max(0.0, late_s)
         self._distribution.observe(late_s)
         self._gauge.set(max(late_s, self._gauge.value * 0.98))  # a spike decays over a few seconds
         if late_s > LAG_WARNING_S:
             self._log.warn("the event loop ran late", seconds=f"{late_s:.2f}")
-        self._timer.cancel()
-        self._timer = self._loop.call_later(2 * LAG_PERIOD_S, self._measure, self._loop.time() + 2 * LAG_PERIOD_S)
 
-    def _measure(self, due: float) -> None:
-        self.record(self._loop.time() - due)
+    def _start_timer(self, delay_s: float) -> None:
+        self._recent_samples = 0
+        self._loop.call_later(delay_s, self._on_timer, self._loop.time() + delay_s, delay_s)
+
+    def _on_timer(self, due: float, waited_s: float) -> None:
+        """Take a sample, unless the member's ticks have provided about as many as this timer would have."""
+        self._ticking_s = self._ticking_s + waited_s if 2 * self._recent_samples * LAG_PERIOD_S >= waited_s else 0.0
+        if not self._ticking_s:
+            self.record(self._loop.time() - due)
+        self._start_timer(LAG_RECHECK_S if self._ticking_s >= LAG_RECHECK_S else LAG_PERIOD_S)
 
 
 class PortListener:
@@ -302,7 +308,7 @@ class PortListener:
 class _ProtocolFactories(Struct, frozen=True):
     """A factory for each protocol on a port. None means that the port does not serve that protocol."""
 
-    grpc: Callable[[], Http2Connection] | None
+    grpc: Callable[[], StreamConnection] | None
     http: Callable[[], HttpProtocol] | None
     raft: Callable[[], PeerReceiver] | None
 
@@ -315,7 +321,7 @@ class _ProtocolSniffer(asyncio.Protocol):
         self._factories = factories
         self._head = b""
         self._timer: asyncio.TimerHandle | None = None
-        self._protocol: Http2Connection | HttpProtocol | PeerReceiver | None = None
+        self._protocol: StreamConnection | HttpProtocol | PeerReceiver | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -328,7 +334,7 @@ class _ProtocolSniffer(asyncio.Protocol):
         self._head += data
         if any(len(self._head) < len(each) and each.startswith(self._head) for each in (PREFACE, RAFT_PREFACE)):
             return
-        make: Callable[[], Http2Connection | HttpProtocol | PeerReceiver] | None
+        make: Callable[[], StreamConnection | HttpProtocol | PeerReceiver] | None
         if self._head.startswith(RAFT_PREFACE):
             make, self._head = self._factories.raft, self._head.removeprefix(RAFT_PREFACE)
         else:
@@ -350,7 +356,7 @@ class _ProtocolSniffer(asyncio.Protocol):
         else:
             self._protocol.end_connection()
 
-    def _switch_protocol(self, protocol: Http2Connection | HttpProtocol | PeerReceiver, *, is_control: bool) -> None:
+    def _switch_protocol(self, protocol: StreamConnection | HttpProtocol | PeerReceiver, *, is_control: bool) -> None:
         if self._timer is not None:
             self._timer.cancel()
         self._protocol = protocol

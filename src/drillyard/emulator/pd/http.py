@@ -21,7 +21,7 @@ from drillyard.emulator.host.http import HttpRequest, HttpResponse, Router, erro
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.metrics import CONTENT_TYPE, Registry
 from drillyard.emulator.pd import audit
-from drillyard.emulator.pd.forward import MemberUnreachable, send_request
+from drillyard.emulator.pd.forward import MemberHttpClient, MemberUnreachable
 from drillyard.emulator.pd.member import PdMember, split_url
 from drillyard.emulator.pd.routes.administration import AdminRoutes, is_audit_enabled
 from drillyard.emulator.pd.routes.base import (
@@ -92,6 +92,8 @@ async def _serve_etcd_gateway(etcd: Callable[[], Handlers], request: HttpRequest
 
 def _normalise_path(path: str) -> str:
     """Remove empty, `.` and `..` segments from a path, as Go's HTTP router does."""
+    if "//" not in path and "/." not in path:
+        return path
     kept: list[str] = []
     for part in path.split("/"):
         if part == "..":
@@ -106,8 +108,9 @@ class PdHttp:
         self._member = member
         self._log = log
         self._metrics = metrics
+        self._other_members = MemberHttpClient()
         self._route_groups: tuple[RouteGroup, ...] = (
-            MemberRoutes(member, started_s),
+            MemberRoutes(member, started_s, self._other_members),
             ConfigRoutes(member),
             StoreRoutes(member),
             RegionRoutes(member),
@@ -123,6 +126,9 @@ class PdHttp:
             RecoveryRoutes(member),
             ResourceGroupRoutes(member),
         )
+
+    def close(self) -> None:
+        self._other_members.close()
 
     def build_router(self, hosts: tuple[str, ...], etcd: Callable[[], Handlers] = dict) -> Router:
         """Build the HTTP router. `etcd` returns the gRPC handlers that etcd's JSON gateway calls."""
@@ -182,7 +188,7 @@ class PdHttp:
         added = {"pd-redirector": member.options.name, "x-forwarded-for": host, "x-forwarded-port": port}
         forwarded_request = replace(request, headers={**request.headers, **added})
         forwarding = asyncio.ensure_future(
-            send_request(split_url(leader.client_urls[0]), forwarded_request, FORWARD_TIMEOUT_S)
+            self._other_members.send(split_url(leader.client_urls[0]), forwarded_request, FORWARD_TIMEOUT_S)
         )
         leader_change = asyncio.ensure_future(self._wait_for_leader_change(leader.id))
         try:

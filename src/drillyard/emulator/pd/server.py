@@ -380,6 +380,7 @@ class PdServer(Struct, frozen=True):
         finally:
             await consensus.resign()
             member.close()
+            http.close()
             proposals.close()
             await clients.close()
             if peers is not None:

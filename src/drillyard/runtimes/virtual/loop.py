@@ -3,6 +3,8 @@
 Running code takes no virtual time. The clock jumps to the next event, and events due in the same microsecond run in
 the order in which they were scheduled. Scheduling uses no randomness, so adding a task that only waits does not
 affect other tasks. In contrast, the loop in `emulator.simulation` deliberately randomises ordering to find bugs.
+
+A simulated second runs about a thousand callbacks, so this module avoids Python-level calls where it can.
 """
 
 from __future__ import annotations
@@ -15,11 +17,14 @@ from asyncio import events
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import Context
-from heapq import heappop, heappush
-from itertools import count
+from contextvars import Context, copy_context
+from functools import partial
+from heapq import heapify, heappop, heappush
+from itertools import count, filterfalse
 from random import Random
 from typing import Any, NoReturn, TypeVar
+
+from msgspec import Struct
 
 from drillyard.system.environment import Environment
 
@@ -28,11 +33,34 @@ T = TypeVar("T")
 SECOND_US = 1_000_000
 BOOTED_AT = 1_767_600_000  # 2026-01-05 08:00 UTC
 INITIAL_UPTIME_US = 3600 * SECOND_US  # simulated uptime at the start of a trial
-MAX_ROUNDS_PER_TURN = 1000  # limits one `run_turn` call, so that a task that never sleeps cannot freeze the clock
+MAX_CALLBACKS_PER_TURN = 1000  # limits one `run_turn` call, so that a task that never sleeps cannot freeze the clock
+MAX_CANCEL_ROUNDS = 1000  # how often a closed loop cancels a task that ignores cancellation
 BUSY_TURN_DELAY_US = 100
+TASK_SWEEP_S = 1.0  # finished tasks are released in batches, which is cheaper than a callback for each
+NEVER_S = float(sys.maxsize)  # a timer that is due this late, or at infinity, never fires
 NO_REAL_IO_MESSAGE = (
     "asyncio cannot use real sockets or subprocesses in virtual time; use `asyncio.to_thread` or the local runtime"
 )
+
+
+class Callback(Struct, eq=False):
+    """A scheduled call. It has the interface of `asyncio.TimerHandle`, but is much cheaper to create."""
+
+    call: tuple[Any, ...]  # the function followed by its arguments; empty once cancelled
+    context: Context
+    due_s: float = 0.0
+
+    def cancel(self) -> None:
+        self.call = ()
+
+    def cancelled(self) -> bool:
+        return not self.call
+
+    def when(self) -> float:
+        return self.due_s
+
+
+ScheduledEvent = tuple[int, int, "VirtualLoop", Callback]  # ordered by time in microseconds, then by sequence number
 
 
 class VirtualScheduler:
@@ -40,31 +68,54 @@ class VirtualScheduler:
 
     def __init__(self) -> None:
         self.now_us = INITIAL_UPTIME_US
+        self.now_s = self.now_us / SECOND_US
         self.is_stopped = False
-        self._due: list[tuple[int, int, VirtualLoop, asyncio.Handle | None]] = []
-        self._numbers = count()
-
-    def add(self, at_us: int, loop: VirtualLoop, handle: asyncio.Handle | None = None) -> None:
-        """Schedule `loop` to run its ready callbacks, and `handle` if given, at the virtual time `at_us`."""
-        heappush(self._due, (at_us, next(self._numbers), loop, handle))
+        # Two heaps. Most events are network deliveries that are due almost at once, and a small heap is faster.
+        self.deliveries: list[ScheduledEvent] = []
+        self.timers: list[ScheduledEvent] = []
+        self.sequence = count()
+        self._generator_loops: dict[int, asyncio.AbstractEventLoop] = {}  # stays small, because addresses are reused
+        self._purged_length = 0  # the number of timers after the last purge
 
     @property
     def can_advance(self) -> bool:
-        return bool(self._due) and not self.is_stopped
+        return bool(self.deliveries or self.timers) and not self.is_stopped
 
     def advance(self, turns: int) -> None:
         """Advance the clock, running up to `turns` scheduled event loop iterations. Call this outside any task."""
-        outer, hooks, due = events._get_running_loop(), sys.get_asyncgen_hooks(), self._due
+        outer, hooks = events._get_running_loop(), sys.get_asyncgen_hooks()
+        deliveries, timers, running = self.deliveries, self.timers, None
+        if len(timers) > 2 * self._purged_length:
+            self._purge_cancelled()
+        sys.set_asyncgen_hooks(self._adopt_generator, self._finalize_generator)
         try:
-            while turns and due and not self.is_stopped:
-                at_us, _, loop, handle = heappop(due)
-                if handle is None or not handle._cancelled:
-                    self.now_us = at_us
-                    loop.run_turn(handle)
-                    turns -= 1
+            while turns and (timers or deliveries) and not self.is_stopped:
+                is_delivery_next = deliveries and (not timers or deliveries[0] < timers[0])
+                at_us, _, loop, callback = heappop(deliveries if is_delivery_next else timers)
+                if not callback.call:
+                    continue
+                if loop is not running:
+                    running = loop
+                    events._set_running_loop(loop)
+                self.now_us, self.now_s = at_us, at_us / SECOND_US
+                loop.run_turn(callback)
+                turns -= 1
         finally:
             events._set_running_loop(outer)
             sys.set_asyncgen_hooks(*hooks)
+
+    def _adopt_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
+        self._generator_loops[id(generator)] = asyncio.get_running_loop()
+
+    def _finalize_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
+        """Close an abandoned asynchronous generator on the loop that started it."""
+        self._generator_loops.pop(id(generator)).create_task(generator.aclose())
+
+    def _purge_cancelled(self) -> None:
+        """Remove cancelled timers. Most timeouts never expire, and would otherwise make up most of the heap."""
+        self.timers[:] = [entry for entry in self.timers if entry[3].call]
+        heapify(self.timers)
+        self._purged_length = len(self.timers)
 
 
 class VirtualEnvironment(Environment):
@@ -76,13 +127,13 @@ class VirtualEnvironment(Environment):
         self.random = Random(seed)  # noqa: S311  # repeatable on purpose
 
     def now(self) -> float:
-        return BOOTED_AT + self._schedule.now_us / SECOND_US
+        return BOOTED_AT + self._schedule.now_s
 
     def now_ns(self) -> int:
         return (BOOTED_AT * SECOND_US + self._schedule.now_us) * 1000
 
     def monotonic(self) -> float:
-        return self._schedule.now_us / SECOND_US
+        return self._schedule.now_s
 
     since_boot = monotonic
 
@@ -92,6 +143,9 @@ class VirtualEnvironment(Environment):
     def pid(self) -> int:
         return self._pid
 
+    def fsync(self, descriptor: int) -> None:
+        """Do nothing: a simulation's files do not outlive its process."""
+
     def program_directory(self) -> str:
         return "/usr/bin"
 
@@ -99,12 +153,11 @@ class VirtualEnvironment(Environment):
 class _Task(asyncio.Task[T]):
     """A task that hashes by sequence number instead of memory address, so that sets of tasks iterate reproducibly."""
 
-    def __init__(self, number: int, work: Coroutine[Any, Any, T], **options: Any) -> None:
-        self._number = number
-        super().__init__(work, **options)
+    __slots__ = ("number",)
+    number: int
 
     def __hash__(self) -> int:
-        return self._number
+        return self.number
 
 
 class VirtualLoop(asyncio.AbstractEventLoop):
@@ -115,21 +168,22 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self.environment = environment
         self.is_paused = False
         self.signal_handlers: dict[int, Callable[[], object]] = {}
-        self._ready: deque[asyncio.Handle] = deque()
-        self._tasks: dict[asyncio.Task[Any], None] = {}
+        self._ready: deque[Callback] = deque()
+        self._tasks: list[asyncio.Task[Any]] = []  # referenced, so that garbage collection cannot end one unpredictably
+        self._is_task_sweep_due = False
         self._task_numbers = count(1)
         self._is_turn_scheduled = False  # a turn is already scheduled or running
         self._is_closed = False
         self._context = Context()
+        self.create_future = partial(asyncio.Future, loop=self)  # type: ignore[method-assign]
         self._on_error: Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object] | None = None
 
     # ---- asyncio event loop interface ----
 
     def time(self) -> float:
-        return self.schedule.now_us / SECOND_US
+        return self.schedule.now_s
 
-    def get_debug(self) -> bool:
-        return False
+    get_debug = bool  # returns False; every new future calls this
 
     def is_running(self) -> bool:
         return not self._is_closed
@@ -137,40 +191,40 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def is_closed(self) -> bool:
         return self._is_closed
 
-    def call_soon(  # type: ignore[override]
-        self, callback: Callable[..., object], *args: Any, context: Context | None = None
-    ) -> asyncio.Handle:
-        handle = asyncio.Handle(callback, args, self, context)
+    def call_soon(self, *call: Any, context: Context | None = None) -> Callback:  # type: ignore[override]
+        handle = Callback(call, copy_context() if context is None else context)
         self._ready.append(handle)
         if not self._is_turn_scheduled:
             self._schedule_turn()
         return handle
 
-    def call_later(  # type: ignore[override]
-        self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None
-    ) -> asyncio.TimerHandle:
-        return self.call_at(self.time() + delay, callback, *args, context=context)
+    def call_later(self, delay: float, *call: Any, context: Context | None = None) -> Callback:  # type: ignore[override]
+        return self._add_timer(self.schedule.now_s + delay, call, context)
 
-    def call_at(  # type: ignore[override]
-        self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
-    ) -> asyncio.TimerHandle:
-        handle, schedule = asyncio.TimerHandle(when, callback, args, self, context), self.schedule
-        if when < sys.maxsize:  # an infinite timer never fires
+    def call_at(self, when: float, *call: Any, context: Context | None = None) -> Callback:  # type: ignore[override]
+        return self._add_timer(when, call, context)
+
+    def _add_timer(self, when: float, call: tuple[Any, ...], context: Context | None) -> Callback:
+        handle, schedule = Callback(call, copy_context() if context is None else context, when), self.schedule
+        if when < NEVER_S:
+            at_us = round(when * SECOND_US) if when > schedule.now_s else schedule.now_us
             # Add 1 µs so that the loop's time is past `when` when the callback runs.
-            schedule.add(max(round(when * SECOND_US), schedule.now_us) + 1, self, handle)
+            heappush(schedule.timers, (at_us + 1, next(schedule.sequence), self, handle))
         return handle
 
-    def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """Do nothing: the scheduler discards cancelled timers when they fall due."""
-
-    def create_future(self) -> asyncio.Future[Any]:
-        return asyncio.Future(loop=self)
-
     def create_task(self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:  # type: ignore[override]
-        task = _Task(next(self._task_numbers), coro, loop=self, **options)
-        self._tasks[task] = None  # keep a reference, so that garbage collection cannot end the task unpredictably
-        task.add_done_callback(self._tasks.pop)
+        task: _Task[T] = _Task.__new__(_Task)
+        task.number = next(self._task_numbers)  # needed first, because the constructor hashes the task
+        asyncio.Task.__init__(task, coro, loop=self, **options)
+        self._tasks.append(task)
+        if not self._is_task_sweep_due:
+            self._is_task_sweep_due = True
+            self.call_later(TASK_SWEEP_S, self._release_finished_tasks)
         return task
+
+    def _release_finished_tasks(self) -> None:
+        self._is_task_sweep_due = False
+        self._tasks = list(filterfalse(asyncio.Task.done, self._tasks))
 
     def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
         future = self.create_future()
@@ -201,8 +255,10 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     # ---- Interface for the virtual runtime ----
 
-    def call_after_us(self, delay_us: int, callback: Callable[..., object], *args: Any) -> None:
-        self.schedule.add(self.schedule.now_us + delay_us, self, asyncio.Handle(callback, args, self, self._context))
+    def call_at_us(self, at_us: int, call: tuple[Any, ...]) -> None:
+        """Schedule `call`, which is a function followed by its arguments."""
+        schedule = self.schedule
+        heappush(schedule.deliveries, (at_us, next(schedule.sequence), self, Callback(call, self._context)))
 
     def resume(self) -> None:
         self.is_paused = False
@@ -217,38 +273,49 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._is_closed = True
         self.resume()
 
-    def run_turn(self, handle: asyncio.Handle | None) -> None:
-        """Run all ready callbacks, including any that they schedule to run immediately."""
+    def run_turn(self, due: Callback) -> None:
+        """Run the ready callbacks and `due`, including any that they schedule to run immediately."""
         ready = self._ready
-        if handle is not None and not self._is_closed:
-            ready.append(handle)
+        if not self._is_closed:
+            ready.append(due)
         if self.is_paused:
             return
         self._is_turn_scheduled = True
-        events._set_running_loop(self)
-        sys.set_asyncgen_hooks(None, self._finalize)
         try:
-            for _ in range(MAX_ROUNDS_PER_TURN):
-                if self._is_closed:
-                    self._cancel_tasks()
-                if not ready:
-                    break
-                for _ in range(len(ready)):
-                    handle = ready.popleft()
-                    if not handle._cancelled:
-                        handle._run()
+            if not self._is_closed:
+                self._run_callbacks(MAX_CALLBACKS_PER_TURN)
+            if self._is_closed:
+                self._cancel_tasks()
         finally:
             self._is_turn_scheduled = False
             if ready and not self._is_closed:
                 self._schedule_turn(BUSY_TURN_DELAY_US)
 
+    def _run_callbacks(self, limit: int) -> None:
+        """Run up to `limit` ready callbacks. Stop early if one of them closes the loop."""
+        ready, was_closed = self._ready, self._is_closed
+        while ready and limit and self._is_closed is was_closed:
+            limit -= 1
+            callback = ready.popleft()
+            if not (call := callback.call):
+                continue
+            try:
+                callback.context.run(*call)
+            except (SystemExit, KeyboardInterrupt):
+                raise
+            except BaseException as error:
+                name = getattr(call[0], "__qualname__", type(call[0]).__name__)
+                self.call_exception_handler({"message": f"Exception in callback {name}", "exception": error})
+
     def _schedule_turn(self, delay_us: int = 0) -> None:
         self._is_turn_scheduled = True
-        self.schedule.add(self.schedule.now_us + delay_us, self)
+        self.call_at_us(self.schedule.now_us + delay_us, (lambda: None,))
 
     def _cancel_tasks(self) -> None:
-        for task in tuple(self._tasks):
-            task.cancel()
-
-    def _finalize(self, generator: AsyncGenerator[Any, Any]) -> None:
-        self.create_task(generator.aclose())
+        for _ in range(MAX_CANCEL_ROUNDS):
+            self._release_finished_tasks()
+            for task in tuple(self._tasks):
+                task.cancel()
+            if not self._ready:
+                return
+            self._run_callbacks(len(self._ready))

@@ -12,7 +12,7 @@ import errno
 import os
 from collections import deque
 from collections.abc import Callable
-from itertools import count
+from itertools import chain, count
 from typing import Any, cast
 
 from drillyard.runtimes.virtual.loop import (
@@ -24,7 +24,7 @@ from drillyard.runtimes.virtual.loop import (
 )
 
 SUBNET = "192.0.2."  # reserved for documentation, so no real host uses it
-LATENCY_US = (200, 300)  # range of the one-way latency, sampled for each write
+MIN_LATENCY_US, MAX_LATENCY_US = 200, 300  # range of the one-way latency, sampled for each write
 WRITE_US = 50  # fixed transmission time per write
 BLOCK_BYTES, BLOCK_US = 12_500, 100  # additional transmission time per full block (1 Gbit/s)
 BUFFER_BYTES = 2 << 20  # combined size of the sender's and receiver's kernel buffers
@@ -33,6 +33,7 @@ FIRST_PORT = 32768
 
 Address = tuple[str, int]
 Factory = Callable[[], asyncio.BaseProtocol]
+_NO_PROTOCOL = asyncio.Protocol()  # ignores all events; a socket has it before it is opened and after it is closed
 
 
 class ListeningSocket:
@@ -55,6 +56,8 @@ class ListeningSocket:
 class VirtualHost(VirtualLoop):
     """A simulated process's event loop, with networking. All hosts on a network share `listeners`."""
 
+    delivers_whole_writes = True  # lets gRPC do without HTTP/2 framing (see `wire.packed_frames`)
+
     def __init__(
         self,
         schedule: VirtualScheduler,
@@ -68,13 +71,17 @@ class VirtualHost(VirtualLoop):
         self.sockets: dict[Socket, None] = {}
         self._ports = count(FIRST_PORT)
         self._sending_until_us = 0
+        latencies_us = range(MIN_LATENCY_US, MAX_LATENCY_US)
+        self._latencies_us = chain.from_iterable(environment.random.choices(latencies_us, k=256) for _ in count())
 
-    def reserve_link_us(self, size: int) -> int:
-        """Reserve the link for a write of `size` bytes, and return the microseconds until the data arrives."""
-        now_us = self.schedule.now_us
-        self._sending_until_us = max(now_us, self._sending_until_us) + WRITE_US + size // BLOCK_BYTES * BLOCK_US
-        least, most = LATENCY_US
-        return self._sending_until_us - now_us + least + int(self.environment.random.random() * (most - least))
+    def reserve_link(self, size: int) -> int:
+        """Reserve the link for a write of `size` bytes, and return the data's arrival time in microseconds."""
+        now_us, free_us = self.schedule.now_us, self._sending_until_us
+        sent_us = (free_us if free_us > now_us else now_us) + WRITE_US
+        if size >= BLOCK_BYTES:
+            sent_us += size // BLOCK_BYTES * BLOCK_US
+        self._sending_until_us = sent_us
+        return sent_us + next(self._latencies_us)
 
     async def create_server(self, factory: Factory, host: str, port: int, **_: Any) -> ListeningSocket:  # type: ignore[override]
         if host != self.name or self.is_closed():
@@ -92,7 +99,7 @@ class VirtualHost(VirtualLoop):
     ) -> tuple[Socket, asyncio.BaseProtocol]:
         if not host.startswith(SUBNET):
             raise OSError(errno.ENETUNREACH, NO_REAL_IO_MESSAGE)
-        await asyncio.sleep(2 * self.reserve_link_us(0) / SECOND_US)
+        await asyncio.sleep(2 * (self.reserve_link(0) - self.schedule.now_us) / SECOND_US)
         listener = self.listeners.get((host, port))
         if listener is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
@@ -120,14 +127,14 @@ class Socket(asyncio.Transport):
         super().__init__()
         self.host = host
         self.address = address
-        self._protocol: asyncio.Protocol | None = None
+        self._protocol = _NO_PROTOCOL
         self._unread: deque[bytes] = deque()  # data received while reading is paused
         self._is_reading = True
         self._is_closed = False
         self._has_sent_eof = False
         self._last_arrival_us = 0  # arrival time of the last write
         self._sent_bytes = 0  # bytes sent that the peer has not yet read
-        self._high_water = HIGH_WATER
+        self._pause_above_bytes = BUFFER_BYTES + HIGH_WATER
         self._is_writing_paused = False
         host.sockets[self] = None
 
@@ -137,7 +144,6 @@ class Socket(asyncio.Transport):
             protocol.connection_made(self)
 
     def get_protocol(self) -> asyncio.Protocol:
-        assert self._protocol is not None
         return self._protocol
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
@@ -151,19 +157,20 @@ class Socket(asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if not data or self._has_sent_eof:
             return
-        self._send(bytes(data))
-        if self._sent_bytes > BUFFER_BYTES + self._high_water and not self._is_writing_paused:
+        self._send(data if type(data) is bytes else bytes(data))
+        if self._sent_bytes > self._pause_above_bytes and not self._is_writing_paused:
             self._is_writing_paused = True
-            self.get_protocol().pause_writing()
+            self._protocol.pause_writing()
 
     def _send(self, data: bytes) -> None:
-        now_us = self.host.schedule.now_us
-        self._sent_bytes += len(data)
-        self._last_arrival_us = max(self._last_arrival_us, now_us + self.host.reserve_link_us(len(data)))
-        if not self.peer._is_closed:
-            self.peer.host.call_after_us(self._last_arrival_us - now_us, self.peer._on_data, data)
-        elif data:
-            self.host.call_after_us(2 * (self._last_arrival_us - now_us), self._reset)
+        size, peer = len(data), self.peer
+        self._sent_bytes += size
+        if (arrival_us := self.host.reserve_link(size)) > self._last_arrival_us:
+            self._last_arrival_us = arrival_us
+        if not peer._is_closed:
+            peer.host.call_at_us(self._last_arrival_us, (peer._on_data, data))
+        elif data:  # the reset takes as long to come back
+            self.host.call_at_us(2 * self._last_arrival_us - self.host.schedule.now_us, (self._reset,))
 
     def can_write_eof(self) -> bool:
         return True
@@ -174,7 +181,7 @@ class Socket(asyncio.Transport):
             self._send(b"")
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        self._high_water = HIGH_WATER if high is None else high
+        self._pause_above_bytes = BUFFER_BYTES + (HIGH_WATER if high is None else high)
 
     def get_write_buffer_size(self) -> int:
         return max(0, self._sent_bytes - BUFFER_BYTES)
@@ -182,7 +189,7 @@ class Socket(asyncio.Transport):
     def _resume_writing(self) -> None:
         if self._is_writing_paused and not self._is_closed:
             self._is_writing_paused = False
-            self.get_protocol().resume_writing()
+            self._protocol.resume_writing()
 
     # ---- Reading ----
 
@@ -200,8 +207,8 @@ class Socket(asyncio.Transport):
         if peer._is_writing_paused and peer._sent_bytes <= BUFFER_BYTES:
             peer.host.call_soon(peer._resume_writing)
         if data:
-            self.get_protocol().data_received(data)
-        elif not self.get_protocol().eof_received():
+            self._protocol.data_received(data)
+        elif not self._protocol.eof_received():
             self.close()
 
     def _drain_unread(self) -> None:
@@ -217,7 +224,8 @@ class Socket(asyncio.Transport):
     def resume_reading(self) -> None:
         if not self._is_reading:
             self._is_reading = True
-            self.host.call_soon(self._drain_unread)
+            if self._unread:
+                self.host.call_soon(self._drain_unread)
 
     # ---- Closing ----
 
@@ -235,7 +243,11 @@ class Socket(asyncio.Transport):
     def _close_with_error(self, error: OSError | None) -> None:
         if not self._is_closed:
             self.release()
-            self.host.call_soon(lambda: self.get_protocol().connection_lost(error))
+            self.host.call_soon(self._notify_protocol_of_close, error)
+
+    def _notify_protocol_of_close(self, error: OSError | None) -> None:
+        protocol, self._protocol = self._protocol, _NO_PROTOCOL
+        protocol.connection_lost(error)
 
     def release(self) -> None:
         """Close the socket without notifying its protocol."""
@@ -243,6 +255,6 @@ class Socket(asyncio.Transport):
         del self.host.sockets[self]
         self.write_eof()
         if self.peer._sent_bytes:  # closing with unread data resets the connection
-            self.peer.host.call_after_us(
-                max(0, self._last_arrival_us - self.host.schedule.now_us) + LATENCY_US[0], self.peer._reset
+            self.peer.host.call_at_us(
+                max(self._last_arrival_us, self.host.schedule.now_us) + MIN_LATENCY_US, (self.peer._reset,)
             )

@@ -8,6 +8,7 @@ simulation deletes the subdirectory.
 from __future__ import annotations
 
 import asyncio
+import gc
 import shutil
 import signal
 import tempfile
@@ -30,6 +31,7 @@ T = TypeVar("T")
 FIRST_PID = 5_000_001  # higher than any real PID
 SLICE_TURNS = 200  # virtual loop turns to run before yielding to the real loop
 LOCK_FILE = "world.lock"
+GC_THRESHOLD = 20_000  # a simulation creates many short-lived objects but few reference cycles
 
 
 @contextmanager
@@ -45,6 +47,9 @@ def create(home: Path, seed: int) -> Iterator[VirtualWorld]:
             own = Path(tempfile.mkdtemp(dir=folder, prefix=""))
             stack.enter_context(locks.hold_lock(own / LOCK_FILE))
         stack.callback(shutil.rmtree, own, ignore_errors=True)
+        if 0 < (threshold := gc.get_threshold()[0]) < GC_THRESHOLD:
+            stack.callback(gc.set_threshold, threshold)
+            gc.set_threshold(GC_THRESHOLD)
         yield VirtualWorld(own, seed)
 
 

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Sequence
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, error_response
-from drillyard.emulator.pd.forward import MemberUnreachable, send_request
+from drillyard.emulator.pd.forward import MemberHttpClient, MemberUnreachable
 from drillyard.emulator.pd.member import PdMember, split_url
 from drillyard.emulator.pd.routes.base import (
     V1,
@@ -32,9 +32,10 @@ LEADER_TRANSFER_TIMEOUT_S = 5.0  # same timeout as real PD
 
 
 class MemberRoutes(RouteGroup):
-    def __init__(self, member: PdMember, started_s: int) -> None:
+    def __init__(self, member: PdMember, started_s: int, other_members: MemberHttpClient) -> None:
         super().__init__(member)
         self._started_s = started_s
+        self._other_members = other_members
 
     def routes(self) -> Sequence[HttpRoute]:
         return (
@@ -88,7 +89,9 @@ class MemberRoutes(RouteGroup):
         headers = {"host": "localhost", "pd-allow-follower-handle": "true"}
         ping = HttpRequest("GET", "/pd/api/v1/ping", "/pd/api/v1/ping", {}, headers)
         try:
-            return (await send_request(split_url(record.client_urls[0]), ping, PING_TIMEOUT_S)).status == 200
+            return (
+                await self._other_members.send(split_url(record.client_urls[0]), ping, PING_TIMEOUT_S)
+            ).status == 200
         except MemberUnreachable:
             return False
 
