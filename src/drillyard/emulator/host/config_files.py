@@ -15,6 +15,7 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -110,7 +111,8 @@ VALUE_PARSERS: dict[str, Callable[[Any], Any]] = {
 }
 
 
-def load_known_keys(path: Path | None) -> dict[str, str]:
+@cache
+def load_known_keys(path: Path | None) -> Mapping[str, str]:
     """Parse a `known_keys.txt` file into a mapping from dotted key name to value type.
 
     A `[table]` line starts a table. Other lines have the form `type: key key ...`, or list more keys of the previous

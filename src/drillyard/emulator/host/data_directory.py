@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Literal
 
 from drillyard.emulator.version import ON_DISK_FORMAT
+from drillyard.system import environment
 
 Kind = Literal["pd", "tikv"]
 
@@ -281,11 +282,11 @@ class DataDirectory:
         with fresh.open("w") as out:
             json.dump({"kind": kind, "format": ON_DISK_FORMAT}, out)
             out.flush()
-            os.fsync(out.fileno())
+            environment.current().fsync(out.fileno())
         fresh.rename(file)
         parent = os.open(self.path, os.O_RDONLY)
         try:
-            os.fsync(parent)
+            environment.current().fsync(parent)
         finally:
             os.close(parent)
 

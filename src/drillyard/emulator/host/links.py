@@ -318,6 +318,10 @@ class LinkFaultController:
 
     # ---- rules ----
 
+    @property
+    def has_rules(self) -> bool:
+        return bool(self._rule_set.rules)
+
     def set_rules(self, orders: LinkRules) -> None:
         """Replace all current rules. The new rules expire after their TTL."""
         if self._timer is not None:

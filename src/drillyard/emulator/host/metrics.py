@@ -15,7 +15,9 @@ import resource
 import sys
 import time
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+from itertools import accumulate
 from pathlib import Path
 from typing import Generic, TypeVar
 
@@ -43,8 +45,6 @@ _NAME = re.compile(r"[a-zA-Z_:][a-zA-Z0-9_:]*")
 _STARTED_AT = time.time()
 VIRTUAL_MEMORY_BYTES = 8 << 30
 
-Samples = Iterator[tuple[str, str, float]]  # (name suffix, extra label, value)
-
 
 class Counter:
     """A metric whose value only increases."""
@@ -57,8 +57,8 @@ class Counter:
     def inc(self, by: float = 1.0) -> None:
         self.value += by
 
-    def samples(self) -> Samples:
-        yield "", "", self.value
+    def render(self, template: str) -> str:
+        return template % _format_number(self.value)
 
 
 class Gauge:
@@ -82,8 +82,8 @@ class Gauge:
     def read_from(self, read: Callable[[], float]) -> None:
         self._read = read
 
-    def samples(self) -> Samples:
-        yield "", "", self.value if self._read is None else self._read()
+    def render(self, template: str) -> str:
+        return template % _format_number(self.value if self._read is None else self._read())
 
 
 class Histogram:
@@ -92,7 +92,7 @@ class Histogram:
     kind = "histogram"
 
     def __init__(self, bounds: Sequence[float]) -> None:
-        self._bounds = bounds
+        self.bounds = bounds
         self._counts = [0] * (len(bounds) + 1)
         self._sum = 0.0
 
@@ -101,16 +101,11 @@ class Histogram:
         return sum(self._counts)
 
     def observe(self, value: float, times: int = 1) -> None:
-        self._counts[bisect_left(self._bounds, value)] += times
+        self._counts[bisect_left(self.bounds, value)] += times
         self._sum += value * times
 
-    def samples(self) -> Samples:
-        total = 0
-        for bound, count in zip((*self._bounds, float("inf")), self._counts, strict=True):
-            total += count
-            yield "_bucket", f'le="{_format_number(bound)}"', total
-        yield "_sum", "", self._sum
-        yield "_count", "", total
+    def render(self, template: str) -> str:
+        return template % (*accumulate(self._counts), _format_number(self._sum), sum(self._counts))
 
 
 Metric = TypeVar("Metric", Counter, Gauge, Histogram)
@@ -121,41 +116,48 @@ class MetricFamily(Generic[Metric]):
 
     def __init__(self, name: str, about: str, labels: Sequence[str], make: Callable[[], Metric]) -> None:
         self._name = name
-        self._about = about
+        about = about.replace("\\", "\\\\").replace("\n", "\\n")
+        self._header = f"# HELP {name} {about}\n# TYPE {name} {make().kind}\n"
         self._labels = tuple(labels)
         self._make: Callable[[], Metric] = make
-        self._children: dict[tuple[str, ...], Metric] = {}
+        self._children: dict[tuple[str, ...], tuple[Metric, str]] = {}  # label values -> (child, template)
 
     def labels(self, *values: object) -> Metric:
-        key = tuple(str(value) for value in values)
+        key = tuple(map(str, values))
         if len(key) != len(self._labels):
             raise ValueError(f"{self._name} has the labels {self._labels}, but got {len(key)} values")
-        child = self._children.get(key)
-        if child is None:
-            child = self._children[key] = self._make()
-        return child
+        if key not in self._children:
+            child = self._make()
+            bounds = tuple(child.bounds) if isinstance(child, Histogram) else None
+            self._children[key] = child, _build_template(self._name, self._labels, key, bounds)
+        return self._children[key][0]
 
     def clear(self) -> None:
         """Remove all children, for example to drop leader-only gauges after losing leadership."""
         self._children.clear()
 
-    def lines(self) -> Iterator[str]:
-        if not self._children:
-            return
-        about = self._about.replace("\\", "\\\\").replace("\n", "\\n")
-        yield f"# HELP {self._name} {about}"
-        yield f"# TYPE {self._name} {next(iter(self._children.values())).kind}"
-        for values, child in self._children.items():
-            own: list[str] = [
-                f'{label}="{_escape_label_value(value)}"' for label, value in zip(self._labels, values, strict=True)
-            ]
-            for suffix, extra, number in child.samples():
-                inside = ",".join([*own, extra] if extra else own)
-                yield (
-                    f"{self._name}{suffix}{{{inside}}} {_format_number(number)}"
-                    if inside
-                    else (f"{self._name}{suffix} {_format_number(number)}")
-                )
+    def render_into(self, parts: list[str]) -> None:
+        if self._children:
+            parts.append(self._header)
+            for child, template in self._children.values():
+                parts.append(child.render(template))
+
+
+@lru_cache(maxsize=2048)  # some families are cleared and refilled for every scrape
+def _build_template(
+    name: str, labels: tuple[str, ...], values: tuple[str, ...], bounds: tuple[float, ...] | None
+) -> str:
+    """Return the lines of one metric, with `%s` in place of each value. `bounds` is None except for a histogram."""
+    pairs = [f'{label}="{_escape_label_value(value)}"' for label, value in zip(labels, values, strict=True)]
+
+    def line(suffix: str, *more_pairs: str) -> str:
+        inside = ",".join((*pairs, *more_pairs)).replace("%", "%%")
+        return f"{name}{suffix}{{{inside}}} %s\n" if inside else f"{name}{suffix} %s\n"
+
+    if bounds is None:
+        return line("")
+    buckets = (line("_bucket", f'le="{_format_number(bound)}"') for bound in (*bounds, math.inf))
+    return "".join((*buckets, line("_sum"), line("_count")))
 
 
 class Registry:
@@ -184,8 +186,10 @@ class Registry:
     def render(self) -> bytes:
         for update in self._render_callbacks:
             update()
-        lines = [line for family in self._families.values() for line in family.lines()]
-        return ("\n".join(lines) + "\n").encode()
+        parts: list[str] = []
+        for family in self._families.values():
+            family.render_into(parts)
+        return "".join(parts).encode()
 
     def _add(self, family: AnyFamily) -> AnyFamily:
         name = family._name
@@ -260,11 +264,13 @@ def _count_open_files() -> int:
 
 
 def _format_number(value: float) -> str:
+    if -1e15 < value < 1e15 and value == (whole := int(value)):
+        return str(whole)
     if math.isnan(value):
         return "NaN"
     if math.isinf(value):
         return "+Inf" if value > 0 else "-Inf"
-    return str(int(value)) if value == int(value) and abs(value) < 1e15 else repr(float(value))
+    return repr(float(value))
 
 
 def _escape_label_value(text: str) -> str:

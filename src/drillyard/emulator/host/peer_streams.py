@@ -26,6 +26,7 @@ PREFACE = b"\0drillyard raft 1\r\n\r\n"
 FRAMES_PER_ITERATION = 128  # frames to process before yielding to the event loop
 WRITE_BUFFER = 1 << 20  # the sender pauses when this many bytes are unsent
 _LENGTH = struct.Struct(">I")
+_LENGTH_BYTES = _LENGTH.size
 
 
 def encode_frame(payload: bytes) -> bytes:
@@ -50,6 +51,10 @@ class _FramedProtocol(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._silent_periods = 0
+        is_one_frame = len(data) > _LENGTH_BYTES and _LENGTH.unpack_from(data)[0] == len(data) - _LENGTH_BYTES
+        if is_one_frame and not self._received and not self.failure:  # the usual case needs no buffering
+            self._on_frame(data[_LENGTH_BYTES:])
+            return
         self._received += data
         if not self._has_backlog:
             self._process_frames()
@@ -57,15 +62,15 @@ class _FramedProtocol(asyncio.Protocol):
     def _process_frames(self) -> None:
         received = self._received
         for _ in range(FRAMES_PER_ITERATION):
-            if len(received) < _LENGTH.size or self.failure:
+            if len(received) < _LENGTH_BYTES or self.failure:
                 return
             (length,) = _LENGTH.unpack_from(received)
-            end = _LENGTH.size + length
+            end = _LENGTH_BYTES + length
             if len(received) < end:
                 if length > MAX_MESSAGE:
                     self.end_connection("the peer does not use the Raft protocol of this version of Drillyard")
                 return
-            payload = bytes(memoryview(received)[_LENGTH.size : end])
+            payload = memoryview(received)[_LENGTH_BYTES:end].tobytes()
             del received[:end]
             self._on_frame(payload)
         if not self.transport.is_closing():

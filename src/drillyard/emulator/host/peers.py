@@ -101,6 +101,8 @@ class Transport:
         self._cluster_id = 0
         self._member_id = 0
         self._routes: dict[int, _PeerConnection] = {}
+        self._unsent: dict[int, list[bytes]] = {}  # member -> the messages sent since the last flush
+        self._is_flush_due = False
         self._addresses: dict[int, str] = {}
         self._sending = asyncio.Semaphore(options.snapshots)
         self._receiving = 0
@@ -115,17 +117,32 @@ class Transport:
 
     def send(self, target: int, envelope: bytes) -> None:
         """Queue a serialised Raft message for the member `target`. Drop the message if the queue is full."""
-        if self._closed:
+        if (unsent := self._unsent.get(target)) is not None:
+            unsent.append(envelope)
             return
-        route = self._routes.get(target)
-        if route is None:
-            route = self._routes[target] = _PeerConnection(self, target)
-        if not route.put(envelope):
-            self.dropped += 1
-            self.overflows += 1
+        self._unsent[target] = [envelope]
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            asyncio.get_running_loop().call_soon(self.flush)  # batch everything sent in this loop iteration
+
+    def expect_flush(self) -> None:
+        """Promise to call `flush` in this event loop iteration, so that `send` need not schedule it."""
+        self._is_flush_due = True
+
+    def flush(self) -> None:
+        """Hand the messages from `send` to their connections, in one write for each member."""
+        self._is_flush_due = False
+        if not self._unsent:
+            return
+        unsent, self._unsent = self._unsent, {}
+        for target, envelopes in () if self._closed else unsent.items():
+            if (route := self._routes.get(target)) is None:
+                route = self._routes[target] = _PeerConnection(self, target)
+            route.send(envelopes)
 
     def remove_peer(self, target: int) -> None:
         """Close the stream to a member that has left the cluster."""
+        self.flush()
         route = self._routes.pop(target, None)
         self._addresses.pop(target, None)
         if route is not None:
@@ -176,6 +193,7 @@ class Transport:
         return channel
 
     async def close(self) -> None:
+        self.flush()
         self._closed = True
         routes = tuple(self._routes.values())
         for route in routes:
@@ -309,21 +327,32 @@ class _PeerConnection:
         self.task = self._loop.create_task(self._run())
         self.task.add_done_callback(self._report_task_failure)
 
-    def put(self, packed: bytes) -> bool:
+    def send(self, envelopes: list[bytes]) -> None:
+        """Write the messages at once if the connection has room for them, and queue them otherwise."""
+        sender = self._sender
+        if sender is not None and sender.has_room and not sender.failure and not self._queue:
+            frames = encode_frame(envelopes[0]) if len(envelopes) == 1 else b"".join(map(encode_frame, envelopes))
+            if len(frames) <= self._options.batch_bytes:
+                sender.write(frames)
+                return
+        for packed in envelopes:
+            self._enqueue(packed)
+        self._flush()
+
+    def _enqueue(self, packed: bytes) -> None:
         options = self._options
         if self._queued_bytes >= options.queue_bytes or len(self._queue) >= options.queue_envelopes:
             if not self._is_overflowing:
                 self._is_overflowing = True
                 # Defer the report, because Raft is still sending its messages and must not be re-entered.
                 self._loop.call_soon(self._transport.report_unreachable, self._target)
-            return False
+            self._transport.dropped += 1
+            self._transport.overflows += 1
+            return
         if self._sender is None:
             self._wake.set()
-        elif not self._queue:
-            self._loop.call_soon(self._flush)  # batch everything sent in this loop iteration
         self._queue.append((packed, self._loop.time()))
         self._queued_bytes += len(packed)
-        return True
 
     def retry_now(self) -> None:
         self._retry_now.set()

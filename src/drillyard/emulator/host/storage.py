@@ -111,7 +111,7 @@ class Batch:
     __slots__ = ("delete", "put", "raw")
 
     def __init__(self) -> None:
-        self.raw: Any = rocksdict.WriteBatch(raw_mode=True)
+        self.raw: Any = rocksdict.WriteBatch(True)  # raw mode
         self.put: Callable[[bytes, bytes], None] = self.raw.put
         self.delete: Callable[[bytes], None] = self.raw.delete
 
@@ -138,6 +138,7 @@ class Storage:
         self._database = database
         self._db_options = own  # RocksDB's options object, which holds the statistics
         self._cache = cache
+        self._now = environment.current().monotonic
         self._cache_bytes = options.cache_bytes
         self._options = options
         self._failure: StorageFailed | None = None
@@ -313,13 +314,16 @@ class Storage:
         if self.on_write is not None:
             self.on_write(batch.raw.size_in_bytes())
         try:
-            self._database.write(batch.raw)
+            self._write_to_database(batch.raw)
         except Exception as error:  # rocksdict raises bare Exception
             self._fail_and_raise(error)
         self.changes += 1
         self._cursor = None
         if not lazily:
             self._written += 1
+
+    def _write_to_database(self, raw_batch: Any) -> None:
+        self._database.write(raw_batch)
 
     def when_durable(self, call: Callable[[], None]) -> None:
         """Run `call` on the event loop once all batches written so far are durable, unless the fsync fails."""
@@ -367,7 +371,7 @@ class Storage:
     def sync_elapsed_s(self) -> float:
         """How long the current sync has been running, or 0 if none is running."""
         began = self._sync_began
-        return 0.0 if began is None else environment.monotonic() - began
+        return 0.0 if began is None else self._now() - began
 
     # Disk space
 
@@ -379,9 +383,9 @@ class Storage:
     @property
     def available_bytes(self) -> int:
         """Free space in bytes, cached for `_SPACE_AGE_S`."""
-        now = environment.monotonic()
+        now = self._now()
         if now - self._available[1] > _SPACE_AGE_S:
-            taken = _directory_size(self._directory.path / _SNAPSHOTS)
+            taken = self._snapshot_bytes()
             capacity = self.capacity - taken if taken or self._options.capacity_bytes else None
             limits = [limit for limit in (capacity, self._limit_bytes) if limit is not None]
             free = self._free_bytes()
@@ -401,6 +405,9 @@ class Storage:
     @property
     def used_bytes(self) -> int:
         return _directory_size(self._directory.path / _DATABASE)
+
+    def _snapshot_bytes(self) -> int:
+        return _directory_size(self._directory.path / _SNAPSHOTS)
 
     def _disk_bytes(self) -> int:
         space = os.statvfs(self._directory.path)

@@ -92,6 +92,7 @@ class PdRaftNode:
         # member ID -> (term, index) and send time of the last large append
         self._large_appends: dict[int, tuple[tuple[int, int], float]] = {}
         self._closed = False
+        self._loop = asyncio.get_running_loop()
         self._transfer_finished = asyncio.Event()
         self._has_had_leader = asyncio.Event()
         self.on_change: Callable[[], None] = lambda: None  # called when the role, leader or term changes
@@ -112,7 +113,7 @@ class PdRaftNode:
 
     @property
     def is_leader(self) -> bool:
-        return self._raft.role is RaftRole.LEADER
+        return self._raft.is_leader
 
     @property
     def term(self) -> int:
@@ -133,7 +134,7 @@ class PdRaftNode:
 
         The result is only meaningful on the leader.
         """
-        since = asyncio.get_running_loop().time() - self._config.tick_s * self._config.options.election_ticks
+        since = self._loop.time() - self._config.tick_s * self._config.options.election_ticks
         recent = {member_id for member_id, at in self._last_contact_at.items() if at >= since}
         return frozenset(recent & self.voters | {self._config.member_id})
 
@@ -157,7 +158,7 @@ class PdRaftNode:
         return self._submit(command, ConfigurationChange((change,)))
 
     def _submit(self, command: drillpb.PdCommand, change: ConfigurationChange | None) -> asyncio.Future[CommandOutcome]:
-        future: asyncio.Future[CommandOutcome] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[CommandOutcome] = self._loop.create_future()
         data = command.SerializeToString()
         try:
             if len(data) > MAX_COMMAND_BYTES:
@@ -174,9 +175,9 @@ class PdRaftNode:
         """
         if not self.is_leader:
             raise RaftNotLeader(self.leader)
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[None] = self._loop.create_future()
         if not self._pending_confirmations:
-            asyncio.get_running_loop().call_soon(self._request_confirmation)
+            self._loop.call_soon(self._request_confirmation)
         self._pending_confirmations.append(future)
         await future
 
@@ -184,7 +185,7 @@ class PdRaftNode:
 
     def start(self, transport: Transport) -> None:
         self._transport = transport
-        self._spawn(self._tick_loop())
+        self._schedule_tick()
         if self._config.is_first:
             self._spawn(self._campaign_at_startup())
         self.wake()
@@ -246,7 +247,7 @@ class PdRaftNode:
             and message.sender != self.leader
         ):
             return  # forcibly removed members may still be running as a separate Raft group
-        now = asyncio.get_running_loop().time()
+        now = self._loop.time()
         self._last_contact_at[message.sender] = now
         if message.kind is MessageKind.HEARTBEAT_REPLY and message.sender in self._heartbeat_sent_at:
             self.on_round_trip(message.sender, now - self._heartbeat_sent_at.pop(message.sender))
@@ -270,7 +271,11 @@ class PdRaftNode:
 
     # ---- timers ----
 
-    async def _tick_loop(self) -> None:
+    def _schedule_tick(self) -> None:
+        due = self._loop.time() + self._config.options.heartbeat_ticks * self._config.tick_s
+        self._loop.call_at(due, self._tick, due)
+
+    def _tick(self, due: float) -> None:
         """Advance the Raft clock once per heartbeat interval.
 
         Ticks missed while the process was paused are not replayed, because they would trigger an election
@@ -279,16 +284,10 @@ class PdRaftNode:
         All ticks of an interval are delivered in one batch, since Raft has nothing to send between heartbeats. An
         election timeout may therefore fire slightly early or late, but is correct on average.
         """
-        loop = asyncio.get_running_loop()
-        ticks = self._config.options.heartbeat_ticks
-        period_s = ticks * self._config.tick_s
-        while True:
-            due = loop.time() + period_s
-            await asyncio.sleep(period_s)
-            self.on_tick(loop.time() - due)
-            for _ in range(ticks):
-                self._raft.tick()
-            self.wake()
+        if not self._closed:
+            self.on_tick(self._loop.time() - due)
+            self._replication.tick(self._config.options.heartbeat_ticks)
+            self._schedule_tick()
 
     async def _campaign_at_startup(self) -> None:
         """Start elections repeatedly until there is a leader, since the other members may not be listening yet.
@@ -312,11 +311,17 @@ class PdRaftNode:
     def wake(self) -> None:
         if not self._ready_scheduled and not self._closed:
             self._ready_scheduled = True
-            asyncio.get_running_loop().call_soon(self._process_ready)
+            self._loop.call_soon(self._process_ready)
 
     def _process_ready(self) -> None:
         self._ready_scheduled = False
-        self._replication.process_ready()
+        if self._transport is None:  # not started yet; `start` wakes the node again
+            return
+        self._transport.expect_flush()
+        try:
+            self._replication.process_ready()
+        finally:
+            self._transport.flush()
 
     # ---- I/O callbacks for `ReplicationDriver` ----
 
@@ -360,7 +365,7 @@ class PdRaftNode:
     def send(self, message: Message) -> None:
         assert self._transport is not None
         if message.kind is MessageKind.HEARTBEAT:
-            self._heartbeat_sent_at.setdefault(message.to, asyncio.get_running_loop().time())
+            self._heartbeat_sent_at.setdefault(message.to, self._loop.time())
         if not (message.entries and self._is_duplicate_large_append(message)):
             self._transport.send(message.to, raft_codec.pack_message(message))
 
@@ -372,7 +377,7 @@ class PdRaftNode:
         """
         if len(message.entries[0].data) <= self._config.options.max_append_bytes:
             return False
-        now, position = asyncio.get_running_loop().time(), (message.term, message.index)
+        now, position = self._loop.time(), (message.term, message.index)
         last, sent_at = self._large_appends.get(message.to, (None, 0.0))
         if position == last and now - sent_at < RESEND_LARGE_S:
             return True
@@ -442,7 +447,7 @@ class PdRaftNode:
                 self.introduced[command.publish.id] = command.publish
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
+        task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

@@ -11,7 +11,6 @@ Raft. The wire protocols are in `grpc` and `http`.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable
 from functools import partial
 
@@ -275,6 +274,8 @@ class PdLeadership:
         return refusal
 
     def recovery_plan(self, request: pdpb.StoreHeartbeatRequest) -> pdpb.RecoveryPlan | None:
+        if not self.coordinator.is_recovering:
+            return None
         plan = self.coordinator.recovery_plan(request, self.clock.now_ns())
         self.flush_output()
         return plan
@@ -309,9 +310,9 @@ class PdLeadership:
     async def _tick_loop(self) -> None:
         """Run the leader's periodic work, yielding to the event loop between batches."""
         while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(TICK_S):  # `wait_for` may lose a cancellation before Python 3.12
-                    await self._tick_soon.wait()
+            timer = asyncio.get_running_loop().call_later(TICK_S, self._tick_soon.set)
+            await self._tick_soon.wait()
+            timer.cancel()
             self._tick_soon.clear()
             self.upkeep.tick()
             self._update_physical_time()

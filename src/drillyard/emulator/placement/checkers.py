@@ -20,6 +20,7 @@ while `enable-placement-rules` is off, and scheduling operators are then named a
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import combinations
 
 from msgspec import Struct
 
@@ -32,7 +33,13 @@ from drillyard.emulator.placement.operators import (
     PlacementOperator,
     build_merge_operators,
 )
-from drillyard.emulator.placement.rule_fit import RuleFit, StoreSelector, fit_region, is_replicated
+from drillyard.emulator.placement.rule_fit import (
+    RuleFit,
+    StoreSelector,
+    first_differing_label,
+    fit_region,
+    is_replicated,
+)
 from drillyard.wire import keys, metapb
 
 MAX_TARGET_MIB = 500  # maximum size of a merge target
@@ -58,6 +65,18 @@ def check_joint_state(check: RegionCheckContext) -> PlacementOperator | None:
     operator = build_leave_joint_operator(check.region, check.tools)
     operator.level = OperatorPriority.HIGH
     return operator
+
+
+def needs_no_repair(region: RegionView, cluster_view: ClusterView) -> bool:
+    """True if only the merge checker can find work for this region, whatever the stores report in their heartbeats.
+
+    This stays true until the settings, a store's state or labels, or the region's peers or their health change.
+    """
+    if region.is_joint or region.down or not is_replicated(region, cluster_view):
+        return False
+    stores, labels = [cluster_view.stores[store_id] for store_id in region.stores], cluster_view.placing.location_labels
+    is_spread_out = not labels or all(first_differing_label(*pair, labels) == 0 for pair in combinations(stores, 2))
+    return is_spread_out and all(store.is_up for store in stores)
 
 
 class ReplicaChecker:
@@ -233,12 +252,17 @@ class MergeChecker:
             self._split_ns.pop(region_id, None)
             self._split_ns[region_id] = now_ns
 
+    def is_active(self, cluster_view: ClusterView) -> bool:
+        """False if no region can be merged now, because merging is off or the PD leader is too new."""
+        settings = cluster_view.placing
+        return (
+            settings.max_merge_region_size > 0 and cluster_view.now_ns - self._began_ns >= settings.split_merge_interval
+        )
+
     def check(self, check: RegionCheckContext) -> tuple[PlacementOperator, PlacementOperator] | None:
         region, cluster_view = check.region, check.cluster_view
         settings = cluster_view.placing
-        if cluster_view.now_ns - self._began_ns < settings.split_merge_interval or self._was_recently_split(
-            region, cluster_view
-        ):
+        if not self.is_active(cluster_view) or self._was_recently_split(region, cluster_view):
             return None
         if region.size > settings.max_merge_region_size or region.keys > settings.merge_key_limit:
             return None

@@ -51,6 +51,7 @@ class RegionTree:
         self._starts: list[bytes] = []
         self._ids: list[int] = []  # region ids, parallel to `_starts`
         self.peers: Counter[int] = Counter()  # store id -> number of peers
+        self.version = 0  # increases with every change
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -95,11 +96,10 @@ class RegionTree:
         """
         first = self.find(start)
         place = bisect_left(self._starts, start if first is None else first.start_key)
-        found: list[metapb.Region] = []
-        while place < len(self._starts) and (not end or self._starts[place] < end) and not 0 < limit <= len(found):
-            found.append(self._by_id[self._ids[place]])
-            place += 1
-        return found
+        stop = bisect_left(self._starts, end) if end else len(self._starts)
+        return [
+            self._by_id[region_id] for region_id in self._ids[place : min(stop, place + limit) if limit > 0 else stop]
+        ]
 
     def staleness_error(self, region: metapb.Region) -> str:
         """Return PD's "region is stale" error if the tree has newer metadata, or an empty string otherwise."""
@@ -124,6 +124,7 @@ class RegionTree:
         self._starts.insert(place, region.start_key)
         self._ids.insert(place, region.id)
         self._by_id[region.id] = region
+        self.version += 1
         self.peers.update(peer.store_id for peer in region.peers)
         return ""
 
@@ -137,6 +138,7 @@ class RegionTree:
     def _remove(self, region: metapb.Region) -> None:
         place = bisect_left(self._starts, region.start_key)
         del self._starts[place], self._ids[place], self._by_id[region.id]
+        self.version += 1
         self.peers.subtract(peer.store_id for peer in region.peers)
 
 
@@ -148,6 +150,7 @@ class ClusterState:
         self.members: dict[int, drillpb.PdMember] = {}
         self.removed_members: set[int] = set()
         self.etcd = EtcdState()
+        self.stores_version = 0  # increases whenever a store's state or labels may have changed; not replicated
         self._reset_cluster(0)
 
     def _reset_cluster(self, cluster_id: int) -> None:
@@ -169,6 +172,7 @@ class ClusterState:
         kind = command.WhichOneof("kind")
         if kind is None:
             return DONE
+        self.stores_version += kind in MIRRORED_COMMANDS and kind != "store_beat"
         deleted = self._deleted_stores() if kind in MIRRORED_COMMANDS else set()
         outcome: CommandOutcome = getattr(self, f"_{kind}")(getattr(command, kind))
         if kind in MIRRORED_COMMANDS and self.etcd.has_begun:

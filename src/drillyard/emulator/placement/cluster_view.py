@@ -264,7 +264,7 @@ class ClusterView:
         return [view for view in views if view is not None]
 
     def leader_region_ids(self, store_id: int) -> list[int]:
-        """Return the ids of the regions whose leader is on this store, in heartbeat order."""
+        """Return the ids of the regions whose leader is on this store."""
         held = self._reports.held.get(store_id)
         return list(held.led) if held is not None else []
 

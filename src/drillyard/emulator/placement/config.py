@@ -99,16 +99,16 @@ class CurrentSettings:
         self.log_level = options.log_level  # per member, not replicated
         self._get_replicated = changed
         self._get_temporary = temporary
-        self._cached_overrides: tuple[tuple[str, str], ...] = ()
+        self._cached_from: tuple[Mapping[str, str], Mapping[str, str]] = ({}, {})  # replicated and temporary changes
         self._cached_settings = options.placing
 
     def placement_settings(self) -> PlacementSettings:
-        changed = (*self._get_replicated().items(), *self._temporary_overrides())
-        if changed != self._cached_overrides:
-            self._cached_overrides, self._cached_settings = (
-                changed,
-                self._apply_placement_rule(apply_replicated_settings(self.options.placing, dict(changed))),
-            )
+        """Return the effective settings. The same object is returned until a setting changes."""
+        replicated, temporary = sources = self._get_replicated(), self._get_temporary()
+        if sources != self._cached_from:
+            changed = {**replicated, **dict(self._temporary_overrides())}
+            self._cached_settings = self._apply_placement_rule(apply_replicated_settings(self.options.placing, changed))
+            self._cached_from = dict(replicated), dict(temporary)
         return self._cached_settings
 
     def _apply_placement_rule(self, placing: PlacementSettings) -> PlacementSettings:
@@ -297,7 +297,7 @@ def render_section(name: str, settings: CurrentSettings, cluster: ClusterState) 
 
 def label_properties(cluster: ClusterState) -> Json:
     """Return the label properties, which map a restriction such as `reject-leader` to a list of store labels."""
-    return json.loads(cluster.settings.get(LABEL_PROPERTY, "{}"))
+    return json.loads(cluster.settings[LABEL_PROPERTY]) if LABEL_PROPERTY in cluster.settings else {}
 
 
 def initial_label_properties(options: PdOptions) -> Json:
@@ -306,9 +306,13 @@ def initial_label_properties(options: PdOptions) -> Json:
     return {name.removeprefix(prefix): value for name, value in options.shown.items() if name.startswith(prefix)}
 
 
+_TTL_CONFIG_RANGE = EtcdRange(TTL_CONFIG_PREFIX, TTL_CONFIG_PREFIX[:-1] + b"0")
+
+
 def temporary_settings(cluster: ClusterState) -> dict[str, str]:
     """Return the temporary (TTL) settings by full name. Each is stored as an etcd key with a lease."""
-    pairs = cluster.etcd.store.range(EtcdRange(TTL_CONFIG_PREFIX, TTL_CONFIG_PREFIX[:-1] + b"0"))
+    if not (pairs := cluster.etcd.store.range(_TTL_CONFIG_RANGE)):
+        return {}
     return {
         pair.key[len(TTL_CONFIG_PREFIX) :].decode(errors="replace"): pair.value.decode(errors="replace")
         for pair in pairs

@@ -26,7 +26,7 @@ from drillyard.emulator.placement.config import LABEL_PROPERTY, CurrentSettings,
 from drillyard.emulator.placement.config_schema import CONFIG_FIELDS
 from drillyard.emulator.placement.events import PdEventCounters
 from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache
-from drillyard.emulator.placement.hotspots import READ, WRITE, HotPeerCache, TrafficReport
+from drillyard.emulator.placement.hotspots import READ, SHORTEST_REPORT_S, WRITE, HotPeerCache, TrafficReport
 from drillyard.emulator.placement.operators import OperatorState, PlacementOperator
 from drillyard.emulator.placement.outcomes import CommandOutcome, Refusal
 from drillyard.emulator.placement.placement import PlacementScheduler
@@ -316,7 +316,7 @@ class Coordinator:
         self.reports.on_region_heartbeat(request)
         span = request.interval.end_timestamp - request.interval.start_timestamp
         flow = TrafficReport(request.bytes_written, request.keys_written, span, now_ns)
-        for peer in request.region.peers:
+        for peer in request.region.peers if span >= SHORTEST_REPORT_S else ():
             self.written.on_heartbeat(request.region, request.leader, peer.store_id, flow)
         self.placement.on_heartbeat(request.region.id, now_ns)
 

@@ -5,6 +5,8 @@ Key names and value formats match the real PD, because tools and clients read so
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 NO_KEYSPACE = 0xFFFFFFFF  # keyspace id for clients that do not use keyspaces
 MAX_KEYSPACES = 1 << 24
 TIDB_KEYSPACES = b"/keyspaces/tidb/"
@@ -46,6 +48,7 @@ def bootstrap_time(cluster_id: int) -> bytes:
     return f"{root(cluster_id)}/raft/status/raft_bootstrap_time".encode()
 
 
+@lru_cache(maxsize=256)
 def store(cluster_id: int, store_id: int) -> bytes:
     return stores(cluster_id) + b"%020d" % store_id
 

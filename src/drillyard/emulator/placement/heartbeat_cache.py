@@ -7,12 +7,15 @@ This module makes no scheduling decisions.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Hashable, Iterable
+from typing import Any, TypeVar, cast
 
 from msgspec import Struct, field
 
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.wire import metapb, pdpb
+
+T = TypeVar("T")
 
 MIB = 1 << 20
 
@@ -32,6 +35,13 @@ class RegionHeartbeat(Struct, frozen=True):
     def leader(self) -> metapb.Peer:
         return self.request.leader
 
+    def has_same_placement(self, other: RegionHeartbeat) -> bool:
+        """True if both heartbeats report the same peers, leader and size, and neither reports an unhealthy peer."""
+        mine, theirs = self.request, other.request
+        if mine.pending_peers or mine.down_peers or theirs.pending_peers or theirs.down_peers:
+            return False
+        return self.size_mib == other.size_mib and mine.leader == theirs.leader and mine.region == theirs.region
+
 
 class StoreTotals(Struct):
     """Region counts, sizes and key counts for one store."""
@@ -46,7 +56,7 @@ class StoreTotals(Struct):
 
 
 class StoreRegions(Struct):
-    """The ids and total sizes of a store's reported regions. The dicts serve as sets ordered by last heartbeat."""
+    """The ids and total sizes of a store's reported regions. The dicts serve as ordered sets."""
 
     led: dict[int, None] = field(default_factory=dict)
     followed: dict[int, None] = field(default_factory=dict)
@@ -61,8 +71,10 @@ class HeartbeatCache:
         self.min_resolved_ts = 0  # cluster-wide minimum; never decreases during a leader's term
         self.resolved_ts: dict[int, int] = {}  # store id -> resolved timestamp, for the stores that report one
         self.regions: dict[int, RegionHeartbeat] = {}
-        self.held: dict[int, StoreRegions] = {}  # keyed by store id; updated on every region heartbeat
+        self.held: dict[int, StoreRegions] = {}  # keyed by store id; updated by region heartbeats
         self._size = 0
+        self._summaries: dict[Hashable, Any] = {}
+        self._summarised: object = None  # the version of the replicated state that `_summaries` describe
 
     def on_store_heartbeat(self, stats: pdpb.StoreStats, now_ns: int) -> None:
         self.stores[stats.store_id] = StoreReport(stats, now_ns)
@@ -81,9 +93,20 @@ class HeartbeatCache:
         size = max(1, request.approximate_size // MIB)
         if not request.approximate_size and known is not None:
             size = known.size_mib
-        self.remove_region(request.region.id)
-        self.regions[request.region.id] = RegionHeartbeat(request, size)
-        self._update_store_totals(self.regions[request.region.id], 1)
+        report = self.regions[request.region.id] = RegionHeartbeat(request, size)
+        if known is not None and known.has_same_placement(report):
+            return
+        if known is not None:
+            self._update_store_totals(known, -1)
+        self._update_store_totals(report, 1)
+
+    def summarise(self, name: Hashable, cluster: ClusterState, compute: Callable[[], T]) -> T:
+        """Return `compute()`, cached under `name` until a store changes, or a region's placement, size or health."""
+        if self._summarised != (version := (cluster.regions, cluster.regions.version, cluster.stores_version)):
+            self._summarised, self._summaries = version, {}
+        if name not in self._summaries:
+            self._summaries[name] = compute()
+        return cast(T, self._summaries[name])
 
     def remove_region(self, region_id: int) -> None:
         """Remove a region's heartbeat from the cache and from the per-store totals."""
@@ -99,6 +122,7 @@ class HeartbeatCache:
         """Add a region to its stores' totals (`sign` is 1), or subtract it (`sign` is -1)."""
         region_id, size = report.request.region.id, sign * report.size_mib
         self._size += size
+        self._summaries.clear()
         pending = {peer.id for peer in report.request.pending_peers}
         for peer in report.request.region.peers:
             held = self.held.setdefault(peer.store_id, StoreRegions())
@@ -119,9 +143,10 @@ class HeartbeatCache:
     def leader_of(self, region: metapb.Region) -> metapb.Peer | None:
         """Return the region's last reported leader, or None if none was reported or that peer has left the region."""
         report = self.regions.get(region.id)
-        if report is None or all(peer.id != report.leader.id for peer in region.peers):
+        if report is None:
             return None
-        return report.leader
+        leader = report.request.leader
+        return leader if leader.id in [peer.id for peer in region.peers[:]] else None
 
     def totals(self, cluster: ClusterState, regions: Iterable[metapb.Region] | None = None) -> dict[int, StoreTotals]:
         """Compute each store's totals by scanning `regions` (by default, all regions)."""

@@ -4,7 +4,8 @@ Read the related modules in this order:
 
 - `cluster_view` combines the replicated state and the heartbeat data into a read-only view.
 - `checkers` and `rule_fit` repair individual regions. A region is checked on each of its heartbeats. A periodic scan,
-  the patrol, also checks all regions, because a change to a store can affect them.
+  the patrol, also checks all regions, because a change to a store can affect them. Both skip a region that needed no
+  repair at its last check, unless something relevant has changed since.
 - `schedulers` and `hot_balance` balance the whole cluster and run the schedulers that users add.
 - `builder`, `steps` and `operators` express a change to a region as a safe sequence of steps, called an operator.
 - `controller` admits operators, sends their steps and ends them.
@@ -20,9 +21,16 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 
 from drillyard.emulator.placement.builder import BuildContext
-from drillyard.emulator.placement.checkers import MergeChecker, RegionCheckContext, ReplicaChecker, check_joint_state
+from drillyard.emulator.placement.checkers import (
+    MergeChecker,
+    RegionCheckContext,
+    ReplicaChecker,
+    check_joint_state,
+    needs_no_repair,
+)
 from drillyard.emulator.placement.cluster import ClusterState
 from drillyard.emulator.placement.cluster_view import ClusterView, RegionView
 from drillyard.emulator.placement.config import stores_rejecting_leaders
@@ -36,6 +44,7 @@ from drillyard.emulator.placement.schedulers import SchedulerContext, SchedulerM
 from drillyard.emulator.placement.settings import PlacementSettings
 from drillyard.emulator.placement.steps import SECOND_NS, OperatorInfluence
 from drillyard.emulator.random_numbers import RandomNumbers
+from drillyard.wire import metapb
 
 PATROL_BATCH = 20  # regions checked per patrol round
 MIN_REPORTED_FRACTION = 0.8
@@ -66,33 +75,38 @@ class PlacementScheduler:
         self._merges: MergeChecker | None = None
         self._began_ns = 0
         self._is_prepared = False
-        self._pending_tasks: deque[str] = deque()  # tasks left in this round: "push", "patrol", then each scheduler
+        self._pending_tasks: deque[str] = deque()  # tasks left in this round: "patrol", then the schedulers
         self._patrol_cursor = b""
         self._patrolled_ns = 0
         self._paused: dict[str, int] = {}  # checker name -> end of the pause
+        self._sound_regions: dict[int, metapb.Region] = {}  # the regions that need no repair, as they were when checked
+        self._sound_given: object = None  # the version of the stores and the settings at that time
 
     # ---- events ----
 
     def on_heartbeat(self, region_id: int, now_ns: int) -> None:
         """Advance the region's scheduling operator and run the checkers after a region heartbeat."""
         cluster_view = self.cluster_view(now_ns)
-        region = cluster_view.region(region_id)
-        if region is not None:
+        if (meta := self._cluster.regions.get(region_id)) is None:
+            return
+        if region_id in self.controller.running or self._reports.regions[region_id].request.down_peers:
+            self._sound_regions.pop(region_id, None)
+        for region in self._regions_to_check([meta], cluster_view):
             self.controller.dispatch(region, cluster_view, "heartbeat")
             self._check_region(region, cluster_view)
 
     def tick(self, now_ns: int) -> bool:
         """Run the next task of the scheduling round. Return True if more tasks are ready to run."""
+        cluster_view = self.cluster_view(now_ns)
         if not self._pending_tasks:
             self.schedulers.sync_with_settings(self._cluster.settings)
-            self._pending_tasks.extend(("push", "patrol", *self.schedulers.all))
-        duty = self._pending_tasks.popleft()
-        cluster_view = self.cluster_view(now_ns)
-        if duty == "push":
-            self.controller.resend_due_steps(cluster_view)
-            if not self.is_prepared(now_ns) or cluster_view.placing.halt_scheduling:
-                self._pending_tasks.clear()
-        elif duty != "patrol":
+            due = [name for name, scheduler in self.schedulers.all.items() if scheduler.next_ns <= now_ns]
+            if self.is_prepared(now_ns) and not cluster_view.placing.halt_scheduling:
+                self._pending_tasks.extend(("patrol", *due))
+            if self.controller.running or not self._pending_tasks:
+                self.controller.resend_due_steps(cluster_view)
+                return bool(self._pending_tasks)
+        if (duty := self._pending_tasks.popleft()) != "patrol":
             self.schedulers.run(duty, self._new_scheduler_context(cluster_view))
         elif now_ns - self._patrolled_ns >= cluster_view.placing.patrol_region_interval:
             self._patrolled_ns = now_ns
@@ -127,8 +141,8 @@ class PlacementScheduler:
 
     def cluster_view(self, now_ns: int) -> ClusterView:
         cluster_view = ClusterView(self._cluster, self._reports, self._get_settings(), now_ns)
-        cluster_view.hot_regions = lambda: self.flows.hot_region_ids(
-            cluster_view.placing.hot_region_cache_hits_threshold
+        cluster_view.hot_regions = partial(
+            self.flows.hot_region_ids, cluster_view.placing.hot_region_cache_hits_threshold
         )
         return cluster_view
 
@@ -173,10 +187,19 @@ class PlacementScheduler:
 
     def _patrol_regions(self, cluster_view: ClusterView) -> None:
         batch = self._cluster.regions.scan(self._patrol_cursor, b"", PATROL_BATCH)
-        for meta in batch:
-            if (region := cluster_view.build_region_view(meta)) is not None:
-                self._check_region(region, cluster_view)
+        for region in self._regions_to_check(batch, cluster_view):
+            self._check_region(region, cluster_view)
         self._patrol_cursor = batch[-1].end_key if len(batch) == PATROL_BATCH else b""
+
+    def _regions_to_check(self, metas: list[metapb.Region], cluster_view: ClusterView) -> list[RegionView]:
+        """Return views of the given regions, omitting those for which no checker can find work."""
+        sound, given = self._sound_regions, (self._cluster.stores_version, cluster_view.placing)
+        if given != self._sound_given or len(sound) > len(self._cluster.regions):  # or regions were merged away
+            self._sound_given = given
+            sound.clear()
+        if not self._merge_checker(cluster_view.now_ns).is_active(cluster_view):
+            metas = [meta for meta in metas if sound.get(meta.id) is not meta]
+        return [region for meta in metas if (region := cluster_view.build_region_view(meta)) is not None]
 
     def _check_region(self, region: RegionView, cluster_view: ClusterView) -> None:
         """Run the checkers on a region that has no scheduling operator, and start any operators that result."""
@@ -187,6 +210,8 @@ class PlacementScheduler:
         operators = self._run_checkers(self.new_region_check(region, cluster_view))
         if operators:
             self.controller.add(cluster_view, *operators)
+        elif self._sound_regions.get(region.id) is not region.meta and needs_no_repair(region, cluster_view):
+            self._sound_regions[region.id] = region.meta
 
     def _run_checkers(self, check: RegionCheckContext) -> tuple[PlacementOperator, ...]:
         settings, now_ns = check.cluster_view.placing, check.cluster_view.now_ns

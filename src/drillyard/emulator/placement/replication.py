@@ -140,7 +140,22 @@ class ReplicationDriver:
         if message.snapshot is not None:
             self._incoming_snapshots[message.snapshot.index, message.snapshot.term] = state
         self.raft.step(message)
-        self._host.wake()
+        if message.kind is MessageKind.HEARTBEAT:
+            self._send_heartbeat_messages()
+        if self.raft.has_ready() or self._incoming_snapshots:
+            self._host.wake()
+
+    def tick(self, count: int) -> None:
+        for _ in range(count):
+            self.raft.tick()
+        if self.raft.is_leader:
+            self._send_heartbeat_messages()
+        if self.raft.has_ready():
+            self._host.wake()
+
+    def _send_heartbeat_messages(self) -> None:
+        for message in self.raft.take_messages():
+            self._send(message)
 
     def report_snapshot(self, member_id: int, has_arrived: bool) -> None:
         self.raft.report_snapshot(member_id, has_arrived)
@@ -182,8 +197,9 @@ class ReplicationDriver:
             self.raft.applied_to(ready.committed[-1].index)
             self._compact(is_due=any(entry.change is not None for entry in ready.committed))
             surroundings.state_advanced()
-        self._confirmed.extend((read.index, read.context) for read in ready.reads)
-        self._resolve_applied_reads()
+        if ready.reads or self._confirmed:
+            self._confirmed.extend((read.index, read.context) for read in ready.reads)
+            self._resolve_applied_reads()
         for context in ready.aborted_reads:
             self._resolve_confirmation(context, False)
 

@@ -560,11 +560,14 @@ class SchedulerManager:
     def __init__(self) -> None:
         self.all: dict[str, Scheduler] = {}
         self._paused: dict[str, tuple[int, int]] = {}  # scheduler name -> (start, end) of the pause
+        self._synced_with: dict[str, str] | None = None
         self._last_settings: dict[str, Json] | None = None
         self._changes: list[SchedulerChange] = []
 
     def sync_with_settings(self, settings: Mapping[str, str]) -> None:
-        states = configured_schedulers(settings)
+        if settings == self._synced_with:
+            return
+        self._synced_with, states = dict(settings), configured_schedulers(settings)
         if states == self._last_settings:
             return
         self._last_settings = states

@@ -6,10 +6,12 @@ argument. These functions only format data and do not handle requests.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 from typing import Any
+
+import msgspec
 
 from drillyard.emulator.placement.cluster import ClusterState, store_state_name
 from drillyard.emulator.placement.cluster_view import region_score_v2
@@ -25,6 +27,8 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 OVERSIZED_MIB = 144
 UNDERSIZED_MIB = 20
 MIN_WEIGHT = 1e-6  # replaces a weight of 0, to avoid division by zero
+_GO_ESCAPES = tuple((character.encode(), b"\\u%04x" % ord(character)) for character in "<>&\u2028\u2029")
+_PLAIN_TYPES = frozenset({str, int, bool, msgspec.Raw})
 ZERO_TIME = "0001-01-01T00:00:00Z"
 
 
@@ -33,22 +37,22 @@ ZERO_TIME = "0001-01-01T00:00:00Z"
 
 def go_json(value: Json, *, indent: int = 2) -> bytes:
     """Encode JSON as Go does. Indented output ends with a newline, and compact output does not."""
-    separators = (",", ": ") if indent else (",", ":")
-    text = json.dumps(_whole_floats_to_ints(value), indent=indent or None, ensure_ascii=False, separators=separators)
-    for character in "<>&\u2028\u2029":
-        text = text.replace(character, f"\\u{ord(character):04x}")
-    return (text + "\n" if indent else text).encode()
+    data = msgspec.json.encode(_whole_floats_to_ints(value))
+    for character, escaped in _GO_ESCAPES:
+        data = data.replace(character, escaped)
+    return msgspec.json.format(data, indent=indent) + b"\n" if indent else data
 
 
 def _whole_floats_to_ints(value: Json) -> Json:
     """Recursively convert whole floats to integers, because Go writes 1.0 as 1."""
-    if isinstance(value, float) and value.is_integer() and abs(value) < 1e21:
-        return int(value)
     if isinstance(value, dict):
-        return {key: _whole_floats_to_ints(each) for key, each in value.items()}
-    return [_whole_floats_to_ints(each) for each in value] if isinstance(value, list) else value
+        return {key: each if type(each) in _PLAIN_TYPES else _whole_floats_to_ints(each) for key, each in value.items()}
+    if isinstance(value, list):
+        return [each if type(each) in _PLAIN_TYPES else _whole_floats_to_ints(each) for each in value]
+    return int(value) if isinstance(value, float) and value.is_integer() and abs(value) < 1e21 else value
 
 
+@lru_cache(maxsize=64)
 def format_byte_size(size: int) -> str:
     """Format a size with up to four significant digits and a binary unit, such as 100GiB or 79.12MiB."""
     value, units = float(size), iter(("B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"))
@@ -58,10 +62,11 @@ def format_byte_size(size: int) -> str:
     return f"{value:.4g}{unit}"
 
 
+@lru_cache(maxsize=64)
 def format_rfc3339(nanoseconds: int) -> str:
     """Format a Unix time as RFC 3339, without trailing zeros in the fraction."""
     seconds, part = divmod(nanoseconds, 10**9)
-    text = (EPOCH + timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%S")
+    text = (EPOCH + timedelta(seconds=seconds)).isoformat()[:19]
     return text + (f".{part:09d}".rstrip("0") if part else "") + "Z"
 
 
@@ -144,7 +149,7 @@ class StoreRenderer:
         self._reports = reports
         self._now_ns = now_ns
         self._down_after_ns = down_after_ns
-        self._totals = reports.totals(cluster)
+        self._totals = reports.summarise("totals", cluster, lambda: reports.totals(cluster))  # key counts are not shown
 
     def store_state(self, store: metapb.Store) -> str:
         with_heartbeat = metapb.Store(state=store.state, last_heartbeat=self._reports.last_heartbeat_ns(store))
@@ -229,6 +234,30 @@ NO_REGION: Json = {
 
 
 def render_region(meta: metapb.Region, report: RegionHeartbeat | None, leader_peer: metapb.Peer | None) -> Json:
+    return _render_region_placement(meta, report, leader_peer) | _render_region_traffic(report)
+
+
+def encode_regions(metas: list[metapb.Region], cluster: ClusterState, reports: HeartbeatCache) -> list[msgspec.Raw]:
+    """Return the same as `render_region` for each region, but as JSON. Parts that have not changed are reused."""
+    cache: dict[int, tuple[RegionHeartbeat | None, bytes, msgspec.Raw]] = reports.summarise("json", cluster, dict)
+    encoded = []
+    for meta in metas:
+        report, entry = reports.regions.get(meta.id), cache.get(meta.id)
+        if entry is None or entry[0] is not report:
+            head = (
+                entry[1]
+                if entry
+                else msgspec.json.encode(_render_region_placement(meta, report, reports.leader_of(meta)))
+            )
+            whole = b"%s,%s" % (head[:-1], msgspec.json.encode(_render_region_traffic(report))[1:])
+            entry = cache[meta.id] = report, head, msgspec.Raw(whole)
+        encoded.append(entry[2])
+    return encoded
+
+
+def _render_region_placement(
+    meta: metapb.Region, report: RegionHeartbeat | None, leader_peer: metapb.Peer | None
+) -> Json:
     epoch = {key: value for key in ("conf_ver", "version") if (value := getattr(meta.region_epoch, key))}
     view: dict[str, Json] = {"id": meta.id, "start_key": hex_key(meta.start_key), "end_key": hex_key(meta.end_key)}
     view |= {"epoch": epoch, "peers": [render_peer(peer) for peer in meta.peers]}
@@ -239,15 +268,20 @@ def render_region(meta: metapb.Region, report: RegionHeartbeat | None, leader_pe
         ]
     if report is not None and report.request.pending_peers:
         view["pending_peers"] = [render_peer(peer) for peer in report.request.pending_peers]
-    request = report.request if report is not None else None
-    view["cpu_usage"] = request.cpu_usage if request is not None else 0
-    view["written_bytes"] = request.bytes_written if request is not None else 0
-    view["read_bytes"] = request.bytes_read if request is not None else 0
-    view["written_keys"] = request.keys_written if request is not None else 0
-    view["read_keys"] = request.keys_read if request is not None else 0
-    view["approximate_size"] = report.size_mib if report is not None else 0
-    view["approximate_keys"] = request.approximate_keys if request is not None else 0
     return view
+
+
+def _render_region_traffic(report: RegionHeartbeat | None) -> Json:
+    request = report.request if report is not None else pdpb.RegionHeartbeatRequest()
+    return {
+        "cpu_usage": request.cpu_usage,
+        "written_bytes": request.bytes_written,
+        "read_bytes": request.bytes_read,
+        "written_keys": request.keys_written,
+        "read_keys": request.keys_read,
+        "approximate_size": report.size_mib if report is not None else 0,
+        "approximate_keys": request.approximate_keys,
+    }
 
 
 def render_regions(views: list[Json]) -> Json:
@@ -272,8 +306,12 @@ def regions_matching_check(
 ) -> list[metapb.Region]:
     """Return the regions listed by `regions/check/<kind>`."""
     check = REGION_CHECKS[kind]
-    known = [(meta, reports.regions.get(meta.id)) for meta in cluster.regions]
-    return [meta for meta, report in known if report is not None and check(meta, report, replicas)]
+
+    def scan() -> list[metapb.Region]:
+        known = [(meta, reports.regions.get(meta.id)) for meta in cluster.regions]
+        return [meta for meta, report in known if report is not None and check(meta, report, replicas)]
+
+    return reports.summarise((kind, replicas), cluster, scan)
 
 
 def histogram(values: list[int], width: int) -> Json:

@@ -135,4 +135,4 @@ def _majority_value(values: list[int]) -> int:
 
 
 def _has_majority(voters: frozenset[int], nodes: Container[int]) -> bool:
-    return sum(1 for voter in voters if voter in nodes) > len(voters) // 2
+    return sum(map(nodes.__contains__, voters)) > len(voters) // 2

@@ -385,18 +385,18 @@ class Raft:
                 self._elapsed = 0
                 self.leader = 0
 
-    @property
-    def times_out_next_tick(self) -> bool:
-        """True if the election timeout expires on the next tick."""
-        return self._leadership is None and self._elapsed + 1 >= self._timeout and self._promised_ticks <= 1
+    def times_out_within(self, ticks: int) -> bool:
+        """True if the election timeout expires within this many ticks, unless the leader sends a message."""
+        return self._elapsed + ticks >= self._timeout and self._leadership is None and self._promised_ticks <= ticks
 
-    def resume(self, silence: int) -> None:
+    def resume(self, silence: int, *, has_request: bool = False) -> None:
         """Resume after a period without ticks. `silence` is the number of ticks since the leader's last message.
 
-        A leader sends heartbeats immediately and gets a full election timeout to reach a quorum.
+        A leader gets a full election timeout to reach a quorum. It sends heartbeats immediately, unless it
+        `has_request` and is about to contact the followers anyway.
         """
         if self._leadership is not None:
-            self._leadership.resume()
+            self._leadership.resume(sends_heartbeats=not has_request)
         else:
             self._elapsed = max(self._elapsed, silence)
 
@@ -696,7 +696,7 @@ class Raft:
         if self._leadership is not None:
             self._leadership.on_heartbeat_reply(message.sender, message.context)
 
-    # ---- heartbeats that the I/O layer batches across groups ---------------------------------------------------
+    # ---- shortcuts for heartbeats, which are too frequent to need a Ready each ---------------------------------
 
     def take_heartbeats(self) -> list[Message]:
         """Return the leader's heartbeats directly, bypassing Ready.
@@ -704,6 +704,11 @@ class Raft:
         As long as this is called once per heartbeat interval, `tick` sends no heartbeats of its own.
         """
         return self._require_leadership().take_heartbeats()
+
+    def take_messages(self) -> list[Message]:
+        """Return the messages that need not wait for the disk, bypassing Ready."""
+        messages, self._messages = self._messages, []
+        return messages
 
     def accept_heartbeat(self, message: Message, *, promises: bool) -> bool:
         """Process a plain heartbeat from the current leader, leaving the response to the caller.

@@ -140,7 +140,9 @@ class Leadership:
     # ---- replication -------------------------------------------------------------------------------------------
 
     def has_pending_work(self) -> bool:
-        return self._needs_flush or bool(self.confirmed or (self._waiting_reads and self._can_start_read_batch()))
+        if self._needs_flush or self.confirmed:
+            return True
+        return self._can_start_read_batch() if self._waiting_reads else False
 
     def flush(self) -> None:
         """Send pending appends and start the next read batch."""
@@ -284,12 +286,13 @@ class Leadership:
         nothing = not (self.transferee or self._waiting_reads or self._batch or self.confirmed or self._needs_flush)
         return nothing and self.has_committed_in_term()
 
-    def resume(self) -> None:
-        """Resume after a period without ticks: send heartbeats and give followers a full timeout to respond."""
+    def resume(self, *, sends_heartbeats: bool) -> None:
+        """Resume after a period without ticks, and give the followers a full timeout to respond."""
         self._heartbeat_elapsed = self._quorum_elapsed = 0
         for node, progress in self.progress.items():
             progress.recent_active = True
-            self._send_heartbeat(node)
+            if sends_heartbeats:
+                self._send_heartbeat(node)
 
     def _check_quorum(self) -> bool:
         active = {self._node}

@@ -8,6 +8,7 @@ new field must go last and have a default.
 from __future__ import annotations
 
 from enum import Enum, IntEnum
+from functools import cached_property
 from typing import Annotated
 
 from msgspec import Meta, Struct
@@ -159,7 +160,7 @@ class Ready(Struct, frozen=True):
     @property
     def waits_for_disk(self) -> bool:
         """True if this Ready has writes or deferred messages, and therefore needs a call to `Raft.mark_persisted`."""
-        return self.must_persist or bool(self.deferred)
+        return True if self.deferred else self.must_persist
 
 
 class RestoredRaftState(Struct, frozen=True):
@@ -175,7 +176,7 @@ class RestoredRaftState(Struct, frozen=True):
     promised: int = 0  # ticks for which the node must refuse to vote, to honour a lease from before the restart
 
 
-class RaftOptions(Struct, frozen=True):
+class RaftOptions(Struct, frozen=True, dict=True):
     """Timeouts and size limits for a Raft node. All times are in ticks."""
 
     election_ticks: int = 10
@@ -184,12 +185,12 @@ class RaftOptions(Struct, frozen=True):
     max_inflight: int = 256  # limit on unacknowledged APPENDs per follower
     max_committed_bytes: int = 4 << 20  # size limit for `Ready.committed`
 
-    @property
+    @cached_property
     def lease_ticks(self) -> int:
         """How long a leader may serve reads locally after a quorum has confirmed its leadership. 0 disables leases."""
         return max(0, (self.election_ticks - self.heartbeat_ticks) // 2)
 
-    @property
+    @cached_property
     def vote_refusal_ticks(self) -> int:
         """How long a follower refuses to vote for another node after confirming the leader's lease.
 

@@ -72,8 +72,7 @@ class GroupMember(SimulatedMember):
 
     def _tick(self) -> None:
         self.call_later(self._tick_us - 500 + self.world.random.below(1000), self._tick)
-        self.raft.tick()
-        self.wake()
+        self.replication.tick(1)
 
     def transfer_leader(self, to: int) -> None:
         try:

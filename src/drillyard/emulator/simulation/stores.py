@@ -226,10 +226,13 @@ class SimulatedStore(SimulatedMember):
 
     # ---- periodic work ----
 
-    def _tick(self) -> None:
-        self.call_later(TICK_US - 500 + self.world.random.below(1000), self._tick)
-        assert self.store is not None
-        self._call_store(self.store.tick)
+    def _tick(self, count: int = 1) -> None:
+        """Run `count` ticks together, and wait for as many as the store allows, as the server does."""
+        store = self.store
+        assert store is not None
+        self._call_store(store.tick, count)
+        count = store.ticks_until_work
+        self.call_later(count * TICK_US - 500 + self.world.random.below(1000), partial(self._tick, count))
 
     def _check_region_sizes(self) -> None:
         self.call_later(SIZE_CHECK_PERIOD_US, self._check_region_sizes)

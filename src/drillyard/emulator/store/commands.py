@@ -10,7 +10,7 @@ changes and log compaction are encoded here but applied by the replica.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec import Struct
 
@@ -292,10 +292,10 @@ def start_txn_execution(
 
 
 def _apply_mutations(
-    mutations: Iterable[drillpb.Mutation], region: Region, state: WritableState, growth: RegionSizeEstimate
+    mutations: Sequence[drillpb.Mutation], region: Region, state: WritableState, growth: RegionSizeEstimate
 ) -> WriteOutcome:
     # Read each field only once, because protobuf attribute access is slow.
-    read = [(mutation.key, mutation.kind, mutation) for mutation in mutations]
+    read = [(mutation.key, mutation.kind, mutation) for mutation in mutations[:]]
     for key, _, _ in read:
         if not region.has_key(key):
             return KeyNotInRegion(key, region)

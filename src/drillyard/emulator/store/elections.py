@@ -39,12 +39,14 @@ class ElectionLimiter:
         self._last_admitted = (0, 0)  # (sort key, region id) of the last replica admitted
         self._ticks = 0
 
-    def admit(self, impatient: Mapping[int, Replica], here: Mapping[int, Replica], election_ticks: int) -> set[int]:
-        """Return the ids of the regions that may start an election now. Call this once per tick.
+    def admit(
+        self, impatient: Mapping[int, Replica], here: Mapping[int, Replica], election_ticks: int, now_tick: int
+    ) -> set[int]:
+        """Return the ids of the regions that may start an election now.
 
         `impatient` holds the replicas whose election timeout expires on their next tick.
         """
-        self._ticks += 1
+        self._ticks = now_tick
         self._release_finished(here, election_ticks)
         if not impatient:
             return set()

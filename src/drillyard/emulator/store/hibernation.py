@@ -8,8 +8,8 @@ hibernates and acknowledges the request. The leader hibernates once all its peer
 - Safety never depends on hibernation. A hibernating follower still honours the leader's lease. A hibernating leader
   still needs a heartbeat round to read and a quorum to write, so a deposed leader can do no harm.
 - A client request, a PD scheduling step or any message other than a hibernation message wakes the replica. A leader
-  that wakes sends heartbeats immediately. These heartbeats wake the peers if there is work, and otherwise request
-  hibernation again.
+  that wakes for a request wakes its peers with that request's messages. Otherwise it sends heartbeats immediately,
+  which request hibernation again.
 - When a store goes silent (see `store_liveness`), the followers in the regions that it led wake up and hold
   elections. The elections are staggered across regions and across the peers of each region.
 - A leader does not wait for peers on a silent store if a quorum is hibernating on reachable stores. Otherwise one
@@ -58,7 +58,7 @@ class HibernationManager:
         self._replicas = replicas
         self._touch = touch
         self._neighbours = StoreLivenessMonitor(store_id, settings.raft, peer_down_ticks(settings))
-        self._pulses: list[StorePulse] = []
+        self.pulses: list[StorePulse] = []  # waiting to be sent; the store removes them
         self._leaders_to_wake: dict[int, None] = {}  # queue of leaders with a peer that is reachable again
         self._waking_leaders: dict[int, int] = {}  # region id -> tick at which its leader was woken
         self.awake: set[int] = set()  # ids of the regions that tick; hibernating regions cost nothing per tick
@@ -81,15 +81,7 @@ class HibernationManager:
             self._wake_waiting_leaders()
         for alarm in self._neighbours.tick():
             self._handle_store_failure(alarm, box)
-        self._pulses += self._neighbours.take_due_pulses()
-
-    @property
-    def has_pulses(self) -> bool:
-        return bool(self._pulses)
-
-    def take_pulses(self) -> list[StorePulse]:
-        pulses, self._pulses = self._pulses, []
-        return pulses
+        self.pulses += self._neighbours.take_due_pulses()
 
     def _handle_store_failure(self, alarm: StoreAlarm, box: Outbox) -> None:
         if alarm.trouble is StoreFailure.DOWN:
@@ -145,7 +137,7 @@ class HibernationManager:
         self._neighbours.remove_region(replica.region.id)
         leader = replica.leader
         silence = 0 if leader is None or replica.is_leader else self._neighbours.ticks_since_contact(leader.store_id)
-        replica.raft.resume(silence)
+        replica.raft.resume(silence, has_request=has_work)
         self._touch(replica.region.id)
 
     def remove_replica(self, replica: Replica) -> None:
@@ -167,8 +159,9 @@ class HibernationManager:
             self._leaders_to_wake |= dict.fromkeys(sleeping)
 
     def on_pulse(self, pulse: StorePulse) -> None:
-        self._leaders_to_wake |= dict.fromkeys(self._neighbours.on_pulse(pulse))
-        for region_id in self._neighbours.regions_not_led_by_sender(pulse):
+        if sleeping := self._neighbours.on_pulse(pulse):
+            self._leaders_to_wake |= dict.fromkeys(sleeping)
+        for region_id in self._neighbours.regions_not_led_by_sender(pulse) if pulse.denied else ():
             self._on_leader_lost(self._replicas[region_id])
         if pulse.trusted is not None:
             self._leaders_to_wake |= dict.fromkeys(self._neighbours.regions_missing_from_query(pulse))
@@ -177,7 +170,7 @@ class HibernationManager:
                 for replica in self._replicas.values()
                 if replica.is_leader and replica.region.peer_on(pulse.sender) is not None
             )
-            self._pulses.append(self._neighbours.respond_to_query(pulse, led))
+            self.pulses.append(self._neighbours.respond_to_query(pulse, led))
 
     def mark_store_suspected(self, store_id: int) -> None:
         self._neighbours.mark_suspected(store_id)
@@ -205,8 +198,10 @@ class HibernationManager:
         neighbours = self._neighbours
         slept, replica.rest.since = neighbours.ticks - replica.rest.since, neighbours.ticks
         replica.raft.shorten_lease_promise(max(0, slept - 1))  # the replica may still run the current tick itself
-        others = (peer for peer in replica.region.peers if peer.id != replica.me.id)
-        replica.watch.catch_up_clock(slept, {peer.id: neighbours.ticks_since_contact(peer.store_id) for peer in others})
+        me, silence = replica.me.id, neighbours.ticks_since_contact
+        replica.watch.catch_up_clock(
+            slept, {peer.id: silence(peer.store_id) for peer in replica.region.peers if peer.id != me}
+        )
 
     # ---- messages ----
 
@@ -252,7 +247,7 @@ class HibernationManager:
     # ---- entering hibernation ----
 
     def maybe_hibernate(self, replica: Replica) -> None:
-        """Move an idle leader towards hibernation. Call this after each tick of an awake replica.
+        """Move an idle leader towards hibernation. Call this before each tick of an awake replica.
 
         The leader first asks its peers to hibernate, and hibernates itself once they have agreed.
         """
@@ -260,8 +255,7 @@ class HibernationManager:
         if not replica.raft.is_leader:
             rest.is_used = rest.is_asking = False
             return
-        rest.unused_ticks += 1
-        if rest.is_used and rest.unused_ticks < self._settings.raft.election_ticks:
+        if rest.is_used and rest.unused_ticks + 1 < self._settings.raft.election_ticks:
             return
         if not self._settings.hibernate or not self._is_region_idle(replica):
             rest.unused_ticks, rest.is_asking = 0, False
@@ -272,6 +266,7 @@ class HibernationManager:
             rest.agreed.clear()
         elif self._can_leader_hibernate(replica):
             self._hibernate(replica)
+            rest.since -= 1  # the replica has not run the store's current tick
             stores = (peer.store_id for peer in replica.region.peers)
             self._neighbours.add_hibernating_leader(replica.region.id, replica.raft.term, stores)
 

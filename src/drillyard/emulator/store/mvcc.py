@@ -37,6 +37,7 @@ NEXT_SCAN_LIMIT = 16
 _PROTECTED = b"p"
 _TS_BYTES = 8
 _VARINT = re.compile(rb"[\x80-\xff]{0,9}[\x00-\x7f]")
+DECODED_RECORDS = 128  # recently decoded records are cached, because transactions read the same ones repeatedly
 
 
 class MvccCorruption(Exception):
@@ -242,6 +243,7 @@ class _RecordReader:
         return self.read_bytes(self.read_bytes(1)[0])
 
 
+@lru_cache(maxsize=DECODED_RECORDS)
 def decode_lock(record: bytes) -> Lock:
     source, kind = _RecordReader(record), _LOCK_KINDS.get(record[:1])
     if kind is None:
@@ -267,6 +269,7 @@ def decode_lock(record: bytes) -> Lock:
     return lock
 
 
+@lru_cache(maxsize=DECODED_RECORDS)
 def decode_write(record: bytes) -> WriteRecord:
     source, kind = _RecordReader(record), _WRITE_KINDS.get(record[:1])
     if kind is None:

@@ -44,7 +44,9 @@ class ReadQueue:
 
     def has_work(self, raft: Raft) -> bool:
         """True if a read-index round can start or a read can be served."""
-        return bool((self._queued and not raft.has_read_in_flight) or (self._confirmed and self.is_due(raft.applied)))
+        if self._queued and not raft.has_read_in_flight:
+            return True
+        return self.is_due(raft.applied) if self._confirmed else False
 
     @property
     def is_empty(self) -> bool:

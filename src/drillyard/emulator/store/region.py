@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import IntEnum
+from functools import lru_cache
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -219,6 +220,7 @@ def _leave_joint(region: Region) -> Region:
     return replace(region, peers=peers, epoch=epoch)
 
 
+@lru_cache(maxsize=4096)
 def hash_region_id(region_id: int, salt: int = 0) -> int:
     """Return a pseudo-random 64-bit hash of the region id that is the same on every store.
 

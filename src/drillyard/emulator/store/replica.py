@@ -72,6 +72,41 @@ _SNAPSHOT = MessageKind.SNAPSHOT  # cached, because enum member lookup is ten ti
 
 
 class Replica:
+    __slots__ = (
+        "_lease",
+        "_read_tick",
+        "asked_to_merge",
+        "backlog",
+        "compact_to",
+        "compaction_asked",
+        "execution",
+        "extra",
+        "growth",
+        "has_led",
+        "has_reported_down",
+        "has_reported_pending",
+        "incoming",
+        "is_destroyed",
+        "is_held",
+        "is_installing",
+        "is_new",
+        "is_record_due",
+        "known_peers",
+        "leaderless_ticks",
+        "made",
+        "me",
+        "merged",
+        "merging",
+        "raft",
+        "reads",
+        "region",
+        "reported",
+        "rest",
+        "settings",
+        "watch",
+        "writes",
+    )
+
     def __init__(
         self,
         region: Region,
@@ -214,8 +249,10 @@ class Replica:
         watch.ticks += 1
         raft.tick()
         self.leaderless_ticks = 0 if raft.leader else self.leaderless_ticks + 1
-        if raft.is_leader and watch.ticks % self.settings.log_gc_ticks == 0:
-            self.propose_log_compaction()
+        if raft.is_leader:
+            self.rest.unused_ticks += 1
+            if watch.ticks % self.settings.log_gc_ticks == 0:
+                self.propose_log_compaction()
         if raft.leader == 0 and watch.ticks % (2 * self.settings.raft.election_ticks) == 0:
             self._probe_for_removal()
 
@@ -249,7 +286,7 @@ class Replica:
         if self._read_tick is None:
             return False
         options = self.settings.raft
-        return self.watch.ticks - self._read_tick <= options.election_ticks - options.vote_refusal_ticks
+        return self.watch.ticks - self._read_tick < options.election_ticks - options.vote_refusal_ticks
 
     def accept_heartbeat(self, envelope: Envelope, *, promises: bool) -> bool:
         """Try to handle a batched heartbeat on the fast path.
@@ -294,14 +331,12 @@ class Replica:
 
     # ---- output ----
 
-    @property
     def has_ready(self) -> bool:
         if self.is_destroyed or self.is_installing:
             return False
         raft = self.raft
-        return bool(
+        return raft.has_ready() or bool(
             self.writes.gathered
-            or raft.has_ready()
             or self.is_record_due
             or self.extra
             or self.has_led != raft.is_leader

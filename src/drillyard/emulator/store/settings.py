@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from functools import cached_property
+
 from msgspec import Struct, field
 
 from drillyard.emulator.raft.types import RaftOptions
 from drillyard.emulator.store.split_keys import SplitLimits
 
 
-class StoreSettings(Struct, frozen=True):
+class StoreSettings(Struct, frozen=True, dict=True):
     raft: RaftOptions = field(
         default_factory=lambda: RaftOptions(max_append_bytes=256 << 10, max_committed_bytes=256 << 10)
     )
@@ -27,6 +29,6 @@ class StoreSettings(Struct, frozen=True):
     leader_missing_ticks: int = 7200  # after this long without a leader, check with PD whether the peer was removed
     split: SplitLimits = field(default_factory=SplitLimits)
 
-    @property
+    @cached_property
     def lease_s(self) -> float:
         return min(self.raft.lease_ticks * self.tick_ms, self.max_lease_ms) / 1000

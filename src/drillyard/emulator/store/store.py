@@ -36,6 +36,7 @@ from drillyard.emulator.store.admission import (
 )
 from drillyard.emulator.store.batched_heartbeats import BatchedHeartbeats, HeartbeatReplies, gather_heartbeats
 from drillyard.emulator.store.elections import ElectionLimiter
+from drillyard.emulator.store.envelopes import wrap_messages
 from drillyard.emulator.store.hibernation import HibernationManager
 from drillyard.emulator.store.lease import lease_disabling_clock
 from drillyard.emulator.store.merge_progress import MergeProgress
@@ -65,6 +66,8 @@ from drillyard.emulator.store.steps import (
 from drillyard.emulator.store.store_liveness import StorePulse
 
 StoreMessage = StorePulse | BatchedHeartbeats | HeartbeatReplies
+# Cached, because enum member lookup is ten times slower on Python 3.11.
+_SNAPSHOT, _HEARTBEAT = MessageKind.SNAPSHOT, MessageKind.HEARTBEAT
 
 
 class RestoredReplica(Struct, frozen=True):
@@ -119,6 +122,7 @@ class Store:
         controls = ReplicaControls(self._wake, self._create_empty_replica, self._destroy)
         self.recovery = StoreRecovery(store_id, self.replicas, controls)
         self._ticks = 0
+        self._is_election_near = False
         self._messages: list[StoreMessage] = []
 
     @property
@@ -159,25 +163,51 @@ class Store:
         """The ids of the regions whose local replicas are not hibernating."""
         return self._hibernation.awake
 
-    def tick(self) -> None:
-        self._startup_promise_ticks = max(0, self._startup_promise_ticks - 1)
+    def tick(self, count: int = 1) -> None:
+        """Advance by `count` ticks, which must not exceed `ticks_until_work`. Only the last tick looks for work."""
+        for _ in range(count - 1):
+            for replica in self._begin_tick():
+                if replica.is_installing or replica.raft.times_out_within(1):
+                    continue  # the last tick decides whether an election may start
+                replica.tick()
+                if replica.merging is not None:
+                    self._after_tick(replica)
+        awake = self._begin_tick()
+        for replica in awake:  # before the heartbeats are built, because they carry the requests to hibernate
+            self._hibernation.maybe_hibernate(replica)
+        awake = [replica for replica in awake if not replica.rest.is_asleep]
+        if awake and self._ticks % self.settings.raft.heartbeat_ticks == 0:
+            self._messages += gather_heartbeats(self.id, awake, self._now(), self._hibernation.pulses)
+        horizon = self.settings.raft.heartbeat_ticks + 1
+        restless = [replica for replica in awake if replica.raft.times_out_within(horizon)]
+        self._is_election_near = bool(restless)
+        impatient = {replica.region.id: replica for replica in restless if replica.raft.times_out_within(1)}
+        admitted = self._election_limiter.admit(
+            impatient, self.replicas, self.settings.raft.election_ticks, self._ticks
+        )
+        for replica in awake:
+            if not replica.is_installing and (replica.region.id not in impatient or replica.region.id in admitted):
+                replica.tick()
+                self._after_tick(replica)
+
+    def _begin_tick(self) -> list[Replica]:
+        """Advance the store's own timers, and return the replicas that are awake."""
+        self._ticks += 1
+        if self._startup_promise_ticks:
+            self._startup_promise_ticks -= 1
         self._hibernation.tick(self._outbox)
         self.recovery.tick(self.settings)
         self._pending_votes.tick(self.settings.raft.election_ticks)
-        awake = [(region_id, self.replicas[region_id]) for region_id in sorted(self._hibernation.awake)]
-        self._ticks += 1
-        if awake and self._ticks % self.settings.raft.heartbeat_ticks == 0:
-            self._messages += gather_heartbeats(self.id, (replica for _, replica in awake), self._now())
-        impatient = {region_id: replica for region_id, replica in awake if replica.raft.times_out_next_tick}
-        admitted = self._election_limiter.admit(impatient, self.replicas, self.settings.raft.election_ticks)
-        for region_id, replica in awake:
-            if not replica.is_installing and (region_id not in impatient or region_id in admitted):
-                self._tick_replica(replica)
+        return list(map(self.replicas.__getitem__, sorted(self._hibernation.awake)))
 
-    def _tick_replica(self, replica: Replica) -> None:
+    @property
+    def ticks_until_work(self) -> int:
+        """How many ticks the caller may wait for, and then run together. Only elections need every tick on time."""
+        interval = self.settings.raft.heartbeat_ticks
+        return 1 if self._is_election_near else interval - self._ticks % interval
+
+    def _after_tick(self, replica: Replica) -> None:
         raft = replica.raft
-        replica.tick()
-        self._hibernation.maybe_hibernate(replica)
         if raft.is_leader:
             reports.check_down_peers(replica, self._outbox)
         elif raft.leader and raft.applied == raft.commit and replica.merging is None:
@@ -201,14 +231,15 @@ class Store:
         """
         region_id = replica.region.id
         if region_id not in self._touched and (
-            replica.has_ready or replica.has_reported_pending or replica.is_destroyed
+            replica.has_ready() or replica.has_reported_pending or replica.is_destroyed
         ):
             self._touched[region_id] = None
 
     def take_messages(self) -> list[StoreMessage]:
         """Remove and return the queued store-level messages, which the caller should send immediately."""
         messages, self._messages = self._messages, []
-        messages += self._hibernation.take_pulses()
+        messages += self._hibernation.pulses
+        self._hibernation.pulses.clear()
         return messages
 
     def on_message(self, message: StoreMessage) -> tuple[Envelope, ...]:
@@ -220,27 +251,48 @@ class Store:
             return ()
         self._hibernation.on_contact(message.sender)
         if isinstance(message, BatchedHeartbeats):
+            if message.pulse is not None:
+                self._hibernation.on_pulse(message.pulse)
             return self._on_heartbeats(message)
         for region_id, peer_id, term in message.followers:
             replica = self.replicas.get(region_id)
             if replica is not None and not replica.rest.is_asleep:
-                replica.on_heartbeat_accepted(peer_id, term, message.asked_at)
-                self._schedule_if_ready(replica)
+                replica.on_heartbeat_accepted(
+                    peer_id, term, None if region_id in message.without_lease else message.asked_at
+                )
+                if region_id in message.hibernating and replica.is_leader and replica.raft.term == term:
+                    replica.rest.agreed.add(peer_id)
+                if replica.raft.has_ready() or replica.has_reported_pending:
+                    self._touched[region_id] = None
         return ()
 
     def _on_heartbeats(self, heartbeats: BatchedHeartbeats) -> tuple[Envelope, ...]:
-        followers, promises = [], heartbeats.asked_at is not None
+        followers, hibernating = [], []
         answers: list[Envelope] = []
         for envelope in heartbeats.envelopes:
             replica = self.replicas.get(envelope.region_id)
+            promises = heartbeats.asked_at is not None and envelope.region_id not in heartbeats.without_lease
             if replica is not None and replica.accept_heartbeat(envelope, promises=promises):
                 followers.append((envelope.region_id, replica.me.id, replica.raft.term))
-                if replica.raft.applied < replica.raft.commit:
+                if envelope.rest:
+                    self._hibernation.after_step(replica, envelope)
+                if replica.rest.is_asleep:
+                    hibernating.append(envelope.region_id)
+                elif replica.raft.applied < replica.raft.commit:
                     self._schedule_if_ready(replica)
             else:
                 answers += self.step(envelope)
         if followers:
-            self._messages.append(HeartbeatReplies(self.id, heartbeats.sender, heartbeats.asked_at, tuple(followers)))
+            self._messages.append(
+                HeartbeatReplies(
+                    self.id,
+                    heartbeats.sender,
+                    heartbeats.asked_at,
+                    tuple(followers),
+                    frozenset(hibernating),
+                    heartbeats.without_lease,
+                )
+            )
         return tuple(answers)
 
     def step(self, envelope: Envelope) -> tuple[Envelope, ...]:
@@ -268,15 +320,19 @@ class Store:
             return ()
         elif is_sender_removed(envelope, replica):
             return (Envelope(replica.region.id, replica.region.epoch, replica.me, envelope.sender, None),)
-        if envelope.message.kind is MessageKind.SNAPSHOT and not can_accept_snapshot(
-            envelope, self.replicas, self._outbox
-        ):
+        if envelope.message.kind is _SNAPSHOT and not can_accept_snapshot(envelope, self.replicas, self._outbox):
             return ()
         self._hibernation.before_step(replica, envelope)
         replica.step(envelope)
         self._hibernation.after_step(replica, envelope)
+        is_plain_heartbeat = envelope.message.kind is _HEARTBEAT and not (
+            replica.is_installing or replica.is_record_due
+        )
+        replies = (
+            wrap_messages(replica, replica.raft.take_messages()) if is_plain_heartbeat and not replica.has_led else ()
+        )
         self._schedule_if_ready(replica)
-        return ()
+        return replies
 
     def _create_replica(self, envelope: Envelope) -> Replica:
         """Create an uninitialised replica, to which the leader will send a snapshot.
@@ -408,7 +464,7 @@ class Store:
     @property
     def has_output(self) -> bool:
         """True if `Store.ready`, `take_messages` or `Store.take_regions_to_report` has anything to return."""
-        return bool(self._touched or self._messages or self._outbox.reports_due or self._hibernation.has_pulses)
+        return bool(self._touched or self._messages or self._outbox.reports_due or self._hibernation.pulses)
 
     def has_new_snapshot(self, region_id: int) -> bool:
         """True if the region has received a snapshot that `Store.ready` has not processed yet."""
@@ -431,7 +487,7 @@ class Store:
                     replica, RegionReady(replica.region, replica.me.id, destroyed=True, has_record=True)
                 )
                 continue
-            if replica.has_ready:
+            if replica.has_ready():
                 leads, merging = replica.raft.is_leader, replica.merging
                 work = take_ready(replica, state, self._outbox, self.replicas)
                 for made in work.made:
@@ -444,7 +500,7 @@ class Store:
                 finally:
                     if replica.merging is not None:
                         self._merges.resume_target(replica, is_new=merging is None)
-                    if replica.has_ready:
+                    if replica.has_ready():
                         self._touched[region_id] = None
             elif replica.has_reported_pending:
                 reports.schedule_report_if_changed(

@@ -72,10 +72,6 @@ class _MonitoredStore(Struct):
     digest_there: int = 0
     digest_here: int = 0
 
-    @property
-    def shares_hibernating_regions(self) -> bool:
-        return bool(self.led_there or self.led_here)
-
 
 class StoreLivenessMonitor:
     def __init__(self, store_id: int, options: RaftOptions, down_ticks: int) -> None:
@@ -98,7 +94,7 @@ class StoreLivenessMonitor:
         Regions are woken only if the other store had gone silent. They are the regions with a hibernating leader on
         this store and a peer on the other store.
         """
-        neighbour = self._monitored_store(store_id)
+        neighbour = self._neighbours.get(store_id) or self._monitored_store(store_id)
         neighbour.last_contact = self.ticks
         if not neighbour.is_silent:
             return ()
@@ -234,7 +230,9 @@ class StoreLivenessMonitor:
         is_new = self.ticks <= self._election_ticks
         pulses = []
         for store_id, neighbour in self._neighbours.items():
-            is_concerned = neighbour.shares_hibernating_regions or neighbour.expects_pulse
+            if not (is_time or neighbour.is_query_due):
+                continue
+            is_concerned = bool(neighbour.led_there or neighbour.led_here or neighbour.expects_pulse)
             is_asked, neighbour.is_query_due = neighbour.is_query_due and is_concerned, False
             if is_asked or (is_time and (is_concerned or is_new)):
                 neighbour.expects_pulse = False

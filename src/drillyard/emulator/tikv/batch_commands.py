@@ -12,7 +12,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from itertools import repeat
@@ -100,14 +100,14 @@ class BatchCommands:
 
     def _dispatch_requests(self, asked: list[tuple[int, tikvpb.BatchCommandsRequest.Request]]) -> None:
         self._in_flight += len(asked)
-        groups: dict[tuple[str, bytes, str], tuple[list[int], list[Message]]] = defaultdict(lambda: ([], []))
+        groups: dict[tuple[str, bytes, str], tuple[list[int], list[Message]]] = {}
         for request_id, wrapped in asked:
             arm = wrapped.WhichOneof("cmd")
             if arm is None:
                 self._queue_responses([(request_id, None, None)])
             elif arm in self._fast_paths:
                 request = getattr(wrapped, arm)
-                ids, requests = groups[arm, request.context.SerializeToString(), request.cf]
+                ids, requests = groups.setdefault((arm, request.context.SerializeToString(), request.cf), ([], []))
                 ids.append(request_id)
                 requests.append(request)
             else:

@@ -67,6 +67,7 @@ from drillyard.wire.rpc import RpcError, Status
 
 Ticket = Callable[[Outcome], None]
 
+_FATAL_ERRORS = (RaftInvariantError, StorageFailed, AssertionError, ValueError)
 MAX_TURN_S = 0.004
 MAX_OUTGOING_SNAPSHOTS = 16  # limit on outgoing snapshots, because each one prevents storage files from being deleted
 REPLICA_SCAN_BATCH_SIZE = 64  # replica records per scan at start-up
@@ -107,6 +108,8 @@ class Engine:
         self._no_room_logged_at = -DISK_FULL_LOG_INTERVAL_S
         self._snapshot_errors: dict[int, str] = {}  # peer ID -> last snapshot send error, oldest first
         self._loop = asyncio.get_running_loop()
+        # The event loop's clock is unsuitable: it does not advance within an iteration, even if the process is paused.
+        self._now = environment.current().monotonic
         self._snapshots = RegionSnapshotReceiver(storage)
         self.store: Store
 
@@ -127,9 +130,7 @@ class Engine:
         leftover = Batch()
         leftover.delete_range(INCOMING_SNAPSHOT_PREFIX, _prefix_end(INCOMING_SNAPSHOT_PREFIX))
         self.storage.write(leftover)
-        # The event loop's clock is unsuitable: it does not advance within an iteration, even if the process is
-        # paused.
-        self.store = Store(self.identity.store_id, self._settings, random_below, tombstones, environment.monotonic)
+        self.store = Store(self.identity.store_id, self._settings, random_below, tombstones, self._now)
         self.store.on_election = RegionElectionLog(self._log).write
         self._execution = ReadyExecutor(self.store, self._batch, self)
         for region, peer_id, merging in living:
@@ -247,19 +248,25 @@ class Engine:
     async def tick_forever(self) -> None:
         """Tick the store at the configured interval. Ticks that were missed during a pause are skipped.
 
-        While every region is hibernating, only store-level heartbeats are due. The store then wakes once per
-        heartbeat interval and runs all of that interval's ticks together.
+        Unless an election is about to start, the store wakes once per heartbeat interval and runs all of that
+        interval's ticks together.
         """
-        ticks, due = 1, self._loop.time() + self._settings.tick_ms / 1000
-        while True:
-            await asyncio.sleep(max(0.0, due - self._loop.time()))
-            began = self._loop.time()
-            self.on_tick(began - due)
-            for _ in range(ticks):
-                self._call_guarded(self.store.tick)
-            self.on_ticked(self._loop.time() - began)
-            ticks = 1 if self.store.awake_region_ids else self._settings.raft.heartbeat_ticks
-            due = max(due + ticks * self._settings.tick_ms / 1000, self._loop.time())
+        self._schedule_ticks(1, self._loop.time())
+        try:
+            await self._loop.create_future()
+        finally:
+            self._tick_timer.cancel()
+
+    def _schedule_ticks(self, count: int, last_due: float) -> None:
+        due = max(last_due + count * self._settings.tick_ms / 1000, self._loop.time())
+        self._tick_timer = self._loop.call_at(due, self._run_ticks, count, due)
+
+    def _run_ticks(self, count: int, due: float) -> None:
+        began = self._loop.time()
+        self.on_tick(began - due)
+        self._call_guarded(self.store.tick, count)
+        self.on_ticked(self._loop.time() - began)
+        self._schedule_ticks(self.store.ticks_until_work, due)
 
     def wake(self) -> None:
         """Schedule processing of pending work for the next event loop iteration. Repeated calls are coalesced."""
@@ -275,14 +282,9 @@ class Engine:
     def deliver(self, packed: bytes) -> None:
         """Decode and process a message from another store. Raises `MalformedRecord`."""
         envelope = unpack_envelope(packed)
-        if not isinstance(envelope, Envelope):
-            self._call_guarded(self._on_message, envelope)
-        elif (
-            envelope.message is None
-            or not envelope.message.entries
-            or self.storage.available_bytes >= MIN_FREE_BYTES_FOR_APPEND
-        ):
-            self._call_guarded(self._step, envelope)
+        is_append = type(envelope) is Envelope and envelope.message is not None and envelope.message.entries
+        if not is_append or self.storage.available_bytes >= MIN_FREE_BYTES_FOR_APPEND:
+            self._step(envelope)
 
     async def receive_snapshot(self, packed: bytes, chunks: AsyncIterator[bytes]) -> None:
         """Receive a snapshot from another store, and wait until the replica has accepted or rejected it."""
@@ -303,7 +305,7 @@ class Engine:
         if not _matches_snapshot(envelope, region):
             self._snapshots.drop(region_id)
             raise RpcError(Status.INVALID_ARGUMENT, "the message does not match the attached snapshot")
-        self._call_guarded(self._step, replace(envelope, region=region))
+        self._step(replace(envelope, region=region))
         self._process_ready()
         # A busy engine may need several event loop iterations to reach this region, so wait until it has processed
         # the snapshot.
@@ -315,13 +317,18 @@ class Engine:
     def report_unreachable(self, store_id: int) -> None:
         self._call_guarded(lambda: self.store.report_unreachable(store_id))
 
-    def _step(self, envelope: Envelope) -> None:
-        for answer in self.store.step(envelope):
-            self.send(answer)
-
-    def _on_message(self, message: StoreMessage) -> None:
-        for answer in self.store.on_message(message):
-            self.send(answer)
+    def _step(self, message: Envelope | StoreMessage) -> None:
+        """Pass a message to the store. `_call_guarded` is inlined, because this is the engine's most frequent call."""
+        if self._is_stopped:
+            return
+        store = self.store
+        try:
+            for answer in store.step(message) if isinstance(message, Envelope) else store.on_message(message):
+                self.send(answer)
+        except _FATAL_ERRORS as error:
+            self._stop_with_error(error)
+        if not self._is_woken and store.has_output:
+            self.wake()
 
     def _call_guarded(self, call: Callable[..., object], *arguments: object) -> None:
         """Call into the store, and stop the member if the call raises a fatal error."""
@@ -329,7 +336,7 @@ class Engine:
             return
         try:
             call(*arguments)
-        except (RaftInvariantError, StorageFailed, AssertionError, ValueError) as error:
+        except _FATAL_ERRORS as error:
             self._stop_with_error(error)
             return
         if not self._is_woken and self.store.has_output:
@@ -345,27 +352,33 @@ class Engine:
         self._is_woken = False
         if self._is_stopped:
             return
-        began = self.turn_began = environment.monotonic()
-        applied = 0
+        self._transport.expect_flush()
         try:
-            for store_ready in self.store.ready(self._batch):
-                self._execution.stage(store_ready)
-                applied |= store_ready.work.applied
-                if environment.monotonic() >= began + MAX_TURN_S:  # time is up, so let other tasks run
-                    break
-            self._execution.finish()
-        except (RaftInvariantError, StorageFailed, AssertionError, ValueError) as error:
+            if self.store.has_ready:
+                self._process_regions()
+            for message in self.store.take_messages():
+                self._transport.send(message.to, pack_message(message))
+        except _FATAL_ERRORS as error:
             self._stop_with_error(error)
             return
-        took_s = environment.monotonic() - began
+        finally:
+            self._transport.flush()
+        if due := self.store.take_regions_to_report():
+            self.on_reports_due(due)
+
+    def _process_regions(self) -> None:
+        began = self.turn_began = self._now()
+        applied = 0
+        for store_ready in self.store.ready(self._batch):
+            self._execution.stage(store_ready)
+            applied |= store_ready.work.applied
+            if self._now() >= began + MAX_TURN_S:  # time is up, so let other tasks run
+                break
+        self._execution.finish()
+        took_s = self._now() - began
         self.on_turn(took_s)
         if applied:
             self.on_applied(took_s)
-        for message in self.store.take_messages():
-            self._transport.send(message.to, pack_message(message))
-        due = self.store.take_regions_to_report()
-        if due:
-            self.on_reports_due(due)
         if self.store.has_ready:
             self.wake()
 

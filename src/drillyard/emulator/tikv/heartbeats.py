@@ -14,13 +14,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Set
+from functools import lru_cache
 
 from msgspec import Struct
 
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.store.commands import pack_peer
 from drillyard.emulator.store.messages import RegionReport
-from drillyard.emulator.store.region import hash_region_id
+from drillyard.emulator.store.region import Peer, Region, hash_region_id
 from drillyard.emulator.store.steps import RegionStep, Split
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.pd_client import (
@@ -46,7 +47,7 @@ HIBERNATING_INTERVAL_S = 60.0  # minimum heartbeat interval for hibernating regi
 HIBERNATING_BATCH_INTERVAL_S = 2.0  # hibernating regions are reported in batches, to wake the store and PD less often
 MAX_DISK_HANG_S = 300.0  # as in TiKV, store heartbeats stop when the disk has hung for this long
 UNKNOWN_STORE_RETRY_S = 1.0  # retry delay when PD does not know this store's ID
-MIN_SLOT_S = 0.5
+MIN_SLOT_S, USUAL_SLOT_S = 0.5, 1.0  # the region heartbeats of one time slot are sent together
 REPORTS_PER_YIELD = 10
 MAX_SLOTS = 60  # each interval's region heartbeats are spread over at most this many time slots
 
@@ -129,7 +130,7 @@ class HeartbeatSender:
             capacity=storage.capacity,
             available=storage.available_bytes,
             used_size=storage.used_bytes,
-            region_count=sum(replica.region.is_initialized for replica in self._engine.store.replicas.values()),
+            region_count=len([replica for replica in self._engine.store.replicas.values() if replica.region.peers]),
             sending_snap_count=sending,
             receiving_snap_count=receiving,
             applying_snap_count=installing,
@@ -199,18 +200,13 @@ class HeartbeatSender:
         """Schedule one heartbeat per interval for each active region, spread across the interval."""
         moment = 0
         while True:
-            step_s = max(MIN_SLOT_S, self.periods.region_s / MAX_SLOTS)
+            step_s = max(MIN_SLOT_S, min(USUAL_SLOT_S, self.periods.region_s), self.periods.region_s / MAX_SLOTS)
             await asyncio.sleep(step_s)
             moment += 1
             steps = max(1, round(self.periods.region_s / step_s))
-            led = self._led_region_ids() if self._engine.store.awake_region_ids else set()
-            self.report_soon(
-                {
-                    each
-                    for each in led & self._engine.store.awake_region_ids
-                    if (hash_region_id(each) - moment) % steps == 0
-                }
-            )
+            store = self._engine.store
+            led = filter(store.is_leader_of, store.awake_region_ids)
+            self.report_soon({each for each in led if (hash_region_id(each) - moment) % steps == 0})
 
     async def _report_hibernating_regions(self) -> None:
         """Schedule infrequent heartbeats for hibernating regions, round-robin in the order they were added."""
@@ -242,20 +238,21 @@ class HeartbeatSender:
         now = int(environment.now())
         since = self._reported_at.get(report.region.id, now)
         self._reported_at[report.region.id] = now
-        down = [pdpb.PeerStats(peer=pack_peer(peer), down_seconds=seconds) for peer, seconds in report.down]
-        return pdpb.RegionHeartbeatRequest(
-            header=pdpb.RequestHeader(cluster_id=self._pd.cluster_id),
-            region=pack_region(report.region),
-            leader=pack_peer(report.leader),
+        request = pdpb.RegionHeartbeatRequest(
             term=report.term,
-            down_peers=down,
-            pending_peers=[pack_peer(peer) for peer in report.pending],
             bytes_written=report.written_bytes,
             keys_written=report.written_keys,
             approximate_size=report.size,
             approximate_keys=report.keys,
-            interval=pdpb.TimeInterval(start_timestamp=since, end_timestamp=now),
         )
+        request.MergeFromString(_encode_region_identity(self._pd.cluster_id, report.region, report.leader))
+        interval = request.interval
+        interval.start_timestamp, interval.end_timestamp = since, now
+        for peer, seconds in report.down:
+            request.down_peers.add(peer=pack_peer(peer), down_seconds=seconds)
+        for peer in report.pending:
+            request.pending_peers.append(pack_peer(peer))
+        return request
 
     # ---- scheduling steps ----
 
@@ -281,3 +278,12 @@ class HeartbeatSender:
         if self._rejected_steps.get(step.region_id) != (step, reason):
             self._rejected_steps[step.region_id] = (step, reason)
             self._log.info("rejecting a PD scheduling step", region_id=step.region_id, step=step.action, reason=reason)
+
+
+@lru_cache(maxsize=1024)
+def _encode_region_identity(cluster_id: int, region: Region, leader: Peer) -> bytes:
+    """Serialise the fields of a region heartbeat that rarely change."""
+    header = pdpb.RequestHeader(cluster_id=cluster_id)
+    return pdpb.RegionHeartbeatRequest(
+        header=header, region=pack_region(region), leader=pack_peer(leader)
+    ).SerializeToString()

@@ -14,6 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from drillyard.emulator.host.config_files import VALUE_PARSERS, load_known_keys
+from drillyard.emulator.host.http import json_bytes
 from drillyard.emulator.tikv.config_limits import check_limits
 from drillyard.emulator.tikv.config_view import all_values, config_document, load_config_keys
 from drillyard.emulator.tikv.configuration import KEYS, KNOWN_KEYS, TikvConfig
@@ -32,12 +33,19 @@ class OnlineConfig:
     def __init__(self, configuration: TikvConfig, apply: Callable[[TikvConfig], None]) -> None:
         self._initial = self._current = configuration
         self._changes: dict[str, Any] = {}
+        self._encoded: dict[bool, bytes] = {}
         self._apply = apply
 
     @property
     def values(self) -> Mapping[str, Any]:
         """The current values of the keys that the emulator implements."""
         return self._current.keys
+
+    def encoded_document(self, *, is_full: bool) -> bytes:
+        """Return `document` as JSON. It has about a thousand keys, so it is built only once after each change."""
+        if is_full not in self._encoded:
+            self._encoded[is_full] = json_bytes(self.document(is_full=is_full))
+        return self._encoded[is_full]
 
     def document(self, *, is_full: bool) -> dict[str, Any]:
         kept = {name: value for name, value in self._changes.items() if name not in _PARSERS}
@@ -54,6 +62,7 @@ class OnlineConfig:
         keys = self._current.keys | {name: value for name, value in changes.items() if name in _PARSERS}
         self._current = replace(self._current, keys=keys, log_level=changes.get("log.level", self._current.log_level))
         self._changes |= changes
+        self._encoded.clear()
         self._apply(self._current)
         return [name for name in changes if name not in _PARSERS]
 

@@ -54,6 +54,7 @@ APPLIED_PREFIX = b"2a"
 INCOMING_SNAPSHOT_PREFIX = b"2s"
 _PREFIXES = {ColumnFamily.DEFAULT: b"z", ColumnFamily.LOCK: b"x", ColumnFamily.WRITE: b"y"}
 _PREFIX_ENDS = {family: bytes([prefix[0] + 1]) for family, prefix in _PREFIXES.items()}
+_ONLY_HEARTBEATS = frozenset({MessageKind.HEARTBEAT})
 _ENVELOPE_DECODER: msgspec.msgpack.Decoder[Envelope | StoreMessage] = msgspec.msgpack.Decoder(Envelope | StoreMessage)
 
 NORMAL = drillpb.ReplicaRecord.State.NORMAL
@@ -126,7 +127,7 @@ def unpack_envelope(packed: bytes) -> Envelope | StoreMessage:
                 drillpb.Command.FromString(entry.data)  # validate now, because a committed entry cannot be rejected
         elif isinstance(envelope, BatchedHeartbeats):
             kinds = {each.message and each.message.kind for each in envelope.envelopes}
-            if kinds != {MessageKind.HEARTBEAT}:
+            if kinds != _ONLY_HEARTBEATS:
                 raise ValueError("a heartbeat batch may contain only heartbeats")
     except (ValueError, DecodeError, msgspec.DecodeError) as error:
         raise raft_codec.MalformedRecord(str(error)) from error

@@ -132,6 +132,7 @@ class RegionAccess:
         self.busy: Callable[[], RegionError | None] = lambda: None  # returns an error while writes are throttled
         self._engine = engine
         self._loop = asyncio.get_running_loop()
+        self._now = environment.current().monotonic
         self._metrics = metrics or RaftMetrics(Registry())
         self._last_commit_time = 0.0  # commit time of the most recently completed writes
         self.read_index: Callable[[kvrpcpb.Context, ReadSet], Awaitable[int]] = _reject_follower_read
@@ -297,12 +298,12 @@ class RegionAccess:
         """
         if (busy := self.busy()) is not None:
             return self._engine.store.requests.context_error(unpack_context(context)) or busy
-        measured = partial(self._record_write_outcome, environment.monotonic(), requests, ticket)
+        measured = partial(self._record_write_outcome, self._now(), requests, ticket)
         return self._engine.write(measured, unpack_context(context), command)
 
     def _record_write_outcome(self, began: float, requests: int, ticket: Ticket, outcome: Outcome) -> None:
         if isinstance(outcome, _APPLIED_OUTCOMES):
-            self._metrics.write.done(environment.monotonic() - began, requests)
+            self._metrics.write.done(self._now() - began, requests)
             if (committed := self._engine.turn_began) != self._last_commit_time:
                 self._last_commit_time = committed
                 self._metrics.committed(committed - began)

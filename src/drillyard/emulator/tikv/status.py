@@ -101,8 +101,7 @@ class StatusServer:
         full = request.query_param("full", "false")
         if full not in _BOOLEAN_STRINGS:
             return text_response("provided string was not `true` or `false`", 400)
-        document = self._online.document(is_full=full == "true")
-        return HttpResponse(200, json_bytes(document), "application/json")
+        return HttpResponse(200, self._online.encoded_document(is_full=full == "true"), "application/json")
 
     async def _change_config(self, request: HttpRequest) -> HttpResponse:
         if request.query_param("persist", "true") not in _BOOLEAN_STRINGS:

@@ -145,7 +145,7 @@ class StorageBatch:
 
     def end_batch(self, *, lazily: bool = False) -> None:
         """Write the batch to storage and start a new one."""
-        if not len(self.batch):
+        if self.batch.raw.is_empty():
             return
         batch, self.batch = self.batch, Batch()
         self._pending.clear()

@@ -4,17 +4,20 @@
 - Flushes and compactions run synchronously once enough data has been written.
 - Disk usage is the size of the key-value pairs at the last compaction, plus all batches written since.
 - Block cache usage is estimated from the bytes read.
-- Killing a member loses no writes, just as a real process's writes survive in the page cache.
+- Killing a member loses no writes, just as a real process's writes survive in the page cache. Its database is closed
+  cleanly, so RocksDB's write-ahead log is not needed and is switched off.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import msgspec
+import rocksdict
 
 from drillyard.emulator.host.storage import Batch, FsyncRequest, Storage, StorageOptions
 from drillyard.runtimes.data_dirs import DirectoryUsage
@@ -23,6 +26,7 @@ from drillyard.system import environment
 DISK_BYTES = 100 << 30
 SYNC_S = (0.001, 0.002)  # range of the fsync latency, sampled for each call
 BYTES_PER_S = 200e6
+MAX_HELD_BATCHES = 32
 USAGE_FILE = "USE"  # stores a data directory's simulated usage, because file timestamps are in real time
 _CACHE = "rocksdb.block-cache-usage"  # simulated, because RocksDB's value includes allocator overhead
 
@@ -43,6 +47,10 @@ class VirtualStorage(Storage):
 
     def _start_syncer(self) -> None:
         self._environment = environment.current()
+        self._host = asyncio.get_running_loop()
+        without_wal: Any = rocksdict.WriteOptions()
+        without_wal.disable_wal = True
+        self._database.set_write_options(without_wal)
         self._delay_s = 0.0
         self._delayed: tuple[asyncio.TimerHandle, FsyncRequest] | None = None
         self._unsynced_bytes = self._read_bytes = 0
@@ -64,6 +72,26 @@ class VirtualStorage(Storage):
         if self._batch_bytes > max(self._options.memtable_bytes, self._pair_bytes):
             self._database.compact_range(None, None)
             self._count_pairs()
+
+    def _write_to_database(self, raw_batch: Any) -> None:
+        """Hold the batch back until the database is next used. Several writes in a row cost little more than one."""
+        self._held_batches.append(raw_batch)
+        if len(self._held_batches) >= MAX_HELD_BATCHES:
+            self._write_held_batches()
+
+    def _write_held_batches(self) -> None:
+        while self._held_batches:
+            self._rocksdb.write(self._held_batches.popleft())
+
+    @property
+    def _database(self) -> Any:
+        self._write_held_batches()
+        return self._rocksdb
+
+    @_database.setter
+    def _database(self, opened: Any) -> None:
+        self._rocksdb = opened
+        self._held_batches: deque[Any] = deque()
 
     def get(self, key: bytes) -> bytes | None:
         value = super().get(key)
@@ -89,14 +117,17 @@ class VirtualStorage(Storage):
     def _submit_sync(self, order: FsyncRequest) -> None:
         self._sync_began = self._environment.monotonic()
         if self._delay_s:
-            self._delayed = asyncio.get_running_loop().call_later(self._delay_s, self._begin_sync, order), order
+            self._delayed = self._host.call_later(self._delay_s, self._begin_sync, order), order
         else:
             self._begin_sync(order)
 
     def _begin_sync(self, order: FsyncRequest) -> None:
         took_s = self._environment.random.uniform(*SYNC_S) + self._unsynced_bytes / BYTES_PER_S
         self._delayed, self._unsynced_bytes = None, 0
-        asyncio.get_running_loop().call_later(took_s, lambda: self._on_sync_done(self.sync_elapsed_s, *order))
+        self._host.call_later(took_s, self._end_sync, order)
+
+    def _end_sync(self, order: FsyncRequest) -> None:
+        self._on_sync_done(self.sync_elapsed_s, *order)
 
     def delay_syncs(self, delay_s: float) -> None:
         self._delay_s = delay_s
@@ -116,6 +147,10 @@ class VirtualStorage(Storage):
     @property
     def used_bytes(self) -> int:
         return self._pair_bytes + self._batch_bytes
+
+    def _snapshot_bytes(self) -> int:
+        """Return 0: only a real server's disk is filled through its snapshot directory."""
+        return 0
 
     def _disk_bytes(self) -> int:
         return DISK_BYTES

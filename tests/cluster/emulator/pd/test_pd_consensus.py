@@ -47,11 +47,16 @@ class Network:
 
 
 class Ends:
-    """A fake Transport that connects one member to the `ContainerNetwork`."""
+    """A fake Transport that connects one member to the `Network`."""
 
     def __init__(self, network: Network, member: int) -> None:
         self._network = network
         self._member = member
+
+    def flush(self) -> None:
+        pass
+
+    expect_flush = flush
 
     def send(self, target: int, envelope: bytes) -> None:
         asyncio.get_running_loop().call_soon(self._arrive, target, envelope)

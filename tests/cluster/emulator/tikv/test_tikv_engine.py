@@ -38,6 +38,11 @@ PAIRS = _frame_part(
 class Nowhere:
     """A fake transport with no peers."""
 
+    def flush(self) -> None:
+        pass
+
+    expect_flush = flush
+
     def send(self, target: int, envelope: bytes) -> None:
         pass
 

@@ -159,6 +159,11 @@ def test_store_survives_arbitrary_messages() -> None:
 
 
 class NullTransport:
+    def flush(self) -> None:
+        pass
+
+    expect_flush = flush
+
     def send(self, target: int, envelope: bytes) -> None:
         pass
 

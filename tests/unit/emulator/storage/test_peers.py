@@ -332,6 +332,7 @@ def test_a_queue_is_bounded_in_envelopes_too() -> None:
     async def scenario(scene: Scene) -> None:
         for number in range(25):
             scene.sender.send(2, envelope(number))
+        scene.sender.flush()
         assert scene.sender.dropped == 15
         await until_async(lambda: scene.receiver.arrived == list(range(10)), interval_s=0.002)
 

@@ -128,7 +128,7 @@ def test_followers_apply_what_a_heartbeat_says_is_committed():
 
 def test_a_message_has_a_limit_and_only_heartbeats():
     store = awake().leader()
-    messages = gather_heartbeats(store.id, [store.replicas[100]] * (MAX_HEARTBEATS + 1), 0.0)
+    messages = gather_heartbeats(store.id, [store.replicas[100]] * (MAX_HEARTBEATS + 1), 0.0, [])
     assert [len(message.envelopes) for message in messages] == [MAX_HEARTBEATS, 1] * 2
     last = messages[-1]
     assert unpack_envelope(pack_message(last)) == last

@@ -659,7 +659,7 @@ def test_a_message_makes_a_replica_and_a_snapshot_fills_it() -> None:
     assert work.region == region
     assert work.applied == 9
     assert work.ready is not None
-    assert not store.replicas[REGION].has_ready, "the replica must pause while a snapshot is being installed"
+    assert not store.replicas[REGION].has_ready(), "the replica must pause while a snapshot is being installed"
     store.on_snapshot_installed(REGION, 6, work.ready.number)
     assert store.replicas[REGION].raft.applied == 9
 

@@ -75,7 +75,7 @@ class RegionRoutes(RouteGroup):
 
     def _region_list_response(self, leadership: PdLeadership, metas: list[metapb.Region]) -> HttpResponse:
         return compact_json_response(
-            views.render_regions([self._format_region(meta, leadership.heartbeat_cache) for meta in metas])
+            views.render_regions(views.encode_regions(metas, self._cluster, leadership.heartbeat_cache))
         )
 
     def _region_response(self, leadership: PdLeadership, meta: metapb.Region | None) -> HttpResponse:
