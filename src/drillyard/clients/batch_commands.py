@@ -81,7 +81,7 @@ class CommandStream:
         self._last_received = self._loop.time()
         self._is_silent = False
         self._is_retired = False
-        self._sweep = self._loop.call_later(SWEEP_S, self._expire_requests)
+        self._sweep: asyncio.TimerHandle | None = None  # runs only while requests are pending
         self._task = self._loop.create_task(self._run())
 
     @property
@@ -95,6 +95,8 @@ class CommandStream:
         self._waiting[self._last_id] = _PendingRequest(answer, self._loop.time(), until)
         self._unsent.append((self._last_id, arm, request))
         self._has_unsent.set()
+        if self._sweep is None:
+            self._sweep = self._loop.call_later(SWEEP_S, self._expire_requests)
         return answer
 
     def close_when_idle(self) -> None:
@@ -104,7 +106,7 @@ class CommandStream:
             self.close()
 
     def close(self) -> None:
-        self._sweep.cancel()
+        self._stop_sweeping()
         self._task.cancel()
         self._channel.close()
 
@@ -118,8 +120,10 @@ class CommandStream:
                 try:
                     async for message in stream:
                         self._last_received = self._loop.time()
-                        for number, answer in zip(message.request_ids, message.responses, strict=True):
+                        for number, answer in zip(message.request_ids[:], message.responses[:], strict=True):
                             self._on_response(number, answer)
+                        if not self._waiting and not self._is_retired:
+                            self._stop_sweeping()
                 finally:
                     sending.cancel()
         except TimeoutError:
@@ -127,7 +131,7 @@ class CommandStream:
         except RpcError as error:
             why = str(error)
         finally:
-            self._sweep.cancel()
+            self._stop_sweeping()
             self._channel.close()
             for waiting in tuple(self._drain_pending()):
                 kind = calls.BROKEN if waiting.is_sent else calls.REFUSED
@@ -178,7 +182,12 @@ class CommandStream:
         if self._is_retired and not self._waiting:
             self.close()
         else:
-            self._sweep = self._loop.call_later(SWEEP_S, self._expire_requests)
+            self._sweep = self._loop.call_later(SWEEP_S, self._expire_requests) if self._waiting else None
+
+    def _stop_sweeping(self) -> None:
+        if self._sweep is not None:
+            self._sweep.cancel()
+            self._sweep = None
 
 
 def _fail_pending(waiting: _PendingRequest, failure: CallFailed) -> None:

@@ -43,9 +43,10 @@ class RegionRouteCache:
             groups.setdefault(route.region.id, (route, []))[1].append(key)
         return list(groups.values())
 
-    def invalidate(self, route: RegionRoute) -> None:
-        """Remove a stale route and its store address from the cache."""
-        self._addresses.pop(route.peer.store_id, None)
+    def invalidate(self, route: RegionRoute, *, keeps_address: bool = False) -> None:
+        """Remove a stale route from the cache, and its store's address unless `keeps_address` is set."""
+        if not keeps_address:
+            self._addresses.pop(route.peer.store_id, None)
         at = self._index(route)
         if at is not None:
             del self._starts[at], self._routes[at]

@@ -5,7 +5,8 @@ been applied or may be applied later. The request's `RequestEffect` determines w
 deadline. A write that may have been applied is retried only if it is idempotent.
 
 A region error means that the store rejected the request before proposing it to Raft, except for the errors in
-`_AMBIGUOUS_ERRORS`. Region errors also update the region cache, so that the next attempt is rerouted.
+`_AMBIGUOUS_ERRORS`. Region errors also update the region cache, so that the next attempt is rerouted. If a region
+stays unavailable, `region_outages` slows the retries down.
 
 Key errors, such as lock conflicts, are returned in the response for the caller to handle.
 """
@@ -22,6 +23,7 @@ from drillyard.clients.batch_commands import CommandStreamPool
 from drillyard.clients.calls import CallFailed, Dial, OnCall, dial_directly, ignore_call
 from drillyard.clients.pd_group import PdClusterClient
 from drillyard.clients.region_cache import RegionRouteCache, no_encoding
+from drillyard.clients.region_outages import RegionOutages, Subject
 from drillyard.clients.tikv import RegionRoute
 from drillyard.wire import errorpb, kvrpcpb
 from drillyard.wire import keys as codec
@@ -90,6 +92,7 @@ class RegionRequestSender:
         self.pd = PdClusterClient(pd_addresses, dial=dial, cluster_id=cluster_id)
         self.regions = RegionRouteCache(self.pd, encode)
         self._streams = CommandStreamPool(dial)
+        self._outages = RegionOutages()
         self._patience_s = patience_s
         self._api_version = kvrpcpb.APIVersion.V1
 
@@ -113,11 +116,15 @@ class RegionRequestSender:
         """Send a request to the leader of the key's region. `until` is the deadline in event loop time."""
         pauses, worst = RetryBackoff(until), None
         while True:
+            route = None
             try:
-                return await self.send_once(await self.find_route(key), command, request, until, effect)
+                route = await self.find_route(key)
+                return await self.send_once(route, command, request, until, effect)
             except (RequestNotApplied, RequestMaybeApplied) as failure:
                 worst = _combine_failures(worst, failure)
                 if not _is_retryable(failure, effect) or not await pauses.wait():
+                    raise worst from None
+                if route is not None and not await self._outages.wait_for_turn(_outage_subject(route, effect), until):
                     raise worst from None
 
     async def send_per_region(
@@ -171,16 +178,15 @@ class RegionRequestSender:
         self, route: RegionRoute, command: str, request: Any, until: float, effect: RequestEffect = RequestEffect.READ
     ) -> Any:
         """Send a request to the region peer in `route`, without retrying."""
-        if asyncio.get_running_loop().time() >= until:
+        now = asyncio.get_running_loop().time
+        if (began := now()) >= until:
             raise RequestNotApplied(
                 calls.TIMED_OUT, f"the deadline expired before the request to {route.address} was sent"
             )
-        passed = tuple(request.context.resolved_locks)
-        request.context.CopyFrom(route.context())
-        request.context.resolved_locks.extend(passed)
-        request.context.api_version = self._api_version
-        now = asyncio.get_running_loop().time
-        began = now()
+        context = request.context
+        context.region_id, context.api_version = route.region.id, self._api_version
+        context.region_epoch.CopyFrom(route.region.region_epoch)
+        context.peer.CopyFrom(route.peer)
         if effect is not RequestEffect.WRITE:
             until = min(until, began + self._patience_s)
         try:
@@ -188,6 +194,8 @@ class RegionRequestSender:
         except CallFailed as failure:
             self._on_call(route.address, now() - began, failure)
             self.regions.invalidate(route)
+            if failure.kind == calls.REFUSED:
+                self._outages.record_failure(_outage_subject(route, effect))
             is_certain = effect is RequestEffect.READ or failure.kind == calls.REFUSED
             raise (RequestNotApplied if is_certain else RequestMaybeApplied)(failure.kind, failure.text) from failure
         took_s = now() - began
@@ -197,24 +205,32 @@ class RegionRequestSender:
             except CallFailed as refusal:
                 self._on_call(route.address, took_s, refusal)
                 raise
+        self._outages.record_success(_outage_subject(route, effect))
         self._on_call(route.address, took_s, None)
         return answer
 
     async def _raise_region_error(self, route: RegionRoute, error: errorpb.Error, effect: RequestEffect) -> None:
         kind = next((field.name for field, _ in error.ListFields() if field.name != "message"), "region_error")
+        if kind == "disk_full" or (kind == "not_leader" and not error.not_leader.leader.id):
+            self._outages.record_failure(_outage_subject(route, effect))
         if kind == "not_leader" and error.not_leader.leader.id:
+            self._outages.record_leader(_outage_subject(route, effect))
             try:
                 await self.regions.update_leader(route, error.not_leader.leader)
             except CallFailed:
                 self.regions.invalidate(route)
         elif kind not in _KEEP_ROUTE_ERRORS:
-            self.regions.invalidate(route)
+            self.regions.invalidate(route, keeps_address=kind == "not_leader")
         text = f"{route.address}: {kind.replace('_', ' ')}" + (f" ({error.message})" if error.message else "")
         if effect is not RequestEffect.READ and kind in _AMBIGUOUS_ERRORS:
             raise RequestMaybeApplied(kind, text)
         failure = RequestNotApplied(kind, text)
         failure.is_final = kind in _PERMANENT_ERRORS
         raise failure
+
+
+def _outage_subject(route: RegionRoute, effect: RequestEffect) -> Subject:
+    return route.region.id, effect is RequestEffect.READ
 
 
 def _is_retryable(failure: RequestNotApplied | RequestMaybeApplied, effect: RequestEffect) -> bool:

@@ -50,10 +50,14 @@ class LockResolver:
 
         `reader_ts` is the read timestamp, or 0 for a writer.
         """
-        resolution = LockResolution()
+        resolution, running = LockResolution(), set[tuple[int, bytes]]()
         for lock in locks:
+            if (transaction := (lock.lock_version, lock.primary_lock)) in running and lock.lock_ttl:
+                continue  # one status check covers all of a running transaction's locks
             commit_ts = await self._find_commit_ts(lock, reader_ts, until, resolution)
-            if commit_ts is not None:
+            if commit_ts is None:
+                running.add(transaction)
+            else:
                 await self._remove(lock, commit_ts, until)
         return resolution
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from typing import Any
 
 from drillyard.clients.calls import CallFailed
 
 
-@dataclass(slots=True)
+@dataclass
 class _AddressStats:
     """RPC statistics for one address. The durations cover successful calls only."""
 
@@ -36,6 +36,6 @@ class RpcStats:
 
     def collect_and_reset(self) -> dict[str, dict[str, Any]]:
         """Return the statistics by address and reset them."""
-        taken = {address: asdict(counts) for address, counts in self._counts.items()}
+        taken = {address: vars(counts) for address, counts in self._counts.items()}
         self._counts.clear()
         return taken

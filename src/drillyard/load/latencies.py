@@ -34,11 +34,12 @@ class LatencyHistogram:
 
     def count_above_thresholds(self) -> dict[str, int]:
         """Count the operations slower than each threshold in `BOUNDS_MS`, omitting zero counts."""
-        counts = {
+        slowest_ms = _bucket_midpoint_ms(max(self._buckets, default=0))
+        return {
             str(bound): sum(count for bucket, count in self._buckets.items() if _bucket_midpoint_ms(bucket) > bound)
             for bound in BOUNDS_MS
+            if bound < slowest_ms
         }
-        return {bound: count for bound, count in counts.items() if count}
 
 
 def _bucket_midpoint_ms(bucket: int) -> float:

@@ -17,6 +17,7 @@ from drillyard.load.properties import MIN_VALUE_BYTES, WorkloadProperties
 
 ABSENT = 0
 _POOL_BYTES = 1 << 16
+_TO_PRINTABLE = bytes(33 + byte % 94 for byte in range(256))
 
 
 def digest(value: bytes | None) -> int:
@@ -39,7 +40,7 @@ class RecordGenerator:
         self._rng = chance
         self._run = b"%04x" % (run & 0xFFFF)
         self._written = 0
-        self._pool = bytes(33 + chance.randrange(94) for _ in range(_POOL_BYTES))
+        self._pool = chance.randrange(1 << 8 * _POOL_BYTES).to_bytes(_POOL_BYTES).translate(_TO_PRINTABLE)
 
     @property
     def writes_all_fields(self) -> bool:
@@ -82,8 +83,10 @@ class RecordGenerator:
         return mark + self._filler(self._length(self._rng) - MIN_VALUE_BYTES)
 
     def _filler(self, size: int) -> bytes:
-        start = self._rng.randrange(_POOL_BYTES)
+        start = int(self._rng.random() * _POOL_BYTES)
         text = self._pool[start : start + size]
+        if len(text) == size:
+            return text
         whole, rest = divmod(size - len(text), _POOL_BYTES)
         return text + self._pool * whole + self._pool[:rest]
 
