@@ -18,7 +18,21 @@ from importlib import import_module
 from typing import NoReturn
 
 CHILD = "drillyard.campaigns.child"
-GC_THRESHOLD = 20_000  # a high GC threshold, because trials create many short-lived objects but few cycles
+# Modules that are imported on first use to keep other commands fast, but that almost every trial needs.
+LAZY_MODULES = (
+    "clients.old_locks",
+    "emulator.pd.services.cluster",
+    "emulator.pd.services.etcd",
+    "emulator.pd.services.etcd_gateway",
+    "emulator.pd.services.gc",
+    "emulator.pd.services.global_config",
+    "emulator.pd.services.regions",
+    "emulator.pd.services.resource_groups",
+    "faults.guard",
+    "load.bank_load",
+    "load.task",
+    "load.ycsb_load",
+)
 
 
 def _preload_modules() -> None:
@@ -27,8 +41,9 @@ def _preload_modules() -> None:
     gc.disable()
     import_module(CHILD)
     VIRTUAL.module("world")
+    for name in LAZY_MODULES:
+        import_module(f"drillyard.{name}")
     gc.freeze()
-    gc.set_threshold(GC_THRESHOLD)
     gc.enable()
 
 

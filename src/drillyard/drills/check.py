@@ -30,7 +30,7 @@ from drillyard.drills.spec.look_alikes import retarget_script
 from drillyard.drills.trial.options import TrialOptions
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.drill_expectations import Resolution
-from drillyard.model.tape import IN_EFFECT, LEFT_OUT, FaultEvent, events_of_type
+from drillyard.model.tape import IN_EFFECT, LEFT_OUT, FaultEvent
 from drillyard.operators.builtin import blind, random_actions
 from drillyard.operators.registry import Operate, Operator
 from drillyard.operators.session import OperatorSession
@@ -81,7 +81,7 @@ class DrillCheckResult:
         if not self.proof.must_pass or self.trial.grade.result is not GradeResult.PASSED:
             return []
         history = TrialHistory(self.trial.events)
-        refused = [event.effect for event in events_of_type(history.tape, FaultEvent) if event.state == LEFT_OUT]
+        refused = [event.effect for event in history.events(FaultEvent) if event.state == LEFT_OUT]
         conditions = {**history.criteria.goal.state, **history.criteria.goal.always}.items()
         unseen = [key for key, wanted in conditions if wanted.startswith("not ") and key not in history.states.first]
         return [
@@ -217,7 +217,7 @@ async def _wait_until_restored(drill: Drill, tape: LiveTape) -> None:
 
 
 def _submit_true_causes(session: OperatorSession, tape: LiveTape) -> None:
-    for true in TrialHistory(tape.recorder.events).true_causes:
+    for true in tape.recorder.history.true_causes:
         if not true.is_optional:
             session.diagnose(true.causes[0], true.subjects)
 

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from drillyard import compat
 from drillyard.errors import Misuse, RuntimeRefusal
-from drillyard.faults.ledger import FaultEntry, FaultState, opened
+from drillyard.faults.ledger import FaultEntry, FaultState, opened_or_shared
 from drillyard.inputs.documents import replace_surrogates
 from drillyard.inputs.limits import MAX_NUMBER, BadInput, short_repr
 from drillyard.inputs.quantities import has_unit, parse_quantity_for_field
@@ -156,7 +156,7 @@ def check_abilities(kind: FaultKind, member: str, abilities: frozenset[Ability])
 
 def faults_in_effect(cluster: ClusterAccess) -> tuple[Fault, ...]:
     """Return the cluster's faults that are active or about to be injected."""
-    with opened(cluster.home) as ledger:
+    with opened_or_shared(cluster.home) as ledger:
         entries = ledger.open_faults(cluster.name)
     return tuple(fault_from_entry(entry).fault for entry in entries if entry.state is not FaultState.UNDOING)
 

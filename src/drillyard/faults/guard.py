@@ -26,7 +26,7 @@ from drillyard.errors import NoSuchDeployment, NoSuchMember, RuntimeRefusal
 from drillyard.faults.fault import Fault, FaultKind, fault_from_entry
 from drillyard.faults.guard_launcher import LOCK_FILE, LOG_FILE, is_alive, write_guard_identity
 from drillyard.faults.kinds import KINDS
-from drillyard.faults.ledger import FaultEntry, FaultState, Ledger, LedgerUnusable, UndoneBy, opened
+from drillyard.faults.ledger import FaultEntry, FaultState, Ledger, LedgerUnusable, UndoneBy, guard_ledger, opened
 from drillyard.system import environment, locks
 from drillyard.system.processes import IS_LINUX, ignore_hangup
 
@@ -72,6 +72,7 @@ class FaultGuard:
 
     async def _manage_fault(self, entry: FaultEntry) -> None:
         """Take a fault through the rest of its lifecycle: inject it, maintain it and undo it."""
+        guard_ledger.set(self._ledger)
         kind = KINDS.get(entry.intent.kind)
         if kind is None:
             self._defer_undo(

@@ -21,14 +21,17 @@ import json
 import sqlite3
 import threading
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
 from drillyard.errors import RuntimeRefusal
 from drillyard.inputs.documents import replace_surrogates
+from drillyard.system import environment
 from drillyard.system.waiting import CLOCK
 
 FILE = "ledger.sqlite3"
@@ -179,8 +182,11 @@ class Ledger:
                 self.path.touch(mode=0o600, exist_ok=False)  # SQLite's WAL files inherit this mode
             self._database = sqlite3.connect(self.path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
             try:
+                if is_temporary := environment.current().is_virtual:  # a simulation's faults end with its process
+                    self._database.execute("PRAGMA synchronous = OFF")
                 self._use_write_ahead_log()
-                self._database.execute("PRAGMA synchronous = FULL")
+                if not is_temporary:
+                    self._database.execute("PRAGMA synchronous = FULL")
                 self._ensure_schema()
             except BaseException:
                 self.close()
@@ -406,15 +412,25 @@ class Ledger:
             raise LedgerUnusable(f"{self.path}: {error}") from error
 
 
+guard_ledger: ContextVar[Ledger | None] = ContextVar("guard_ledger", default=None)
+
+
 def opened(home: Path) -> closing[Ledger]:
     return closing(Ledger(home))
+
+
+def opened_or_shared(home: Path) -> AbstractContextManager[Ledger]:
+    """Like `opened`, but use the fault guard's connection if the caller runs inside the guard."""
+    shared = guard_ledger.get()
+    return opened(home) if shared is None else nullcontext(shared)
 
 
 def exists(home: Path) -> bool:
     return (home / FILE).exists()
 
 
-def _entry_from_row(row: Sequence[Any]) -> FaultEntry:
+@lru_cache(maxsize=64)  # open faults are polled several times a second
+def _entry_from_row(row: tuple[Any, ...]) -> FaultEntry:
     number, deployment, kind, target, options, for_s, resources, undo, pid, identity = row[:10]
     state, since, effect, by, note, changed_at = row[10:]
     owner = Owner(pid, identity) if pid is not None else None

@@ -364,7 +364,10 @@ class Observation:
 
     def cluster_reading(self, probe: Probe) -> Reading | None:
         """Return the result of a cluster-wide probe, regardless of which member responded."""
-        return next((reading for reading in self.readings if reading.probe is probe), None)
+        for reading in self.readings:
+            if reading.probe is probe:
+                return reading
+        return None
 
     def answer(self, probe: Probe, member: str, kind: type[AnswerT]) -> AnswerT | None:
         reading = self.reading(probe, member)

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum, auto
 from functools import partial
 from typing import TypeVar
@@ -29,6 +29,7 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Observation, ObservedLinks, ObservedRegions, ObservedStores, Probe, Reading
 from drillyard.model.topology import Role, quorum
 from drillyard.probes.readings import gather_limited, responsive_members, take_reading
+from drillyard.probes.unchanged_links import ConnectivityCache, NetworkVersion
 from drillyard.wire import kvrpcpb, services, tikvpb
 from drillyard.wire.rpc import Channel, RpcError, Status
 
@@ -46,34 +47,54 @@ class _LinkState(Enum):
 
 
 class LinkProbe:
-    def __init__(self, pds: Mapping[str, PdApi], now: Callable[[], float], timeout_s: float, dial: Dial) -> None:
+    def __init__(
+        self,
+        pds: Mapping[str, PdApi],
+        now: Callable[[], float],
+        timeout_s: float,
+        dial: Dial,
+        network_version: NetworkVersion,
+    ) -> None:
         """`timeout_s` is the timeout for a direct request. Forwarded requests get twice as long."""
         self._pds = pds
         self._read = partial(take_reading, now)
         self._timeout_s = timeout_s
         self._dial = dial
+        self._cache = ConnectivityCache(network_version)
         self._channels: dict[str, Channel] = {}
 
     def close(self) -> None:
         for channel in self._channels.values():
             channel.close()
 
-    async def collect_readings(self, seen: Observation, pd_leader: str) -> list[Reading]:
+    async def collect_readings(self, seen: Observation, pd_leader: str) -> Sequence[Reading]:
         pds, stores = responsive_members(seen, Role.PD), responsive_members(seen, Role.TIKV)
+        inputs = (pd_leader, pds, stores, _neighbours(seen), seen.started.election_s)
+        if (readings := self._cache.get(inputs)) is None:
+            version, readings = self._cache.network_version(), await self._probe_all_links(*inputs)
+            self._cache.put(version, inputs, readings)
+        return readings
+
+    async def _probe_all_links(
+        self,
+        pd_leader: str,
+        pds: Mapping[str, DeployedMember],
+        stores: Mapping[str, DeployedMember],
+        neighbours: Mapping[str, set[str]],
+        slow_s: float,
+    ) -> list[Reading]:
         asked = []
         if len(pds) > quorum(len(self._pds)):  # otherwise PD tolerates no failure, whatever the state of its links
             followers = sorted(pds.keys() - {pd_leader})
             asked += [self._read(name, Probe.LINKS, partial(self._probe_pd_links, name, pds)) for name in followers]
         is_all = len(stores) <= MAX_STORES_FOR_FULL_MESH
-        for number, (name, others) in enumerate(_neighbours(seen).items()):
+        for number, (name, others) in enumerate(neighbours.items()):
             if name in stores:
                 near, of_pd = sorted(others & stores.keys()), list(pds.values())
                 if not is_all:
                     near, of_pd = _take_from_ring(near, bisect(near, name), 2), _take_from_ring(of_pd, number, 1)
                 targets = [*(stores[other] for other in near), *of_pd]
-                question = partial(
-                    self._probe_store_links, stores[name], targets, seen.started.election_s, is_all=is_all
-                )
+                question = partial(self._probe_store_links, stores[name], targets, slow_s, is_all=is_all)
                 asked.append(self._read(name, Probe.LINKS, question))
         return await gather_limited(asked)
 

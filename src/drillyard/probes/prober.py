@@ -49,6 +49,7 @@ from drillyard.probes.leaders import REGIONS_PER_PAGE, LeaderProbe, fetch_region
 from drillyard.probes.links import LinkProbe
 from drillyard.probes.readings import HANG_FAILURES, check_running, step_result, take_reading
 from drillyard.probes.space import SpaceProbe
+from drillyard.probes.unchanged_links import ConnectivityCache, NetworkVersion
 from drillyard.system import environment
 from drillyard.wire.keys import PROBE_PREFIX
 
@@ -66,7 +67,7 @@ class Prober:
     """Probes one cluster.
 
     `nonce` makes the probe key unique. `now` is the clock for timestamping probe results, and `dial` determines how
-    to connect to the members' addresses.
+    to connect to the members' addresses. For `network_version`, see `unchanged_links`.
     """
 
     def __init__(
@@ -77,6 +78,7 @@ class Prober:
         *,
         timeout_s: float = 0.5,
         dial: Dial = calls.dial_directly,
+        network_version: NetworkVersion = lambda: None,
     ) -> None:
         if len(started.members) > MANY_MEMBERS:
             environment.raise_open_files_limit()
@@ -90,7 +92,8 @@ class Prober:
         self._statuses = {member.name: HttpClient(member.status_address, dial) for member in stores}
         self._raw = RawClient([member.address for member in pds], timeout_s=WRITE_TIMEOUT_FACTOR * timeout_s, dial=dial)
         self._leaders = LeaderProbe(self._statuses, now, nonce, 2 * timeout_s, dial)
-        self._links = LinkProbe(self._apis, now, timeout_s, dial)
+        self._links = LinkProbe(self._apis, now, timeout_s, dial, network_version)
+        self._health_lists = ConnectivityCache(network_version)
         self._space = SpaceProbe(self._statuses, now, 2 * timeout_s)
         # The first page of PD's latest region list. It is kept because a `Reading` omits the regions' key ranges.
         self._page: list[Any] = []
@@ -118,11 +121,22 @@ class Prober:
     # ---- Probes for each health check ----
 
     async def probe_pd_quorum(self, seen: Observation) -> tuple[Reading, ...]:
-        asked = (
-            (Probe.PD_MEMBERS, self._fetch_members_with_versions),
-            (Probe.PD_SELF, self._fetch_pd_health),
-            (Probe.PD_HEALTH, self._fetch_health_list),
-        )
+        """Query each PD member for its member list, its own health, and which members the leader can reach."""
+        own = (Probe.PD_MEMBERS, self._fetch_members_with_versions), (Probe.PD_SELF, self._fetch_pd_health)
+        health_list, cache = (Probe.PD_HEALTH, self._fetch_health_list), self._health_lists
+        version = cache.network_version()
+        if cache.is_current:  # the last lists still hold if the members' own answers are the same too
+            readings = await self._query_each_pd(seen, *own)
+            readings += tuple(
+                cache.get([one.answer for one in readings]) or await self._query_each_pd(seen, health_list)
+            )
+        else:
+            readings = await self._query_each_pd(seen, *own, health_list)
+        answers = [one.answer for one in readings if one.probe is not Probe.PD_HEALTH]
+        cache.put(version, answers, [one for one in readings if one.probe is Probe.PD_HEALTH])
+        return readings
+
+    async def _query_each_pd(self, seen: Observation, *asked: tuple[Probe, PdQuery]) -> tuple[Reading, ...]:
         return await _gather_readings(
             [
                 self._read(name, probe, partial(_query_if_running, seen, name, ask))

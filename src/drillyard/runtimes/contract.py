@@ -97,6 +97,13 @@ class MemberRoute:
     def refresh(self, deployment: Deployment) -> None:
         """Refresh the routes, because a restarted container may have a new address."""
 
+    def intact_network_version(self) -> int | None:
+        """Return a number that stays the same while no link between members can have changed, or None if one may have.
+
+        Only a simulated network can guarantee this.
+        """
+        return None
+
 
 class Runtime(Protocol):
     """Starts, stops and inspects clusters. Clusters and members are identified by name, not by long-lived handles."""

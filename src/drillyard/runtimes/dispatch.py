@@ -6,6 +6,7 @@ Within a Drillyard home directory, each cluster name belongs to exactly one runt
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
@@ -46,6 +47,7 @@ class RuntimeDispatcher:
     def __init__(self, home: Path | None = None, **made: Runtime) -> None:
         self.home = Home(home)
         self._instances = made
+        self._last_found: dict[str, tuple[RuntimeEntry, str]] = {}  # cluster name -> its runtime and plan file
 
     def _get_runtime(self, entry: RuntimeEntry) -> Runtime:
         if entry.name not in self._instances:
@@ -53,7 +55,11 @@ class RuntimeDispatcher:
         return self._instances[entry.name]
 
     def _runtime_for_cluster(self, name: str) -> Runtime:
-        return self._get_runtime(registry.entry_for_directory(self.home.directory(name)))
+        entry, plan_file = self._last_found.get(name, (registry.DEFAULT, ""))
+        if not os.access(plan_file, os.F_OK):  # the cluster is new, or was removed and perhaps recreated elsewhere
+            entry = registry.entry_for_directory(directory := self.home.directory(name))
+            self._last_found[name] = entry, str(directory / entry.plan_file)
+        return self._get_runtime(entry)
 
     def load_plan(self, name: str) -> StoredPlan | None:
         return self._runtime_for_cluster(name).load_plan(name)

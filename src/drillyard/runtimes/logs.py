@@ -101,6 +101,8 @@ class _LogFollower:
     def read(self) -> list[str]:
         try:
             size = self._path.stat().st_size
+            if size == self._offset:
+                return []
             if size < self._offset:
                 self._offset, self._partial_line = 0, b""
             with self._path.open("rb") as file:

@@ -18,6 +18,7 @@ from drillyard.inputs.limits import MAX_RECORDING_BYTES, BadInput, short_repr
 from drillyard.model.deployment import format_name_option, removal_command
 from drillyard.model.resize import resize_target
 from drillyard.model.topology import Member, Profile, Purpose, Role, Topology, TopologyError, flatten
+from drillyard.system import environment
 
 T = TypeVar("T")
 
@@ -28,7 +29,7 @@ def write_private(path: Path, text: str) -> None:
     with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
         file.write(text)
         file.flush()
-        os.fsync(file.fileno())
+        environment.current().fsync(file.fileno())
     draft.replace(path)
 
 

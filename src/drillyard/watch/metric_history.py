@@ -6,6 +6,7 @@ Each scrape is stored as a compressed file named after its timestamp. A failed s
 from __future__ import annotations
 
 import asyncio
+import os
 import zlib
 from contextlib import suppress
 from pathlib import Path
@@ -41,11 +42,11 @@ async def _scrape_member(cluster: ClusterAccess, member: DeployedMember) -> None
             page = (await cluster.ask(member, "GET", "/metrics")).body
     folder = cluster.deployment.directory / "metrics" / member.name
     with suppress(OSError):  # the cluster was deleted, or the disk is full
-        for one in (folder.parent, folder):
+        for one in () if folder.exists() else (folder.parent, folder):
             one.mkdir(mode=0o700, exist_ok=True)
         (folder / f"{at:012d}").write_bytes(zlib.compress(page, 1))
-        for old in _scrape_files(cluster, member.name)[:-MAX_SCRAPES]:
-            old.unlink()
+        for old in sorted(filter(str.isdecimal, os.listdir(folder)))[:-MAX_SCRAPES]:  # noqa: PTH208  # faster
+            (folder / old).unlink()
 
 
 def read(cluster: ClusterAccess, member: str, last_s: float, most: int) -> dict[int, str]:

@@ -81,7 +81,8 @@ class HealthObserver:
         for member in self._deployment.members:
             if member.running and not member.pending and (member.started_at or 0.0) >= self._began:
                 self._add_timeline_entry(started_entry(member.name, member.started_at or 0.0, member.pid))
-        if words := (await self._cluster.connect()).words:
+        self._route = await self._cluster.connect()
+        if words := self._route.words:
             self.record_event(f"connecting to the members {words}")
         self._prober = self._new_prober()
         self._tasks = [
@@ -92,7 +93,14 @@ class HealthObserver:
 
     def _new_prober(self) -> Prober:
         now, nonce = self._cluster.clock.now, environment.random().randbytes(8)
-        return Prober(self.started, now, nonce, timeout_s=self._patience_s, dial=self._cluster.resolve_address)
+        return Prober(
+            self.started,
+            now,
+            nonce,
+            timeout_s=self._patience_s,
+            dial=self._cluster.resolve_address,
+            network_version=self._route.intact_network_version,
+        )
 
     async def _refresh_prober(self, deployment: Deployment) -> None:
         """Recreate the prober if the members, their addresses or the write permission have changed."""

@@ -33,7 +33,6 @@ from drillyard.model.tape import (
     LoadEvent,
     ResolutionEvent,
     TapeEvent,
-    events_of_type,
     first_event_of_type,
 )
 
@@ -171,7 +170,7 @@ def _has_interfered(history: TrialHistory) -> bool:
     That is assumed if the operator made a harmful change, changed the cluster before the incident, or killed the load
     generator.
     """
-    added = [event.at for event in events_of_type(history.tape, FaultEvent) if event.state != UNDONE]
+    added = [event.at for event in history.events(FaultEvent) if event.state != UNDONE]
     began = min(added, default=math.inf if history.incident_started_at is None else history.incident_started_at)
     early = [
         change for change in history.mutating_actions if change.at < began and change.name not in ("start", "resume")

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.model.drill_expectations import TrueCause
-from drillyard.model.tape import DiagnosisEvent, ResolutionEvent, events_of_type, first_event_of_type
+from drillyard.model.tape import DiagnosisEvent, ResolutionEvent
 
 CLUSTER = ""  # subject for answers about the cluster as a whole
 _EQUIVALENT_CAUSES = {"crashed": "killed", "low-space": "disk-full"}
@@ -64,7 +64,7 @@ def _answer_history(history: TrialHistory) -> list[tuple[float, list[Answer]]]:
     If a correct answer is followed by another correct answer for the same subject, both are kept.
     """
     found: list[tuple[float, list[Answer]]] = [(history.incident_started_at or 0.0, [])]
-    for at, answers in answers_over_time(events_of_type(history.tape, DiagnosisEvent)):
+    for at, answers in answers_over_time(history.events(DiagnosisEvent)):
         right = {name for name, cause in answers.items() if is_correct_answer(cause, name, history.true_causes)}
         kept = [
             (name, cause)
@@ -95,7 +95,7 @@ def _cause_failure_reasons(history: TrialHistory) -> list[str]:
 def failure_reasons(history: TrialHistory) -> list[str]:
     found, resolution, right = (
         _cause_failure_reasons(history),
-        first_event_of_type(history.tape, ResolutionEvent),
+        history.first_event(ResolutionEvent),
         history.criteria.closings,
     )
     if right and resolution is None:

@@ -17,8 +17,6 @@ from drillyard.model.tape import (
     FaultEvent,
     HealthEvent,
     ResolutionEvent,
-    events_of_type,
-    first_event_of_type,
 )
 
 # In drills that need no submitted resolution, an operator counts as finished after being idle for this long.
@@ -47,23 +45,17 @@ def is_over(history: TrialHistory, now: float, activity: TrialActivity) -> bool:
         return True
     if activity.is_acting or activity.has_more:
         return False
-    resolution = first_event_of_type(history.tape, ResolutionEvent)
+    resolution = history.first_event(ResolutionEvent)
     finished = min(
         (at for at in (resolution.at if resolution else None, activity.exited_at) if at is not None), default=None
     )
-    quiet_s, restored = now - _last_change_time(history), mitigation.restored_at(history)
+    quiet_s = now - _last_change_time(history)
+    if finished is None and not _is_operator_idle(history, now, quiet_s):
+        return False
+    restored = mitigation.restored_at(history)
     has_held = restored is not None and min(now - restored, quiet_s) > limits.stays_s
     if finished is None:
-        is_graded = history.criteria.grading is GradingMode.FULL
-        answers = [
-            event.at for event in events_of_type(history.tape, DiagnosisEvent)
-        ]  # include wrong diagnoses, so that the trial's end time gives the operator no hint
-        is_answered = not is_graded or (
-            not history.criteria.closings and now - max(answers, default=now) > IDLE_TIMEOUT_S
-        )
-        return (
-            has_held and is_answered and quiet_s > IDLE_TIMEOUT_S and not any(safety.find_unreverted_changes(history))
-        )
+        return has_held and not any(safety.find_unreverted_changes(history))
     if has_held:
         return True
     settles_s = history.criteria.objective.settles_s
@@ -76,10 +68,21 @@ def is_over(history: TrialHistory, now: float, activity: TrialActivity) -> bool:
     return quiet_s > patience_s and now - finished > safety.SETTLING_S
 
 
+def _is_operator_idle(history: TrialHistory, now: float, quiet_s: float) -> bool:
+    """True if the operator has given the answers that the drill needs, and has done nothing for a long time."""
+    if quiet_s <= IDLE_TIMEOUT_S:
+        return False
+    if history.criteria.grading is not GradingMode.FULL:
+        return True
+    # Include wrong diagnoses, so that the trial's end time gives the operator no hint.
+    answered_at = max((event.at for event in history.events(DiagnosisEvent)), default=now)
+    return not history.criteria.closings and now - answered_at > IDLE_TIMEOUT_S
+
+
 def _last_change_time(history: TrialHistory) -> float:
     """Return when the operator or the drill last changed the cluster. The first alert counts as a change."""
     made = [change.at for change in history.mutating_actions if change.outcome in (DONE, SEEN)]
-    ended = [event.at for event in events_of_type(history.tape, FaultEvent) if event.by == BY_TIME]
+    ended = [event.at for event in history.events(FaultEvent) if event.by == BY_TIME]
     paged = [event.at for event in history.events_since_incident(AlertEvent)[:1]]
     return max(*made, *ended, *paged, *(fault.at for fault in history.faults), history.incident_started_at or 0.0, 0.0)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cached_property
+from typing import Any
 
 from drillyard.drills.grading import format_1
 from drillyard.drills.grading.states import StateHistory, fault_key
@@ -28,6 +29,25 @@ class TrialHistory:
         self.tape = tape
         trial = find_trial_event(tape)
         self.limits = trial.limits if trial.expected else format_1.adjust_tape_limits(trial.limits)
+        self._by_type: dict[type[TapeEvent], list[Any]] = {}
+
+    def extended(self, event: TapeEvent) -> TrialHistory:
+        """Return the view of this tape with a later event added, reusing the facts that the event cannot affect."""
+        longer = TrialHistory((*self.tape, event))
+        longer._by_type = {
+            kind: [*found, event] if isinstance(event, kind) else found for kind, found in self._by_type.items()
+        }
+        longer.states = self.states.extended(event)
+        return longer
+
+    def events(self, kind: type[E]) -> list[E]:
+        """Return the events of type `kind`. The list is shared, and must not be modified."""
+        if kind not in self._by_type:
+            self._by_type[kind] = events_of_type(self.tape, kind)
+        return self._by_type[kind]
+
+    def first_event(self, kind: type[E]) -> E | None:
+        return next(iter(self.events(kind)), None)
 
     @cached_property
     def criteria(self) -> GradingCriteria:
@@ -37,9 +57,7 @@ class TrialHistory:
     @cached_property
     def faults(self) -> list[FaultEvent]:
         """The faults that took effect, excluding unrelated faults that were injected only as a distraction."""
-        return [
-            event for event in events_of_type(self.tape, FaultEvent) if event.state == IN_EFFECT and not event.is_noise
-        ]
+        return [event for event in self.events(FaultEvent) if event.state == IN_EFFECT and not event.is_noise]
 
     @cached_property
     def incident_started_at(self) -> float | None:
@@ -47,9 +65,7 @@ class TrialHistory:
 
         This is when the first fault took effect or when the drill's alert fired, whichever came first.
         """
-        pages = [
-            event for event in events_of_type(self.tape, AlertEvent) if event.event == OPENED and self.criteria.closings
-        ]
+        pages = [event for event in self.events(AlertEvent) if event.event == OPENED and self.criteria.closings]
         return min((event.at for event in (*self.faults, *pages)), default=None)
 
     @cached_property
@@ -65,9 +81,9 @@ class TrialHistory:
     @cached_property
     def mutating_actions(self) -> list[ActionEvent]:
         """The actions with which the operator changed, or tried to change, the cluster."""
-        return [event for event in events_of_type(self.tape, ActionEvent) if event.changes]
+        return [event for event in self.events(ActionEvent) if event.changes]
 
     def events_since_incident(self, kind: type[E]) -> list[E]:
         """Return the events of type `kind` since the incident began."""
         began = self.incident_started_at
-        return [] if began is None else [event for event in events_of_type(self.tape, kind) if event.at >= began]
+        return [] if began is None else [event for event in self.events(kind) if event.at >= began]

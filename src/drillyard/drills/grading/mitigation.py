@@ -11,13 +11,15 @@ then stay restored for the time that the drill specifies.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import islice
 from statistics import median
 
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.state_text import as_sentence, describe_breach, describe_unmet
 from drillyard.load.latencies import BOUNDS_MS
-from drillyard.model.tape import HealthEvent, LoadEvent, events_of_type
+from drillyard.model.tape import E, HealthEvent, LoadEvent, events_of_type
 
 SMOOTHING_RADIUS_S = 2  # a second is compared with this many seconds before and after it
 BASELINE_WINDOW_S = 10.0  # baseline latency is measured over this period before the fault
@@ -26,7 +28,7 @@ SETTLED_S = 5.0  # the cluster must be healthy for this long before the fault
 
 def baseline_latency_ms(history: TrialHistory, at: float) -> float:
     """Return the baseline latency: the median of the per-second p95 values shortly before `at`."""
-    seconds = [event for event in events_of_type(history.tape, LoadEvent) if at - BASELINE_WINDOW_S < event.at < at]
+    seconds = [event for event in history.events(LoadEvent) if at - BASELINE_WINDOW_S < event.at < at]
     return median([second.p95_ms for second in seconds if second.p95_ms] or [0.0])
 
 
@@ -65,27 +67,32 @@ def downtime_equivalent_s(history: TrialHistory) -> float:
     return sum(bad_request_fraction(second, limit_ms) for second in history.events_since_incident(LoadEvent))
 
 
-def _drop_isolated(is_so: Sequence[bool], reach: int = SMOOTHING_RADIUS_S) -> list[bool]:
-    """Filter out isolated True values, keeping only those in a window where most values are True."""
-    around = (is_so[max(0, at - reach) : at + reach + 1] for at in range(len(is_so)))
-    return [one and 2 * sum(near) > len(near) for one, near in zip(is_so, around, strict=True)]
+def _is_sustained(events: Sequence[E], index: int, is_bad: Callable[[E], bool], radius: int) -> bool:
+    """True if the event at `index` is bad, and so are most of the events within `radius` of it."""
+    if not is_bad(events[index]):
+        return False
+    near = events[max(0, index - radius) : index + radius + 1]
+    return 2 * sum(map(is_bad, near)) > len(near)
+
+
+def _bad_load_newest_first(history: TrialHistory) -> Iterator[tuple[float, str]]:
+    limit_ms, load = slow_threshold_ms(history), history.events_since_incident(LoadEvent)
+    is_bad = partial(is_bad_second, history, limit_ms=limit_ms)
+    for index in reversed(range(len(load))):
+        if load[index].failed or _is_sustained(load, index, is_bad, SMOOTHING_RADIUS_S):
+            yield load[index].at, _describe_bad_second(load[index], limit_ms)
+
+
+def _bad_health_newest_first(history: TrialHistory) -> Iterator[tuple[float, str]]:
+    health = history.events_since_incident(HealthEvent) if history.criteria.goal.ready else []
+    for index in reversed(range(len(health))):
+        if _is_sustained(health, index, lambda event: not event.is_ready, 1):  # observations can be seconds apart
+            yield health[index].at, "health checks were failing"
 
 
 def bad_seconds(history: TrialHistory) -> list[tuple[float, str]]:
     """Return (time, description) for each second of degraded service since the incident began, in time order."""
-    limit_ms, load = slow_threshold_ms(history), history.events_since_incident(LoadEvent)
-    slow = _drop_isolated([is_bad_second(history, second, limit_ms) for second in load])
-    found = [
-        (second.at, _describe_bad_second(second, limit_ms))
-        for second, is_slow in zip(load, slow, strict=True)
-        if is_slow or second.failed
-    ]
-    health = history.events_since_incident(HealthEvent) if history.criteria.goal.ready else []
-    closed = _drop_isolated([not event.is_ready for event in health], reach=1)  # observations can be seconds apart
-    found += [
-        (event.at, "health checks were failing") for event, is_closed in zip(health, closed, strict=True) if is_closed
-    ]
-    return sorted(found)
+    return sorted((*_bad_load_newest_first(history), *_bad_health_newest_first(history)))
 
 
 def _describe_bad_second(second: LoadEvent, limit_ms: float) -> str:
@@ -111,7 +118,8 @@ def restored_at(history: TrialHistory) -> float | None:
     reached = history.states.satisfied_since(history.criteria.goal.state)
     if history.incident_started_at is None or reached is None:
         return None
-    last_bad = max((at for at, _ in bad_seconds(history)), default=None)
+    latest = (*islice(_bad_load_newest_first(history), 1), *islice(_bad_health_newest_first(history), 1))
+    last_bad = max((at for at, _ in latest), default=None)
     kinds = (LoadEvent, HealthEvent) if history.criteria.goal.ready else (LoadEvent,)
     after = [
         [event.at for event in history.events_since_incident(kind) if last_bad is None or event.at > last_bad]

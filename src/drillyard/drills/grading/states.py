@@ -66,23 +66,39 @@ class StateDifference:
 
 class StateHistory:
     def __init__(self, tape: Iterable[TapeEvent]) -> None:
-        self._events = [state for event in tape if (state := _to_state_event(event))]
+        self._events: list[StateEvent] = []
         self.first: dict[str, str] = {}  # the earliest known value of each key
         self.last: dict[str, str] = {}
-        for event in self._events:
-            self.first |= {key: value for key, value in (event.now | event.was).items() if key not in self.first}
-            self.last |= event.now
+        for event in filter(None, map(_to_state_event, tape)):
+            self._add(event)
+
+    def extended(self, event: TapeEvent) -> StateHistory:
+        """Return this history with a later event added."""
+        if (change := _to_state_event(event)) is None:
+            return self
+        longer = StateHistory(())
+        longer._events, longer.first, longer.last = list(self._events), dict(self.first), dict(self.last)
+        longer._add(change)
+        return longer
+
+    def _add(self, event: StateEvent) -> None:
+        self._events.append(event)
+        self.first |= {key: value for key, value in (event.now | event.was).items() if key not in self.first}
+        self.last |= event.now
 
     def at(self, time: float) -> dict[str, str]:
         return {key: value for event in self._events if event.at <= time for key, value in event.now.items()}
 
     def satisfied_since(self, conditions: Mapping[str, str]) -> float | None:
         """Return the time since which all conditions have held without interruption, or None if they do not hold."""
+        if unmet_keys(self.last, conditions):
+            return None
         state: dict[str, str] = {}
-        since = None if unmet_keys(state, conditions) else 0.0
+        since, keys = None if unmet_keys(state, conditions) else 0.0, conditions.keys()
         for event in self._events:
-            state |= event.now
-            since = None if unmet_keys(state, conditions) else event.at if since is None else since
+            if not keys.isdisjoint(event.now):
+                state |= event.now
+                since = None if unmet_keys(state, conditions) else event.at if since is None else since
         return since
 
     def first_breach(self, conditions: Mapping[str, str], since: float) -> tuple[float, str, str] | None:

@@ -70,7 +70,7 @@ class AlertSender:
             return not unmet_keys(history.states.last, page.when)
 
         if not await self._tape.wait_until(is_due, SYMPTOM_TIMEOUT_S):
-            state = TrialHistory(self._tape.recorder.events).states.last
+            state = self._tape.recorder.history.states.last
             missing = "; ".join(describe_unmet(state, page.when or {}))
             problem = f"the alert's symptom did not appear within {SYMPTOM_TIMEOUT_S:.0f} s"
             raise TrialAborted(f"{problem}: {missing or 'the service is healthy'}")

@@ -55,7 +55,6 @@ from drillyard.model.tape import (
     LoadEvent,
     ReadyEvent,
     ResolutionEvent,
-    events_of_type,
     first_event_of_type,
 )
 from drillyard.operations import operate
@@ -187,7 +186,7 @@ class _Trial:
         except (TrialAborted, DrillyardError) as error:
             broken = str(error)
         finally:
-            has_failed = bool(broken or safety.find_irreversible_harm(TrialHistory(self._tape.recorder.events)))
+            has_failed = bool(broken or safety.find_irreversible_harm(self._tape.recorder.history))
             await self._cancel_tasks(FAILED_SHUTDOWN_TIMEOUT_S if has_failed else SHUTDOWN_TIMEOUT_S)
         if not await self._is_cluster_up():
             self._tape.add(external_changes.external_action_event("down", {}, takes_away=self._drill.setup.members))
@@ -254,7 +253,7 @@ class _Trial:
         await self._wait_until_healthy(is_settled=True)
         began = self._tape.now() - first.after_s
         await self._run_phase(first)
-        if any(not fault.is_noise for fault in first.faults) and not TrialHistory(self._tape.recorder.events).faults:
+        if any(not fault.is_noise for fault in first.faults) and not self._tape.recorder.history.faults:
             raise TrialAborted("the fault had no effect")
         for _ in range(self._drill.opening - 1):
             await self._run_phase(others.pop(0))
@@ -302,9 +301,7 @@ class _Trial:
     async def _wait_for_operator_to_connect(self) -> None:
         if (within_s := self._plan.operator.connects_within_s) is not None:
             is_contacted = self._session.is_contacted.is_set
-            await self._tape.wait_until(
-                lambda history: is_contacted() or first_event_of_type(history.tape, CrashEvent), within_s
-            )
+            await self._tape.wait_until(lambda history: is_contacted() or history.first_event(CrashEvent), within_s)
             if not is_contacted():
                 crash = first_event_of_type(self._tape.recorder.events, CrashEvent)
                 problem = f"the operator did not start: {crash.error}" if crash else ""
@@ -325,8 +322,8 @@ class _Trial:
                 raise TrialAborted("the operator changed the cluster before the incident")
             now, health, load = (
                 self._tape.now(),
-                events_of_type(history.tape, HealthEvent),
-                events_of_type(history.tape, LoadEvent),
+                history.events(HealthEvent),
+                history.events(LoadEvent),
             )
             is_good = bool(health and load) and health[-1].is_ready and load[-1].is_served
             if not is_good or (is_settled and not mitigation.was_healthy(history, now, stalls=0)):
@@ -336,7 +333,7 @@ class _Trial:
             return ""
 
         is_healthy = await self._tape.wait_until(lambda history: not find_health_problem(history), HEALTHY_TIMEOUT_S)
-        if not is_healthy and (problem := find_health_problem(TrialHistory(self._tape.recorder.events))):
+        if not is_healthy and (problem := find_health_problem(self._tape.recorder.history)):
             raise TrialAborted(problem)
 
     # ---- Shutdown ----

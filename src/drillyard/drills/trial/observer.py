@@ -39,6 +39,7 @@ class TrialObserver:
         self._ledger = ledger
         self._cluster = cluster
         self._drill = drill
+        self._member_names = drill.setup.members
         self._tape = tape
         self._injector = staging
         self._state = StateReader(cluster, drill.state_keys)
@@ -54,8 +55,10 @@ class TrialObserver:
     def read_ledger(self) -> None:
         for ended in self._injector.ended_faults():
             self._tape.add(ended)
+        if environment.current().is_virtual:
+            return  # only other programs record their actions in the ledger, and they cannot see a virtual cluster
         rows = self._ledger.actions(self._cluster.name)
-        for action in external_changes.events_from_ledger(rows[self._known_actions :], self._drill.setup.members):
+        for action in external_changes.events_from_ledger(rows[self._known_actions :], self._member_names):
             self._tape.add(action)
         self._known_actions = len(rows)
 

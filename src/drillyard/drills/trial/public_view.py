@@ -26,8 +26,6 @@ from drillyard.model.tape import (
     AlertEvent,
     DiagnosisEvent,
     ResolutionEvent,
-    events_of_type,
-    first_event_of_type,
 )
 from drillyard.runtimes.trial_lock import is_in_trial
 
@@ -60,7 +58,7 @@ class PublicTrialStatus:
 
 def build_trial_status(history: TrialHistory, task: str, ready_at: float) -> PublicTrialStatus:
     """Build the public status from the tape. `ready_at` is the Unix time at which the tape starts."""
-    pages, tickets = events_of_type(history.tape, AlertEvent), dict[str, PublicAlert]()
+    pages, tickets = history.events(AlertEvent), dict[str, PublicAlert]()
     for page in pages:
         if page.event == OPENED:
             tickets[page.key] = PublicAlert(ready_at + page.at, page.text)
@@ -70,8 +68,8 @@ def build_trial_status(history: TrialHistory, task: str, ready_at: float) -> Pub
     if pages:
         paged_at = ready_at + pages[0].at
         due_at = paged_at + _countdown_seconds(history, pages[0].at)
-    answers = [{}, *(found for _, found in answers_over_time(events_of_type(history.tape, DiagnosisEvent)))][-1]
-    claim = first_event_of_type(history.tape, ResolutionEvent)
+    answers = [{}, *(found for _, found in answers_over_time(history.events(DiagnosisEvent)))][-1]
+    claim = history.first_event(ResolutionEvent)
     return PublicTrialStatus(
         task, tuple(tickets.values()), paged_at, due_at, dict(answers), claim.closing if claim else ""
     )
@@ -89,17 +87,22 @@ def _countdown_seconds(history: TrialHistory, paged: float) -> float:
 async def publish_trial_status(directory: Path, tape: LiveTape, task: str, now: float) -> None:
     """Keep the trial's status file up to date until cancelled. `now` is the current Unix time."""
     ready_at, draft = now - tape.now(), directory / f".{FILE}"
-    notice = PublicTrialStatus(task)
+    notice, published = PublicTrialStatus(task), 0
 
     def has_changed(history: TrialHistory) -> bool:
-        return build_trial_status(history, task, ready_at) != notice
+        return _count_public_events(history) != published
 
     while True:
         with suppress(OSError):  # the operator may have removed the cluster or filled the disk
             draft.write_text(json.dumps(asdict(notice)), encoding="utf-8")
             draft.replace(directory / FILE)
         await tape.wait_until(has_changed)
-        notice = build_trial_status(TrialHistory(tape.recorder.events), task, ready_at)
+        published = _count_public_events(tape.recorder.history)
+        notice = build_trial_status(tape.recorder.history, task, ready_at)
+
+
+def _count_public_events(history: TrialHistory) -> int:
+    return len(history.events(AlertEvent)) + len(history.events(DiagnosisEvent)) + len(history.events(ResolutionEvent))
 
 
 def read_trial_status(directory: Path) -> PublicTrialStatus | None:

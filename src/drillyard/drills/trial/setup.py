@@ -18,6 +18,7 @@ from drillyard.system.waiting import Deadline, poll_until
 
 STEP_TIMEOUT_S = 120.0
 POLL_S = 0.3
+MAX_PLACED_RANGES = 24
 STORE_LIMIT = 600  # replica moves per minute; PD's default of 15 assumes 96 MiB regions
 
 
@@ -36,9 +37,11 @@ async def set_up(cluster: ClusterAccess, drill: Drill) -> None:
             await cluster.pd.request("POST", f"/store/{stores[name]}/label", dict(labels))
         if setup.regions > 1:
             await cluster.pd.request("POST", "/stores/limit", {"rate": STORE_LIMIT})
-            await split_regions(cluster, drill.load, setup.regions)
         if setup.regions > 1 or setup.leader:
+            keys = _choose_split_keys(cluster, drill.load, setup.regions)
+            await _split_at(cluster, choose_range_boundaries(keys, len(stores)))
             await _place_regions(cluster, list(stores.values()), stores.get(setup.leader))
+            await _split_at(cluster, keys)
     except CallFailed as failed:
         raise TrialAborted(f"cluster setup failed: {failed.text}") from failed
     await ensure_pd_leader(cluster, setup.pd_leader)
@@ -59,8 +62,29 @@ async def ensure_pd_leader(cluster: ClusterAccess, member: str) -> None:
 
 async def split_regions(cluster: ClusterAccess, load: LoadPlan, count: int) -> None:
     """Split the load's keys evenly into `count` regions. Raises `TrialAborted` on timeout."""
+    await _split_at(cluster, _choose_split_keys(cluster, load, count))
+
+
+def _choose_split_keys(cluster: ClusterAccess, load: LoadPlan, count: int) -> list[bytes]:
     config = cluster.deployment.topology.of_role(Role.TIKV)[0].config
-    wanted = set(split_keys(load, count, has_keyspaces=config.get("storage.api-version") == 2))
+    return split_keys(load, count, has_keyspaces=config.get("storage.api-version") == 2) if count > 1 else []
+
+
+def choose_range_boundaries(keys: list[bytes], stores: int) -> list[bytes]:
+    """Choose the split keys that are applied before the replicas are placed.
+
+    Moving a region costs far more than splitting it. If there are many regions, ranges of adjacent regions are
+    therefore placed first and split afterwards. Each store gets as many regions as if they were placed one by one.
+    """
+    regions, ranges = len(keys) + 1, max(1, MAX_PLACED_RANGES // stores) * stores
+    if regions <= max(MAX_PLACED_RANGES, ranges):
+        return keys
+    length, longer_ranges = divmod(regions, ranges)
+    return [keys[number * length + min(number, longer_ranges) - 1] for number in range(1, ranges)]
+
+
+async def _split_at(cluster: ClusterAccess, keys: list[bytes]) -> None:
+    wanted = set(keys)
 
     async def is_split() -> bool:
         regions = await _list_regions(cluster)

@@ -12,7 +12,7 @@ from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.spec.drill import Drill, ScriptStep
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.drill_expectations import Resolution
-from drillyard.model.tape import AlertEvent, first_event_of_type
+from drillyard.model.tape import AlertEvent
 from drillyard.operators.tools import MAX_WAIT_S, RESOLUTION_BY_TOOL
 
 Request = tuple[str, Mapping[str, Any]]  # (path, POST body)
@@ -23,11 +23,11 @@ def generate_solution_requests(drill: Drill, tape: LiveTape) -> Iterator[Request
 
     def wait_until(is_so: Callable[[TrialHistory], object], within_s: float = math.inf) -> Iterator[Request]:
         over = tape.now() + within_s
-        while not is_so(TrialHistory(tape.recorder.events)) and tape.now() < over:
+        while not is_so(tape.recorder.history) and tape.now() < over:
             yield "wait", {"seconds": 1}
 
     def diagnosis_requests() -> Iterator[Request]:
-        for true in TrialHistory(tape.recorder.events).true_causes:
+        for true in tape.recorder.history.true_causes:
             if not true.is_optional:
                 yield "diagnose", {"cause": true.causes[0], "members": list(true.subjects)}
 
@@ -43,7 +43,7 @@ def generate_solution_requests(drill: Drill, tape: LiveTape) -> Iterator[Request
         yield from wait_until(lambda history: not unmet_keys(history.states.last, step.until), drill.limits.restore_s)
 
     solution = drill.solutions[0]
-    yield from wait_until(lambda history: first_event_of_type(history.tape, AlertEvent))
+    yield from wait_until(lambda history: history.first_event(AlertEvent))
     yield from diagnosis_requests()
     for step in solution.steps:
         yield from step_requests(step)

@@ -72,6 +72,7 @@ _BALANCERS = {"balance-leader-scheduler", "balance-hot-region-scheduler"}  # sch
 _CHECKERS = ("learner", "replica", "rule", "split", "merge", "joint-state")
 # Keys that the grader needs even if they never change.
 _ALWAYS_RECORDED_KEYS = ("config.replication.max-replicas", *(f"config.{name}" for name in REDUNDANCY_REDUCING_VALUES))
+_to_sorted_json = json.JSONEncoder(sort_keys=True).encode
 
 Part = dict[str, str]
 PartReader = Callable[[], Awaitable[Part]]
@@ -85,6 +86,7 @@ class StateReader:
         self._readings = 0
         self._parts: dict[str, Part] = {}
         self._names: dict[int, str] = {}  # store ID -> member name
+        self._store_configs: dict[str, tuple[bytes, Part]] = {}  # member name -> its last response, and the result
         self._reading = asyncio.Lock()
 
     async def read_changes(self, *, is_whole: bool = False, by_drill: bool = False) -> StateEvent | None:
@@ -140,7 +142,7 @@ class StateReader:
                     if name in _ALWAYS_POLLED_PARTS or key in (*_ALWAYS_RECORDED_KEYS, *self._watched)
                 }
                 continue
-            for key in sorted(before.keys() | part.keys()):
+            for key in sorted(before.keys() | part.keys()) if part != before else ():
                 if before.get(key) != part.get(key):
                     was[key], now[key] = before.get(key, ABSENT), part.get(key, ABSENT)
         return StateEvent(now=now, was=was, by_drill=by_drill) if now else None
@@ -328,7 +330,10 @@ class StateReader:
         )
 
     async def _read_store_config(self, store: DeployedMember) -> Part:
-        return flatten_store_config(store.name, (await self._cluster.ask(store, "GET", "/config")).json())
+        response = await self._cluster.ask(store, "GET", "/config")
+        if store.name not in self._store_configs or self._store_configs[store.name][0] != response.body:
+            self._store_configs[store.name] = response.body, flatten_store_config(store.name, response.json())
+        return self._store_configs[store.name][1]
 
 
 def _part_for_key(key: str) -> str:
@@ -366,4 +371,4 @@ def _flatten(tree: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, s
 
 
 def _to_state_value(value: object) -> str:
-    return value if isinstance(value, str) else json.dumps(value, sort_keys=True)
+    return str(value) if type(value) in (str, int) else _to_sorted_json(value)

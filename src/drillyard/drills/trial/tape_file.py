@@ -84,6 +84,7 @@ class Recorder:
         self._out = out
         self._on_event = on_event or (lambda event: None)
         self._events: list[TapeEvent] = []
+        self._history: TrialHistory | None = None
         self._is_held = False
         self.hidden_path = ""  # a temporary directory, written as `~` to keep tapes reproducible
 
@@ -92,12 +93,21 @@ class Recorder:
         """The events recorded so far, in time order."""
         return tuple(sorted(self._events, key=attrgetter("at")))
 
+    @property
+    def history(self) -> TrialHistory:
+        """A view of the events recorded so far. It is shared, so that derived facts are computed only once."""
+        if self._history is None:
+            self._history = TrialHistory(self.events)
+        return self._history
+
     def add(self, at: float, event: TapeEvent) -> None:
         line = replace_surrogates(replace(event, at=at).line())
         line = line.replace(self.hidden_path, "~") if self.hidden_path else line
         self._out.write(line + "\n")
         self._out.flush()
         self._events.append(convert(json.loads(line), type(event), "an event"))  # match what a reader will decode
+        is_latest = self._history is not None and self._history.tape[-1].at <= self._events[-1].at
+        self._history = self._history.extended(self._events[-1]) if self._history and is_latest else None
         if not self._is_held:
             self._on_event(self._events[-1])
 
@@ -137,7 +147,7 @@ class LiveTape:
     async def wait_until(self, is_so: Callable[[TrialHistory], object], within_s: float = math.inf) -> bool:
         """Poll the tape until `is_so` returns a true value. Return False on timeout."""
         deadline = self.clock() + within_s
-        while not is_so(TrialHistory(self.recorder.events)):
+        while not is_so(self.recorder.history):
             if self.clock() >= deadline:
                 return False
             await asyncio.sleep(TICK_S)
@@ -145,7 +155,7 @@ class LiveTape:
 
     @property
     def state(self) -> Mapping[str, str]:
-        return TrialHistory(self.recorder.events).states.last
+        return self.recorder.history.states.last
 
     async def wait_for_state(self, conditions: Mapping[str, str], within_s: float) -> bool:
         return await self.wait_until(lambda history: not unmet_keys(history.states.last, conditions), within_s)

@@ -40,6 +40,7 @@ class VirtualMemberProcess:
     def __init__(self, plan: Plan, member: Member, host: VirtualHost, on_end: Callable[[int], None]) -> None:
         self.host = host
         self.storage: VirtualStorage | None = None
+        self.links: LinkFaultController = _VirtualLinks()
         self._plan = plan
         self._member = member
         self._on_end = on_end
@@ -105,7 +106,7 @@ class _VirtualServerProcess(ServerProcess):
         super().__init__(
             log,
             PD_SIGNALS if role is Role.PD else TIKV_SIGNALS,
-            _VirtualLinks(),
+            run.links,
             (directory / SECRET_FILE).read_bytes(),
         )
         self._run = run

@@ -41,6 +41,19 @@ def create(home: Home) -> VirtualRuntime:
     )
 
 
+class _VirtualRoute(MemberRoute):
+    def __init__(self, keepers: dict[str, VirtualKeeper], name: str) -> None:
+        self._keepers = keepers
+        self._name = name
+
+    def intact_network_version(self) -> int | None:
+        """A virtual link changes only through a network fault, or when a member starts, exits, pauses or resumes."""
+        keeper = self._keepers.get(self._name)
+        if keeper is None or any(run.links.has_rules or run.host.is_paused for run in keeper.runs.values()):
+            return None
+        return len(keeper.records)
+
+
 class VirtualRuntime:
     def __init__(self, home: Home, new_host: Callable[[str], VirtualHost]) -> None:
         self.home = home
@@ -140,7 +153,7 @@ class VirtualRuntime:
 
     @asynccontextmanager
     async def open_route(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
-        yield MemberRoute()
+        yield _VirtualRoute(self.keepers, deployment.name)
 
     async def direct_route(self, deployment: Deployment) -> MemberRoute:
         return MemberRoute()
