@@ -76,7 +76,7 @@ class CommandStream:
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[int, _PendingRequest] = {}
         self._unsent: deque[tuple[int, str, Any]] = deque()
-        self._has_unsent = asyncio.Event()
+        self._send_waiter: asyncio.Future[None] = self._loop.create_future()  # cheaper than an event
         self._last_id = 0
         self._last_received = self._loop.time()
         self._is_silent = False
@@ -94,7 +94,8 @@ class CommandStream:
         answer: asyncio.Future[Any] = self._loop.create_future()
         self._waiting[self._last_id] = _PendingRequest(answer, self._loop.time(), until)
         self._unsent.append((self._last_id, arm, request))
-        self._has_unsent.set()
+        if not self._send_waiter.done():
+            self._send_waiter.set_result(None)
         if self._sweep is None:
             self._sweep = self._loop.call_later(SWEEP_S, self._expire_requests)
         return answer
@@ -143,7 +144,9 @@ class CommandStream:
 
     async def _send(self, stream: ClientStream[Any, Any]) -> None:
         while True:
-            await self._has_unsent.wait()
+            if not self._unsent:
+                self._send_waiter = self._loop.create_future()
+                await self._send_waiter
             message, size = tikvpb.BatchCommandsRequest(), 0
             while self._unsent and size < MESSAGE_BYTES:
                 number, arm, request = self._unsent.popleft()
@@ -152,8 +155,6 @@ class CommandStream:
                     waiting.is_sent = True
                     size += getattr(message.requests.add(), arm).MergeFromString(request.SerializeToString())
                     message.request_ids.append(number)
-            if not self._unsent:
-                self._has_unsent.clear()
             try:
                 await stream.send(message)
             except RpcError:  # the task that reads responses reports the error

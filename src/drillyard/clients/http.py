@@ -98,6 +98,7 @@ class HttpClient:
             async with asyncio.timeout(timeout_s):
                 response = await self._pool.send(request, may_repeat=may_repeat)
         except TimeoutError:
+            self._pool.discard_idle_connections()
             raise calls.timeout_error(self.address, timeout_s) from None
         except OSError as error:
             raise calls.from_os_error(self.address, error) from error

@@ -155,7 +155,8 @@ class PdLeaderTransport:
 
 async def _send(client: HttpClient, request: PdRequest) -> Any:
     timeout_s, path = request.timeout_s or RESPONSE_TIMEOUT_S, request.full_path
-    send = client.get if request.method == "GET" else partial(client.send, request.method, body=request.body)
+    may_repeat = request.method == "GET" and request.body is None and not request.once
+    send = client.get if may_repeat else partial(client.send, request.method, body=request.body)
     answer = await send(path, timeout_s=timeout_s, headers=_CALLER_HEADERS, head_bytes=request.head_bytes)
     if answer.status == 200 and request.method != "GET" and request.path.startswith(RESOURCES):
         return answer.text

@@ -6,7 +6,7 @@ deadline. A write that may have been applied is retried only if it is idempotent
 
 A region error means that the store rejected the request before proposing it to Raft, except for the errors in
 `_AMBIGUOUS_ERRORS`. Region errors also update the region cache, so that the next attempt is rerouted. If a region
-stays unavailable, `region_outages` slows the retries down.
+stays unavailable, `region_outages` slows down the retries of single-key requests.
 
 Key errors, such as lock conflicts, are returned in the response for the caller to handle.
 """

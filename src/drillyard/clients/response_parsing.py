@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any
 
 from drillyard.clients import calls
@@ -85,11 +86,16 @@ def leader_store_id(entry: Any) -> int:
 
 
 def _parse_peer(entry: Any) -> ObservedPeer:
+    role = str(required_field(entry, "role_name"))
+    return _build_peer(as_int(required_field(entry, "id")), as_int(required_field(entry, "store_id")), role)
+
+
+@lru_cache(maxsize=4096)  # every probe cycle lists the same peers again
+def _build_peer(peer_id: int, store_id: int, role: str) -> ObservedPeer:
     try:
-        role = PeerRole(required_field(entry, "role_name"))
+        return ObservedPeer(peer_id, store_id, PeerRole(role))
     except ValueError as error:
         raise CallFailed(calls.MALFORMED, f"invalid peer in the response: {error}") from error
-    return ObservedPeer(as_int(required_field(entry, "id")), as_int(required_field(entry, "store_id")), role)
 
 
 def parse_size(text: Any) -> int:

@@ -50,15 +50,16 @@ class LockResolver:
 
         `reader_ts` is the read timestamp, or 0 for a writer.
         """
-        resolution, running = LockResolution(), set[tuple[int, bytes]]()
+        resolution = LockResolution()
+        groups: dict[object, list[kvrpcpb.LockInfo]] = {}  # locks for which the status check is the same
         for lock in locks:
-            if (transaction := (lock.lock_version, lock.primary_lock)) in running and lock.lock_ttl:
-                continue  # one status check covers all of a running transaction's locks
-            commit_ts = await self._find_commit_ts(lock, reader_ts, until, resolution)
-            if commit_ts is None:
-                running.add(transaction)
-            else:
-                await self._remove(lock, commit_ts, until)
+            groups.setdefault((lock.lock_version, lock.primary_lock, lock.lock_ttl, _is_pessimistic(lock)), []).append(
+                lock
+            )
+        for group in groups.values():
+            commit_ts = await self._find_commit_ts(group[0], reader_ts, until, resolution)
+            if commit_ts is not None:
+                await self._remove(group, commit_ts, until)
         return resolution
 
     async def _find_commit_ts(
@@ -146,14 +147,15 @@ class LockResolver:
         await self._resolve(lock, [primary.key or lock.primary_lock, *primary.secondaries], commit_ts, until)
         return commit_ts
 
-    async def _remove(self, lock: kvrpcpb.LockInfo, commit_ts: int, until: float) -> None:
-        if not _is_pessimistic(lock):
-            await self._resolve(lock, [lock.key], commit_ts, until)
+    async def _remove(self, locks: list[kvrpcpb.LockInfo], commit_ts: int, until: float) -> None:
+        if not _is_pessimistic(locks[0]):
+            await self._resolve(locks[0], [lock.key for lock in locks], commit_ts, until)
             return
-        request = kvrpcpb.PessimisticRollbackRequest(
-            start_version=lock.lock_version, for_update_ts=lock.lock_for_update_ts or MAX_TS, keys=[lock.key]
-        )
-        await self._requests.send(lock.key, "pessimistic_rollback", request, until, RequestEffect.IDEMPOTENT)
+        for lock in locks:
+            request = kvrpcpb.PessimisticRollbackRequest(
+                start_version=lock.lock_version, for_update_ts=lock.lock_for_update_ts or MAX_TS, keys=[lock.key]
+            )
+            await self._requests.send(lock.key, "pessimistic_rollback", request, until, RequestEffect.IDEMPOTENT)
 
     async def _resolve(self, lock: kvrpcpb.LockInfo, keys: list[bytes], commit_ts: int, until: float) -> None:
         for answer in await self._requests.send_per_region(

@@ -61,9 +61,17 @@ class LeaderProbe:
         `write_s` is the write timeout, or None to skip writes. Raises `CallFailed` if PD does not respond.
         """
         pauses = iter(STALE_ROUTE_BACKOFF_S)
+        finished: dict[tuple[int, str], list[Reading]] = {}  # (region ID, leader address) -> results without a failure
+
+        async def probe_once(route: RegionRoute) -> list[Reading]:
+            readings = finished.get(key := (route.region.id, route.address)) or await self._probe(seen, route, write_s)
+            if all(reading.failure is None for reading in readings):
+                finished[key] = readings
+            return readings
+
         while True:
             routes = await self._choose_regions(seen, pd, page)
-            asked = await gather_limited(self._probe(seen, route, write_s) for route in routes)
+            asked = await gather_limited(map(probe_once, routes))
             found = [reading for readings in asked for reading in readings]
             pause_s = next(pauses, None)
             if pause_s is None or not any(

@@ -1,7 +1,7 @@
 """Reuse the results of connectivity probes while the runtime guarantees that no link has changed.
 
 Only a simulated network can give this guarantee (see `MemberRoute.intact_network_version`). On any other network,
-every probe runs every time. A result that shows a problem is never reused.
+every probe runs every time. A result that shows a problem is never reused. A reused result keeps its timestamps.
 """
 
 from __future__ import annotations

@@ -6,15 +6,13 @@ members write directly to their files.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
-
-from drillyard.system.waiting import Clock, Deadline, poll_until
 
 TAIL_BYTES = 1 << 20
 HEAD_BYTES = 64 << 10  # the start of a log has the server's version, configuration and start-up errors
 FOLLOW_POLL_S = 0.1
-FOLLOW_SLICE_S = 3600.0
 _CHUNK = 1 << 20
 
 
@@ -80,13 +78,11 @@ def _written_at(path: Path) -> float:
 async def follow(paths: Sequence[tuple[str, Path]], poll_s: float = FOLLOW_POLL_S) -> AsyncIterator[tuple[str, str]]:
     """Yield (member, line) for each line appended to the files, indefinitely."""
     followed = [_LogFollower(member, path) for member, path in paths]
-
-    async def read_new_lines() -> list[tuple[str, str]] | None:
-        return [(one.member, text) for one in followed for text in one.read()] or None
-
     while True:
-        for line in await poll_until(read_new_lines, Deadline.after(Clock(), FOLLOW_SLICE_S), poll_s=poll_s) or []:
+        lines = [(one.member, text) for one in followed for text in one.read()]
+        for line in lines:
             yield line
+        await asyncio.sleep(0 if lines else poll_s)
 
 
 class _LogFollower:

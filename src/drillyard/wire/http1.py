@@ -70,6 +70,7 @@ class ConnectionPool:
             except OSError:
                 if not is_reused:
                     raise
+                self.discard_idle_connections()
             finally:
                 if may_repeat and connection.is_idle and not self._is_closed and len(self._idle) < MAX_IDLE_CONNECTIONS:
                     self._idle.append(connection)
@@ -78,6 +79,10 @@ class ConnectionPool:
 
     def close(self) -> None:
         self._is_closed = True
+        self.discard_idle_connections()
+
+    def discard_idle_connections(self) -> None:
+        """Close the idle connections. Call this after a timeout, because its cause may have broken them too."""
         while self._idle:
             self._idle.pop().close()
 
@@ -130,9 +135,8 @@ class _Connection(asyncio.Protocol):
 
     async def _read_with_h11(self, request: OutgoingRequest, first_read: bytes) -> IncomingResponse:
         parser = h11.Connection(h11.CLIENT)
-        parser.send(
-            h11.Request(method=request.method, target="/", headers=[("Host", "")])
-        )  # the method affects framing
+        # Only the request's method affects how the response is parsed.
+        parser.send(h11.Request(method=request.method, target="/", headers=[("Host", "")]))
         parser.receive_data(first_read)
         status, header_lines, body = 0, b"", bytearray()
         while not isinstance(event := parser.next_event(), h11.EndOfMessage):

@@ -23,9 +23,11 @@ import asyncio
 import logging
 import re
 import struct
+from asyncio.events import _get_running_loop
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from enum import IntEnum
+from functools import partial
 from types import TracebackType
 from typing import Any, Generic, TypeVar, cast
 from urllib.parse import quote, unquote
@@ -33,7 +35,6 @@ from urllib.parse import quote, unquote
 from google.protobuf.message import DecodeError, Message
 
 from drillyard.wire import tls
-from drillyard.wire.http2 import Http2Connection
 from drillyard.wire.method import Kind, Method
 from drillyard.wire.packed_frames import PackedConnection
 from drillyard.wire.streams import CANCEL, NO_ERROR, Headers, Stream, StreamClosed, StreamConnection
@@ -111,10 +112,13 @@ class RpcError(Exception):
         self.message = message
 
 
-def _new_connection(accept: Callable[[Stream], None] | None = None) -> StreamConnection:
-    """Create a connection with the framing that suits the running loop's network."""
-    is_packed = getattr(asyncio.get_running_loop(), "delivers_whole_writes", False)
-    return PackedConnection(accept) if is_packed else Http2Connection(accept)
+def _connection_class() -> Callable[..., StreamConnection]:
+    """Return the connection class whose framing suits the running loop's network."""
+    if getattr(_get_running_loop(), "delivers_whole_writes", False):
+        return PackedConnection
+    from drillyard.wire.http2 import Http2Connection  # imported here, so that a virtual trial does not load h2
+
+    return Http2Connection
 
 
 # ---- message framing ----
@@ -376,7 +380,7 @@ def protocol_factory(
     def accept(stream: Stream) -> None:
         _ServerCall(routes, stream)
 
-    return lambda: _new_connection(accept)
+    return partial(_connection_class(), accept)
 
 
 # ---- client ----
@@ -505,6 +509,7 @@ class Channel:
         self._connection: StreamConnection | None = None
         self._connecting = asyncio.Lock()
         self._closed = False
+        _connection_class()  # import it now, so that the import does not count against the first call's timeout
 
     async def unary(
         self, method: Method[Request, Response], request: Request, *, timeout_s: float | None = None
@@ -541,7 +546,7 @@ class Channel:
             try:
                 host, port = self._dial()
                 context = tls.client_context(self.address, tls.GRPC)
-                _, wire = await loop.create_connection(_new_connection, host, port, ssl=context)
+                _, wire = await loop.create_connection(_connection_class(), host, port, ssl=context)
             except OSError as error:
                 raise RpcError(Status.UNAVAILABLE, f"{self.address}: {error.strerror or error}") from error
             self._connection = wire

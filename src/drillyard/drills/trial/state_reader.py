@@ -99,9 +99,9 @@ class StateReader:
             }
             if "starts" in self._watched:
                 found["starts"] = {"starts": str(sum(member.starts for member in members))}
+            polled = {"stores": self._read_stores, "pd": self._read_pd_members}
             found |= await _read_parts(
-                {"stores": self._read_stores, "pd": self._read_pd_members, "facts": self._read_watched_facts},
-                POLL_TIMEOUT_S,
+                polled | ({"facts": self._read_watched_facts} if self._watched else {}), POLL_TIMEOUT_S
             )
             stores = [member for member in members if member.role is Role.TIKV and member.running and not member.paused]
             parts: dict[str, PartReader] = {

@@ -95,6 +95,7 @@ class Histogram:
         self.bounds = bounds
         self._counts = [0] * (len(bounds) + 1)
         self._sum = 0.0
+        self._rendered = ""  # cached until the next observation
 
     @property
     def count(self) -> int:
@@ -103,9 +104,12 @@ class Histogram:
     def observe(self, value: float, times: int = 1) -> None:
         self._counts[bisect_left(self.bounds, value)] += times
         self._sum += value * times
+        self._rendered = ""
 
     def render(self, template: str) -> str:
-        return template % (*accumulate(self._counts), _format_number(self._sum), sum(self._counts))
+        if not self._rendered:
+            self._rendered = template % (*accumulate(self._counts), _format_number(self._sum), sum(self._counts))
+        return self._rendered
 
 
 Metric = TypeVar("Metric", Counter, Gauge, Histogram)

@@ -344,7 +344,7 @@ class _PeerConnection:
         if self._queued_bytes >= options.queue_bytes or len(self._queue) >= options.queue_envelopes:
             if not self._is_overflowing:
                 self._is_overflowing = True
-                # Defer the report, because Raft is still sending its messages and must not be re-entered.
+                # Defer the report, because the caller may be in the middle of a Raft round and must not be re-entered.
                 self._loop.call_soon(self._transport.report_unreachable, self._target)
             self._transport.dropped += 1
             self._transport.overflows += 1

@@ -35,6 +35,7 @@ class MemberHttpClient:
             async with asyncio.timeout(within_s):
                 response = await self._pools[address].send(_to_outgoing(request), may_repeat=request.method == "GET")
         except (OSError, TimeoutError, h11.ProtocolError) as error:
+            self._pools[address].discard_idle_connections()
             raise MemberUnreachable(f"{name}: {error or type(error).__name__}") from error
         if response.is_truncated:
             raise MemberUnreachable(f"{name}: the response is too large")

@@ -172,7 +172,8 @@ class ClusterState:
         kind = command.WhichOneof("kind")
         if kind is None:
             return DONE
-        self.stores_version += kind in MIRRORED_COMMANDS and kind != "store_beat"
+        if kind in MIRRORED_COMMANDS and kind != "store_beat":
+            self.stores_version += 1
         deleted = self._deleted_stores() if kind in MIRRORED_COMMANDS else set()
         outcome: CommandOutcome = getattr(self, f"_{kind}")(getattr(command, kind))
         if kind in MIRRORED_COMMANDS and self.etcd.has_begun:

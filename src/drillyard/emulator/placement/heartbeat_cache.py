@@ -101,7 +101,7 @@ class HeartbeatCache:
         self._update_store_totals(report, 1)
 
     def summarise(self, name: Hashable, cluster: ClusterState, compute: Callable[[], T]) -> T:
-        """Return `compute()`, cached under `name` until a store changes, or a region's placement, size or health."""
+        """Return `compute()`, cached under `name` until a store or a region's placement, size or health changes."""
         if self._summarised != (version := (cluster.regions, cluster.regions.version, cluster.stores_version)):
             self._summarised, self._summaries = version, {}
         if name not in self._summaries:

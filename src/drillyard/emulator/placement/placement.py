@@ -4,8 +4,8 @@ Read the related modules in this order:
 
 - `cluster_view` combines the replicated state and the heartbeat data into a read-only view.
 - `checkers` and `rule_fit` repair individual regions. A region is checked on each of its heartbeats. A periodic scan,
-  the patrol, also checks all regions, because a change to a store can affect them. Both skip a region that needed no
-  repair at its last check, unless something relevant has changed since.
+  the patrol, also checks all regions, because a change to a store can affect them. While no merge is possible, both
+  skip a region that needed no repair at its last check, unless something relevant has changed since.
 - `schedulers` and `hot_balance` balance the whole cluster and run the schedulers that users add.
 - `builder`, `steps` and `operators` express a change to a region as a safe sequence of steps, called an operator.
 - `controller` admits operators, sends their steps and ends them.

@@ -141,7 +141,7 @@ class ReplicationDriver:
             self._incoming_snapshots[message.snapshot.index, message.snapshot.term] = state
         self.raft.step(message)
         if message.kind is MessageKind.HEARTBEAT:
-            self._send_heartbeat_messages()
+            self._send_without_ready()
         if self.raft.has_ready() or self._incoming_snapshots:
             self._host.wake()
 
@@ -149,11 +149,11 @@ class ReplicationDriver:
         for _ in range(count):
             self.raft.tick()
         if self.raft.is_leader:
-            self._send_heartbeat_messages()
+            self._send_without_ready()
         if self.raft.has_ready():
             self._host.wake()
 
-    def _send_heartbeat_messages(self) -> None:
+    def _send_without_ready(self) -> None:
         for message in self.raft.take_messages():
             self._send(message)
 

@@ -49,7 +49,9 @@ def _whole_floats_to_ints(value: Json) -> Json:
         return {key: each if type(each) in _PLAIN_TYPES else _whole_floats_to_ints(each) for key, each in value.items()}
     if isinstance(value, list):
         return [each if type(each) in _PLAIN_TYPES else _whole_floats_to_ints(each) for each in value]
-    return int(value) if isinstance(value, float) and value.is_integer() and abs(value) < 1e21 else value
+    if isinstance(value, float) and value.is_integer():
+        return int(value) if abs(value) < 1e21 else msgspec.Raw(repr(value))  # as in Go, the exponent has a sign
+    return value
 
 
 @lru_cache(maxsize=64)

@@ -66,8 +66,8 @@ def gather_heartbeats(
         for first in range(0, len(envelopes), MAX_HEARTBEATS):
             some = tuple(envelopes[first : first + MAX_HEARTBEATS])
             others = frozenset([envelope.region_id for envelope in some]) - renewing
-            asked_at = now if len(others) < len(some) else None
-            batches.append(BatchedHeartbeats(store_id, to, asked_at, some, others, _take_pulse(pulses, to)))
+            asked_at, without_lease = (now, others) if renewing and len(others) < len(some) else (None, frozenset())
+            batches.append(BatchedHeartbeats(store_id, to, asked_at, some, without_lease, _take_pulse(pulses, to)))
     return batches
 
 

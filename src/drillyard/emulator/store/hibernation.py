@@ -8,8 +8,8 @@ hibernates and acknowledges the request. The leader hibernates once all its peer
 - Safety never depends on hibernation. A hibernating follower still honours the leader's lease. A hibernating leader
   still needs a heartbeat round to read and a quorum to write, so a deposed leader can do no harm.
 - A client request, a PD scheduling step or any message other than a hibernation message wakes the replica. A leader
-  that wakes for a request wakes its peers with that request's messages. Otherwise it sends heartbeats immediately,
-  which request hibernation again.
+  that wakes for a request wakes its peers with that request's messages or its next heartbeats. Otherwise it sends
+  heartbeats immediately, which request hibernation again.
 - When a store goes silent (see `store_liveness`), the followers in the regions that it led wake up and hold
   elections. The elections are staggered across regions and across the peers of each region.
 - A leader does not wait for peers on a silent store if a quorum is hibernating on reachable stores. Otherwise one
@@ -247,7 +247,7 @@ class HibernationManager:
     # ---- entering hibernation ----
 
     def maybe_hibernate(self, replica: Replica) -> None:
-        """Move an idle leader towards hibernation. Call this before each tick of an awake replica.
+        """Move an idle leader towards hibernation. Call this before an awake replica runs the store's current tick.
 
         The leader first asks its peers to hibernate, and hibernates itself once they have agreed.
         """
@@ -255,7 +255,7 @@ class HibernationManager:
         if not replica.raft.is_leader:
             rest.is_used = rest.is_asking = False
             return
-        if rest.is_used and rest.unused_ticks + 1 < self._settings.raft.election_ticks:
+        if rest.is_used and rest.unused_ticks + 1 < self._settings.raft.election_ticks:  # + 1 for the current tick
             return
         if not self._settings.hibernate or not self._is_region_idle(replica):
             rest.unused_ticks, rest.is_asking = 0, False

@@ -90,10 +90,9 @@ class ReadQueue:
 
     def complete_applied(self, applied: int, region: Region) -> list[TicketOutcome]:
         answers: list[TicketOutcome] = []
-        stale = EpochNotMatch((region,))
         while self.is_due(applied):
             index, reads = self._confirmed.popleft()
-            readable = ReadPermit(region, index)
+            readable, stale = ReadPermit(region, index), EpochNotMatch((region,))
             answers += [(read.ticket, readable if read.version == region.epoch.version else stale) for read in reads]
         return answers
 

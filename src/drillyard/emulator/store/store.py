@@ -166,18 +166,17 @@ class Store:
     def tick(self, count: int = 1) -> None:
         """Advance by `count` ticks, which must not exceed `ticks_until_work`. Only the last tick looks for work."""
         for _ in range(count - 1):
-            for replica in self._begin_tick():
-                if replica.is_installing or replica.raft.times_out_within(1):
-                    continue  # the last tick decides whether an election may start
-                replica.tick()
-                if replica.merging is not None:
-                    self._after_tick(replica)
+            self._tick_timers_only()
         awake = self._begin_tick()
         for replica in awake:  # before the heartbeats are built, because they carry the requests to hibernate
             self._hibernation.maybe_hibernate(replica)
         awake = [replica for replica in awake if not replica.rest.is_asleep]
         if awake and self._ticks % self.settings.raft.heartbeat_ticks == 0:
             self._messages += gather_heartbeats(self.id, awake, self._now(), self._hibernation.pulses)
+        self._tick_replicas(awake)
+
+    def _tick_replicas(self, awake: list[Replica]) -> None:
+        """Tick the replicas, except for those that must wait for their turn to start an election."""
         horizon = self.settings.raft.heartbeat_ticks + 1
         restless = [replica for replica in awake if replica.raft.times_out_within(horizon)]
         self._is_election_near = bool(restless)
@@ -188,6 +187,14 @@ class Store:
         for replica in awake:
             if not replica.is_installing and (replica.region.id not in impatient or replica.region.id in admitted):
                 replica.tick()
+                self._after_tick(replica)
+
+    def _tick_timers_only(self) -> None:
+        for replica in self._begin_tick():
+            if replica.is_installing or replica.raft.times_out_within(1):
+                continue  # the next full tick decides whether an election may start
+            replica.tick()
+            if replica.merging is not None:  # merges are checked on particular ticks
                 self._after_tick(replica)
 
     def _begin_tick(self) -> list[Replica]:
@@ -325,12 +332,10 @@ class Store:
         self._hibernation.before_step(replica, envelope)
         replica.step(envelope)
         self._hibernation.after_step(replica, envelope)
-        is_plain_heartbeat = envelope.message.kind is _HEARTBEAT and not (
-            replica.is_installing or replica.is_record_due
-        )
-        replies = (
-            wrap_messages(replica, replica.raft.take_messages()) if is_plain_heartbeat and not replica.has_led else ()
-        )
+        # A follower answers a heartbeat without a Ready, unless it is new, installing a snapshot or stepping down.
+        is_steady = not (replica.is_record_due or replica.is_installing or replica.has_led)
+        answers_at_once = envelope.message.kind is _HEARTBEAT and is_steady
+        replies = wrap_messages(replica, replica.raft.take_messages()) if answers_at_once else ()
         self._schedule_if_ready(replica)
         return replies
 

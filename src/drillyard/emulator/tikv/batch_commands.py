@@ -59,9 +59,9 @@ class BatchCommands:
         self._tasks: set[asyncio.Task[None]] = set()
         self._in_flight = 0
         self._responses: deque[tuple[int, str | None, Any]] = deque()  # (request ID, arm, response)
-        self._has_responses = asyncio.Event()
         self._has_sent = asyncio.Event()
         self._loop = asyncio.get_running_loop()
+        self._send_waiter: asyncio.Future[None] = self._loop.create_future()  # cheaper than an event
         self._handler_failure: asyncio.Future[None] = self._loop.create_future()  # fails when a handler raises
 
     async def run(self) -> None:
@@ -139,12 +139,13 @@ class BatchCommands:
 
     def _queue_responses(self, answers: Iterable[tuple[int, str | None, Message | None]]) -> None:
         self._responses += answers
-        self._has_responses.set()
+        if not self._send_waiter.done():
+            self._send_waiter.set_result(None)
 
     async def _send_responses(self) -> None:
         while True:
-            await self._has_responses.wait()
-            self._has_responses.clear()
+            await self._send_waiter
+            self._send_waiter = self._loop.create_future()
             while self._responses:
                 message = self._build_response_batch()
                 await self._stream.send(message)

@@ -258,7 +258,13 @@ class Engine:
             self._tick_timer.cancel()
 
     def _schedule_ticks(self, count: int, last_due: float) -> None:
-        due = max(last_due + count * self._settings.tick_ms / 1000, self._loop.time())
+        """Set the timer for the next `count` ticks.
+
+        A late timer catches up by at most one tick. Otherwise a follower's promise not to vote, which is counted in
+        ticks, could run out before the leader's lease (see `RaftOptions.vote_refusal_ticks`).
+        """
+        tick_s = self._settings.tick_ms / 1000
+        due = max(last_due, self._loop.time() - tick_s) + count * tick_s
         self._tick_timer = self._loop.call_at(due, self._run_ticks, count, due)
 
     def _run_ticks(self, count: int, due: float) -> None:
@@ -356,6 +362,8 @@ class Engine:
         try:
             if self.store.has_ready:
                 self._process_regions()
+            else:
+                self.on_turn(0.0)
             for message in self.store.take_messages():
                 self._transport.send(message.to, pack_message(message))
         except _FATAL_ERRORS as error:

@@ -200,10 +200,9 @@ class HeartbeatSender:
         """Schedule one heartbeat per interval for each active region, spread across the interval."""
         moment = 0
         while True:
-            step_s = max(MIN_SLOT_S, min(USUAL_SLOT_S, self.periods.region_s), self.periods.region_s / MAX_SLOTS)
-            await asyncio.sleep(step_s)
+            steps = max(1, min(MAX_SLOTS, int(self.periods.region_s / USUAL_SLOT_S)))
+            await asyncio.sleep(max(MIN_SLOT_S, self.periods.region_s / steps))
             moment += 1
-            steps = max(1, round(self.periods.region_s / step_s))
             store = self._engine.store
             led = filter(store.is_leader_of, store.awake_region_ids)
             self.report_soon({each for each in led if (hash_region_id(each) - moment) % steps == 0})

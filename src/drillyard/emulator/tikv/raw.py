@@ -37,7 +37,7 @@ from drillyard.emulator.store.commands import (
 )
 from drillyard.emulator.store.error_texts import engine_error, key_outside_region_error
 from drillyard.emulator.store.errors import KeyNotInRegion, RegionNotFound
-from drillyard.emulator.store.messages import Outcome
+from drillyard.emulator.store.messages import Outcome, ReadPermit
 from drillyard.emulator.store.region import Region
 from drillyard.emulator.store.state import FAMILY_NAMES, ColumnFamily, Span
 from drillyard.emulator.tikv.api_version import ApiVersion, KeyRange, VersionMismatch
@@ -495,7 +495,7 @@ class RawKv:
     # ---- BatchCommands fast paths, for requests with the same context and column family ----
 
     def serve_batched_gets(self, requests: list[kvrpcpb.RawGetRequest], reply: Reply) -> bool:
-        """Serve several gets together. Return False, without replying, unless all can be served immediately."""
+        """Serve several gets together. Return False, without replying, if they must be served individually."""
         context, keys = requests[0].context, [request.key for request in requests]
         try:
             prefix = to_storage_key(b"", self._validate_request(requests[0], "raw_get", keys))
@@ -503,17 +503,28 @@ class RawKv:
                 return False
             if self._is_v2:
                 keys = list(map(self._version.encode_raw_key, keys))
-            if not self._access.is_readable(context, keys):
-                return False
-            values = self._engine.storage.get_many([prefix + key for key in keys])
-            self._count_read(len(keys), sum(map(len, keys)) + sum(map(len, filter(None, values))))
-            if self._clock is not None:
-                values = [self._unpack_if_unexpired(packed, self._clock()) for packed in values]
+            if self._access.is_readable(context, keys):
+                reply(self._get_many(prefix, keys))
+                return True
         except InvalidRequest:
             return False
+
+        def on_result(outcome: Outcome) -> None:
+            if isinstance(outcome, ReadPermit):
+                reply(self._get_many(prefix, keys))
+            else:
+                reply([kvrpcpb.RawGetResponse(region_error=outcome_to_exception(outcome).error)] * len(keys))
+
+        # A value with a TTL can turn out to be malformed, which only the regular handler can report.
+        return self._clock is None and self._access.start_leader_read(context, keys, on_result)
+
+    def _get_many(self, prefix: bytes, keys: list[bytes]) -> list[kvrpcpb.RawGetResponse]:
+        values = self._engine.storage.get_many([prefix + key for key in keys])
+        self._count_read(len(keys), sum(map(len, keys)) + sum(map(len, filter(None, values))))
+        if self._clock is not None:
+            values = [self._unpack_if_unexpired(packed, self._clock()) for packed in values]
         answer = kvrpcpb.RawGetResponse
-        reply([answer(not_found=True) if value is None else answer(value=value) for value in values])
-        return True
+        return [answer(not_found=True) if value is None else answer(value=value) for value in values]
 
     def serve_batched_puts(self, requests: list[kvrpcpb.RawPutRequest], reply: Reply) -> bool:
         """Propose several puts as a single write. Return False if they must be served individually."""

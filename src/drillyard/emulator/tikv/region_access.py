@@ -189,6 +189,26 @@ class RegionAccess:
         self._metrics.snapshot.done(0.0, len(keys))
         return True
 
+    def start_leader_read(self, context: kvrpcpb.Context, keys: list[bytes], ticket: Ticket) -> bool:
+        """Start one read for all of `keys`. `ticket` is called with the outcome, and must read immediately.
+
+        Return False, without any effect, unless this store leads the region and the region contains all the keys.
+        """
+        replica, began = self._engine.store.replicas.get(context.region_id), self._loop.time()
+        if replica is None or not replica.is_leader or not all(map(replica.region.has_key, keys)):
+            return False
+
+        def on_result(outcome: Outcome) -> None:
+            if isinstance(outcome, ReadPermit):
+                self._metrics.snapshot.done(self._loop.time() - began, len(keys))
+            else:
+                self._metrics.snapshot.record_failure(outcome, len(keys))
+            ticket(outcome)
+
+        if (outcome := self._engine.read(on_result, unpack_context(context))) is not None:
+            on_result(outcome)
+        return True
+
     async def get_leader_read_index(self, place: RequestContext) -> int:
         """Confirm leadership and return the read index, which a replica must apply before serving the read."""
         future: asyncio.Future[int] = self._loop.create_future()

@@ -74,6 +74,7 @@ def serve(connection: socket.socket) -> None:
     if not _set_command_line(ctypes.CDLL(None), sys.orig_argv):
         return  # some kernels do not allow setting the command line, so skip the imports
     gc.disable()
+    importlib.import_module("drillyard.wire.http2")  # each member would otherwise import it when it starts to listen
     for module in dict.fromkeys(spec["argv"][3] for spec in members):
         run = importlib.import_module(module).main
         gc.freeze()  # keep the garbage collector from touching copy-on-write pages

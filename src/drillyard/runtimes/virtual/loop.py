@@ -17,12 +17,14 @@ from asyncio import events
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count, filterfalse
 from random import Random
 from typing import Any, NoReturn, TypeVar
+from weakref import WeakValueDictionary
 
 from msgspec import Struct
 
@@ -74,7 +76,8 @@ class VirtualScheduler:
         self.deliveries: list[ScheduledEvent] = []
         self.timers: list[ScheduledEvent] = []
         self.sequence = count()
-        self._generator_loops: dict[int, asyncio.AbstractEventLoop] = {}  # stays small, because addresses are reused
+        # Asynchronous generator's address -> its loop. An entry lasts until the address is reused or the loop is gone.
+        self._generator_loops: WeakValueDictionary[int, asyncio.AbstractEventLoop] = WeakValueDictionary()
         self._purged_length = 0  # the number of timers after the last purge
 
     @property
@@ -109,7 +112,8 @@ class VirtualScheduler:
 
     def _finalize_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
         """Close an abandoned asynchronous generator on the loop that started it."""
-        self._generator_loops.pop(id(generator)).create_task(generator.aclose())
+        if (loop := self._generator_loops.pop(id(generator), None)) is not None:
+            loop.create_task(generator.aclose())
 
     def _purge_cancelled(self) -> None:
         """Remove cancelled timers. Most timeouts never expire, and would otherwise make up most of the heap."""
@@ -170,7 +174,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self.signal_handlers: dict[int, Callable[[], object]] = {}
         self._ready: deque[Callback] = deque()
         self._tasks: list[asyncio.Task[Any]] = []  # referenced, so that garbage collection cannot end one unpredictably
-        self._is_task_sweep_due = False
+        self._next_task_sweep_s = 0.0
         self._task_numbers = count(1)
         self._is_turn_scheduled = False  # a turn is already scheduled or running
         self._is_closed = False
@@ -217,13 +221,11 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         task.number = next(self._task_numbers)  # needed first, because the constructor hashes the task
         asyncio.Task.__init__(task, coro, loop=self, **options)
         self._tasks.append(task)
-        if not self._is_task_sweep_due:
-            self._is_task_sweep_due = True
-            self.call_later(TASK_SWEEP_S, self._release_finished_tasks)
         return task
 
     def _release_finished_tasks(self) -> None:
-        self._is_task_sweep_due = False
+        """Drop the references to finished tasks. asyncio then reports any exception that nobody retrieved."""
+        self._next_task_sweep_s = self.schedule.now_s + TASK_SWEEP_S
         self._tasks = list(filterfalse(asyncio.Task.done, self._tasks))
 
     def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
@@ -275,37 +277,29 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     def run_turn(self, due: Callback) -> None:
         """Run the ready callbacks and `due`, including any that they schedule to run immediately."""
-        ready = self._ready
+        ready, budget = self._ready, MAX_CALLBACKS_PER_TURN
         if not self._is_closed:
             ready.append(due)
         if self.is_paused:
             return
         self._is_turn_scheduled = True
         try:
-            if not self._is_closed:
-                self._run_callbacks(MAX_CALLBACKS_PER_TURN)
+            if self.schedule.now_s >= self._next_task_sweep_s:
+                self._release_finished_tasks()
+            while ready and budget and not self._is_closed:
+                budget -= 1
+                callback = ready.popleft()
+                try:
+                    if callback.call:
+                        callback.context.run(*callback.call)
+                except (Exception, asyncio.CancelledError) as error:
+                    self.call_exception_handler({"message": "Exception in a callback", "exception": error})
             if self._is_closed:
                 self._cancel_tasks()
         finally:
             self._is_turn_scheduled = False
             if ready and not self._is_closed:
                 self._schedule_turn(BUSY_TURN_DELAY_US)
-
-    def _run_callbacks(self, limit: int) -> None:
-        """Run up to `limit` ready callbacks. Stop early if one of them closes the loop."""
-        ready, was_closed = self._ready, self._is_closed
-        while ready and limit and self._is_closed is was_closed:
-            limit -= 1
-            callback = ready.popleft()
-            if not (call := callback.call):
-                continue
-            try:
-                callback.context.run(*call)
-            except (SystemExit, KeyboardInterrupt):
-                raise
-            except BaseException as error:
-                name = getattr(call[0], "__qualname__", type(call[0]).__name__)
-                self.call_exception_handler({"message": f"Exception in callback {name}", "exception": error})
 
     def _schedule_turn(self, delay_us: int = 0) -> None:
         self._is_turn_scheduled = True
@@ -318,4 +312,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
                 task.cancel()
             if not self._ready:
                 return
-            self._run_callbacks(len(self._ready))
+            for _ in range(len(self._ready)):
+                with suppress(Exception, asyncio.CancelledError):  # a process that has exited reports nothing
+                    if (callback := self._ready.popleft()).call:
+                        callback.context.run(*callback.call)

@@ -193,15 +193,12 @@ class Socket(asyncio.Transport):
 
     # ---- Reading ----
 
-    def _on_data(self, data: bytes) -> None:
+    def _on_data(self, data: bytes, is_next: bool = False) -> None:
         if self._is_closed:
             return
-        if self._is_reading and not self._unread:
-            self._read(data)
-        else:
+        if not is_next and (self._unread or not self._is_reading):
             self._unread.append(data)
-
-    def _read(self, data: bytes) -> None:
+            return
         peer = self.peer
         peer._sent_bytes -= len(data)
         if peer._is_writing_paused and peer._sent_bytes <= BUFFER_BYTES:
@@ -213,7 +210,7 @@ class Socket(asyncio.Transport):
 
     def _drain_unread(self) -> None:
         while self._unread and self._is_reading and not self._is_closed:
-            self._read(self._unread.popleft())
+            self._on_data(self._unread.popleft(), is_next=True)
 
     def is_reading(self) -> bool:
         return self._is_reading and not self._is_closed

@@ -29,9 +29,9 @@ from drillyard.system.waiting import run_shielded
 T = TypeVar("T")
 
 FIRST_PID = 5_000_001  # higher than any real PID
-SLICE_TURNS = 200  # virtual loop turns to run before yielding to the real loop
+SLICE_TURNS = 500  # virtual loop turns to run before yielding to the real loop
 LOCK_FILE = "world.lock"
-GC_THRESHOLD = 20_000  # a simulation creates many short-lived objects but few reference cycles
+GC_THRESHOLD = 10_000  # a simulation creates many short-lived objects but few reference cycles
 
 
 @contextmanager

@@ -339,7 +339,7 @@ def test_elections_are_throttled_and_failed_ones_do_not_block_others() -> None:
 
 
 def test_overloaded_machine_elects_all_leaders_in_time() -> None:
-    cluster = TickedCluster(regions=300, messages_a_tick=100)
+    cluster = TickedCluster(regions=300, messages_a_tick=60)
     cluster.until(lambda: all(cluster.leader(region_id) is not None for region_id in cluster.ids), 40 * ELECTION)
 
 
