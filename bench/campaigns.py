@@ -14,12 +14,15 @@ from typing import Any
 
 import psutil
 
+from bench import previous_release
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
+from bench.previous_release import COMMIT, Variables
 from drillyard.campaigns.folder import PLAN, TRIALS
 from drillyard.campaigns.records import PAGE, RESULT, TAPE, TrialKey
 
 RATE = Figure("campaign-rate", "trial throughput (`rules` operator, `basics` suite, 2 jobs)", "/h", 1000, is_rate=True)
+RELATIVE_RATE = Figure("campaign-rate-ratio", f"trial throughput relative to {COMMIT}", "x", 2.5, is_rate=True)
 SPEEDUP = Figure("campaign-gain", "speedup with 2 jobs instead of 1", "x", 1.6, is_rate=True)
 VOID = Figure("campaign-void", "void (invalid) trial attempts", "%", 1.0)
 OWN_CPU = Figure("campaign-cpu", "CPU overhead of `campaign run` per trial, excluding startup", "ms")
@@ -27,8 +30,9 @@ TRIAL_SIZE = Figure("campaign-bytes", "disk space per trial", "kB")
 WAITING_MEMORY = Figure("campaign-waiting", "memory (PSS) of 50 waiting trials and their operators", "GB", 8.0)
 REPORT = Figure("campaign-report", "time to report on 10,000 trials in all five formats", "s", 60.0)
 REPORT_MEMORY = Figure("campaign-report-memory", "peak memory (RSS) to report on 10,000 trials", "MB", 500.0)
-FIGURES = (RATE, SPEEDUP, VOID, OWN_CPU, TRIAL_SIZE, WAITING_MEMORY, REPORT, REPORT_MEMORY)
+FIGURES = (RATE, RELATIVE_RATE, SPEEDUP, VOID, OWN_CPU, TRIAL_SIZE, WAITING_MEMORY, REPORT, REPORT_MEMORY)
 
+TRIALS_PER_DRILL = 2
 CONCURRENT_TRIALS, REPORT_TRIALS, ALERT_TIMEOUT_S = 50, 10_000, 900.0
 OPERATOR = """
 import json, os, time, urllib.request
@@ -44,16 +48,23 @@ def measure(results: Results) -> None:
         folder, seed = Path(name), 1 + len(results.samples.get(RATE, ()))
         alone, paired = (_measure_trials_per_hour(folder, seed, jobs, results) for jobs in (1, 2))
         results.add(RATE, paired)
+        if earlier := previous_release.unpack(folder, results):
+            (folder / "earlier").mkdir()
+            results.add(
+                RELATIVE_RATE, paired / _measure_trials_per_hour(folder / "earlier", seed, 2, Results(), earlier)
+            )
         results.add(SPEEDUP, paired / alone)
         _measure_report(folder, results)
         if seed == 1:  # memory use is stable, so measure it only in the first round
             results.add(WAITING_MEMORY, _measure_waiting_memory_gb(folder))
 
 
-def start_campaign_command(folder: Path, *words: str) -> subprocess.Popen[bytes]:
+def start_campaign_command(folder: Path, *words: str, variables: Variables | None = None) -> subprocess.Popen[bytes]:
     command = [sys.executable, "-m", "drillyard", "campaign", *words, "--json"]
     with (folder / "out.json").open("w") as out:
-        return subprocess.Popen(command, cwd=folder, env=os.environ | {"DRILLYARD_HOME": f"{folder}/home"}, stdout=out)
+        return subprocess.Popen(
+            command, cwd=folder, env={**(variables or os.environ), "DRILLYARD_HOME": f"{folder}/home"}, stdout=out
+        )
 
 
 def read_campaign_output(folder: Path) -> Any:
@@ -63,13 +74,15 @@ def read_campaign_output(folder: Path) -> Any:
     return found["campaign"]
 
 
-def _measure_trials_per_hour(folder: Path, seed: int, jobs: int, results: Results) -> float:
-    """Run a campaign with eight trials per job and return its throughput in trials per hour."""
-    text = f'suite = "basics"\noperators = ["rules"]\nseed = {seed}\ntrials = {jobs}\n'
+def _measure_trials_per_hour(
+    folder: Path, seed: int, jobs: int, results: Results, variables: Variables | None = None
+) -> float:
+    """Run each drill `TRIALS_PER_DRILL` times per job, and return the campaign's trials per hour."""
+    text = f'suite = "basics"\noperators = ["rules"]\nseed = {seed}\ntrials = {TRIALS_PER_DRILL * jobs}\n'
     (folder / "c.toml").write_text(text, encoding="utf-8")
     began, output = time.monotonic(), folder / f"jobs-{jobs}"
     process = psutil.Process(
-        start_campaign_command(folder, "run", "c.toml", "-o", output.name, "--jobs", str(jobs)).pid
+        start_campaign_command(folder, "run", "c.toml", "-o", output.name, "--jobs", str(jobs), variables=variables).pid
     )
     used = dict[int, float]()  # number of finished trials -> CPU time of the campaign process at that point
     while process.status() != psutil.STATUS_ZOMBIE:
@@ -86,7 +99,9 @@ def _measure_trials_per_hour(folder: Path, seed: int, jobs: int, results: Result
 
 def _measure_report(folder: Path, results: Results) -> None:
     """Measure report generation for a large campaign, which is built by duplicating the finished trials."""
-    ran, large = [one.parent for one in folder.glob(f"jobs-1/{TRIALS}/*-1/{RESULT}")], folder / "large"
+    finished = folder.glob(f"jobs-1/{TRIALS}/*-1/{RESULT}")
+    ran = {json.loads(path.read_bytes())["key"]["drill"]: path.parent for path in finished}.values()  # one per drill
+    large = folder / "large"
     plan = json.loads((folder / "jobs-1" / PLAN).read_text(encoding="utf-8"))
     plan["trials"] = REPORT_TRIALS // len(ran)
     for source in ran:

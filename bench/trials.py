@@ -13,8 +13,11 @@ from pathlib import Path
 
 import psutil
 
+from bench import previous_release, virtual_costs
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
+from bench.previous_release import Variables
+from bench.virtual_costs import Comparison
 from drillyard.access import OperationContext
 from drillyard.health.report import ReportOutcome
 from drillyard.model.topology import Profile, Topology
@@ -29,8 +32,8 @@ WALL_TIME_RATIO = Figure(
 CPU_RATIO = Figure("virtual-cpu", "trial CPU time on the virtual runtime, relative to the local runtime", "x", 0.25)
 TRIAL_CPU = Figure("virtual-seconds", "CPU time per virtual trial", "s")
 IDLE_CPU = Figure("virtual-quiet", "CPU time to simulate 30 idle minutes with upstream timings", "s", 20.0)
-WAITING_MEMORY = Figure("virtual-memory", "memory (RSS) of a virtual trial waiting for its operator", "MB", 150.0)
-FIGURES = (WALL_TIME_RATIO, CPU_RATIO, TRIAL_CPU, IDLE_CPU, WAITING_MEMORY)
+WAITING_MEMORY = Comparison.of("virtual-memory", "memory (RSS) of a virtual trial waiting for its operator", "MB", 1.0)
+FIGURES = (WALL_TIME_RATIO, CPU_RATIO, TRIAL_CPU, IDLE_CPU, *virtual_costs.FIGURES, *WAITING_MEMORY)
 
 DRILLS = ("store-lost", "pd-frozen")
 IDLE_S = 30 * 60
@@ -47,6 +50,8 @@ time.sleep(600)
 def measure(results: Results) -> None:
     with tempfile.TemporaryDirectory(prefix="drillyard-bench-") as folder:
         home = Path(folder)
+        earlier = previous_release.unpack(home, results)
+        versions = [dict(os.environ), *([earlier] if earlier else [])]
         for drill in DRILLS:
             (wall_s, cpu_s), (virtual_s, virtual_cpu_s) = (
                 _measure_trial(home, drill, one) for one in ("local", VIRTUAL.name)
@@ -55,12 +60,13 @@ def measure(results: Results) -> None:
             results.add(CPU_RATIO, virtual_cpu_s / cpu_s)
             results.add(TRIAL_CPU, virtual_cpu_s)
         results.add(IDLE_CPU, asyncio.run(_measure_idle_cpu(home)))
-        results.add(WAITING_MEMORY, _measure_waiting_memory_mb(home))
+        virtual_costs.measure(results, versions)
+        WAITING_MEMORY.record(results, *(_measure_waiting_memory_mb(home, variables) for variables in versions))
 
 
-def _start_drill(home: Path, *words: str) -> subprocess.Popen[str]:
+def _start_drill(home: Path, *words: str, variables: Variables | None = None) -> subprocess.Popen[str]:
     command = [sys.executable, "-m", "drillyard", "drill", "run", "--seed", "1", *words]
-    environment = os.environ | {"DRILLYARD_HOME": str(home)}
+    environment = {**(variables or os.environ), "DRILLYARD_HOME": str(home)}
     return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
 
@@ -105,11 +111,18 @@ async def _measure_idle_cpu(home: Path) -> float:
         )
 
 
-def _measure_waiting_memory_mb(home: Path) -> float:
+def _measure_waiting_memory_mb(home: Path, variables: Variables) -> float:
     script, paged = home / "operator.py", home / "paged"
+    paged.unlink(missing_ok=True)
     script.write_text(OPERATOR, encoding="utf-8")
     process = _start_drill(
-        home, "slow-store", "--runtime", VIRTUAL.name, "--operator", f"exec:{sys.executable} -P {script} {paged}"
+        home,
+        "slow-store",
+        "--runtime",
+        VIRTUAL.name,
+        "--operator",
+        f"exec:{sys.executable} -P {script} {paged}",
+        variables=variables,
     )
     try:
         over = time.monotonic() + ALERT_TIMEOUT_S
