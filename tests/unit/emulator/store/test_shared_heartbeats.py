@@ -62,6 +62,19 @@ def test_followers_promise_only_while_the_region_is_read():
     assert not any(replica.raft.promised_ticks for replica in followers(cluster))
 
 
+def test_an_unread_region_gets_no_lease_from_a_batch_that_renews_another():
+    cluster = awake(regions=4)  # more regions than stores, so one store leads at least two
+    store = max(cluster.there.values(), key=lambda store: sum(map(store.is_leader_of, cluster.ids)))
+    read, unread, *_ = filter(store.is_leader_of, cluster.ids)
+    for _ in range(ELECTION):
+        store.requests.region_if_readable(cluster.context(store, read))
+        cluster.tick()
+    for region_id, has_lease in ((read, True), (unread, False)):
+        others = [replica for replica in cluster.replicas(region_id).values() if not replica.is_leader]
+        assert [replica.raft.promised_ticks > 0 for replica in others] == [has_lease] * 2
+        assert store.replicas[region_id].has_lease is has_lease
+
+
 @pytest.mark.parametrize("ticks", [ELECTION, ELECTION + 1])
 def test_no_promise_is_left_when_a_region_sleeps(ticks):
     """A remaining promise not to vote would delay the election after the leader's store is killed."""
