@@ -17,6 +17,7 @@ from drillyard.operators.builtin import blind, expert, random_actions, rules
 from drillyard.operators.external import program, prometheus, sandbox
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
+from drillyard.operators.transports import lazy_mcp
 
 if TYPE_CHECKING:
     from drillyard.operators.transports.mcp import TrialServer
@@ -161,9 +162,9 @@ def _create_program_operator(
     else:
         place = sandbox.NoSandbox(words[0])
     binary = prometheus.find_binary() if options.prometheus else None
-    started = program.OperatorProgram(
-        words, place, notify, program.load_mcp(is_needed=program.has_mcp_placeholder(words)), binary
-    )
+    if program.has_mcp_placeholder(words):
+        lazy_mcp.load()  # before the trial starts, so that the import does not count towards the operator's time
+    started = program.OperatorProgram(words, place, notify, lazy_mcp.is_installed(), binary)
     needs = "--sandbox" if options.sandbox else "--prometheus" if options.prometheus else ""
     return Operator(
         name,
@@ -176,7 +177,7 @@ def _create_program_operator(
 
 
 def _mcp_server() -> TrialServer:
-    program.load_mcp(is_needed=True)
+    lazy_mcp.load()
     from drillyard.operators.transports.mcp import TrialServer
 
     return TrialServer(CAUSES)

@@ -27,17 +27,24 @@ async def serve(app: Any, port: int, on_ready: Callable[[int], object]) -> None:
 
     Port 0 picks a free port. `on_ready` is called with the port once it is listening.
     """
+    with open_listener(port) as listener:
+        on_ready(listener.getsockname()[1])
+        await serve_listener(app, listener)
+
+
+def open_listener(port: int) -> socket.socket:
     try:
-        listener = socket.create_server((LOOPBACK, port))
+        return socket.create_server((LOOPBACK, port))
     except OSError as error:
         raise ports.listen_error(port, error) from error
-    with listener:
-        on_ready(listener.getsockname()[1])
-        config = uvicorn.Config(app, log_level="warning", server_header=False, timeout_graceful_shutdown=1)
-        server = _Server(config)
-        serving = asyncio.create_task(server.serve([listener]))
-        try:
-            await asyncio.wait([serving])
-        finally:
-            server.should_exit = True
-            await run_shielded(serving)
+
+
+async def serve_listener(app: Any, listener: socket.socket) -> None:
+    """Serve `app` on a listening socket until cancelled."""
+    server = _Server(uvicorn.Config(app, log_level="warning", server_header=False, timeout_graceful_shutdown=1))
+    serving = asyncio.create_task(server.serve([listener]))
+    try:
+        await asyncio.wait([serving])
+    finally:
+        server.should_exit = True
+        await run_shielded(serving)

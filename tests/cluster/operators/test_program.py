@@ -14,6 +14,7 @@ from drillyard.errors import Misuse
 from drillyard.model.tape import TapeEventKind
 from drillyard.operators.external import supervisor
 from drillyard.operators.registry import OperatorOptions, create_operator
+from drillyard.operators.transports import lazy_mcp
 from drillyard.system import http_server
 from drillyard.system.processes import identity
 from tests.support.program_run import EXAMPLES, TASK, ProgramRun, kill_during
@@ -40,6 +41,16 @@ def test_a_program_gets_its_task_and_its_tools(tmp_path: Path, capfd: pytest.Cap
     assert [one["note"] for one in run.of(TapeEventKind.CLAIM)] == [TASK]
     assert run.output.stat().st_mode & 0o777 == 0o600
     assert (run.heard, capfd.readouterr().out) == ([], "")
+
+
+@pytest.mark.parametrize("connects", [False, True])
+def test_mcp_is_loaded_only_when_the_program_connects(tmp_path, monkeypatch, connects):
+    loads = []
+    monkeypatch.setattr(lazy_mcp, "load", lambda: loads.append(True))
+    script = '"$0" -c "$1" "$DRILLYARD_TASK" "$DRILLYARD_MCP_CONFIG" "$DRILLYARD_MCP_HTTP_CONFIG" other'
+    run = ProgramRun(tmp_path, "sh", "-c", script, sys.executable, THROUGH_STDIO if connects else "pass")
+    asyncio.run(run.operate())
+    assert len(loads) == len(run.of(TapeEventKind.CLAIM)) == connects
 
 
 def test_a_program_that_ends_early(tmp_path: Path) -> None:
@@ -82,7 +93,8 @@ def test_the_process_group_ends_when_drillyard_is_killed(tmp_path: Path) -> None
 
 
 def test_programs_run_without_the_mcp_extra(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "drillyard.operators.transports.mcp", None)
+    for module in ("mcp", "drillyard.operators.transports.mcp"):
+        monkeypatch.setitem(sys.modules, module, None)
     run = ProgramRun(tmp_path, "sh", "-c", 'echo "${DRILLYARD_MCP_URL-none}"')
     assert asyncio.run(run.operate()) == "none\n"
     with pytest.raises(Misuse, match=r"pip install '\.\[mcp\]'"):

@@ -9,13 +9,11 @@ from __future__ import annotations
 
 import json
 import re
-import secrets
 import shlex
 import shutil
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
-from importlib import import_module
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -28,7 +26,7 @@ from drillyard.operators.external.process_group import run_process_group
 from drillyard.operators.external.sandbox import ProgramEnvironment
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
-from drillyard.operators.transports import http_api, stdio_bridge
+from drillyard.operators.transports import http_api, lazy_mcp, stdio_bridge
 
 SESSION_VARIABLES = ("DRILLYARD_SESSION", "DRILLYARD_DESK")  # DRILLYARD_DESK is for backward compatibility
 # `{task}` expands to the value of DRILLYARD_TASK, and likewise for the other placeholders.
@@ -45,24 +43,6 @@ def split_command(command: str) -> list[str]:
     if not words:
         raise Misuse("the command after 'exec:' is missing", fix)
     return words
-
-
-def load_mcp(*, is_needed: bool) -> bool:
-    """Import the MCP server, and return True if the `mcp` extra is installed.
-
-    The import takes about a second, so call this before the trial starts. Raises Misuse if the extra is needed but
-    missing.
-    """
-    try:
-        import_module("drillyard.operators.transports.mcp")
-    except ImportError as error:
-        if is_needed:
-            raise Misuse(
-                f"the MCP server's dependencies are not installed ({error})",
-                "run `pip install '.[mcp]'` in your Drillyard checkout",
-            ) from error
-        return False
-    return True
 
 
 def has_mcp_placeholder(words: Sequence[str]) -> bool:
@@ -107,11 +87,7 @@ class OperatorProgram:
         variables["DRILLYARD_TASK"] = session.terms.task
         variables["DRILLYARD_TASK_FILE"] = _write_private_file(folder / "task.txt", session.terms.task)
         if self.has_mcp:
-            from drillyard.operators.transports.mcp import TrialServer
-
-            server = TrialServer(session.causes)
-            url = await stack.enter_async_context(server.serve_http(path=f"/{secrets.token_urlsafe(16)}/mcp"))
-            stack.enter_context(server.serve_trial(tools))
+            url = await stack.enter_async_context(lazy_mcp.serve_on_demand(tools))
             variables |= _mcp_variables(url, folder, self.place.python_executable)
         if self.prometheus:
             variables["PROMETHEUS_URL"] = await stack.enter_async_context(

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
@@ -39,7 +40,7 @@ from drillyard.operators.tools import (
     to_tool_result,
     trial_tools,
 )
-from drillyard.system.asgi_server import serve
+from drillyard.system.asgi_server import open_listener, serve, serve_listener
 from drillyard.system.http_server import LOOPBACK
 from drillyard.system.waiting import run_shielded
 
@@ -106,6 +107,16 @@ class TrialServer:
     @asynccontextmanager
     async def serve_http(self, port: int = 0, path: str = "/mcp") -> AsyncIterator[str]:
         """Serve stateless MCP over HTTP on loopback, and yield the URL."""
+        with open_listener(port) as listener:
+            task = asyncio.create_task(self.serve_listener(listener, path))
+            try:
+                yield f"http://{LOOPBACK}:{listener.getsockname()[1]}{path}"
+            finally:
+                task.cancel()
+                await run_shielded(asyncio.wait([task]))
+
+    async def serve_listener(self, listener: socket.socket, path: str) -> None:
+        """Serve stateless MCP over HTTP on a listening socket until cancelled."""
         app = self.server.streamable_http_app(
             streamable_http_path=path,
             json_response=True,
@@ -113,16 +124,7 @@ class TrialServer:
             host=LOOPBACK,
             max_request_body_size=MAX_REQUEST_BYTES,
         )
-        listening: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        task = asyncio.create_task(serve(app, port, listening.set_result))
-        try:
-            await asyncio.wait((task, listening), return_when=asyncio.FIRST_COMPLETED)
-            if task.done():
-                task.result()  # raises the error from binding the port
-            yield f"http://{LOOPBACK}:{listening.result()}{path}"
-        finally:
-            task.cancel()
-            await run_shielded(asyncio.wait([task]))
+        await serve_listener(app, listener)
 
     async def _on_request(self, ctx: Context, call_next: Callable[[Context], Awaitable[Any]]) -> Any:
         if ctx.method in ("initialize", "server/discover"):
