@@ -98,9 +98,9 @@ class MemberRoute:
         """Refresh the routes, because a restarted container may have a new address."""
 
     def intact_network_version(self) -> int | None:
-        """Return a number that stays the same while no link between members can have changed, or None if one may have.
+        """Return a number for the current state of the links between members, or None if a link may be faulty.
 
-        Only a simulated network can guarantee this.
+        Equal numbers mean that the links are in the same state. Only a simulated network can guarantee this.
         """
         return None
 

@@ -267,9 +267,8 @@ class HttpProtocol(asyncio.Protocol):
         while self._task is None and not self._refused:
             event = self._http.next_event()
             if isinstance(event, h11.Request):
-                if (
-                    _header_size(event) > MAX_HEADER_BYTES
-                ):  # h11 skips its header size limit if the headers arrive in one read
+                # h11 skips its header size limit if the headers arrive in one read.
+                if _header_size(event) > MAX_HEADER_BYTES:
                     self._reject_and_close(
                         error_response(f"431 request headers must be at most {MAX_HEADER_BYTES} bytes", 431)
                     )
@@ -306,6 +305,8 @@ class HttpProtocol(asyncio.Protocol):
         if response.stream is not None:
             await self._write_stream(request, response)
             return
+        if self._cached_request and any(name.lower() == "connection" for name, _ in response.headers):
+            self._catch_up_parser()  # h11 decides whether the connection stays open
         is_cached, self._cached_request = bool(self._cached_request), b""
         if not is_cached:
             self._write(response, is_head=request.method == "HEAD")

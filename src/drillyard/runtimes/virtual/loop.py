@@ -174,7 +174,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self.signal_handlers: dict[int, Callable[[], object]] = {}
         self._ready: deque[Callback] = deque()
         self._tasks: list[asyncio.Task[Any]] = []  # referenced, so that garbage collection cannot end one unpredictably
-        self._next_task_sweep_s = 0.0
+        self._is_sweep_scheduled = False
         self._task_numbers = count(1)
         self._is_turn_scheduled = False  # a turn is already scheduled or running
         self._is_closed = False
@@ -225,7 +225,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     def _release_finished_tasks(self) -> None:
         """Drop the references to finished tasks. asyncio then reports any exception that nobody retrieved."""
-        self._next_task_sweep_s = self.schedule.now_s + TASK_SWEEP_S
+        self._is_sweep_scheduled = False
         self._tasks = list(filterfalse(asyncio.Task.done, self._tasks))
 
     def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
@@ -272,6 +272,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         Disconnect the simulated process from the network first, so that the tasks' cleanup code cannot affect other
         processes.
         """
+        self._release_finished_tasks()  # a closed loop no longer reports crashed tasks
         self._is_closed = True
         self.resume()
 
@@ -284,8 +285,9 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             return
         self._is_turn_scheduled = True
         try:
-            if self.schedule.now_s >= self._next_task_sweep_s:
-                self._release_finished_tasks()
+            if not self._is_sweep_scheduled and not self._is_closed:
+                self._is_sweep_scheduled = True
+                self.call_later(TASK_SWEEP_S, self._release_finished_tasks)
             while ready and budget and not self._is_closed:
                 budget -= 1
                 callback = ready.popleft()

@@ -177,3 +177,15 @@ async def test_timeouts_apply_after_a_cached_request(following, timeout_s):
     assert not client.transport.is_closing()
     await asyncio.sleep(2)
     assert client.transport.is_closing()
+
+
+@on_virtual_host
+async def test_a_handler_can_close_the_connection():
+    async def close(_):
+        return HttpResponse(headers=(("Connection", "close"),))
+
+    _, router = await start_server()
+    router.add("GET", "/close", close)
+    client = await connect()
+    assert b"200 OK" in await client.send(get(b"/close"))
+    assert client.transport.is_closing()

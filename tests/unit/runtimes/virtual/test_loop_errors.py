@@ -66,3 +66,20 @@ async def test_a_killed_process_cancels_its_tasks_and_ignores_their_cleanup_erro
     host.close()
     await asyncio.sleep(3)
     assert events == ["cleanup"]
+
+
+@on_virtual_host
+async def test_a_crash_is_reported_although_the_host_has_nothing_else_to_do():
+    host, errors = start_host()
+    host.create_task(crash())
+    await asyncio.sleep(1.2)
+    assert errors == [ValueError]
+
+
+@on_virtual_host
+async def test_a_crash_is_reported_although_the_host_closes_soon_afterwards():
+    host, errors = start_host()
+    host.create_task(crash())
+    await asyncio.sleep(0.2)
+    host.close()
+    assert errors == [ValueError]
