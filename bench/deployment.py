@@ -22,6 +22,7 @@ from typing import Any
 import psutil
 
 from bench.plan import BenchFailed
+from bench.previous_release import Variables
 from drillyard.system import ports
 
 COMMAND = Path(sys.executable).with_name("drillyard")
@@ -53,12 +54,14 @@ class BenchCluster:
 
     home: Path
     topology: Path
+    variables: Variables | None = None  # selects an earlier release; see `previous_release`
 
     def run(self, *arguments: str) -> TimedCommand:
-        environment = {**os.environ, "DRILLYARD_HOME": str(self.home)}
+        environment = {**(self.variables or os.environ), "DRILLYARD_HOME": str(self.home)}
+        program = (sys.executable, "-m", "drillyard") if self.variables else (str(COMMAND),)
         started, began, used_s = time.time(), time.perf_counter(), _children_cpu_s()
         done = subprocess.run(
-            [COMMAND, *arguments, "--json"], env=environment, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S
+            [*program, *arguments, "--json"], env=environment, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S
         )
         took_s = time.perf_counter() - began
         if done.returncode:
@@ -135,12 +138,12 @@ def _find_field(document: dict[str, Any], part: str) -> Any:
 
 
 @contextmanager
-def temporary_cluster(pds: int = 3, stores: int = 3) -> Iterator[BenchCluster]:
+def temporary_cluster(pds: int = 3, stores: int = 3, variables: Variables | None = None) -> Iterator[BenchCluster]:
     """Yield a temporary cluster that is not started yet. On exit, stop the cluster and delete its files."""
     home = Path(tempfile.mkdtemp(prefix="drillyard-bench-"))
     topology = home / "topology.toml"
     topology.write_text(_topology_toml(pds, stores), encoding="utf-8")
-    deployment = BenchCluster(home, topology)
+    deployment = BenchCluster(home, topology, variables)
     try:
         yield deployment
     finally:
