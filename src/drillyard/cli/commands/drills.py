@@ -323,7 +323,9 @@ def replay(tape: str, file: str | None, topology: str | None, as_json: bool) -> 
                     f"confirmed: the replay has the same grade{'' if differing else ' and the same events'}"
                 )
             else:
-                console.print_line(f"NOT CONFIRMED: the tape has a different grade ({recorded.grade.result.value})")
+                is_same_result = recorded.grade.result is replayed.grade.result
+                difference = "different times or scores, but the same result" if is_same_result else "a different grade"
+                console.print_line(f"NOT CONFIRMED: the tape has {difference} ({recorded.grade.result.value})")
                 console.print_line(
                     f"a replay needs the Drillyard version that recorded the tape ({recorded.trial.version})"
                 )
