@@ -20,7 +20,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bench import attached, baselines, campaigns, etcd_comparison, saved_results, throughput, trials
+from bench import (
+    attached,
+    baselines,
+    campaigns,
+    etcd_comparison,
+    process_regressions,
+    saved_results,
+    throughput,
+    trials,
+)
 from bench.figures import format_target, format_value
 from bench.load import Client
 from tools.plot import Line, Panel, Point, render_svg
@@ -56,6 +65,7 @@ TABLES: Mapping[str, tuple[str, ...]] = {
     "pure": SIMULATION,
     "virtual": tuple(figure.key for figure in trials.FIGURES),
     "campaigns": tuple(figure.key for figure in campaigns.FIGURES),
+    "release": tuple(figure.key for figure in process_regressions.FIGURES),
     "attached": tuple(figure.key for figure in attached.FIGURES),
     "peers": tuple(
         figure.key
