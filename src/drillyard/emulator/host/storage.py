@@ -177,7 +177,7 @@ class Storage:
             _check_manifest(directory)
             cache = rocksdict.Cache(options.cache_bytes)
             own = cls._rocksdb_options(options, cache)
-            database = cls._open_rocksdb(directory.path, own)
+            database = _open_database(directory.path, own)
             try:
                 directory.check_synced(database.latest_sequence_number())
                 directory.finish_upgrade()
@@ -193,15 +193,6 @@ class Storage:
     @staticmethod
     def _rocksdb_options(options: StorageOptions, cache: Any) -> Any:
         return _database_options(options, cache)
-
-    @staticmethod
-    def _open_rocksdb(path: Path, own: Any) -> Any:
-        return _open_database(path, own)
-
-    def _close_rocksdb(self) -> None:
-        self._sync_once()
-        self._save_sync_position()
-        self._database.close()
 
     @property
     def path(self) -> Path:
@@ -464,7 +455,9 @@ class Storage:
             self._compactor.shutdown()
         try:
             if self._failure is None:
-                self._close_rocksdb()
+                self._sync_once()
+                self._save_sync_position()
+                self._database.close()
             else:
                 # RocksDB's final flush will fail too, with the error that was already reported.
                 with contextlib.suppress(Exception):

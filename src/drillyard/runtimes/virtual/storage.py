@@ -4,9 +4,8 @@
 - Flushes and compactions run synchronously once enough data has been written.
 - Disk usage is the size of the key-value pairs at the last compaction, plus all batches written since.
 - Block cache usage is estimated from the bytes read.
-- RocksDB keeps its files in memory, because opening and closing a database on a real disk waits for several fsyncs.
-- Killing a member loses no writes, just as a real process's writes survive in the page cache. Its key-value pairs are
-  saved in its data directory, so RocksDB's write-ahead log is not needed and is switched off.
+- Killing a member loses no writes, just as a real process's writes survive in the page cache. Its database is closed
+  cleanly, so RocksDB's write-ahead log is not needed and is switched off.
 """
 
 from __future__ import annotations
@@ -28,7 +27,6 @@ DISK_BYTES = 100 << 30
 SYNC_S = (0.001, 0.002)  # range of the fsync latency, sampled for each call
 BYTES_PER_S = 200e6
 MAX_HELD_BATCHES = 32
-PAIRS_FILE = "PAIRS"  # the contents of the database when it was last closed
 USAGE_FILE = "USE"  # stores a data directory's simulated usage, because file timestamps are in real time
 _CACHE = "rocksdb.block-cache-usage"  # simulated, because RocksDB's value includes allocator overhead
 
@@ -45,29 +43,14 @@ class VirtualStorage(Storage):
         own.set_arena_block_size(1 << 18)
         own.set_disable_auto_compactions(True)
         own.set_max_file_opening_threads(1)
-        own.set_env(rocksdict.Env.mem_env())
         return own
-
-    @staticmethod
-    def _open_rocksdb(path: Path, own: Any) -> Any:
-        database = Storage._open_rocksdb(path, own)
-        without_wal: Any = rocksdict.WriteOptions()
-        without_wal.disable_wal = True
-        database.set_write_options(without_wal)
-        if (saved := path / PAIRS_FILE).exists():
-            for key, value in msgspec.msgpack.decode(saved.read_bytes()):
-                database.put(key, value)
-            database.flush()
-        return database
-
-    def _close_rocksdb(self) -> None:
-        with suppress(FileNotFoundError):  # the directory was removed
-            (self.path / PAIRS_FILE).write_bytes(msgspec.msgpack.encode(list(self._database.items())))
-        self._database = self._db_options = None  # frees the memory; `Rdict.close` fails without a real WAL file
 
     def _start_syncer(self) -> None:
         self._environment = environment.current()
         self._host = asyncio.get_running_loop()
+        without_wal: Any = rocksdict.WriteOptions()
+        without_wal.disable_wal = True
+        self._database.set_write_options(without_wal)
         self._delay_s = 0.0
         self._delayed: tuple[asyncio.TimerHandle, FsyncRequest] | None = None
         self._unsynced_bytes = self._read_bytes = 0
