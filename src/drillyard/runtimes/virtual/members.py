@@ -6,12 +6,13 @@ The server sees its files under `ROOT`, so its output does not depend on the loc
 from __future__ import annotations
 
 import asyncio
+import re
 import signal
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import cast
 
-from drillyard.emulator.host.data_directory import Kind
+from drillyard.emulator.host.data_directory import Kind, StorageOpenError
 from drillyard.emulator.host.flags import BadFlag
 from drillyard.emulator.host.links import LinkFaultController
 from drillyard.emulator.host.logs import Logger, open_log
@@ -27,6 +28,8 @@ from drillyard.runtimes.local.spawn import SECRET_FILE
 from drillyard.runtimes.virtual.network import Socket, VirtualHost
 from drillyard.runtimes.virtual.storage import VirtualStorage
 
+# RocksDB salts its checksums randomly, and the offsets in its files depend on the machine.
+_VARYING_DETAILS = re.compile(r": stored.*?, computed = \d+(, type = \d+ ?)?| offset \d+ size \d+")
 ROOT = Path("/srv/tikv")
 START_S = 0.5  # simulated delay from process start to the first log line
 BAD_FLAG = 2
@@ -114,7 +117,11 @@ class _VirtualServerProcess(ServerProcess):
 
     def open_storage(self, path: Path | str, kind: Kind, options: StorageOptions) -> Storage:
         place = self._directory / Path(path).relative_to(ROOT)
-        storage = self._run.storage = VirtualStorage.open(place, kind, VirtualStorage.options_for(options))
+        try:
+            storage = self._run.storage = VirtualStorage.open(place, kind, VirtualStorage.options_for(options))
+        except StorageOpenError as error:  # the operator may read this error, so it has to be the same in every run
+            reason = _VARYING_DETAILS.sub("", error.reason.replace(str(place), str(path)))
+            raise StorageOpenError(error.cause, reason, error.fix) from None
         return storage
 
     def check_port_free(self, host: str, port: int) -> None:
