@@ -3,6 +3,9 @@
 Each attempt gets its own Drillyard home directory, port range, temporary directory and cluster name, so concurrent
 trials share nothing. A killed attempt leaves its cluster and home directory behind, and the next attempt on the same
 machine removes them.
+
+A virtual cluster's files are kept in memory where possible. RocksDB syncs several files whenever it opens or closes a
+database, and on a disk that takes an eighth of a short trial.
 """
 
 from __future__ import annotations
@@ -46,7 +49,8 @@ from drillyard.model.tape import ActionEvent, CrashEvent, events_of_type, first_
 from drillyard.operations import operate, status
 from drillyard.operators.registry import Operator, OperatorOptions, create_operator
 from drillyard.runtimes.contract import UpRequest
-from drillyard.system import locks, ports
+from drillyard.runtimes.registry import VIRTUAL
+from drillyard.system import locks, memory_files, ports
 from drillyard.system.waiting import CLOCK, run_shielded
 
 HOMES, LOCK_FILE = "campaigns", "trial.lock"
@@ -122,6 +126,8 @@ async def run_attempt(job: TrialJob, operator: Operator | None = None) -> dict[s
     check_program_files(job.operator)
     shared, seed, began = OperationContext.for_home().home, trial_seed(job.drill, job.round), CLOCK.monotonic()
     async with _temporary_home(shared / HOMES) as home:
+        if job.terms.runtime == VIRTUAL.name and (in_memory := memory_files.private_directory()):
+            (home / VIRTUAL.name).symlink_to(in_memory)
         order = run.TrialRequest(
             _prepare_drill(home, job.drill),
             operator or create_planned_operator(job.operator, seed, shared),

@@ -53,6 +53,14 @@ def test_resumed_campaign_matches_an_uninterrupted_run(campaign):
     assert "the same grade and the same events" in replayed.out
 
 
+def test_a_drill_that_damages_database_files_has_the_same_tape_outside_the_campaign(campaign):
+    campaign.write(drills=["sst-corrupt"], operators=["expert"])
+    campaign.run("out")
+    assert [one["passed"] for one in campaign.report("out")["operators"]] == [1]
+    replayed = Shell(campaign.home)("drill", "replay", str(campaign.attempts("out")[0] / "tape.jsonl"))
+    assert "the same grade and the same events" in replayed.out
+
+
 @pytest.mark.long
 @pytest.mark.timeout(2 * HOURS_S)
 def test_resumed_oncall_campaign_matches_an_uninterrupted_run(campaign):

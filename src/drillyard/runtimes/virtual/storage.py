@@ -43,6 +43,7 @@ class VirtualStorage(Storage):
         own.set_arena_block_size(1 << 18)
         own.set_disable_auto_compactions(True)
         own.set_max_file_opening_threads(1)
+        own.set_manifest_preallocation_size(0)
         return own
 
     def _start_syncer(self) -> None:
@@ -140,7 +141,7 @@ class VirtualStorage(Storage):
         """Skip the real fsync, because power failures are not simulated."""
 
     def _save_sync_position(self) -> None:
-        """Do nothing: file corruption is not simulated, so nothing needs to be recorded to detect it."""
+        """Do nothing: the position serves to detect a truncated write-ahead log, and there is no such log."""
 
     # ---- Disk usage ----
 

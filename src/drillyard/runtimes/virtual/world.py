@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from drillyard.runtimes.home import Home
+from drillyard.runtimes.registry import VIRTUAL
 from drillyard.runtimes.virtual.loop import VirtualEnvironment, VirtualScheduler
 from drillyard.runtimes.virtual.network import SUBNET, Address, ListeningSocket, VirtualHost
 from drillyard.runtimes.virtual.runtime import VirtualRuntime
@@ -37,7 +38,7 @@ GC_THRESHOLD = 10_000  # a simulation creates many short-lived objects but few r
 @contextmanager
 def create(home: Path, seed: int) -> Iterator[VirtualWorld]:
     """Create a simulation with a temporary home directory. Must be called from the real event loop."""
-    folder = home / "virtual"
+    folder = (home / VIRTUAL.name).resolve()  # a campaign links this to a directory in memory
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with ExitStack() as stack:
         with locks.hold_lock(folder / LOCK_FILE):
