@@ -48,17 +48,22 @@ class _ForkServer:
         descriptor is in transit can destroy the socket.
         """
         with self._lock:
-            wanted = dict(os.environ), Path().stat().st_ino
-            if self._process is None or self._process.poll() is not None or wanted != self._started_with:
-                self._start()
-                self._started_with = wanted
+            self._start_if_needed()
             with suppress(ConnectionError):  # the caller notices when the trial's connection closes
                 socket.send_fds(self._requests, [b"."], [connection, errors])
                 self._requests.recv(1)
 
-    def _start(self) -> None:
+    def warm_up(self) -> None:
+        with self._lock:
+            self._start_if_needed()
+
+    def _start_if_needed(self) -> None:
+        wanted = dict(os.environ), Path().stat().st_ino
         if self._process is not None:
+            if self._process.poll() is None and wanted == self._started_with:
+                return
             self._requests.close()
+        self._started_with = wanted
         self._requests, theirs = socket.socketpair()
         with theirs:
             self._process = subprocess.Popen(
@@ -70,6 +75,11 @@ class _ForkServer:
 
 
 _server = _ForkServer()
+
+
+def warm_up() -> None:
+    """Start the fork server now, so that it imports its modules while the caller prepares the first trial."""
+    _server.warm_up()
 
 
 class TrialProcess:

@@ -75,6 +75,10 @@ def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: 
     """
     if not where["scheduler"] and any(value for name, value in where.items() if name.startswith("tls")):
         raise click.UsageError("the --tls-* options require --scheduler")
+    if not where["scheduler"]:
+        from drillyard.campaigns.process import warm_up
+
+        warm_up()
     import asyncio
     from pathlib import Path
 

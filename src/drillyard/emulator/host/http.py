@@ -127,12 +127,13 @@ class Router:
 
     def __init__(self, hosts: Sequence[str] = (), missing: HttpResponse | None = None) -> None:
         self._missing = missing
-        self._routes: list[tuple[str, tuple[str, ...], HttpHandler]] = []
+        self._routes: dict[int, list[tuple[str, list[str], HttpHandler]]] = {}  # by number of path segments
         self._matches: dict[str, list[RouteMatch]] = {}  # caches the matching routes of recently requested paths
         self._hosts = frozenset({"localhost", *(host.lower() for host in hosts)})
 
     def add(self, method: str, pattern: str, handler: HttpHandler) -> None:
-        self._routes.append((method, tuple(pattern.split("/")), handler))
+        segments = pattern.split("/")
+        self._routes.setdefault(len(segments), []).append((method, segments, handler))
         self._matches.clear()
 
     def max_body(self, target: bytes) -> int:
@@ -159,7 +160,7 @@ class Router:
             segments = [unquote(segment) for segment in path.split("/")]
             matches = [
                 (method, params, handler)
-                for method, pattern, handler in self._routes
+                for method, pattern, handler in self._routes.get(len(segments), ())
                 if (params := _match_route(pattern, segments)) is not None
             ]
             if len(self._matches) >= MAX_CACHED_REQUESTS:
@@ -441,9 +442,7 @@ def _raw_path(target: str) -> str:
     return "/" + path.partition("://")[2].partition("/")[2]
 
 
-def _match_route(pattern: tuple[str, ...], segments: Sequence[str]) -> dict[str, str] | None:
-    if len(pattern) != len(segments):
-        return None
+def _match_route(pattern: Sequence[str], segments: Sequence[str]) -> dict[str, str] | None:
     params: dict[str, str] = {}
     for wanted, segment in zip(pattern, segments, strict=True):
         if wanted.startswith("{"):
