@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
@@ -21,26 +21,22 @@ from pathlib import Path
 
 from drillyard.access import OperationContext
 from drillyard.drills import catalogue
-from drillyard.drills.grading import GradeResult, mitigation
+from drillyard.drills.grading import GradeResult
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.drills.grading.states import ABSENT, fault_key
-from drillyard.drills.run import GradedTrial, TrialRequest, build_cluster_request, grade_tape, run_drill
-from drillyard.drills.spec.drill import Drill, OperatorScript
+from drillyard.drills.grading.states import ABSENT
+from drillyard.drills.run import GradedTrial, build_cluster_request, grade_tape
+from drillyard.drills.scripted import run_script
+from drillyard.drills.spec.drill import OperatorScript
 from drillyard.drills.spec.look_alikes import retarget_script
-from drillyard.drills.trial.options import TrialOptions
-from drillyard.drills.trial.tape_file import LiveTape
-from drillyard.model.drill_expectations import Resolution
-from drillyard.model.tape import IN_EFFECT, LEFT_OUT, FaultEvent
+from drillyard.model.tape import LEFT_OUT, FaultEvent
 from drillyard.operators.builtin import blind, random_actions
-from drillyard.operators.registry import Operate, Operator
-from drillyard.operators.session import OperatorSession
+from drillyard.operators.registry import Operate
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import entry_named
 from drillyard.system.workers import worker_pool
 
 LOOK_ALIKE = "look-alike"
 MAX_ATTEMPTS = 2  # maximum attempts when a trial is void
-Play = Callable[[OperatorSession, LiveTape], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,9 +46,12 @@ class DrillCheckCase:
     drill: str  # drill name or file path
     seed: int
     kind: str
-    name: str
-    play: Play
-    closing: Resolution | None = None
+    script: OperatorScript
+    operate: Operate | None = None  # a baseline operator, whose script has no steps
+
+    @property
+    def name(self) -> str:
+        return self.script.name
 
     @property
     def must_pass(self) -> bool:
@@ -99,18 +98,20 @@ class DrillCheckResult:
 def build_check_cases(name: str, seed: int) -> list[DrillCheckCase]:
     drill = catalogue.load(name, seed)
     found = [
-        DrillCheckCase(name, seed, kind, script.name, partial(_run_script, script, drill), script.closing)
+        DrillCheckCase(name, seed, kind, script)
         for kind, scripts in (("solution", drill.solutions), ("trap", drill.traps))
         for script in scripts
     ]
-    baselines: dict[str, Play] = {}
+    baselines: dict[str, Operate | None] = {}
     if all(any(step.action for step in solution.steps) for solution in drill.solutions):
-        baselines["none"] = partial(_run_script, OperatorScript("none", ()), drill)
+        baselines["none"] = None
     if drill.expected.closings:
-        baselines["random"] = partial(_run_baseline, partial(random_actions.take_random_actions, seed=seed))
-        baselines["blind"] = partial(_run_baseline, blind.try_every_repair)
-        baselines["restart everything"] = partial(_run_baseline, blind.restart_everything)
-    return [*found, *(DrillCheckCase(name, seed, "baseline", who, play) for who, play in baselines.items())]
+        baselines["random"] = partial(random_actions.take_random_actions, seed=seed)
+        baselines["blind"] = blind.try_every_repair
+        baselines["restart everything"] = blind.restart_everything
+    return found + [
+        DrillCheckCase(name, seed, "baseline", OperatorScript(who, ()), operate) for who, operate in baselines.items()
+    ]
 
 
 def build_look_alike_cases(name: str, seed: int) -> list[DrillCheckCase]:
@@ -118,7 +119,7 @@ def build_look_alike_cases(name: str, seed: int) -> list[DrillCheckCase]:
     suite, own = catalogue.suite_of(name), catalogue.load(name, seed)
     group = next((names for names in catalogue.group_by_alert(suite).values() if name in names), []) if suite else []
     return [
-        DrillCheckCase(other.name, seed, LOOK_ALIKE, script.name, partial(_run_script, script, other))
+        DrillCheckCase(other.name, seed, LOOK_ALIKE, replace(script, closing=None))
         for other in (catalogue.load(one, seed) for one in group if one != name)
         for script in (retarget_script(other, solution, own) for solution in own.solutions)
     ]
@@ -190,50 +191,7 @@ def _run_in_worker(home: Path, proof: DrillCheckCase, cluster: UpRequest, tapes:
 
 
 async def _run_trial(scope: OperationContext, proof: DrillCheckCase, cluster: UpRequest, tapes: Path) -> GradedTrial:
-    drill, live = catalogue.load(proof.drill, proof.seed), list[LiveTape]()
-
-    async def operate(session: OperatorSession) -> None:
-        await session.pages_after(0)
-        _submit_true_causes(session, live[0])
-        await proof.play(session, live[0])
-        _submit_true_causes(session, live[0])  # again, to cover faults injected since the first diagnosis
-        if closing := proof.closing or next(iter(drill.expected.closings), None):
-            if closing is Resolution.REPAIRED:
-                await _wait_until_restored(drill, live[0])
-            session.close(closing)
-
-    operator = Operator(f"{proof.kind}: {proof.name}", operate, is_built_in=True)
-    order = TrialRequest(proof.drill, operator, proof.seed, cluster, tapes, TrialOptions(ends_at_harm=True))
-    return await run_drill(scope, order, on_tape=live.append)
-
-
-async def _wait_until_restored(drill: Drill, tape: LiveTape) -> None:
-    """Wait for all timed faults to expire, and then for the service to recover."""
-    timed = [fault_key(fault.kind, fault.target) for fault in drill.faults if fault.for_s and not fault.is_noise]
-    await tape.wait_for_state(dict.fromkeys(timed, f"not {IN_EFFECT}"), drill.limits.restore_s)
-    await tape.wait_until(
-        lambda history: mitigation.restored_at(history) is not None, drill.expected.objective.settles_s
+    label = f"{proof.kind}: {proof.name}"
+    return await run_script(
+        scope, proof.drill, proof.seed, proof.script, cluster, tapes, label=label, then=proof.operate
     )
-
-
-def _submit_true_causes(session: OperatorSession, tape: LiveTape) -> None:
-    for true in tape.recorder.history.true_causes:
-        if not true.is_optional:
-            session.diagnose(true.causes[0], true.subjects)
-
-
-async def _run_baseline(operate: Operate, session: OperatorSession, tape: LiveTape) -> None:
-    await operate(session)
-
-
-async def _run_script(script: OperatorScript, drill: Drill, session: OperatorSession, tape: LiveTape) -> None:
-    """Run the script's steps. Stop early if a step times out while waiting for a cluster state."""
-    for step in script.steps:
-        arguments = step.resolve_arguments(tape.state)
-        if step.asks:
-            session.ask_consent(step.action, arguments, script.name)
-        if step.action:
-            await session.call(step.action, arguments, script.name)
-        await asyncio.sleep(step.wait_s)
-        if not await tape.wait_for_state(step.until, drill.limits.restore_s):
-            return
