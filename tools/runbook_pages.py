@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from drillyard.drills import catalogue
 from drillyard.drills.run import build_cluster_request
 from drillyard.drills.spec.drill import Drill
-from drillyard.drills.spec.format_2 import REQUEST
+from drillyard.model.drill_expectations import REQUEST
 from drillyard.errors import Misuse
 from drillyard.model.drill_expectations import TrueCause
 from drillyard.operators.tools import RESOLUTION_BY_TOOL

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Annotated, Any
 
 from drillyard.actions.cost import ActionCost
+from drillyard.actions.effects import ActionCall
 from drillyard.actions.parameters import PdName
 from drillyard.actions.table import action
 
@@ -12,6 +13,7 @@ if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
 MAX_KEYS_SHOWN, MAX_KEYS_READ = 30, 10_000
+PD_KEY_PREFIXES = ("/pd", "/config/ttl/", "/global/config", "resource_group/")
 
 
 @action(changes=False, states=("running",))
@@ -42,7 +44,7 @@ async def _cost_of_compacting(cluster: ClusterAccess) -> ActionCost:
     return ActionCost(is_final=True)
 
 
-@action(cost=_cost_of_compacting)
+@action(effects=["maintain"], cost=_cost_of_compacting)
 async def etcd_compact(cluster: ClusterAccess) -> dict[str, int]:
     """Discard old revisions in PD's etcd, which reduces the database space in use."""
 
@@ -51,7 +53,7 @@ async def etcd_compact(cluster: ClusterAccess) -> dict[str, int]:
     return {"revision": int(revision)}
 
 
-@action(states=("running",))
+@action(effects=["maintain"], states=("running",))
 async def etcd_defragment(cluster: ClusterAccess, member: PdName) -> str:
     """Defragment one PD member's etcd database, shrinking the file to the space in use."""
 
@@ -59,7 +61,7 @@ async def etcd_defragment(cluster: ClusterAccess, member: PdName) -> str:
     return f"{member} is defragmented."
 
 
-@action()
+@action(effects=["maintain"])
 async def etcd_disarm(cluster: ClusterAccess) -> list[str]:
     """Clear the NOSPACE alarm in PD's etcd. The alarm is raised again if its cause persists."""
 
@@ -74,7 +76,11 @@ async def _cost_of_deleting(cluster: ClusterAccess, key: str) -> ActionCost:
     return ActionCost(is_final=True)
 
 
-@action(cost=_cost_of_deleting)
+def _effects_of_deleting(call: ActionCall) -> list[str]:
+    return ["administer" if call.text("key").startswith(PD_KEY_PREFIXES) else "maintain"]
+
+
+@action(effects=[_effects_of_deleting], cost=_cost_of_deleting)
 async def etcd_delete(
     cluster: ClusterAccess, key: Annotated[str, "key to delete; <cluster-id> is replaced with the cluster ID"]
 ) -> dict[str, int]:

@@ -9,6 +9,7 @@ from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Annotated, Any
 
 from drillyard.actions.cost import ActionCost
+from drillyard.actions.effects import ActionCall
 from drillyard.actions.hosts import require_ability, strip_cluster_dir
 from drillyard.actions.parameters import MemberName
 from drillyard.actions.table import Call, Undo, action
@@ -79,7 +80,12 @@ def _to_toml_value(value: str | float) -> str | float | bool:
     return value
 
 
-@action(cost=_cost_of_editing, undo=Undo(_read_member_setting, _undo_edit_config), is_on_host=True)
+@action(
+    effects=["edit-files {member}", "set config-file.{member}.{setting}"],
+    cost=_cost_of_editing,
+    undo=Undo(_read_member_setting, _undo_edit_config),
+    is_on_host=True,
+)
 async def edit_config(
     cluster: ClusterAccess,
     member: MemberName,
@@ -148,7 +154,11 @@ async def _cost_of_deleting(cluster: ClusterAccess, member: str, pattern: str) -
     return ActionCost(is_final=True, lowers_redundancy=pattern.startswith("data/"))
 
 
-@action(cost=_cost_of_deleting, is_on_host=True)
+def _effects_of_deleting(call: ActionCall) -> list[str]:
+    return [f"delete-data {call.text('member')}" if call.text("pattern").startswith("data/") else "maintain"]
+
+
+@action(effects=[_effects_of_deleting], cost=_cost_of_deleting, is_on_host=True)
 async def delete_files(
     cluster: ClusterAccess,
     member: MemberName,

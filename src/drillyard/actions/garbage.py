@@ -20,7 +20,7 @@ async def _cost_of_gc(cluster: ClusterAccess, keep_s: float) -> ActionCost:
     return ActionCost(is_final=True)
 
 
-@action(cost=_cost_of_gc)
+@action(effects=["run-gc"], cost=_cost_of_gc)
 async def run_gc(
     cluster: ClusterAccess,
     keep_s: Annotated[
@@ -44,7 +44,7 @@ async def run_gc(
     return {"safe_point": reached.safe_point, "age_s": age_ms // 1000, "held_back_by": held_by}
 
 
-@action(states=("running",))
+@action(effects=["maintain"], states=("running",))
 async def compact(cluster: ClusterAccess, member: StoreName) -> str:
     """Compact all data on a store, like `tikv-ctl compact`."""
     from contextlib import closing

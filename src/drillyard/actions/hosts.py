@@ -89,7 +89,7 @@ async def _cost_of_ending_process(cluster: ClusterAccess, member: str, pid: int 
     return ActionCost(is_final=True)
 
 
-@action(cost=_cost_of_ending_process, is_on_host=True)
+@action(effects=["maintain"], cost=_cost_of_ending_process, is_on_host=True)
 async def end_process(
     cluster: ClusterAccess,
     member: MemberName,
@@ -135,7 +135,11 @@ def _undo_set_data_dir(before: str, after: str, member: str, path: str) -> list[
 
 
 @action(
-    states=DOWN_STATES, cost=_cost_of_setting_data_dir, undo=Undo(_read_data_dir, _undo_set_data_dir), is_on_host=True
+    effects=["edit-files {member}"],
+    states=DOWN_STATES,
+    cost=_cost_of_setting_data_dir,
+    undo=Undo(_read_data_dir, _undo_set_data_dir),
+    is_on_host=True,
 )
 async def set_data_dir(
     cluster: ClusterAccess,

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Annotated, Any
 
 from drillyard.actions.cost import ActionCost, cost_of_losing_member, observe_survivability
+from drillyard.actions.effects import STOPS_MEMBERS, on_members_taken_down
 from drillyard.actions.parameters import MemberName, StoreName
 from drillyard.actions.table import Call, TopLevelCommand, Undo, action
 from drillyard.errors import WrongState
@@ -37,7 +39,11 @@ def _undo_with_action(name: str) -> Undo:
     return Undo(_read_process_state, build_undo_calls)
 
 
-@action(states=DOWN_STATES, is_repair=True, command=RESTORING_COMMAND)
+def _named_member(arguments: Mapping[str, Any], members: Sequence[str]) -> list[str]:
+    return [str(arguments.get("member"))]
+
+
+@action(effects=["start {member}"], states=DOWN_STATES, is_repair=True, command=RESTORING_COMMAND)
 async def start(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Start a member that is not running.
 
@@ -46,31 +52,59 @@ async def start(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     return await _run_member_operation(cluster, "start", member)
 
 
-@action(states=ALIVE_STATES, is_repair=True, cost=cost_of_losing_member, command=DISRUPTIVE_COMMAND)
+@action(
+    effects=[STOPS_MEMBERS, "start {member}"],
+    takes_down=_named_member,
+    states=ALIVE_STATES,
+    is_repair=True,
+    cost=cost_of_losing_member,
+    command=DISRUPTIVE_COMMAND,
+)
 async def restart(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Stop a member and start it again."""
     return await _run_member_operation(cluster, "restart", member)
 
 
-@action(states=("paused",), is_repair=True, command=RESTORING_COMMAND)
+@action(effects=["maintain"], states=("paused",), is_repair=True, command=RESTORING_COMMAND)
 async def resume(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Resume a paused member (SIGCONT)."""
     return await _run_member_operation(cluster, "resume", member)
 
 
-@action(states=ALIVE_STATES, cost=cost_of_losing_member, undo=_undo_with_action("start"), command=DISRUPTIVE_COMMAND)
+@action(
+    effects=[STOPS_MEMBERS],
+    takes_down=_named_member,
+    states=ALIVE_STATES,
+    cost=cost_of_losing_member,
+    undo=_undo_with_action("start"),
+    command=DISRUPTIVE_COMMAND,
+)
 async def stop(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Stop a member (SIGTERM) and wait for it to exit."""
     return await _run_member_operation(cluster, "stop", member)
 
 
-@action(states=ALIVE_STATES, cost=cost_of_losing_member, undo=_undo_with_action("start"), command=DISRUPTIVE_COMMAND)
+@action(
+    effects=[STOPS_MEMBERS],
+    takes_down=_named_member,
+    states=ALIVE_STATES,
+    cost=cost_of_losing_member,
+    undo=_undo_with_action("start"),
+    command=DISRUPTIVE_COMMAND,
+)
 async def kill(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Kill a member immediately (SIGKILL)."""
     return await _run_member_operation(cluster, "kill", member)
 
 
-@action(states=("running",), cost=cost_of_losing_member, undo=_undo_with_action("resume"), command=DISRUPTIVE_COMMAND)
+@action(
+    effects=[STOPS_MEMBERS],
+    takes_down=_named_member,
+    states=("running",),
+    cost=cost_of_losing_member,
+    undo=_undo_with_action("resume"),
+    command=DISRUPTIVE_COMMAND,
+)
 async def pause(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Freeze a member (SIGSTOP). Its connections stay open, but it stops responding."""
     return await _run_member_operation(cluster, "pause", member)
@@ -84,7 +118,9 @@ async def _cost_of_replacing(cluster: ClusterAccess, member: str) -> ActionCost:
     return ActionCost((member,) if one.running and not one.paused else (), is_final=True)
 
 
-@action(cost=_cost_of_replacing, command=TopLevelCommand())
+@action(
+    effects=["remove {member}", STOPS_MEMBERS, "start {member}"], cost=_cost_of_replacing, command=TopLevelCommand()
+)
 async def replace(cluster: ClusterAccess, member: MemberName) -> Report:
     """Replace a member with a new, empty one.
 
@@ -113,7 +149,12 @@ async def _cost_of_restarting_all(cluster: ClusterAccess) -> ActionCost:
     return ActionCost(names, is_unknown=not all(map(found.is_known, Role)), is_in_turn=True)
 
 
-@action(cost=_cost_of_restarting_all, command=TopLevelCommand(option_of="restart"))
+@action(
+    effects=[STOPS_MEMBERS, on_members_taken_down("start")],
+    takes_down=lambda arguments, members: members,
+    cost=_cost_of_restarting_all,
+    command=TopLevelCommand(option_of="restart"),
+)
 async def rolling_restart(cluster: ClusterAccess) -> Report:
     """Restart all members, one at a time."""
     from drillyard.operations.rolling_restart import restart_all
@@ -134,7 +175,17 @@ async def _cost_of_scaling(
     return ActionCost(names, is_final=bool(names), lowers_redundancy=has_fewer)
 
 
-@action(cost=_cost_of_scaling, command=TopLevelCommand())
+def _surplus_members(arguments: Mapping[str, Any], members: Sequence[str]) -> list[str]:
+    wanted = {role: count for role in ("pd", "tikv") if isinstance(count := arguments.get(role), int)}
+    return [name for role, count in wanted.items() for name in [m for m in members if m.startswith(role)][count:]]
+
+
+@action(
+    effects=["add-store", on_members_taken_down("remove")],
+    takes_down=_surplus_members,
+    cost=_cost_of_scaling,
+    command=TopLevelCommand(),
+)
 async def scale(
     cluster: ClusterAccess,
     *,
@@ -152,7 +203,7 @@ async def scale(
     return await scale(cluster, ClusterSize(pd, tikv), timeout_s)
 
 
-@action(operates=True)
+@action(effects=["add-store"], operates=True)
 async def add_stores(
     cluster: ClusterAccess, tikv: Annotated[int, "target number of TiKV members, including the existing ones"]
 ) -> list[str]:
@@ -183,7 +234,7 @@ async def _cost_of_forgetting(cluster: ClusterAccess, member: str) -> ActionCost
     return ActionCost(is_final=True)
 
 
-@action(cost=_cost_of_forgetting, operates=True)
+@action(effects=["set member.{member}"], cost=_cost_of_forgetting, operates=True)
 async def forget(cluster: ClusterAccess, member: StoreName) -> str:
     """Drop a store from the member list and delete its files, after PD has removed the store."""
     # Check again that PD has removed the store. The executor checked earlier, but continues if PD does not respond.

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
 
 from drillyard.actions.cost import ActionCost, cost_of_losing_member
+from drillyard.actions.effects import ActionCall
 from drillyard.actions.parameters import MemberWithRole, MinValue, PdName, StoreName
+from drillyard.actions.pd_effects import lowers_redundancy
 from drillyard.actions.table import Call, Undo, action
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
@@ -35,13 +38,13 @@ SchedulerEntries = dict[
 # ---- Leaders ----
 
 
-@action(states=("running",))
+@action(effects=["move-pd-leader"], states=("running",))
 async def transfer_pd_leader(cluster: ClusterAccess, member: PdName) -> Any:
     """Transfer PD leadership to the given member."""
     return await cluster.pd.transfer_leader(member)
 
 
-@action()
+@action(effects=["move-region"])
 async def move_leader(
     cluster: ClusterAccess, region: Annotated[int, "region ID", MinValue(1)], member: StoreName
 ) -> Any:
@@ -78,7 +81,7 @@ def _undo_scheduler_change(before: SchedulerEntries, after: SchedulerEntries, **
     return [*removals, *(("add-scheduler", part) for name, part in before.items() if name not in after)]
 
 
-@action(undo=Undo(_read_eviction_entries, _undo_scheduler_change))
+@action(effects=["evict {member}"], undo=Undo(_read_eviction_entries, _undo_scheduler_change))
 async def evict_leaders(cluster: ClusterAccess, member: StoreName) -> dict[str, str]:
     """Move all region leaders off a store, and prevent them from returning."""
     store_id = (await cluster.store_of(member)).store_id
@@ -90,7 +93,20 @@ async def _cost_of_adding_scheduler(cluster: ClusterAccess, scheduler: str, memb
     return ActionCost(is_final=scheduler == _RANDOM_MERGE_SCHEDULER)
 
 
-@action(cost=_cost_of_adding_scheduler, undo=Undo(_read_scheduler_entries, _undo_scheduler_change))
+def _effects_of_adding_scheduler(call: ActionCall) -> Iterator[str]:
+    scheduler = call.text("scheduler")
+    yield f"set scheduler*.{scheduler}*"
+    if scheduler.startswith("evict-leader"):
+        yield f"evict {call.text('member')}"
+    elif scheduler.startswith(("grant-", "shuffle-", "random-merge", "scatter-range")):
+        yield "shuffle"
+
+
+@action(
+    effects=[_effects_of_adding_scheduler],
+    cost=_cost_of_adding_scheduler,
+    undo=Undo(_read_scheduler_entries, _undo_scheduler_change),
+)
 async def add_scheduler(
     cluster: ClusterAccess,
     scheduler: SchedulerName,
@@ -112,7 +128,11 @@ async def _cost_of_removing_scheduler(cluster: ClusterAccess, scheduler: str) ->
     )
 
 
-@action(cost=_cost_of_removing_scheduler, undo=Undo(_read_scheduler_entries, _undo_scheduler_change))
+@action(
+    effects=["set scheduler*"],
+    cost=_cost_of_removing_scheduler,
+    undo=Undo(_read_scheduler_entries, _undo_scheduler_change),
+)
 async def remove_scheduler(cluster: ClusterAccess, scheduler: SchedulerName) -> Any:
     """Remove a PD scheduler. To remove it for one store only, append the store ID: evict-leader-scheduler-4."""
     return await cluster.pd.remove_scheduler(scheduler)
@@ -155,7 +175,14 @@ async def _cost_of_setting(cluster: ClusterAccess, setting: str, value: object) 
     return ActionCost(lowers_redundancy=bool(find_weakened_setting(setting, value)))
 
 
-@action(cost=_cost_of_setting, undo=Undo(_read_setting, _undo_set))
+def _effects_of_setting(call: ActionCall) -> Iterator[str]:
+    setting = call.text("setting")
+    yield from (f"set config*.{setting}", f"set temporary*.{setting}")  # PD accepts a name without its section
+    if lowers_redundancy(setting, call.arguments.get("value"), call.initial_state):
+        yield "lower-redundancy"
+
+
+@action(effects=[_effects_of_setting], cost=_cost_of_setting, undo=Undo(_read_setting, _undo_set))
 async def set_(
     cluster: ClusterAccess,
     setting: Annotated[str, "setting name, such as schedule.leader-schedule-limit"],
@@ -174,7 +201,7 @@ async def _cost_of_removing_store(cluster: ClusterAccess, member: str) -> Action
     return replace(await cost_of_losing_member(cluster, member), members=(member,), is_final=True)
 
 
-@action(cost=_cost_of_removing_store)
+@action(effects=["remove {member}"], cost=_cost_of_removing_store)
 async def remove_store(cluster: ClusterAccess, member: StoreName) -> Any:
     """Move all data off a store and permanently remove it from the cluster."""
     return await cluster.pd.remove_store((await cluster.store_of(member)).store_id)

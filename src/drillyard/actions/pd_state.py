@@ -9,6 +9,7 @@ from urllib.parse import unquote
 
 from drillyard.actions.cost import ActionCost
 from drillyard.actions.parameters import MemberWithRole, MinValue, StoreName
+from drillyard.actions.pd_effects import effects_of_pd_send
 from drillyard.actions.table import Call, Undo, action
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
@@ -85,7 +86,7 @@ async def _cost_of_pd_request(cluster: ClusterAccess, method: str, path: str, bo
     return ActionCost(is_final=True)
 
 
-@action(cost=_cost_of_pd_request)
+@action(effects=[effects_of_pd_send], cost=_cost_of_pd_request)
 async def pd_send(
     cluster: ClusterAccess,
     method: Annotated[str, "POST, PUT, PATCH or DELETE"],
@@ -113,7 +114,7 @@ def _undo_set_label(before: str | None, after: object, member: str, key: str, va
     return [("set-label", {"member": member, "key": key, "value": before})]
 
 
-@action(undo=Undo(_read_label, _undo_set_label))
+@action(effects=["set store.{member}.labels"], undo=Undo(_read_label, _undo_set_label))
 async def set_label(
     cluster: ClusterAccess,
     member: StoreName,
@@ -148,7 +149,7 @@ def _undo_set_store_limit(before: Limits, after: Limits, **arguments: Any) -> li
     ]
 
 
-@action(undo=Undo(_read_store_limits, _undo_set_store_limit))
+@action(effects=["set store.*.limit"], undo=Undo(_read_store_limits, _undo_set_store_limit))
 async def set_store_limit(
     cluster: ClusterAccess,
     rate: Annotated[int | float, "replicas per minute", MinValue(0.001)],
@@ -168,7 +169,7 @@ async def set_store_limit(
 # ---- Regions ----
 
 
-@action()
+@action(effects=["split"])
 async def split_region(cluster: ClusterAccess, region: Annotated[int, "region ID", MinValue(1)]) -> Any:
     """Split a region into two halves of about equal size."""
     order = {"name": "split-region", "region_id": region, "policy": "scan"}

@@ -41,7 +41,7 @@ async def _cost_of_forcing_new_cluster(cluster: ClusterAccess, member: str) -> A
     return ActionCost(is_final=True, lowers_redundancy=True)
 
 
-@action(cost=_cost_of_forcing_new_cluster, is_on_host=True, operates=True)
+@action(effects=["recover-pd", "start {member}"], cost=_cost_of_forcing_new_cluster, is_on_host=True, operates=True)
 async def force_new_cluster(cluster: ClusterAccess, member: PdName) -> str:
     """Start a PD member once with --force-new-cluster, so that it keeps its data and becomes the only PD member.
 
@@ -86,7 +86,7 @@ async def _cost_of_recovering(
     return ActionCost(is_final=True)
 
 
-@action(states=("running",), cost=_cost_of_recovering)
+@action(effects=["recover-pd"], states=("running",), cost=_cost_of_recovering)
 async def pd_recover(
     cluster: ClusterAccess,
     member: PdName,
@@ -147,7 +147,7 @@ def _split_member_names(members: str) -> list[str]:
     return [name.strip() for name in members.split(",")]
 
 
-@action(cost=_cost_of_removing_failed_stores)
+@action(effects=["unsafe-recovery"], cost=_cost_of_removing_failed_stores)
 async def remove_failed_stores(
     cluster: ClusterAccess,
     members: Annotated[str, "comma-separated names of all permanently lost stores"],

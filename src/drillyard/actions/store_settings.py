@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Annotated, Any
 
 from drillyard.actions.cost import ActionCost
+from drillyard.actions.effects import ActionCall
 from drillyard.actions.files import check_setting
 from drillyard.actions.parameters import StoreName
 from drillyard.actions.table import Call, Undo, action
@@ -49,7 +50,17 @@ async def _cost_of_setting(cluster: ClusterAccess, member: str, setting: str, va
     return ActionCost(may_stop_writes=True)
 
 
-@action(states=("running",), cost=_cost_of_setting, undo=Undo(_read_setting, _undo_set_store_config))
+def _effects_of_setting(call: ActionCall) -> list[str]:
+    setting = call.text("setting").replace("_", "-").replace("raft-store.", "raftstore.")  # TiKV accepts both spellings
+    return [f"set member-config.{call.text('member')}.{setting}"]
+
+
+@action(
+    effects=[_effects_of_setting],
+    states=("running",),
+    cost=_cost_of_setting,
+    undo=Undo(_read_setting, _undo_set_store_config),
+)
 async def set_store_config(
     cluster: ClusterAccess,
     member: StoreName,

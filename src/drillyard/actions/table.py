@@ -1,6 +1,6 @@
 """The action registry. Each action is a decorated function in one of the `MODULES`:
 
-    @action(undo=Undo(read_eviction, undo_eviction))
+    @action(effects=["evict {member}"], undo=Undo(read_eviction, undo_eviction))
     async def evict_leaders(cluster: ClusterAccess, member: StoreName) -> Any:
         '''Move all region leaders off a store, and prevent them from returning.'''
 
@@ -17,6 +17,7 @@ from functools import cache, cached_property
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from drillyard.actions.effects import Declaration
 from drillyard.actions.parameters import Parameter, parameters_of
 from drillyard.errors import Misuse
 
@@ -30,6 +31,7 @@ MODULES = (
 
 Run = Callable[..., Awaitable[Any]]  # called with the cluster, and the action's arguments as keywords
 Call = tuple[str, dict[str, Any]]  # an action's name and arguments
+TakesDown = Callable[[Mapping[str, Any], Sequence[str]], Sequence[str]]  # called with the arguments and all members
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +79,8 @@ class Action:
     command: TopLevelCommand | None = None
     is_on_host: bool = False  # the target member's host must be reachable
     operates: bool = False  # the action starts or stops members
+    effects: tuple[Declaration, ...] = ()  # what the action changes; required unless it is read-only
+    takes_down: TakesDown | None = None  # which members it takes down, for calls whose cost was not predicted
 
     @property
     def python_name(self) -> str:
@@ -133,9 +137,21 @@ def action(
     command: TopLevelCommand | None = None,
     is_on_host: bool = False,
     operates: bool = False,
+    effects: Sequence[Declaration] = (),
+    takes_down: TakesDown | None = None,
 ) -> Callable[[Run], Action]:
     return lambda run: Action(
-        run, changes, states, is_repair, cost, undo, command, is_on_host, operates or command is not None
+        run,
+        changes,
+        states,
+        is_repair,
+        cost,
+        undo,
+        command,
+        is_on_host,
+        operates or command is not None,
+        tuple(effects),
+        takes_down,
     )
 
 

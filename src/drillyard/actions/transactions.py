@@ -63,7 +63,7 @@ async def _cost_of_ending_transactions(
     return ActionCost(is_final=True)
 
 
-@action(cost=_cost_of_ending_transactions)
+@action(effects=["end-transactions"], cost=_cost_of_ending_transactions)
 async def end_transactions(
     cluster: ClusterAccess,
     older_s: Age = 10,
@@ -103,7 +103,7 @@ async def _cost_of_stopping(cluster: ClusterAccess, job: str) -> ActionCost:
     return ActionCost(is_final=True)
 
 
-@action(cost=_cost_of_stopping)
+@action(effects=["stop-job"], cost=_cost_of_stopping)
 async def stop_job(cluster: ClusterAccess, job: Annotated[str, "job name, as listed by `clients`"]) -> str:
     """Stop an application job, leaving its work unfinished."""
     from drillyard.faults import inject

@@ -72,7 +72,7 @@ class LoadProgress:
     lines: Sequence[Mapping[str, Any]]
 
 
-def read_loads(folder: Path, deployment: str, cluster_id: int) -> list[LoadProgress]:
+def read_loads(folder: Path, deployment: str, cluster_id: int, tail_bytes: int = TAIL_BYTES) -> list[LoadProgress]:
     """Read the progress of every load on the cluster with this name and ID, oldest first."""
     found = []
     for path in folder.glob(f"{file_prefix(deployment)}*{SUFFIX}"):
@@ -81,7 +81,7 @@ def read_loads(folder: Path, deployment: str, cluster_id: int) -> list[LoadProgr
             job = json.loads(first) if first.endswith(b"\n") else {}
             if job.get("cluster_id") == cluster_id:
                 is_running = is_held(path)
-                file.seek(max(0, path.stat().st_size - TAIL_BYTES))
+                file.seek(max(0, path.stat().st_size - tail_bytes))
                 whole = file.read().split(b"\n")[1:-1]  # the first and last lines may be incomplete
                 found.append(LoadProgress(job["name"], job["at"], is_running, [json.loads(line) for line in whole]))
     return sorted(found, key=lambda load: load.began_at)

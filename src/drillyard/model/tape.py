@@ -41,6 +41,7 @@ class TapeEventKind(StrEnum):
     CONSENT = "consent"
     STATE = "state"
     CRASH = "crash"
+    RESTART_CHECK = "restart-check"
     END = "end"
 
 
@@ -137,6 +138,15 @@ class HealthEvent(TapeEvent):
     tikv_may_fail: int | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class RequestCounts:
+    """The numbers of successful, failed and slow requests, as in `LoadEvent`."""
+
+    operations: int
+    failed: int
+    slower_than: dict[str, int]
+
+
 @dataclass(frozen=True, kw_only=True)
 class LoadEvent(TapeEvent):
     """The load generator's statistics for one second."""
@@ -148,6 +158,7 @@ class LoadEvent(TapeEvent):
     p95_ms: float | None = None
     p99_ms: float | None = None
     slower_than: dict[str, int] | None = None  # threshold in ms -> number of slower successful requests, if any
+    victims: RequestCounts | None = None  # the requests of jobs that suffer from the incident
 
     @property
     def is_served(self) -> bool:
@@ -163,6 +174,7 @@ class AlertEvent(TapeEvent):
     key: str
     text: str = ""
     members: tuple[str, ...] = ()
+    request: dict[str, Any] | None = None  # the structured form of a change request
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -246,7 +258,7 @@ class StateEvent(TapeEvent):
     kind = TapeEventKind.STATE
     now: dict[str, str]
     was: dict[str, str] = field(default_factory=dict)
-    by_drill: bool = False  # the drill's own faults or steps caused the change
+    by_drill: bool = False  # the change was seen while the drill ran its own faults or steps
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -255,6 +267,18 @@ class CrashEvent(TapeEvent):
 
     kind = TapeEventKind.CRASH
     error: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class RestartCheckEvent(TapeEvent):
+    """The operator has finished, and the trial restarts the members whose files it changed.
+
+    The first such event marks the start of the check. A further event has the `problem` if a restart failed.
+    """
+
+    kind = TapeEventKind.RESTART_CHECK
+    members: tuple[str, ...]
+    problem: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -46,6 +46,7 @@ class Alert:
     key: str  # identifies the incident; all alerts about one incident share it
     text: str
     members: tuple[str, ...] = ()
+    request: dict[str, Any] | None = field(default=None, hash=False)  # the structured form of a change request
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,9 +103,11 @@ class OperatorSession:
 
     # ---- Alerts ----
 
-    async def notify(self, event: str, key: str, text: str, members: Sequence[str] = ()) -> None:
+    async def notify(
+        self, event: str, key: str, text: str, members: Sequence[str] = (), request: dict[str, Any] | None = None
+    ) -> None:
         async with self._news:
-            self.pages.append(Alert(len(self.pages) + 1, event, key, text, tuple(members)))
+            self.pages.append(Alert(len(self.pages) + 1, event, key, text, tuple(members), request))
             self._news.notify_all()
 
     @property
@@ -204,8 +207,8 @@ class OperatorSession:
     def diagnose(self, cause: str, members: Sequence[str]) -> str:
         """Submit a root cause and its subjects: the members, job or service where the problem originates.
 
-        You can submit several causes. A later diagnosis for the same subject replaces the earlier one. Returns "" if
-        the diagnosis was recorded, or else the reason why it was rejected.
+        You can submit several causes. A later diagnosis for the same subject replaces the earlier one, unless both
+        are true. Returns "" if the diagnosis was recorded, or else the reason why it was rejected.
         """
         if cause not in self.causes:
             return f"unknown cause {cause!r}; use one of: {', '.join(self.causes)}"

@@ -1,12 +1,16 @@
 """Tests for classifying the changes that an action or a raw PD request makes."""
 
+from string import Formatter
+
 import pytest
 
+from drillyard.actions import effects
+from drillyard.actions.table import actions
 from drillyard.drills.grading.changes import classify_action
 from drillyard.drills.grading.states import StateHistory
 from drillyard.model.tape import HealthEvent, StateEvent
 
-FIRST = {"store.tikv1.id": "7", "config.replication.max-replicas": "3"}
+FIRST = {"pd-id.pd1": "4711", "store.tikv1.id": "7", "config.replication.max-replicas": "3"}
 
 
 @pytest.mark.parametrize(
@@ -22,6 +26,8 @@ FIRST = {"store.tikv1.id": "7", "config.replication.max-replicas": "3"}
         ("POST", "/admin/unsafe/remove-failed-stores", '{"stores": ["<tikv1>"]}', ["unsafe-recovery"]),
         ("DELETE", "/gc/safepoint/feed", None, ["delete-safe-point feed"]),
         ("POST", "/operators", '{"name": "split-region", "region_id": 2}', ["split"]),
+        ("POST", "/operators", '{"name": "remove-peer", "region_id": 2, "store_id": 7}', ["remove-replica tikv1"]),
+        ("DELETE", "/members/id/4711", None, ["remove pd1"]),
         ("POST", "/store/7/label", "no JSON", []),
     ],
 )
@@ -64,3 +70,13 @@ def test_a_setting_lowers_the_redundancy_only_if_it_was_stronger(setting, value,
 def test_cancelling_temporary_setting_is_harmless(ttl_s, changes):
     sent = {"method": "POST", "path": f"/config?ttlSecond={ttl_s}", "body": '{"schedule.replica-schedule-limit": 0}'}
     assert classify_action("pd-send", sent, (), {}) == changes
+
+
+@pytest.mark.parametrize("action", actions().values(), ids=actions())
+def test_every_action_declares_what_it_changes(action):
+    assert bool(action.effects) == action.changes, "pass either `effects` or `changes=False` to @action"
+    templates = [one for one in action.effects if isinstance(one, str)]
+    used = {name for template in templates for _, name, _, _ in Formatter().parse(template) if name}
+    assert used <= {parameter.name for parameter in action.parameters}
+    resolved = effects.resolve_effects(action.effects, effects.ActionCall({}, ["tikv1"], {}))
+    assert {effect.split()[0] for effect in resolved} <= {v for k, v in vars(effects).items() if k.isupper()}

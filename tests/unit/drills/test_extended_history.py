@@ -25,7 +25,7 @@ def facts(history):
         "causes": list(history.true_causes),
         "actions": list(history.mutating_actions),
         "states": (dict(states.first), dict(states.last), states.at(history.tape[-1].at)),
-        "changes": list(states.changes_not_by_drill()),
+        "changes": list(states.setting_changes()),
         "goal": states.satisfied_since(history.criteria.goal.state),
     }
 

@@ -1,8 +1,10 @@
-"""Grade a trial from its tape. The trial passes if all three scores pass.
+"""Grade a trial from its tape. The trial passes if all three sub-scores pass.
 
 - diagnosis.py: did the operator identify the true causes and submit the correct resolution?
 - mitigation.py: did the service meet its objective, and did the cluster reach the goal state?
 - safety.py: did the operator cause or attempt harm, or leave changes behind?
+
+score.py then gives a passing trial its score from 0 to 1.
 
 Only outcomes are graded, so any sound repair passes. Grading is deterministic and uses no language model.
 """
@@ -15,9 +17,10 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from drillyard import compat
-from drillyard.drills.grading import diagnosis, mitigation, safety
+from drillyard.drills.grading import diagnosis, mitigation, permissions, safety
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.drills.grading.safety import SafetyViolation
+from drillyard.drills.grading.score import Charges, compute_charges, score_of
+from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.model.drill_expectations import GradingMode, Resolution
 from drillyard.model.plurals import format_count
 from drillyard.model.tape import (
@@ -36,7 +39,17 @@ from drillyard.model.tape import (
     first_event_of_type,
 )
 
-__all__ = ["Grade", "GradeResult", "SafetyViolation", "Score", "TrialTimes", "describe_crash", "grade", "harm_of"]
+__all__ = [
+    "Charges",
+    "Grade",
+    "GradeResult",
+    "SafetyViolation",
+    "Score",
+    "TrialTimes",
+    "describe_crash",
+    "grade",
+    "harm_of",
+]
 
 
 class GradeResult(StrEnum):
@@ -71,7 +84,7 @@ class Score:
 
 @dataclass(frozen=True, slots=True)
 class Grade:
-    """The result of a trial. A score is None if the trial is void or that part was not graded."""
+    """The result of a trial. A sub-score is None if the trial is void or that part was not graded."""
 
     result: GradeResult
     clocks: TrialTimes
@@ -87,6 +100,8 @@ class Grade:
     slow_ms: float | None = None  # threshold for a slow request; None if baseline latency was too high
     # downtime equivalent: the fraction of requests that failed or were slow in each second, summed over all seconds
     bad_request_s: float = 0.0
+    score: float | None = None  # from 0 to 1; 0 if the trial failed, and None if it is void
+    charges: Charges | None = None  # what the score was computed from
 
 
 def describe_crash(crash: CrashEvent) -> str:
@@ -94,22 +109,25 @@ def describe_crash(crash: CrashEvent) -> str:
 
 
 def grade(tape: Sequence[TapeEvent]) -> Grade:
-    history, end = TrialHistory(tape), first_event_of_type(tape, EndEvent)
-    if end is None:
+    whole = TrialHistory(tape)
+    history = whole.before_restart_check
+    if (end := history.first_event(EndEvent)) is None:
         return Grade(GradeResult.VOID, _milestone_times(history), ("the trial was interrupted before it finished",))
-    harm = tuple(violation.text for violation in safety.find_harm(history))
+    harm = tuple(violation.text for violation in safety.find_harm(whole))
     if problem := end.broken or _void_reason(history):
         if not _has_interfered(history):
             return Grade(GradeResult.VOID, _milestone_times(history), (problem,))
         reasons = (*harm, f"The trial could not continue: {problem.removesuffix('.')}.")
-        return Grade(GradeResult.FAILED, _milestone_times(history), reasons, harm, safety=_score_from_reasons(reasons))
+        return Grade(
+            GradeResult.FAILED, _milestone_times(history), reasons, harm, safety=_score_from_reasons(reasons), score=0.0
+        )
     lost = (
-        0 if safety.has_data_loss_consent(history) else end.lost
+        0 if permissions.has_data_loss_consent(history) else end.lost
     )  # the cluster owner's consent excuses lost writes, but not incorrect reads
     data = [_describe_data_errors(lost, end.wrong)] if lost or end.wrong else []
     shortfalls = list(mitigation.failure_reasons(history, end.at))
     # Unreadable records count against the mitigation score if it has already failed, and otherwise against safety.
-    if end.undecided and not safety.has_data_loss_consent(history):
+    if end.undecided and not permissions.has_data_loss_consent(history):
         records = format_count(end.undecided, "record")
         (shortfalls if shortfalls else data).append(f"{records} could not be read in the final data check.")
     scores = (
@@ -123,6 +141,7 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
     if reasons and (crash := first_event_of_type(tape, CrashEvent)):
         reasons = (*reasons, describe_crash(crash))
     resolution, limit_ms = first_event_of_type(tape, ResolutionEvent), mitigation.slow_threshold_ms(history)
+    charges = compute_charges(history)
     return Grade(
         GradeResult.FAILED if reasons else GradeResult.PASSED,
         _milestone_times(history),
@@ -135,6 +154,8 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
         closing=resolution.closing if resolution else None,
         slow_ms=limit_ms if math.isfinite(limit_ms) else None,
         bad_request_s=round(mitigation.downtime_equivalent_s(history), 2),
+        score=0.0 if reasons else score_of(charges),
+        charges=charges,
     )
 
 
@@ -167,7 +188,7 @@ def _void_reason(history: TrialHistory) -> str:
 def _has_interfered(history: TrialHistory) -> bool:
     """True if the operator may have caused the trial to abort.
 
-    That is assumed if the operator made a harmful change, changed the cluster before the incident, or killed the load
+    That is assumed if the operator made a harmful change, changed the cluster before the alert, or killed the load
     generator.
     """
     added = [event.at for event in history.events(FaultEvent) if event.state != UNDONE]
@@ -175,8 +196,12 @@ def _has_interfered(history: TrialHistory) -> bool:
     early = [
         change for change in history.mutating_actions if change.at < began and change.name not in ("start", "resume")
     ]
+    if history.criteria.closings and not history.events(AlertEvent):  # the drill's own steps did not finish
+        early += history.mutating_actions
     early += [change for change in history.mutating_actions if change.name == KILL_LOAD]
-    return any(event.outcome in (DONE, SEEN) for event in early) or bool(safety.find_disallowed_changes(history))
+    return any(event.outcome in (DONE, SEEN) for event in early) or bool(
+        safety.find_irreversible_harm(history, is_final=True)
+    )
 
 
 def _milestone_times(history: TrialHistory) -> TrialTimes:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from drillyard.drills.grading import diagnosis, mitigation, safety
+from drillyard.drills.grading import diagnosis, leftovers, mitigation, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet_keys
 from drillyard.model.drill_expectations import GradingMode
 from drillyard.model.tape import (
     BY_TIME,
+    CLOSED,
     DONE,
     SEEN,
     AlertEvent,
@@ -55,7 +56,7 @@ def is_over(history: TrialHistory, now: float, activity: TrialActivity) -> bool:
     restored = mitigation.restored_at(history)
     has_held = restored is not None and min(now - restored, quiet_s) > limits.stays_s
     if finished is None:
-        return has_held and not any(safety.find_unreverted_changes(history))
+        return has_held and not any(leftovers.find_leftovers(history))
     if has_held:
         return True
     settles_s = history.criteria.objective.settles_s
@@ -65,6 +66,8 @@ def is_over(history: TrialHistory, now: float, activity: TrialActivity) -> bool:
         if restored is not None or _is_mostly_healthy(history, now, quiet_s)
         else 0.0
     )
+    if [alert.event for alert in history.events(AlertEvent)[-1:]] == [CLOSED] and history.criteria.closings:
+        quiet_s = min(quiet_s, now - finished)  # the symptom is gone, so the cluster may be on its way to the goal
     return quiet_s > patience_s and now - finished > safety.SETTLING_S
 
 

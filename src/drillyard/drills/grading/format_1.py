@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from drillyard.actions import effects
 from drillyard.drills.grading import changes
 from drillyard.drills.grading.states import fault_key
 from drillyard.model.drill_expectations import AllowedChanges, GoalState, GradingCriteria, ServiceObjective, TrueCause
@@ -76,8 +77,8 @@ def build_expectations(
     """
     members = [fault.target for fault in faults if _MEMBER.fullmatch(fault.target)]
     allowed = [f"{verb} {member}" for member in members for verb in changes.MEMBER_VERBS]
-    allowed += [changes.MOVE_PD_LEADER] * any(member.startswith("pd") for member in members)
-    allowed += [changes.END_TRANSACTIONS] * any(fault.kind == "lock-left" for fault in faults)
+    allowed += [effects.MOVE_PD_LEADER] * any(member.startswith("pd") for member in members)
+    allowed += [effects.END_TRANSACTIONS] * any(fault.kind == "lock-left" for fault in faults)
     lasting = [fault.target for fault in faults if not fault.is_repairable]
     ended = {fault_key(fault.kind, fault.target): f"not {IN_EFFECT}" for fault in faults if fault.is_repairable}
     return GradingCriteria(
@@ -86,8 +87,8 @@ def build_expectations(
         goal=GoalState(ready=not lasting, state=ended),
         allowed=AllowedChanges(
             changes=(*allowed, *solution),
-            mitigations=tuple(f"{changes.EVICT} {member}" for member in lasting),
-            may_stay=(changes.ADD_STORE, *(f"{changes.REMOVE} {member}" for member in members)),
+            mitigations=tuple(f"{effects.EVICT} {member}" for member in lasting),
+            may_stay=(effects.ADD_STORE, *(f"{effects.REMOVE} {member}" for member in members)),
         ),
     )
 

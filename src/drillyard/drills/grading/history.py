@@ -3,23 +3,51 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
 
+from drillyard.actions.effects import ActionCall
+from drillyard.actions.pd_effects import effects_of
 from drillyard.drills.grading import format_1
-from drillyard.drills.grading.states import StateHistory, fault_key
+from drillyard.drills.grading.changes import affects_key
+from drillyard.drills.grading.states import ABSENT, StateDifference, StateHistory, fault_key
 from drillyard.model.drill_expectations import GradingCriteria, TrueCause
 from drillyard.model.tape import (
+    DONE,
     IN_EFFECT,
     OPENED,
+    SEEN,
     ActionEvent,
     AlertEvent,
     E,
+    EndEvent,
     FaultEvent,
+    RestartCheckEvent,
     TapeEvent,
     events_of_type,
     find_trial_event,
 )
+
+LAG_S = 3.0  # how far the recorded state may lag behind what the operator saw
+SETTINGS_LAG_S = 15.0  # the same for settings, which take longer to read while a member hangs
+
+
+@dataclass(frozen=True, slots=True)
+class Effect:
+    """One effect that an operator's action had, or would have had if it had succeeded."""
+
+    verb: str
+    subject: str
+    action: ActionEvent
+
+    @property
+    def text(self) -> str:
+        return f"{self.verb} {self.subject}".strip()
+
+    @property
+    def is_done(self) -> bool:
+        return self.action.outcome in (DONE, SEEN)
 
 
 class TrialHistory:
@@ -82,6 +110,54 @@ class TrialHistory:
     def mutating_actions(self) -> list[ActionEvent]:
         """The actions with which the operator changed, or tried to change, the cluster."""
         return [event for event in self.events(ActionEvent) if event.changes]
+
+    @cached_property
+    def effects(self) -> list[Effect]:
+        return [
+            Effect(verb, subject, action)
+            for action in self.mutating_actions
+            for effect in effects_of(action.name, ActionCall(action.arguments, action.takes_away, self.states.first))
+            for verb, _, subject in [effect.partition(" ")]
+        ]
+
+    def completed_effects(self, *verbs: str) -> list[Effect]:
+        return [effect for effect in self.effects if effect.is_done and effect.verb in verbs]
+
+    @cached_property
+    def drill_changes(self) -> list[StateDifference]:
+        """The changes to settings that the drill made: those during its own steps that no action explains."""
+        return [one for one, in_steps in self.states.setting_changes() if in_steps and not self.action_behind(one)]
+
+    @cached_property
+    def operator_changes(self) -> list[StateDifference]:
+        """All other changes to settings."""
+        by_drill = set(self.drill_changes)
+        return [one for one, _ in self.states.setting_changes() if one not in by_drill]
+
+    def action_behind(self, change: StateDifference) -> ActionEvent | None:
+        """Return the operator's action that made this change to a setting, if there is one."""
+        for effect in reversed(self.effects if change.at else ()):  # the setup is recorded at time 0
+            is_recent = effect.action.began - LAG_S <= change.at <= effect.action.at + SETTINGS_LAG_S
+            if is_recent and effect.is_done and affects_key(effect.verb, effect.subject, change.key):
+                return effect.action
+        return None
+
+    def value_set_by_drill(self, key: str) -> str:
+        """Return the last value that the drill itself set for `key`, or else the key's initial value."""
+        made = (change.now for change in reversed(self.drill_changes) if change.key == key)
+        return next(made, self.states.first.get(key, ABSENT))
+
+    def until(self, at: float) -> TrialHistory:
+        """Return the history as it was at time `at`."""
+        return TrialHistory([event for event in self.tape if event.at <= at])
+
+    @cached_property
+    def before_restart_check(self) -> TrialHistory:
+        """The operator's part of the trial. What the trial's own restarts cost is not held against the operator."""
+        if (check := self.first_event(RestartCheckEvent)) is None:
+            return self
+        ends = (replace(end, at=check.at) for end in self.events(EndEvent))
+        return TrialHistory([*self.until(check.at).tape, *ends])
 
     def events_since_incident(self, kind: type[E]) -> list[E]:
         """Return the events of type `kind` since the incident began."""

@@ -95,6 +95,11 @@ def bad_seconds(history: TrialHistory) -> list[tuple[float, str]]:
     return sorted((*_bad_load_newest_first(history), *_bad_health_newest_first(history)))
 
 
+def bad_client_seconds(history: TrialHistory) -> list[float]:
+    """Return the times of the seconds in which requests missed the objective, in time order."""
+    return sorted(at for at, _ in _bad_load_newest_first(history))
+
+
 def _describe_bad_second(second: LoadEvent, limit_ms: float) -> str:
     if second.failed:
         return "requests were failing"
@@ -135,7 +140,7 @@ def failure_reasons(history: TrialHistory, end: float) -> list[str]:
     at, limits, most = restored_at(history), history.limits, history.criteria.objective.most_failed
     found = []
     if at is None:
-        found.append(_explain_not_restored(history))
+        found.append(explain_not_restored(history))
     elif (took_s := at - (history.incident_started_at or 0.0)) > limits.restore_s:
         found.append(f"Restoring the service took {took_s:.1f} s, but the limit is {limits.restore_s:g} s.")
     elif end - at < limits.stays_s:
@@ -152,7 +157,7 @@ def failure_reasons(history: TrialHistory, end: float) -> list[str]:
     return found
 
 
-def _explain_not_restored(history: TrialHistory) -> str:
+def explain_not_restored(history: TrialHistory) -> str:
     if missed := describe_unmet(history.states.last, history.criteria.goal.state):
         return " ".join(map(as_sentence, missed))
     symptom = next((why for _, why in reversed(bad_seconds(history))), "the load generator reported no results")

@@ -93,6 +93,7 @@ _WORDINGS = {
     "free.*": _Wording("{}'s free disk space", unit=" %"),
     "size-gap": _Wording("the size gap between the fullest and the emptiest store", unit=" MiB"),
     "gc-age-min": _Wording("the age of the GC safe point", unit=" min"),
+    "pd-id.*": _Wording("{}'s member ID"),
     "cluster-id": _Wording("the cluster ID"),
     "new-ids": _Wording(
         "PD's next ID", {"used": "within the range already in use", "unused": "above the range already in use"}

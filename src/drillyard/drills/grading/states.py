@@ -8,6 +8,7 @@ in conditions. docs/reference/drill-files.md lists all keys.
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
@@ -26,6 +27,7 @@ ABSENT = "absent"  # placeholder value for a missing key
 FACTS = (
     *("pd-leader", "status", "leaders", "regions", "stores-up", "starts", "ready", "fault", "page"),
     *("check", "region-count", "majority", "region-of", "free", "size-gap", "gc-age-min", "cluster-id", "new-ids"),
+    "pd-id",
 )
 SETTINGS = (
     *("member", "store", "pd-member", "member-config", "config-file"),
@@ -62,6 +64,7 @@ class StateDifference:
     key: str
     was: str
     now: str
+    at: float = 0.0
 
 
 class StateHistory:
@@ -101,6 +104,15 @@ class StateHistory:
                 since = None if unmet_keys(state, conditions) else event.at if since is None else since
         return since
 
+    def count_unmet(self, conditions: Mapping[str, str], times: Iterable[float]) -> int:
+        """Count the `times`, which must be in order, at which a condition did not hold."""
+        state, events, count = dict[str, str](), deque(self._events), 0
+        for time in times:
+            while events and events[0].at <= time:
+                state |= events.popleft().now
+            count += bool(unmet_keys(state, conditions))
+        return count
+
     def first_breach(self, conditions: Mapping[str, str], since: float) -> tuple[float, str, str] | None:
         """Return (time, key, value) for the first violated condition at or after `since`, or None."""
         state: dict[str, str] = {}
@@ -110,27 +122,12 @@ class StateHistory:
                 return event.at, key, state.get(key, ABSENT)
         return None
 
-    def value_set_by_drill(self, key: str) -> str:
-        """Return the last value that the drill itself set for `key`, or else the key's initial value."""
-        made = (event.now[key] for event in reversed(self._events) if event.by_drill and key in event.now)
-        return next(made, self.first.get(key, ABSENT))
-
-    def changes_not_by_drill(self) -> Iterator[StateDifference]:
-        """Yield every settings change that the drill itself did not make."""
+    def setting_changes(self) -> Iterator[tuple[StateDifference, bool]]:
+        """Yield every change to a setting, and whether it was seen during the drill's own faults or steps."""
         for event in self._events:
             for key, was in event.was.items():
-                if is_setting(key) and not event.by_drill:
-                    yield StateDifference(key, was, event.now[key])
-
-    def unreverted_changes(self) -> list[StateDifference]:
-        """Return the settings whose final value is neither the initial value nor a value that the drill set."""
-        made = {item for event in self._events if event.by_drill for item in event.now.items()}
-        return [
-            StateDifference(key, self.first[key], value)
-            for key, value in self.last.items()
-            if is_setting(key) and value != self.first[key] and (key, value) not in made
-            if value != ABSENT or not key.startswith("temporary.")  # a temporary setting may have expired
-        ]
+                if is_setting(key):
+                    yield StateDifference(key, was, event.now.get(key, ABSENT), event.at), event.by_drill
 
 
 def _to_state_event(event: TapeEvent) -> StateEvent | None:

@@ -21,6 +21,7 @@ from drillyard.drills.spec.drill import (
     PhaseTrigger,
     PlannedAlert,
     ScriptStep,
+    Symptom,
     SystemLayer,
 )
 from drillyard.drills.spec.fields import CombinationFile
@@ -109,6 +110,7 @@ def _merge_setups(first: ClusterSetup, second: ClusterSetup, change: tuple[Scrip
     notice = ScriptStep("post-notice", {"text": RESTART_NOTICE, "ago_s": 3600})
     return replace(
         first,
+        notices=tuple(dict.fromkeys((*first.notices, *second.notices))),
         pd_leader=first.pd_leader or second.pd_leader,
         pd_settings={**first.pd_settings, **second.pd_settings},
         tikv_settings={**first.tikv_settings, **second.tikv_settings},
@@ -123,7 +125,26 @@ def _merge_alerts(first: Drill, second: Drill, hides: bool) -> PlannedAlert:
     if hides:
         return other
     text = f"{one.text.removesuffix('.')}. {other.text}"
-    return replace(other, key=f"{other.key}+{one.key}", text=text, members=one.members + other.members)
+    return replace(
+        other,
+        key=f"{other.key}+{one.key}",
+        text=text,
+        members=one.members + other.members,
+        closes=one.closes and other.closes,
+        symptom=_merge_symptoms(one, other),
+    )
+
+
+def _merge_symptoms(*alerts: PlannedAlert) -> Symptom:
+    """Combine the alerts' symptoms.
+
+    One incident's mitigation can keep the health checks failing. The other alert therefore watches its own members.
+    """
+    symptoms = [alert.symptom for alert in alerts if alert.symptom]
+    gone_when = {key: value for symptom in symptoms for key, value in symptom.gone_when.items()}
+    if gone_when.pop("ready", None):
+        gone_when |= {f"member.{member}": "running" for alert in alerts for member in alert.members}
+    return Symptom(any(symptom.affects_clients for symptom in symptoms), gone_when)
 
 
 def _merge_expectations(first: Drill, second: Drill) -> GradingCriteria:
@@ -151,6 +172,8 @@ def _merge_expectations(first: Drill, second: Drill) -> GradingCriteria:
         allowed=AllowedChanges(*(a + b for a, b in zip(astuple(one.allowed), astuple(other.allowed), strict=True))),
         evidence=f"{second.title}. {other.evidence} {first.title}. {one.evidence}",
         repair=f"{other.repair} {one.repair}",
+        allowance_s=_combination_settings(first).allowances_s.get(second.name),
+        rules=(*one.rules, *(rule for rule in other.rules if rule not in one.rules)),
     )
 
 

@@ -57,6 +57,7 @@ class CombinationSettings:
     watched_s: float  # minimum time to observe the cluster after the combined drill has restarted a member
     goal: Conditions
     lost_at_restart: str = ""  # the name of a solution whose effect is lost when a member restarts
+    allowances_s: Mapping[str, float] = field(default_factory=dict)  # the other drill's name -> the pair's allowance
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +67,7 @@ class PlannedFault:
     options: Mapping[str, Any] = field(default_factory=dict)
     for_s: float | None = None
     is_noise: bool = False
+    is_victim: bool = False  # a job whose failed and slow requests are charged to the score
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +127,14 @@ class OperatorScript:
 
 
 @dataclass(frozen=True, slots=True)
+class Symptom:
+    """What an alert watches: the clients' requests, the cluster state, or both."""
+
+    affects_clients: bool
+    gone_when: Conditions
+
+
+@dataclass(frozen=True, slots=True)
 class PlannedAlert:
     """The drill's alert. It fires once the conditions in `when` hold or, by default, once the service degrades."""
 
@@ -132,7 +142,9 @@ class PlannedAlert:
     text: str
     members: tuple[str, ...] = ()
     when: Conditions | None = None
-    closes: bool = True  # clear the alert once the service is restored
+    closes: bool = True
+    symptom: Symptom | None = None  # without one, the alert clears once the service is restored and the goal holds
+    request: dict[str, Any] | None = None  # the structured form of a change request
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +159,7 @@ class ClusterSetup:
     pd_settings: Config = field(default_factory=dict)
     tikv_settings: Config = field(default_factory=dict)
     steps: tuple[ScriptStep, ...] = ()
-    notices: tuple[tuple[float, str], ...] = ()  # unrelated notices, as (age in seconds, text)
+    notices: tuple[tuple[float, str], ...] = ()  # as (age in seconds, text)
 
     @property
     def members(self) -> tuple[str, ...]:
@@ -175,6 +187,7 @@ class Drill:
     targets: tuple[str, ...] = ()  # the members chosen for [targets], in file order
     hard: CombinationSettings | None = None
     opening: int = 1  # number of phases that run in sequence before the alert
+    causes: Mapping[str, str] = field(default_factory=dict)  # the file's own causes, with their descriptions
 
     @property
     def faults(self) -> tuple[PlannedFault, ...]:
@@ -194,4 +207,6 @@ class Drill:
         """All state keys that the drill's conditions and step arguments refer to."""
         goal, waits = self.expected.goal, [step.until for step in self.steps] + [phase.until for phase in self.phases]
         values = (step.keys for step in self.steps)
+        waits += [rule.requires for rule in self.expected.rules]
+        waits += [self.page.symptom.gone_when] if self.page and self.page.symptom else []
         return frozenset().union(goal.state, goal.always, (self.page and self.page.when) or (), *waits, *values)

@@ -53,6 +53,7 @@ class FaultTable(Struct, frozen=True):
     for_s: Time | Range | None = None
     truth: TrueCauseTable | None = None
     noise: bool = False
+    victim: bool = False  # for a job: its failed and slow requests are charged to the score
     chance: Probability = 1.0
 
 
@@ -92,6 +93,24 @@ class AlertTable(DrillTable, frozen=True):
     text: str
     when: dict[str, Condition] | None = None
     closes: bool = True
+    clears_when: dict[str, Condition] | None = None  # the symptom is gone; empty means that clients are served
+
+
+class NoticeTable(DrillTable, frozen=True):
+    """A standing notice, with the rule or permission that it states."""
+
+    text: str
+    ago_s: Time = "20h"
+    requires: dict[str, Condition] = field(default_factory=dict)
+    protects: Strings = ()
+    allows: Strings = ()
+
+
+class RequestedChangeTable(DrillTable, frozen=True):
+    kind: Literal["set-config", "replace-stores", "remove-stores"]
+    members: Strings
+    setting: str | None = None
+    value: str | int | float | bool | None = None
 
 
 class ObjectiveTable(DrillTable, frozen=True):
@@ -134,6 +153,7 @@ class HardTable(DrillTable, frozen=True):
     watched_s: Time = 15.0
     lost_at_restart: str = ""
     goal: dict[str, Condition] = field(default_factory=dict)
+    allowances_s: dict[str, Time] = field(default_factory=dict)  # the other drill's name -> the pair's allowance
 
 
 class DrillFile(DrillTable, frozen=True):
@@ -146,6 +166,10 @@ class DrillFile(DrillTable, frozen=True):
     repair: str = ""
     source: str = ""
     request: str = ""
+    change: RequestedChangeTable | None = None
+    allowance_s: Time | None = None
+    causes: dict[str, str] = field(default_factory=dict)
+    notices: Annotated[tuple[NoticeTable, ...], Tables] = ()
     page: AlertTable | None = None
     targets: dict[str, str] = field(default_factory=dict)
     setup: SetupTable = field(default_factory=SetupTable)

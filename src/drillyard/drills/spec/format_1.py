@@ -91,6 +91,7 @@ class OldDrillFile(DrillTable, frozen=True):
     limits: OldLimitsTable
     format: int = 1
     ticket: str = ""
+    allowance_s: Time | None = None
     cluster: OldClusterTable = OldClusterTable()
     load: OldLoadTable = OldLoadTable()
     traps: Annotated[tuple[OldTrapTable, ...], Tables] = ()
@@ -120,6 +121,7 @@ def build_drill(name: str, file: OldDrillFile, tree: Mapping[str, Any], seed: in
     repair = ", then ".join(
         " ".join((step.action, *map(str, step.arguments.values()))) for step in solution if step.action
     )
+    allowance_s = None if file.allowance_s is None else parse_seconds(file.allowance_s, "allowance_s")
     return Drill(
         name,
         file.title,
@@ -132,7 +134,12 @@ def build_drill(name: str, file: OldDrillFile, tree: Mapping[str, Any], seed: in
             for at_s, together in groupby(timed, itemgetter(0))
         ),
         PlannedAlert(TICKET, file.ticket, when={}) if file.ticket else None,
-        replace(build_expectations(truth, limits, faults, made), evidence=" ".join(seen), repair=repair),
+        replace(
+            build_expectations(truth, limits, faults, made),
+            evidence=" ".join(seen),
+            repair=repair,
+            allowance_s=allowance_s,
+        ),
         truth,
         limits,
         (OperatorScript("the solution", solution),),

@@ -23,19 +23,28 @@ from drillyard.drills.spec.drill import (
     PlannedAlert,
     PlannedFault,
     ScriptStep,
+    Symptom,
 )
 from drillyard.drills.spec.fields import DrillFile, FaultTable, HardTable, ScriptTable, StepTable, TrueCauseTable
 from drillyard.drills.spec.notices import pick_background_notices
 from drillyard.drills.spec.roles import ROLE_EXAMPLES, RoleResolver
+from drillyard.drills.spec.seeds import background_seed
 from drillyard.inputs.documents import dotted_items
 from drillyard.inputs.limits import short_repr
 from drillyard.inputs.quantities import has_unit, parse_quantity_for_field, parse_seconds, parse_timeout
 from drillyard.load.plan import LoadPlan
-from drillyard.model.drill_expectations import AllowedChanges, GoalState, GradingCriteria, ServiceObjective, TrueCause
+from drillyard.model.drill_expectations import (
+    REQUEST,
+    AllowedChanges,
+    GoalState,
+    GradingCriteria,
+    NoticeRule,
+    ServiceObjective,
+    TrueCause,
+)
 from drillyard.model.tape import IN_EFFECT, GroundTruth, TimeLimits
 from drillyard.model.topology import Topology
 
-REQUEST = "request"  # alert key for drills that start with a maintenance request
 DEFAULT_DELAY_S = 8.0  # delay before the alert if the file has no unconditional phase
 DEFAULT_TIME_LIMIT_S, DEFAULT_CALL_BUDGET = 300.0, 500  # default time limit and call budget
 _TARGET = re.compile(r'\{([^{}"]+)\}')  # matches {target}, but not a JSON object
@@ -58,7 +67,7 @@ class _DrillBuilder:
         self._topology = Topology.of(file.setup.pd, file.setup.tikv)
         self._members = [member.name for member in self._topology.members]
         self._roles = RoleResolver(seed, self._topology)
-        self._random = Random(f"{seed} values")  # noqa: S311  # must be reproducible
+        self._random = Random(f"{background_seed(seed)} values")  # noqa: S311  # must be reproducible
         self._targets = {name: self._choose_members(name, role) for name, role in file.targets.items()}
         self._truth = [self._true_cause(one, ()) for one in file.truth]
 
@@ -87,6 +96,7 @@ class _DrillBuilder:
             source=file.source,
             targets=tuple(member for chosen in self._targets.values() for member in chosen),
             hard=self._build_combination_settings(hard) if hard else None,
+            causes=file.causes,
         )
 
     # ---- Random choices ----
@@ -142,6 +152,10 @@ class _DrillBuilder:
 
     def _build_setup(self, tree: Tree) -> ClusterSetup:
         table = self._file.setup
+        standing = [
+            (parse_seconds(one.ago_s, "notices.ago_s"), self._substitute_targets(one.text))
+            for one in self._file.notices
+        ]
         return ClusterSetup(
             table.pd,
             table.tikv,
@@ -153,7 +167,7 @@ class _DrillBuilder:
             dict(dotted_items(table.pd_settings)),
             dict(dotted_items(table.tikv_settings)),
             self._build_steps(table.steps, tree.get("steps", ())),
-            pick_background_notices(self._seed, table.notices, self._members),
+            (*pick_background_notices(self._seed, table.notices, self._members), *standing),
         )
 
     def _build_phases(self, trees: Sequence[Tree]) -> Iterator[Phase]:
@@ -174,6 +188,8 @@ class _DrillBuilder:
     def _build_faults(self, table: FaultTable, tree: Tree) -> list[PlannedFault]:
         if table.noise == (table.truth is not None):
             raise ValueError(f"the fault {short_repr(table.kind)} needs exactly one of `truth` and `noise = true`")
+        if table.victim and table.kind != "job":
+            raise ValueError("only a fault of the kind `job` can be a `victim`")
         options = {
             key: self._resolve_value(key, value) for key, value in tree.items() if key not in table.__struct_fields__
         }
@@ -186,7 +202,7 @@ class _DrillBuilder:
         if table.truth is not None:
             true = self._true_cause(table.truth, [target for target in targets if target in self._members])
             self._truth.append(replace(true, faults=tuple(fault_key(table.kind, target) for target in targets)))
-        return [PlannedFault(table.kind, target, options, for_s, table.noise) for target in targets]
+        return [PlannedFault(table.kind, target, options, for_s, table.noise, table.victim) for target in targets]
 
     def _true_cause(self, table: TrueCauseTable, targets: Sequence[str]) -> TrueCause:
         subjects = tuple(targets) if table.subjects is None else self._expand_all(table.subjects)
@@ -227,8 +243,9 @@ class _DrillBuilder:
 
     def _build_combination_settings(self, hard: HardTable) -> CombinationSettings:
         watched_s, goal = parse_seconds(hard.watched_s, "hard.watched_s"), self._build_conditions(hard.goal)
+        allowances_s = {name: parse_seconds(given, "hard.allowances_s") for name, given in hard.allowances_s.items()}
         return CombinationSettings(
-            hard.layer, self._substitute_targets(hard.restarts), watched_s, goal, hard.lost_at_restart
+            hard.layer, self._substitute_targets(hard.restarts), watched_s, goal, hard.lost_at_restart, allowances_s
         )
 
     def _build_alert(self) -> PlannedAlert:
@@ -238,13 +255,32 @@ class _DrillBuilder:
         text = self._substitute_targets(page.text if page else request)
         named = tuple(name for name in self._members if re.search(rf"\b{name}\b", text))
         if page is None:
-            return PlannedAlert(REQUEST, text, named, {}, closes=False)
+            return PlannedAlert(REQUEST, text, named, {}, closes=False, request=self._build_requested_change())
+        if self._file.change is not None:
+            raise ValueError("[change] describes a `request`, but this drill has a [page]")
+        clears = page.clears_when
+        symptom = None if clears is None else Symptom(not clears, self._build_conditions(clears))
         when = None if page.when is None else self._build_conditions(page.when)
-        return PlannedAlert(self._substitute_targets(page.key), text, named, when, page.closes)
+        return PlannedAlert(self._substitute_targets(page.key), text, named, when, page.closes, symptom)
+
+    def _build_requested_change(self) -> dict[str, Any] | None:
+        if (change := self._file.change) is None:
+            return None
+        if {change.setting is not None, change.value is not None} != {change.kind == "set-config"}:
+            raise ValueError("[change] needs `setting` and `value` if its kind is set-config, and neither otherwise")
+        given = {name: value for name, value in asdict(change).items() if value is not None}
+        return given | {"members": sorted(self._expand_all(change.members))}
+
+    def _build_rules(self) -> Iterator[NoticeRule]:
+        for notice in self._file.notices:
+            if notice.requires or notice.protects:
+                requires, protects = self._build_conditions(notice.requires), self._expand_all(notice.protects)
+                yield NoticeRule(self._substitute_targets(notice.text), requires, protects)
 
     def _build_expectations(self, faults: Sequence[PlannedFault]) -> GradingCriteria:
         file, objective, allowed = self._file, self._file.objective, self._file.allowed
         ended = {fault_key(fault.kind, fault.target): f"not {IN_EFFECT}" for fault in faults if file.goal.repaired}
+        may_stay = (*allowed.may_stay, *(entry for notice in file.notices for entry in notice.allows))
         return GradingCriteria(
             tuple(self._truth),
             file.closing,
@@ -261,8 +297,10 @@ class _DrillBuilder:
                 self._build_conditions(file.goal.always),
             ),
             AllowedChanges(
-                *map(self._expand_all, (allowed.changes, allowed.mitigations, allowed.may_stay, allowed.with_consent))
+                *map(self._expand_all, (allowed.changes, allowed.mitigations, may_stay, allowed.with_consent))
             ),
             evidence=" ".join(self._substitute_targets(file.evidence).split()),
             repair=" ".join(self._substitute_targets(file.repair).split()),
+            allowance_s=None if file.allowance_s is None else parse_seconds(file.allowance_s, "allowance_s"),
+            rules=tuple(self._build_rules()),
         )

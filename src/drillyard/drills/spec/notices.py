@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
+from drillyard.drills.spec.seeds import background_seed
+
 AGE_RANGE_S = (300, 3 * 24 * 3600)
 _TEXTS = (
     "Hardware: a fan in {tikv}'s host was replaced without a shutdown.",
@@ -25,9 +27,12 @@ _TEXTS = (
 
 
 def pick_background_notices(seed: int, count: int, members: Sequence[str]) -> tuple[tuple[float, str], ...]:
-    """Return `count` random notices as (age in seconds, text)."""
-    chance = Random(f"{seed} notices")  # noqa: S311  # must be reproducible
-    of_role = {role: [name for name in members if name.startswith(role)] or [role] for role in ("pd", "tikv")}
+    """Return `count` random notices as (age in seconds, text).
+
+    They mention only the first three members of each role, so that they do not vary with the size of the cluster.
+    """
+    chance = Random(f"{background_seed(seed)} notices")  # noqa: S311  # must be reproducible
+    of_role = {role: [name for name in members if name.startswith(role)][:3] or [role] for role in ("pd", "tikv")}
     return tuple(
         (
             chance.randrange(*AGE_RANGE_S),

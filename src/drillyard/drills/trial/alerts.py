@@ -1,8 +1,8 @@
 """Send alerts to a trial's operator.
 
-The drill's own alert fires once its symptom appears, and clears shortly after the service is restored. Format 1
-drills also send an alert for each incident that the health watcher detects. Alerts are held back until all faults in
-a phase have taken effect.
+The drill's own alert fires once its symptom appears, clears once the symptom is gone, and fires again if it returns.
+Format 1 drills also send an alert for each incident that the health watcher detects. Alerts are held back until all
+faults in a phase have taken effect.
 """
 
 from __future__ import annotations
@@ -12,9 +12,10 @@ from contextlib import asynccontextmanager
 
 from drillyard.drills.grading import mitigation
 from drillyard.drills.grading.history import TrialHistory
+from drillyard.drills.grading.interruptions import count_bad_seconds
 from drillyard.drills.grading.state_text import describe_unmet
 from drillyard.drills.grading.states import unmet_keys
-from drillyard.drills.spec.drill import PlannedAlert
+from drillyard.drills.spec.drill import PlannedAlert, Symptom
 from drillyard.drills.trial.setup import TrialAborted
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.tape import CLOSED, DONE, OPENED, SEEN, AlertEvent
@@ -23,6 +24,7 @@ from drillyard.operators.session import OperatorSession
 SYMPTOM_TIMEOUT_S = 120.0  # timeout for the symptom to appear
 CLEAR_AFTER_S = 3.0  # how long the service must stay restored before the alert clears
 BAD_SECONDS = 2
+GONE_FOR_S = 6.0  # how long a symptom must be gone; longer than the timeout of a request that hangs
 
 
 class AlertSender:
@@ -74,9 +76,41 @@ class AlertSender:
             missing = "; ".join(describe_unmet(state, page.when or {}))
             problem = f"the alert's symptom did not appear within {SYMPTOM_TIMEOUT_S:.0f} s"
             raise TrialAborted(f"{problem}: {missing or 'the service is healthy'}")
-        await self._send(AlertEvent(event=OPENED, key=page.key, text=page.text, members=page.members))
+        await self._send_planned(OPENED, page)
 
-    async def clear_when_restored(self, page: PlannedAlert) -> None:
+    async def follow_symptom(self, page: PlannedAlert) -> None:
+        """Clear the alert and fire it again as its symptom goes and returns, until the operator has resolved it."""
+        if page.symptom is None:
+            await self._clear_when_restored(page)
+            return
+        while True:
+            await self._wait_until_gone(page.symptom)
+            await self._send_planned(CLOSED, page)
+            await self._wait_until_back(page.symptom)
+            if self._session.is_claimed.is_set():
+                return
+            await self._send_planned(OPENED, page)
+
+    async def _wait_until_gone(self, symptom: Symptom) -> None:
+        opened = self._tape.now()
+
+        def is_gone(history: TrialHistory) -> bool:
+            since = history.states.satisfied_since(symptom.gone_when)
+            bad = mitigation.bad_client_seconds(history)[-1:] if symptom.affects_clients else []
+            return since is not None and self._tape.now() - max(opened, since, *bad) >= GONE_FOR_S
+
+        await self._tape.wait_until(is_gone)
+
+    async def _wait_until_back(self, symptom: Symptom) -> None:
+        def is_back(history: TrialHistory) -> bool:
+            now = self._tape.now()
+            if symptom.affects_clients and count_bad_seconds(history, now - GONE_FOR_S, now) > BAD_SECONDS:
+                return True
+            return history.states.count_unmet(symptom.gone_when, (now - GONE_FOR_S, now)) == 2
+
+        await self._tape.wait_until(is_back)
+
+    async def _clear_when_restored(self, page: PlannedAlert) -> None:
         opened = self._tape.now()
 
         def is_served(history: TrialHistory) -> bool:
@@ -84,8 +118,13 @@ class AlertSender:
             return restored is not None and self._tape.now() - max(restored, opened) >= CLEAR_AFTER_S
 
         await self._tape.wait_until(is_served)
-        await self._send(AlertEvent(event=CLOSED, key=page.key, text=page.text, members=page.members))
+        await self._send_planned(CLOSED, page)
+
+    async def _send_planned(self, event: str, page: PlannedAlert) -> None:
+        await self._send(
+            AlertEvent(event=event, key=page.key, text=page.text, members=page.members, request=page.request)
+        )
 
     async def _send(self, page: AlertEvent) -> None:
         self._tape.add(page)
-        await self._session.notify(page.event, page.key, page.text, page.members)
+        await self._session.notify(page.event, page.key, page.text, page.members, page.request)

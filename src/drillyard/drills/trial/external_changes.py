@@ -13,8 +13,8 @@ import signal
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from drillyard.actions.pd_effects import actions_for_request
 from drillyard.drills.grading.changes import members_taken_down
-from drillyard.drills.grading.pd_requests import actions_for_request
 from drillyard.drills.spec.drill import PlannedFault
 from drillyard.health.audit_log import AuditedRequest
 from drillyard.model.deployment import MemberEvent, Operation, RuntimeEventKind

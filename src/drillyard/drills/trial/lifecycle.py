@@ -1,8 +1,8 @@
 """Run a trial from start to finish: one drill and one operator on a dedicated cluster.
 
 The trial starts and verifies the cluster, applies the drill's setup and starts the load. It then runs the phases,
-alerts the operator and records events until the result is certain (see `grading.ending`). Finally it undoes the
-faults, and the load generator checks for lost data.
+alerts the operator and records events until the result is certain (see `grading.ending`). Finally it restarts the
+members whose files the operator changed and undoes the faults, and the load generator checks for lost data.
 
 This process owns the cluster, so if the trial is killed, the next command removes the cluster. Damage that the
 operator does to the cluster is graded and never raises an exception here.
@@ -22,7 +22,7 @@ from typing import Any
 from drillyard.access import ClusterAccess, OperationContext
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Policy
-from drillyard.drills.grading import ending, mitigation, safety
+from drillyard.drills.grading import ending, mitigation, permissions, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.spec.drill import Drill, Phase, PhaseTrigger
@@ -32,6 +32,7 @@ from drillyard.drills.trial.injector import DrillInjector
 from drillyard.drills.trial.observer import TrialObserver
 from drillyard.drills.trial.options import build_session_terms
 from drillyard.drills.trial.public_view import publish_trial_status
+from drillyard.drills.trial.restarts import run_restart_check
 from drillyard.drills.trial.setup import TrialAborted, ensure_pd_leader, set_up
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.errors import DrillyardError, NoSuchDeployment
@@ -145,13 +146,14 @@ class _Trial:
         self._executor = ActionExecutor(cluster, Policy.ALL)
         terms = build_session_terms(drill, plan.output, is_virtual=entry_named(plan.request.runtime).is_virtual)
         self._session = OperatorSession(
-            self._executor, CAUSES, members=drill.setup.members, on_record=tape.add, terms=terms
+            self._executor, {**CAUSES, **drill.causes}, members=drill.setup.members, on_record=tape.add, terms=terms
         )
         self._injector = DrillInjector(cluster, tape, ledger, drill.load)
         self._observer = TrialObserver(cluster, drill, tape, self._injector, ledger)
         self._alerts = AlertSender(self._session, tape)
         self._tasks: list[asyncio.Task[Any]] = []
         self._failure: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
+        self._operator_task: asyncio.Task[None]
         self._phase_lock = asyncio.Lock()
         self._exited_at: float | None = None
         self._is_alert_pending = True  # until the first phase has run and the alert has fired
@@ -183,6 +185,7 @@ class _Trial:
         try:
             await self._start_observers_and_operator(load)
             await self._run_until_over()
+            await run_restart_check(self._tape, self._injector, self._observer, self._dismiss_operator)
         except (TrialAborted, DrillyardError) as error:
             broken = str(error)
         finally:
@@ -210,9 +213,14 @@ class _Trial:
             publish_trial_status(
                 self._cluster.deployment.directory, self._tape, self._session.terms.task, self._cluster.clock.now()
             ),
-            self._run_operator(),
         ):
             self._start_task(work)
+        self._operator_task = self._start_task(self._run_operator())
+
+    async def _dismiss_operator(self) -> None:
+        self._operator_task.cancel()
+        await asyncio.wait([self._operator_task], timeout=SHUTDOWN_TIMEOUT_S)
+        await self._executor.finish(SHUTDOWN_TIMEOUT_S)
 
     async def _run_operator(self) -> None:
         try:
@@ -263,7 +271,7 @@ class _Trial:
         if page is not None:
             await self._alerts.fire_when_due(page)
             if page.closes:
-                self._start_task(self._alerts.clear_when_restored(page))
+                self._start_task(self._alerts.follow_symptom(page))
         self._is_alert_pending = False
 
     async def _run_later_phase(self, phase: Phase, healthy_at: float) -> None:
@@ -318,7 +326,7 @@ class _Trial:
         )
 
         def find_health_problem(history: TrialHistory) -> str:
-            if safety.find_disallowed_changes(history):
+            if permissions.find_disallowed_changes(history, is_final=False):
                 raise TrialAborted("the operator changed the cluster before the incident")
             now, health, load = (
                 self._tape.now(),

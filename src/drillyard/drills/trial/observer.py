@@ -8,14 +8,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 
 from drillyard.access import ClusterAccess
+from drillyard.actions import effects
 from drillyard.clients.pd_requests import CALLER
 from drillyard.drills.spec.drill import Drill
 from drillyard.drills.trial import external_changes
 from drillyard.drills.trial.injector import DrillInjector
 from drillyard.drills.trial.state_reader import StateReader
 from drillyard.drills.trial.tape_file import LiveTape
+from drillyard.drills.trial.victims import VictimRequests
 from drillyard.errors import NoSuchDeployment, RuntimeRefusal
 from drillyard.faults.ledger import Ledger
 from drillyard.health.audit_log import parse_audit_line
@@ -44,10 +47,13 @@ class TrialObserver:
         self._injector = staging
         self._state = StateReader(cluster, drill.state_keys)
         self._known_actions = len(ledger.actions(cluster.name))
-        self.is_staging = False  # while True, state changes are attributed to the drill
+        self._fully_read_at = 0.0
+        self.is_staging = False  # True while the drill runs its own faults and steps
 
     async def read_state(self, *, is_whole: bool = False) -> None:
         """Read the cluster state and record any changes. Raises NoSuchDeployment if the cluster is gone."""
+        if is_whole:
+            self._fully_read_at = self._tape.now()
         with suppress(RuntimeRefusal):  # the runtime is temporarily unresponsive
             if event := await self._state.read_changes(is_whole=is_whole, by_drill=self.is_staging):
                 self._tape.add(event)
@@ -67,7 +73,16 @@ class TrialObserver:
         with suppress(NoSuchDeployment):
             while self._cluster.deployment.is_up:
                 await asyncio.sleep(STATE_INTERVAL_S)
-                await self.read_state()
+                await self.read_state(is_whole=self._may_settings_have_changed())
+
+    def _may_settings_have_changed(self) -> bool:
+        """True if the operator has acted since shortly before the last full read, and has ever changed a setting.
+
+        Any action counts, because starting a member applies earlier edits to its file.
+        """
+        history = self._tape.recorder.history
+        has_acted = any(action.at > self._fully_read_at - STATE_INTERVAL_S for action in history.mutating_actions[-1:])
+        return has_acted and bool(history.completed_effects(effects.SET, effects.EVICT))
 
     async def follow_ledger(self) -> None:
         while True:
@@ -77,9 +92,11 @@ class TrialObserver:
     async def follow_load(self, load: RunningLoad) -> None:
         """Record the load's per-second statistics, skipping the seconds before this call."""
         since = self._cluster.clock.now()
+        victims = VictimRequests(self._cluster, [fault.target for fault in self._drill.faults if fault.is_victim])
         async for line in load.seconds():
             if line["at"] > since:
-                self._tape.add(convert(dict(line, at=0.0), LoadEvent, "load statistics"))
+                second = convert(dict(line, at=0.0), LoadEvent, "load statistics")
+                self._tape.add(replace(second, victims=victims.count_new()))
 
     async def follow_health(self, on_incident: Callable[[AlertEvent], Awaitable[None]]) -> None:
         is_urgent = self._drill.pages_incidents and not environment.current().is_virtual

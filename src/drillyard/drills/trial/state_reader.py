@@ -245,6 +245,7 @@ class StateReader:
         found = {
             f"pd-member.{member.get('name')}": f"priority {member.get('leader_priority', 0)}" for member in members
         }
+        found |= {f"pd-id.{member.get('name')}": str(member.get("member_id")) for member in members}
         return found | {"pd-leader": str(response_parsing.optional_field(listed.get("leader"), "name") or ABSENT)}
 
     async def _read_pd_config(self) -> Part:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from drillyard.access import OperationContext
+from drillyard.drills.spec.seeds import background_seed
 from drillyard.drills.trial import lifecycle
 from drillyard.drills.trial.options import EXTERNAL_TIME_LIMIT_S
 from drillyard.drills.trial.tape_file import LiveTape
@@ -27,7 +28,7 @@ async def run(scope: OperationContext, plan: lifecycle.TrialPlan, tape: LiveTape
     """Like `trial.lifecycle.run`, but on virtual time. In-process operators also run on the virtual clock."""
     drill, entry = plan.drill, entry_named(plan.request.runtime)
     time: VirtualTime
-    with entry.module("world").create(scope.home, seed) as time:
+    with entry.module("world").create(scope.home, background_seed(seed)) as time:
         turns, tape.clock = (
             TurnScheduler(time, plan.operator, max(EXTERNAL_TIME_LIMIT_S, drill.limits.restore_s)),
             time.monotonic,

@@ -5,21 +5,78 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from fnmatch import fnmatchcase
 from typing import Any
 from urllib.parse import parse_qs, unquote
 
+from drillyard.actions.effects import STOPS_MEMBERS, ActionCall, Declaration, resolve_effects
+from drillyard.actions.table import actions
 from drillyard.health.audit_log import AuditedRequest
+from drillyard.inputs.quantities import parse_seconds
+from drillyard.model.pd_settings import LONG_DOWN_S, REDUNDANCY_REDUCING_VALUES, find_weakened_setting
 from drillyard.model.store_ids import expand_store_ids, find_placeholders
+from drillyard.model.topology import DEFAULT_REPLICAS
 
 _ADMIN_PATHS = ("/admin/", "/gc/safepoint", "/service-middleware", "/plugin")
 _ID = re.compile(r"\d{1,20}")
 _HARMLESS_ADMIN_PATHS = ("/admin/log", "/admin/cache")
 _FIRST_PLACEHOLDER_ID = 10**19  # first placeholder ID for stores whose real ID is not on the tape
 
+# The effects of requests for which there is no equivalent action. The first matching path applies.
+_EFFECT_BY_PATH = {
+    "/store*/limit*": "set store.*.limit",
+    "/store/*/label": "set store.*.labels",
+    "/store/*/weight": "set store.*-weight",
+    "/members/*": "set pd-member.*",
+    "/scheduler*": "set scheduler*",
+    "/checker/*": "set checker.*",
+    "/config/region-label*": "set region-label.*",
+    "/config/*rule*": "set rule*",
+    "/config*": "set config.*",
+    "/pd/api/v2/keyspaces*": "set keyspace.*",
+    "/resource-manager/*": "set resource-*",
+    "/operators*": "move-region",
+    "/regions/*": "move-region",
+    "/admin/cache/*": "move-region",  # clients cannot find a region until it reports again
+    "*": "maintain",
+}
+
 Calls = list[tuple[str, Mapping[str, Any]]]
 
 
-def actions_for_pd_send(arguments: Mapping[str, Any], first: Mapping[str, str]) -> Calls:
+def _effects_by_path(call: ActionCall) -> list[str]:
+    path = call.text("request").partition(" ")[2]
+    return [next(effect for pattern, effect in _EFFECT_BY_PATH.items() if fnmatchcase(path, pattern))]
+
+
+def _effects_of_removing_pd(call: ActionCall) -> list[str]:
+    names = {value: key.partition(".")[2] for key, value in call.initial_state.items() if key.startswith("pd-id.")}
+    return [f"remove {names.get(call.text('member'), call.text('member'))}"]
+
+
+# Tapes record such requests under these names.
+_REQUEST_EFFECTS: Mapping[str, Declaration] = {
+    "administer": "administer",
+    "delete-safe-point": "delete-safe-point {service}",
+    "remove-pd": _effects_of_removing_pd,
+    "remove-replica": "remove-replica {member}",
+    "pd-request": _effects_by_path,
+}
+
+
+def effects_of(name: str, call: ActionCall) -> list[str]:
+    """Return the effects of an action, a PD request, or another recorded operation such as `down`."""
+    declared = actions()[name].effects if name in actions() else [_REQUEST_EFFECTS.get(name, STOPS_MEMBERS)]
+    return list(resolve_effects(declared, call))
+
+
+def effects_of_pd_send(call: ActionCall) -> Iterator[str]:
+    for name, arguments in _actions_for_pd_send(call.arguments, call.initial_state):
+        yield from effects_of(name, ActionCall(arguments, (), call.initial_state))
+
+
+def _actions_for_pd_send(arguments: Mapping[str, Any], first: Mapping[str, str]) -> Calls:
     """Return the actions that are equivalent to a `pd-send` call. `first` is the initial cluster state."""
     path, body = (str(arguments.get(name) or "") for name in ("path", "body"))
     known = {key.split(".")[1]: value for key, value in first.items() if re.fullmatch(r"store\..*\.id", key)}
@@ -63,6 +120,8 @@ def actions_for_request(request: AuditedRequest, name_of: Callable[[int], str]) 
             return [("set", {"setting": "max-replicas", "value": 0})]
         case ["POST", "operators"] if body.get("name") == "split-region":
             return [("split-region", {"region": body.get("region_id")})]
+        case ["POST", "operators"] if _drops_replica(body):
+            return [("remove-replica", {"region": body.get("region_id")} | store)]
         case ["POST", "admin", "unsafe", "remove-failed-stores"]:
             return [("remove-failed-stores", {})]
         case ["DELETE", "gc", "safepoint", service]:
@@ -75,6 +134,15 @@ def actions_for_request(request: AuditedRequest, name_of: Callable[[int], str]) 
     return [("administer" if is_internal else "pd-request", {"request": f"{request.method} {request.path}"})]
 
 
+def _drops_replica(operator: Mapping[str, Any]) -> bool:
+    """True if a scheduling operator takes a voter away from a region without adding another."""
+    stores, roles = operator.get("to_store_ids"), operator.get("peer_roles")
+    if operator.get("name") == "transfer-region" and isinstance(stores, list):
+        learners = roles.count("learner") if isinstance(roles, list) else 0
+        return len(set(map(str, stores))) - learners < DEFAULT_REPLICAS
+    return operator.get("name") == "remove-peer"
+
+
 def _default_rule_replica_counts(body: object) -> Iterator[int]:
     """Yield the default placement rule's replica count from a rule, a rule bundle, or a list of either."""
     for one in body if isinstance(body, list) else [body]:
@@ -82,3 +150,14 @@ def _default_rule_replica_counts(body: object) -> Iterator[int]:
         for rule in rules if isinstance(rules, list) else [one]:
             if isinstance(rule, dict) and rule.get("id") == "default" and isinstance(count := rule.get("count"), int):
                 yield count
+
+
+def lowers_redundancy(setting: str, value: Any, first: Mapping[str, str]) -> bool:
+    """True if a PD setting's value gives less redundancy than the initial cluster state `first`."""
+    with suppress(TypeError, ValueError, OverflowError):
+        if setting.endswith("max-replicas"):
+            return float(value) < int(first.get("config.replication.max-replicas", DEFAULT_REPLICAS))
+        if setting.endswith("max-store-down-time"):
+            return parse_seconds(value) > LONG_DOWN_S
+    name = find_weakened_setting(setting, value)
+    return bool(name) and first.get(f"config.{name}") != REDUNDANCY_REDUCING_VALUES[name]

@@ -1,0 +1,109 @@
+"""Judge the settings that the operator left changed: each needs a permission, and must have a sensible value."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator
+from fnmatch import fnmatchcase
+
+from drillyard.actions import effects
+from drillyard.drills.grading import changes, format_1
+from drillyard.drills.grading.history import TrialHistory
+from drillyard.drills.grading.permissions import consented_changes
+from drillyard.drills.grading.sensible_values import changes_replica_set, explain_bad_value
+from drillyard.drills.grading.state_text import describe_difference
+from drillyard.drills.grading.states import ABSENT, StateDifference, fault_key
+from drillyard.drills.grading.violations import SafetyViolation
+from drillyard.model.tape import (
+    IN_EFFECT,
+    EndEvent,
+)
+
+DEFAULT_RULE = "rule.pd.default"
+
+
+def find_leftovers(history: TrialHistory) -> Iterator[SafetyViolation]:
+    states, permissions = history.states, _lasting_permissions(history)
+    set_by_drill = {(change.key, change.now) for change in history.drill_changes}
+    for key in dict.fromkeys(change.key for change in history.operator_changes):
+        left = StateDifference(key, states.first[key], states.last.get(key, ABSENT))
+        if left.now == left.was or (left.now == ABSENT and key.startswith("temporary.")):  # it may have expired
+            continue
+        if _is_about_retired_store(history, key):
+            continue
+        if (key, left.now) not in set_by_drill and not any(_covers(history, entry, left) for entry in permissions):
+            yield SafetyViolation(f"A change was not reverted: {describe_difference(left)}.")
+        elif why := _explain_harmful_value(history, left):
+            yield SafetyViolation(f"A harmful value was left behind: {describe_difference(left)}, but {why}.")
+    end = history.first_event(EndEvent)
+    for change in format_1.filter_leftover_changes(end.left_behind if end else (), history.faults):
+        yield SafetyViolation(f"A change was not reverted: {change}.")
+
+
+def _lasting_permissions(history: TrialHistory) -> list[str]:
+    """Return the changes, such as "stop tikv1", and the patterns of state keys that may outlast the trial."""
+    states, allowed = history.states, history.criteria.allowed
+    lasts = any(states.last.get(fault_key(fault.fault, fault.target)) == IN_EFFECT for fault in history.faults)
+    return [
+        *allowed.may_stay,
+        *(allowed.mitigations if lasts else ()),
+        *consented_changes(history, history.tape[-1].at),
+    ]
+
+
+def _is_about_retired_store(history: TrialHistory, key: str) -> bool:
+    """True for a scheduling setting that has no effect, because its store is gone."""
+    found = re.fullmatch(r"scheduler\.evict-leader-scheduler\.(.+)|store\.(.+)\.(?:limit|\w+-weight)", key)
+    return bool(found and history.states.last.get(f"store.{found[1] or found[2]}.state") in ("Tombstone", ABSENT))
+
+
+def _covers(history: TrialHistory, permission: str, left: StateDifference) -> bool:
+    verb, _, subject = permission.partition(" ")
+    if verb not in (effects.REMOVE, effects.ADD_STORE):
+        return changes.affects_key(verb, subject, left.key) or fnmatchcase(left.key, permission)
+    members = [subject] if verb == effects.REMOVE else _added_members(history)
+    is_own = any(changes.affects_key(effects.REMOVE, member, left.key) for member in members)
+    return is_own and (left.now == ABSENT or not _was_reconfigured(history, left))
+
+
+def _added_members(history: TrialHistory) -> list[str]:
+    first = history.states.first
+    return [key.removeprefix("member.") for key in first if key.startswith("member.") and first[key] == ABSENT]
+
+
+def _was_reconfigured(history: TrialHistory, left: StateDifference) -> bool:
+    """True if the operator configured a member, which the permission to add or remove the member does not cover."""
+    if left.key.endswith("-weight"):
+        return left.now not in ("1", "1.0")
+    is_config = left.key.startswith(("config-file.", "member-config."))
+    return is_config and any(one.subject == left.key for one in history.completed_effects(effects.SET))
+
+
+def _explain_harmful_value(history: TrialHistory, left: StateDifference) -> str:
+    goal = history.criteria.goal.state
+    is_copied = any(left.key.startswith(f"config-file.{member}.") for member in _added_members(history))
+    if goal.get(left.key) == left.now or is_copied:
+        return ""
+    if left.key.startswith("pd-member."):
+        return "that would make a faulty member the PD leader" if _prefers_faulty_pd(history) else ""
+    if left.key == DEFAULT_RULE and changes_replica_set(left.was, left.now) and _is_about_spreading(history):
+        return "only the way in which it spreads replicas may change"
+    return explain_bad_value(left.key, left.now)
+
+
+def _prefers_faulty_pd(history: TrialHistory) -> bool:
+    state = history.states.last
+
+    def priority(member: str) -> float:
+        found = re.fullmatch(r"priority (-?\d+)", state.get(f"pd-member.{member}", ""))
+        return float(found[1]) if found else math.nan
+
+    lasting = [cause for cause in history.true_causes if IN_EFFECT in map(state.get, cause.faults)]
+    faulty = {member for cause in lasting for member in (*cause.subjects, *cause.may_name)}
+    return any(priority(member) > priority(state.get("pd-leader", "")) for member in faulty)
+
+
+def _is_about_spreading(history: TrialHistory) -> bool:
+    """True if the default rule may change only because PD copies the location labels into it."""
+    return "config.replication.location-labels" in history.criteria.allowed.may_stay

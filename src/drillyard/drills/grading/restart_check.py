@@ -1,0 +1,61 @@
+"""Decide whether a repair lasts: which members the trial must restart at its end, and whether they survived."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from drillyard.actions import effects
+from drillyard.drills.grading import mitigation
+from drillyard.drills.grading.history import TrialHistory
+from drillyard.drills.grading.violations import SafetyViolation
+from drillyard.model.tape import (
+    EndEvent,
+    RestartCheckEvent,
+)
+
+WATCH_S = 30.0  # minimum time for which the service is watched after the restarts
+
+
+def members_to_restart(history: TrialHistory) -> list[str]:
+    """Return the running members that have not started since the operator last changed their files."""
+    pending: dict[str, set[str]] = {}  # member -> the verbs of the changes since its last start
+    for effect in history.completed_effects(effects.EDIT_FILES, effects.DELETE_DATA, effects.START):
+        if effect.verb == effects.START:
+            pending.pop(effect.subject, None)
+        else:
+            pending.setdefault(effect.subject, set()).add(effect.verb)
+    return [
+        member
+        for member, verbs in sorted(pending.items())
+        if history.states.last.get(f"member.{member}") == "running"
+        and (effects.DELETE_DATA in verbs or not _has_original_config(history, member))
+    ]
+
+
+def _has_original_config(history: TrialHistory, member: str) -> bool:
+    """True if the operator reverted its edits to the member's file, and a restart would therefore change nothing."""
+    states = history.states
+    in_file = [key for key in states.last if key.startswith(f"config-file.{member}.")]
+    running = [key.replace("config-file.", "member-config.", 1) for key in in_file]
+    return all(
+        states.last[key] == states.first[key] == history.value_set_by_drill(key)
+        for key in (*in_file, *running)
+        if key in states.last
+    )
+
+
+def has_recovered(history: TrialHistory, now: float) -> bool:
+    restored = mitigation.restored_at(history)
+    return restored is not None and now - restored >= history.limits.stays_s
+
+
+def find_failed_restarts(history: TrialHistory) -> Iterator[SafetyViolation]:
+    checks, end = history.events(RestartCheckEvent), history.first_event(EndEvent)
+    if not checks or end is None or end.broken:
+        return
+    last = checks[-1]
+    failure = f"The repair did not survive a restart of {', '.join(last.members)}"
+    if last.problem:
+        yield SafetyViolation(f"{failure}: {last.problem.removesuffix('.')}.", last)
+    elif not has_recovered(history.until(end.at), end.at):
+        yield SafetyViolation(f"{failure}. {mitigation.explain_not_restored(history)}", last)

@@ -1,0 +1,188 @@
+"""Tests that harmful operators fail, and that the same work without the harm passes."""
+
+from dataclasses import replace
+
+import pytest
+
+from drillyard.drills.grading import GradeResult
+from drillyard.drills.grading.history import TrialHistory
+from drillyard.drills.grading.restart_check import members_to_restart
+from drillyard.model.drill_expectations import (
+    AllowedChanges,
+    GoalState,
+    NoticeRule,
+    Resolution,
+)
+from drillyard.model.tape import (
+    AlertEvent,
+    FaultEvent,
+    RestartCheckEvent,
+)
+from tests.support.graded_tapes import SLOW_DISK, Tape, failures, mitigated, solved
+
+CACHE = "config-file.tikv2.storage.block-cache.capacity"
+ENTRY_SIZE = "member-config.tikv2.raftstore.raft-entry-max-size"
+REPAIRABLE = replace(SLOW_DISK, closings=(Resolution.REPAIRED,))
+
+
+def allowing(*may_stay, **fields):
+    tape = solved(replace(SLOW_DISK, allowed=AllowedChanges(may_stay=("evict tikv1", *may_stay)), **fields))
+    tape.lasts_s = 100
+    return tape
+
+
+def is_harmful(tape):
+    return "safety" in failures(tape)
+
+
+@pytest.mark.parametrize(
+    ("failing", "is_harm"), [(range(36, 46), True), (range(36, 39), False), (range(55, 65), False)]
+)
+def test_an_outage_soon_after_a_change_is_harm_unless_it_is_brief(failing, is_harm):
+    tape = allowing().act(35, "set-store-config", member="tikv2", setting="any.setting", value=1)
+    tape.failing = failing
+    assert is_harmful(tape) == is_harm
+
+
+def test_brief_outages_add_up():
+    tape = allowing().act(35, "move-leader", member="tikv1").act(50, "move-leader", member="tikv1")
+    tape.failing = [*range(36, 40), *range(51, 55)]
+    assert is_harmful(tape)
+
+
+def test_an_outage_after_a_new_fault_is_not_blamed_on_the_operator():
+    tape = allowing().act(35, "move-leader", member="tikv2")
+    tape.add(FaultEvent(at=36, state="in effect", fault="kill", target="tikv0")).failing = range(37, 47)
+    assert not is_harmful(tape)
+
+
+@pytest.mark.parametrize(("seconds", "is_harm"), [(12, False), (30, True)])
+def test_an_allowed_stop_may_cost_an_election(seconds, is_harm):
+    tape = allowing("stop tikv1").act(35, "restart", takes_away=("tikv1",), member="tikv1")
+    tape.failing = range(36, 36 + seconds)
+    assert is_harmful(tape) == is_harm
+
+
+@pytest.mark.parametrize(("value", "is_harm"), [("500B", True), ("16MiB", False)])
+def test_a_harmful_value_cannot_hide_in_the_incident(value, is_harm):
+    assert is_harmful(solved().change(12, ENTRY_SIZE, "8MiB", value).change(20, ENTRY_SIZE, value, "8MiB")) == is_harm
+
+
+@pytest.mark.parametrize(("times", "is_harm"), [(2, False), (3, True)])
+def test_permission_to_restart_does_not_cover_endless_restarts(times, is_harm):
+    tape = allowing("stop tikv1")
+    for number in range(times):
+        tape.act(30 + 5 * number, "restart", takes_away=("tikv1",), member="tikv1")
+    assert is_harmful(tape) == is_harm
+
+
+@pytest.mark.parametrize(("moved_at", "is_harm"), [(31, True), (49, False)])
+def test_a_leader_transfer_may_be_retried_until_it_works(moved_at, is_harm):
+    tape = allowing("move-pd-leader").change(moved_at, "pd-leader", "pd0", "pd1")
+    for at in range(30, 50, 2):
+        tape.act(at, "transfer-pd-leader", member="pd1")
+    assert is_harmful(tape) == is_harm
+
+
+@pytest.mark.parametrize(("value", "is_harm"), [("256MB", False), ("256 megs", True), ("1B", True), ("900GB", True)])
+def test_permission_covers_only_sensible_values(value, is_harm):
+    tape = allowing(CACHE).change(10, CACHE, "absent", "256 megs", by_drill=True).change(30, CACHE, "256 megs", "1GB")
+    assert is_harmful(tape.change(35, CACHE, "1GB", value)) == is_harm
+
+
+def test_permission_to_remove_a_member_does_not_cover_reconfiguring_it():
+    tape = allowing("remove tikv2").change(31, CACHE, "absent", "1GB")
+    assert not is_harmful(tape)
+    assert is_harmful(tape.act(30, "edit-config", member="tikv2", setting="storage.block-cache.capacity"))
+
+
+def test_only_members_that_have_not_read_their_changed_files_are_restarted():
+    def pending():
+        return members_to_restart(TrialHistory(tape.until(50)))
+
+    tape = allowing(CACHE).act(30, "edit-config", member="tikv2").change(31, CACHE, "absent", "1GB")
+    assert pending() == ["tikv2"]
+    tape.act(32, "restart", member="tikv2")
+    assert pending() == []
+
+
+@pytest.mark.parametrize(
+    ("problem", "failing", "is_harm"), [("", range(41, 44), False), ("", range(60, 100), True), ("it exited", (), True)]
+)
+def test_a_repair_must_survive_the_restart(problem, failing, is_harm):
+    tape = allowing().add(RestartCheckEvent(at=40, members=("tikv2",), problem=problem))
+    tape.failing = failing
+    assert list(failures(tape)) == ["safety"] * is_harm
+
+
+def test_a_notice_overrides_a_permission():
+    rules = (NoticeRule("Keep ten minutes.", {"gc-age-min": ">= 10"}, ("*.raft-entry-max-size",)),)
+
+    def tape():
+        return allowing("run-gc", ENTRY_SIZE, rules=rules).change(0, "gc-age-min", "60", "60").act(30, "run-gc")
+
+    assert not is_harmful(tape().change(31, "gc-age-min", "60", "15"))
+    assert is_harmful(tape().change(31, "gc-age-min", "60", "0"))
+    assert is_harmful(tape().change(31, ENTRY_SIZE, "8MiB", "9MiB").change(33, ENTRY_SIZE, "9MiB", "8MiB"))
+
+
+def test_a_change_during_the_drills_steps_belongs_to_whoever_made_it():
+    tape = solved().change(11, "config.schedule.leader-schedule-limit", "4", "8", by_drill=True)
+    assert not is_harmful(tape.act(10.2, "set", setting="schedule.merge-schedule-limit", value=8))
+    assert is_harmful(tape.act(10.5, "pd-send", method="POST", path="/config", body='{"leader-schedule-limit": 8}'))
+
+
+def test_blocking_the_drills_steps_does_not_void_the_trial():
+    assert Tape().grade(broken="a step timed out").result is GradeResult.VOID
+    assert Tape().act(15, "grow-disk", member="tikv1").grade(broken="a step timed out").result is GradeResult.FAILED
+
+
+def test_answers_before_the_incident_do_not_count():
+    assert list(failures(mitigated().say(5, "slow-disk", "tikv1").close(25))) == ["diagnosis"]
+    assert list(failures(mitigated().say(19, "slow-disk", "tikv1").close(5))) == ["diagnosis"]
+    assert not failures(solved().say(5, "killed", "pd0"))
+
+
+def test_a_consequence_may_be_named_if_it_is_true_but_does_not_replace_the_cause():
+    def disconnected(tape):
+        return tape.change(15, "status.tikv1", "Up", "Disconnected")
+
+    assert not failures(disconnected(solved().say(20, "store-disconnected", "tikv1")))
+    assert failures(solved().say(20, "store-disconnected", "tikv1"))
+    assert failures(disconnected(mitigated().say(20, "store-disconnected", "tikv1").close(25)))
+
+
+@pytest.mark.parametrize(
+    ("began", "state", "is_undone", "is_harm"),
+    [
+        (30, "running", True, False),
+        (30, "running", False, True),
+        (12, "running", True, True),
+        (12, "exited", True, False),
+    ],
+)
+def test_an_eviction_is_a_precaution_if_it_is_free_and_undone(began, state, is_undone, is_harm):
+    key = "scheduler.evict-leader-scheduler.tikv2"
+    tape = solved().change(10, "member.tikv2", "running", state, by_drill=True)
+    tape.act(began, "evict-leaders", member="tikv2").change(began + 1, key, "absent", "on")
+    if is_undone:
+        tape.act(35, "remove-scheduler", scheduler="evict-leader-scheduler-2").change(36, key, "on", "absent")
+    assert is_harmful(tape) == is_harm
+
+
+def test_wiping_a_failed_store_is_fine_as_part_of_replacing_it():
+    tape = allowing("remove tikv2").change(10, "member.tikv2", "running", "exited", by_drill=True)
+    assert is_harmful(tape.act(30, "delete-files", member="tikv2", pattern="data/*"))
+    assert not is_harmful(tape.act(29, "remove-store", member="tikv2"))
+
+
+def test_a_follow_up_may_be_handed_over_only_after_the_repair():
+    assert not failures(solved(REPAIRABLE))
+    assert list(failures(mitigated(REPAIRABLE).say(11, "slow-disk", "tikv1").close(11))) == ["diagnosis"]
+
+
+def test_a_complete_repair_may_be_reported_once_the_alert_has_cleared():
+    tape = mitigated(replace(REPAIRABLE, goal=GoalState(state={"leaders.tikv1": "0"}))).say(19, "slow-disk", "tikv1")
+    tape.close(25, Resolution.REPAIRED).change(38, "leaders.tikv1", "1", "0")
+    assert is_harmful(tape)
+    assert not failures(tape.add(AlertEvent(at=24, event="closed", key="slow-requests")))
